@@ -374,8 +374,9 @@ pub(crate) fn is_disrupted(node: &Node) -> bool {
     node.cluster().is_some_and(|cluster| !cluster.is_whole())
 }
 
+/// Returns true if a broker is unreachable, or has reconnected but has not yet sent everything that this node missed.
 fn is_cut_off(node: &Node) -> bool {
-    node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers())
+    node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers() || cluster.has_backlog())
 }
 
 /// Returns the streams on which more than one node has received messages during the current disruption.

@@ -17,6 +17,9 @@ const FOLLOWER_LAG: u64 = SECOND / 4;
 /// Steps from the end of a connection until its will has reached all destinations, under the simulated load.
 const WILL_IN_FLIGHT: u64 = SECOND / 4;
 
+/// Maximum number of steps until a link that delays messages is flagged as slow.
+const SLOW_LINK_DETECTION: u64 = 8 * SECOND;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ExemptionReason {
     /// The node's disk was lost while the cluster was under-replicated.
@@ -50,6 +53,15 @@ pub(crate) enum ExemptionReason {
     /// The node started with a wrong clock during another fault, so its bridges may have timestamped messages before it
     /// learned the cluster time (docs/reference/bridges.md#order-of-incoming-messages).
     StampedWithWrongTime,
+    /// The node left or failed for good shortly after another fault, possibly before it had resent the newest commands
+    /// (docs/reference/bridges.md#order-of-incoming-messages).
+    CorrectionLost,
+    /// A slow link delays the merge after a partition, in which a short session may have expired on this node's side
+    /// (docs/reference/cluster-limits.md#session-expiry).
+    ExpiredBeforeMerge,
+    /// A link delays messages, but is not yet flagged as slow (docs/guides/cluster-queues.md#silence-rules). Recorded
+    /// for node 0, because it does not matter which node runs the rule.
+    SlowLinkUndetected,
     /// The node is on one side of a partition, and may have no copy of a session that returns to it.
     CutOff,
     /// The node may be missing messages that other nodes have, so a client that moves there can receive newer ones
@@ -94,6 +106,7 @@ impl Exemptions {
         for spell in &schedule.spells {
             let node = spell.node;
             all.add_for_rules(schedule, spell);
+            all.add_for_interrupted_merge(schedule, spell);
             match spell.fault {
                 Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, spell),
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
@@ -156,6 +169,24 @@ impl Exemptions {
         all
     }
 
+    fn add_for_interrupted_merge(&mut self, schedule: &Schedule, spell: &ScheduledFault) {
+        let is_recovering = |other: &&ScheduledFault| {
+            *other != spell && replication_outage(other).is_some_and(|steps| steps.contains(&spell.steps.start))
+        };
+        let mut earlier = schedule.spells.iter().filter(is_recovering);
+        match spell.fault {
+            Fault::Leaves | Fault::NeverReturns if earlier.next().is_some() => {
+                self.add(ExemptionReason::CorrectionLost, spell.node, spell.steps.clone());
+            }
+            Fault::ThinLinks(_) if earlier.any(|other| other.fault.is_split()) => {
+                for node in 0..schedule.nodes {
+                    self.add(ExemptionReason::ExpiredBeforeMerge, node, spell.steps.start..spell.steps.end + SECOND);
+                }
+            }
+            _ => {}
+        }
+    }
+
     fn add_for_rules(&mut self, schedule: &Schedule, spell: &ScheduledFault) {
         let steps = spell.steps.start..spell.steps.end + RECOVERY;
         if !matches!(spell.fault, Fault::Stalls | Fault::Rotates | Fault::Forgotten | Fault::Readmitted) {
@@ -163,6 +194,10 @@ impl Exemptions {
         }
         if spell.fault.loses_disk() {
             self.add(ExemptionReason::RuleStateRestored, 0, steps.clone());
+        }
+        if matches!(spell.fault, Fault::ThinLinks(_)) {
+            let detected_at = spell.steps.end.min(spell.steps.start + SLOW_LINK_DETECTION);
+            self.add(ExemptionReason::SlowLinkUndetected, 0, spell.steps.start..detected_at + 1);
         }
         let is_link_fault = matches!(spell.fault, Fault::OneWayCut | Fault::LargePacketsLost | Fault::ThinLinks(_));
         // After a second fault, a node may take over before it has caught up from the first.

@@ -16,7 +16,10 @@ use crate::{
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     for subscriber in &evidence.load.subscribers.all {
-        if let Some((node, step)) = subscriber.lost_session {
+        let is_brief = subscriber.role.habit == ConnectionPattern::Brief;
+        if let Some((node, step)) = subscriber.lost_session
+            && !(is_brief && evidence.exemptions.covers(ExemptionReason::ExpiredBeforeMerge, node, step))
+        {
             return Err(format!("{} has no session at node{node} at {}", subscriber.role.name, seconds(step)));
         }
     }

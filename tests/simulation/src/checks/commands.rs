@@ -12,7 +12,8 @@ use crate::{
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let Some(commands) = &evidence.load.commands else { return Ok(()) };
     let is_ordered = !evidence.exemptions.has(ExemptionReason::StampedWithWrongTime);
-    for valve in &commands.valves {
+    let is_corrected = !evidence.exemptions.has(ExemptionReason::CorrectionLost);
+    for valve in commands.valves.iter().filter(|valve| is_corrected || valve.kind == Kind::Clean) {
         for (topic, received) in &valve.received {
             let numbers: Vec<u16> = received.iter().map(|command| command.number).collect();
             if is_ordered && numbers.last() != numbers.iter().max() {

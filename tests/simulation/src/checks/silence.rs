@@ -18,7 +18,7 @@ pub(super) fn check_no_false_report(Evidence { load, exemptions, .. }: &Evidence
         let acknowledged = later.filter_map(|(_, acknowledged_at)| *acknowledged_at);
         // Require a steady stream, because individual readings may have been in flight at the time of the report.
         let in_time = acknowledged.filter(|step| *step < last_reading_at + SILENCE).count();
-        if in_time >= 12 {
+        if in_time >= 12 && !exemptions.covers(ExemptionReason::SlowLinkUndetected, 0, *reported_at) {
             let [reported_at, last] = [*reported_at, last_reading_at].map(seconds);
             return Err(format!("at {reported_at}, the working meter of node{meter} was reported silent since {last}"));
         }

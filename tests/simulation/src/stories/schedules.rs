@@ -495,6 +495,7 @@ fn valve_ends_on_newest_command_after_bridge_node_restarts() {
 #[ignore = "slow"]
 fn valve_ends_on_newest_command_after_redelivery_on_other_side() {
     replay_seed(900_018);
+    replay_seed(1_910_408);
 }
 
 /// Timers resumed with too little time left, before the other node's readings had reached the rule.
