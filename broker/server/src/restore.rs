@@ -9,12 +9,7 @@ use std::{
 use primer::{
     drops::Reason,
     internal::{
-        cluster::session::{
-            MessageId, MessageIdSet,
-            in_flight::ExchangeReplica,
-            in_sending_order,
-            wire::{Exchanges, Message as _, Runs},
-        },
+        cluster::{MessageId, MessageIdSet, Runs},
         frontend::{Clock, NodeStorage, RetainedMessage, ScannedMessages},
         storage::{
             self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, RunMap, ScanItem,
@@ -30,6 +25,11 @@ use primer_core::{
     time::SteadyTime,
 };
 use primer_mqtt::{codec::packet::QoS, session::SESSION_NEVER_EXPIRES};
+use primer_sessions::{
+    in_flight::ExchangeReplica,
+    in_sending_order,
+    wire::{Exchanges, Message as _},
+};
 
 use crate::{
     lifecycle::end,

@@ -6,7 +6,7 @@ use std::{
 };
 
 use primer::internal::{
-    cluster::session::MessageId,
+    cluster::MessageId,
     frontend::FoundRows,
     log::FoundBatches,
     storage::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},

@@ -10,12 +10,10 @@ use primer_core::message::{Message, NEVER_MS, Parts};
 use prost::{Message as _, bytes::Bytes};
 
 use crate::{
-    id::Stamp,
     link::{endpoint::content::Forwarded, forwards::Parcel},
     log::query::Frame,
     queue::wire::Packet,
     routes::Audience,
-    session::{claim::ConnectNotice, wire::Notice},
 };
 
 /// A request from one node to another. Each type has its own channel.
@@ -63,37 +61,6 @@ impl<R: Request> Encoded<R> {
 #[must_use]
 pub fn internal_parcel(message: &Message) -> Parcel<Forwarded> {
     Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
-}
-
-impl Request for ConnectNotice {
-    const CHANNEL: &'static str = "$cluster/connected";
-
-    fn to_bytes(&self) -> Vec<u8> {
-        let len = u8::try_from(self.address.len()).unwrap_or(0);
-        [&self.stamp.to_bytes()[..], &[len], self.address.as_bytes(), self.client_id.as_bytes()].concat()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        let (stamp, rest) = Stamp::read(bytes)?;
-        let (len, rest) = rest.split_first()?;
-        let (address, client_id) = rest.split_at_checked(usize::from(*len))?;
-        let address = std::str::from_utf8(address).ok()?.to_owned();
-        let client_id = std::str::from_utf8(client_id).ok()?.to_owned();
-        Some(Self { stamp, address, client_id })
-    }
-}
-
-/// The response is sent once the notice has been applied.
-impl Request for Notice {
-    const CHANNEL: &'static str = "$cluster/sessions";
-
-    fn to_bytes(&self) -> Vec<u8> {
-        self.encode_to_vec()
-    }
-
-    fn from_bytes(bytes: &[u8]) -> Option<Self> {
-        Self::decode(bytes).ok()
-    }
 }
 
 /// The response is sent once the queues have received the packet, and opens the sender's congestion window.

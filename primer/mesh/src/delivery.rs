@@ -2,7 +2,11 @@
 
 use std::sync::Arc;
 
-use crate::{link::forwards::Reply, routes::Audience, session::admission::NOT_HELD_CODE};
+use crate::{link::forwards::Reply, routes::Audience};
+
+/// The response from a holder that does not know the session yet or has no space for a copy. This is not a PUBACK
+/// reason code.
+pub const NOT_HELD_CODE: u8 = 0x11;
 
 /// The result of a delivery so far. Rejections are MQTT 5.0 reason codes. `W` represents a pending response from yet
 /// another node.

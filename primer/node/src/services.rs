@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::session::View;
+use primer_mesh::copies::placement::View;
 
 use crate::{
     budget::Budget,

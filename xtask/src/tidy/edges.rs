@@ -22,6 +22,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-core", These(&["primer-sets"])),
     ("primer-mesh", These(&["primer-core", "primer-sets"])),
     ("primer-mqtt", These(&["primer-core"])),
+    ("primer-sessions", These(&["primer-core", "primer-mesh", "primer-sets"])),
     ("primer-storage", These(&["primer-sets"])),
     ("primer-mq", These(&["primer-core", "primer-mesh", "primer-sets", "primer-storage"])),
     ("primer-payload", These(&[])),
@@ -30,7 +31,15 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-devices", These(&["primer-access", "primer-core"])),
     (
         "primer-broker",
-        These(&["primer-mq", "primer-access", "primer-core", "primer-dial", "primer-mapping", "primer-mqtt"]),
+        These(&[
+            "primer-mq",
+            "primer-access",
+            "primer-core",
+            "primer-dial",
+            "primer-mapping",
+            "primer-mqtt",
+            "primer-sessions",
+        ]),
     ),
     (
         "primer-bridge",

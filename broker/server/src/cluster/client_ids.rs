@@ -11,11 +11,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{
-    Cluster, Stamp,
-    session::claim::{self, ConnectNotice},
-};
+use primer::internal::cluster::{Cluster, Stamp};
 use primer_mqtt::session::Terms;
+use primer_sessions::claim::{self, ConnectNotice};
 use tokio::{task::JoinSet, time::timeout};
 
 use crate::{

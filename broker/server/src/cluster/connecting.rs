@@ -8,15 +8,13 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{
-    Confirmation,
-    session::{
-        MessageIdSet, ownership, wills,
-        wire::{Message as _, SessionRow},
-    },
-};
+use primer::internal::cluster::{Confirmation, MessageIdSet};
 use primer_core::{address::SHARE, time::ClusterTime};
 use primer_mqtt::session::Terms;
+use primer_sessions::{
+    ownership, wills,
+    wire::{Message as _, SessionRow},
+};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     time::{Instant, timeout},

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use primer::internal::{
-    cluster::{
-        Cluster, Peer,
-        session::stop_checks::{StopFindings, StopObjection},
-    },
+    cluster::{Cluster, Peer},
     frontend::CommandError,
 };
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::ReasonCode;
+use primer_sessions::stop_checks::{StopFindings, StopObjection};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{

@@ -25,11 +25,12 @@ pub(crate) mod ticks;
 use std::{future::ready, io, sync::Arc};
 
 use primer::internal::{
-    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport, session::wire::Notice},
+    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport},
     frontend::{CommandError, stored},
     tls::{self, TlsTransport},
 };
 use primer_diagnostic::{Context, Diagnostic};
+use primer_sessions::wire::Notice;
 
 pub(crate) use self::arrivals::deliver;
 pub use crate::options::ClusterOptions;

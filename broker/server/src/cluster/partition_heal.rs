@@ -2,10 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::internal::cluster::{
-    Cluster,
-    session::absences::{Absences, Heal},
-};
+use primer::internal::cluster::Cluster;
+use primer_sessions::absences::{Absences, Heal};
 use serde_json::json;
 
 use crate::{

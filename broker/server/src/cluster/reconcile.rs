@@ -3,15 +3,13 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{
-    NodeId, Stamp,
-    session::{
-        MessageIdSet, claim,
-        ownership::{self, LocalConnection, RowEffect, SubscriptionStep, Verdict, subscription_row},
-        wire::{Message as _, SessionRow},
-    },
-};
+use primer::internal::cluster::{MessageIdSet, NodeId, Stamp};
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
+use primer_sessions::{
+    claim,
+    ownership::{self, LocalConnection, RowEffect, SubscriptionStep, Verdict, subscription_row},
+    wire::{Message as _, SessionRow},
+};
 
 use super::client_ids;
 use crate::{

@@ -2,19 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::internal::cluster::{
-    Confirmation, NodeId, Stamp,
-    session::{
-        Report, ReportPurpose,
-        wire::{Notice, SessionReport, UrgentRow},
-    },
+use primer::internal::cluster::{Confirmation, NodeId, Stamp};
+use primer_sessions::{
+    Report, ReportPurpose,
+    wire::{Notice, SessionReport, UrgentRow},
 };
 use tokio::time::timeout;
 
 use super::reconcile;
 use crate::{
     limits::{NODES_TIMEOUT, SWEEP_PAUSE_MS},
-    replication::{exchanges, fetches, replicas, rows::SessionRows},
+    replication::{exchanges, fetches, replicas, rows::SessionRows, send_notice},
     session::{SessionState, SharedSession, hub::Hub},
 };
 
@@ -33,7 +31,7 @@ fn send(hub: &Arc<Hub>, node: NodeId, reports: Vec<SessionReport>) {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !reports.is_empty()) else { return };
     let hub = Arc::clone(hub);
     let clients = reports.iter().map(|report| report.client_id.clone()).collect::<Vec<_>>();
-    cluster.send_notice(node, Notice { reports, ..Notice::default() }).then(move |answer| {
+    send_notice(cluster, node, Notice { reports, ..Notice::default() }).then(move |answer| {
         // An offer resends everything the node may have missed.
         for session in clients.iter().filter(|_| answer.is_none()).filter_map(|id| hub.registry.get(id)) {
             let mut state = session.lock();

@@ -1,11 +1,9 @@
 //! Takes over sessions and wills, as decided by [`TakeoverContext`].
 
-use primer::internal::cluster::{
-    Stamp,
-    session::{
-        take_over::{LocalSession, TakeoverAction, TakeoverContext},
-        wire::{Message as _, SessionRow},
-    },
+use primer::internal::cluster::Stamp;
+use primer_sessions::{
+    take_over::{LocalSession, TakeoverAction, TakeoverContext},
+    wire::{Message as _, SessionRow},
 };
 
 use super::reconcile;

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{
-    Cluster,
-    session::{absences::Absences, packet_ids, pending_work::UnderReplicationAlarm},
-};
+use primer::internal::cluster::Cluster;
 use primer_core::commit::Refused;
+use primer_sessions::{absences::Absences, packet_ids, pending_work::UnderReplicationAlarm};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{

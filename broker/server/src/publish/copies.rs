@@ -8,7 +8,7 @@
 //!    of space, the local node first [holds the message instead](stand_in), and keeps offering it until the holders
 //!    have it.
 //!
-//! The decisions are made by [`primer::internal::cluster::session::admission`].
+//! The decisions are made by [`primer_sessions::admission`].
 
 use std::{
     ops::Range,
@@ -19,15 +19,7 @@ use std::{
 use primer::{
     drops::{Reason, reason_of},
     internal::{
-        cluster::{
-            Confirmation, NodeId, Receivers, UnderReplicated,
-            session::{
-                DeliveryPath, MessageId, Report, ReportPurpose,
-                admission::NOT_HELD,
-                bundles::{self, AddressedRange, Bundles, BurstSegment},
-                wire::{Addressee, Addressees, Notice, SessionReport},
-            },
-        },
+        cluster::{Confirmation, MessageId, NodeId, Receivers, UnderReplicated},
         storage::CommitId,
     },
 };
@@ -37,6 +29,12 @@ use primer_core::{
     row::Writer,
 };
 use primer_mqtt::codec::packet::QoS;
+use primer_sessions::{
+    DeliveryPath, Report, ReportPurpose,
+    admission::NOT_HELD,
+    bundles::{self, AddressedRange, Bundles, BurstSegment},
+    wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
+};
 
 use super::{
     batch::Batch,
@@ -46,7 +44,7 @@ use crate::{
     access,
     limits::BUNDLE_BYTES_MAX,
     publication::Burst,
-    replication::replicas,
+    replication::{replicas, send_notice},
     schema,
     session::{
         SessionState,
@@ -241,7 +239,7 @@ fn send_bundle(
 ) -> Arc<Confirmation> {
     let Some(cluster) = hub.plane.node.cluster() else { return Confirmation::of(0) };
     let short = batch.short(message.topic());
-    let sent = cluster.send_copy(node, message.clone(), &addressees, &mut batch.wakers);
+    let sent = cluster.send_copy(node, message.clone(), addressees.encode_to_vec(), &mut batch.wakers);
     let hub = Arc::clone(hub);
     let confirmation = Confirmation::of(1);
     let settled = Arc::clone(&confirmation);
@@ -320,7 +318,7 @@ fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
     let reports = addressees.all.iter().filter(|addressee| addressee.is_first).map(report).collect();
     if let Some(cluster) = plane.node.cluster() {
         // No acknowledgement depends on the confirmation.
-        let _ = cluster.send_notice(node, Notice { reports, ..Notice::default() });
+        let _ = send_notice(cluster, node, Notice { reports, ..Notice::default() });
     }
 }
 

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use primer::internal::{
-    cluster::{Audience, session::bundles::AddressedRange},
-    frontend::SubscriberKey,
-};
+use primer::internal::{cluster::Audience, frontend::SubscriberKey};
 use primer_core::trie::Subscribers;
 use primer_mqtt::codec::packet::QoS;
+use primer_sessions::bundles::AddressedRange;
 
 use super::{copies, fanout_check, to_session};
 use crate::{

@@ -6,20 +6,13 @@
 //!
 //! `cluster/arrivals.rs` then commits the batch and replies. The publisher's node enters at step 3 if it is a holder
 //! itself, and at step 2 if it stands in for one. The decisions are made by
-//! [`primer::internal::cluster::session::admission`].
+//! [`primer_sessions::admission`].
 
 use std::sync::Arc;
 
 use primer::{
     internal::{
-        cluster::{
-            last_values::Recipient,
-            session::{
-                DeliveryPath, MessageId,
-                admission::{Arrival, HoldResult, IntakeAction, StorageTarget},
-                wire::{Addressee, Addressees, Message as _},
-            },
-        },
+        cluster::{MessageId, last_values::Recipient},
         storage::Location,
     },
     limits::COPIES_DISK_PERCENT,
@@ -30,6 +23,11 @@ use primer_core::{
     message::Message,
 };
 use primer_mqtt::codec::packet::QoS;
+use primer_sessions::{
+    DeliveryPath,
+    admission::{Arrival, HoldResult, IntakeAction, StorageTarget},
+    wire::{Addressee, Addressees, Message as _},
+};
 
 use super::{batch::Batch, retained_in_cluster, to_session};
 use crate::{

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    internal::{
-        cluster::session::bundles::AddressedRange,
-        storage::{Location, Store},
-    },
+    internal::storage::{Location, Store},
 };
 use primer_core::{
     backlog::{BacklogBounds, OverflowPolicy},
@@ -18,6 +15,7 @@ use primer_mqtt::{
     codec::packet::QoS,
     session::{Delivery, Sent},
 };
+use primer_sessions::bundles::AddressedRange;
 
 use super::{batch::Batch, copies, to_queue::dead_letter};
 use crate::{

@@ -1,11 +1,13 @@
 //! Orders the `disconnected` and `connected` events of a client that moves between nodes.
 
-use primer::internal::cluster::{Confirmation, session::wire::Notice};
+use primer::internal::cluster::Confirmation;
+use primer_sessions::wire::Notice;
 use tokio::time::timeout;
 
 use super::rows::SessionRows;
 use crate::{
     limits::MOVE_TIMEOUT,
+    replication::send_notice,
     session::{
         hub::{Hub, Plane},
         replication_state::Replication,
@@ -17,7 +19,7 @@ pub(crate) async fn await_predecessor(plane: &Plane, replication: &Replication, 
     let Some(cluster) = plane.node.cluster() else { return };
     let notice = Notice { taken_over: Some(client_id.to_owned()), ..Notice::default() };
     let view = replication.view();
-    if let Some(answers) = Confirmation::all(view.others().map(|node| cluster.send_notice(node, notice.clone()))) {
+    if let Some(answers) = Confirmation::all(view.others().map(|node| send_notice(cluster, node, notice.clone()))) {
         // If a reply is late, `announce_disconnect` corrects the event order.
         let _ = timeout(MOVE_TIMEOUT, answers.wait()).await;
     }
@@ -34,7 +36,7 @@ pub(crate) fn announce_disconnect(hub: &Hub, client_id: &str) {
     received.then(move |_| {
         for node in others {
             // Nothing waits for an event.
-            let _ = cluster.send_notice(node, notice.clone());
+            let _ = send_notice(&cluster, node, notice.clone());
         }
     });
 }

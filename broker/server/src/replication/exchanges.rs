@@ -1,5 +1,5 @@
 //! A replicated session's open exchanges (MQTT 5.0, 4.3), which follow the client from node to node. The decisions are
-//! made by [`primer::internal::cluster::session::in_flight`].
+//! made by [`primer_sessions::in_flight`].
 //!
 //! No packet in a QoS 2 exchange reaches the client until the followers know about the exchange. Otherwise, a follower
 //! that takes over could deliver a message twice, or give a new message a packet identifier that the client mistakes
@@ -7,16 +7,13 @@
 //!
 //! *Orphans* are PUBRELs owed to a client whose current leader never received the PUBREC.
 
-use primer::internal::{
-    cluster::session::{
-        MessageId,
-        in_flight::ExchangeUpdate,
-        wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
-    },
-    storage::Change,
-};
+use primer::internal::{cluster::MessageId, storage::Change};
 use primer_core::{backlog::Position, time::SteadyTime};
 use primer_mqtt::codec::packet::{PacketId, QoS};
+use primer_sessions::{
+    in_flight::ExchangeUpdate,
+    wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
+};
 
 use crate::{
     limits::{PACKET_ID_SPREAD, PACKET_ID_STRIDE},

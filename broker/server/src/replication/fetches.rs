@@ -5,13 +5,7 @@ use std::{sync::Arc, task::Waker};
 use primer::{
     drops::Reason,
     internal::{
-        cluster::{
-            NodeId,
-            session::{
-                MessageId, MessageIdSet, ReportPurpose,
-                wire::{Addressee, Addressees, Notice},
-            },
-        },
+        cluster::{MessageId, MessageIdSet, NodeId},
         storage::{Loaded, QueueId, RangeSet},
     },
 };
@@ -19,11 +13,16 @@ use primer_core::{
     backlog::{Left, Position, Stub},
     message::Message,
 };
+use primer_sessions::{
+    ReportPurpose,
+    wire::{Addressee, Addressees, Message as _, Notice},
+};
 use tokio::sync::oneshot;
 
 use super::replicas;
 use crate::{
     limits::{FETCH_BYTES_MAX, FETCH_TRIES_MAX, REPLICA_TICK},
+    replication::send_notice,
     schema,
     session::{SessionState, SharedSession, delivery::Queued, hub::Hub},
 };
@@ -72,7 +71,7 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         last = Some(cluster.send_copy(
             to,
             message,
-            &Addressees { all, is_repair: true, user, ..Addressees::default() },
+            Addressees { all, is_repair: true, user, ..Addressees::default() }.encode_to_vec(),
             &mut wakers,
         ));
     }
@@ -84,7 +83,7 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let _ = last.wait().await;
     }
     // No acknowledgement depends on the confirmation.
-    let _ = cluster.send_notice(to, Notice { reports: vec![report], ..Notice::default() });
+    let _ = send_notice(cluster, to, Notice { reports: vec![report], ..Notice::default() });
 }
 
 /// A message that is ready to send to the requesting node.

@@ -10,3 +10,13 @@ pub(crate) mod exchanges;
 pub(crate) mod fetches;
 pub(crate) mod replicas;
 pub(crate) mod rows;
+
+use std::sync::Arc;
+
+use primer::internal::cluster::{Cluster, Confirmation, NodeId};
+use primer_sessions::wire::Notice;
+
+/// Sends a notice from this node. The receiver responds once it has applied the notice.
+pub(crate) fn send_notice(cluster: &Cluster, node: NodeId, notice: Notice) -> Arc<Confirmation> {
+    cluster.send(node, &Notice { from: cluster.node().0, ..notice })
+}

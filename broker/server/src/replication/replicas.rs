@@ -8,16 +8,7 @@ use std::sync::Arc;
 
 use primer::{
     internal::{
-        cluster::{
-            Confirmation, NodeId,
-            session::{
-                FetchMode, MessageId, MessageIdSet, Report, ReportPurpose, SessionReplica,
-                admission::DiskHealth,
-                claim, new_writer,
-                ownership::{MoveStage, Ownership},
-                wire::{Notice, SessionReport},
-            },
-        },
+        cluster::{Confirmation, MessageId, MessageIdSet, NodeId, new_writer},
         storage::Change,
     },
     limits::COPIES_DISK_PERCENT,
@@ -27,10 +18,18 @@ use primer_core::{
     backlog::{Left, OverflowPolicy, Position},
 };
 use primer_mqtt::{ReasonCode, session::Session};
+use primer_sessions::{
+    FetchMode, Report, ReportPurpose, SessionReplica,
+    admission::DiskHealth,
+    claim,
+    ownership::{MoveStage, Ownership},
+    wire::{Notice, SessionReport},
+};
 
 use super::exchanges;
 use crate::{
     limits::{EXPIRY_GRACE_MS, SCATTERED_RUNS_MIN},
+    replication::send_notice,
     schema::{self, ReplicaNote},
     session::{
         SessionState,
@@ -221,7 +220,7 @@ fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
     }
     for (node, report) in replica.messages.progress(&hub.replication.view()) {
         let reports = vec![encode(&hub.plane, state, &report)];
-        state.attachment.add_gate([cluster.send_notice(node, Notice { reports, ..Notice::default() })]);
+        state.attachment.add_gate([send_notice(cluster, node, Notice { reports, ..Notice::default() })]);
     }
 }
 

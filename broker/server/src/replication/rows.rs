@@ -10,16 +10,15 @@
 use std::sync::Arc;
 
 use parking_lot::ReentrantMutexGuard;
-use primer::internal::cluster::{
-    Cluster, Confirmation, NodeId, Stamp,
-    session::{
-        claim,
-        ownership::{self, subscription_row},
-        wire::{Message as _, Notice, SessionRow, UrgentRow},
-    },
+use primer::internal::cluster::{Cluster, Confirmation, NodeId, Stamp};
+use primer_sessions::{
+    claim,
+    ownership::{self, subscription_row},
+    wire::{Message as _, Notice, SessionRow, UrgentRow},
 };
 
 use crate::{
+    replication::send_notice,
     schema::{self, subscription_key},
     session::{SessionState, SharedSession, hub::Hub},
 };
@@ -211,7 +210,7 @@ impl<'h> SessionRows<'h> {
         };
         let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };
         let view = self.hub.replication.view();
-        let answers = view.others().map(|node| self.cluster.send_notice(node, notice.clone()));
+        let answers = view.others().map(|node| send_notice(self.cluster, node, notice.clone()));
         Confirmation::all(answers.chain(self.cluster.routes_known()))
     }
 }

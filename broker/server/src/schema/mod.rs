@@ -47,7 +47,7 @@ mod will;
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::{Stamp, session::MessageId},
+    cluster::{MessageId, Stamp},
     frontend::NodeStorage,
     storage::LoadedMessage,
 };

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::session::MessageId,
+    cluster::MessageId,
     storage::{Location, Ticket},
 };
 use primer_core::{

@@ -15,16 +15,16 @@ use primer::{
     Node,
     internal::{
         cluster::{
-            Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId,
+            Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId, View,
             last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
             retained::RetainedWills,
-            session::{View, pending_work::PendingWork, wills::UnconfirmedWills},
         },
         frontend::Clock,
         storage::CommitId,
     },
 };
 use primer_core::message::Message;
+use primer_sessions::{pending_work::PendingWork, wills::UnconfirmedWills};
 use tokio::sync::{Notify, Semaphore};
 
 use super::retained_notes::RetainedNotes;

@@ -25,7 +25,7 @@ use std::{sync::Arc, task::Waker};
 use primer::{
     drops::Reason,
     internal::{
-        cluster::{Stamp, last_values::Recipient, session::admission::Dropped},
+        cluster::{Stamp, last_values::Recipient},
         storage::{self, Change, CommitId, Location},
     },
 };
@@ -38,6 +38,7 @@ use primer_mqtt::{
     codec::packet::{Packet, PacketId, QoS},
     session::{Sent, Session, SessionStep, Terms},
 };
+use primer_sessions::admission::Dropped;
 
 use self::{
     active::{ActiveSession, ActiveSlot},

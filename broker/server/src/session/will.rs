@@ -6,20 +6,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use parking_lot::Mutex;
 use primer::{
     drops::reason_of,
-    internal::{
-        cluster::{
-            Stamp,
-            session::{claim, wire::SessionRow},
-        },
-        frontend::SubscriberKey,
-        storage::QueueId,
-    },
+    internal::{cluster::Stamp, frontend::SubscriberKey, storage::QueueId},
 };
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},
 };
 use primer_mqtt::codec::packet::{self, QoS};
+use primer_sessions::{claim, wire::SessionRow};
 
 use super::hub::{Hub, Plane};
 use crate::{

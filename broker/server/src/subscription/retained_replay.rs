@@ -9,7 +9,7 @@ use std::sync::Arc;
 use primer::{
     drops::Reason,
     internal::{
-        cluster::session::MessageId,
+        cluster::MessageId,
         frontend::{RetainedMessage, RetainedPage},
         storage::{Destinations, Draft, Location, Ticket},
     },

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use primer::internal::{cluster::session::claim, storage::Move};
+use primer::internal::storage::Move;
+use primer_sessions::claim;
 
 use super::in_cluster;
 use crate::{

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, NodeId, session::Candidate};
+use primer::internal::cluster::{Candidate, Cluster, NodeId};
 use prost::Message;
 
 use super::{due, in_cluster};

@@ -3,17 +3,15 @@
 use std::sync::Arc;
 
 use primer::internal::{
-    cluster::{
-        Confirmation, Stamp,
-        session::{
-            claim,
-            wills::{self, UnconfirmedWill, WillRelease},
-        },
-    },
+    cluster::{Confirmation, Stamp},
     frontend::NodeStorage,
     storage::CommitId,
 };
 use primer_core::commit::Durable as _;
+use primer_sessions::{
+    claim,
+    wills::{self, UnconfirmedWill, WillRelease},
+};
 
 use super::due;
 use crate::{

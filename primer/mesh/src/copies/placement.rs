@@ -100,7 +100,8 @@ impl View {
 
     /// Returns the nodes that a large backlog may be copied to: those that would be chosen if the absent and restarting
     /// nodes were back. If none of them is available to keep the backlog, falls back to the current choice.
-    pub(crate) fn backlog_holders(&self, name: &str, leader: Option<NodeId>, copies: usize) -> Vec<NodeId> {
+    #[must_use]
+    pub fn backlog_holders(&self, name: &str, leader: Option<NodeId>, copies: usize) -> Vec<NodeId> {
         let choice_in = |view: &Self| view.choose(name, leader.and_then(|leader| view.get(leader)), copies);
         let expects_return = !self.absent.is_empty() || self.nodes.iter().any(|candidate| candidate.is_restarting);
         // A drain is waiting for these copies, so they must not be delayed.
@@ -140,7 +141,8 @@ impl View {
     }
 
     /// Returns a checksum over the given nodes, their order and their terms.
-    pub(crate) fn checksum(&self, nodes: &[NodeId]) -> u32 {
+    #[must_use]
+    pub fn checksum(&self, nodes: &[NodeId]) -> u32 {
         let all =
             nodes.iter().filter_map(|node| self.get(*node)).flat_map(|candidate| [candidate.node.0, candidate.term]);
         (all.fold(1, |sum, number| mix(mix(sum) ^ number)) >> 32) as u32

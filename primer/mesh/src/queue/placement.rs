@@ -15,7 +15,7 @@ use std::{borrow::Cow, collections::BTreeSet};
 use crate::{
     copies::placement::{Candidate, View},
     id::NodeId,
-    session::MessageId,
+    message_id::MessageId,
 };
 
 /// One node's choice of holders.

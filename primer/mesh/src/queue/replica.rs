@@ -19,7 +19,7 @@ use crate::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
         PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_TIMEOUT_MS,
     },
-    session::{MessageId, MessageIdSet},
+    message_id::{MessageId, MessageIdSet},
 };
 
 /// The result of a merge, which the host applies to its queue. The host also adds any missing groups and updates the
@@ -98,7 +98,7 @@ pub struct QueueReplica<W> {
 }
 
 impl<W> QueueReplica<W> {
-    /// Creates an empty replica. `writer` comes from [`new_writer`](crate::session::new_writer), and must be nonzero
+    /// Creates an empty replica. `writer` comes from [`new_writer`](crate::message_id::new_writer), and must be nonzero
     /// and never reused.
     #[must_use]
     pub fn new(writer: u64) -> Self {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use primer_core::time::ClusterTime;
 use prost::Message;
 
-use crate::{id::NodeId, session::MessageIdSet};
+use crate::{id::NodeId, message_id::MessageIdSet};
 
 /// The node that holds a role. The highest term wins, and term 0 means that no node holds the role.
 ///

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     id::NodeId,
     limits::{BACKLOG_TIMEOUT_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_TIMEOUT_MS, WINDOW_BYTES_MAX},
-    session::MessageIdSet,
+    message_id::MessageIdSet,
 };
 
 /// A stream's progress, covering all changes before `wait` and all messages before `position`.

@@ -9,7 +9,7 @@ pub use prost::{
 };
 
 use super::summary::Summary;
-use crate::session::MessageIdSet;
+use crate::message_id::MessageIdSet;
 
 /// A message from one node to another. Packets arrive exactly once and in order while both processes are running.
 #[derive(Clone, PartialEq, Eq, Message)]

@@ -15,7 +15,6 @@ mod gossip;
 mod logs;
 mod network;
 mod queues;
-mod replicas;
 mod seeds;
 mod world;
 

@@ -45,10 +45,7 @@ use primer_mesh::{
         forwards::Parcel,
     },
     log::wire::Bytes,
-    session::{
-        claim,
-        wire::{Addressees, Message as _, Notice},
-    },
+    table::claim,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -71,6 +68,8 @@ use crate::{clock::Clock, store::NodeStorage, system::random, watched::Watched};
 pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::Request,
+    copies::placement::{Candidate, View},
+    copies::redundancy::UnderReplicated,
     delivery,
     id::Stamp,
     limits::{CLOCKS_APART_MS, HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
@@ -84,9 +83,9 @@ pub use primer_mesh::{
     },
     log::LogMember,
     membership::Membership,
+    message_id::{MessageId, MessageIdSet, Runs, new_writer},
     retained::{self, last_values},
     routes::{Audience, DeliveryScope, RouteInterest},
-    session::{self, admission::UnderReplicated},
     wall_clock::Skew,
 };
 
@@ -560,26 +559,20 @@ impl Cluster {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
     }
 
-    /// Sends a copy of a message to one node, where it arrives with `addressees` in its [`Audience`]. The confirmation
+    /// Sends a copy of a message to one node, where it arrives with the encoded `addressees` in its [`Audience`]. The confirmation
     /// is [unanswered](Confirmation::then) if the node is or goes silent, though the copy may still arrive later. The
     /// caller must wake `wakers`.
     pub fn send_copy(
         &self,
         node: NodeId,
         message: Message,
-        addressees: &Addressees,
+        addressees: Vec<u8>,
         wakers: &mut Vec<Waker>,
     ) -> Arc<Confirmation> {
-        let addressees = addressees.encode_to_vec();
         let bytes = message.len() + addressees.len();
         let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
         let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
         self.0.act(wakers, |endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
-    }
-
-    /// Sends a notice from this node. The receiver responds once it has applied the notice.
-    pub fn send_notice(&self, node: NodeId, notice: Notice) -> Arc<Confirmation> {
-        self.send(node, &Notice { from: self.node().0, ..notice })
     }
 
     /// Notifies all nodes of whether the local node is draining. A restart clears this state. A witness is always

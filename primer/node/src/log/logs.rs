@@ -11,16 +11,13 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer_core::{address::Start, trie::Trie};
-use primer_mesh::{
-    log::{
-        Amendment, GROUP, Generations, Reach, appending,
-        last_index::{Place, TopicSelection},
-        limits::BLOCKED_MS,
-        query::{Answer, Frame, Page, Query, Status, fault},
-        search::{RecordSearch, RecordSearchResult},
-        wire::{Bytes, Directory, Entry, Incarnation, Layout, LogId, Packet, Progress, Put},
-    },
-    session::wire::Message as _,
+use primer_mesh::log::{
+    Amendment, GROUP, Generations, Reach, appending,
+    last_index::{Place, TopicSelection},
+    limits::BLOCKED_MS,
+    query::{Answer, Frame, Page, Query, Status, fault},
+    search::{RecordSearch, RecordSearchResult},
+    wire::{Bytes, Directory, Entry, Incarnation, Layout, LogId, Message as _, Packet, Progress, Put},
 };
 use tokio::{
     sync::{Notify, oneshot},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer_mesh::{log::query::Frame, session::wire::Message as _};
+use primer_mesh::log::{query::Frame, wire::Message as _};
 
 use super::{host::LogHost, logs::Input};
 

@@ -5,8 +5,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use primer_core::address::REPLY;
 use primer_mesh::{
+    delivery::NOT_HELD_CODE,
     link::endpoint::content::{KEYED, QUEUE_DEFINITIONS, TABLES},
-    session::admission::NOT_HELD_CODE,
 };
 
 use super::{Node, members::Members, parts::NodeParts};

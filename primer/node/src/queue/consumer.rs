@@ -12,7 +12,7 @@ use futures_core::Stream;
 use primer_core::queue::{
     Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, StaleLease, Verdict, name::OF_RULES,
 };
-use primer_mesh::{id::NodeId, session::MessageId};
+use primer_mesh::{id::NodeId, message_id::MessageId};
 
 use super::{
     DeadLetter,

@@ -31,7 +31,7 @@ use primer_core::{
     queue::{GroupId, GroupOptions, IdleGroup, Mode, Order},
     time::SteadyTime,
 };
-use primer_mesh::session::MessageId;
+use primer_mesh::message_id::MessageId;
 use prost::Message as _;
 
 use crate::{

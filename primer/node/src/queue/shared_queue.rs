@@ -30,12 +30,12 @@ use primer_core::{
 };
 use primer_mesh::{
     id::NodeId,
+    message_id::{MessageId, new_writer},
     queue::{
         Summary,
         replicated::{Arrival, CopyAdmission, Loaded, UnsentCopy},
         wire::{Part, QueueMessage},
     },
-    session::{MessageId, new_writer},
 };
 use primer_sets::Bitmap;
 

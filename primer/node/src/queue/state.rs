@@ -21,12 +21,12 @@ use primer_core::{
 };
 use primer_mesh::{
     id::NodeId,
+    message_id::MessageId,
     queue::{
         Changes, Summary,
         replicated::{RecoveredReplica, ReplicationOutcome, SummaryEntry, group_change::GroupChange, stats::count},
         wire::{self, Part, QueueStats},
     },
-    session::MessageId,
 };
 
 use super::{

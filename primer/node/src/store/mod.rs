@@ -15,7 +15,7 @@ use primer_core::{
     message::advanced_deadline,
     time::SteadyTime,
 };
-use primer_mesh::{disk_stall::StallDetector, session::MessageId};
+use primer_mesh::{disk_stall::StallDetector, message_id::MessageId};
 use primer_storage::{EvictionTerms, Refusal};
 
 use crate::{

@@ -4,7 +4,6 @@
 use std::sync::{Arc, Weak};
 
 use primer::internal::{
-    cluster::session::admission::DiskHealth,
     frontend::NodeStorage,
     storage::{Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId, Store},
 };
@@ -13,6 +12,7 @@ use primer_core::{
     commit::Refused,
     pending::{Pending, ResolvedCommit},
 };
+use primer_sessions::admission::DiskHealth;
 
 use crate::{
     schema,

@@ -3,15 +3,7 @@
 use std::{mem::take, sync::Arc};
 
 use primer::internal::{
-    cluster::{
-        NodeId,
-        session::{
-            MessageId, MessageIdSet, ReplicaStub, SessionReplica,
-            in_flight::ExchangeReplica,
-            ownership::Ownership,
-            wire::{Message as _, Runs},
-        },
-    },
+    cluster::{MessageId, MessageIdSet, NodeId, Runs},
     storage::Change,
 };
 use primer_core::{
@@ -21,6 +13,9 @@ use primer_core::{
 use primer_mqtt::{
     codec::packet::{PacketId, QoS},
     session::Session,
+};
+use primer_sessions::{
+    ReplicaStub, SessionReplica, in_flight::ExchangeReplica, ownership::Ownership, wire::Message as _,
 };
 
 use super::durable::DurableSession;

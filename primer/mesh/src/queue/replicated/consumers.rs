@@ -7,7 +7,7 @@ use std::{
 
 use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Verdict};
 
-use crate::{id::NodeId, queue::wire, session::MessageId};
+use crate::{id::NodeId, message_id::MessageId, queue::wire};
 
 /// Where the host collects the deliveries for one consumer.
 pub trait Inbox<C> {

@@ -5,7 +5,7 @@ use primer_core::{
     time::SteadyTime,
 };
 
-use crate::{queue::Changes, session::MessageId};
+use crate::{message_id::MessageId, queue::Changes};
 
 /// The first message that [`ReplicatedQueue::send_copies`](super::ReplicatedQueue::send_copies) could not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

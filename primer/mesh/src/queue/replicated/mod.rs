@@ -51,7 +51,7 @@ use crate::{
         SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS,
     },
     membership::Membership,
-    session::MessageId,
+    message_id::MessageId,
 };
 
 /// A message that can be stored in a replicated queue.

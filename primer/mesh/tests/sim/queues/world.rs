@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_core::{queue::Role, time::ClusterTime};
 use primer_mesh::{
+    copies::placement::{Candidate, View},
     id::NodeId,
     limits::PAGE_BYTES_MAX,
+    message_id::{MessageId, new_writer},
     queue::{MessageLookup, QueueReplica, Summary, wire::Update},
-    session::{Candidate, MessageId, View, new_writer},
 };
 use primer_random::Random;
 

@@ -2,8 +2,8 @@
 
 use primer_mesh::{
     link::wire::Content as _,
+    message_id::MessageId,
     queue::wire::{Bytes, BytesMut, QueueMessage},
-    session::MessageId,
 };
 
 use crate::{

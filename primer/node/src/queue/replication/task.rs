@@ -9,12 +9,12 @@ use std::{
 
 use primer_core::commit::Refused;
 use primer_mesh::{
+    copies::placement::View,
     limits::QUEUES_PER_TURN_MAX,
     queue::{
         schedule::{QueueSchedule, RemainingWork},
         wire::{Packet, Part},
     },
-    session::View,
 };
 
 use super::{

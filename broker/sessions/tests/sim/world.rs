@@ -3,13 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_mesh::{
+    copies::{placement::Candidate, redundancy::UnderReplicated},
     id::NodeId,
-    session::{
-        Candidate, DeliveryPath, MessageId, Report, ReportPurpose,
-        admission::{AddressedMessage, UnderReplicated},
-    },
+    message_id::MessageId,
 };
 use primer_random::Random;
+use primer_sessions::{DeliveryPath, Report, ReportPurpose, admission::AddressedMessage};
 
 use super::node::{Content, Node, Stored};
 

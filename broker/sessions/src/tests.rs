@@ -1,8 +1,12 @@
 use primer_core::time::ClusterTime;
+use primer_mesh::{
+    copies::placement::Candidate,
+    message_id::{Runs, new_writer},
+};
 use proptest::prelude::*;
 
 use super::{
-    wire::{Message as _, Runs, SessionReport},
+    wire::{Message as _, SessionReport},
     *,
 };
 use crate::limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_TIMEOUT_MS, PARKING_DISTANCE};

@@ -10,9 +10,9 @@ mod tests;
 use std::cmp::Ordering;
 
 use primer_core::time::ClusterTime;
+use primer_mesh::id::{NodeId, Stamp};
 
 use super::{View, claim, wire::SessionRow};
-use crate::id::{NodeId, Stamp};
 
 /// What one node knows about a persistent session's leader and connection.
 #[derive(Debug, Clone)]

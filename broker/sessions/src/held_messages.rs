@@ -1,8 +1,7 @@
 //! The messages that a replica holds, indexed by their position in the host's queue and by ID.
 
+use primer_mesh::message_id::{MessageId, MessageIdSet};
 use primer_sets::{RangeSet, RunMap};
-
-use super::message_ids::{MessageId, MessageIdSet};
 
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {

@@ -5,7 +5,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::{id::NodeId, link::endpoint::Peer};
+use primer_mesh::{id::NodeId, link::endpoint::Peer};
 
 /// Returns the identifiers that the local node may assign.
 #[must_use]

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use super::View;
-use crate::{
+use primer_mesh::{
     id::NodeId,
-    limits::{HEAL_TIMEOUT_MS, QUIET_MS, REPORTED_ABSENCE_MS},
+    limits::{HEAL_TIMEOUT_MS, QUIET_MS},
 };
+
+use super::View;
+use crate::limits::REPORTED_ABSENCE_MS;
 
 /// The nodes that are absent or have just returned. `S` is a snapshot of the host's counters.
 #[derive(Debug)]
@@ -81,7 +83,7 @@ impl<S: Clone> Absences<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::Candidate;
+    use primer_mesh::copies::placement::Candidate;
 
     #[test]
     fn only_long_absence_is_reported_with_prior_counters() {

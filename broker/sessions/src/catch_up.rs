@@ -2,15 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use primer_mesh::{
+    id::NodeId,
+    message_id::{MessageId, MessageIdSet},
+};
+
 use super::{
     View,
-    message_ids::{MessageId, MessageIdSet},
     report::{Report, ReportPurpose},
 };
-use crate::{
-    id::NodeId,
-    limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_GRACE_MS, GAP_TIMEOUT_MS},
-};
+use crate::limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_GRACE_MS, GAP_TIMEOUT_MS};
 
 /// The state of one catch-up.
 #[derive(Debug, Default)]

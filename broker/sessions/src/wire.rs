@@ -2,18 +2,13 @@
 //! carry it.
 
 use primer_core::{row::Reader, time::ClusterTime};
-use primer_sets::Bitmap;
-use prost::{
-    DecodeError,
-    bytes::{Buf, BufMut},
-    encoding::{DecodeContext, WireType},
-};
-
-use super::{
-    message_ids::{MessageId, MessageIdSet},
-    report::{Report, ReportPurpose},
+use primer_mesh::{
+    channel::Request,
+    message_id::{MessageIdSet, Runs},
 };
 pub use prost::Message;
+
+use super::report::{Report, ReportPurpose};
 
 /// The row for a persistent session, or for the will of a non-persistent one.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -146,6 +141,19 @@ pub struct Notice {
     pub disconnected: Option<String>,
 }
 
+/// The response is sent once the notice has been applied.
+impl Request for Notice {
+    const CHANNEL: &'static str = "$cluster/sessions";
+
+    fn to_bytes(&self) -> Vec<u8> {
+        self.encode_to_vec()
+    }
+
+    fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        Self::decode(bytes).ok()
+    }
+}
+
 /// A row that a client is waiting for.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct UrgentRow {
@@ -182,30 +190,6 @@ pub struct SessionReport {
     held: Option<Runs>,
     #[prost(message, optional, tag = "8")]
     missing: Option<Runs>,
-}
-
-/// The wire encoding of a [`MessageIdSet`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub struct Runs {
-    /// Three numbers per run: the writer, the first number, and the count of additional numbers.
-    #[prost(uint64, repeated, tag = "1")]
-    pub(super) numbers: Vec<u64>,
-    /// Runs with many holes.
-    #[prost(message, repeated, tag = "2")]
-    pub(super) bitmaps: Vec<SparseRun>,
-}
-
-/// One writer's message IDs, encoded as by [`Bitmap::to_parts`].
-#[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct SparseRun {
-    #[prost(uint64, tag = "1")]
-    writer: u64,
-    #[prost(uint64, tag = "2")]
-    first: u64,
-    #[prost(uint64, tag = "3")]
-    width: u64,
-    #[prost(bytes = "vec", tag = "4")]
-    bits: Vec<u8>,
 }
 
 /// The open exchanges between a client and its leader (MQTT 5.0, 4.3). The highest claim and version win.
@@ -323,60 +307,5 @@ impl Exchanges {
     #[must_use]
     pub fn has_exactly_once(&self) -> bool {
         !self.released.is_empty() || !self.received.is_empty() || self.sent.iter().any(|sent| sent.is_exactly_once)
-    }
-}
-
-impl From<&MessageIdSet> for Runs {
-    fn from(set: &MessageIdSet) -> Self {
-        let mut runs = Self::default();
-        for (MessageId { writer, .. }, numbers) in set.pieces() {
-            match numbers.to_parts() {
-                (first, width, bits) if bits.is_empty() => runs.numbers.extend([writer, first, width - 1]),
-                (first, width, bits) => runs.bitmaps.push(SparseRun { writer, first, width, bits }),
-            }
-        }
-        runs
-    }
-}
-
-impl From<&Runs> for MessageIdSet {
-    fn from(runs: &Runs) -> Self {
-        let mut set = Self::default();
-        for &[writer, number, more] in runs.numbers.as_chunks().0 {
-            set.insert_run(MessageId { writer, number }, number.saturating_add(more));
-        }
-        for SparseRun { writer, first, width, bits } in &runs.bitmaps {
-            let numbers = Bitmap::from_parts(*first, *width, bits).unwrap_or_default();
-            set.insert_bitmap(MessageId { writer: *writer, number: 0 }, &numbers);
-        }
-        set
-    }
-}
-
-/// A set is encoded as [`Runs`].
-impl Message for MessageIdSet {
-    fn encode_raw(&self, out: &mut impl BufMut) {
-        Runs::from(self).encode_raw(out);
-    }
-
-    fn merge_field(
-        &mut self,
-        tag: u32,
-        kind: WireType,
-        bytes: &mut impl Buf,
-        context: DecodeContext,
-    ) -> Result<(), DecodeError> {
-        let mut runs = Runs::default();
-        runs.merge_field(tag, kind, bytes, context)?;
-        self.add(&Self::from(&runs));
-        Ok(())
-    }
-
-    fn encoded_len(&self) -> usize {
-        Runs::from(self).encoded_len()
-    }
-
-    fn clear(&mut self) {
-        *self = Self::default();
     }
 }

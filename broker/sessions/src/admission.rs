@@ -12,14 +12,9 @@
 use primer_core::commit::Refused;
 
 use super::{DeliveryPath, MessageId};
-pub use crate::copies::redundancy::UnderReplicated;
-use crate::id::NodeId;
+use primer_mesh::{copies::redundancy::UnderReplicated, delivery::NOT_HELD_CODE, id::NodeId};
 
-/// The response from a holder that does not know the session yet or has no space for a copy. This is not a PUBACK
-/// reason code.
-pub const NOT_HELD_CODE: u8 = 0x11;
-
-/// The same response, as a rejection.
+/// The rejection from a holder that does not know the session yet or has no space for a copy.
 pub const NOT_HELD: Refused = Refused::ByNode(NOT_HELD_CODE);
 
 /// A new message on the publisher's node, with its holders.

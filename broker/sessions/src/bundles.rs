@@ -7,8 +7,9 @@ use std::{
     ops::Range,
 };
 
+use primer_mesh::id::NodeId;
+
 use super::{MessageId, admission::AddressedMessage, wire::Addressee};
-use crate::id::NodeId;
 
 /// Consecutive publishes in a burst that one session receives on one holder.
 #[derive(Debug)]

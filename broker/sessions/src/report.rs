@@ -1,6 +1,6 @@
 //! Reports exchanged between a session's replicas.
 
-use super::message_ids::MessageIdSet;
+use primer_mesh::message_id::MessageIdSet;
 
 /// A replica's state, as reported to another replica. Late and duplicate reports are harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]

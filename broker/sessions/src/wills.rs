@@ -6,8 +6,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use primer_mesh::id::{NodeId, Stamp};
+
 use super::{View, claim, ownership::Ownership, wire::SessionRow};
-use crate::id::{NodeId, Stamp};
 
 /// A will that has been published but not confirmed. `A` represents the responses that it is waiting for.
 #[derive(Debug)]

@@ -11,10 +11,9 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use super::{
-    held_messages::HeldMessages,
-    message_ids::{MessageId, MessageIdSet},
-};
+use primer_mesh::message_id::{MessageId, MessageIdSet};
+
+use super::held_messages::HeldMessages;
 use crate::limits::PARKING_DISTANCE;
 
 /// Tracks the messages that the client has not received yet.

@@ -9,6 +9,8 @@
 //! The host keeps the messages in a queue and only passes in their positions. The replica decides where each message
 //! goes and which one the client receives next (docs/design/replication.md#ordering).
 
+#![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
+
 pub mod absences;
 pub mod admission;
 pub mod bundles;
@@ -17,7 +19,7 @@ pub mod claim;
 mod gaps;
 mod held_messages;
 pub mod in_flight;
-mod message_ids;
+mod limits;
 pub mod ownership;
 pub mod packet_ids;
 pub mod pending_work;
@@ -31,6 +33,12 @@ pub mod wire;
 use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::commit::Refused;
+use primer_mesh::{
+    copies::{placement::View, redundancy::UnderReplicated},
+    id::NodeId,
+    limits::LARGE_BACKLOG_MESSAGES,
+    message_id::{MessageId, MessageIdSet},
+};
 
 use self::{
     admission::{AddressedMessage, Arrival, Dropped, IntakeAction},
@@ -40,16 +48,10 @@ use self::{
     send_order::SendOrder,
 };
 pub use self::{
-    message_ids::{MessageId, MessageIdSet, new_writer},
     report::{Report, ReportPurpose},
     send_order::in_sending_order,
 };
-pub use crate::copies::placement::{Candidate, View};
-use crate::{
-    copies::redundancy::UnderReplicated,
-    id::NodeId,
-    limits::{DONE_RUNS_MAX, HELD_BACK_BYTES, LARGE_BACKLOG_MESSAGES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX},
-};
+use crate::limits::{DONE_RUNS_MAX, HELD_BACK_BYTES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX};
 
 /// How a message reaches a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,10 +1,12 @@
 //! Tests for message admission.
 
-use super::*;
-use crate::{
-    limits::PARKING_DISTANCE,
-    session::{Candidate, MessageIdSet, SessionReplica, View},
+use primer_mesh::{
+    copies::placement::{Candidate, View},
+    message_id::MessageIdSet,
 };
+
+use super::*;
+use crate::{SessionReplica, limits::PARKING_DISTANCE};
 
 const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);

@@ -9,8 +9,9 @@
 //! CONNECT and to a revision by the node that made the claim, and a leader that still has the connection reclaims the
 //! row.
 
-use super::{Candidate, View, wire::SessionRow};
-use crate::id::NodeId;
+use primer_mesh::{copies::placement::Candidate, id::NodeId};
+
+use super::{View, wire::SessionRow};
 
 /// A session as seen by one node.
 #[derive(Debug, Clone, Copy)]
@@ -108,7 +109,7 @@ impl<L: Fn(NodeId) -> u64> TakeoverContext<'_, L> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::session::Candidate;
+    use primer_mesh::copies::placement::Candidate;
 
     const LOST_AT_MS: u64 = 3_000;
 

@@ -1,7 +1,11 @@
 //! Simulates a replicated session. The replicas and views are real; the queue, disk and network are modeled.
 //! `PRIMER_SEEDS=N` runs N seeds of each scenario.
 
+#![expect(clippy::disallowed_methods, clippy::disallowed_macros, reason = "the simulator is not a state machine")]
+
 mod node;
+#[path = "../../../../primer/mesh/tests/sim/seeds.rs"]
+mod seeds;
 mod world;
 
 use std::panic::catch_unwind;

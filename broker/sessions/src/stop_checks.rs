@@ -1,7 +1,8 @@
 //! Objections to stopping a node: the ways in which a stop could lose acknowledged messages.
 
+use primer_mesh::link::endpoint::Peer;
+
 use super::View;
-use crate::link::endpoint::Peer;
 
 /// A reason not to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

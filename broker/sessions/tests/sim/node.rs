@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 
 use primer_mesh::{
+    copies::placement::View,
     id::NodeId,
-    session::{DeliveryPath, MessageId, MessageIdSet, SessionReplica, View},
+    message_id::{MessageId, MessageIdSet},
 };
+use primer_sessions::{DeliveryPath, SessionReplica};
 
 /// A message: its publisher's node and its number among all messages.
 pub(super) type Content = (usize, u64);

@@ -6,10 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{
-    View,
-    message_ids::{MessageId, MessageIdSet},
-};
+use primer_mesh::message_id::{MessageId, MessageIdSet};
+
+use super::View;
 use crate::limits::DONE_RUNS_MAX;
 
 /// What is known about missing messages.

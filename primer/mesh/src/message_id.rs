@@ -5,6 +5,11 @@
 
 use primer_core::time::ClusterTime;
 use primer_sets::{Bitmap, Numbered, RangeSet};
+use prost::{
+    DecodeError, Message,
+    bytes::{Buf, BufMut},
+    encoding::{DecodeContext, WireType},
+};
 
 use crate::id::NodeId;
 
@@ -67,11 +72,13 @@ impl MessageId {
     }
 
     /// Returns true if both messages were published on the same node, by any of its processes.
-    pub(super) const fn is_from_same_node(self, other: Self) -> bool {
+    pub const fn is_from_same_node(self, other: Self) -> bool {
         (self.writer ^ other.writer) & NODE_BITS == 0
     }
 
-    pub(super) const fn with(self, number: u64) -> Self {
+    /// Returns the ID with the same writer and another number.
+    #[must_use]
+    pub const fn with(self, number: u64) -> Self {
         Self { writer: self.writer, number }
     }
 }
@@ -109,12 +116,13 @@ impl MessageIdSet {
         self.0.insert_bitmap(scope, numbers);
     }
 
-    pub(super) fn remove_run(&mut self, first: MessageId, last: u64) {
+    /// Removes the IDs from `first` through the number `last` of the same writer.
+    pub fn remove_run(&mut self, first: MessageId, last: u64) {
         self.0.remove(first, last);
     }
 
     /// Removes the lowest runs until at most `runs_max` are left.
-    pub(super) fn keep_last(&mut self, runs_max: usize) {
+    pub fn keep_last(&mut self, runs_max: usize) {
         let lowest: Vec<_> = self.runs().take(self.run_count().saturating_sub(runs_max)).collect();
         lowest.into_iter().for_each(|(first, last)| self.remove_run(first, last));
     }
@@ -169,7 +177,7 @@ impl MessageIdSet {
 
     /// Returns the subset of `numbers` that the set contains for `scope`'s writer. The bitmap must not be wider than
     /// [`Bitmap::WIDTH_MAX`].
-    pub(crate) fn numbers_among(&self, scope: MessageId, numbers: &Bitmap) -> Bitmap {
+    pub fn numbers_among(&self, scope: MessageId, numbers: &Bitmap) -> Bitmap {
         self.0.intersection_in(scope, numbers)
     }
 
@@ -198,13 +206,92 @@ impl MessageIdSet {
 
     /// Returns the numbers as they are stored, in ascending order: bitmaps, each paired with an ID that identifies its
     /// writer.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (MessageId, Bitmap)> {
+    pub fn pieces(&self) -> impl Iterator<Item = (MessageId, Bitmap)> {
         self.0.pieces()
     }
 
     /// Returns the same writer's last run that starts at or before `message_id`.
-    pub(super) fn run_up_to(&self, message_id: MessageId) -> Option<(MessageId, u64)> {
+    pub fn run_up_to(&self, message_id: MessageId) -> Option<(MessageId, u64)> {
         self.0.run_up_to(message_id)
+    }
+}
+
+/// The wire encoding of a [`MessageIdSet`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Runs {
+    /// Three numbers per run: the writer, the first number, and the count of additional numbers.
+    #[prost(uint64, repeated, tag = "1")]
+    pub numbers: Vec<u64>,
+    /// Runs with many holes.
+    #[prost(message, repeated, tag = "2")]
+    pub bitmaps: Vec<SparseRun>,
+}
+
+/// One writer's message IDs, encoded as by [`Bitmap::to_parts`].
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SparseRun {
+    #[prost(uint64, tag = "1")]
+    writer: u64,
+    #[prost(uint64, tag = "2")]
+    first: u64,
+    #[prost(uint64, tag = "3")]
+    width: u64,
+    #[prost(bytes = "vec", tag = "4")]
+    bits: Vec<u8>,
+}
+
+impl From<&MessageIdSet> for Runs {
+    fn from(set: &MessageIdSet) -> Self {
+        let mut runs = Self::default();
+        for (MessageId { writer, .. }, numbers) in set.pieces() {
+            match numbers.to_parts() {
+                (first, width, bits) if bits.is_empty() => runs.numbers.extend([writer, first, width - 1]),
+                (first, width, bits) => runs.bitmaps.push(SparseRun { writer, first, width, bits }),
+            }
+        }
+        runs
+    }
+}
+
+impl From<&Runs> for MessageIdSet {
+    fn from(runs: &Runs) -> Self {
+        let mut set = Self::default();
+        for &[writer, number, more] in runs.numbers.as_chunks().0 {
+            set.insert_run(MessageId { writer, number }, number.saturating_add(more));
+        }
+        for SparseRun { writer, first, width, bits } in &runs.bitmaps {
+            let numbers = Bitmap::from_parts(*first, *width, bits).unwrap_or_default();
+            set.insert_bitmap(MessageId { writer: *writer, number: 0 }, &numbers);
+        }
+        set
+    }
+}
+
+/// A set is encoded as [`Runs`].
+impl Message for MessageIdSet {
+    fn encode_raw(&self, out: &mut impl BufMut) {
+        Runs::from(self).encode_raw(out);
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        bytes: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        let mut runs = Runs::default();
+        runs.merge_field(tag, kind, bytes, context)?;
+        self.add(&Self::from(&runs));
+        Ok(())
+    }
+
+    fn encoded_len(&self) -> usize {
+        Runs::from(self).encoded_len()
+    }
+
+    fn clear(&mut self) {
+        *self = Self::default();
     }
 }
 
