@@ -60,10 +60,10 @@ impl Bench {
         let letter = Letter { message: Message::new(&parts), key: None };
         let mut queue = Queue::new(TERMS);
         for n in 0..groups {
-            let (group, _) = queue.add_group(&n.to_string(), options, false).expect("there are few groups");
+            let (group, _) = queue.consumers().add_group(&n.to_string(), options, false).expect("there are few groups");
             for _ in 0..consumers {
                 let credit = Credit { messages: 1_000, is_adaptive: false, lease_ms: Some(30_000) };
-                assert!(queue.attach(group, credit).is_some());
+                assert!(queue.consumers().attach(group, credit).is_some());
             }
         }
         let keys = if options.order == Order::ByKey { 1_000 } else { 0 };
@@ -128,14 +128,15 @@ fn three_groups(bencher: Bencher<'_, '_>, batch: usize) {
 #[divan::bench(args = [1, 100])]
 fn at_most_once(bencher: Bencher<'_, '_>, batch: usize) {
     let mut bench = Bench::new(1, 0, ONCE, batch);
-    let (group, _) = bench.queue.add_group("0", ONCE, false).expect("it is there");
+    let (group, _) = bench.queue.consumers().add_group("0", ONCE, false).expect("it is there");
     let consumer = bench
         .queue
+        .consumers()
         .attach(group, Credit { messages: 1_000, is_adaptive: false, lease_ms: None })
         .expect("it is the first");
     let mut turn = move |group: GroupId| {
         assert!(bench.turn() <= 2 * batch);
-        (0..batch).for_each(|_| bench.queue.taken(0, group, consumer));
+        (0..batch).for_each(|_| bench.queue.consumers().handle_taken(0, group, consumer));
     };
     bencher.counter(ItemsCount::new(batch)).bench_local(move || turn(group));
 }

@@ -39,7 +39,7 @@ pub(super) struct Dispatcher<'q, T> {
     pub(super) now_ms: u64,
     /// See [`Terms::deliveries_max`](super::Terms::deliveries_max).
     pub(super) deliveries_max: u32,
-    /// See [`Queue::limit_keys`](super::Queue::limit_keys).
+    /// See [`MemoryView::limit_keys`](super::MemoryView::limit_keys).
     pub(super) keys_bytes_max: usize,
     pub(super) windows_bytes_max: usize,
 }

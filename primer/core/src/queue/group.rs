@@ -117,7 +117,7 @@ pub(super) struct ConsumerGroup {
     pub(super) name: Box<str>,
     /// Options that the group was created with.
     pub(super) options: GroupOptions,
-    /// The order currently in effect. See [`Queue::set_order`](super::Queue::set_order).
+    /// The order currently in effect. See [`ConsumersView::set_order`](super::ConsumersView::set_order).
     pub(super) order: Order,
     /// True while messages dispatched before the group became key-ordered are still in flight.
     has_unordered_leases: bool,

@@ -415,7 +415,7 @@ impl<T: QueueItem> Messages<T> {
         self.reads = Some(reads);
     }
 
-    /// Implements [`Queue::page_out`](crate::queue::Queue::page_out).
+    /// Implements [`MemoryView::page_out`](super::MemoryView::page_out).
     pub(super) fn page_out(&mut self, groups: &Groups) {
         self.page_out_to(self.fitting(READY_HOT_BYTES), groups);
         self.chilled_bytes = 0; // lets the next turn apply a lower limit

@@ -25,7 +25,7 @@ impl DeliveryState {
     }
 }
 
-/// A message returned by [`Queue::peek`](super::Queue::peek).
+/// A message returned by [`InspectView::peek`](super::InspectView::peek).
 #[derive(Debug, Clone, PartialEq)]
 pub struct PeekedMessage<T> {
     /// The message's position in the queue.

@@ -110,8 +110,8 @@ struct Given {
 
 impl Queue<Letter> {
     fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
-        if let Some((credit, _)) = self.credit(group, consumer) {
-            self.set_credit(group, consumer, Credit { messages, ..credit });
+        if let Some((credit, _)) = self.inspect().credit(group, consumer) {
+            self.consumers().set_credit(group, consumer, Credit { messages, ..credit });
         }
     }
 }
@@ -145,14 +145,14 @@ fn queue(terms: Terms) -> Queue<Letter> {
 /// Creates a queue with a group.
 fn grouped(terms: Terms, options: GroupOptions) -> (Queue<Letter>, GroupId) {
     let mut queue = queue(terms);
-    let (group, _) = queue.add_group("workers", options, false).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", options, false).unwrap();
     (queue, group)
 }
 
 /// Creates a queue with one group and one consumer.
 fn served(terms: Terms, messages: u32) -> (Queue<Letter>, GroupId, ConsumerId) {
     let (mut queue, group) = grouped(terms, GroupOptions::default());
-    let consumer = queue.attach(group, credit(messages)).unwrap();
+    let consumer = queue.consumers().attach(group, credit(messages)).unwrap();
     (queue, group, consumer)
 }
 
@@ -188,7 +188,7 @@ fn dispatch(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
 
 /// Advances the time and dispatches.
 fn tick(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
-    queue.on_time(now_ms);
+    queue.handle_timeout(now_ms);
     check(queue);
     dispatch(queue, now_ms)
 }

@@ -46,7 +46,7 @@ impl<T: QueueItem> MessageTracker<T> {
         self.counts.pushed += 1;
     }
 
-    /// Implements [`Queue::restore`](crate::queue::Queue::restore).
+    /// Implements [`StorageView::restore`](super::StorageView::restore).
     pub(super) fn restore(
         &mut self,
         priority: u8,

@@ -556,7 +556,7 @@ impl TransactionStep {
 /// Removes the messages that the store rejected from their queues.
 fn remove_rejected_pushes(node: &Node, pushed: &[PushedMessage]) {
     for (shared_queue, _) in by_queue(pushed) {
-        shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_rejected());
+        shared_queue.with(&node.parts.queues, |state, _| state.machine.storage().remove_rejected());
     }
 }
 

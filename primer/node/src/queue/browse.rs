@@ -123,14 +123,14 @@ pub(crate) async fn peek(
     from: Position,
     count: usize,
 ) -> Option<Vec<(Position, Envelope)>> {
-    let peeked = shared_queue.state.lock().machine.peek(from, false, count);
+    let peeked = shared_queue.state.lock().machine.inspect().peek(from, false, count);
     let read = read_all(services, shared_queue, peeked).await;
     read.into_iter().map(|(position, _, envelope)| Some((position, envelope?))).collect()
 }
 
 /// Returns the position of the newest message.
 pub(crate) fn newest_position(shared_queue: &SharedQueue) -> Option<Position> {
-    let newest = shared_queue.state.lock().machine.peek(Position(u64::MAX), true, 1);
+    let newest = shared_queue.state.lock().machine.inspect().peek(Position(u64::MAX), true, 1);
     newest.first().map(|message| message.position)
 }
 

@@ -97,7 +97,7 @@ impl Drop for GroupMembership {
     fn drop(&mut self) {
         self.return_unread(self.inbox.take().into_iter());
         self.shared_queue.with(&self.queues, |state, now_ms| {
-            state.machine.detach(now_ms, self.group, self.consumer);
+            state.machine.consumers().detach(now_ms, self.group, self.consumer);
             state.inboxes.remove(&(self.group, self.consumer));
             state.mark_consumers_changed();
         });
@@ -216,7 +216,7 @@ impl Consumer {
     /// effect on the queue's leader.
     pub fn set_pipelined(&self, is_pipelined: bool) {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
-        shared_queue.with(queues, |state, _| state.machine.set_pipelined(*group, *consumer, is_pipelined));
+        shared_queue.with(queues, |state, _| state.machine.consumers().set_pipelined(*group, *consumer, is_pipelined));
     }
 
     /// Sets how many unsettled messages the consumer may hold. Lowering the limit does not take any messages back.
@@ -542,7 +542,7 @@ impl Delivery {
         let item = self.envelope.item();
         let mut extra = item.extra();
         let state = self.lease.place.shared_queue.state.lock();
-        let named = state.machine.groups().find(|(group, ..)| *group == self.lease.place.group);
+        let named = state.machine.inspect().groups().find(|(group, ..)| *group == self.lease.place.group);
         extra.id = None;
         extra.due_at = None;
         extra.expires_at = None;

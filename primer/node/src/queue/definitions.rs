@@ -144,7 +144,7 @@ pub(crate) fn apply_cluster_deletion(queues: &Arc<Queues>, name: &str) {
         queue.replicate(queues, state, now_ms);
         queue.merge_tombstone(queues, state, wakers);
         queue.drive(queues, state, now_ms, wakers);
-        state.machine.is_empty() && (state.definition.local || state.machine.groups().next().is_none())
+        state.machine.is_empty() && (state.definition.local || state.machine.inspect().groups().next().is_none())
     });
     match (removed, queues.registry.get(name)) {
         (Ok(Some(_)), _) => {

@@ -9,7 +9,7 @@ use crate::store::{Holder, Victims, queue_positions};
 pub(crate) fn set_holders(queues: &Arc<Queues>, mut others: Vec<Holder>) {
     let holder = |shared_queue: &Arc<SharedQueue>| {
         let state = shared_queue.state.lock();
-        let queue = state.kept.as_ref().filter(|_| state.machine.may_evict())?.id;
+        let queue = state.kept.as_ref().filter(|_| state.machine.inspect().may_evict())?.id;
         Some(Holder { queue, account: Arc::as_ptr(shared_queue) as usize })
     };
     others.extend(queues.registry.all().iter().filter_map(holder));
@@ -25,7 +25,7 @@ pub(crate) fn evict(queues: &Arc<Queues>, victims: Victims) {
         let Some(id) = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id) else { continue };
         let (expired, evicted) = (queue_positions(&victims.expired, id), queue_positions(&victims.evicted, id));
         if !expired.is_empty() || !evicted.is_empty() {
-            shared_queue.with(queues, |state, _| state.machine.evict(expired, evicted));
+            shared_queue.with(queues, |state, _| state.machine.storage().evict(expired, evicted));
         }
     }
     storage.evicted(victims);

@@ -96,11 +96,11 @@ impl Group {
     pub fn info(&self) -> Option<GroupInfo> {
         let state = self.shared_queue.state.lock();
         let is_it = |(group, name, _): &(GroupId, &str, _)| *group == self.group && **name == *self.name;
-        let (group, name, options) = state.machine.groups().find(is_it)?;
+        let (group, name, options) = state.machine.inspect().groups().find(is_it)?;
         Some(GroupInfo {
             name: name.to_owned(),
             options: state.definition.of_group(name).effective_options(options),
-            stats: state.group_stats(name, state.machine.group_stats(group)),
+            stats: state.group_stats(name, state.machine.inspect().group_stats(group)),
         })
     }
 
@@ -144,7 +144,7 @@ impl Group {
         let place = &puller.place;
         let mut consumer = Consumer::new(Arc::clone(place));
         self.ask(place, messages);
-        let is_follower = self.shared_queue.state.lock().machine.role() == Role::Follower;
+        let is_follower = self.shared_queue.state.lock().machine.inspect().role() == Role::Follower;
         let wait = if is_follower { wait.max(LEADER_TIMEOUT) } else { wait };
         let end = Instant::now() + wait;
         let first = match consumer.try_next() {
@@ -175,7 +175,7 @@ impl Group {
         let mut wakers = Vec::new();
         self.shared_queue.with(&self.queues, |state, _| {
             // The group may have been removed in the meantime, and its ID reused by another group.
-            if state.machine.group_named(&self.name) == Some(self.group) {
+            if state.machine.inspect().group_named(&self.name) == Some(self.group) {
                 state.remove_group(self.group, &mut wakers);
             }
         });
@@ -204,7 +204,7 @@ impl Group {
             if self.queues.services.is_stopping() {
                 return; // no deliveries while stopping
             }
-            state.machine.pull(now_ms, self.group, place.consumer, messages);
+            state.machine.consumers().pull(now_ms, self.group, place.consumer, messages);
         });
     }
 
@@ -215,7 +215,8 @@ impl Group {
             }
             let has = state
                 .machine
-                .has(self.group, place.consumer)
+                .inspect()
+                .in_flight(self.group, place.consumer)
                 .saturating_add(place.inbox.dispatched_elsewhere.load(Ordering::Relaxed));
             state.set_prefetch(self.group, place.consumer, has.saturating_add(messages));
         });

@@ -360,7 +360,7 @@ impl Pusher<'_> {
             let has_failed = answer.is_err();
             notifier.answer_first(answer);
             if has_failed {
-                self.shared_queue.with(self.queues, |state, _| state.machine.remove_rejected());
+                self.shared_queue.with(self.queues, |state, _| state.machine.storage().remove_rejected());
             }
         }
         self.receipt(&mut notifier)

@@ -269,7 +269,7 @@ impl Registry {
             messages: state.messages(),
             is_replicated: state.replicated.is_some(),
             is_on_disk: state.kept.is_some(),
-            groups: state.machine.groups().map(|(_, group, options)| (group, options.mode)).collect(),
+            groups: state.machine.inspect().groups().map(|(_, group, options)| (group, options.mode)).collect(),
         };
         change::check_queue(&state.definition, new, &usage).map_err(|error| QueueError::Conflict {
             name: name.to_owned(),
@@ -421,13 +421,13 @@ impl Registry {
                 group == name::DEFAULT_GROUP || is_plain && state.begun_by.as_ref().is_some_and(has_many)
             };
             // With several groups, the first one to return would consume the messages that the others need.
-            let keeps_groups = state.machine.groups().nth(1).is_some()
+            let keeps_groups = state.machine.inspect().groups().nth(1).is_some()
                 || state.definition.group_expiry != Definition::default().group_expiry
-                || state.machine.groups().any(|(_, group, options)| !is_disposable(group, options));
+                || state.machine.inspect().groups().any(|(_, group, options)| !is_disposable(group, options));
             if state.is_own || state.messages() > 0 || state.machine.is_paused() || keeps_groups || is_uncertain {
                 return false;
             }
-            let idle = state.machine.idle_groups(queues.services.clock.steady_time()).next();
+            let idle = state.machine.consumers().idle_groups(queues.services.clock.steady_time()).next();
             let Some(idle) = idle else { return true };
             state.remove_group(idle.group, &mut Vec::new());
             // A replicated queue stays until the next sweep, so that the other nodes learn of the removal.
@@ -473,7 +473,7 @@ impl Registry {
         let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
         // An offline node has yet to learn which messages are settled.
         let is_awaited = state.replicated.is_some() && queues.services.lacks_members();
-        let is_unused = state.machine.is_unused() && state.messages() == 0;
+        let is_unused = state.machine.inspect().is_unused() && state.messages() == 0;
         state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_said() && !is_awaited))
     }
 

@@ -62,10 +62,10 @@ impl FoundQueue {
         for (id, known) in group_ids.into_iter().filter_map(|id| Some((id, state.queue(id)?))) {
             let Some((_, name)) = record::read_group_name(&known.name) else { continue };
             let stored = known.entries.get(record::OPTIONS).and_then(GroupRecord::read).unwrap_or_default();
-            let Some((group, _)) = machine.add_group(name, stored.options(), false) else { continue };
+            let Some((group, _)) = machine.consumers().add_group(name, stored.options(), false) else { continue };
             groups.insert(group, FoundGroup { id, from: stored.from });
             for (position, attempts) in &known.leases {
-                machine.restore_attempts(group, Position(*position), u32::from(*attempts));
+                machine.storage().restore_attempts(group, Position(*position), u32::from(*attempts));
             }
         }
         Self { machine, groups, messages: 0, replica: RecoveredReplica::default() }
@@ -97,7 +97,7 @@ impl FoundQueue {
         };
         let span = store::span(clock, run, item::cost(0) as u32);
         let len = self.machine.len();
-        if !self.machine.restore(run.priority, due_ms, span, TenantId::from_bits(run.tenant), wants) {
+        if !self.machine.storage().restore(run.priority, due_ms, span, TenantId::from_bits(run.tenant), wants) {
             return false;
         }
         self.messages += run.positions.len();
@@ -217,17 +217,17 @@ fn restore_one(
     FoundQueue { mut machine, groups, messages, mut replica }: FoundQueue,
 ) {
     if let Some(lost) = queues.services.storage().and_then(|storage| storage.lost_before_start(kept_id)) {
-        let end = lost.run_up_to(u64::MAX).map_or(0, |(_, last)| last + 1).max(machine.next_position().0);
+        let end = lost.run_up_to(u64::MAX).map_or(0, |(_, last)| last + 1).max(machine.inspect().next_position().0);
         let missing = count_missing(known, end, messages);
-        machine.count_lost(missing);
+        machine.storage().count_lost(missing);
         queues.services.drops.add(Reason::Damaged, missing);
     }
     let groups = || groups.iter().filter_map(|(group, found)| Some((*group, found, store.queue(found.id)?)));
     // Groups may have settled messages that never reached the disk. If a new message reused such a position, those
     // groups would lose it at the next restart.
     let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
-    let next = of_groups.fold(machine.next_position().0.max(known.next_free()), u64::max);
-    machine.skip_to(Position(next));
+    let next = of_groups.fold(machine.inspect().next_position().0.max(known.next_free()), u64::max);
+    machine.storage().skip_to(Position(next));
     let now = queues.services.clock.steady_time();
     shared_queue.with(queues, |state, now_ms| {
         machine.set_terms(*state.machine.terms());
@@ -238,7 +238,7 @@ fn restore_one(
             kept.groups.insert(group, *queue);
             let Some(stored) = known.entries.get(record::IDLE).and_then(IdleRecord::read) else {
                 // The group had a consumer when the process exited, or shortly before.
-                state.machine.restore_idle(IdleGroup { group, since: now, has_worked: true });
+                state.machine.storage().restore_idle(IdleGroup { group, since: now, has_worked: true });
                 continue;
             };
             // A wall clock that runs ahead must not expire a group and its messages.
@@ -249,7 +249,7 @@ fn restore_one(
                 let value = IdleRecord::new(idle).to_bytes();
                 state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
             }
-            state.machine.restore_idle(idle);
+            state.machine.storage().restore_idle(idle);
             kept.noted.insert(group);
         }
         for (key, value) in known.entries.iter() {
@@ -257,7 +257,8 @@ fn restore_one(
                 && let Some(stored @ IdRecord { position, .. }) = IdRecord::read(value)
                 && key.len() > 1
             {
-                let is_here = replica.finished.contains(position) || state.machine.get(Position(position)).is_some();
+                let is_here =
+                    replica.finished.contains(position) || state.machine.inspect().get(Position(position)).is_some();
                 if !is_here && (position >= next || known.holds(position)) {
                     // The message never reached the disk and was not acknowledged. Its publisher may resend it, and
                     // another message may take its position.
@@ -265,7 +266,7 @@ fn restore_one(
                     continue;
                 }
                 let until_ms = now_ms.saturating_add(stored.until().ms_since(now));
-                state.machine.restore_id(until_ms, id, Position(position));
+                state.machine.storage().restore_id(until_ms, id, Position(position));
             }
         }
         if known.entries.get(record::PAUSED).is_some() {

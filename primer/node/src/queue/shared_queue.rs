@@ -280,7 +280,7 @@ impl SharedQueue {
         let item = Shared(Arc::new(item));
         let pushed = match offer.copy_of {
             Some((_, window_ms)) => Pushed::New(
-                machine.push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
+                machine.replication().push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
                 machine.confirm(),
             ),
             None => machine.push_with_overflow(overflow, now_ms, priority, due_ms, id.as_deref(), item)?,
@@ -326,20 +326,21 @@ impl SharedQueue {
     ) -> Option<GroupId> {
         self.with(queues, |state, _| {
             let options = options.unwrap_or_else(|| state.definition.of_group(name).initial_options());
-            let needs_place = name != DEFAULT_GROUP && state.machine.groups().all(|(_, known, _)| known != name);
+            let needs_place =
+                name != DEFAULT_GROUP && state.machine.inspect().groups().all(|(_, known, _)| known != name);
             if needs_place && state.has_reached_group_quota(tenant) {
                 state.remove_unused_group(&self.name, queues.services.clock.steady_time(), Some(tenant))?;
             }
-            let added = state.machine.add_group(name, options, from_now);
+            let added = state.machine.consumers().add_group(name, options, from_now);
             let (group, is_new) = match added {
                 Some(added) => added,
                 None => {
                     state.remove_unused_group(&self.name, queues.services.clock.steady_time(), None)?;
-                    state.machine.add_group(name, options, from_now)?
+                    state.machine.consumers().add_group(name, options, from_now)?
                 }
             };
             if is_new {
-                let from = if from_now { state.machine.next_position().0 } else { 0 };
+                let from = if from_now { state.machine.inspect().next_position().0 } else { 0 };
                 if tenant != TenantId::NOBODY {
                     state.group_creators.insert(group, tenant);
                 }
@@ -357,7 +358,12 @@ impl SharedQueue {
     /// Returns the names of the groups for which `is_wanted` returns true.
     pub(crate) fn group_names(&self, is_wanted: impl Fn(&Queue<Shared>, GroupId) -> bool) -> Vec<Box<str>> {
         let machine = &self.state.lock().machine;
-        machine.groups().filter(|(group, _, _)| is_wanted(machine, *group)).map(|(_, name, _)| name.into()).collect()
+        machine
+            .inspect()
+            .groups()
+            .filter(|(group, _, _)| is_wanted(machine, *group))
+            .map(|(_, name, _)| name.into())
+            .collect()
     }
 
     /// Ends all consumers' streams.
@@ -372,7 +378,7 @@ impl SharedQueue {
     /// Returns the number of messages leased to consumers.
     pub(crate) fn leased(&self) -> usize {
         let state = self.state.lock();
-        state.machine.groups().map(|(group, ..)| state.machine.group_stats(group).leased).sum()
+        state.machine.inspect().groups().map(|(group, ..)| state.machine.inspect().group_stats(group).leased).sum()
     }
 
     /// Adds a consumer to a group. Takes both the ID and the name, because a new group may reuse a removed group's ID.
@@ -385,10 +391,10 @@ impl SharedQueue {
         options: ConsumeOptions,
     ) -> Option<(ConsumerId, Arc<Inbox>)> {
         self.with(queues, |state, _| {
-            if state.is_ended || state.machine.group_named(name) != Some(group) {
+            if state.is_ended || state.machine.inspect().group_named(name) != Some(group) {
                 return None;
             }
-            let consumer = state.machine.attach(group, Credit::default())?;
+            let consumer = state.machine.consumers().attach(group, Credit::default())?;
             let inbox = Arc::new(Inbox::new(options, false));
             state.inboxes.insert((group, consumer), Arc::clone(&inbox));
             if queues.services.is_stopping() {
@@ -415,7 +421,7 @@ impl SharedQueue {
             Machine::new(Arc::clone(&self.name), writer, Arc::clone(&view), &mut state.machine, &found);
         let is_paused = state.machine.is_paused();
         state.replicated = Some(Box::new(Replicated::new(machine)));
-        state.machine.set_role(now_ms, Role::Follower);
+        state.machine.replication().set_role(now_ms, Role::Follower);
         let mut wakers = Vec::new();
         state.merge(queues, &stored, &mut wakers);
         self.merge_tombstone(queues, state, &mut wakers);
@@ -423,7 +429,7 @@ impl SharedQueue {
         if is_paused != stored.is_paused() {
             state.set_paused(queues, is_paused);
         }
-        let groups: Vec<GroupId> = state.machine.groups().map(|(group, ..)| group).collect();
+        let groups: Vec<GroupId> = state.machine.inspect().groups().map(|(group, ..)| group).collect();
         groups.into_iter().for_each(|group| state.share_group(queues, group));
         let holders = state.holders(queues);
         if let Some(replicated) = &mut state.replicated {
@@ -444,14 +450,14 @@ impl SharedQueue {
         if state.definition.local {
             return state.end_replication(now_ms);
         }
-        if self.is_known() || state.machine.groups().next().is_some() {
+        if self.is_known() || state.machine.inspect().groups().next().is_some() {
             self.replicate(queues, state, now_ms);
         }
         state.place(queues, now_ms);
         let Some(replicated) = &mut state.replicated else { return };
         replicated.arrange(now_ms, &mut state.machine, &mut state.inboxes);
         let is_awake = queues.services.cluster().is_some_and(|cluster| cluster.is_awake(now_ms));
-        state.machine.set_role(now_ms, if is_awake { replicated.role(now_ms) } else { Role::Follower });
+        state.machine.replication().set_role(now_ms, if is_awake { replicated.role(now_ms) } else { Role::Follower });
         if !std::mem::replace(&mut replicated.is_scheduled, true) {
             queues.replicator.add(|work| work.changed.push(self.key.0));
         }
@@ -531,7 +537,7 @@ impl SharedQueue {
         if let Some(replicated) = state.replicated.as_ref().filter(|_| received.is_from_leader) {
             replicated.adopt_occupancy(&mut state.machine);
         }
-        let is_in_use = state.machine.groups().next().is_some() || state.messages() > 0;
+        let is_in_use = state.machine.inspect().groups().next().is_some() || state.messages() > 0;
         if received.proves_existence && is_in_use {
             self.mark_as_existing(queues, state);
         }
@@ -546,7 +552,7 @@ impl SharedQueue {
                 Ok(_) => {}
                 Err(why) => {
                     tracing::debug!(queue = &*self.name, error = %why, "rejected replicated message");
-                    state.machine.page_out();
+                    state.machine.memory_mut().page_out();
                     return state.replicated.iter_mut().for_each(|replicated| replicated.replica.refuse(now_ms));
                 }
             }
@@ -607,7 +613,9 @@ impl SharedQueue {
             }
         }
         let position = taken.position.0;
-        finished.into_iter().for_each(|group| state.machine.settle(Some(group), &Bitmap::run(position, 1)));
+        finished
+            .into_iter()
+            .for_each(|group| state.machine.replication().settle(Some(group), &Bitmap::run(position, 1)));
         Ok(true)
     }
 }
@@ -676,7 +684,8 @@ impl SharedQueue {
             leave(&mut state.draft, &leaves, at);
             return;
         }
-        let named = verdict.group.and_then(|wanted| state.machine.groups().find(|(group, ..)| *group == wanted));
+        let named =
+            verdict.group.and_then(|wanted| state.machine.inspect().groups().find(|(group, ..)| *group == wanted));
         let letter = DeadLetter {
             queue: Arc::clone(&self.name),
             group: named.map_or("", |(_, name, _)| name).into(),
@@ -757,9 +766,10 @@ impl SharedQueue {
         if queues.replicator.is_on() {
             self.prepare_dispatch(queues, state, now_ms);
         }
-        state.machine.limit_keys(queues.services.budget.limit() / KEYS_MEMORY_PART);
+        state.machine.memory_mut().limit_keys(queues.services.budget.limit() / KEYS_MEMORY_PART);
         state
             .machine
+            .memory_mut()
             .limit_windows(queues.services.budget.limit() / WINDOWS_MEMORY_PART / queues.registry.len().max(1));
         state.machine.dispatch(now_ms);
         let mut held: Vec<HeldDelivery> = Vec::new();
@@ -780,7 +790,7 @@ impl SharedQueue {
         }
         self.load(queues, state);
         if state.kept.is_some() {
-            state.machine.page_out_above(hot_bytes_max(queues));
+            state.machine.memory_mut().page_out_above(hot_bytes_max(queues));
         }
         state.forget_ids(queues);
         if let Some(deferred) = &mut state.deferred {
@@ -807,10 +817,10 @@ impl SharedQueue {
         self.arm(queues, state);
         let bytes = QUEUE_BYTES
             + self.name.len()
-            + state.machine.memory()
+            + state.machine.inspect().memory_bytes()
             + state.replicated.as_ref().map_or(0, |replicated| QUEUE_BYTES + replicated.replica.memory());
         let bytes = if state.is_ended { 0 } else { bytes };
-        let is_stored = state.kept.is_some() && !state.machine.may_evict() && !state.is_ended;
+        let is_stored = state.kept.is_some() && !state.machine.inspect().may_evict() && !state.is_ended;
         let disk_bytes = if is_stored { store::disk_bytes(state.machine.len(), state.machine.bytes()) } else { 0 };
         state.charge.keep(&queues.services.budget, bytes, disk_bytes);
         if let Some((tenant, charge)) = &mut state.begun_by {
@@ -943,7 +953,7 @@ impl SharedQueue {
             queues.services.drops.add(Reason::DiskFailed, held.len() as u64);
             self.with(&queues, |state, now_ms| {
                 for HeldDelivery { group, consumer, .. } in &held {
-                    state.machine.taken(now_ms, *group, *consumer); // frees the consumer's place for another message
+                    state.machine.consumers().handle_taken(now_ms, *group, *consumer); // frees the consumer's place for another message
                 }
             });
         }
@@ -1007,8 +1017,8 @@ impl SharedQueue {
             let is_duplicate = taken.is_duplicate;
             // Do this under the same lock, so that the store and other nodes learn of it no later than of the message.
             for name in skipped_groups {
-                if let Some(group) = state.machine.group_named(name) {
-                    state.machine.settle(Some(group), &Bitmap::run(position.0, 1));
+                if let Some(group) = state.machine.inspect().group_named(name) {
+                    state.machine.replication().settle(Some(group), &Bitmap::run(position.0, 1));
                 }
             }
             let (Some(ticket), Some(destination), Some(storage)) =
@@ -1059,7 +1069,7 @@ impl SharedQueue {
         if state.is_loading {
             return;
         }
-        let stubs = state.machine.take_to_load();
+        let stubs = state.machine.storage().poll_loads();
         let (Some(kept), Some(storage)) = (&state.kept, queues.services.storage()) else { return };
         if stubs.is_empty() {
             return;
@@ -1082,9 +1092,9 @@ impl SharedQueue {
                     for result in loaded {
                         let position = Position(result.want.position);
                         match result.message.flatten() {
-                            Some(item) => state.machine.fill(position, Shared(item)),
+                            Some(item) => state.machine.storage().handle_loaded(position, Shared(item)),
                             None if result.is_unreadable => is_unreadable = true,
-                            None => state.machine.lose(position),
+                            None => state.machine.storage().handle_load_failure(position),
                         }
                     }
                     if is_unreadable {

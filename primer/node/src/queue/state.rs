@@ -167,10 +167,10 @@ impl QueueState {
         }
         // A follower that is low on memory rejects the copy instead, which doesn't block any device. Dead letters are
         // kept for an operator to review.
-        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.role() == Role::Follower;
+        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.inspect().role() == Role::Follower;
         let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
         if may_trim && offer.copy_of.is_some() {
-            self.machine.trim_excess(overflow, queues.services.clock.now_ms());
+            self.machine.replication().trim_excess(overflow, queues.services.clock.now_ms());
         }
         // A stored backlog uses too little memory for trimming to help.
         if may_trim && self.kept.is_none() && self.is_causing_memory_pressure(&queues.services.budget) {
@@ -184,9 +184,9 @@ impl QueueState {
         let checked =
             if is_own { Ok(()) } else { self.check_memory(queues, tenant, offer.message.len(), stays_in_memory) };
         if checked.is_err() && self.kept.is_some() {
-            self.machine.page_out(); // the store may have written a burst, whose memory the next message needs
+            self.machine.memory_mut().page_out(); // the store may have written a burst, whose memory the next message needs
             if queues.services.budget.free() < queues.services.budget.limit() / SMALL_PART {
-                self.machine.forget_publishers();
+                self.machine.memory_mut().clear_publishers();
             }
         }
         checked
@@ -207,7 +207,7 @@ impl QueueState {
         overflow: Overflow,
     ) -> Result<(), Refused> {
         let Some(storage) = queues.services.storage() else { return Ok(()) };
-        if is_own || self.machine.may_evict() {
+        if is_own || self.machine.inspect().may_evict() {
             return storage.admits();
         }
         let admitted = storage.admits_unevictable(&queues.services.budget);
@@ -225,7 +225,7 @@ impl QueueState {
 
     fn trim_tenth(&mut self, limit: Limit) {
         let before = self.machine.bytes();
-        self.machine.trim_tenth(limit);
+        self.machine.memory_mut().trim_tenth(limit);
         self.trimmed_bytes = before - self.machine.bytes();
     }
 
@@ -240,7 +240,7 @@ impl QueueState {
 
     /// Returns true if the backlog is using memory that other queues and retained messages are about to need.
     fn is_causing_memory_pressure(&self, budget: &Budget) -> bool {
-        let bytes = self.machine.memory();
+        let bytes = self.machine.inspect().memory_bytes();
         let is_small = bytes <= (budget.limit() / SMALL_PART).min(budget.free()) / 2;
         !is_small && budget.must_trim_backlog(bytes, budget.kept())
     }
@@ -255,14 +255,16 @@ impl QueueState {
         stays_in_memory: bool,
     ) -> Result<(), Refused> {
         // Retained and delayed messages may have used up their share, but an on-disk backlog doesn't need that memory.
-        let is_on_disk =
-            || self.kept.is_some() && self.machine.index_memory() <= queues.services.budget.limit() / INDEX_MEMORY_PART;
+        let is_on_disk = || {
+            self.kept.is_some()
+                && self.machine.inspect().index_memory_bytes() <= queues.services.budget.limit() / INDEX_MEMORY_PART
+        };
         let needs_share = || stays_in_memory || !is_on_disk();
         // Owners with little queued data may continue while heavy users are rejected. The same goes for other users of
         // a queue that one user has filled, except when memory is nearly exhausted.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(tenant, _)| tenant.used());
         let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
-        let is_anothers = || self.machine.is_filled_by_another(tenant);
+        let is_anothers = || self.machine.inspect().is_filled_by_another(tenant);
         let has_reserve =
             || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
         let is_too_much =
@@ -275,7 +277,7 @@ impl QueueState {
 
     /// Returns the position below which no messages remain in either the state machine or the store.
     pub(crate) fn floor(&self) -> u64 {
-        let floor = self.machine.floor().0;
+        let floor = self.machine.inspect().floor().0;
         let unsure = self.kept.as_ref().and_then(|kept| kept.unsure.first_key_value());
         unsure.map_or(floor, |(position, _)| floor.min(*position))
     }
@@ -318,7 +320,8 @@ impl QueueState {
         self.definition = Arc::new(definition);
         self.update_group_order();
         for ((group, consumer), inbox) in self.inboxes.clone() {
-            let has_credit = self.machine.credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
+            let has_credit =
+                self.machine.inspect().credit(group, consumer).is_some_and(|(credit, _)| credit.messages > 0);
             if has_credit && !inbox.is_proxy {
                 self.configure_consumer(group, consumer, &inbox);
             }
@@ -327,27 +330,27 @@ impl QueueState {
 
     /// Applies `by_key` to all groups. Call this when the definition changes or a group is added.
     pub(crate) fn update_group_order(&mut self) {
-        let groups = self.machine.groups();
+        let groups = self.machine.inspect().groups();
         let orders: Vec<_> = groups
             .map(|(group, name, options)| (group, self.definition.of_group(name).effective_options(options).order))
             .collect();
         for (group, order) in orders {
-            self.machine.set_order(group, order);
+            self.machine.consumers().set_order(group, order);
         }
     }
 
     /// Configures a local consumer from its options and the queue's definition.
     pub(crate) fn configure_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
-        let settings = self.definition.of_group(self.machine.name_of(group).unwrap_or_default());
+        let settings = self.definition.of_group(self.machine.inspect().group_name(group).unwrap_or_default());
         inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
-        self.machine.set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
+        self.machine.consumers().set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
         self.mark_consumers_changed();
     }
 
     /// Changes the number of messages that a local consumer may hold.
     pub(crate) fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
-        if let Some((credit, _)) = self.machine.credit(group, consumer) {
-            self.machine.set_credit(group, consumer, Credit { messages, ..credit });
+        if let Some((credit, _)) = self.machine.inspect().credit(group, consumer) {
+            self.machine.consumers().set_credit(group, consumer, Credit { messages, ..credit });
             self.mark_consumers_changed();
         }
     }
@@ -370,7 +373,7 @@ impl QueueState {
                 self.reject_reason = why;
             }
             (None, Answer::Extend(lease_ms)) => self.machine.extend(now_ms, receipt, lease_ms)?,
-            (None, Answer::Taken) => self.machine.taken(now_ms, receipt.group, receipt.consumer),
+            (None, Answer::Taken) => self.machine.consumers().handle_taken(now_ms, receipt.group, receipt.consumer),
         }
         Ok(())
     }
@@ -390,11 +393,11 @@ impl QueueState {
 
     /// Removes a group and ends its consumers' streams.
     pub(crate) fn remove_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
-        if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.name_of(group)) {
+        if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.inspect().group_name(group)) {
             replicated.replica.remove_group(name);
             replicated.mark_consumers_changed();
         }
-        self.machine.remove_group(group);
+        self.machine.consumers().remove_group(group);
         self.forget_group(group, wakers);
     }
 
@@ -536,7 +539,7 @@ impl QueueState {
     pub(crate) fn end_replication(&mut self, now_ms: u64) {
         if let Some(mut replicated) = self.replicated.take() {
             replicated.detach_proxies(now_ms, &mut self.machine, &mut self.inboxes);
-            self.machine.set_role(now_ms, Role::Leader);
+            self.machine.replication().set_role(now_ms, Role::Leader);
         }
     }
 
@@ -582,7 +585,7 @@ impl QueueState {
     pub(crate) fn oldest(&self) -> Option<SystemTime> {
         match self.stats_at_leader() {
             Some(stats) => stats.oldest_unix_ms.map(time_of),
-            None => self.machine.first_item().map(|item| item.0.published_at()),
+            None => self.machine.inspect().first_item().map(|item| item.0.published_at()),
         }
     }
 
@@ -602,11 +605,12 @@ impl QueueState {
         let is_stalled = replicated.stalled_by(&self.machine).is_some()
             && self
                 .machine
+                .inspect()
                 .groups()
                 .any(|(id, _, options)| id == group && options.mode == primer_core::queue::Mode::AtMostOnce);
         replicated.knows_consumers(now_ms, cluster.membership().queues())
             && !is_stalled
-            && self.machine.credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
+            && self.machine.inspect().credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
 
     /// Adds a node's consumers and verdicts to `part`, plus about `room` bytes of deliveries. Returns true if more are
@@ -656,7 +660,7 @@ impl QueueState {
         wakers: &mut Vec<Waker>,
     ) {
         let inbox_in = |group| self.inboxes.get_key_value(&(group, ConsumerId(dispatch.consumer)));
-        let found = self.machine.groups().find_map(|(group, ..)| inbox_in(group));
+        let found = self.machine.inspect().groups().find_map(|(group, ..)| inbox_in(group));
         let (Some((&(group, consumer), inbox)), Some((item, message_id))) =
             (found, copies::decode(now_ms, &dispatch.message))
         else {
@@ -664,7 +668,8 @@ impl QueueState {
         };
         let parcel = Parcel::from_dispatch(node, writer, dispatch, Shared(Arc::new(item)), message_id);
         inbox.dispatched_elsewhere.fetch_add(1, Ordering::Relaxed);
-        let takes_no_more = self.machine.credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0);
+        let takes_no_more =
+            self.machine.inspect().credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0);
         match parcel.dispatcher.as_deref().filter(|_| parcel.lease.is_some() && takes_no_more) {
             Some(dispatcher) => self.send_answer(group, consumer, dispatcher, Answer::End(Verdict::Release), None),
             None => inbox.put(parcel, wakers),
@@ -711,7 +716,7 @@ impl QueueState {
         let store = queues.services.storage()?.store();
         let ended = replicated.unsynced.take_if(|unsynced| store.outcome(unsynced.last).is_some());
         if ended.is_some_and(|ended| store.last_failed() >= Some(ended.first)) {
-            self.machine.remove_rejected();
+            self.machine.storage().remove_rejected();
         }
         replicated.unsynced.map(|unsynced| unsynced.holds)
     }
@@ -793,14 +798,15 @@ impl QueueState {
     }
 
     fn is_blocking_key(&self, group: GroupId, key: u64) -> bool {
-        self.machine.waiting_for_key(group, key) >= BLOCKED_MESSAGES_MIN || self.machine.is_blocked_by_keys(group)
+        self.machine.inspect().waiting_for_key(group, key) >= BLOCKED_MESSAGES_MIN
+            || self.machine.inspect().is_blocked_by_keys(group)
     }
 
     pub(crate) fn record_attempt(&mut self, group: GroupId, position: Position, attempts: Attempts) {
         // A crash only counts as a failure for a message that has been redelivered before. The others were probably
         // just waiting behind the poison message, so they become suspects without being counted.
         let failed = if attempts.is_redelivery() { attempts.number() } else { 0 };
-        if attempts.is_suspect() || self.machine.retry_count(group) < STORED_RETRIES_MAX {
+        if attempts.is_suspect() || self.machine.inspect().retry_count(group) < STORED_RETRIES_MAX {
             self.store_failures(group, position, attempts, failed);
         }
     }
@@ -882,7 +888,7 @@ impl QueueState {
     /// Forgets the ID of a message that was not accepted, so that a retry isn't treated as a duplicate.
     pub(crate) fn forget_dedupe_id(&mut self, item: &Item, position: Position) {
         let Some(id) = &item.unique_id() else { return };
-        if self.machine.forget_dedupe_id(id, position)
+        if self.machine.storage().forget_dedupe_id(id, position)
             && let Some(kept) = &self.kept
         {
             self.draft.change(Change::Remove { queue: kept.id, key: record::id_key(id) });
@@ -890,8 +896,8 @@ impl QueueState {
     }
 
     pub(crate) fn forget_ids(&mut self, queues: &Queues) {
-        self.machine.limit_ids(queues.services.budget.limit() / DEDUPE_MEMORY_PART);
-        let forgotten = self.machine.take_forgotten_ids();
+        self.machine.memory_mut().limit_ids(queues.services.budget.limit() / DEDUPE_MEMORY_PART);
+        let forgotten = self.machine.storage().poll_forgotten_ids();
         let Some(kept) = &self.kept else { return };
         for id in forgotten {
             self.draft.change(Change::Remove { queue: kept.id, key: record::id_key(&id) });
@@ -905,7 +911,7 @@ impl QueueState {
     /// only that tenant's groups are considered. Returns `None` if there is no such group.
     pub(super) fn remove_unused_group(&mut self, queue: &str, now: SteadyTime, of: Option<TenantId>) -> Option<()> {
         self.definition.group_expiry?; // idle groups are never removed
-        let unused = self.machine.idle_groups(now).filter(|idle| !idle.has_worked);
+        let unused = self.machine.consumers().idle_groups(now).filter(|idle| !idle.has_worked);
         let is_eligible =
             |idle: &IdleGroup| of.is_none_or(|tenant| self.group_creators.get(&idle.group) == Some(&tenant));
         let oldest = unused.filter(is_eligible).min_by_key(|idle| idle.since)?;
@@ -915,14 +921,17 @@ impl QueueState {
 
     /// Returns true if a tenant has used up its share of the groups.
     pub(super) fn has_reached_group_quota(&mut self, tenant: TenantId) -> bool {
-        self.group_creators.retain(|group, _| self.machine.groups().any(|(known, ..)| known == *group));
-        let creators =
-            self.machine.groups().map(|(group, ..)| self.group_creators.get(&group).copied().unwrap_or_default());
+        self.group_creators.retain(|group, _| self.machine.inspect().groups().any(|(known, ..)| known == *group));
+        let creators = self
+            .machine
+            .inspect()
+            .groups()
+            .map(|(group, ..)| self.group_creators.get(&group).copied().unwrap_or_default());
         has_exceeded_share(tenant, GROUPS_MAX, creators)
     }
 
     fn remove_idle_group(&mut self, queue: &str, idle: IdleGroup, now: SteadyTime) {
-        let group = self.machine.groups().find(|(id, ..)| *id == idle.group).map_or("", |(_, name, _)| name);
+        let group = self.machine.inspect().groups().find(|(id, ..)| *id == idle.group).map_or("", |(_, name, _)| name);
         let hours = now.ms_since(idle.since) / 3_600_000;
         tracing::info!(queue, group, idle_hours = hours, "removing idle consumer group");
         self.remove_group(idle.group, &mut Vec::new());
@@ -932,10 +941,12 @@ impl QueueState {
     pub(crate) fn expire_idle_groups(&mut self, name: &str, queues: &Queues) {
         let now = queues.services.clock.steady_time(); // steady time, because groups outlive the process
         let expiry_ms = self.definition.group_expiry.map_or(u64::MAX, millis);
-        let idle: Vec<IdleGroup> = self.machine.idle_groups(now).collect();
+        let idle: Vec<IdleGroup> = self.machine.consumers().idle_groups(now).collect();
         if self.replicated.is_some() && queues.services.lacks_members() {
             // An offline node may have consumers.
-            return idle.into_iter().for_each(|entry| self.machine.restore_idle(IdleGroup { since: now, ..entry }));
+            return idle
+                .into_iter()
+                .for_each(|entry| self.machine.storage().restore_idle(IdleGroup { since: now, ..entry }));
         }
         for entry in &idle {
             let idle_ms = now.ms_since(entry.since);
@@ -978,7 +989,7 @@ impl QueueState {
             self.persist_pause_state();
         }
         let groups: Vec<(GroupId, Box<str>, GroupOptions)> =
-            self.machine.groups().map(|(group, name, options)| (group, name.into(), options)).collect();
+            self.machine.inspect().groups().map(|(group, name, options)| (group, name.into(), options)).collect();
         for (group, name, options) in groups {
             self.persist_group(queues, group, &name, options, 0);
         }
@@ -1028,7 +1039,9 @@ impl QueueState {
     /// Records a message ID in the store. This also applies to a duplicate, which must not be acknowledged until the
     /// original is durable.
     pub(super) fn persist_dedupe_id(&mut self, queues: &Queues, now_ms: u64, id: &[u8], position: Position) {
-        if let (Some(kept), left_ms @ 1..) = (&self.kept, self.machine.window_left_ms(now_ms, Some(id), position)) {
+        if let (Some(kept), left_ms @ 1..) =
+            (&self.kept, self.machine.inspect().window_left_ms(now_ms, Some(id), position))
+        {
             let until = queues.services.clock.to_steady(now_ms.saturating_add(left_ms)).unwrap_or(SteadyTime::MAX);
             let value = record::IdRecord::new(until, position.0).to_bytes();
             self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });

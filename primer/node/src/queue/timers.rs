@@ -116,7 +116,7 @@ fn apply_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
     for shared_queue in queues.registry.all() {
         shared_queue.with(queues, |state, _| {
             let restored_below = state.kept.as_ref().map_or(0, |kept| kept.restored_below);
-            state.machine.hasten_expiry(by_ms, primer_core::queue::Position(restored_below));
+            state.machine.storage().shorten_expiry(by_ms, primer_core::queue::Position(restored_below));
         });
     }
 }
@@ -129,7 +129,7 @@ async fn service_due_queues(queues: &Arc<Queues>) {
             shared_queue.with(queues, |state, now_ms| {
                 state.armed_ms = u64::MAX;
                 state.is_loading = false;
-                state.machine.on_time(now_ms);
+                state.machine.handle_timeout(now_ms);
             });
         }
         if looks % SLICE == 0 {
@@ -152,12 +152,12 @@ async fn sweep(queues: &Arc<Queues>) {
         }
         shared_queue.with(queues, |state, now_ms| {
             if state.kept.is_some() {
-                state.machine.remove_rejected();
-                state.machine.page_out();
+                state.machine.storage().remove_rejected();
+                state.machine.memory_mut().page_out();
             }
             state.expire_idle_groups(&shared_queue.name, queues);
             state.machine.expire(now_ms);
-            state.machine.release_idle_memory();
+            state.machine.memory_mut().release_idle_memory();
         });
     }
 }
@@ -187,7 +187,7 @@ pub(crate) fn lose(queues: &Arc<Queues>, lost: &Positions) {
     for shared_queue in queues.registry.all() {
         shared_queue.with(queues, |state, _| {
             let Some(positions) = state.kept.as_ref().and_then(|kept| lost.get(&kept.id)) else { return };
-            positions.bitmaps().for_each(|positions| state.machine.lose_all(&positions));
+            positions.bitmaps().for_each(|positions| state.machine.storage().handle_lost(&positions));
         });
     }
 }

@@ -10,7 +10,8 @@ fn counts(given: &[Given], consumers: &[ConsumerId]) -> Vec<usize> {
 fn equal_credit_consumers_are_served_round_robin() {
     for consumers in 1..6 {
         let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-        let consumers: Vec<ConsumerId> = (0..consumers).map(|_| queue.attach(group, credit(20)).unwrap()).collect();
+        let consumers: Vec<ConsumerId> =
+            (0..consumers).map(|_| queue.consumers().attach(group, credit(20)).unwrap()).collect();
         let mut all = vec![0; consumers.len()];
         for round in 0..20 {
             push_all(&mut queue, 0..1 + round % 7);
@@ -28,7 +29,8 @@ fn equal_credit_consumers_are_served_round_robin() {
 #[test]
 fn dispatch_fills_credit_exactly() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    let consumers: Vec<ConsumerId> = [1, 0, 7].map(|messages| queue.attach(group, credit(messages)).unwrap()).into();
+    let consumers: Vec<ConsumerId> =
+        [1, 0, 7].map(|messages| queue.consumers().attach(group, credit(messages)).unwrap()).into();
     push_all(&mut queue, 0..20);
     let given = dispatch(&mut queue, 0);
     assert_eq!(counts(&given, &consumers), [1, 0, 7]);
@@ -50,8 +52,8 @@ fn credit_change_applies_to_later_dispatches() {
     queue.set_prefetch(group, consumer, 0);
     given[2].ack(&mut queue);
     assert!(dispatch(&mut queue, 0).is_empty());
-    let unknown = queue.attach(group, credit(0)).unwrap();
-    queue.detach(0, group, unknown);
+    let unknown = queue.consumers().attach(group, credit(0)).unwrap();
+    queue.consumers().detach(0, group, unknown);
     queue.set_prefetch(group, unknown, 5);
     assert!(dispatch(&mut queue, 0).is_empty(), "one that is gone got something");
 }
@@ -62,7 +64,7 @@ fn unresponsive_consumer_is_skipped_until_caught_up() {
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     assert!(tick(&mut queue, 10).is_empty(), "one that is stuck got more to sit on");
-    let other = queue.attach(group, credit(1)).unwrap();
+    let other = queue.consumers().attach(group, credit(1)).unwrap();
     let again = dispatch(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![0], other));
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(StaleLease));
@@ -80,12 +82,12 @@ fn pull_delivers_up_to_requested_count() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..5);
     assert!(dispatch(&mut queue, 0).is_empty());
-    queue.pull(0, group, consumer, 2);
+    queue.consumers().pull(0, group, consumer, 2);
     check(&queue);
     assert_eq!(ids(&given(queue.take_events())), [0, 1]);
-    queue.pull(0, group, consumer, 100);
+    queue.consumers().pull(0, group, consumer, 100);
     assert_eq!(ids(&given(queue.take_events())), [2, 3, 4]);
-    queue.pull(0, group, consumer, 1);
+    queue.consumers().pull(0, group, consumer, 1);
     assert!(queue.take_events().is_empty());
 }
 
@@ -95,13 +97,13 @@ fn pull_delivers_up_to_requested_count() {
 fn pull_consumer_gets_no_unrequested_messages() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..5);
-    queue.pull(0, group, consumer, 2);
+    queue.consumers().pull(0, group, consumer, 2);
     for delivery in given(queue.take_events()) {
         delivery.ack(&mut queue);
     }
     assert!(dispatch(&mut queue, 0).is_empty(), "it had not asked");
     queue.set_prefetch(group, consumer, 1);
-    queue.pull(0, group, consumer, 1);
+    queue.consumers().pull(0, group, consumer, 1);
     let all = [given(queue.take_events()), dispatch(&mut queue, 0)].concat();
     assert_eq!(ids(&all), [2], "its credit is as it was");
 }
@@ -112,8 +114,8 @@ fn unanswered_pulls_do_not_accumulate_leases() {
     let (mut queue, group, consumer) = served(TERMS, 0);
     push_all(&mut queue, 0..4);
     for turn in 1..1_000 {
-        queue.on_time(turn * 10);
-        queue.pull(turn * 10, group, consumer, 4);
+        queue.handle_timeout(turn * 10);
+        queue.consumers().pull(turn * 10, group, consumer, 4);
         check(&queue);
         assert_eq!(given(queue.take_events()).len(), 4);
     }

@@ -14,7 +14,7 @@ fn push_id(queue: &mut Queue<Letter>, now_ms: u64, id: &str) -> bool {
 }
 
 fn forgotten(queue: &mut Queue<Letter>) -> Vec<String> {
-    let ids = queue.take_forgotten_ids();
+    let ids = queue.storage().poll_forgotten_ids();
     ids.into_iter().map(|id| String::from_utf8(id.into()).unwrap()).collect()
 }
 
@@ -24,16 +24,16 @@ fn id_is_deduplicated_only_within_window() {
     assert!(push_id(&mut queue, 0, "a"));
     assert!(push_id(&mut queue, 5, "b"));
     let Pushed::Duplicate(position, _) = queue.push(9, 4, None, Some(b"a"), letter(1)).unwrap() else { panic!() };
-    assert_eq!((position, queue.len(), queue.counts().duplicates), (Position(0), 2, 1));
+    assert_eq!((position, queue.len(), queue.inspect().counts().duplicates), (Position(0), 2, 1));
     assert!(push_id(&mut queue, 10, "a"));
     assert!(!push_id(&mut queue, 14, "b"));
     assert!(!push_id(&mut queue, 19, "a"));
-    queue.on_time(15);
+    queue.handle_timeout(15);
     assert_eq!(forgotten(&mut queue), ["b"], "the other has come again");
-    queue.on_time(20);
+    queue.handle_timeout(20);
     assert_eq!(forgotten(&mut queue), ["a"]);
     assert!(queue.dedupe.is_some(), "they may still have to be told");
-    queue.on_time(21);
+    queue.handle_timeout(21);
     assert!(queue.dedupe.is_none());
 }
 
@@ -58,14 +58,14 @@ fn all_expired_ids_are_forgotten() {
 fn reused_id_starts_new_window() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a"));
-    queue.forget_dedupe_id(b"a", Position(7));
+    queue.storage().forget_dedupe_id(b"a", Position(7));
     assert!(!push_id(&mut queue, 1, "a"), "another message had it");
-    queue.forget_dedupe_id(b"a", Position(0));
+    queue.storage().forget_dedupe_id(b"a", Position(0));
     assert!(push_id(&mut queue, 8, "a"));
-    queue.on_time(10);
+    queue.handle_timeout(10);
     assert!(forgotten(&mut queue).is_empty());
     assert!(!push_id(&mut queue, 17, "a"));
-    queue.on_time(18);
+    queue.handle_timeout(18);
     assert_eq!(forgotten(&mut queue), ["a"]);
 }
 
@@ -73,13 +73,13 @@ fn reused_id_starts_new_window() {
 fn restored_ids_deduplicate_in_any_order() {
     let mut queue = deduped(100);
     for (until_ms, id) in [(50, "a"), (30, "b"), (40, "c")] {
-        queue.restore_id(until_ms, id.as_bytes(), Position(3));
+        queue.storage().restore_id(until_ms, id.as_bytes(), Position(3));
     }
-    queue.skip_to(Position(10));
+    queue.storage().skip_to(Position(10));
     assert!(!push_id(&mut queue, 29, "b"));
     assert!(push_id(&mut queue, 30, "b") && !push_id(&mut queue, 39, "c") && push_id(&mut queue, 41, "c"));
     assert!(!push_id(&mut queue, 49, "a"));
-    queue.on_time(200);
+    queue.handle_timeout(200);
     assert_eq!(forgotten(&mut queue), ["a", "b", "c"]);
     assert_eq!(queue.len(), 2);
 }
@@ -99,7 +99,7 @@ fn id_limit_evicts_oldest_ids_of_largest_user() {
     let mut is_new = |user: &str, id: usize| {
         let id = user_scoped_id(Some(user), id.to_string().as_bytes());
         let pushed = queue.push(0, 4, None, Some(&id), letter(0)).unwrap();
-        queue.limit_ids(2_000);
+        queue.memory_mut().limit_ids(2_000);
         matches!(pushed, Pushed::New(..))
     };
     assert!(is_new("y", 0) && (0..50).all(|id| is_new("x", id)));

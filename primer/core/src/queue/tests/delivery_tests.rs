@@ -11,7 +11,10 @@ fn messages_are_delivered_once_in_push_order() {
     push_all(&mut queue, 0..10);
     assert_eq!(drain(&mut queue, 0), (0..10).collect::<Vec<_>>());
     assert!(queue.is_empty());
-    assert_eq!((queue.counts().acked, queue.counts().delivered, queue.counts().redelivered), (10, 10, 0));
+    assert_eq!(
+        (queue.inspect().counts().acked, queue.inspect().counts().delivered, queue.inspect().counts().redelivered),
+        (10, 10, 0)
+    );
 }
 
 #[test]
@@ -40,11 +43,11 @@ fn late_ack_is_accepted_before_redelivery() {
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     assert_eq!(queue.next_deadline_ms(), Some(10));
-    queue.on_time(9);
+    queue.handle_timeout(9);
     assert!(given[1].settle(&mut queue, 9, Verdict::Ack).is_ok());
-    queue.on_time(10);
+    queue.handle_timeout(10);
     check(&queue);
-    assert_eq!(queue.group_stats(group).leased, 0);
+    assert_eq!(queue.inspect().group_stats(group).leased, 0);
     assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(StaleLease), "it is returned already");
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Ok(()));
     assert!(queue.is_empty());
@@ -56,7 +59,7 @@ fn stale_verdict_does_not_affect_new_lease() {
     let (mut queue, group, _) = served(TERMS, 1);
     push(&mut queue, letter(0));
     let before = dispatch(&mut queue, 0)[0];
-    let other = queue.attach(group, credit(1)).unwrap();
+    let other = queue.consumers().attach(group, credit(1)).unwrap();
     let now = tick(&mut queue, 10)[0];
     assert_eq!((now.consumer, now.attempt()), (other, 2));
     for verdict in [Verdict::Ack, NACK, Verdict::Reject, Verdict::Release] {
@@ -73,9 +76,9 @@ fn detach_requeues_unacked_messages_in_order() {
     push_all(&mut queue, 0..4);
     let given = dispatch(&mut queue, 0);
     given[1].ack(&mut queue);
-    queue.detach(0, group, consumer);
+    queue.consumers().detach(0, group, consumer);
     check(&queue);
-    queue.attach(group, credit(1)).unwrap();
+    queue.consumers().attach(group, credit(1)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0, 2, 3]);
     assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
 }
@@ -87,7 +90,7 @@ fn nack_uses_explicit_or_default_delay() {
     let given = dispatch(&mut queue, 0);
     given[0].settle(&mut queue, 0, NACK).unwrap();
     given[1].settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(20) }).unwrap();
-    assert_eq!(queue.group_stats(group), GroupStats { pending: 2, leased: 0, waiting: 2, consumers: 1 });
+    assert_eq!(queue.inspect().group_stats(group), GroupStats { pending: 2, leased: 0, waiting: 2, consumers: 1 });
     assert!(tick(&mut queue, 19).is_empty());
     assert_eq!(queue.next_deadline_ms(), Some(20));
     assert_eq!(ids(&tick(&mut queue, 20)), [1]);
@@ -103,7 +106,7 @@ fn release_redelivers_immediately_without_counting_attempt() {
         assert_eq!(given.attempt(), 1);
         given.settle(&mut queue, 0, Verdict::Release).unwrap();
     }
-    assert_eq!(queue.counts().dead, 0);
+    assert_eq!(queue.inspect().counts().dead, 0);
 }
 
 #[test]
@@ -115,10 +118,10 @@ fn reject_or_delivery_limit_dead_letters_message() {
     given[0].settle(&mut queue, 0, NACK).unwrap();
     assert_eq!(fates(&mut queue), [(1, EndReason::Dead(DeadLetterReason::Rejected))]);
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 2);
-    queue.detach(0, group, consumer);
-    queue.attach(group, credit(1)).unwrap();
+    queue.consumers().detach(0, group, consumer);
+    queue.consumers().attach(group, credit(1)).unwrap();
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 3);
-    queue.on_time(10);
+    queue.handle_timeout(10);
     let events = queue.take_events();
     let Some(Event::Gone {
         fate: EndReason::Dead(DeadLetterReason::Deliveries),
@@ -129,14 +132,14 @@ fn reject_or_delivery_limit_dead_letters_message() {
     else {
         panic!("{events:?}");
     };
-    assert_eq!((item.id, queue.len(), queue.counts().dead), (0, 0, 2));
+    assert_eq!((item.id, queue.len(), queue.inspect().counts().dead), (0, 0, 2));
     check(&queue);
 }
 
 #[test]
 fn at_most_once_settles_before_delivery() {
     let (mut queue, group) = grouped(TERMS, ONCE);
-    let consumer = queue.attach(group, credit(2)).unwrap();
+    let consumer = queue.consumers().attach(group, credit(2)).unwrap();
     push_all(&mut queue, 0..5);
     queue.dispatch(0);
     let events = queue.take_events();
@@ -147,10 +150,10 @@ fn at_most_once_settles_before_delivery() {
     ));
     assert_eq!((given(events).len(), queue.len()), (2, 3));
     assert!(dispatch(&mut queue, 0).is_empty(), "more than its credit");
-    queue.taken(0, group, consumer);
+    queue.consumers().handle_taken(0, group, consumer);
     assert_eq!(ids(&dispatch(&mut queue, 0)), [2]);
-    queue.detach(0, group, consumer);
-    queue.attach(group, credit(9)).unwrap();
+    queue.consumers().detach(0, group, consumer);
+    queue.consumers().attach(group, credit(9)).unwrap();
     assert_eq!(ids(&dispatch(&mut queue, 0)), [3, 4], "one of them came twice, or not at all");
 }
 
@@ -160,28 +163,28 @@ fn extend_can_lengthen_or_shorten_lease() {
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     queue.extend(5, given[0].receipt(), Some(100)).unwrap();
-    queue.on_time(104);
+    queue.handle_timeout(104);
     check(&queue);
-    assert_eq!((queue.group_stats(group).leased, queue.next_deadline_ms()), (2, Some(105)));
+    assert_eq!((queue.inspect().group_stats(group).leased, queue.next_deadline_ms()), (2, Some(105)));
     given[0].settle(&mut queue, 104, Verdict::Ack).unwrap();
     queue.extend(104, given[1].receipt(), Some(2)).unwrap();
-    queue.on_time(105);
-    assert_eq!((queue.group_stats(group).leased, queue.next_deadline_ms()), (1, Some(106)));
-    queue.on_time(106);
-    assert_eq!(queue.group_stats(group).leased, 0);
+    queue.handle_timeout(105);
+    assert_eq!((queue.inspect().group_stats(group).leased, queue.next_deadline_ms()), (1, Some(106)));
+    queue.handle_timeout(106);
+    assert_eq!(queue.inspect().group_stats(group).leased, 0);
 }
 
 #[test]
 fn unlimited_lease_lasts_until_detach() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    let consumer = queue.attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
+    let consumer = queue.consumers().attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
     push(&mut queue, letter(0));
     let given = dispatch(&mut queue, 0)[0];
     queue.extend(0, given.receipt(), Some(5)).unwrap();
     assert!(tick(&mut queue, u64::MAX - 1).is_empty());
     assert_eq!(queue.next_deadline_ms(), None);
-    queue.detach(0, group, consumer);
-    assert_eq!(queue.group_stats(group).leased, 0);
+    queue.consumers().detach(0, group, consumer);
+    assert_eq!(queue.inspect().group_stats(group).leased, 0);
 }
 
 #[test]
@@ -194,7 +197,7 @@ fn pause_stops_dispatch_but_accepts_pushes_and_acks() {
     push_all(&mut queue, 2..4);
     given[0].ack(&mut queue);
     assert!(tick(&mut queue, 10).is_empty());
-    queue.pull(10, group, consumer, 10);
+    queue.consumers().pull(10, group, consumer, 10);
     assert!(queue.take_events().is_empty());
     queue.resume();
     assert_eq!(drain(&mut queue, 20), [1, 2, 3]);
@@ -209,7 +212,7 @@ fn expired_message_is_skipped_or_dropped_after_lease() {
     let first = dispatch(&mut queue, 5)[0];
     assert_eq!(first.id, 0, "a deadline is the last moment");
     assert_eq!(queue.next_deadline_ms(), Some(6));
-    queue.on_time(8);
+    queue.handle_timeout(8);
     check(&queue);
     assert_eq!(fates(&mut queue), [(1, EndReason::Expired)]);
     first.settle(&mut queue, 8, NACK).unwrap();
@@ -220,7 +223,7 @@ fn expired_message_is_skipped_or_dropped_after_lease() {
         })),
         [2]
     );
-    assert_eq!((queue.counts().expired, queue.len()), (2, 1));
+    assert_eq!((queue.inspect().counts().expired, queue.len()), (2, 1));
 }
 
 /// Regression test: if a message expired during its lease and the last consumer left, the message was never checked
@@ -230,24 +233,24 @@ fn message_expired_while_leased_is_dropped_on_return() {
     let (mut queue, group, consumer) = served(Terms { messages_max: 1, retry_delay_ms: Some(1_000), ..TERMS }, 1);
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
-    queue.on_time(8);
-    queue.detach(8, group, consumer);
+    queue.handle_timeout(8);
+    queue.consumers().detach(8, group, consumer);
     assert_eq!(queue.next_deadline_ms(), Some(8), "it is overdue");
     assert!(push_at(&mut queue, 8, 4, None, letter(1)).is_ok());
-    assert_eq!((queue.counts().expired, queue.group_stats(group).waiting), (1, 0));
+    assert_eq!((queue.inspect().counts().expired, queue.inspect().group_stats(group).waiting), (1, 0));
 }
 
 /// The same scenario with two groups, one of which has finished the message.
 #[test]
 fn message_expired_while_leased_expires_for_other_groups() {
     let (mut queue, _, _) = served(TERMS, 1);
-    let (other, _) = queue.add_group("other", GroupOptions::default(), false).unwrap();
+    let (other, _) = queue.consumers().add_group("other", GroupOptions::default(), false).unwrap();
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     let given = dispatch(&mut queue, 0)[0];
-    queue.on_time(8);
+    queue.handle_timeout(8);
     given.settle(&mut queue, 8, Verdict::Ack).unwrap();
-    queue.on_time(9);
-    assert_eq!((queue.len(), queue.group_stats(other).pending), (0, 0));
+    queue.handle_timeout(9);
+    assert_eq!((queue.len(), queue.inspect().group_stats(other).pending), (0, 0));
 }
 
 #[test]
@@ -258,29 +261,14 @@ fn message_rejected_by_store_is_discarded() {
     push(&mut queue, void);
     push(&mut queue, letter(1));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1]);
-    assert_eq!((queue.len(), queue.group_stats(group).pending), (1, 1));
+    assert_eq!((queue.len(), queue.inspect().group_stats(group).pending), (1, 1));
     let void = letter(2);
     push(&mut queue, void.clone());
-    assert!(!queue.remove_rejected());
+    assert!(!queue.storage().remove_rejected());
     void.is_void.set(true);
-    assert!(queue.remove_rejected());
+    assert!(queue.storage().remove_rejected());
     check(&queue);
     assert_eq!(fates(&mut queue), [(2, EndReason::Void)]);
-}
-
-#[test]
-fn drop_acked_events_keeps_other_events() {
-    let (mut queue, _, _) = served(TERMS, 5);
-    push_all(&mut queue, 0..2);
-    queue.dispatch(0);
-    let given = given(queue.take_events());
-    given[0].ack(&mut queue);
-    given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
-    queue.drop_acked_events();
-    let mut events = Vec::with_capacity(8);
-    queue.swap_events(&mut events);
-    assert_eq!(events.len(), 1);
-    assert!(queue.take_events().is_empty());
 }
 
 /// Regression test: all messages were scanned each time one of them expired.
@@ -290,17 +278,17 @@ fn expiry_scans_are_throttled_in_long_queue() {
     for id in 0..20_000 {
         push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 100 + id, ..letter(id) }).unwrap();
     }
-    queue.on_time(101);
+    queue.handle_timeout(101);
     assert_eq!((queue.len(), queue.next_deadline_ms()), (19_999, Some(111)));
-    queue.on_time(110);
+    queue.handle_timeout(110);
     assert_eq!(queue.len(), 19_999);
     let given = dispatch(&mut queue, 110)[0];
     assert_eq!(given.id, 10, "an expired message was delivered");
-    queue.on_time(111);
-    assert_eq!((queue.len(), queue.counts().expired), (19_990, 10), "it is leased");
+    queue.handle_timeout(111);
+    assert_eq!((queue.len(), queue.inspect().counts().expired), (19_990, 10), "it is leased");
     assert_eq!(queue.next_deadline_ms(), Some(120), "the lease and the rest end");
     tick(&mut queue, 120);
-    assert_eq!((queue.len(), queue.counts().expired), (19_980, 20));
+    assert_eq!((queue.len(), queue.inspect().counts().expired), (19_980, 20));
 }
 
 #[test]
@@ -311,7 +299,7 @@ fn default_backoff_outlasts_one_hour_outage() {
         for given in tick(&mut queue, second * 1_000) {
             given.settle(&mut queue, second * 1_000, Verdict::Nack { delay_ms: None }).unwrap();
         }
-        queue.counts().dead > 0
+        queue.inspect().counts().dead > 0
     });
     assert_eq!(died_s.map(|second| second / 60), Some(97));
 }

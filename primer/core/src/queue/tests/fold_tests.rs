@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::{
-    limits::{EXACT_RETRIES_MAX, READY_HOT_BYTES, READY_HOT_MAX},
+    limits::{EXACT_RETRIES_MAX, LOAD_WINDOW, READY_HOT_BYTES, READY_HOT_MAX},
     message::NEVER_MS,
 };
 
@@ -19,9 +19,9 @@ fn backlog(terms: Terms, letter: impl Fn(u64) -> Letter) -> Queue<Letter> {
     let mut queue = Queue::new(terms);
     for id in 0..BACKLOG {
         push(&mut queue, letter(id));
-        queue.page_out_above(1 << 20);
+        queue.memory_mut().page_out_above(1 << 20);
     }
-    queue.page_out();
+    queue.memory_mut().page_out();
     check(&queue);
     queue
 }
@@ -34,26 +34,26 @@ fn consume_backlog(
     now_ms: u64,
     letter: impl Fn(u64) -> Letter,
 ) -> (Vec<u64>, usize) {
-    queue.attach(group, credit(100)).unwrap();
+    queue.consumers().attach(group, credit(100)).unwrap();
     let mut ids = Vec::new();
     let mut entries_max = 0;
     for _ in 0..BACKLOG {
-        if queue.group_stats(group).pending == 0 {
+        if queue.inspect().group_stats(group).pending == 0 {
             break;
         }
         queue.dispatch(now_ms);
-        for stub in queue.take_to_load() {
+        for stub in queue.storage().poll_loads() {
             let letter = letter(stub.position.0);
             let distance = letter.stub().unwrap().0.checked_sub(stub.reference);
             assert!(distance.is_some_and(|distance| distance <= stub.slack.into()), "{stub:?}");
-            queue.fill(stub.position, letter);
+            queue.storage().handle_loaded(stub.position, letter);
         }
         queue.dispatch(now_ms);
         for delivery in given(queue.take_events()) {
             ids.push(delivery.id);
             delivery.settle(queue, now_ms, Verdict::Ack).unwrap();
         }
-        queue.page_out_above(1 << 20);
+        queue.memory_mut().page_out_above(1 << 20);
         entries_max = entries_max.max(queue.tracker.messages.lists[0].entries.len());
     }
     (ids, entries_max)
@@ -63,7 +63,8 @@ fn consume_backlog(
 fn folded_backlog_is_delivered_in_order_with_bounded_memory() {
     let mut queue = backlog(TERMS, reading);
     assert_eq!(queue.bytes(), (0..BACKLOG).map(|id| reading(id).cost as u64).sum());
-    let groups = ["fast", "late"].map(|name| queue.add_group(name, GroupOptions::default(), false).unwrap().0);
+    let groups =
+        ["fast", "late"].map(|name| queue.consumers().add_group(name, GroupOptions::default(), false).unwrap().0);
     for group in groups {
         let (ids, entries_max) = consume_backlog(&mut queue, group, 0, reading);
         assert!(ids.into_iter().eq(0..BACKLOG));
@@ -78,11 +79,11 @@ fn folded_backlog_is_delivered_in_order_with_bounded_memory() {
 #[test]
 fn unwritten_messages_do_not_count_as_index_memory() {
     let mut queue = backlog(TERMS, reading);
-    let index_memory = queue.index_memory();
+    let index_memory = queue.inspect().index_memory_bytes();
     for id in BACKLOG..BACKLOG + 10_000 {
         push(&mut queue, letter(id));
     }
-    assert_eq!(queue.index_memory(), index_memory);
+    assert_eq!(queue.inspect().index_memory_bytes(), index_memory);
 }
 
 /// Regression: alternating deadlines or priorities required one entry per message.
@@ -92,12 +93,16 @@ fn mixed_backlog_folds_and_is_delivered_by_priority() {
     let mut queue = Queue::new(TERMS);
     for id in 0..BACKLOG {
         drop(queue.push(0, (id % 4) as u8, None, None, mixed(id)));
-        queue.page_out_above(1 << 20);
+        queue.memory_mut().page_out_above(1 << 20);
     }
-    queue.page_out();
+    queue.memory_mut().page_out();
     check(&queue);
-    assert!(queue.index_memory() < 3 * BACKLOG as usize, "{} bytes", queue.index_memory());
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    assert!(
+        queue.inspect().index_memory_bytes() < 3 * BACKLOG as usize,
+        "{} bytes",
+        queue.inspect().index_memory_bytes()
+    );
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     let by_priority = (0..4).rev().flat_map(|priority| (priority..BACKLOG).step_by(4));
     assert!(consume_backlog(&mut queue, group, 10, mixed).0.into_iter().eq(by_priority.filter(|id| id % 3 != 1)));
 }
@@ -106,16 +111,16 @@ fn mixed_backlog_folds_and_is_delivered_by_priority() {
 #[test]
 fn due_retry_in_store_does_not_block_loaded_messages() {
     let mut queue = backlog(TERMS, reading);
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    let consumer = queue.attach(group, credit(300)).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
+    let consumer = queue.consumers().attach(group, credit(300)).unwrap();
     let failing = dispatch(&mut queue, 0);
-    queue.set_credit(group, consumer, credit(1));
+    queue.consumers().set_credit(group, consumer, credit(1));
     failing.iter().for_each(|delivery| delivery.settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(5) }).unwrap());
     queue.tracker.messages.page_out_to(0, &queue.tracker.groups);
-    queue.fill(Position(300), reading(300));
+    queue.storage().handle_loaded(Position(300), reading(300));
     assert_eq!(ids(&tick(&mut queue, 5)), [300]);
     assert!(
-        queue.take_to_load().iter().map(|stub| stub.position.0).eq(0..LOAD_WINDOW as u64),
+        queue.storage().poll_loads().iter().map(|stub| stub.position.0).eq(0..LOAD_WINDOW as u64),
         "one read for many retries"
     );
 }
@@ -125,8 +130,10 @@ fn due_retry_in_store_does_not_block_loaded_messages() {
 fn busy_key_does_not_block_other_keys() {
     let with_key = |id| Letter { key: Some(if id < BACKLOG - 100 { 0 } else { id }), ..reading(id) };
     let mut queue = backlog(TERMS, with_key);
-    let (group, _) =
-        queue.add_group("workers", GroupOptions { order: Order::ByKey, ..GroupOptions::default() }, false).unwrap();
+    let (group, _) = queue
+        .consumers()
+        .add_group("workers", GroupOptions { order: Order::ByKey, ..GroupOptions::default() }, false)
+        .unwrap();
     let (ids, entries_max) = consume_backlog(&mut queue, group, 0, with_key);
     let first_of_others = ids.iter().position(|id| *id >= BACKLOG - 100);
     assert!(first_of_others.is_some_and(|index| index < 1_000), "{first_of_others:?}");
@@ -136,8 +143,8 @@ fn busy_key_does_not_block_other_keys() {
 #[test]
 fn purge_works_per_span_and_keeps_leased_messages() {
     let mut queue = backlog(TERMS, reading);
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    queue.attach(group, credit(3)).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
     queue.dispatch(0);
     queue.tracker.messages.page_out_to(0, &queue.tracker.groups);
     assert_eq!(queue.purge(), BACKLOG as usize - 3);
@@ -150,7 +157,7 @@ fn trim_stops_mid_span_at_low_watermark() {
     let terms = Terms { messages_max: BACKLOG as usize, overflow: Overflow::DropOldest, ..TERMS };
     let mut queue = backlog(terms, reading);
     push(&mut queue, reading(BACKLOG));
-    assert_eq!((queue.len(), queue.floor()), (36_000, Position(4_001)));
+    assert_eq!((queue.len(), queue.inspect().floor()), (36_000, Position(4_001)));
     check(&queue);
 }
 
@@ -158,10 +165,10 @@ fn trim_stops_mid_span_at_low_watermark() {
 fn messages_in_span_expire_at_exact_deadlines() {
     let expiring = |id| Letter { expires_at_ms: 10 * id, ..reading(id) };
     let mut queue = backlog(TERMS, expiring);
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     let (ids, _) = consume_backlog(&mut queue, group, 123_456, expiring);
     assert!(ids.into_iter().eq(12_346..BACKLOG));
-    assert_eq!(queue.counts().expired, 12_346);
+    assert_eq!(queue.inspect().counts().expired, 12_346);
 }
 
 /// Regression: interleaved messages from several users were not attributed to anyone, so a flood displaced the other
@@ -173,9 +180,13 @@ fn trim_spares_small_users_among_large_messages() {
         sensor => Letter { user: Some(format!("sensor{}", sensor % 4).into()), ..reading(id) },
     };
     let mut queue = backlog(Terms { bytes_max: 50 << 20, overflow: Overflow::DropOldest, ..TERMS }, mixed);
-    assert!(queue.memory() < READY_HOT_BYTES + 4 * BACKLOG as usize, "{} bytes", queue.memory());
-    assert_eq!(queue.last_trim().and_then(|cause| cause.user.as_deref()), Some("camera"));
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
+    assert!(
+        queue.inspect().memory_bytes() < READY_HOT_BYTES + 4 * BACKLOG as usize,
+        "{} bytes",
+        queue.inspect().memory_bytes()
+    );
+    assert_eq!(queue.inspect().last_trim().and_then(|cause| cause.user.as_deref()), Some("camera"));
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     let (pictures, readings): (Vec<u64>, Vec<u64>) =
         consume_backlog(&mut queue, group, 0, mixed).0.into_iter().partition(|id| id % 20 == 0);
     assert_eq!(readings.len() as u64, BACKLOG / 20 * 19);
@@ -186,10 +197,14 @@ fn trim_spares_small_users_among_large_messages() {
 /// Has a consumer nack up to `count_max` of the messages that it receives at `now_ms`. Returns their IDs.
 fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64> {
     let mut ids = Vec::new();
-    queue.on_time(now_ms);
+    queue.handle_timeout(now_ms);
     while ids.len() < count_max {
         queue.dispatch(now_ms);
-        queue.take_to_load().into_iter().for_each(|stub| queue.fill(stub.position, reading(stub.position.0)));
+        queue
+            .storage()
+            .poll_loads()
+            .into_iter()
+            .for_each(|stub| queue.storage().handle_loaded(stub.position, reading(stub.position.0)));
         queue.dispatch(now_ms);
         let given = given(queue.take_events());
         if given.is_empty() {
@@ -197,7 +212,7 @@ fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64
         }
         given.iter().for_each(|delivery| delivery.settle(queue, now_ms, Verdict::Nack { delay_ms: None }).unwrap());
         ids.extend(given.iter().map(|delivery| delivery.id));
-        queue.page_out_above(1 << 20);
+        queue.memory_mut().page_out_above(1 << 20);
     }
     ids
 }
@@ -206,11 +221,11 @@ fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64
 #[test]
 fn retries_of_whole_backlog_share_entries() {
     let mut queue = backlog(Terms { retry_delay_ms: Some(160_000), ..TERMS }, reading);
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    queue.attach(group, credit(10)).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(group, credit(10)).unwrap();
     (0..BACKLOG / 10).for_each(|now_ms| drop(fail_all(&mut queue, now_ms, 10)));
     check(&queue);
-    assert_eq!(queue.group_stats(group).waiting as u64, BACKLOG);
+    assert_eq!(queue.inspect().group_stats(group).waiting as u64, BACKLOG);
     assert!(queue.tracker.messages.lists[0].entries.len() < 5 * READY_HOT_MAX);
     assert!(queue.tracker.groups.get(0).unwrap().retries.as_ref().unwrap().batch_count() < EXACT_RETRIES_MAX);
     assert_eq!(fail_all(&mut queue, 159_999, usize::MAX), [], "no retry is early");
@@ -225,8 +240,8 @@ fn retries_of_whole_backlog_share_entries() {
 #[test]
 fn retries_take_turns_with_first_deliveries() {
     let mut queue = backlog(Terms { retry_delay_ms: Some(5), ..TERMS }, reading);
-    let (group, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    queue.attach(group, credit(10)).unwrap();
+    let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(group, credit(10)).unwrap();
     let newest = (0..400).flat_map(|now_ms| fail_all(&mut queue, now_ms, 10)).max();
     assert!(newest > Some(1_500), "{newest:?} of 4,000 deliveries were first ones");
     check(&queue);
@@ -235,9 +250,10 @@ fn retries_take_turns_with_first_deliveries() {
 #[test]
 fn remote_settle_removes_middle_of_backlog() {
     let mut queue = backlog(TERMS, reading);
-    let [one, other] = ["one", "other"].map(|name| queue.add_group(name, GroupOptions::default(), false).unwrap().0);
-    queue.settle(Some(one), &(5_000..30_000).into());
-    queue.settle(Some(other), &(20_000..35_000).into());
+    let [one, other] =
+        ["one", "other"].map(|name| queue.consumers().add_group(name, GroupOptions::default(), false).unwrap().0);
+    queue.replication().settle(Some(one), &(5_000..30_000).into());
+    queue.replication().settle(Some(other), &(20_000..35_000).into());
     check(&queue);
     assert_eq!(queue.len(), 30_000);
     assert!(consume_backlog(&mut queue, one, 0, reading).0.into_iter().eq((0..5_000).chain(30_000..BACKLOG)));

@@ -6,15 +6,15 @@ use crate::limits::GROUPS_MAX;
 #[test]
 fn message_reaches_all_groups_and_is_removed_after_last() {
     let (mut queue, workers, _) = served(TERMS, 5);
-    let (audit, is_new) = queue.add_group("audit", ONCE, false).unwrap();
+    let (audit, is_new) = queue.consumers().add_group("audit", ONCE, false).unwrap();
     assert!(is_new);
-    assert_eq!(queue.add_group("audit", BY_KEY, true), Some((audit, false)));
-    assert_eq!(queue.group_named("audit"), Some(audit));
+    assert_eq!(queue.consumers().add_group("audit", BY_KEY, true), Some((audit, false)));
+    assert_eq!(queue.inspect().group_named("audit"), Some(audit));
     assert_eq!(
-        queue.groups().map(|(group, name, _)| (group, name)).collect::<Vec<_>>(),
+        queue.inspect().groups().map(|(group, name, _)| (group, name)).collect::<Vec<_>>(),
         [(workers, "workers"), (audit, "audit")]
     );
-    queue.attach(audit, credit(1)).unwrap();
+    queue.consumers().attach(audit, credit(1)).unwrap();
     push_all(&mut queue, 0..2);
     queue.dispatch(0);
     let events = queue.take_events();
@@ -36,7 +36,7 @@ fn message_reaches_all_groups_and_is_removed_after_last() {
     else {
         panic!("{events:?}");
     };
-    assert_eq!((item.id, queue.len(), queue.counts().dead), (1, 1, 1));
+    assert_eq!((item.id, queue.len(), queue.inspect().counts().dead), (1, 1, 1));
     check(&queue);
 }
 
@@ -45,9 +45,9 @@ fn messages_are_kept_until_first_group_is_added() {
     let mut queue = queue(TERMS);
     push_all(&mut queue, 0..3);
     check(&queue);
-    let (group, _) = queue.add_group("late", GroupOptions::default(), false).unwrap();
-    assert_eq!(queue.group_stats(group).pending, 3);
-    queue.attach(group, credit(9)).unwrap();
+    let (group, _) = queue.consumers().add_group("late", GroupOptions::default(), false).unwrap();
+    assert_eq!(queue.inspect().group_stats(group).pending, 3);
+    queue.consumers().attach(group, credit(9)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0, 1, 2]);
 }
 
@@ -55,10 +55,10 @@ fn messages_are_kept_until_first_group_is_added() {
 fn first_group_from_now_discards_existing_messages() {
     let mut queue = queue(TERMS);
     push_all(&mut queue, 0..3);
-    let (group, _) = queue.add_group("now", GroupOptions::default(), true).unwrap();
+    let (group, _) = queue.consumers().add_group("now", GroupOptions::default(), true).unwrap();
     check(&queue);
     assert_eq!(fates(&mut queue).len(), 3);
-    queue.attach(group, credit(9)).unwrap();
+    queue.consumers().attach(group, credit(9)).unwrap();
     push_at(&mut queue, 0, 9, None, letter(3)).unwrap();
     push(&mut queue, letter(4));
     assert_eq!(drain(&mut queue, 0), [3, 4]);
@@ -70,13 +70,13 @@ fn later_group_starts_at_backlog_or_next_push() {
     push_all(&mut queue, 0..3);
     let lead = dispatch(&mut queue, 0);
     lead[0].ack(&mut queue);
-    let (old, _) = queue.add_group("old", GroupOptions::default(), false).unwrap();
-    let (new, _) = queue.add_group("new", GroupOptions::default(), true).unwrap();
+    let (old, _) = queue.consumers().add_group("old", GroupOptions::default(), false).unwrap();
+    let (new, _) = queue.consumers().add_group("new", GroupOptions::default(), true).unwrap();
     push(&mut queue, letter(3));
-    let stats = [first, old, new].map(|group| queue.group_stats(group).pending);
+    let stats = [first, old, new].map(|group| queue.inspect().group_stats(group).pending);
     assert_eq!(stats, [3, 3, 1]);
-    queue.attach(old, credit(9)).unwrap();
-    queue.attach(new, credit(9)).unwrap();
+    queue.consumers().attach(old, credit(9)).unwrap();
+    queue.consumers().attach(new, credit(9)).unwrap();
     let mut all = drain(&mut queue, 0);
     all.sort_unstable();
     assert_eq!(all, [1, 1, 2, 2, 3, 3, 3]);
@@ -87,32 +87,32 @@ fn later_group_starts_at_backlog_or_next_push() {
 #[test]
 fn late_ack_makes_redelivered_message_purgeable() {
     let (mut queue, first, _) = served(TERMS, 1);
-    queue.add_group("second", GroupOptions::default(), false).unwrap();
+    queue.consumers().add_group("second", GroupOptions::default(), false).unwrap();
     push(&mut queue, letter(0));
     let early = dispatch(&mut queue, 0)[0];
     let again = (1..100).find(|step| !tick(&mut queue, step * 10).is_empty()).expect("it is delivered again");
     early.settle(&mut queue, again * 10, Verdict::Ack).unwrap();
-    assert_eq!((queue.group_stats(first).pending, queue.purge()), (0, 1));
+    assert_eq!((queue.inspect().group_stats(first).pending, queue.purge()), (0, 1));
 }
 
 #[test]
 fn removing_group_drops_messages_only_it_needed() {
     let (mut queue, first, _) = served(TERMS, 1);
     push_all(&mut queue, 0..3);
-    let (second, _) = queue.add_group("second", GroupOptions::default(), true).unwrap();
+    let (second, _) = queue.consumers().add_group("second", GroupOptions::default(), true).unwrap();
     push_all(&mut queue, 3..5);
     let given = dispatch(&mut queue, 0);
-    queue.remove_group(first);
+    queue.consumers().remove_group(first);
     check(&queue);
     let fates: Vec<u64> = fates(&mut queue).into_iter().map(|(position, _)| position).collect();
-    assert_eq!((fates.len(), queue.len(), queue.counts().removed), (5, 2, 3));
+    assert_eq!((fates.len(), queue.len(), queue.inspect().counts().removed), (5, 2, 3));
     assert_eq!(given[0].settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
-    queue.remove_group(first);
-    queue.remove_group(second);
+    queue.consumers().remove_group(first);
+    queue.consumers().remove_group(second);
     check(&queue);
     assert_eq!(queue.len(), 2, "they wait for the first group again");
-    let (again, _) = queue.add_group("again", GroupOptions::default(), false).unwrap();
-    queue.attach(again, credit(9)).unwrap();
+    let (again, _) = queue.consumers().add_group("again", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(again, credit(9)).unwrap();
     assert_eq!(drain(&mut queue, 0), [3, 4]);
 }
 
@@ -123,28 +123,29 @@ fn ack_from_removed_group_does_not_affect_successor() {
     let (mut queue, first, _) = served(TERMS, 1);
     push(&mut queue, letter(0));
     let given = dispatch(&mut queue, 0)[0];
-    queue.remove_group(first);
-    let (second, _) = queue.add_group("second", GroupOptions::default(), false).unwrap();
+    queue.consumers().remove_group(first);
+    let (second, _) = queue.consumers().add_group("second", GroupOptions::default(), false).unwrap();
     assert_eq!(first, second);
     assert_eq!(given.settle(&mut queue, 0, Verdict::Ack), Err(StaleLease));
-    queue.attach(second, credit(1)).unwrap();
+    queue.consumers().attach(second, credit(1)).unwrap();
     assert_eq!(drain(&mut queue, 0), [0]);
 }
 
 #[test]
 fn group_count_is_limited_and_slots_are_reused() {
     let mut queue = queue(TERMS);
-    let groups: Vec<GroupId> =
-        (1..GROUPS_MAX).map(|n| queue.add_group(&n.to_string(), GroupOptions::default(), false).unwrap().0).collect();
-    assert_eq!(queue.add_group("more", GroupOptions::default(), false), None);
-    let (default, _) = queue.add_group("default", GroupOptions::default(), false).unwrap();
-    queue.attach(default, credit(1)).unwrap();
+    let groups: Vec<GroupId> = (1..GROUPS_MAX)
+        .map(|n| queue.consumers().add_group(&n.to_string(), GroupOptions::default(), false).unwrap().0)
+        .collect();
+    assert_eq!(queue.consumers().add_group("more", GroupOptions::default(), false), None);
+    let (default, _) = queue.consumers().add_group("default", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(default, credit(1)).unwrap();
     push(&mut queue, letter(0));
-    queue.remove_group(groups[7]);
-    let (again, _) = queue.add_group("more", GroupOptions::default(), false).unwrap();
-    assert_eq!((again, queue.group_stats(again).pending), (groups[7], 1));
+    queue.consumers().remove_group(groups[7]);
+    let (again, _) = queue.consumers().add_group("more", GroupOptions::default(), false).unwrap();
+    assert_eq!((again, queue.inspect().group_stats(again).pending), (groups[7], 1));
     for group in groups {
-        queue.attach(group, credit(1)).unwrap();
+        queue.consumers().attach(group, credit(1)).unwrap();
     }
     assert_eq!(drain(&mut queue, 0).len(), GROUPS_MAX);
     assert!(queue.is_empty());

@@ -18,7 +18,7 @@ fn keys_of(queue: &Queue<Letter>, consumers: [ConsumerId; 2]) -> [u64; 2] {
 #[test]
 fn only_one_message_per_key_is_in_flight() {
     let (mut queue, group) = by_key();
-    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
+    queue.consumers().attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
     for id in 0..9 {
         push(&mut queue, keyed(id, id % 3));
     }
@@ -37,7 +37,7 @@ fn only_one_message_per_key_is_in_flight() {
 #[test]
 fn key_sticks_to_consumer_until_detach() {
     let (mut queue, group) = by_key();
-    let consumers = [(); 3].map(|()| queue.attach(group, credit(100)).unwrap());
+    let consumers = [(); 3].map(|()| queue.consumers().attach(group, credit(100)).unwrap());
     let mut homes = BTreeMap::new();
     for round in 0..5 {
         (0..60).for_each(|key| {
@@ -55,7 +55,7 @@ fn key_sticks_to_consumer_until_detach() {
         push(&mut queue, keyed(10, key));
     });
     dispatch(&mut queue, 0);
-    queue.detach(0, group, consumers[0]);
+    queue.consumers().detach(0, group, consumers[0]);
     check(&queue);
     let its = homes.values().filter(|home| **home == consumers[0]).count();
     assert_eq!(drain(&mut queue, 9).len(), 2 * its, "the others have one each on its way");
@@ -64,15 +64,15 @@ fn key_sticks_to_consumer_until_detach() {
 #[test]
 fn orphaned_keys_resume_when_consumer_attaches() {
     let (mut queue, group) = by_key();
-    let consumer = queue.attach(group, credit(1)).unwrap();
+    let consumer = queue.consumers().attach(group, credit(1)).unwrap();
     for id in 0..6 {
         push(&mut queue, keyed(id, id % 2));
     }
     assert_eq!(ids(&dispatch(&mut queue, 0)), [0]);
-    queue.detach(0, group, consumer);
+    queue.consumers().detach(0, group, consumer);
     check(&queue);
     assert!(dispatch(&mut queue, 0).is_empty());
-    queue.attach(group, credit(1)).unwrap();
+    queue.consumers().attach(group, credit(1)).unwrap();
     let mut all = drain(&mut queue, 0);
     assert_eq!(all.iter().filter(|id| *id % 2 == 0).copied().collect::<Vec<_>>(), [0, 2, 4]);
     all.retain(|id| id % 2 == 1);
@@ -82,8 +82,8 @@ fn orphaned_keys_resume_when_consumer_attaches() {
 #[test]
 fn keyless_messages_go_to_any_consumer() {
     let (mut queue, group) = by_key();
-    queue.attach(group, credit(3)).unwrap();
-    queue.attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
     push_all(&mut queue, 0..8);
     let given = dispatch(&mut queue, 0);
     assert_eq!(ids(&given), [0, 1, 2, 3, 4, 5]);
@@ -95,7 +95,7 @@ fn keyless_messages_go_to_any_consumer() {
 #[test]
 fn stuck_consumer_keys_are_reassigned() {
     let (mut queue, group) = by_key();
-    let [stuck, other] = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
+    let [stuck, other] = [(); 2].map(|()| queue.consumers().attach(group, credit(1)).unwrap());
     let [key, _] = keys_of(&queue, [stuck, other]);
     push(&mut queue, keyed(0, key));
     push(&mut queue, keyed(1, key));
@@ -113,13 +113,13 @@ fn stuck_consumer_keys_are_reassigned() {
 #[test]
 fn keys_are_reassigned_when_owner_has_no_credit() {
     let (mut queue, group) = by_key();
-    let [idle, other] = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
+    let [idle, other] = [(); 2].map(|()| queue.consumers().attach(group, credit(1)).unwrap());
     let [key, _] = keys_of(&queue, [idle, other]);
     queue.set_prefetch(group, idle, 0);
     push(&mut queue, keyed(0, key));
     assert_eq!(dispatch(&mut queue, 0)[0].consumer, other);
     queue.set_prefetch(group, other, 0);
-    queue.on_time(10);
+    queue.handle_timeout(10);
     check(&queue);
     assert!(dispatch(&mut queue, 10).is_empty());
     queue.set_prefetch(group, idle, 1);
@@ -129,20 +129,20 @@ fn keys_are_reassigned_when_owner_has_no_credit() {
 #[test]
 fn pull_consumers_share_keys_one_message_at_a_time() {
     let (mut queue, group) = by_key();
-    let [one, two] = [(); 2].map(|()| queue.attach(group, credit(0)).unwrap());
+    let [one, two] = [(); 2].map(|()| queue.consumers().attach(group, credit(0)).unwrap());
     for id in 0..6 {
         push(&mut queue, keyed(id, id % 2));
     }
-    queue.pull(0, group, one, 1);
+    queue.consumers().pull(0, group, one, 1);
     check(&queue);
     let first = given(queue.take_events());
-    queue.pull(0, group, two, 9);
+    queue.consumers().pull(0, group, two, 9);
     check(&queue);
     let second = given(queue.take_events());
     assert_eq!((ids(&first), ids(&second)), (vec![0], vec![1]));
     first[0].ack(&mut queue);
     assert!(dispatch(&mut queue, 0).is_empty());
-    queue.pull(0, group, two, 9);
+    queue.consumers().pull(0, group, two, 9);
     assert_eq!(ids(&given(queue.take_events())), [2]);
 }
 
@@ -151,7 +151,7 @@ fn pull_consumers_share_keys_one_message_at_a_time() {
 #[test]
 fn late_ack_unblocks_key() {
     let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
-    queue.attach(group, credit(2)).unwrap();
+    queue.consumers().attach(group, credit(2)).unwrap();
     push(&mut queue, keyed(0, 1));
     push(&mut queue, keyed(1, 1));
     let first = dispatch(&mut queue, 0)[0];
@@ -163,7 +163,7 @@ fn late_ack_unblocks_key() {
 #[test]
 fn key_skips_removed_messages() {
     let (mut queue, group) = by_key();
-    queue.attach(group, credit(5)).unwrap();
+    queue.consumers().attach(group, credit(5)).unwrap();
     let positions: Vec<Position> = (0..5).map(|id| push(&mut queue, keyed(id, 1))).collect();
     let first = dispatch(&mut queue, 0)[0];
     assert!(queue.remove_one(positions[0]).is_none(), "it is leased");
@@ -182,14 +182,14 @@ fn key_skips_removed_messages() {
 #[test]
 fn key_unblocks_when_other_group_drops_void_message() {
     let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
-    queue.attach(group, credit(2)).unwrap();
+    queue.consumers().attach(group, credit(2)).unwrap();
     let void = keyed(0, 1);
     push(&mut queue, void.clone());
     push(&mut queue, keyed(1, 1));
     dispatch(&mut queue, 0);
     tick(&mut queue, 10);
-    let (late, _) = queue.add_group("late", GroupOptions::default(), false).unwrap();
-    queue.attach(late, credit(1)).unwrap();
+    let (late, _) = queue.consumers().add_group("late", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(late, credit(1)).unwrap();
     void.is_void.set(true);
     let given = dispatch(&mut queue, 10);
     assert_eq!(given.iter().map(|delivery| (delivery.group, delivery.id)).collect::<Vec<_>>(), [(late, 1), (group, 1)]);
@@ -198,7 +198,7 @@ fn key_unblocks_when_other_group_drops_void_message() {
 #[test]
 fn at_most_once_preserves_key_order() {
     let (mut queue, group) = grouped(TERMS, GroupOptions { mode: Mode::AtMostOnce, order: Order::ByKey });
-    let consumers = [(); 2].map(|()| queue.attach(group, credit(1)).unwrap());
+    let consumers = [(); 2].map(|()| queue.consumers().attach(group, credit(1)).unwrap());
     for id in 0..20 {
         push(&mut queue, keyed(id, id % 4));
     }
@@ -206,7 +206,7 @@ fn at_most_once_preserves_key_order() {
     while !queue.is_empty() {
         let given = dispatch(&mut queue, 0);
         assert!(!given.is_empty() && given.len() <= 2);
-        given.iter().for_each(|delivery| queue.taken(0, group, delivery.consumer));
+        given.iter().for_each(|delivery| queue.consumers().handle_taken(0, group, delivery.consumer));
         all.extend(ids(&given));
     }
     for key in 0..4 {
@@ -221,16 +221,16 @@ fn at_most_once_preserves_key_order() {
 fn key_memory_limit_ignores_removed_messages() {
     const ASIDE_MAX: usize = 1_000;
     let (mut queue, group) = by_key();
-    queue.limit_keys(BUSY_KEY_BYTES + ASIDE_MAX * ASIDE_BYTES);
-    queue.attach(group, credit(5)).unwrap();
+    queue.memory_mut().limit_keys(BUSY_KEY_BYTES + ASIDE_MAX * ASIDE_BYTES);
+    queue.consumers().attach(group, credit(5)).unwrap();
     for id in 0..=ASIDE_MAX as u64 + 5 {
         push(&mut queue, keyed(id, 1));
     }
     push(&mut queue, keyed(1 << 30, 2));
     let slow = dispatch(&mut queue, 0);
     assert_eq!(ids(&slow), [0], "it looked further");
-    assert_eq!(queue.waiting_for_key(group, 1), ASIDE_MAX);
-    assert!(queue.is_blocked_by_keys(group));
+    assert_eq!(queue.inspect().waiting_for_key(group, 1), ASIDE_MAX);
+    assert!(queue.inspect().is_blocked_by_keys(group));
     queue.purge();
     push(&mut queue, keyed(1 << 31, 3));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1 << 31]);
@@ -242,10 +242,10 @@ fn key_memory_limit_ignores_removed_messages() {
 #[test]
 fn pipelined_consumer_gets_same_key_redelivered_in_order() {
     let (mut queue, group) = by_key();
-    let consumer = queue.attach(group, Credit { lease_ms: None, ..credit(3) }).unwrap();
+    let consumer = queue.consumers().attach(group, Credit { lease_ms: None, ..credit(3) }).unwrap();
     (0..6).for_each(|id| _ = push(&mut queue, keyed(id, 7)));
     dispatch(&mut queue, 0)[0].ack(&mut queue);
-    queue.set_pipelined(group, consumer, true);
+    queue.consumers().set_pipelined(group, consumer, true);
     let held = dispatch(&mut queue, 0);
     assert_eq!(ids(&held), [1, 2, 3]);
     for delivery in &held {
@@ -257,12 +257,12 @@ fn pipelined_consumer_gets_same_key_redelivered_in_order() {
 #[test]
 fn enabling_order_waits_for_messages_in_flight() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
+    queue.consumers().attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
     push(&mut queue, keyed(0, 7));
     push(&mut queue, keyed(1, 7));
     let unordered = dispatch(&mut queue, 0);
     assert_eq!(ids(&unordered), [0, 1]);
-    queue.set_order(group, Order::ByKey);
+    queue.consumers().set_order(group, Order::ByKey);
     push(&mut queue, keyed(2, 7));
     push(&mut queue, keyed(3, 7));
     unordered[1].ack(&mut queue);
@@ -274,13 +274,13 @@ fn enabling_order_waits_for_messages_in_flight() {
 #[test]
 fn disabling_order_releases_waiting_messages() {
     let (mut queue, group) = by_key();
-    queue.attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
+    queue.consumers().attach(group, Credit { lease_ms: None, ..credit(10) }).unwrap();
     for id in 0..3 {
         push(&mut queue, keyed(id, 7));
     }
     let first = dispatch(&mut queue, 0);
     assert_eq!(ids(&first), [0]);
-    queue.set_order(group, Order::Any);
+    queue.consumers().set_order(group, Order::Any);
     first[0].ack(&mut queue);
     push(&mut queue, keyed(3, 7));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 2, 3]);

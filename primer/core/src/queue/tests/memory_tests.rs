@@ -1,13 +1,13 @@
 //! Tests of a queue's memory use.
 
 use super::*;
-use crate::queue::priority_list::PriorityList;
+use crate::queue::{group::ConsumerGroup, priority_list::PriorityList};
 
 /// A message that is never finished costs one entry, regardless of how many messages follow it.
 #[test]
 fn long_lease_pins_only_one_entry() {
     let (mut queue, group, _) = served(TERMS, 1);
-    queue.attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
+    queue.consumers().attach(group, Credit { messages: 1, is_adaptive: false, lease_ms: None }).unwrap();
     push(&mut queue, letter(0));
     let long = dispatch(&mut queue, 0);
     for id in 1..50_000 {
@@ -20,7 +20,7 @@ fn long_lease_pins_only_one_entry() {
         queue.tracker.messages.lists[0].entries.len() < 100
             && queue.tracker.messages.lists[0].entries.capacity() < 1_024
     );
-    assert_eq!((queue.len(), queue.floor()), (1, long[0].position));
+    assert_eq!((queue.len(), queue.inspect().floor()), (1, long[0].position));
 }
 
 #[test]
@@ -29,8 +29,8 @@ fn memory_is_released_after_burst() {
     push_all(&mut queue, 0..20_000);
     assert_eq!(drain(&mut queue, 0).len(), 20_000);
     assert!(queue.tracker.messages.lists[0].entries.capacity() <= 1_024);
-    queue.release_idle_memory();
-    assert_eq!((queue.tracker.messages.lists[0].entries.capacity(), queue.memory()), (0, 0));
+    queue.memory_mut().release_idle_memory();
+    assert_eq!((queue.tracker.messages.lists[0].entries.capacity(), queue.inspect().memory_bytes()), (0, 0));
 }
 
 /// Checks the size of an idle queue with one group and one consumer, after a busy period. A node can have a million
@@ -40,7 +40,7 @@ fn idle_queue_has_small_footprint() {
     let (mut queue, _, _) = served(TERMS, 1_000);
     push_all(&mut queue, 0..10_000);
     assert_eq!(drain(&mut queue, 0).len(), 10_000);
-    queue.release_idle_memory();
+    queue.memory_mut().release_idle_memory();
     let group = queue.tracker.groups.get(0).unwrap();
     assert!(
         group.returned.is_empty()

@@ -4,7 +4,7 @@ use super::*;
 
 fn full(overflow: Overflow) -> Queue<Letter> {
     let (mut queue, group) = grouped(Terms { messages_max: 20, overflow, ..TERMS }, GroupOptions::default());
-    queue.attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
     push_all(&mut queue, 0..20);
     queue
 }
@@ -13,7 +13,7 @@ fn full(overflow: Overflow) -> Queue<Letter> {
 fn reject_policy_keeps_existing_messages() {
     let mut queue = full(Overflow::Reject);
     assert_eq!(push_at(&mut queue, 0, 9, None, letter(20)), Err(Refused::QueueFull));
-    assert_eq!((queue.len(), queue.counts().refused, queue.counts().pushed), (20, 1, 20));
+    assert_eq!((queue.len(), queue.inspect().counts().refused, queue.inspect().counts().pushed), (20, 1, 20));
     assert_eq!(drain(&mut queue, 0), (0..20).collect::<Vec<_>>());
 }
 
@@ -30,7 +30,7 @@ fn overflow_trims_oldest_unleased_to_low_watermark() {
         check(&queue);
         assert_eq!(fates(&mut queue), [(3, fate), (4, fate), (5, fate)]);
         assert_eq!(queue.len(), 18);
-        let counted = (queue.counts().trimmed, queue.counts().dead);
+        let counted = (queue.inspect().counts().trimmed, queue.inspect().counts().dead);
         assert_eq!(counted, if overflow == Overflow::DropOldest { (3, 0) } else { (0, 3) });
     }
 }
@@ -73,17 +73,17 @@ fn byte_watermark_triggers_trim() {
 fn leased_messages_survive_trim_and_do_not_block_push() {
     let (mut queue, group) =
         grouped(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS }, GroupOptions::default());
-    let (other, _) = queue.add_group("other", GroupOptions::default(), false).unwrap();
-    queue.attach(group, credit(8)).unwrap();
-    queue.attach(other, credit(8)).unwrap();
+    let (other, _) = queue.consumers().add_group("other", GroupOptions::default(), false).unwrap();
+    queue.consumers().attach(group, credit(8)).unwrap();
+    queue.consumers().attach(other, credit(8)).unwrap();
     for id in 0..10 {
         push(&mut queue, Letter { cost: 10, ..letter(id) });
     }
     assert_eq!(dispatch(&mut queue, 0).len(), 16);
     assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 101, ..letter(10) }).is_err());
-    assert_eq!((queue.len(), queue.counts().trimmed), (10, 0));
+    assert_eq!((queue.len(), queue.inspect().counts().trimmed), (10, 0));
     assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 30, ..letter(11) }).is_ok());
-    assert_eq!((queue.len(), queue.counts().trimmed), (9, 2));
+    assert_eq!((queue.len(), queue.inspect().counts().trimmed), (9, 2));
     queue.set_terms(Terms { messages_max: 0, ..*queue.terms() });
     assert!(push_at(&mut queue, 0, 4, None, letter(12)).is_err());
     assert_eq!(queue.len(), 9);
@@ -108,7 +108,7 @@ fn purge_and_remove_skip_leased_messages() {
     assert!(queue.remove_one(Position(99)).is_none());
     assert_eq!(queue.purge(), 16);
     check(&queue);
-    assert_eq!((queue.len(), queue.counts().removed), (3, 17));
+    assert_eq!((queue.len(), queue.inspect().counts().removed), (3, 17));
     leased.iter().for_each(|delivery| delivery.ack(&mut queue));
     assert!(queue.is_empty());
 }
@@ -121,7 +121,7 @@ fn drain_returns_all_messages() {
     assert_eq!(all.len(), 20);
     assert!(all.iter().is_sorted_by_key(|letter| letter.id));
     check(&queue);
-    assert_eq!((queue.len(), queue.bytes(), queue.memory()), (0, 0, 0));
+    assert_eq!((queue.len(), queue.bytes(), queue.inspect().memory_bytes()), (0, 0, 0));
 }
 
 fn of_user(name: &str, id: u64) -> Letter {
@@ -144,7 +144,7 @@ fn largest_user_is_trimmed_first_regardless_of_priority() {
         push_at(&mut queue, 0, priority, None, of_user(name, id)).unwrap();
     }
     check(&queue);
-    queue.attach(group, credit(100)).unwrap();
+    queue.consumers().attach(group, credit(100)).unwrap();
     let left = drain(&mut queue, 0);
     assert!(left.ends_with(&Vec::from_iter([999].into_iter().chain(0..15))), "{left:?}");
 }

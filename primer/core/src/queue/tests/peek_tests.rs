@@ -4,7 +4,7 @@ use super::*;
 use crate::limits::PEEK_MAX;
 
 fn page(queue: &Queue<Letter>, from: u64, is_backward: bool) -> Vec<u64> {
-    queue.peek(Position(from), is_backward, 7).iter().map(|seen| seen.position.0).collect()
+    queue.inspect().peek(Position(from), is_backward, 7).iter().map(|seen| seen.position.0).collect()
 }
 
 #[test]
@@ -21,7 +21,7 @@ fn paging_visits_each_message_once_in_both_directions() {
                 queue.remove_one(Position(position));
             }
         }
-        let all: Vec<u64> = queue.all_positions().numbers().collect();
+        let all: Vec<u64> = queue.inspect().all_positions().numbers().collect();
         let mut seen = Vec::new();
         let mut from = 0;
         while let [.., last] = page(&queue, from, false)[..] {
@@ -45,11 +45,11 @@ fn peek_is_bounded_and_read_only() {
     let (mut queue, _, _) = served(TERMS, 1);
     push_all(&mut queue, 0..PEEK_MAX as u64 + 9);
     dispatch(&mut queue, 0);
-    let seen = queue.peek(Position(0), false, usize::MAX);
+    let seen = queue.inspect().peek(Position(0), false, usize::MAX);
     assert_eq!(seen.len(), PEEK_MAX);
     assert_eq!(seen[0].state, DeliveryState::Leased);
     assert_eq!((seen[1].state, seen[1].priority), (DeliveryState::Ready, 4));
     assert_eq!(seen[1].left, Left::Item(letter(1)));
-    assert!(queue.take_events().is_empty() && queue.peek(Position(0), true, 0).is_empty());
+    assert!(queue.take_events().is_empty() && queue.inspect().peek(Position(0), true, 0).is_empty());
     check(&queue);
 }

@@ -11,8 +11,9 @@ fn scheduled_message_arrives_on_time_without_blocking_others() {
     push(&mut queue, letter(3));
     let given = dispatch(&mut queue, 5);
     assert_eq!(ids(&given), [2, 3]);
-    assert_eq!(queue.group_stats(group).waiting, 2);
-    let states: Vec<DeliveryState> = queue.peek(Position(0), false, 9).into_iter().map(|seen| seen.state).collect();
+    assert_eq!(queue.inspect().group_stats(group).waiting, 2);
+    let states: Vec<DeliveryState> =
+        queue.inspect().peek(Position(0), false, 9).into_iter().map(|seen| seen.state).collect();
     assert_eq!(
         states,
         [DeliveryState::Waiting(30), DeliveryState::Waiting(20), DeliveryState::Leased, DeliveryState::Leased]
@@ -30,18 +31,18 @@ fn schedule_survives_group_and_consumer_changes() {
     let (mut queue, group, consumer) = served(TERMS, 10);
     let at = push_at(&mut queue, 0, 4, Some(50), keyed(0, 1)).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
-    queue.detach(1, group, consumer);
-    queue.attach(group, credit(5)).unwrap();
+    queue.consumers().detach(1, group, consumer);
+    queue.consumers().attach(group, credit(5)).unwrap();
     queue.pause();
     queue.resume();
-    let (late, _) = queue.add_group("late", BY_KEY, false).unwrap();
-    queue.attach(late, credit(5)).unwrap();
-    queue.remove_group(group);
-    let (again, _) = queue.add_group("workers", GroupOptions::default(), false).unwrap();
-    let puller = queue.attach(again, credit(5)).unwrap();
-    queue.pull(2, again, puller, 5);
+    let (late, _) = queue.consumers().add_group("late", BY_KEY, false).unwrap();
+    queue.consumers().attach(late, credit(5)).unwrap();
+    queue.consumers().remove_group(group);
+    let (again, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
+    let puller = queue.consumers().attach(again, credit(5)).unwrap();
+    queue.consumers().pull(2, again, puller, 5);
     assert!(tick(&mut queue, 49).is_empty());
-    assert_eq!(queue.peek(at, false, 1)[0].state, DeliveryState::Waiting(50));
+    assert_eq!(queue.inspect().peek(at, false, 1)[0].state, DeliveryState::Waiting(50));
     assert_eq!(tick(&mut queue, 50).len(), 2);
 }
 
@@ -50,8 +51,8 @@ fn overdue_message_is_delivered_immediately() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     push_at(&mut queue, 0, 4, Some(50), letter(0)).unwrap();
     push(&mut queue, letter(1));
-    queue.on_time(60);
-    queue.attach(group, credit(2)).unwrap();
+    queue.handle_timeout(60);
+    queue.consumers().attach(group, credit(2)).unwrap();
     assert_eq!(ids(&dispatch(&mut queue, 60)), [0, 1]);
 }
 
@@ -69,7 +70,7 @@ fn keyed_scheduled_message_reaches_unordered_group() {
 #[test]
 fn scheduled_message_waits_for_busy_key() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
-    queue.attach(group, Credit { messages: 10, is_adaptive: false, lease_ms: None }).unwrap();
+    queue.consumers().attach(group, Credit { messages: 10, is_adaptive: false, lease_ms: None }).unwrap();
     push_at(&mut queue, 0, 4, Some(50), keyed(0, 7)).unwrap();
     push(&mut queue, keyed(1, 7));
     push(&mut queue, keyed(2, 7));
@@ -90,11 +91,11 @@ fn purge_clears_pending_delays() {
         push(&mut queue, letter(round));
         let given = dispatch(&mut queue, 0);
         given[0].settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(1 << 40) }).unwrap();
-        assert_eq!(queue.group_stats(group).waiting, 2);
+        assert_eq!(queue.inspect().group_stats(group).waiting, 2);
         assert_eq!(queue.purge(), 2);
         check(&queue);
-        assert_eq!(queue.group_stats(group), GroupStats { consumers: 1, ..GroupStats::default() });
+        assert_eq!(queue.inspect().group_stats(group), GroupStats { consumers: 1, ..GroupStats::default() });
     }
-    queue.on_time(10);
+    queue.handle_timeout(10);
     assert_eq!(queue.next_deadline_ms(), None);
 }

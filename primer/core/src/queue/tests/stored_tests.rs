@@ -1,5 +1,7 @@
 //! Tests of stored messages.
 
+use primer_sets::RangeSet;
+
 use super::*;
 use crate::limits::{LOAD_WINDOW, READY_HOT_MAX};
 
@@ -11,11 +13,11 @@ fn stub(position: u64) -> Stub {
 fn load(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
     let mut all = dispatch(queue, now_ms);
     loop {
-        let stubs = queue.take_to_load();
+        let stubs = queue.storage().poll_loads();
         if stubs.is_empty() {
             return all;
         }
-        stubs.into_iter().for_each(|stub| queue.fill(stub.position, written(stub.reference)));
+        stubs.into_iter().for_each(|stub| queue.storage().handle_loaded(stub.position, written(stub.reference)));
         all.extend(dispatch(queue, now_ms));
     }
 }
@@ -24,14 +26,20 @@ fn load(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
 fn stored_messages_are_delivered_in_order_after_load() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..10 {
-        queue.restore(if position == 7 { 9 } else { 4 }, None, stub(position).into(), TenantId::NOBODY, |_| true);
+        queue.storage().restore(
+            if position == 7 { 9 } else { 4 },
+            None,
+            stub(position).into(),
+            TenantId::NOBODY,
+            |_| true,
+        );
     }
     check(&queue);
-    assert_eq!((queue.len(), queue.tracker.messages.hot, queue.next_position()), (10, 0, Position(10)));
+    assert_eq!((queue.len(), queue.tracker.messages.hot, queue.inspect().next_position()), (10, 0, Position(10)));
     push(&mut queue, letter(10));
-    queue.attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty(), "it was delivered without having been read");
-    assert_eq!(queue.take_to_load(), [stub(7)]);
+    assert_eq!(queue.storage().poll_loads(), [stub(7)]);
     assert!(dispatch(&mut queue, 0).is_empty(), "what follows overtook it");
     let mut all = load(&mut queue, 0);
     assert_eq!(ids(&all), [7, 0, 1]);
@@ -41,24 +49,24 @@ fn stored_messages_are_delivered_in_order_after_load() {
         all.extend(load(&mut queue, 0));
     }
     assert!(queue.is_empty());
-    assert_eq!(queue.counts().acked, 11);
+    assert_eq!(queue.inspect().counts().acked, 11);
 }
 
 #[test]
 fn unreadable_message_is_skipped() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
     for position in 0..2 {
-        queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
+        queue.storage().restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
     }
-    queue.attach(group, credit(9)).unwrap();
+    queue.consumers().attach(group, credit(9)).unwrap();
     dispatch(&mut queue, 0);
-    queue.lose(Position(0));
-    queue.fill(Position(0), written(0));
-    queue.fill(Position(1), written(1));
-    queue.lose(Position(1));
+    queue.storage().handle_load_failure(Position(0));
+    queue.storage().handle_loaded(Position(0), written(0));
+    queue.storage().handle_loaded(Position(1), written(1));
+    queue.storage().handle_load_failure(Position(1));
     assert_eq!(fates(&mut queue), [(0, EndReason::Lost)]);
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1]);
-    assert_eq!((queue.counts().lost, queue.len()), (1, 1));
+    assert_eq!((queue.inspect().counts().lost, queue.len()), (1, 1));
 }
 
 #[test]
@@ -68,16 +76,19 @@ fn page_out_releases_newest_written_messages() {
     for id in 0..hot + 100 {
         push(&mut queue, if id < hot + 50 { written(id) } else { letter(id) });
     }
-    queue.page_out();
+    queue.memory_mut().page_out();
     check(&queue);
     assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "what is not written stays");
-    let last = queue.peek(Position(hot + 49), false, 2);
+    let last = queue.inspect().peek(Position(hot + 49), false, 2);
     assert_eq!((&last[0].left, &last[1].left), (&Left::Stub(stub(hot + 49)), &Left::Item(letter(hot + 50))));
     queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
     assert_eq!(ids(&all), (0..hot + 100).collect::<Vec<_>>());
     all.iter().for_each(|delivery| delivery.ack(&mut queue));
-    assert_eq!((queue.tracker.messages.hot, queue.tracker.messages.hot_bytes, queue.memory()), (0, 0, 0));
+    assert_eq!(
+        (queue.tracker.messages.hot, queue.tracker.messages.hot_bytes, queue.inspect().memory_bytes()),
+        (0, 0, 0)
+    );
 }
 
 #[test]
@@ -87,7 +98,7 @@ fn paged_out_leased_message_is_reloaded_on_nack() {
         push(&mut queue, written(id));
     }
     let all = dispatch(&mut queue, 0);
-    queue.page_out();
+    queue.memory_mut().page_out();
     let last = *all.last().unwrap();
     last.settle(&mut queue, 0, Verdict::Nack { delay_ms: None }).unwrap();
     assert!(dispatch(&mut queue, 0).is_empty());
@@ -95,7 +106,7 @@ fn paged_out_leased_message_is_reloaded_on_nack() {
     for delivery in &all[..READY_HOT_MAX] {
         delivery.ack(&mut queue);
     }
-    queue.on_time(10);
+    queue.handle_timeout(10);
     let late = Given { lease: last.lease, ..last };
     assert_eq!(late.settle(&mut queue, 10, Verdict::Ack), Ok(()), "nobody has it");
     assert!(queue.is_empty());
@@ -105,12 +116,12 @@ fn paged_out_leased_message_is_reloaded_on_nack() {
 fn load_reads_ahead_by_one_window() {
     let (mut queue, group) = grouped(TERMS, BY_KEY);
     for position in 0..LOAD_WINDOW as u64 * 2 {
-        queue.restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
+        queue.storage().restore(4, None, stub(position).into(), TenantId::NOBODY, |_| true);
     }
-    queue.attach(group, credit(1)).unwrap();
+    queue.consumers().attach(group, credit(1)).unwrap();
     dispatch(&mut queue, 0);
     dispatch(&mut queue, 0);
-    assert_eq!(queue.take_to_load().len(), LOAD_WINDOW);
+    assert_eq!(queue.storage().poll_loads().len(), LOAD_WINDOW);
 }
 
 #[test]
@@ -122,15 +133,17 @@ fn paged_out_messages_preserve_key_order() {
         letters.push(letter.clone());
         push(&mut queue, letter);
     }
-    queue.attach(group, credit(3)).unwrap();
-    queue.attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
+    queue.consumers().attach(group, credit(3)).unwrap();
     let mut seen = [0; 5];
     let mut all = Vec::new();
     for turn in 0.. {
-        queue.page_out();
+        queue.memory_mut().page_out();
         queue.dispatch(0);
-        let stubs = queue.take_to_load();
-        stubs.into_iter().for_each(|stub| queue.fill(stub.position, letters[stub.reference as usize].clone()));
+        let stubs = queue.storage().poll_loads();
+        stubs
+            .into_iter()
+            .for_each(|stub| queue.storage().handle_loaded(stub.position, letters[stub.reference as usize].clone()));
         queue.dispatch(0);
         all.extend(given(queue.take_events()));
         if all.is_empty() {
@@ -149,27 +162,27 @@ fn paged_out_messages_preserve_key_order() {
 #[test]
 fn restored_queue_resumes_with_saved_state() {
     let (mut queue, first) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
-    let (second, _) = queue.add_group("second", GroupOptions::default(), false).unwrap();
-    queue.restore(4, Some(50), stub(3).into(), TenantId::NOBODY, |_| true);
-    queue.restore(4, None, stub(5).into(), TenantId::NOBODY, |group| group == second);
-    queue.restore(4, None, stub(6).into(), TenantId::NOBODY, |_| true);
-    queue.restore_attempts(second, Position(5), 1);
-    queue.skip_to(Position(4));
-    assert_eq!(queue.next_position(), Position(7));
-    queue.skip_to(Position(9));
-    assert_eq!([first, second].map(|group| queue.group_stats(group).pending), [2, 3]);
+    let (second, _) = queue.consumers().add_group("second", GroupOptions::default(), false).unwrap();
+    queue.storage().restore(4, Some(50), stub(3).into(), TenantId::NOBODY, |_| true);
+    queue.storage().restore(4, None, stub(5).into(), TenantId::NOBODY, |group| group == second);
+    queue.storage().restore(4, None, stub(6).into(), TenantId::NOBODY, |_| true);
+    queue.storage().restore_attempts(second, Position(5), 1);
+    queue.storage().skip_to(Position(4));
+    assert_eq!(queue.inspect().next_position(), Position(7));
+    queue.storage().skip_to(Position(9));
+    assert_eq!([first, second].map(|group| queue.inspect().group_stats(group).pending), [2, 3]);
     let credit = Credit { messages: 9, is_adaptive: false, lease_ms: None };
-    queue.attach(first, credit).unwrap();
-    queue.attach(second, credit).unwrap();
+    queue.consumers().attach(first, credit).unwrap();
+    queue.consumers().attach(second, credit).unwrap();
     let all = load(&mut queue, 0);
     let seen: Vec<_> = all.iter().map(|delivery| (delivery.group, delivery.id, delivery.attempt())).collect();
     assert_eq!(seen, [(first, 6, 1), (second, 5, 2)], "a message that may have ended the process comes alone");
     all[1].ack(&mut queue);
     assert_eq!(ids(&load(&mut queue, 0)), [6]);
     assert_eq!(push(&mut queue, letter(9)), Position(9));
-    queue.on_time(50);
+    queue.handle_timeout(50);
     load(&mut queue, 50);
-    assert_eq!(queue.counts().delivered, 7, "both have got the scheduled one");
+    assert_eq!(queue.inspect().counts().delivered, 7, "both have got the scheduled one");
 }
 
 /// Regression test: a message that had reached its delivery limit before the node stopped was delivered again after
@@ -177,9 +190,9 @@ fn restored_queue_resumes_with_saved_state() {
 #[test]
 fn restored_message_at_delivery_limit_is_dead_lettered() {
     let (mut queue, group) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
-    queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| true);
-    queue.restore_attempts(group, Position(0), 3);
-    queue.attach(group, credit(9)).unwrap();
+    queue.storage().restore(4, None, stub(0).into(), TenantId::NOBODY, |_| true);
+    queue.storage().restore_attempts(group, Position(0), 3);
+    queue.consumers().attach(group, credit(9)).unwrap();
     queue.dispatch(0);
     assert_eq!(fates(&mut queue), [(0, EndReason::Dead(DeadLetterReason::Deliveries))]);
     check(&queue);
@@ -190,11 +203,11 @@ fn restored_message_at_delivery_limit_is_dead_lettered() {
 #[test]
 fn restore_skips_messages_finished_by_all_groups() {
     let (mut queue, group) = grouped(TERMS, GroupOptions::default());
-    queue.restore(4, None, stub(0).into(), TenantId::NOBODY, |_| false);
+    queue.storage().restore(4, None, stub(0).into(), TenantId::NOBODY, |_| false);
     check(&queue);
-    assert_eq!((queue.len(), queue.next_position()), (0, Position(1)));
+    assert_eq!((queue.len(), queue.inspect().next_position()), (0, Position(1)));
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
-    assert_eq!(queue.group_stats(group).pending, 0);
+    assert_eq!(queue.inspect().group_stats(group).pending, 0);
 }
 
 #[test]
@@ -204,7 +217,7 @@ fn eviction_skips_leased_messages() {
         push(&mut queue, if id == 2 { letter(id) } else { written(id) });
     }
     let given = dispatch(&mut queue, 0);
-    queue.evict(&(3..4).into(), &(0..2).into());
+    queue.storage().evict(&(3..4).into(), &(0..2).into());
     check(&queue);
     assert_eq!(fates(&mut queue), [(3, EndReason::Expired), (1, EndReason::Evicted)]);
     given[0].ack(&mut queue);
@@ -218,6 +231,6 @@ fn rejecting_queue_is_never_evicted() {
     for id in 0..3 {
         push(&mut queue, written(id));
     }
-    queue.evict(&RangeSet::new(), &(0..9).into());
+    queue.storage().evict(&RangeSet::new(), &(0..9).into());
     assert_eq!((queue.len(), fates(&mut queue)), (3, Vec::new()));
 }

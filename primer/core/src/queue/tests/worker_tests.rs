@@ -37,7 +37,7 @@ impl Site {
     }
 
     fn hire(&mut self, credit: Credit, job_ms: fn(u64) -> Option<u64>) -> &mut Worker {
-        let id = self.queue.attach(self.group, credit).unwrap();
+        let id = self.queue.consumers().attach(self.group, credit).unwrap();
         self.workers.push_mut(Worker {
             id,
             job_ms,
@@ -53,7 +53,7 @@ impl Site {
     fn run(&mut self, ms: u64) {
         let end_ms = self.now_ms + ms;
         while self.now_ms < end_ms && !self.queue.is_empty() {
-            self.queue.on_time(self.now_ms);
+            self.queue.handle_timeout(self.now_ms);
             self.dispatch();
             for index in 0..self.workers.len() {
                 self.work(index);
@@ -170,7 +170,7 @@ fn only_poison_job_is_dead_lettered() {
             site.run(1_000);
             let worker = site.workers.remove(0);
             crashes += u32::from(worker.busy.is_some());
-            site.queue.detach(site.now_ms, site.group, worker.id);
+            site.queue.consumers().detach(site.now_ms, site.group, worker.id);
             site.dispatch();
             assert!(crashes <= 4);
         }

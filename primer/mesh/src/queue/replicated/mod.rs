@@ -328,7 +328,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     }
 
     fn assign_message_ids(&mut self, queue: &mut Queue<C>, found: &RecoveredReplica) {
-        let held = queue.all_positions();
+        let held = queue.inspect().all_positions();
         let numbered: RangeSet = found.message_ids.lanes().map(|(_, lane)| lane.keys().clone()).collect();
         let mut unnumbered = held.clone();
         numbered.iter().for_each(|(first, last)| unnumbered.remove(first, last));
@@ -338,7 +338,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         for (_, lane) in older.lanes().chain(found.message_ids.lanes()) {
             let Some(lane) = lane.with_keys(&held.intersection(lane.keys())) else { continue };
-            queue.settle(None, &self.replica.restore(&lane)); // a failed commit has left these records behind
+            queue.replication().settle(None, &self.replica.restore(&lane)); // a failed commit has left these records behind
         }
         for message_id in found.finished.numbers().filter_map(|position| found.message_ids.get(position)) {
             if !self.replica.has_seen(message_id) {
@@ -429,7 +429,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns true while consumers hold messages dispatched by the local node, or messages are being moved to another
     /// queue.
     fn has_leases(&self, queue: &Queue<C>) -> bool {
-        !self.moving.is_empty() || queue.groups().any(|(group, ..)| queue.group_stats(group).leased > 0)
+        !self.moving.is_empty()
+            || queue.inspect().groups().any(|(group, ..)| queue.inspect().group_stats(group).leased > 0)
     }
 
     fn is_token_holder(&self) -> bool {
@@ -447,12 +448,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 | Event::Done { fate: EndReason::Removed, .. }
                 | Event::AllDone { fate: EndReason::Removed, .. } => {}
                 Event::AllDone { group, positions, .. } => {
-                    let Some(name) = queue.name_of(*group) else { continue };
+                    let Some(name) = queue.inspect().group_name(*group) else { continue };
                     self.replica.finish_all(&self.replica.message_ids_at(positions), Some(name));
                 }
                 Event::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
                 Event::Done { group, position, fate, .. } => {
-                    let Some((message_id, name)) = self.replica.message_id_at(position.0).zip(queue.name_of(*group))
+                    let Some((message_id, name)) =
+                        self.replica.message_id_at(position.0).zip(queue.inspect().group_name(*group))
                     else {
                         continue;
                     };
@@ -479,23 +481,23 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         read_options: fn(&[u8]) -> GroupOptions,
     ) -> Vec<GroupChange> {
         let mut made = Vec::new();
-        changes.gone.bitmaps().for_each(|positions| queue.settle(None, &positions));
+        changes.gone.bitmaps().for_each(|positions| queue.replication().settle(None, &positions));
         self.add_missing_groups(queue, read_options, &mut made);
         for name in &changes.removed {
-            let Some(group) = queue.group_named(name) else { continue };
-            queue.abandon_group(group);
-            queue.remove_group(group);
+            let Some(group) = queue.inspect().group_named(name) else { continue };
+            queue.replication().abandon_group(group);
+            queue.consumers().remove_group(group);
             made.push(GroupChange::Removed { group, is_deleted: changes.is_deleted });
             // A later group may have the same name.
             self.add_missing_groups(queue, read_options, &mut made);
         }
         if !made.is_empty() {
-            queue.drop_finished();
+            queue.replication().drop_finished();
             self.mark_consumers_changed();
         }
         for (name, finished) in &changes.finished {
-            let Some(group) = queue.group_named(name) else { continue };
-            finished.bitmaps().for_each(|positions| queue.settle(Some(group), &positions));
+            let Some(group) = queue.inspect().group_named(name) else { continue };
+            finished.bitmaps().for_each(|positions| queue.replication().settle(Some(group), &positions));
         }
         let is_paused = self.replica.summary().is_paused();
         if is_paused != queue.is_paused() {
@@ -517,9 +519,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         group: GroupId,
         encode_options: fn(GroupOptions) -> Vec<u8>,
     ) {
-        let Some((_, name, options)) = queue.groups().find(|(one, ..)| *one == group) else { return };
+        let Some((_, name, options)) = queue.inspect().groups().find(|(one, ..)| *one == group) else { return };
         self.replica.add_group(now, name, encode_options(options));
-        for positions in queue.finished_by(group) {
+        for positions in queue.inspect().finished_by(group) {
             self.replica.finish_all(&self.replica.message_ids_at(&positions), Some(name));
         }
     }
@@ -594,7 +596,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 }
             }
             RemovalScope::Everywhere => {
-                let window_ms = queue.window_left_ms(now_ms, id, position);
+                let window_ms = queue.inspect().window_left_ms(now_ms, id, position);
                 self.finish(position.0, id.filter(|_| fate == EndReason::Acked), window_ms);
             }
         }
@@ -626,7 +628,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             EndReason::Lost => RemovalScope::Lost,
             EndReason::Evicted if !self.is_leader() => RemovalScope::Lost,
             // The local clock may have jumped while the node was off.
-            EndReason::Expired if queue.role() == Role::Follower => RemovalScope::Here,
+            EndReason::Expired if queue.inspect().role() == Role::Follower => RemovalScope::Here,
             _ => RemovalScope::Everywhere,
         }
     }
@@ -663,8 +665,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) {
         for (name, known) in self.replica.summary().present() {
             let options = read_options(&known.options);
-            let Some((group, is_new)) = queue.add_group(name, options, false) else { continue };
-            queue.set_mode(group, options.mode);
+            let Some((group, is_new)) = queue.consumers().add_group(name, options, false) else { continue };
+            queue.replication().set_mode(group, options.mode);
             if is_new {
                 made.push(GroupChange::Added { group, name: name.to_owned(), options });
             }
@@ -691,7 +693,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             if self.withheld.contains(&position) {
                 return MessageLookup::Withheld;
             }
-            let queued = queue.get(Position(position));
+            let queued = queue.inspect().get(Position(position));
             let message = match &queued {
                 Some(Left::Item(message)) => Some(message),
                 _ => stream.loaded(position),
@@ -700,7 +702,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 waiting = Some(position);
                 return MessageLookup::Later;
             };
-            let window_ms = queue.window_left_ms(now_ms, message.unique_id().as_deref(), Position(position));
+            let window_ms = queue.inspect().window_left_ms(now_ms, message.unique_id().as_deref(), Position(position));
             let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
@@ -729,7 +731,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         stream.page.get_or_insert_default();
         let mut stubs = Vec::new();
         let mut bytes = 0;
-        for peeked in queue.peek(from, false, PAGE_MESSAGES_MAX) {
+        for peeked in queue.inspect().peek(from, false, PAGE_MESSAGES_MAX) {
             if let Left::Stub(stub) = peeked.left
                 && bytes < PAGE_BYTES_MAX
             {
@@ -762,10 +764,10 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                     stream.page.get_or_insert_default().insert(position.0, message);
                 }
                 Loaded::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
-                Loaded::Damaged => queue.lose(position),
+                Loaded::Damaged => queue.storage().handle_load_failure(position),
             }
         }
-        queue.evict(&expired, &RangeSet::new());
+        queue.storage().evict(&expired, &RangeSet::new());
     }
 
     /// Applies a part's update, or returns `None` if it has none.
@@ -780,8 +782,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Adds deduplication IDs to the queue for messages that it may never have received.
     pub fn handle_finished_ids(now_ms: u64, queue: &mut Queue<C>, ids: &[FinishedId]) {
         for FinishedId { id, window_ms } in ids {
-            if queue.known(now_ms, id).is_none() {
-                queue.restore_id(now_ms.saturating_add(*window_ms), id, Position(u64::MAX));
+            if queue.inspect().find_id(now_ms, id).is_none() {
+                queue.storage().restore_id(now_ms.saturating_add(*window_ms), id, Position(u64::MAX));
             }
         }
     }
@@ -800,7 +802,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             return None;
         }
         let delay_ms = self.peers.entry(from).or_default().copies.delay_ms(now_ms, arrival);
-        let finished = queue.groups().filter(|(_, name, _)| self.replica.is_done(message_id, Some(name)));
+        let finished = queue.inspect().groups().filter(|(_, name, _)| self.replica.is_done(message_id, Some(name)));
         Some(CopyAdmission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
     }
 
@@ -811,7 +813,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if !surplus.is_empty() {
             // The duplicates of these messages must not be completed along with them.
             self.duplicates.retain(|original, _| !surplus.contains(*original));
-            queue.give_away(&surplus);
+            queue.replication().hand_off(&surplus);
         }
         surplus.len() as usize
     }
@@ -834,8 +836,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if window_ms == 0 && self.duplicates.values().any(|duplicates| duplicates.contains(&message_id)) {
             return true;
         }
-        let Some(original) = queue.original(now_ms, id, window_ms, LOST_MS) else { return false };
-        match queue.get(original) {
+        let Some(original) = queue.inspect().find_original(now_ms, id, window_ms, LOST_MS) else { return false };
+        match queue.inspect().get(original) {
             Some(Left::Item(message)) if message.is_void() => false,
             Some(_) => {
                 self.duplicates.entry(original.0).or_default().insert(message_id);
@@ -885,7 +887,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         for ((group, consumer), inbox) in inboxes.iter() {
             let is_second = inbox.is_exclusive() && best.get(group) != Some(&rank(consumer));
-            queue.set_standby(*group, *consumer, is_second || self.view.get(node_of(consumer)).is_none());
+            queue.consumers().set_standby(*group, *consumer, is_second || self.view.get(node_of(consumer)).is_none());
         }
     }
 
@@ -935,8 +937,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             return;
         }
         let all = inboxes.iter().filter(|(_, inbox)| !inbox.is_proxy()).filter_map(|((group, id), inbox)| {
-            let (Credit { messages, is_adaptive, lease_ms }, _) = queue.credit(*group, *id)?;
-            let group = queue.name_of(*group)?.to_owned();
+            let (Credit { messages, is_adaptive, lease_ms }, _) = queue.inspect().credit(*group, *id)?;
+            let group = queue.inspect().group_name(*group)?.to_owned();
             let is_exclusive = inbox.is_exclusive();
             Some(wire::Consumer { id: id.0, group, credit: messages, lease_ms, is_exclusive, is_adaptive })
         });
@@ -996,10 +998,12 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let kind = kind.into();
         let verdict = wire::Verdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
         self.peers.entry(node).or_default().consumers.verdicts.push(verdict);
-        if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) = (answer, message_id, queue.name_of(group)) {
+        if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) =
+            (answer, message_id, queue.inspect().group_name(group))
+        {
             self.replica.finish(message_id, Some(name));
             if let Some(here) = self.replica.position_of(message_id) {
-                queue.settle(Some(group), &Bitmap::run(here, 1));
+                queue.replication().settle(Some(group), &Bitmap::run(here, 1));
             }
         }
     }
@@ -1044,7 +1048,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let remote = &mut self.peers.entry(from).or_default().consumers;
         let staying: BTreeSet<u32> = listed.iter().map(|consumer| consumer.id).collect();
         for (_, proxy) in remote.proxies.iter().filter(|(id, _)| !staying.contains(id)) {
-            queue.release_all(now_ms, proxy.group, proxy.consumer);
+            queue.consumers().release_all(now_ms, proxy.group, proxy.consumer);
         }
         remote.listed = listed;
         self.arranged = None;
@@ -1061,7 +1065,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Counts the leader's messages against the local watermarks.
     pub fn adopt_occupancy(&self, queue: &mut Queue<C>) {
         let occupancy = |one: &QueueStats| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
-        queue.set_occupancy_at_leader(self.stats_at_leader().map(occupancy));
+        queue.replication().set_occupancy_at_leader(self.stats_at_leader().map(occupancy));
     }
 
     /// Returns the leader's statistics, or `None` if the local node has all messages.
@@ -1181,20 +1185,20 @@ impl<C: Replicable> RemoteConsumers<C> {
     fn attach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         let mut old = std::mem::take(&mut self.proxies);
         for remote in &self.listed {
-            let Some(group) = queue.group_named(&remote.group) else { continue };
+            let Some(group) = queue.inspect().group_named(&remote.group) else { continue };
             let credit = Credit { messages: remote.credit, is_adaptive: remote.is_adaptive, lease_ms: remote.lease_ms };
             let known = old.remove(&remote.id).filter(|proxy| inboxes.contains_key(&(proxy.group, proxy.consumer)));
             let proxy = known.or_else(|| {
-                let consumer = queue.attach(group, credit)?;
+                let consumer = queue.consumers().attach(group, credit)?;
                 inboxes.insert((group, consumer), Arc::new(I::for_proxy(remote)));
                 Some(ConsumerProxy { group, consumer, unsent: VecDeque::new() })
             });
             let Some(proxy) = proxy else { continue };
-            queue.set_credit(group, proxy.consumer, credit);
+            queue.consumers().set_credit(group, proxy.consumer, credit);
             self.proxies.insert(remote.id, proxy);
         }
         for ConsumerProxy { group, consumer, .. } in old.into_values() {
-            queue.detach(now_ms, group, consumer);
+            queue.consumers().detach(now_ms, group, consumer);
             inboxes.remove(&(group, consumer));
         }
     }
@@ -1209,20 +1213,20 @@ struct ConsumerProxy<C> {
 }
 
 fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
-    queue.groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
+    queue.inspect().groups().any(|(.., options)| options.mode == Mode::AtMostOnce)
 }
 
 fn collect_queue_stats<C: Replicable>(queue: &Queue<C>) -> QueueStats {
-    let groups = queue.groups().map(|(group, name, _)| {
-        let GroupStats { pending, leased, waiting, .. } = queue.group_stats(group);
+    let groups = queue.inspect().groups().map(|(group, name, _)| {
+        let GroupStats { pending, leased, waiting, .. } = queue.inspect().group_stats(group);
         let stats = wire::GroupStats { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
         (name.to_owned(), stats)
     });
-    let Occupancy { messages, bytes } = queue.occupancy();
+    let Occupancy { messages, bytes } = queue.inspect().occupancy();
     QueueStats {
         messages: messages.into(),
         bytes: bytes.into(),
-        oldest_unix_ms: queue.first_item().map(C::published_unix_ms),
+        oldest_unix_ms: queue.inspect().first_item().map(C::published_unix_ms),
         groups: groups.collect(),
     }
 }

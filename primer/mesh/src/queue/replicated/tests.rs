@@ -84,7 +84,7 @@ fn remote_duplicate_completes_only_with_original() {
     let (mut replicated, mut queue, position) = with_one_order();
     assert_eq!(replicated.handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
     assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
-    queue.settle(None, &Bitmap::run(position.0, 1));
+    queue.replication().settle(None, &Bitmap::run(position.0, 1));
     pass_events(&mut replicated, &mut queue);
     assert!(replicated.replica.is_done(THEIRS, None));
 }

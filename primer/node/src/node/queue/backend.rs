@@ -253,7 +253,7 @@ impl QueueBackend<'_> {
     #[must_use]
     pub fn relies_on_puback(self, group: &str) -> bool {
         let state = self.queue.shared_queue.state.lock();
-        let known = state.machine.groups().find(|(_, name, _)| *name == group);
+        let known = state.machine.inspect().groups().find(|(_, name, _)| *name == group);
         let options = known.map_or_else(|| state.definition.of_group(group).initial_options(), |(.., options)| options);
         options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()
     }

@@ -173,10 +173,10 @@ impl Queue {
     #[must_use]
     pub fn info(&self) -> QueueInfo {
         let state = self.shared_queue.state.lock();
-        let groups = state.machine.groups().map(|(group, name, options)| GroupInfo {
+        let groups = state.machine.inspect().groups().map(|(group, name, options)| GroupInfo {
             name: name.to_owned(),
             options: state.definition.of_group(name).effective_options(options),
-            stats: state.group_stats(name, state.machine.group_stats(group)),
+            stats: state.group_stats(name, state.machine.inspect().group_stats(group)),
         });
         QueueInfo {
             name: Arc::clone(&self.shared_queue.name),
@@ -186,11 +186,11 @@ impl Queue {
             bytes: state.bytes(),
             is_paused: state.machine.is_paused(),
             is_kept: state.kept.is_some(),
-            counts: *state.machine.counts(),
+            counts: *state.machine.inspect().counts(),
             has_trimmed: state
                 .trimmed_at_ms
                 .is_some_and(|at_ms| self.node.parts.services.clock.now_ms() < at_ms + 60_000),
-            last_trim: state.machine.last_trim().map(|cause| cause.describe("max_messages", "max_bytes")),
+            last_trim: state.machine.inspect().last_trim().map(|cause| cause.describe("max_messages", "max_bytes")),
             blocked_key: state.blocked_key(),
             oldest: state.oldest(),
             groups: groups.collect(),
@@ -384,7 +384,7 @@ impl Queue {
             && page_bytes < PAGE_BYTES_MAX
         {
             let wanted = batch.min(LOOKS_MAX - looks);
-            let mut peeked = self.shared_queue.state.lock().machine.peek(from, is_backward, wanted);
+            let mut peeked = self.shared_queue.state.lock().machine.inspect().peek(from, is_backward, wanted);
             let found = peeked.len();
             peeked.truncate(read_batch_len(&peeked));
             let is_at_end = found < wanted && peeked.len() == found;
@@ -587,7 +587,7 @@ impl Queue {
     /// Moves messages stored on this node.
     pub(super) async fn move_here(&self, target: Option<&Self>, messages_max: usize) -> Moved {
         let mut moved = Moved::default();
-        let end = self.shared_queue.state.lock().machine.next_position();
+        let end = self.shared_queue.state.lock().machine.inspect().next_position();
         let mut from = Some(BrowseFrom::Oldest);
         let mut left = messages_max;
         let mut endings = Vec::new();
@@ -646,7 +646,8 @@ impl Queue {
         if queues.services.storage().is_some_and(|storage| storage.admits().is_err()) {
             return MoveOutcome::Refused; // neither queue accepts messages, so the message keeps its place
         }
-        let finished_groups = self.shared_queue.group_names(|machine, group| !machine.is_pending(group, position));
+        let finished_groups =
+            self.shared_queue.group_names(|machine, group| !machine.inspect().is_pending(group, position));
         let mut draft = Draft::default();
         if !self.remove_for_move(position, &mut draft) {
             return MoveOutcome::Skipped;

@@ -157,7 +157,7 @@ impl ReplicationTask {
         let failed = storage.store().last_failed();
         if std::mem::replace(&mut self.cleared, failed) != failed {
             for queue in queues.registry.all() {
-                queue.with(queues, |state, _| state.machine.remove_rejected());
+                queue.with(queues, |state, _| state.machine.storage().remove_rejected());
             }
         }
     }

@@ -2,6 +2,8 @@
 
 use proptest::prelude::*;
 
+use primer_sets::{Bitmap, RangeSet};
+
 use super::*;
 
 #[derive(Debug, Clone)]
@@ -153,7 +155,7 @@ impl Pair {
                     self.model.ids.push((id, now_ms + terms.dedupe_window_ms, position));
                 }
                 let is_within = self.queue.len() <= terms.messages_max && self.queue.bytes() <= terms.bytes_max;
-                let all = self.queue.all_positions();
+                let all = self.queue.inspect().all_positions();
                 let unleased = all.numbers().filter(|position| !self.queue.tracker.is_leased(*position));
                 assert!(is_within || terms.overflow != Overflow::Reject && unleased.eq([position.0]));
             }
@@ -179,11 +181,11 @@ impl Pair {
 
     fn dispatch(&mut self) {
         let others = self.model.crews.iter().map(|crew| {
-            let GroupStats { pending, leased, waiting, consumers } = self.queue.group_stats(crew.id);
+            let GroupStats { pending, leased, waiting, consumers } = self.queue.inspect().group_stats(crew.id);
             (crew.serial, OtherConsumers { has_consumers: consumers > 1, has_messages: pending > leased + waiting })
         });
         let others = others.collect();
-        self.queue.on_time(self.model.now_ms);
+        self.queue.handle_timeout(self.model.now_ms);
         self.model.on_time(&others);
         self.take(Cause::Time);
         self.check_time();
@@ -245,9 +247,9 @@ impl Pair {
         let live = || self.model.mails.iter().filter(|mail| !mail.is_gone);
         assert_eq!(self.queue.len(), live().count());
         assert_eq!(self.queue.bytes(), live().map(|mail| mail.letter.cost as u64).sum::<u64>());
-        assert_eq!(*self.queue.counts(), self.model.counts);
+        assert_eq!(*self.queue.inspect().counts(), self.model.counts);
         for crew in &self.model.crews {
-            let stats = self.queue.group_stats(crew.id);
+            let stats = self.queue.inspect().group_stats(crew.id);
             let states = || live().flat_map(|mail| &mail.states).filter(|(of, _)| *of == crew.serial);
             assert_eq!(stats.pending, states().filter(|(_, state)| *state != State::Ended).count());
             assert_eq!(stats.leased, self.model.holds.iter().filter(|hold| hold.serial == crew.serial).count());
@@ -262,7 +264,7 @@ impl Pair {
         let mode = if kind & 1 == 0 { Mode::AtLeastOnce } else { Mode::AtMostOnce };
         let options = GroupOptions { mode, order: if kind & 2 == 0 { Order::Any } else { Order::ByKey } };
         let is_first = self.model.crews.is_empty();
-        let (id, is_new) = self.queue.add_group(&kind.to_string(), options, from_now).unwrap();
+        let (id, is_new) = self.queue.consumers().add_group(&kind.to_string(), options, from_now).unwrap();
         if !is_new {
             assert!(self.model.crews.iter().any(|crew| crew.id == id && crew.options == options));
             return;
@@ -282,7 +284,7 @@ impl Pair {
 
     fn remove_group(&mut self, n: usize) {
         let Some(crew) = self.model.crews.get(n).cloned() else { return };
-        self.queue.remove_group(crew.id);
+        self.queue.consumers().remove_group(crew.id);
         if self.model.crews.len() == 1 {
             self.model.mails.iter_mut().filter(|mail| !mail.is_gone).for_each(|mail| mail.states.clear());
         }
@@ -303,7 +305,7 @@ impl Pair {
 
     fn attach(&mut self, n: usize, credit: Credit) {
         let Some(crew) = self.model.crews.get(n) else { return };
-        let id = self.queue.attach(crew.id, credit).unwrap();
+        let id = self.queue.consumers().attach(crew.id, credit).unwrap();
         self.model.workers.push(Worker { serial: crew.serial, group: crew.id, id, window: Window::new(credit) });
     }
 
@@ -312,7 +314,7 @@ impl Pair {
             return;
         }
         let worker = self.model.workers.remove(n);
-        self.queue.detach(self.model.now_ms, worker.group, worker.id);
+        self.queue.consumers().detach(self.model.now_ms, worker.group, worker.id);
         for (assignment, verdict) in worker.window.close() {
             self.model.lapse(assignment.lease, verdict);
         }
@@ -327,7 +329,7 @@ impl Pair {
         let credit = worker.window.credit();
         worker.window.hear(self.model.now_ms, |_| true);
         worker.window.set_credit(Credit { messages: worker.window.len() + messages, is_adaptive: false, ..credit });
-        self.queue.pull(self.model.now_ms, group, id, messages);
+        self.queue.consumers().pull(self.model.now_ms, group, id, messages);
         self.take(Cause::Dispatch);
         self.model.worker(id).unwrap().window.set_credit(credit);
     }
@@ -338,10 +340,10 @@ impl Pair {
         }
         let stub = self.reading.remove(n);
         if is_lost {
-            self.queue.lose(stub.position);
+            self.queue.storage().handle_load_failure(stub.position);
         } else {
             let letter = self.model.mail(stub.position).letter.clone();
-            self.queue.fill(stub.position, letter);
+            self.queue.storage().handle_loaded(stub.position, letter);
         }
         self.take(Cause::Lost(stub.position));
     }
@@ -363,11 +365,11 @@ impl Pair {
                 let stored =
                     self.model.mails.iter().filter(|mail| mail.letter.reference.get().is_some_and(|at| at < below));
                 let victims = stored.map(|mail| Bitmap::run(mail.position.0, 1)).collect();
-                self.queue.evict(&RangeSet::new(), &victims);
+                self.queue.storage().evict(&RangeSet::new(), &victims);
                 self.take(Cause::Evict(below));
             }
             Act::Chill(hot_max) => self.queue.tracker.messages.page_out_to(hot_max, &self.queue.tracker.groups),
-            Act::Load => self.reading.extend(self.queue.take_to_load()),
+            Act::Load => self.reading.extend(self.queue.storage().poll_loads()),
             Act::Answer(n, is_lost) => self.answer(n, is_lost),
             _ => unreachable!("the others are taken before"),
         }
@@ -432,7 +434,7 @@ impl Pair {
                 {
                     for assignment in worker.window.assignments().take(messages as usize).collect::<Vec<_>>() {
                         worker.window.answer(now_ms, assignment.lease, Verdict::Ack);
-                        self.queue.taken(now_ms, worker.group, worker.id);
+                        self.queue.consumers().handle_taken(now_ms, worker.group, worker.id);
                     }
                 }
             }

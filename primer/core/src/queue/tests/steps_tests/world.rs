@@ -170,7 +170,7 @@ impl World {
         self.open = Vec::new();
         self.due_ms = BTreeMap::new();
         for (n, crew) in self.crews.iter_mut().enumerate() {
-            crew.id = self.queue.add_group(&n.to_string(), crew.options, false).unwrap().0;
+            crew.id = self.queue.consumers().add_group(&n.to_string(), crew.options, false).unwrap().0;
             self.open.push(BTreeMap::new());
         }
         for (position, record) in &self.store.records {
@@ -180,7 +180,7 @@ impl World {
             let stub = Stub::exact(Position(position), (id, 1), cost, expires_at_ms);
             let done = &self.store.done;
             let wants = |group: GroupId| !done.contains(&(usize::from(group.0), position));
-            self.queue.restore(record.priority, record.due_ms, stub.into(), TenantId::NOBODY, wants);
+            self.queue.storage().restore(record.priority, record.due_ms, stub.into(), TenantId::NOBODY, wants);
             self.due_ms.extend(record.due_ms.map(|due_ms| (position, due_ms)));
             for (n, open) in self.open.iter_mut().enumerate().filter(|(n, _)| !done.contains(&(*n, position))) {
                 let is_scheduled = record.due_ms.is_some() && !self.store.attempts.contains_key(&(n, position));
@@ -188,12 +188,12 @@ impl World {
             }
         }
         for ((n, position), attempts) in &self.store.attempts {
-            self.queue.restore_attempts(self.crews[*n].id, Position(*position), *attempts);
+            self.queue.storage().restore_attempts(self.crews[*n].id, Position(*position), *attempts);
         }
         for (id, (position, until_ms)) in &self.store.ids {
-            self.queue.restore_id(*until_ms, &[*id], Position(*position));
+            self.queue.storage().restore_id(*until_ms, &[*id], Position(*position));
         }
-        self.queue.skip_to(Position(self.store.next));
+        self.queue.storage().skip_to(Position(self.store.next));
     }
 
     fn crash(&mut self) {
@@ -283,7 +283,7 @@ impl World {
             _ => self.random.below(25),
         };
         note!(self, "it is {}", self.now_ms);
-        self.queue.on_time(self.now_ms);
+        self.queue.handle_timeout(self.now_ms);
         if self.random.one_in(4)
             && let Some(given) = self.random.pick(&self.past)
         {
@@ -297,14 +297,14 @@ impl World {
         let crew = &mut self.crews[n];
         if crew.workers.len() >= 3 || (!crew.workers.is_empty() && self.random.one_in(3)) {
             let worker = crew.workers.remove(self.random.below(crew.workers.len() as u64) as usize);
-            self.queue.detach(self.now_ms, crew.id, worker.id);
+            self.queue.consumers().detach(self.now_ms, crew.id, worker.id);
             note!(self, "{:?} leaves group {n}", worker.id);
             self.past.extend(worker.has);
             return;
         }
         let lease_ms = (!self.random.one_in(4)).then(|| 1 + self.random.below(30));
         let credit = Credit { messages: self.random.below(5) as u32, is_adaptive: false, lease_ms };
-        let id = self.queue.attach(crew.id, credit).unwrap();
+        let id = self.queue.consumers().attach(crew.id, credit).unwrap();
         crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         note!(self, "{id:?} comes to group {n} with {credit:?}");
     }
@@ -313,7 +313,7 @@ impl World {
         if self.random.one_in(3) {
             self.queue.tracker.messages.page_out_to(self.random.below(3) as usize, &self.queue.tracker.groups);
         }
-        self.reading.extend(self.queue.take_to_load());
+        self.reading.extend(self.queue.storage().poll_loads());
         let messages = 1 + self.random.below(5);
         self.read(messages);
     }
@@ -323,9 +323,9 @@ impl World {
             let stub = self.reading.remove(0);
             let record = self.store.records.get(&stub.position.0);
             if self.random.one_in(40) {
-                self.queue.lose(stub.position);
+                self.queue.storage().handle_load_failure(stub.position);
             } else if let Some(record) = record {
-                self.queue.fill(stub.position, record.letter.clone());
+                self.queue.storage().handle_loaded(stub.position, record.letter.clone());
             } else {
                 let is_open = self.open.iter().any(|open| open.contains_key(&stub.position.0));
                 assert!(!is_open, "{stub:?} is asked for, and is not in the store");
@@ -342,9 +342,9 @@ impl World {
             0 => self.queue.pause(),
             1 | 2 => self.queue.resume(),
             3 => worker.into_iter().for_each(|id| self.queue.set_prefetch(crew.id, id, messages)),
-            4 => worker.into_iter().for_each(|id| self.queue.pull(self.now_ms, crew.id, id, messages)),
+            4 => worker.into_iter().for_each(|id| self.queue.consumers().pull(self.now_ms, crew.id, id, messages)),
             _ => {
-                let position = Position(self.random.below(self.queue.next_position().0 + 1));
+                let position = Position(self.random.below(self.queue.inspect().next_position().0 + 1));
                 self.queue.remove_one(position);
             }
         }
@@ -378,7 +378,7 @@ impl World {
                 }
             }
         }
-        for id in self.queue.take_forgotten_ids() {
+        for id in self.queue.storage().poll_forgotten_ids() {
             self.store.log.push_back(Entry::Forget(id[0]));
         }
     }
@@ -438,7 +438,7 @@ impl World {
             let entry = self.store.log.pop_front().unwrap();
             self.write(entry);
         }
-        self.queue.remove_rejected();
+        self.queue.storage().remove_rejected();
     }
 
     fn write(&mut self, entry: Entry) {
@@ -451,7 +451,7 @@ impl World {
                     letter.is_void.set(true);
                     if let Some((id, _)) = id {
                         // The queue may have already forgotten the ID.
-                        let _ = self.queue.forget_dedupe_id(&[id], Position(position));
+                        let _ = self.queue.storage().forget_dedupe_id(&[id], Position(position));
                     }
                     return;
                 }
@@ -489,7 +489,7 @@ impl World {
                 let n = usize::from(given.group.0);
                 note!(self, "{} is handed over", given.id);
                 assert!(self.handed.insert((n, given.id)), "it was handed over twice");
-                self.queue.taken(self.now_ms, given.group, given.consumer);
+                self.queue.consumers().handle_taken(self.now_ms, given.group, given.consumer);
             }
         }
     }
@@ -501,10 +501,13 @@ impl World {
         for n in 0..self.crews.len() {
             let crew = &mut self.crews[n];
             for worker in crew.workers.drain(..) {
-                self.queue.detach(self.now_ms, crew.id, worker.id);
+                self.queue.consumers().detach(self.now_ms, crew.id, worker.id);
             }
-            let id =
-                self.queue.attach(crew.id, Credit { messages: 2, is_adaptive: false, lease_ms: Some(1_000) }).unwrap();
+            let id = self
+                .queue
+                .consumers()
+                .attach(crew.id, Credit { messages: 2, is_adaptive: false, lease_ms: Some(1_000) })
+                .unwrap();
             crew.workers.push(Worker { id, has: Vec::new(), hangs: false });
         }
         self.handle_events();
@@ -513,9 +516,9 @@ impl World {
             rounds += 1;
             assert!(rounds < 500, "it is stuck: {:?}", self.queue);
             self.now_ms += 20;
-            self.queue.on_time(self.now_ms);
+            self.queue.handle_timeout(self.now_ms);
             self.queue.dispatch(self.now_ms);
-            self.reading.extend(self.queue.take_to_load());
+            self.reading.extend(self.queue.storage().poll_loads());
             self.read(u64::MAX);
             self.queue.dispatch(self.now_ms);
             self.handle_events();
@@ -528,7 +531,7 @@ impl World {
             while let Some(entry) = self.store.log.pop_front() {
                 self.write(entry);
             }
-            self.queue.remove_rejected();
+            self.queue.storage().remove_rejected();
             self.handle_events();
         }
         check(&self.queue);
