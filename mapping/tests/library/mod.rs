@@ -7,7 +7,6 @@ mod factory;
 mod player;
 mod queues;
 mod shapes;
-mod sparkplug;
 mod values;
 
 use std::{fs, path::PathBuf};
