@@ -55,6 +55,9 @@ fn read_bytes(node: &Broker) -> u64 {
 #[test]
 #[ignore = "slow"]
 fn outbox_queue_and_session_backlogs_can_exceed_memory() {
+    // A restart reads the newest segment twice, and so may the first reader with the oldest. With fewer segments, that
+    // alone would exceed half of the files.
+    const BACKLOG: u32 = 2 * MESSAGES;
     let site = ScratchDir::new("backlog");
     let bridge = "[bridges.office]\naddress = \"mqtt://127.0.0.1:1\"\nout = [{ topic = \"van/#\" }]\n";
     site.write("primer.toml", bridge);
@@ -62,16 +65,16 @@ fn outbox_queue_and_session_backlogs_can_exceed_memory() {
     json(&node, &["queue", "create", "q", "--bind", "van/#"]);
     subscribe_and_leave(&node, "office", "van/#");
     Client::v5(node.addr(), "driver").publish_retained("route", "north", 1);
-    publish_readings(&node, 0..MESSAGES);
+    publish_readings(&node, 0..BACKLOG);
     eventually("a forecast", || against(&node, "status").stdout.contains("at the current rate"));
 
     node.kill9();
     node.start_again();
     assert!(read_bytes(&node) < segment_bytes(&node) / 2, "{} of {}", read_bytes(&node), segment_bytes(&node));
     assert_eq!(worker(&node, "route").recv().text(), "north");
-    await_messages(&node, "bridge/office", MESSAGES);
-    expect_readings(resume(&node, "office"), 0..MESSAGES);
-    expect_readings(worker(&node, "$queue/q"), 0..MESSAGES);
+    await_messages(&node, "bridge/office", BACKLOG);
+    expect_readings(resume(&node, "office"), 0..BACKLOG);
+    expect_readings(worker(&node, "$queue/q"), 0..BACKLOG);
     json(&node, &["queue", "purge", "bridge/office", "--yes"]);
     node.restart();
     assert_eq!(queue_info(&node, "bridge/office")["messages"], 0);

@@ -14,6 +14,12 @@ pub(super) fn check_no_false_report(Evidence { load, exemptions, .. }: &Evidence
     };
     for (output, reported_at) in &meters.outputs {
         let Output::Silent { meter, last_reading_at, .. } = *output else { continue };
+        // After a partition, the rule may remember an older reading of a meter that really has stopped.
+        let newest_at = meters.by_node[meter].readings.keys().next_back();
+        let has_stopped = newest_at.is_some_and(|newest_at| newest_at + SILENCE <= *reported_at);
+        if has_stopped && exemptions.has(ExemptionReason::RuleStateOverwritten) {
+            continue;
+        }
         let later = meters.by_node[meter].readings.range(last_reading_at + 1..);
         let acknowledged = later.filter_map(|(_, acknowledged_at)| *acknowledged_at);
         // Require a steady stream, because individual readings may have been in flight at the time of the report.
