@@ -9,11 +9,11 @@ use clap::{
     Args, Subcommand,
     builder::{PossibleValuesParser, TypedValueParser},
 };
-use primer_admin::{
+use primer_diagnostic::Diagnostic;
+use primer_http::{
     Role,
     commands::{CreateKey, CreateLink, DeleteKey, Link, ListKeys},
 };
-use primer_diagnostic::Diagnostic;
 
 use crate::{
     control::{self, Target},

@@ -46,7 +46,7 @@ const TABLE: &[(&str, Allowed)] = &[
         These(&["primer-mq", "primer-broker", "primer-core", "primer-dial", "primer-mqtt", "primer-payload"]),
     ),
     (
-        "primer-admin",
+        "primer-http",
         These(&[
             "primer-mq",
             "primer-bridge",
@@ -91,7 +91,7 @@ const TABLE: &[(&str, Allowed)] = &[
 ];
 
 /// Crates that only the binary and the tests may use.
-const TOP: &[&str] = &["primer-admin", "primer-cli", "primer-config", "primer-daemon"];
+const TOP: &[&str] = &["primer-http", "primer-cli", "primer-config", "primer-daemon"];
 
 /// A crate that every other crate may use.
 const SHARED: &str = "primer-diagnostic";

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use anyhow::Context;
-use primer_admin::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
 use primer_broker::{Broker, access::AccessGuard};
 use primer_config::{Entry, Machine, Origin, Settings};
+use primer_http::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
 
 use crate::{machine::ThisMachine, report};
 

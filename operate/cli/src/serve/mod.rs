@@ -80,7 +80,7 @@ struct Services {
     mapping: Mapping,
     registry: Option<DeviceRegistry>,
     #[cfg(feature = "http")]
-    admin: Option<primer_admin::Admin>,
+    admin: Option<primer_http::Admin>,
     site: Arc<Site>,
     /// True if part of the configuration can only be applied by a reload, once the node has its cluster's accounts.
     needs_reload: bool,

@@ -101,7 +101,7 @@ impl ActiveSettings {
 
     /// Returns all keys with their effective values.
     #[cfg(feature = "http")]
-    fn settings(&self) -> Vec<primer_admin::Setting> {
+    fn settings(&self) -> Vec<primer_http::Setting> {
         let entries = self.of(SettingsGroup::Admission).effective.entries();
         let settings = entries.map(|(key, entry)| {
             let source = if entry.key.is_live { self.of(SettingsGroup::of(&key)) } else { &*self.started };
