@@ -491,8 +491,9 @@ impl Triage {
         let has_capacity = self.weight < CAPACITY - CAPACITY / 100;
         let mut is_full = has_accepted;
         for suspect in self.suspects.values_mut() {
-            // A failing remote often rejects a few messages vaguely before it rejects them all. While the newest message
-            // is rejected too, each strike therefore needs a new acceptance, unless no new message can be tried.
+            // A failing remote often rejects a few messages vaguely before it rejects them all. While the newest
+            // message is rejected too, each strike therefore needs a new acceptance, unless no new message can be
+            // tried.
             let is_stale = suspect.accepted_at_retry == accepted.load(Ordering::Relaxed);
             let may_be_outage = suspect.kind == RejectionKind::Vague && in_a_row > 0 && is_stale && has_capacity;
             suspect.is_accused =

@@ -60,10 +60,10 @@ pub(crate) type Registration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
 ///     });
 /// "#;
 /// let rules = Ruleset::load(&host, &[("boiler.rhai", script)]).expect("is a valid file");
-/// # use primer_mapping::{CallOptions, Content, Msg, RuleState, Ruleset};
+/// # use primer_mapping::{CallOptions, MessageContent, Msg, RuleState, Ruleset};
 ///
 /// let payload: &[u8] = &[0x42, 0xab, 0x33, 0x33, 0x00, 0x02];
-/// let message = Msg::new(Content { topic: "plc/boiler/raw".into(), payload: payload.into(), ..Content::default() });
+/// let message = Msg::new(MessageContent { topic: "plc/boiler/raw".into(), payload: payload.into(), ..MessageContent::default() });
 /// let called = rules.rules()[0].call(&message, &mut RuleState::new(0, 0), CallOptions::default());
 /// let made = &called.outputs[0].message.content().payload;
 /// assert_eq!(made[..], br#"{"celsius":85.6,"pumps":2,"registers":3}"#[..]);

@@ -34,8 +34,8 @@ const REPORTED: &str = "~quiet/";
 /// How long after an outage starts a rule may still be processing earlier messages, in milliseconds.
 const OUTAGE_BACKLOG_MS: u64 = 5_000;
 
-/// Time that is added to each paused timer when an outage ends, in milliseconds. The timer kept running until the outage
-/// was noticed, and the messages from the other node may take a while to reach the rule's queue.
+/// Time that is added to each paused timer when an outage ends, in milliseconds. The timer kept running until the
+/// outage was noticed, and the messages from the other node may take a while to reach the rule's queue.
 const OUTAGE_GRACE_MS: u64 = 30_000;
 
 /// The settings of a silence rule.

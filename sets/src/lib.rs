@@ -1,8 +1,9 @@
 //! Compressed sets and maps of 64-bit numbers, such as message positions.
 //!
 //! Consecutive numbers are stored as a range, and a range with many holes as a bitmap. Roaring bitmaps combine the same
-//! two forms (Lemire et al., Consistently faster and smaller compressed bitmaps with Roaring, 2016). The `roaring` crate
-//! is not used because it allocates for every 65,536 numbers of a range, and a peer can send a range of any length.
+//! two forms (Lemire et al., Consistently faster and smaller compressed bitmaps with Roaring, 2016). The `roaring`
+//! crate is not used because it allocates for every 65,536 numbers of a range, and a peer can send a range of any
+//! length.
 
 mod bitmap;
 mod range_set;

@@ -5,7 +5,8 @@ use anyhow::{Context, Result, bail};
 use crate::workspace::Workspace;
 
 /// Crates that compile or link C, and protocol crates. `primer` must not depend on any of them.
-const BANNED: &[&str] = &["bindgen", "cc", "cmake", "pkg-config", "vcpkg", "primer-mqtt", "primer-broker", "rumqttc"];
+const BANNED: &[&str] =
+    &["bindgen", "cc", "cmake", "pkg-config", "vcpkg", "primer-mqtt", "primer-broker", "primer-sessions", "rumqttc"];
 
 /// Name suffix of crates that link C. The exceptions below only declare system interfaces.
 const LINKS_C: &str = "-sys";

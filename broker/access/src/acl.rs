@@ -428,7 +428,7 @@ impl Acl {
     }
 
     /// Returns the extent to which this client may read the topics that match `filter`, which must not have the prefix
-    /// of a shared subscription. Returns [`Reading::Some`] in case of doubt.
+    /// of a shared subscription. Returns [`ReadCoverage::Some`] in case of doubt.
     #[must_use]
     pub fn reading(&self, client: Client<'_>, filter: &str) -> ReadCoverage {
         let grants =

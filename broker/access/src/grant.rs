@@ -1,8 +1,8 @@
 //! Grants: the groups and permissions that a token or an authentication service assigns to a single client.
 //!
 //! A grant is parsed from JSON in the formats used by EMQX 5 ([`Grant::from_claims`]), then bound to the client's names
-//! ([`Grant::bind`]). The broker stores the bound grant with the session. [`crate::Rights`] combines the grant with an
-//! ACL file.
+//! ([`Grant::bind`]). The broker stores the bound grant with the session. [`crate::ClientPermissions`] combines the
+//! grant with an ACL file.
 //!
 //! A [`Grant`] is stored as JSON. Unknown fields are rejected when reading it back, because a later version may use
 //! them to restrict a permission.

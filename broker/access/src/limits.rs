@@ -21,8 +21,8 @@ pub const ARGON2_PASSES_MAX: u32 = 100;
 /// Maximum number of Argon2 lanes, which are computed sequentially.
 pub const ARGON2_LANES_MAX: u32 = 64;
 
-/// Argon2 memory in KiB for new passwords: 7 MiB. OWASP's Password Storage Cheat Sheet lists five configurations of equal
-/// strength, and this one needs the least memory.
+/// Argon2 memory in KiB for new passwords: 7 MiB. OWASP's Password Storage Cheat Sheet lists five configurations of
+/// equal strength, and this one needs the least memory.
 pub const ARGON2_MEMORY_KIB: u32 = 7 * 1024;
 /// Argon2 passes for new passwords, from the same configuration.
 pub const ARGON2_PASSES: u32 = 5;

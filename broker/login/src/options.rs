@@ -32,7 +32,7 @@ impl Hint for OptionError {
     }
 }
 
-/// Options for [`Tokens`](crate::Tokens). Keys from all sources are accepted.
+/// Options for [`JwtAuthority`](crate::JwtAuthority). Keys from all sources are accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
     /// Secret for HS256, HS384 and HS512.
@@ -58,7 +58,7 @@ pub struct JwtOptions {
     pub leeway: Duration,
 }
 
-/// Options for a [`Hook`](crate::Hook).
+/// Options for an [`AuthHook`](crate::AuthHook).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HookOptions {
     /// URL to which logins are posted.

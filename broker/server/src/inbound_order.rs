@@ -374,7 +374,7 @@ pub(crate) fn is_disrupted(node: &Node) -> bool {
     node.cluster().is_some_and(|cluster| !cluster.is_whole())
 }
 
-/// Returns true if a broker is unreachable, or has reconnected but has not yet sent everything that this node missed.
+/// Returns true if a broker is unreachable, or a reconnected node has not yet sent everything that this one missed.
 fn is_cut_off(node: &Node) -> bool {
     node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers() || cluster.has_backlog())
 }

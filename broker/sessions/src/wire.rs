@@ -89,10 +89,11 @@ pub struct Addressee {
     /// The session's epoch. See [`SessionRow::epoch`].
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Writer of the [`MessageId`].
+    /// Writer of the [`MessageId`](primer_mesh::message_id::MessageId).
     #[prost(fixed64, tag = "3")]
     pub writer: u64,
-    /// Number of the [`MessageId`], or 0 for a QoS 0 delivery, which is not replicated.
+    /// Number of the [`MessageId`](primer_mesh::message_id::MessageId), or 0 for a QoS 0 delivery, which is not
+    /// replicated.
     #[prost(uint64, tag = "4")]
     pub number: u64,
     /// The delivery options, encoded as in the store.
@@ -160,7 +161,7 @@ pub struct UrgentRow {
     /// The row's key.
     #[prost(string, tag = "1")]
     pub key: String,
-    /// Encoded [`Stamp`](crate::id::Stamp).
+    /// Encoded [`Stamp`](primer_mesh::id::Stamp).
     #[prost(bytes = "vec", tag = "2")]
     pub stamp: Vec<u8>,
     /// The value, or `None` for a deletion.
@@ -228,10 +229,10 @@ pub struct SentPublish {
     /// Packet identifier.
     #[prost(uint32, tag = "1")]
     pub packet_id: u32,
-    /// Writer of the [`MessageId`].
+    /// Writer of the [`MessageId`](primer_mesh::message_id::MessageId).
     #[prost(fixed64, tag = "2")]
     pub writer: u64,
-    /// Number of the [`MessageId`].
+    /// Number of the [`MessageId`](primer_mesh::message_id::MessageId).
     #[prost(uint64, tag = "3")]
     pub number: u64,
     /// True for QoS 2.

@@ -1,8 +1,8 @@
 //! Reports payload fields that a rule reads but that have never appeared in any message.
 //!
-//! A missing field is `()`, and `() > 80` is false, so a misspelled name would go unnoticed forever. Failing the call is
-//! not an option, because devices do omit fields now and then. Instead, each field that the rule reads is looked up in
-//! the decoded payloads until it has been seen once.
+//! A missing field is `()`, and `() > 80` is false, so a misspelled name would go unnoticed forever. Failing the call
+//! is not an option, because devices do omit fields now and then. Instead, each field that the rule reads is looked up
+//! in the decoded payloads until it has been seen once.
 
 mod reads;
 

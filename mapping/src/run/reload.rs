@@ -44,7 +44,8 @@ pub(crate) fn reload_when_changed(shared: &Arc<Shared>) -> ReloadOutcome {
     now(shared, false)
 }
 
-/// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced it.
+/// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced
+/// it.
 pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> ReloadOutcome {
     let (texts, directory) = {
         let mut folder = shared.folder.lock();

@@ -130,7 +130,8 @@ async fn full_target_queue_blocks_only_that_rule() {
         publish(&node, "a/1", &number.to_string()).await;
     }
     assert_eq!(texts(&mut consumer(&node, "large"), 4).await, ["0", "1", "2", "3"]);
-    assert_eq!((small.info().messages, waiting(&node, "rules/slow")), (1, 3));
+    // The two rules run independently, so the other one may finish first.
+    until("the rule is blocked", || (small.info().messages, waiting(&node, "rules/slow")) == (1, 3)).await;
     assert_eq!(texts(&mut consumer(&node, "small"), 4).await, ["0", "1", "2", "3"]);
     assert!(stats(&node, "slow").await["stats"]["outputs_refused"].as_u64().unwrap() > 0);
 }

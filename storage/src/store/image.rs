@@ -67,8 +67,8 @@ struct RunningFiles<'i> {
 }
 
 impl Image {
-    /// Calls `visit` for every message that a queue holds, like [`Reading::visit`](crate::offline::Reading::visit).
-    /// `visit` may block. Must not be called twice.
+    /// Calls `visit` for every message that a queue holds, like
+    /// [`OfflineStore::visit`](crate::offline::OfflineStore::visit). `visit` may block. Must not be called twice.
     ///
     /// # Errors
     /// Fails if the image was abandoned, or if a file cannot be read.

@@ -267,6 +267,11 @@ impl Exemptions {
         self.0.iter().any(|exemption| exemption.reason == reason && !exemption.steps.is_empty())
     }
 
+    /// Returns true if this exemption applies to the node at any time.
+    pub(crate) fn has_at(&self, reason: ExemptionReason, node: usize) -> bool {
+        self.0.iter().any(|exemption| exemption.reason == reason && exemption.node == node)
+    }
+
     /// Returns true if this exemption applies to `node` at `step`.
     pub(crate) fn covers(&self, reason: ExemptionReason, node: usize, step: u64) -> bool {
         self.0

@@ -155,7 +155,8 @@ fn will_is_published_on_kill_but_not_on_normal_disconnect() {
             start_sub(&broker, &[&["-V", version, "-t", "x"], &will[..]].concat())
         };
         let left = with_will(&format!("wills/{version}/left"));
-        // mosquitto_sub 2.0.11 sends DISCONNECT from its signal handler, and deadlocks if it is still writing SUBSCRIBE.
+        // mosquitto_sub 2.0.11 sends DISCONNECT from its signal handler, and deadlocks if it is still writing
+        // SUBSCRIBE.
         left.await_idle();
         left.terminate();
         left.wait(PROGRAM_TIMEOUT);

@@ -56,7 +56,7 @@ impl AccessFiles {
     }
 }
 
-/// Options for a [`AccessGuard`].
+/// Options for an [`AccessGuard`].
 #[derive(Debug, Clone, Default)]
 pub struct AccessOptions {
     /// True if anonymous clients may connect. A listener's own setting takes precedence.

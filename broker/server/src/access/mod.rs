@@ -1,4 +1,4 @@
-//! Access control: an [`Authenticator`] verifies who a client is, and a [`Authorizer`] determines which topics it may
+//! Access control: an [`Authenticator`] verifies who a client is, and an [`Authorizer`] determines which topics it may
 //! use.
 //!
 //! [`AccessGuard`] implements both, using a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need

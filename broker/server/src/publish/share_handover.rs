@@ -24,8 +24,8 @@ use crate::{
 };
 
 /// Ends the stored part of a session. Once the draft is durable, the session cannot come back. Returns the messages to
-/// hand over at that point. If there is a will, [`Due`](crate::session::will::Due) deletes the queue once the will is
-/// durable.
+/// hand over at that point. If there is a will, [`DueWill`](crate::session::will::DueWill) deletes the queue once the
+/// will is durable.
 pub(crate) fn end(
     plane: &Plane,
     draft: &mut Draft,

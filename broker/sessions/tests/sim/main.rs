@@ -4,17 +4,21 @@
 #![expect(clippy::disallowed_methods, clippy::disallowed_macros, reason = "the simulator is not a state machine")]
 
 mod node;
-#[path = "../../../../primer/mesh/tests/sim/seeds.rs"]
-mod seeds;
 mod world;
 
-use std::panic::catch_unwind;
+use std::{panic::catch_unwind, sync::LazyLock};
 
 use self::world::{Faults, Mutant, World};
-use crate::seeds::{ONLY, seeds};
+
+/// The single seed to run, if set. Its events are printed.
+static ONLY: LazyLock<Option<u64>> = LazyLock::new(|| env_number("PRIMER_SEED"));
+
+fn env_number(name: &str) -> Option<u64> {
+    std::env::var(name).ok().map(|text| text.parse().expect("a number"))
+}
 
 fn run(faults: Faults) {
-    let seeds = seeds(10_000);
+    let seeds = ONLY.map_or(0..env_number("PRIMER_SEEDS").unwrap_or(10_000), |seed| seed..seed + 1);
     let mut messages = 0;
     let mut injected = 0;
     for world in seeds.clone().map(|seed| World::run(seed, faults, None)) {

@@ -95,7 +95,8 @@ pub(crate) fn relative_to(path: &Path, directory: &Path) -> PathBuf {
     if relative.as_os_str().is_empty() { ".".into() } else { relative.to_owned() }
 }
 
-/// Returns the settings and variables that did not come from a file, except for those that a restore writes to the file.
+/// Returns the settings and variables that did not come from a file, except for those that a restore writes to the
+/// file.
 fn overrides(settings: &Settings, flags: &Flags) -> Vec<String> {
     let entries = settings.effective.entries();
     let overridden = entries.filter(|(_, entry)| matches!(entry.origin, Origin::Variable(_) | Origin::Flag(_)));

@@ -16,7 +16,7 @@ export function storeOf({ nodes }) {
   return stores[0] && Object.fromEntries([...Object.keys(stores[0]).map(total), soonest]);
 }
 
-/** @param {import('../live.js').Schemas['NodeShare'][]} nodes */
+/** @param {import('../live.js').Schemas['NodeStats'][]} nodes */
 function byNode(nodes) {
   const rows = nodes.flatMap(({ name, store }) => (store ? [{ name, ...store }] : []));
   if (rows.length < 2) return;

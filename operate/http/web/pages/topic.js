@@ -7,7 +7,7 @@ import { bytes, count, fromBase64 } from '../format.js';
 import { code, go, html, link, problem, switches, table } from '../ui.js';
 
 /** @typedef {{time: number, fields: Map<string, unknown>}} Message */
-/** @typedef {{last: import('../live.js').Schemas['Passed'], rates: number[], messages: Message[]}} Seen */
+/** @typedef {{last: import('../live.js').Schemas['SampledMessage'], rates: number[], messages: Message[]}} Seen */
 
 /** Separator of the fields of a chart in the address of the page. */
 const SEPARATOR = '|';

@@ -16,7 +16,7 @@ impl<T: QueueItem> ConsumersView<'_, T> {
     /// Adds a group, or returns the existing group with this name without changing its options. A new group starts with
     /// the messages already queued, or with the next push if `from_now` is true. The returned flag is true if the group
     /// is new. Returns `None` if there are already [`GROUPS_MAX`](crate::limits::GROUPS_MAX) groups; one slot is
-    /// reserved for [`DEFAULT_GROUP`](name::DEFAULT_GROUP).
+    /// reserved for [`DEFAULT_GROUP`](super::name::DEFAULT_GROUP).
     pub fn add_group(&mut self, name: &str, options: GroupOptions, from_now: bool) -> Option<(GroupId, bool)> {
         if let Some(known) = self.queue.inspect().group_named(name) {
             return Some((known, false));
@@ -37,9 +37,9 @@ impl<T: QueueItem> ConsumersView<'_, T> {
         Some((GroupId(slot as u8), true))
     }
 
-    /// Sets the order in which a group receives messages from now on. [`groups`](super::InspectView::groups) still returns the
-    /// options that the group was created with. After a change to [`Order::ByKey`], the group receives nothing until
-    /// its current leases have ended, so that no message overtakes one that is in flight.
+    /// Sets the order in which a group receives messages from now on. [`groups`](super::InspectView::groups) still
+    /// returns the options that the group was created with. After a change to [`Order::ByKey`], the group receives
+    /// nothing until its current leases have ended, so that no message overtakes one that is in flight.
     pub fn set_order(&mut self, group: GroupId, order: Order) {
         if let Some(group) = self.queue.tracker.groups.get_mut(usize::from(group.0)) {
             group.set_order(order);

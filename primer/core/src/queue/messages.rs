@@ -421,7 +421,7 @@ impl<T: QueueItem> Messages<T> {
         self.chilled_bytes = 0; // lets the next turn apply a lower limit
     }
 
-    /// Implements [`Queue::page_out_above`](crate::queue::Queue::page_out_above).
+    /// Implements [`MemoryView::page_out_above`](super::MemoryView::page_out_above).
     pub(super) fn page_out_above(&mut self, bytes_max: usize, groups: &Groups) {
         self.chilled_bytes = self.chilled_bytes.min(self.hot_bytes);
         // Unwritten messages stay in memory, and must not trigger a scan on every turn.

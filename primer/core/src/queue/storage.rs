@@ -15,7 +15,8 @@ pub struct StorageView<'q, T> {
 
 impl<T: QueueItem> StorageView<'_, T> {
     /// Returns the messages that need to be loaded before they can be dispatched, and clears the list. The owner should
-    /// call [`handle_loaded`](Self::handle_loaded) or [`handle_load_failure`](Self::handle_load_failure) for each, and then [`dispatch`](super::Queue::dispatch).
+    /// call [`handle_loaded`](Self::handle_loaded) or [`handle_load_failure`](Self::handle_load_failure) for each, and
+    /// then [`dispatch`](super::Queue::dispatch).
     pub fn poll_loads(&mut self) -> Vec<Stub> {
         let MessageTracker { messages, groups, .. } = &mut self.queue.tracker;
         for group in groups.iter().filter(|group| !group.unloaded.is_empty()) {
@@ -73,8 +74,8 @@ impl<T: QueueItem> StorageView<'_, T> {
     /// Restores messages from a previous run, in any order. Returns false if one of their positions is already
     /// occupied. `wants` returns true for the groups that still need the messages. If there are no groups, the messages
     /// wait for the first one; if there are groups but none needs the messages, they were already finished and are
-    /// removed. `due_ms` is as in [`push`](super::Queue::push). Groups must be restored first, and a message that is due later
-    /// must be restored on its own.
+    /// removed. `due_ms` is as in [`push`](super::Queue::push). Groups must be restored first, and a message that is
+    /// due later must be restored on its own.
     pub fn restore(
         &mut self,
         priority: u8,

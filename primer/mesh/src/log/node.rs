@@ -390,7 +390,7 @@ impl LogNode {
         }
         let (rank, voters) = std::mem::replace(&mut self.applied, (directory.rank, directory.voters.clone()));
         let is_successor = (rank.origin, rank.era) == (directory.rank.origin, directory.rank.era);
-        let was_doubted = rank.version == 0; // see `doubt_directory`
+        let was_doubted = rank.version == 0; // see `distrust_directory`
         self.has_new_hard_state = true;
         self.propose_at_ms = 0;
         self.attempts = 0;

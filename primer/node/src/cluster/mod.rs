@@ -559,9 +559,9 @@ impl Cluster {
         self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
     }
 
-    /// Sends a copy of a message to one node, where it arrives with the encoded `addressees` in its [`Audience`]. The confirmation
-    /// is [unanswered](Confirmation::then) if the node is or goes silent, though the copy may still arrive later. The
-    /// caller must wake `wakers`.
+    /// Sends a copy of a message to one node, where it arrives with the encoded `addressees` in its [`Audience`]. The
+    /// confirmation is [unanswered](Confirmation::then) if the node is or goes silent, though the copy may still arrive
+    /// later. The caller must wake `wakers`.
     pub fn send_copy(
         &self,
         node: NodeId,

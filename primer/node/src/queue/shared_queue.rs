@@ -235,8 +235,8 @@ impl SharedQueue {
         }
     }
 
-    /// Accepts a message. For an on-disk queue, the caller must write the message with [`AcceptedPush::destination`], together
-    /// with or after the state's draft.
+    /// Accepts a message. For an on-disk queue, the caller must write the message with [`AcceptedPush::destination`],
+    /// together with or after the state's draft.
     pub(crate) fn accept(
         &self,
         queues: &Queues,

@@ -71,8 +71,9 @@ impl Contestant {
         Self::mosquitto_with("chmod 777 {dir}; ", more)
     }
 
-    /// Returns Primer configured as the edge for [`Bridging`](crate::bridge::Bridging). The bridge uses its defaults,
-    /// except that it retries every second. Only warnings are logged, because log output would count as bytes written.
+    /// Returns Primer configured as the edge for [`BridgeComparison`](crate::bridge::BridgeComparison). The bridge uses
+    /// its defaults, except that it retries every second. Only warnings are logged, because log output would count as
+    /// bytes written.
     #[must_use]
     pub fn primer_as_edge(program: &Path) -> Self {
         let Self { name, command } = Self::primer(program);
@@ -86,9 +87,9 @@ impl Contestant {
         Self { name, command }
     }
 
-    /// Returns mosquitto configured as the edge for [`Bridging`](crate::bridge::Bridging), with the same window as
-    /// Primer's bridge. With persistence on, mosquitto saves its state every 30 minutes and on exit, so its PUBACKs
-    /// never wait for the disk.
+    /// Returns mosquitto configured as the edge for [`BridgeComparison`](crate::bridge::BridgeComparison), with the
+    /// same window as Primer's bridge. With persistence on, mosquitto saves its state every 30 minutes and on exit, so
+    /// its PUBACKs never wait for the disk.
     #[must_use]
     pub fn mosquitto_as_edge() -> Self {
         let more = "max_inflight_messages 1000\\nqueue_qos0_messages true\\nconnection_messages false\\n\

@@ -17,9 +17,9 @@ use crate::{
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     for subscriber in &evidence.load.subscribers.all {
         let is_brief = subscriber.role.habit == ConnectionPattern::Brief;
-        if let Some((node, step)) = subscriber.lost_session
-            && !(is_brief && evidence.exemptions.covers(ExemptionReason::ExpiredBeforeMerge, node, step))
-        {
+        let is_exempt =
+            |node, step| is_brief && evidence.exemptions.covers(ExemptionReason::ExpiredBeforeMerge, node, step);
+        if let Some(&(node, step)) = subscriber.lost_sessions.iter().find(|(node, step)| !is_exempt(*node, *step)) {
             return Err(format!("{} has no session at node{node} at {}", subscriber.role.name, seconds(step)));
         }
     }

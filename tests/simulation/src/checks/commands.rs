@@ -12,8 +12,10 @@ use crate::{
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     let Some(commands) = &evidence.load.commands else { return Ok(()) };
     let is_ordered = !evidence.exemptions.has(ExemptionReason::StampedWithWrongTime);
-    let is_corrected = !evidence.exemptions.has(ExemptionReason::CorrectionLost);
-    for valve in commands.valves.iter().filter(|valve| is_corrected || valve.kind == Kind::Clean) {
+    let lost_correction = |node: &usize| evidence.exemptions.has_at(ExemptionReason::CorrectionLost, *node);
+    for valve in
+        commands.valves.iter().filter(|valve| valve.kind == Kind::Clean || !valve.nodes.iter().any(lost_correction))
+    {
         for (topic, received) in &valve.received {
             let numbers: Vec<u16> = received.iter().map(|command| command.number).collect();
             if is_ordered && numbers.last() != numbers.iter().max() {

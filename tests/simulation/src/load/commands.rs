@@ -1,6 +1,6 @@
 //! Numbered commands from the remote, which two inbound bridges deliver to valves.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use primer_harness::wire::{self, Version, prop};
 
@@ -44,13 +44,21 @@ pub(crate) struct Valve {
     /// Commands by topic, in arrival order. For a clean session, only those from the current connection.
     pub(crate) received: BTreeMap<String, Vec<Received>>,
     pub(crate) has_lost_session: bool,
+    /// Nodes that the valve has connected to.
+    pub(crate) nodes: BTreeSet<usize>,
 }
 
 impl Valve {
     fn subscribe(world: &mut World, kind: Kind, node: usize) -> Self {
         let name = format!("valve-{kind:?}-{node}");
-        let mut valve =
-            Self { name, kind, client: Client::default(), received: BTreeMap::new(), has_lost_session: false };
+        let mut valve = Self {
+            name,
+            kind,
+            client: Client::default(),
+            received: BTreeMap::new(),
+            has_lost_session: false,
+            nodes: BTreeSet::new(),
+        };
         valve.connect(world, node);
         if kind != Kind::Clean {
             valve.client.send(&wire::subscribe(Version::V5, 1, &[(FILTER, 1)]));
@@ -65,6 +73,7 @@ impl Valve {
     }
 
     fn connect(&mut self, world: &World, node: usize) {
+        self.nodes.insert(node);
         if self.kind == Kind::Clean {
             self.client.dial(world, node, wire::connect(Version::V5, &self.name));
             self.client.send(&wire::subscribe(Version::V5, 1, &[(FILTER, 1)]));

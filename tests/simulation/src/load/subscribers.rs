@@ -127,7 +127,7 @@ pub(crate) struct Subscriber {
     pub(crate) arrivals: Vec<Number>,
     pub(crate) got: BTreeSet<Number>,
     /// Node and step at which a CONNACK reported no session, even though it could not have expired.
-    pub(crate) lost_session: Option<(usize, u64)>,
+    pub(crate) lost_sessions: Vec<(usize, u64)>,
     pub(crate) moves: Vec<Move>,
     /// Step at which the broker last closed the connection.
     closed_at: Option<u64>,
@@ -166,7 +166,7 @@ impl Subscriber {
             client,
             arrivals: Vec::new(),
             got: BTreeSet::new(),
-            lost_session: None,
+            lost_sessions: Vec::new(),
             moves: Vec::new(),
             closed_at: None,
             first_close: None,
@@ -210,7 +210,7 @@ impl Subscriber {
             match event {
                 Event::Connected { session_present: false } if self.has_expired(now) => {}
                 Event::Connected { session_present: false } => {
-                    self.lost_session.get_or_insert((self.client.node, now));
+                    self.lost_sessions.push((self.client.node, now));
                 }
                 Event::Connected { session_present: true } => {
                     if let Some(last) = self.moves.last_mut().filter(|last| !last.is_answered) {

@@ -505,3 +505,12 @@ fn silence_rule_waits_for_readings_after_slow_merge() {
     replay_seed(67);
     replay_seed(1_900_091);
 }
+
+/// Each of these seeds reaches a documented limit that the checkers must tolerate.
+#[test]
+#[ignore = "slow"]
+fn checkers_exempt_documented_limits_of_merges() {
+    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189] {
+        replay_seed(seed);
+    }
+}
