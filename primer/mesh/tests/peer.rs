@@ -20,7 +20,7 @@ use self::peer::{Text, node};
 const CONNECTION: ConnectionId = ConnectionId(1);
 
 fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<Value<Text>, Text>> {
-    let sent = mesh.take_outputs().into_iter().filter_map(|output| match output {
+    let sent = mesh.poll_outputs().into_iter().filter_map(|output| match output {
         Output::Send(_, frame) => Some(frame),
         _ => None,
     });
@@ -45,7 +45,7 @@ fn conversation() -> Vec<u8> {
             MessageWeight { bytes: 1, ..MessageWeight::default() },
             &Text(vec![2]),
         );
-        other.write(now_ms, &[step as u8 % 3], Text(vec![3; 40]));
+        other.rows_mut().write(now_ms, &[step as u8 % 3], Text(vec![3; 40]));
         for frame in frames(&mut other) {
             encoder.push(now_ms, &frame);
             one.handle_frame(now_ms, CONNECTION, frame);

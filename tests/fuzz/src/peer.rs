@@ -35,7 +35,7 @@ impl Content for Text {
 pub fn node(id: u64) -> Mesh<Text, Text> {
     let mut mesh = Mesh::new(1_000, Origin { node: NodeId(id), term: 1 }, Text(vec![7]), 0);
     for filter in ["a/+", "$share/g/a/#"] {
-        mesh.subscribe(1_000, filter);
+        mesh.routes_mut().subscribe(1_000, filter);
     }
     mesh
 }
@@ -60,7 +60,7 @@ pub fn peer(data: &[u8]) {
                 MessageWeight { bytes: 1, ..MessageWeight::default() },
                 &Text(vec![1]),
             );
-            for output in mesh.take_outputs() {
+            for output in mesh.poll_outputs() {
                 if let Output::Event(Event::Arrived { from, number: Some(number), .. }) = output {
                     mesh.answer(from, [(number, Ok(()).into())]);
                 }

@@ -141,7 +141,7 @@ impl World {
                 let filter = FILTERS[self.random.index(FILTERS.len())];
                 let node = &mut self.nodes[node];
                 if !node.subscriptions.contains_key(filter) {
-                    let number = node.mesh.subscribe(now_ms, filter);
+                    let number = node.mesh.routes_mut().subscribe(now_ms, filter);
                     node.subscriptions.insert(filter, Subscription { number, acked_with: None });
                 }
             }
@@ -154,7 +154,7 @@ impl World {
                 {
                     // The client may still receive messages that are in flight, but does not have to.
                     self.nodes[node].subscriptions.remove(filter);
-                    self.nodes[node].mesh.unsubscribe(now_ms, filter);
+                    self.nodes[node].mesh.routes_mut().unsubscribe(now_ms, filter);
                     if filter == GROUP {
                         self.ledger.end_group();
                     }
@@ -164,8 +164,11 @@ impl World {
                 let key = [self.random.below(4) as u8];
                 let value = self.random.below(1_000);
                 let mesh = &mut self.nodes[node].mesh;
-                let _number =
-                    if value < 300 { mesh.delete(now_ms, &key) } else { mesh.write(now_ms, &key, Number(value)) };
+                let _number = if value < 300 {
+                    mesh.rows_mut().delete(now_ms, &key)
+                } else {
+                    mesh.rows_mut().write(now_ms, &key, Number(value))
+                };
             }
             _ => {
                 let topic = TOPICS[self.random.index(TOPICS.len())];

@@ -120,13 +120,13 @@ impl World {
     /// Removes a node from the cluster via a peer that cannot hear it. The node does not know, and comes back.
     fn forget(&mut self, node: usize) {
         let is_absent = |by: &usize| {
-            let mut peers = self.nodes[*by].mesh.peers();
+            let mut peers = self.nodes[*by].mesh.members().peers();
             peers.any(|(other, presence)| other == id_of(node) && presence != Presence::Steady)
         };
         let Some(by) = (0..self.nodes.len()).filter(|by| self.is_awake(*by)).find(is_absent) else { return };
         self.note(format_args!("{by} forgets {node}"));
         let now_ms = self.now_of(by);
-        self.nodes[by].mesh.forget(now_ms, id_of(node));
+        self.nodes[by].mesh.members_mut().forget(now_ms, id_of(node));
         self.carry_out(by);
     }
 
@@ -147,7 +147,7 @@ impl World {
         } else {
             self.network.of(node).into_iter().for_each(|id| self.close(id));
         }
-        let before = self.nodes[node].mesh.feed().origin().term;
+        let before = self.nodes[node].mesh.rows().feed().origin().term;
         let term = if self.plan.mutant == Some(Mutant::OldTerm) { before } else { before + 1 };
         let Node { published, ahead_ms, zone, .. } = self.nodes[node];
         let seeds = std::mem::take(&mut self.nodes[node].seeds);

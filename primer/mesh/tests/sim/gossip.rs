@@ -67,9 +67,9 @@ impl World {
         let key = self.now_ms.to_be_bytes();
         let now_ms = self.now_of(writer);
         self.sent = Some(Vec::new());
-        self.nodes[writer].mesh.write(now_ms, &key, Number(1));
+        self.nodes[writer].mesh.rows_mut().write(now_ms, &key, Number(1));
         self.carry_out(writer);
-        let has_it = |world: &Self, node| !world.is_awake(node) || world.nodes[node].mesh.get(&key).is_some();
+        let has_it = |world: &Self, node| !world.is_awake(node) || world.nodes[node].mesh.rows().get(&key).is_some();
         let took_ms =
             self.run_until("all have the row", |world| (0..world.nodes.len()).all(|node| has_it(world, node)));
         self.run_for(500);
@@ -141,7 +141,7 @@ fn live_message_enters_each_zone_once() {
     let mut world = cluster(12, 3);
     for node in 1..12 {
         let now_ms = world.now_of(node);
-        let number = world.nodes[node].mesh.subscribe(now_ms, "a/b");
+        let number = world.nodes[node].mesh.routes_mut().subscribe(now_ms, "a/b");
         world.nodes[node].subscriptions.insert("a/b", Subscription { number, acked_with: None });
     }
     world.run_for(1_000);

@@ -174,7 +174,7 @@ impl World {
         for Node { mesh, subscriptions, .. } in &mut self.nodes {
             subscriptions
                 .values_mut()
-                .for_each(|subscription| subscription.number = subscription.number.min(mesh.written()));
+                .for_each(|subscription| subscription.number = subscription.number.min(mesh.rows().written()));
         }
         for node in 0..self.nodes.len() {
             TOPICS.iter().for_each(|topic| self.publish(node, topic, true));
@@ -220,14 +220,15 @@ impl World {
     pub(crate) fn check_rest(&self) -> Result<(), String> {
         let that = |is_so: bool, why: std::fmt::Arguments<'_>| if is_so { Ok(()) } else { Err(why.to_string()) };
         for (at, node) in self.nodes.iter().enumerate() {
-            let absent: Vec<_> = node.mesh.peers().filter(|(_, presence)| *presence != Presence::Steady).collect();
+            let absent: Vec<_> =
+                node.mesh.members().peers().filter(|(_, presence)| *presence != Presence::Steady).collect();
             that(absent.is_empty(), format_args!("node {at} does not hear {absent:?}"))?;
-            let is_complete = node.mesh.peers().count() + 1 == self.nodes.len();
+            let is_complete = node.mesh.members().peers().count() + 1 == self.nodes.len();
             that(is_complete, format_args!("node {at} does not know all"))?;
             that(node.waits.is_empty(), format_args!("publishers at node {at} wait for {:?}", node.waits))?;
-            let is_equal = node.mesh.feed().is_equal(self.nodes[0].mesh.feed());
+            let is_equal = node.mesh.rows().feed().is_equal(self.nodes[0].mesh.rows().feed());
             that(is_equal, format_args!("the rows of node {at} differ"))?;
-            let waiting = node.mesh.infos(self.now_of(at)).iter().map(|info| info.waiting_bytes).max();
+            let waiting = node.mesh.members().infos(self.now_of(at)).iter().map(|info| info.waiting_bytes).max();
             that(waiting <= Some(OUTGOING_BYTES_MAX), format_args!("{waiting:?} bytes wait at node {at}"))?;
             let has_answered = node.subscriptions.values().all(|subscription| subscription.acked_with.is_some());
             that(has_answered, format_args!("node {at} owes a SUBACK"))?;
@@ -258,7 +259,7 @@ impl World {
         // A message that needs no answer can be lost with its connection.
         if needs_answer || self.plan.faults == Faults::None {
             for (at, node) in self.nodes.iter().enumerate().filter(|(at, _)| *at != from) {
-                let known = self.nodes[from].mesh.feed().seen_of(node.mesh.feed().origin());
+                let known = self.nodes[from].mesh.rows().feed().seen_of(node.mesh.rows().feed().origin());
                 let is_due = |(filter, one): (&&str, &Subscription)| {
                     let is_acked =
                         one.acked_with.as_ref().is_some_and(|with| with.contains(&from) || one.number <= known);
@@ -332,7 +333,7 @@ impl World {
     /// Sends SUBACKs for the subscriptions that all steady nodes know about.
     fn acknowledge(&mut self, at: usize) {
         let Node { mesh, subscriptions, .. } = &self.nodes[at];
-        let is_known = |number| mesh.is_known(number) || self.plan.mutant == Some(Mutant::SubackAtOnce);
+        let is_known = |number| mesh.rows().is_known(number) || self.plan.mutant == Some(Mutant::SubackAtOnce);
         let waiting = subscriptions
             .iter()
             .filter(|(_, subscription)| subscription.acked_with.is_none() && is_known(subscription.number));
@@ -340,11 +341,11 @@ impl World {
             waiting.map(|(filter, subscription)| (*filter, subscription.number)).collect();
         for (filter, number) in ready {
             let mesh = &self.nodes[at].mesh;
-            let steady = mesh.peers().filter(|(_, presence)| *presence == Presence::Steady);
+            let steady = mesh.members().peers().filter(|(_, presence)| *presence == Presence::Steady);
             // A node that has just lost its state is still considered steady for a moment.
             let has_row = |node: &usize| {
                 self.plan.faults != Faults::Crashes
-                    || self.nodes[*node].mesh.feed().seen_of(mesh.feed().origin()) >= number
+                    || self.nodes[*node].mesh.rows().feed().seen_of(mesh.rows().feed().origin()) >= number
             };
             let with = steady.map(|(node, _)| index_of(node)).filter(has_row).collect();
             if let Some(one) = self.nodes[at].subscriptions.get_mut(filter) {
@@ -355,7 +356,7 @@ impl World {
 
     pub(crate) fn carry_out(&mut self, node: usize) {
         let mut resumed = Vec::new();
-        for output in self.nodes[node].mesh.take_outputs() {
+        for output in self.nodes[node].mesh.poll_outputs() {
             match output {
                 Output::Dial(to) => self.dial(node, index_of(to), None),
                 Output::DialSeed(seed) => self.dial(node, self.nodes[node].seeds[seed], Some(seed)),
@@ -379,7 +380,7 @@ impl World {
             return;
         }
         if let Frame::Answer { first, last, .. } = frame {
-            let to = self.nodes[self.network.other_end(end)].mesh.feed().origin();
+            let to = self.nodes[self.network.other_end(end)].mesh.rows().feed().origin();
             let is_early = self.nodes[from]
                 .unanswered
                 .iter()

@@ -66,11 +66,11 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 pub(super) fn sync_members_and_clocks(shared: &Arc<Shared>) {
     shared.host.persist_members(&Cluster(Arc::clone(shared)));
     // A node that was forcibly removed may still be connected and have announced itself again.
-    let mut removed: Vec<_> = shared.endpoint.lock().mesh.peers().map(|(node, _)| node).collect();
+    let mut removed: Vec<_> = shared.endpoint.lock().mesh.members().peers().map(|(node, _)| node).collect();
     removed.retain(|node| shared.host.departure(*node) == Some(Departure::Removed));
     let clock = &shared.clock;
     shared.act_now(|endpoint, now_ms| {
-        removed.into_iter().for_each(|node| endpoint.mesh.forget(now_ms, node));
+        removed.into_iter().for_each(|node| endpoint.mesh.members_mut().forget(now_ms, node));
         endpoint.mesh.advance_alone(now_ms, clock.cluster_time_by_wall_clock());
         shared.compare_clocks(endpoint, now_ms);
         endpoint.check_links(now_ms);

@@ -198,18 +198,18 @@ impl Cluster {
     /// Adds a member from the store.
     pub(crate) fn remember(&self, node: NodeId, member: Member) {
         self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.remember(now_ms, node, ReplicatedValue::Member(Box::new(member)));
+            endpoint.mesh.members_mut().remember(now_ms, node, ReplicatedValue::Member(Box::new(member)));
         });
     }
 
     /// Removes a stored member that left while this node was off.
     pub(crate) fn drop_remembered(&self, node: NodeId) {
-        self.0.act_now(|endpoint, _| endpoint.mesh.drop_remembered(node));
+        self.0.act_now(|endpoint, _| endpoint.mesh.members_mut().drop_remembered(node));
     }
 
     /// Connects to the other nodes once `is_numbered` completes, which happens when the term has been persisted.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
-        self.0.endpoint.lock().mesh.end_restoring(self.0.now_ms());
+        self.0.endpoint.lock().mesh.rows_mut().finish_restore(self.0.now_ms());
         driver::run(&self.0, is_numbered);
     }
 
@@ -259,13 +259,13 @@ impl Cluster {
     /// `$share/GROUP/FILTER`.
     #[must_use]
     pub fn has_members(&self, group: &str, topic: &str) -> bool {
-        self.0.endpoint.lock().mesh.has_members(group, topic)
+        self.0.endpoint.lock().mesh.routes().has_members(group, topic)
     }
 
     /// Returns true if other nodes have subscribers for a topic, not counting replicated sessions.
     #[must_use]
     pub fn has_subscribers(&self, topic: &str) -> bool {
-        self.has_routes() && self.0.endpoint.lock().mesh.has_subscribers(topic)
+        self.has_routes() && self.0.endpoint.lock().mesh.routes().has_subscribers(topic)
     }
 
     /// Adds a local subscriber for each filter to the cluster's routes. Shared subscriptions are given as
@@ -283,7 +283,9 @@ impl Cluster {
 
     /// Notifies the other nodes that a subscriber is gone.
     pub(crate) fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
-        self.0.act_now(|endpoint, now_ms| filters.for_each(|filter| endpoint.mesh.unsubscribe(now_ms, filter)));
+        self.0.act_now(|endpoint, now_ms| {
+            filters.for_each(|filter| endpoint.mesh.routes_mut().unsubscribe(now_ms, filter));
+        });
     }
 
     /// Returns a node's human-readable name.
@@ -347,7 +349,7 @@ impl Cluster {
     /// Deletes everything that the cluster knows about a node. All nodes close their connections to it and reject it
     /// from then on.
     pub fn forget(&self, node: NodeId) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.forget(now_ms, node));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.members_mut().forget(now_ms, node));
         self.0.host.set_departure(node, Some(Departure::Removed));
     }
 
@@ -407,13 +409,13 @@ impl Cluster {
     /// Returns true once a node has responded at every seed and every other node has sent all its rows.
     #[must_use]
     pub fn has_met_all(&self) -> bool {
-        self.0.endpoint.lock().mesh.has_met_all()
+        self.0.endpoint.lock().mesh.members().has_met_all()
     }
 
     /// Returns true if this node is one of its own seeds and has waited long enough for the unresponsive ones.
     #[must_use]
     pub fn has_waited_for_seeds(&self) -> bool {
-        self.0.endpoint.lock().mesh.has_waited_for_seeds(self.0.now_ms())
+        self.0.endpoint.lock().mesh.members().has_waited_for_seeds(self.0.now_ms())
     }
 
     /// Connects to a member at an address that this node does not know, and returns the member's name. The two nodes
@@ -428,7 +430,7 @@ impl Cluster {
     /// Returns true if any other node has sent all its rows.
     #[must_use]
     pub fn has_synced_any_peer(&self) -> bool {
-        self.0.endpoint.lock().mesh.has_synced_any_peer()
+        self.0.endpoint.lock().mesh.rows().has_synced_any_peer()
     }
 
     /// Returns the cluster's nodes, excluding embedded applications, which have no sessions or bridges.
@@ -510,7 +512,7 @@ impl Cluster {
     /// Sends a request to all other nodes and ignores their responses. A silent node receives the request later.
     pub fn tell_all<R: Request>(&self, request: &R) {
         let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
-        self.0.act_now(|endpoint, _| endpoint.mesh.tell_all(bytes, &content));
+        self.0.act_now(|endpoint, _| endpoint.mesh.send_to_all(bytes, &content));
     }
 
     /// Sends a request. Returns `None` if it was not sent, in which case it will never arrive.
@@ -535,13 +537,13 @@ impl Cluster {
     /// arrive.
     #[must_use]
     pub fn is_partial(&self) -> bool {
-        self.0.endpoint.lock().mesh.is_partial()
+        self.0.endpoint.lock().mesh.rows().is_partial()
     }
 
     /// Returns true while rows or messages from before a new connection are in transit from a responsive node.
     #[must_use]
     pub fn has_backlog(&self) -> bool {
-        self.0.endpoint.lock().mesh.has_backlog()
+        self.0.endpoint.lock().mesh.rows().has_backlog()
     }
 
     /// Records that messages for a node waited for seconds before they could be sent.
@@ -551,12 +553,12 @@ impl Cluster {
 
     /// Adds an interest in a filter's topics, optionally limited to a scope. Interests are reference-counted.
     pub fn add_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.add_interest(now_ms, interest, filter, scope));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.routes_mut().add_interest(now_ms, interest, filter, scope));
     }
 
     /// Removes an interest that was added with the same arguments.
     pub fn remove_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.remove_interest(now_ms, interest, filter, scope));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.routes_mut().remove_interest(now_ms, interest, filter, scope));
     }
 
     /// Sends a copy of a message to one node, where it arrives with the encoded `addressees` in its [`Audience`]. The
@@ -633,10 +635,10 @@ impl Cluster {
         let (found, writers) = saved.lock().take_found();
         let steady_time = self.0.clock.steady_time();
         self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
-            writers.into_iter().for_each(|writer| endpoint.mesh.restore_writer(writer));
+            endpoint.mesh.rows_mut().limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
+            writers.into_iter().for_each(|writer| endpoint.mesh.rows_mut().restore_writer(writer));
             for SavedRow { key, value, stamp, saved_at } in found {
-                endpoint.mesh.restore(now_ms, &key, value, stamp, steady_time.ms_since(saved_at));
+                endpoint.mesh.rows_mut().restore(now_ms, &key, value, stamp, steady_time.ms_since(saved_at));
             }
         });
     }
@@ -645,7 +647,7 @@ impl Cluster {
     pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, storage: Option<&NodeStorage>) {
         // The lock spans taking and saving, so an empty result means that the store has the changes.
         let mut saved = saved.lock();
-        let changes = self.0.endpoint.lock().mesh.take_unsaved();
+        let changes = self.0.endpoint.lock().mesh.rows_mut().poll_unsaved();
         if let Some(storage) = storage {
             saved.save(storage, self.0.clock.steady_time(), changes);
         }
@@ -659,13 +661,13 @@ impl Cluster {
     /// Returns a stamp for the current cluster time.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
-        self.0.endpoint.lock().mesh.feed().stamp(self.0.now_ms())
+        self.0.endpoint.lock().mesh.rows().feed().stamp(self.0.now_ms())
     }
 
     /// Returns a stamp for a new retained message that is later than that of the topic's current message.
     #[must_use]
     pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
-        self.0.endpoint.lock().mesh.next_stamp(self.0.now_ms(), &retained_key(topic))
+        self.0.endpoint.lock().mesh.rows().next_stamp(self.0.now_ms(), &retained_key(topic))
     }
 
     /// Returns the stamp for a retained will from the store. A node that has not received the others' rows since
@@ -673,14 +675,15 @@ impl Cluster {
     #[must_use]
     pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
         let ended_at = self.0.clock.last_cluster_time().map(|last| last.plus_ms(WILL_AFTER_COMMIT_MS));
-        let past = |ended_at| self.0.endpoint.lock().mesh.past_stamp(self.0.now_ms(), &retained_key(topic), ended_at);
+        let past =
+            |ended_at| self.0.endpoint.lock().mesh.rows().past_stamp(self.0.now_ms(), &retained_key(topic), ended_at);
         ended_at.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
     }
 
     /// Returns true if no member has been away recently. Only then may old deletions be forgotten.
     #[must_use]
     pub fn is_whole(&self) -> bool {
-        self.0.endpoint.lock().mesh.is_whole(self.0.now_ms())
+        self.0.endpoint.lock().mesh.members().is_whole(self.0.now_ms())
     }
 
     /// Returns the stamp for values that this node had before it joined a cluster. These are older than all other
@@ -704,7 +707,7 @@ impl Cluster {
     #[must_use]
     pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
         let endpoint = self.0.endpoint.lock();
-        let (value, stamp) = endpoint.mesh.row(&retained_key(topic))?;
+        let (value, stamp) = endpoint.mesh.rows().row(&retained_key(topic))?;
         let message = match value {
             Some(ReplicatedValue::Retained(message)) => Some(message.clone()),
             _ => None,
@@ -715,7 +718,9 @@ impl Cluster {
     /// Sets or deletes a replicated value, unless there is already a later one.
     pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| ReplicatedValue::Text(value.into()));
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &common_key(table, key), value, stamp));
+        self.0.act_now(|endpoint, now_ms| {
+            endpoint.mesh.rows_mut().write_at(now_ms, &common_key(table, key), value, stamp)
+        });
     }
 
     /// Replaces or deletes the current value on all nodes.
@@ -723,7 +728,8 @@ impl Cluster {
         let key = common_key(table, key);
         let value = value.map(|value| ReplicatedValue::Text(value.into()));
         self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.write_at(now_ms, &key, value, endpoint.mesh.next_stamp(now_ms, &key))
+            let stamp = endpoint.mesh.rows().next_stamp(now_ms, &key);
+            endpoint.mesh.rows_mut().write_at(now_ms, &key, value, stamp)
         });
     }
 
@@ -739,7 +745,7 @@ impl Cluster {
 
     fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
         let endpoint = self.0.endpoint.lock();
-        let (value, stamp) = endpoint.mesh.row(key)?;
+        let (value, stamp) = endpoint.mesh.rows().row(key)?;
         let text = match value {
             Some(ReplicatedValue::Text(text) | ReplicatedValue::Session(text)) => Some(text.clone()),
             _ => None,
@@ -750,7 +756,7 @@ impl Cluster {
     /// Writes or deletes a session row on all nodes, unless there is already a row with the same or a later stamp.
     pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| ReplicatedValue::Session(value.into()));
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.write_at(now_ms, &session_key(key), value, stamp));
+        self.0.act_now(|endpoint, now_ms| endpoint.mesh.rows_mut().write_at(now_ms, &session_key(key), value, stamp));
     }
 
     /// Returns a claim that supersedes a key's current row and every claim that the node has [observed](Self::observe).
@@ -770,7 +776,7 @@ impl Cluster {
     /// Returns the keys of the session rows that start with `prefix`, excluding deleted ones.
     #[must_use]
     pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
-        let keys = self.0.endpoint.lock().mesh.keys(&session_key(prefix));
+        let keys = self.0.endpoint.lock().mesh.rows().keys(&session_key(prefix));
         keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
     }
 }
@@ -862,16 +868,16 @@ impl Shared {
         let todo = endpoint.poll(now_ms, share);
         dispatch_signals(&mut endpoint, wakers);
         self.busy_bytes.store(endpoint.busy_bytes(), Ordering::Relaxed);
-        let has_unsaved = endpoint.mesh.feed().has_unsaved();
+        let has_unsaved = endpoint.mesh.rows().feed().has_unsaved();
         let mut has_new_view = false;
         // Do this under the lock, so that a waiter woken by a change sees the new view.
-        if endpoint.mesh.take_member_change() {
+        if endpoint.mesh.members_mut().poll_member_change() {
             has_new_view = self.observe(&endpoint);
             self.compare_clocks(&mut endpoint, mesh_ms); // before a log dates a record with the new node in its chain
         }
         // Do this under the lock, because the outputs may promise another node that local publishers reach its
         // subscribers.
-        self.has_routes.store(endpoint.mesh.has_routes(), Ordering::Release);
+        self.has_routes.store(endpoint.mesh.routes().has_routes(), Ordering::Release);
         let is_ready = !self.is_ready.load(Ordering::Relaxed) && endpoint.is_ready(mesh_ms);
         drop(endpoint);
         if is_ready {

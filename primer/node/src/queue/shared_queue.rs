@@ -455,7 +455,7 @@ impl SharedQueue {
         }
         state.place(queues, now_ms);
         let Some(replicated) = &mut state.replicated else { return };
-        replicated.arrange(now_ms, &mut state.machine, &mut state.inboxes);
+        replicated.consumers().arrange(now_ms, &mut state.machine, &mut state.inboxes);
         let is_awake = queues.services.cluster().is_some_and(|cluster| cluster.is_awake(now_ms));
         state.machine.replication().set_role(now_ms, if is_awake { replicated.role(now_ms) } else { Role::Follower });
         if !std::mem::replace(&mut replicated.is_scheduled, true) {
@@ -485,14 +485,14 @@ impl SharedQueue {
         let Some(replicated) = &mut state.replicated else { return false };
         let mut encoder = Encoder::default();
         let encode = |item: &Shared, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
-        let unsent = replicated.send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
+        let unsent = replicated.copies().send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
         if let Some(UnsentCopy::Stored(from)) = unsent
             && let Some((kept, storage)) = state.kept.as_ref().zip(queues.services.storage())
             && let Ok(permit) = Arc::clone(&outbox.reads).try_acquire_owned()
         {
             replicated.permits.insert(to, permit);
-            let stubs = replicated.begin_load(&state.machine, to, from);
+            let stubs = replicated.copies().begin_load(&state.machine, to, from);
             let wants = stubs.iter().map(|stub| want(kept.id, stub)).collect();
             let me = Arc::clone(self);
             let queues = queues.handle();
@@ -513,7 +513,7 @@ impl SharedQueue {
         });
         self.with(queues, |state, now_ms| {
             if let Some(replicated) = &mut state.replicated {
-                replicated.end_load(now_ms, &mut state.machine, to, results);
+                replicated.copies().end_load(now_ms, &mut state.machine, to, results);
             }
         });
     }
@@ -529,7 +529,7 @@ impl SharedQueue {
         wakers: &mut Vec<Waker>,
     ) {
         let Some(received) =
-            state.replicated.as_mut().and_then(|replicated| replicated.handle_update(now_ms, from, part))
+            state.replicated.as_mut().and_then(|replicated| replicated.copies().handle_update(now_ms, from, part))
         else {
             return;
         };
@@ -581,7 +581,7 @@ impl SharedQueue {
             published_unix_ms: item.time_unix_ms,
         };
         let Some(CopyAdmission { delay_ms, finished }) =
-            replicated.handle_copy(now_ms, &mut state.machine, from, &arrival)
+            replicated.copies().handle_copy(now_ms, &mut state.machine, from, &arrival)
         else {
             return Ok(false);
         };
@@ -634,7 +634,7 @@ impl SharedQueue {
     ) {
         let Some(replicated) = &mut state.replicated else { return };
         let own = replicated.writer();
-        replicated.handle_writer(now_ms, &mut state.machine, &mut state.inboxes, from, part.writer);
+        replicated.consumers().handle_writer(now_ms, &mut state.machine, &mut state.inboxes, from, part.writer);
         for verdict in &part.verdicts {
             let lease = state.replicated.as_ref().and_then(|replicated| replicated.lease_of(from, verdict));
             let Some((receipt, answer)) = lease else { continue };
@@ -644,7 +644,7 @@ impl SharedQueue {
             }
         }
         if let Some((replicated, consumers)) = state.replicated.as_mut().zip(part.consumers) {
-            replicated.handle_consumers(now_ms, &mut state.machine, from, consumers.all);
+            replicated.consumers().handle_consumers(now_ms, &mut state.machine, from, consumers.all);
         }
         for dispatch in part.dispatches.iter().filter(|dispatch| dispatch.receiver == own) {
             state.receive_dispatch(queues, now_ms, from, part.writer, dispatch, wakers);

@@ -380,7 +380,7 @@ impl QueueState {
 
     /// Notifies other nodes that a consumer has joined, left or changed its credit.
     pub(crate) fn mark_consumers_changed(&mut self) {
-        self.replicated.iter_mut().for_each(|replicated| replicated.mark_consumers_changed());
+        self.replicated.iter_mut().for_each(|replicated| replicated.consumers().mark_consumers_changed());
     }
 
     /// Caps the message's time to live at `ttl_ms`, falling back to the queue's.
@@ -395,7 +395,7 @@ impl QueueState {
     pub(crate) fn remove_group(&mut self, group: GroupId, wakers: &mut Vec<Waker>) {
         if let Some((replicated, name)) = self.replicated.as_mut().zip(self.machine.inspect().group_name(group)) {
             replicated.replica.remove_group(name);
-            replicated.mark_consumers_changed();
+            replicated.consumers().mark_consumers_changed();
         }
         self.machine.consumers().remove_group(group);
         self.forget_group(group, wakers);
@@ -538,7 +538,7 @@ impl QueueState {
     /// Turns the queue back into an unreplicated one.
     pub(crate) fn end_replication(&mut self, now_ms: u64) {
         if let Some(mut replicated) = self.replicated.take() {
-            replicated.detach_proxies(now_ms, &mut self.machine, &mut self.inboxes);
+            replicated.consumers().detach_proxies(now_ms, &mut self.machine, &mut self.inboxes);
             self.machine.replication().set_role(now_ms, Role::Leader);
         }
     }
@@ -608,7 +608,7 @@ impl QueueState {
                 .inspect()
                 .groups()
                 .any(|(id, _, options)| id == group && options.mode == primer_core::queue::Mode::AtMostOnce);
-        replicated.knows_consumers(now_ms, cluster.membership().queues())
+        replicated.consumers().knows_consumers(now_ms, cluster.membership().queues())
             && !is_stalled
             && self.machine.inspect().credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
@@ -624,9 +624,9 @@ impl QueueState {
         part: &mut Part,
     ) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
-        replicated.send_consumers(&self.machine, &self.inboxes, to, part);
+        replicated.consumers().send_consumers(&self.machine, &self.inboxes, to, part);
         let mut encoder = copies::Encoder::default();
-        replicated.send_dispatches(&self.inboxes, to, room, part, |item, message_id| {
+        replicated.consumers().send_dispatches(&self.inboxes, to, room, part, |item, message_id| {
             encoder.encode(queues, now_ms, &item.0, message_id)
         })
     }
@@ -646,7 +646,14 @@ impl QueueState {
         if !matches!(answer, Answer::Extend(_)) {
             inbox.dispatched_elsewhere.fetch_sub(1, Ordering::Relaxed);
         }
-        replicated.send_answer(&mut self.machine, group, consumer, dispatcher, answer, reason.map(String::from));
+        replicated.consumers().send_answer(
+            &mut self.machine,
+            group,
+            consumer,
+            dispatcher,
+            answer,
+            reason.map(String::from),
+        );
     }
 
     /// Passes a delivery from another node to its local consumer.

@@ -143,7 +143,7 @@ impl LogLines {
 
     pub(super) fn check_links(&mut self, now_ms: u64, mesh: &NodeMesh) {
         self.copies.retain(|_, copy| now_ms < copy.noticed_ms + COPY_SHOWN_MS);
-        for link in mesh.infos(now_ms) {
+        for link in mesh.members().infos(now_ms) {
             self.check_speed(mesh, &link);
             self.check_clock(mesh, &link);
         }
@@ -152,7 +152,7 @@ impl LogLines {
     /// Returns the lines added since the last call.
     pub(super) fn poll(&mut self, mesh: &NodeMesh) -> Vec<LogLine> {
         // A new node's name arrives with its first rows.
-        let named: Vec<NodeId> = self.newcomers.extract_if(.., |node| mesh.member(*node).is_some()).collect();
+        let named: Vec<NodeId> = self.newcomers.extract_if(.., |node| mesh.members().member(*node).is_some()).collect();
         for node in named {
             let before = self.greeted.insert(node, LoggedPeer { name: member_name(mesh, node), is_lost: false });
             if before.is_none_or(|before| before.is_lost) {
@@ -181,7 +181,7 @@ impl LogLines {
 
     fn check_clock(&mut self, mesh: &NodeMesh, link: &PeerInfo) {
         // Delay the warning until a new node's name is known, which arrives after its time.
-        let is_named = mesh.member(link.node).is_some();
+        let is_named = mesh.members().member(link.node).is_some();
         if link.presence != Presence::Steady || !is_named || link.skew == self.skews.get(&link.node).copied() {
             return;
         }
@@ -206,7 +206,8 @@ pub(super) fn name_of(mesh: &NodeMesh, node: NodeId) -> String {
 }
 
 fn member_name(mesh: &NodeMesh, node: NodeId) -> Option<String> {
-    mesh.member(node)
+    mesh.members()
+        .member(node)
         .and_then(ReplicatedValue::as_member)
         .map(|member| member.name.clone())
         .filter(|name| !name.is_empty())

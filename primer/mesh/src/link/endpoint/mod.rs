@@ -160,11 +160,11 @@ impl<W: Clone> Endpoint<W> {
     /// Processes the mesh's outputs. `clock_ms` is the current time on the clock used for message expiry.
     pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl Publisher>) -> DriverWork {
         let mut todo = DriverWork::default();
-        for output in self.mesh.take_outputs() {
+        for output in self.mesh.poll_outputs() {
             match output {
                 Output::Send(connection, frame) => {
                     self.waits.wake(self.outflow.take_waker(connection));
-                    let is_awaited = || self.mesh.is_awaited(connection);
+                    let is_awaited = || self.mesh.members().is_awaited(connection);
                     let is_sent = self.outflow.send(clock_ms, connection, frame, publisher, is_awaited);
                     self.dropped += u64::from(!is_sent);
                 }
@@ -186,7 +186,7 @@ impl<W: Clone> Endpoint<W> {
         if !todo.retained.is_empty() || !todo.sessions.is_empty() {
             todo.change = Some(self.waits.begin_change());
         }
-        self.waits.answer_rows(|number| self.mesh.is_known(number));
+        self.waits.answer_rows(|number| self.mesh.rows().is_known(number));
         todo.remarks = self.remarks.poll(&self.mesh);
         todo
     }
@@ -213,7 +213,7 @@ impl<W: Clone> Endpoint<W> {
     /// Returns true if no messages or frames are queued for any responsive node.
     #[must_use]
     pub fn is_idle(&self, now_ms: u64) -> bool {
-        let mut steady = self.mesh.infos(now_ms).into_iter().filter(|info| info.presence == Presence::Steady);
+        let mut steady = self.mesh.members().infos(now_ms).into_iter().filter(|info| info.presence == Presence::Steady);
         self.outflow.is_idle() && steady.all(|info| info.waiting_bytes == 0)
     }
 
@@ -257,7 +257,7 @@ impl<W: Clone> Endpoint<W> {
 
     /// Releases the users that have used up their shares, once the links have caught up.
     fn check_busy_period(&mut self) {
-        if self.outflow.end_period(|connection| self.mesh.is_awaited(connection)) {
+        if self.outflow.end_period(|connection| self.mesh.members().is_awaited(connection)) {
             self.waits.release_users();
         }
     }
@@ -281,7 +281,7 @@ impl<W: Clone> Endpoint<W> {
 
     fn addresses_to_dial(&self, node: NodeId) -> Vec<String> {
         let Some(member) = self.member(node) else { return Vec::new() };
-        let is_lost = self.mesh.peers().any(|peer| peer == (node, Presence::Lost));
+        let is_lost = self.mesh.members().peers().any(|peer| peer == (node, Presence::Lost));
         // A hostname that both machines share would resolve to this one.
         let is_own = |name: &String| self.member(self.mesh.node()).is_some_and(|own| own.host_names.contains(name));
         let host_names = member.host_names.iter().filter(|name| is_lost && !is_own(name));
@@ -293,7 +293,7 @@ impl<W: Clone> Endpoint<W> {
     #[must_use]
     pub fn is_wrong_node(&self, target: Target, reached: NodeId) -> bool {
         let is_connected =
-            reached == self.mesh.node() || self.mesh.peers().any(|peer| peer == (reached, Presence::Steady));
+            reached == self.mesh.node() || self.mesh.members().peers().any(|peer| peer == (reached, Presence::Steady));
         is_connected && matches!(target, Target::Node(node) if node != reached)
     }
 
@@ -382,7 +382,7 @@ impl<W: Clone> Endpoint<W> {
     /// After a silence, the peer may consider this node steady first and start sending requests. Messages for a
     /// recently heard peer are therefore kept and sent, but the wait for them is abandoned immediately.
     pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: Parcel<Forwarded>) -> W {
-        if self.mesh.is_wavering(now_ms, node) {
+        if self.mesh.members().is_wavering(now_ms, node) {
             self.mesh.send_or_keep(node, parcel);
         } else if let Some(waiter) = self.try_send_to(node, parcel) {
             return waiter;
@@ -415,17 +415,17 @@ impl<W: Clone> Endpoint<W> {
     pub fn retain(&mut self, now_ms: u64, forwarded: &Forwarded, stamp: Stamp) -> Option<W> {
         let message = &forwarded.message;
         let value = (!message.payload().is_empty()).then(|| ReplicatedValue::Retained(forwarded.clone()));
-        let number = self.mesh.write_at(now_ms, &retained_key(message.topic()), value, stamp)?;
+        let number = self.mesh.rows_mut().write_at(now_ms, &retained_key(message.topic()), value, stamp)?;
         self.await_row(number)
     }
 
     /// Adds a subscriber for each filter. Returns the waiter that the SUBACK must wait for, if any.
     pub fn subscribe<'f>(&mut self, now_ms: u64, filters: impl Iterator<Item = &'f str>) -> Option<W> {
         for filter in filters {
-            self.mesh.subscribe(now_ms, filter);
+            self.mesh.routes_mut().subscribe(now_ms, filter);
         }
         // A client may resubscribe before all nodes know about its first subscription.
-        self.await_row(self.mesh.written())
+        self.await_row(self.mesh.rows().written())
     }
 
     /// Ends the waits for unsteady nodes that started before the previous call.
@@ -478,13 +478,13 @@ impl<W: Clone> Endpoint<W> {
     }
 
     fn await_row(&mut self, number: u64) -> Option<W> {
-        (!self.mesh.is_known(number)).then(|| self.waits.await_row(number))
+        (!self.mesh.rows().is_known(number)).then(|| self.waits.await_row(number))
     }
 
     /// Returns true if a publisher should wait only briefly for a response. This never applies to a message for a share
     /// group, which has no other receiver.
     fn is_impatient(&self, to: NodeId, number: u64) -> bool {
-        self.mesh.unsteady().any(|node| node == to) && !self.mesh.is_for_group(to, number)
+        self.mesh.members().unsteady().any(|node| node == to) && !self.mesh.routes().is_for_group(to, number)
     }
 }
 
@@ -494,7 +494,7 @@ impl<W: Clone> Endpoint<W> {
     pub fn handle_tick(&mut self, now_ms: u64) -> u64 {
         self.mesh.handle_tick(now_ms);
         // The driver ends long waits for unsteady nodes after each tick.
-        let tick_ms = self.mesh.unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_TIMEOUT_MS);
+        let tick_ms = self.mesh.members().unsteady().next().map_or(u64::MAX, |_| now_ms + UNSTEADY_TIMEOUT_MS);
         self.mesh.next_deadline_ms().min(tick_ms)
     }
 
@@ -502,7 +502,7 @@ impl<W: Clone> Endpoint<W> {
     pub fn change_member(&mut self, now_ms: u64, change: impl FnOnce(&mut Member)) {
         if let Some(mut member) = self.member(self.mesh.node()).cloned() {
             change(&mut member);
-            self.mesh.set_member(now_ms, ReplicatedValue::Member(Box::new(member)));
+            self.mesh.members_mut().set_member(now_ms, ReplicatedValue::Member(Box::new(member)));
         }
     }
 
@@ -525,13 +525,14 @@ impl<W: Clone> Endpoint<W> {
         let is_same_machine = |other: &Member| {
             other.name == own.name && other.addresses.iter().any(|address| own.addresses.contains(address))
         };
-        let lost = self.mesh.peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
+        let lost =
+            self.mesh.members().peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
         let predecessors: Vec<NodeId> = lost.filter(|node| self.member(*node).is_some_and(is_same_machine)).collect();
         for &node in &predecessors {
             let line =
                 LogLine::new(Severity::Info, "removed unreachable node with the same name and address as this node");
             self.remarks.add(line.about(&self.mesh, node));
-            self.mesh.forget(now_ms, node);
+            self.mesh.members_mut().forget(now_ms, node);
         }
         predecessors
     }
@@ -554,8 +555,8 @@ impl<W: Clone> Endpoint<W> {
             let member = self.member(id).cloned().unwrap_or_default();
             Peer { id, term, member, link, copy_at: self.remarks.copy_at(id) }
         };
-        let own = self.mesh.feed().origin();
-        let others = self.mesh.infos(now_ms).into_iter().map(|link| peer(link.node, link.term, Some(link)));
+        let own = self.mesh.rows().feed().origin();
+        let others = self.mesh.members().infos(now_ms).into_iter().map(|link| peer(link.node, link.term, Some(link)));
         std::iter::once(peer(own.node, own.term, None)).chain(others).collect()
     }
 
@@ -564,9 +565,9 @@ impl<W: Clone> Endpoint<W> {
     pub fn observation(&self, now_ms: u64) -> Observation {
         let peers = self.peers(now_ms);
         Observation {
-            time: self.mesh.feed().stamp(now_ms).time,
+            time: self.mesh.rows().feed().stamp(now_ms).time,
             members: peers.into_iter().map(Peer::into_observed).collect(),
-            has_backlog: self.mesh.has_backlog(),
+            has_backlog: self.mesh.rows().has_backlog(),
         }
     }
 
@@ -577,7 +578,7 @@ impl<W: Clone> Endpoint<W> {
     }
 
     fn member(&self, node: NodeId) -> Option<&Member> {
-        self.mesh.member(node)?.as_member()
+        self.mesh.members().member(node)?.as_member()
     }
 }
 

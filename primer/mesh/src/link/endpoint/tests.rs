@@ -126,7 +126,7 @@ fn silent_node_wait_is_abandoned_and_logged_once() {
 #[test]
 fn subscribe_waits_for_pending_retained_changes() {
     let (mut a, mut b) = connected();
-    let stamp = b.endpoint.mesh.feed().stamp(0);
+    let stamp = b.endpoint.mesh.rows().feed().stamp(0);
     b.endpoint.retain(0, &message(), stamp);
     assert_eq!(a.endpoint.subscribe(0, ["valve"].into_iter()), Some(1));
     exchange_frames(&mut a, &mut b);

@@ -4,7 +4,7 @@
 //! [`handle_closed`](Mesh::handle_closed), [`handle_tick`](Mesh::handle_tick)) and executes the [`Output`]s. Times are
 //! milliseconds on a monotonic clock, which the driver starts at the last cluster time that the node stored.
 //!
-//! Rows spread along trees, and a message goes to every node with a matching route. [`Mesh::subscribe`] returns a row
+//! Rows spread along trees, and a message goes to every node with a matching route. [`RoutesViewMut::subscribe`] returns a row
 //! number. Once all steady nodes know that row ([`Event::Known`]), the subscription misses no message, wherever it is
 //! published.
 //!
@@ -15,18 +15,20 @@
 mod connections;
 mod heartbeats;
 mod links;
+mod member_view;
 mod multicast;
 mod output;
 mod peer;
+mod route_view;
 mod router;
 mod table_sync;
+mod table_view;
 mod value;
 mod wall_clocks;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use primer_core::{
-    scope::Scope,
     shares::TenantId,
     time::{ClusterTime, SteadyTime},
 };
@@ -39,12 +41,15 @@ use self::{
     peer::{Incarnation, Merge, Path, Peer, RivalProcess},
     router::Router,
     table_sync::TableSync,
-    value::{HOST, LIVE_ROUTE, MEMBER, ROUTE, host_key, key_of, read_key},
+    value::{HOST, MEMBER, key_of, read_key},
     wall_clocks::WallClocks,
 };
 pub use self::{
+    member_view::{MembersView, MembersViewMut},
     output::{Event, Output, Sent},
     peer::{ConnectionId, PeerInfo, Presence},
+    route_view::{RoutesView, RoutesViewMut},
+    table_view::{RowsView, RowsViewMut},
     value::Value,
 };
 use super::{
@@ -55,12 +60,10 @@ use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{
         BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS,
-        SEED_WAIT_MS, SILENT_MS, UNSTEADY_MS,
+        SILENT_MS, UNSTEADY_MS,
     },
-    routes::{Audience, DeliveryScope, RouteInterest},
-    table::{
-        Batch, Difference, Feed, FeedDigest, MergeResult, Row, RowValue, SavedWriter, UnsavedChange, plumtree::Edge,
-    },
+    routes::{Audience, DeliveryScope},
+    table::{Batch, Difference, FeedDigest, MergeResult, Row, RowValue, plumtree::Edge},
     wall_clock::{WallClock, WallTime},
 };
 
@@ -73,7 +76,15 @@ pub struct MessageWeight {
     pub tenant: TenantId,
 }
 
-/// A node's view of its cluster.
+/// A node's view of its cluster. It performs no I/O and has no clock.
+///
+/// The driver reports connections and frames with the `handle_*` methods, and calls [`handle_tick`](Self::handle_tick)
+/// at [`next_deadline_ms`](Self::next_deadline_ms). After every call that changes the mesh, it executes the results of
+/// [`poll_outputs`](Self::poll_outputs) in order.
+///
+/// The host sends messages with [`publish`](Self::publish) and the `send_*` methods, and responds to received ones with
+/// [`answer`](Self::answer). It accesses everything else through three pairs of views: [`rows`](Self::rows),
+/// [`members`](Self::members) and [`routes`](Self::routes).
 #[derive(Debug)]
 pub struct Mesh<V, C> {
     origin: Origin,
@@ -96,7 +107,7 @@ pub struct Mesh<V, C> {
     has_heard_time: bool,
     /// True once the other nodes' rows have arrived for the first time since startup.
     has_merged: bool,
-    /// See [`Mesh::take_member_change`].
+    /// See [`MembersViewMut::poll_member_change`].
     has_member_change: bool,
 }
 
@@ -129,7 +140,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Takes the pending actions for the driver, in order.
-    pub fn take_outputs(&mut self) -> Vec<Output<V, C>> {
+    pub fn poll_outputs(&mut self) -> Vec<Output<V, C>> {
         self.links.take_outputs()
     }
 
@@ -155,21 +166,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub fn is_ready(&self, now_ms: u64) -> bool {
         let is_alone = self.links.peers.is_empty() && !self.seeds.is_empty();
-        now_ms >= self.started_ms + LOST_MS || (self.has_met_all() && !is_alone)
-    }
-
-    /// Returns true once a node has responded at every configured address, and every other node has sent all its rows.
-    #[must_use]
-    pub fn has_met_all(&self) -> bool {
-        self.seeds.iter().all(Option::is_some) && self.has_all_peer_rows()
-    }
-
-    /// Returns true if this node is one of its own seeds, has waited [`SEED_WAIT_MS`] for the others, and has the rows
-    /// of every node that it has heard of.
-    #[must_use]
-    pub fn has_waited_for_seeds(&self, now_ms: u64) -> bool {
-        let is_seed = self.seeds.contains(&Some(self.origin.node));
-        is_seed && now_ms >= self.started_ms + SEED_WAIT_MS && self.has_all_peer_rows()
+        now_ms >= self.started_ms + LOST_MS || (self.members().has_met_all() && !is_alone)
     }
 
     fn has_all_peer_rows(&self) -> bool {
@@ -177,168 +174,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 }
 
-/// The host's rows.
+/// Messages for other nodes.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Writes a value to all nodes. Returns the row number.
-    pub fn write(&mut self, now_ms: u64, key: &[u8], value: V) -> u64 {
-        self.table.write_row(&mut self.links, now_ms, &host_key(key), Value::Host(value));
-        self.table.feed.written()
-    }
-
-    /// Deletes a value on all nodes. Returns the row number.
-    pub fn delete(&mut self, now_ms: u64, key: &[u8]) -> u64 {
-        self.table.delete_row(&mut self.links, now_ms, &host_key(key));
-        self.table.feed.written()
-    }
-
-    /// Writes or deletes a value with the given stamp. Returns the row number, or `None` if the key already has a row
-    /// with the same or a later stamp.
-    pub fn write_at(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp) -> Option<u64> {
-        let batch = self.table.feed.write_at(now_ms, &host_key(key), value.map(Value::Host), stamp)?;
-        self.table.broadcast(&mut self.links, &batch);
-        self.table.report_known_rows(&mut self.links);
-        Some(self.table.feed.written())
-    }
-
-    /// Returns the stamp for a new host value, which the host can store before calling [`write_at`](Self::write_at).
-    #[must_use]
-    pub fn next_stamp(&self, now_ms: u64, key: &[u8]) -> Stamp {
-        self.table.feed.next_stamp(now_ms, &host_key(key))
-    }
-
-    /// Returns a host value and its stamp. The value is `None` if it was deleted.
-    #[must_use]
-    pub fn row(&self, key: &[u8]) -> Option<(Option<&V>, Stamp)> {
-        let row = self.table.feed.row(&host_key(key))?;
-        Some((row.value.as_ref().and_then(Value::as_host_value), row.stamp))
-    }
-
-    /// Returns the keys of the host's values that begin with `prefix`.
-    #[must_use]
-    pub fn keys(&self, prefix: &[u8]) -> Vec<Box<[u8]>> {
-        let prefix = host_key(prefix);
-        self.table.feed.with_prefix(&prefix).map(|row| row.key.get(1..).unwrap_or_default().into()).collect()
-    }
-
-    /// Returns the host value for `key`.
-    #[must_use]
-    pub fn get(&self, key: &[u8]) -> Option<&V> {
-        self.table.feed.get(&host_key(key))?.as_host_value()
-    }
-
-    /// Returns the rows of all nodes.
-    #[must_use]
-    pub const fn feed(&self) -> &Feed<Value<V>> {
-        &self.table.feed
-    }
-
-    /// Returns the number of the last row that this node wrote.
-    #[must_use]
-    pub fn written(&self) -> u64 {
-        self.table.feed.written()
-    }
-
-    /// Returns true if all steady nodes know this node's rows up to `number`.
-    #[must_use]
-    pub fn is_known(&self, number: u64) -> bool {
-        let mut steady = self.links.peers.values().filter(|peer| peer.presence == Presence::Steady);
-        steady.all(|peer| peer.incarnation.knows >= number)
-    }
-
-    /// Returns true if `node` has confirmed this node's rows up to `number`.
-    #[must_use]
-    pub fn is_known_by(&self, node: NodeId, number: u64) -> bool {
-        self.links.is_known_by(node, number)
-    }
-
-    /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
-    /// arrive.
-    #[must_use]
-    pub fn is_partial(&self) -> bool {
-        self.links.is_partial()
-    }
-
-    /// Returns true while a responsive node is still sending rows or messages from before a new connection.
-    #[must_use]
-    pub fn has_backlog(&self) -> bool {
-        self.links.peers.values().any(|peer| peer.presence == Presence::Steady && peer.incarnation.merge != Merge::Done)
-    }
-
-    /// Returns true if any other node has sent all its rows.
-    #[must_use]
-    pub fn has_synced_any_peer(&self) -> bool {
-        self.links.peers.values().any(|peer| peer.incarnation.has_told)
-    }
-}
-
-/// Host rows that persist across restarts.
-impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Restores a row that the host saved `age_ms` ago. Call this before the first connection.
-    pub fn restore(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp, age_ms: u64) {
-        assert!(self.connections.is_empty(), "no node is told of a restored row");
-        self.table.feed.restore(now_ms, &host_key(key), value.map(Value::Host), stamp, age_ms);
-    }
-
-    /// Restores a writer's saved history.
-    pub fn restore_writer(&mut self, saved: SavedWriter) {
-        self.table.feed.restore_writer(saved);
-    }
-
-    /// Records that the host has restored all rows from its store. Call this before the first connection.
-    pub fn end_restoring(&mut self, now_ms: u64) {
-        self.table.feed.end_restoring(now_ms);
-    }
-
-    /// Lowers the memory limit for remembered deletions.
-    pub fn limit_deletions(&mut self, bytes_max: usize) {
-        self.table.feed.limit_deletions(bytes_max);
-    }
-
-    /// Takes the changes to the rows that the host [saves](RowValue::is_saved), using the host's keys.
-    pub fn take_unsaved(&mut self) -> Vec<UnsavedChange<V>> {
-        let of_host = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
-        let change = |unsaved: UnsavedChange<Value<V>>| match unsaved {
-            UnsavedChange::Row { key, value, stamp } => UnsavedChange::Row {
-                key: of_host(key),
-                value: value.as_ref().and_then(Value::as_host_value).cloned(),
-                stamp,
-            },
-            UnsavedChange::Gone(key) => UnsavedChange::Gone(of_host(key)),
-            UnsavedChange::Writer(saved) => UnsavedChange::Writer(saved),
-        };
-        self.table.feed.take_unsaved().into_iter().map(change).collect()
-    }
-}
-
-/// Subscriptions, and messages for other nodes.
-impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Adds a client subscription. Returns the number of the row that the other nodes must know before the client gets
-    /// its SUBACK.
-    pub fn subscribe(&mut self, now_ms: u64, filter: &str) -> u64 {
-        self.add_interest(now_ms, RouteInterest::All, filter, None);
-        self.written()
-    }
-
-    /// Removes a client subscription.
-    pub fn unsubscribe(&mut self, now_ms: u64, filter: &str) {
-        self.remove_interest(now_ms, RouteInterest::All, filter, None);
-    }
-
-    /// Adds an interest in the topics that match a filter, optionally restricted to a scope. Interests are
-    /// reference-counted.
-    pub fn add_interest(&mut self, now_ms: u64, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.router.change_interest(&mut self.links, &mut self.table, now_ms, interest, |routes| {
-            routes.subscribe(filter, scope)
-        });
-    }
-
-    /// Removes an interest that was added with the same arguments.
-    pub fn remove_interest(&mut self, now_ms: u64, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.router.change_interest(&mut self.links, &mut self.table, now_ms, interest, |routes| {
-            routes.unsubscribe(filter, scope)
-        });
-    }
-
     /// Sends a message once to each node with subscribers for `topic` within `reach`.
     pub fn publish(
         &mut self,
@@ -365,7 +202,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Sends a message from the host itself to all other nodes. It arrives with an empty audience.
-    pub fn tell_all(&mut self, bytes: usize, content: &C) {
+    pub fn send_to_all(&mut self, bytes: usize, content: &C) {
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
             let parcel = Parcel::new(bytes, Audience::default(), content.clone());
             // No acknowledgment depends on the confirmation.
@@ -407,134 +244,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.incarnation.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
         }
     }
-
-    /// Returns true if any other node has subscribers.
-    #[must_use]
-    pub fn has_routes(&self) -> bool {
-        self.router.has_routes()
-    }
-
-    /// Returns true if a QoS 1 message on this topic would be sent to another node.
-    #[must_use]
-    pub fn has_subscribers(&self, topic: &str) -> bool {
-        self.router.has_subscribers(topic)
-    }
-
-    /// Returns true if other reachable nodes have members of the share group that may read the topic.
-    #[must_use]
-    pub fn has_members(&self, group: &str, topic: &str) -> bool {
-        self.router.has_members(&self.links, group, topic)
-    }
-
-    /// Returns true if an unanswered message is for a share group. No other node has a copy of such a message.
-    #[must_use]
-    pub fn is_for_group(&self, to: NodeId, number: u64) -> bool {
-        let parcel = self.links.outgoing(to).and_then(|outgoing| outgoing.get(number));
-        parcel.is_some_and(|queued| !queued.audience.groups.is_empty())
-    }
 }
 
 /// Cluster membership: what a node knows about the others, and how it forgets one.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Replaces this node's addresses and other metadata on all nodes.
-    pub fn set_member(&mut self, now_ms: u64, member: V) {
-        self.member = member.clone();
-        self.has_member_change = true;
-        self.table.write_row(&mut self.links, now_ms, &key_of(MEMBER, self.origin.node, ""), Value::Member(member));
-        self.update_trees(self.origin.node);
-    }
-
-    /// Returns true if a member has joined or left since the last call, or its presence, term or row has changed.
-    pub const fn take_member_change(&mut self) -> bool {
-        std::mem::replace(&mut self.has_member_change, false)
-    }
-
-    /// Adds a member that the host knows from its store, unless it already has a member row. It is considered lost
-    /// until it responds.
-    pub fn remember(&mut self, now_ms: u64, node: NodeId, member: V) {
-        if self.table.feed.row(&key_of(MEMBER, node, "")).is_none() {
-            self.remembered.insert(node, member);
-            self.add_peer(now_ms, node);
-        }
-    }
-
-    /// Removes a lost member that is known only from the host's store.
-    pub fn drop_remembered(&mut self, node: NodeId) {
-        let is_lost = self.links.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Lost);
-        if is_lost && self.remembered.contains_key(&node) {
-            self.remove_peer(node);
-        }
-    }
-
-    /// Deletes everything that the cluster knows about a lost node: its address, its subscribers and the messages for
-    /// them. The node becomes a member again as soon as it connects.
-    pub fn forget(&mut self, now_ms: u64, node: NodeId) {
-        self.has_member_change = true;
-        for kind in [ROUTE, LIVE_ROUTE, MEMBER] {
-            let prefix = key_of(kind, node, "");
-            let keys: Vec<_> = self.table.feed.with_prefix(&prefix).map(|row| row.key.clone()).collect();
-            for key in keys {
-                self.table.delete_row(&mut self.links, now_ms, &key);
-                if let Some(route) = key.get(prefix.len()..).and_then(|route| std::str::from_utf8(route).ok()) {
-                    self.router.remove_route(kind, node, route);
-                }
-            }
-        }
-        self.remove_peer(node);
-    }
-
-    /// Returns a node's addresses and other metadata.
-    #[must_use]
-    pub fn member(&self, node: NodeId) -> Option<&V> {
-        match self.table.feed.get(&key_of(MEMBER, node, "")) {
-            Some(Value::Member(value)) => Some(value),
-            _ => self.remembered.get(&node),
-        }
-    }
-
-    /// Returns the other nodes and their presence.
-    pub fn peers(&self) -> impl Iterator<Item = (NodeId, Presence)> {
-        self.links.peers.iter().map(|(node, peer)| (*node, peer.presence))
-    }
-
-    /// Returns information about all other nodes, except those that are leaving.
-    #[must_use]
-    pub fn infos(&self, now_ms: u64) -> Vec<PeerInfo> {
-        let members = self.links.peers.iter().filter(|(_, peer)| !peer.incarnation.has_left);
-        members.map(|(node, peer)| peer.info(now_ms, *node, self.wall_clocks.own())).collect()
-    }
-
-    /// Returns the nodes that are responding now but have recently gone silent twice. Publishers wait only briefly for
-    /// them.
-    pub fn unsteady(&self) -> impl Iterator<Item = NodeId> {
-        self.links
-            .peers
-            .iter()
-            .filter(|(_, peer)| peer.incarnation.is_unsteady && peer.presence == Presence::Steady)
-            .map(|(node, _)| *node)
-    }
-
-    /// Returns true if a node is not considered steady even though it was heard from within [`LOST_MS`].
-    #[must_use]
-    pub fn is_wavering(&self, now_ms: u64, node: NodeId) -> bool {
-        !self.links.is_steady(node) && self.links.peers.get(&node).is_some_and(|peer| now_ms < peer.heard_ms + LOST_MS)
-    }
-
-    /// Returns true if publishers wait for this connection's remote node.
-    #[must_use]
-    pub fn is_awaited(&self, connection: ConnectionId) -> bool {
-        let origin = self.connections.get(connection).and_then(|connection| connection.origin);
-        let peer = origin.and_then(|origin| self.links.peers.get(&origin.node));
-        peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.incarnation.is_unsteady)
-    }
-
-    /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),
-    /// and therefore have all older rows.
-    #[must_use]
-    pub fn is_whole(&self, now_ms: u64) -> bool {
-        self.links.is_whole(now_ms)
-    }
-
     fn on_member(&mut self, now_ms: u64, row: &Row<Value<V>>) {
         let Some((_, node, _)) = read_key(row) else {
             return;
@@ -594,12 +307,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Updates the trees with a node's zone and presence. The node may be this one.
     fn update_trees(&mut self, node: NodeId) {
         let is_member = node == self.origin.node || self.links.peers.contains_key(&node);
-        let zone = self.member(node).filter(|_| is_member).and_then(V::gossip_zone).map(str::to_owned);
+        let zone = self.members().member(node).filter(|_| is_member).and_then(V::gossip_zone).map(str::to_owned);
         self.table.plumtree.set_member(node, zone.as_deref(), self.links.is_steady(node));
     }
 }
 
-/// The times that nodes exchange: the *cluster time*, which orders writes and is kept by the [`Feed`], and their wall
+/// The times that nodes exchange: the *cluster time*, which orders writes and is kept by the feed, and their wall
 /// clocks (docs/design/cluster.md#time).
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles a reading of the local wall clock. The driver calls this before each tick.
@@ -631,14 +344,6 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     #[must_use]
     pub const fn time(&self, now_ms: u64) -> ClusterTime {
         self.table.feed.time(now_ms)
-    }
-
-    /// Returns the stamp for a new host value that was due at `time`, before startup. Returns `None` once other nodes'
-    /// rows have arrived, since they may have newer values.
-    #[must_use]
-    pub fn past_stamp(&self, now_ms: u64, key: &[u8], time: ClusterTime) -> Option<Stamp> {
-        let may_lack_rows = !self.has_heard_time || !self.has_merged && self.has_backlog();
-        may_lack_rows.then(|| self.table.feed.past_stamp(now_ms, &host_key(key), time))
     }
 
     fn times(&self, now_ms: u64) -> ClockReadings {
@@ -1050,7 +755,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             }
             self.dial_if_silent(now_ms, node);
         }
-        self.has_merged |= self.has_heard_time && !self.has_backlog();
+        self.has_merged |= self.has_heard_time && !self.rows().has_backlog();
         self.table.tick_gossip(&mut self.links, now_ms);
         self.dial_seeds(now_ms);
         self.links.tick_flushes();
@@ -1135,7 +840,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Resends what the relay may have lost. A peer that is missing rows notices from the number and requests them; a
     /// peer that has them all confirms again.
     fn resend_over_relay(&mut self, node: NodeId) {
-        let nothing = Batch { origin: self.origin, after: self.written(), rows: Vec::new() };
+        let nothing = Batch { origin: self.origin, after: self.rows().written(), rows: Vec::new() };
         self.links.send(node, Frame::Rows(nothing));
         self.links.resend_unanswered(node);
     }
@@ -1158,6 +863,42 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         for seed in missing {
             self.links.output(Output::DialSeed(seed));
         }
+    }
+}
+
+/// Views.
+impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
+    /// Reads the replicated table and its synchronization state.
+    #[must_use]
+    pub const fn rows(&self) -> RowsView<'_, V, C> {
+        RowsView { mesh: self }
+    }
+
+    /// Writes, saves and restores the rows of the replicated table.
+    pub const fn rows_mut(&mut self) -> RowsViewMut<'_, V, C> {
+        RowsViewMut { mesh: self }
+    }
+
+    /// Reads the state of the other nodes.
+    #[must_use]
+    pub const fn members(&self) -> MembersView<'_, V, C> {
+        MembersView { mesh: self }
+    }
+
+    /// Adds, updates and removes members.
+    pub const fn members_mut(&mut self) -> MembersViewMut<'_, V, C> {
+        MembersViewMut { mesh: self }
+    }
+
+    /// Reads which other nodes have subscribers.
+    #[must_use]
+    pub const fn routes(&self) -> RoutesView<'_, V, C> {
+        RoutesView { mesh: self }
+    }
+
+    /// Changes this node's subscriptions.
+    pub const fn routes_mut(&mut self) -> RoutesViewMut<'_, V, C> {
+        RoutesViewMut { mesh: self }
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{
 /// An action for the driver to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output<V, C> {
-    /// Connect to a node at the addresses in its [`member`](super::Mesh::member) row.
+    /// Connect to a node at the addresses in its [`member`](super::MembersView::member) row.
     Dial(NodeId),
     /// Connect to the configured address with this index.
     DialSeed(usize),

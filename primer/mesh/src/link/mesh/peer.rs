@@ -52,7 +52,7 @@ pub struct PeerInfo {
     pub node: NodeId,
     /// Whether the node is steady, quiet or lost.
     pub presence: Presence,
-    /// See [`Mesh::unsteady`](super::Mesh::unsteady).
+    /// See [`MembersView::unsteady`](super::MembersView::unsteady).
     pub is_unsteady: bool,
     /// True if the node responds to heartbeats, but messages to or from it are delayed by seconds.
     pub is_slow: bool,

@@ -7,12 +7,12 @@ use primer_core::{
 
 use crate::{message_id::MessageId, queue::Changes};
 
-/// The first message that [`ReplicatedQueue::send_copies`](super::ReplicatedQueue::send_copies) could not send.
+/// The first message that [`CopyExchange::send_copies`](super::CopyExchange::send_copies) could not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UnsentCopy {
     /// The message is waiting for link capacity or for a read.
     Waiting,
-    /// The message is only in the store. The host may [start a read](super::ReplicatedQueue::begin_load) at this
+    /// The message is only in the store. The host may [start a read](super::CopyExchange::begin_load) at this
     /// position.
     Stored(Position),
 }

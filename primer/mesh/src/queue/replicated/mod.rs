@@ -2,17 +2,19 @@
 //!
 //! The host owns the queue and its consumers' inboxes, and lends them to each call. It makes its calls in this order:
 //!
-//! 1. Before the queue dispatches: [`follow`](ReplicatedQueue::follow), [`arrange`](ReplicatedQueue::arrange), and
+//! 1. Before the queue dispatches: [`follow`](ReplicatedQueue::follow), [`arrange`](ConsumerExchange::arrange), and
 //!    [`role`](ReplicatedQueue::role).
 //! 2. After it has dispatched: [`handle_events`](ReplicatedQueue::handle_events) and
 //!    [`take_entry`](ReplicatedQueue::take_entry).
 //! 3. For each part received from another node: the `handle_*` methods for copies, then those for consumers.
 //! 4. Periodically: [`elect`](ReplicatedQueue::elect) and [`next_settled`](ReplicatedQueue::next_settled), and for each
-//!    other node [`send_copies`](ReplicatedQueue::send_copies) and
-//!    [`send_dispatches`](ReplicatedQueue::send_dispatches).
+//!    other node [`send_copies`](CopyExchange::send_copies) and
+//!    [`send_dispatches`](ConsumerExchange::send_dispatches).
 
+mod consumer_view;
 mod consumers;
 mod copies;
+mod copy_view;
 pub mod group_change;
 pub mod stats;
 
@@ -25,7 +27,7 @@ use primer_core::{
     commit::Refused,
     queue::{
         ConsumerId, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode, Occupancy,
-        Overflow, Position, Queue, QueueItem, Receipt, Role, Stub, Verdict,
+        Overflow, Position, Queue, QueueItem, Receipt, Role,
     },
     time::ClusterTime,
 };
@@ -33,12 +35,14 @@ use primer_sets::{Bitmap, RangeSet, RunMap};
 
 use self::group_change::GroupChange;
 pub use self::{
+    consumer_view::ConsumerExchange,
     consumers::{Answer, Inbox, Inboxes, Parcel, RemoteDispatcher},
     copies::{Arrival, CopyAdmission, Loaded, ReceivedUpdate, UnsentCopy},
+    copy_view::CopyExchange,
 };
 use super::{
-    Changes, Leadership, MessageLookup, QueueReplica, Summary,
-    wire::{self, FinishedId, Message as _, Part, QueueMessage, QueueStats, VerdictKind},
+    Changes, Leadership, QueueReplica, Summary,
+    wire::{self, FinishedId, Message as _, QueueStats, VerdictKind},
 };
 use crate::{
     copies::{
@@ -46,10 +50,7 @@ use crate::{
         redundancy::{Redundancy, UnderReplicated},
     },
     id::NodeId,
-    limits::{
-        LOST_MS, PAGE_BYTES_MAX, PAGE_MESSAGES_MAX, QUIET_MS, REFUSAL_MS, SLOW_MS, SUMMARY_BYTES_MAX,
-        SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS,
-    },
+    limits::{LOST_MS, SLOW_MS, SUMMARY_BYTES_MAX, SUMMARY_BYTES_PER_MS, SUMMARY_PAUSE_MS, TOKEN_HOLDER_WARNING_MS},
     membership::Membership,
     message_id::MessageId,
 };
@@ -493,7 +494,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         if !made.is_empty() {
             queue.replication().drop_finished();
-            self.mark_consumers_changed();
+            self.consumers().mark_consumers_changed();
         }
         for (name, finished) in &changes.finished {
             let Some(group) = queue.inspect().group_named(name) else { continue };
@@ -676,109 +677,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
 /// Message copies: which ones to send to another node next, and which incoming ones the local queue accepts.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Adds the next update for a node to `part`, with up to about `room` bytes of messages.
-    pub fn send_copies(
-        &mut self,
-        now_ms: u64,
-        queue: &Queue<C>,
-        to: NodeId,
-        mut room: usize,
-        part: &mut Part,
-        mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
-    ) -> Option<UnsentCopy> {
-        let peer = self.peers.entry(to).or_default();
-        let stream = &mut peer.copies;
-        let mut waiting = None;
-        part.update = self.replica.poll(now_ms, to, |position, message_id| {
-            if self.withheld.contains(&position) {
-                return MessageLookup::Withheld;
-            }
-            let queued = queue.inspect().get(Position(position));
-            let message = match &queued {
-                Some(Left::Item(message)) => Some(message),
-                _ => stream.loaded(position),
-            };
-            let Some(message) = message.filter(|_| room > 0) else {
-                waiting = Some(position);
-                return MessageLookup::Later;
-            };
-            let window_ms = queue.inspect().window_left_ms(now_ms, message.unique_id().as_deref(), Position(position));
-            let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
-            let bytes = copy.note.len() + copy.content.len();
-            part.copies.push(copy);
-            room = room.saturating_sub(bytes);
-            MessageLookup::Sent(bytes)
-        });
-        // A node that knows a finished message's deduplication ID completes every copy of it that it receives.
-        if part.update.is_some() && !self.replica.hides_completions() {
-            part.finished_ids = std::mem::take(&mut peer.finished_ids);
-        }
-        if !stream.is_loading && waiting.and_then(|position| stream.loaded(position)).is_none() {
-            stream.page = None;
-        }
-        let may_load = room > 0 && !stream.is_loading && now_ms >= stream.load_at_ms;
-        waiting.map(|position| if may_load { UnsentCopy::Stored(Position(position)) } else { UnsentCopy::Waiting })
-    }
-
-    /// Returns the messages that the host must read for a node and then pass to [`end_load`](Self::end_load).
-    ///
-    /// # Panics
-    /// Panics if a read for that node is already in progress.
-    pub fn begin_load(&mut self, queue: &Queue<C>, to: NodeId, from: Position) -> Vec<Stub> {
-        let stream = &mut self.peers.entry(to).or_default().copies;
-        assert!(!stream.is_loading, "each node has one read at a time");
-        stream.is_loading = true;
-        stream.page.get_or_insert_default();
-        let mut stubs = Vec::new();
-        let mut bytes = 0;
-        for peeked in queue.inspect().peek(from, false, PAGE_MESSAGES_MAX) {
-            if let Left::Stub(stub) = peeked.left
-                && bytes < PAGE_BYTES_MAX
-            {
-                bytes += stub.cost as usize;
-                stubs.push(stub);
-            }
-        }
-        stubs
-    }
-
-    /// Handles the messages returned by a read.
-    pub fn end_load(
-        &mut self,
-        now_ms: u64,
-        queue: &mut Queue<C>,
-        to: NodeId,
-        loaded: impl Iterator<Item = (Position, Loaded<C>)>,
-    ) {
-        let Some(stream) = self.peers.get_mut(&to).map(|peer| &mut peer.copies) else { return };
-        stream.is_loading = false;
-        // Only the record itself shows that a stored message has expired. The peer would receive it with a TTL of 0 and
-        // deliver it.
-        let mut expired = RangeSet::new();
-        for (position, result) in loaded {
-            match result {
-                Loaded::Message(message) => {
-                    if now_ms > message.expires_at_ms() {
-                        expired.insert(position.0, position.0);
-                    }
-                    stream.page.get_or_insert_default().insert(position.0, message);
-                }
-                Loaded::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
-                Loaded::Damaged => queue.storage().handle_load_failure(position),
-            }
-        }
-        queue.storage().evict(&expired, &RangeSet::new());
-    }
-
-    /// Applies a part's update, or returns `None` if it has none.
-    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<ReceivedUpdate> {
-        let update = part.update.as_ref()?;
-        let changes = self.replica.handle(now_ms, from, part.writer, update);
-        let summary = self.replica.summary();
-        let proves_existence = part.exists && update.summary.deleted_cluster_ms == summary.deleted_cluster_ms;
-        Some(ReceivedUpdate { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
-    }
-
     /// Adds deduplication IDs to the queue for messages that it may never have received.
     pub fn handle_finished_ids(now_ms: u64, queue: &mut Queue<C>, ids: &[FinishedId]) {
         for FinishedId { id, window_ms } in ids {
@@ -786,36 +684,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 queue.storage().restore_id(now_ms.saturating_add(*window_ms), id, Position(u64::MAX));
             }
         }
-    }
-
-    /// Decides whether to accept another node's message. Returns `None` if the queue does not need it.
-    pub fn handle_copy(
-        &mut self,
-        now_ms: u64,
-        queue: &mut Queue<C>,
-        from: NodeId,
-        arrival: &Arrival<'_>,
-    ) -> Option<CopyAdmission> {
-        let message_id = arrival.message_id;
-        let is_known = self.replica.has_seen(message_id) || self.replica.position_of(message_id).is_some();
-        if is_known || self.absorb_duplicate(now_ms, queue, arrival) {
-            return None;
-        }
-        let delay_ms = self.peers.entry(from).or_default().copies.delay_ms(now_ms, arrival);
-        let finished = queue.inspect().groups().filter(|(_, name, _)| self.replica.is_done(message_id, Some(name)));
-        Some(CopyAdmission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
-    }
-
-    /// Drops the copies of other nodes' messages once the local node is no longer a holder and the holders have stored
-    /// them. Returns the number dropped.
-    pub fn drop_surplus(&mut self, now_ms: u64, queue: &mut Queue<C>) -> usize {
-        let surplus = self.replica.take_surplus(now_ms, self.has_leases(queue));
-        if !surplus.is_empty() {
-            // The duplicates of these messages must not be completed along with them.
-            self.duplicates.retain(|original, _| !surplus.contains(*original));
-            queue.replication().hand_off(&surplus);
-        }
-        surplus.len() as usize
     }
 
     /// Returns true while a page read from the store for `node` is in memory or being loaded.
@@ -855,178 +723,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 /// Consumers on other nodes. Every replica has a proxy for each remote consumer. The leader sends a proxy's deliveries
 /// to the consumer's node and receives the verdicts in return.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
-    /// Records that a local consumer was added or removed, or that its credit changed.
-    pub fn mark_consumers_changed(&mut self) {
-        self.arranged = None;
-        for peer in self.peers.values_mut() {
-            peer.consumers.has_own_list = false;
-        }
-    }
-
-    /// Attaches and detaches proxies. Puts a consumer on standby if its node is silent or if its exclusive group is
-    /// served by another node, which is the leader if possible and otherwise the node with the lowest ID.
-    ///
-    /// Every replica ranks the same consumers by the same rule, so connected nodes pick the same node without a vote. A
-    /// silent node keeps its rank until it is lost, so a brief stall does not move any work. After that, each side of a
-    /// partition picks its own node, so exclusive work must tolerate running twice.
-    pub fn arrange<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
-        let leader = self.replica.summary().leader;
-        if self.arranged.replace(leader) == Some(leader) {
-            return;
-        }
-        let mut nodes = BTreeMap::new();
-        for (node, peer) in &mut self.peers {
-            peer.consumers.attach_proxies(now_ms, queue, inboxes);
-            nodes.extend(peer.consumers.proxies.values().map(|proxy| (proxy.consumer, *node)));
-        }
-        let node_of = |consumer| nodes.get(consumer).copied().unwrap_or(self.view.own);
-        let rank = |consumer| (leader.holder() != Some(node_of(consumer)), node_of(consumer));
-        let mut best = BTreeMap::new();
-        for ((group, consumer), _) in inboxes.iter().filter(|(_, inbox)| inbox.is_exclusive()) {
-            best.entry(group).and_modify(|best| *best = rank(consumer).min(*best)).or_insert(rank(consumer));
-        }
-        for ((group, consumer), inbox) in inboxes.iter() {
-            let is_second = inbox.is_exclusive() && best.get(group) != Some(&rank(consumer));
-            queue.consumers().set_standby(*group, *consumer, is_second || self.view.get(node_of(consumer)).is_none());
-        }
-    }
-
-    /// Detaches all proxies when the queue stops being replicated.
-    pub fn detach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
-        for peer in self.peers.values_mut() {
-            peer.consumers.listed.clear();
-        }
-        self.arranged = None;
-        self.arrange(now_ms, queue, inboxes);
-    }
-
-    /// Returns true if the local consumers' standby state can be trusted. `latest` is the current cluster view.
-    pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<View>) -> bool {
-        // This only applies after startup. A later round must not interrupt the active node.
-        self.is_informed = self.is_informed
-            || self.replica.is_agreed(now_ms)
-                && self.arranged == Some(self.replica.summary().leader)
-                && Arc::ptr_eq(latest, &self.view);
-        self.is_informed && self.reaches_leader()
-    }
-
-    /// Removes the consumers of lost nodes. Returns true if a silent node still has consumers.
-    pub fn remove_lost_consumers(&mut self, now_ms: u64) -> bool {
-        let mut is_waiting = false;
-        self.peers.retain(|node, peer| {
-            let remote = &mut peer.consumers;
-            remote.absent_since_ms = self.view.get(*node).is_none().then(|| remote.absent_since_ms.unwrap_or(now_ms));
-            let Some(since_ms) = remote.absent_since_ms else { return true };
-            if now_ms >= since_ms + LOST_MS - QUIET_MS && !remote.listed.is_empty() {
-                remote.listed.clear();
-                self.arranged = None;
-            }
-            let has_consumers = !remote.listed.is_empty() || !remote.proxies.is_empty();
-            is_waiting |= has_consumers;
-            has_consumers || !remote.verdicts.is_empty()
-        });
-        is_waiting
-    }
-
-    /// Adds the verdicts for a node to `part`, along with the list of local consumers if the node does not have it.
-    pub fn send_consumers<I: Inbox<C>>(&mut self, queue: &Queue<C>, inboxes: &Inboxes<I>, to: NodeId, part: &mut Part) {
-        let remote = &mut self.peers.entry(to).or_default().consumers;
-        part.verdicts = std::mem::take(&mut remote.verdicts);
-        let begins_round = part.update.as_ref().is_some_and(|update| update.number == 1);
-        if std::mem::replace(&mut remote.has_own_list, true) && !begins_round {
-            return;
-        }
-        let all = inboxes.iter().filter(|(_, inbox)| !inbox.is_proxy()).filter_map(|((group, id), inbox)| {
-            let (Credit { messages, is_adaptive, lease_ms }, _) = queue.inspect().credit(*group, *id)?;
-            let group = queue.inspect().group_name(*group)?.to_owned();
-            let is_exclusive = inbox.is_exclusive();
-            Some(wire::Consumer { id: id.0, group, credit: messages, lease_ms, is_exclusive, is_adaptive })
-        });
-        part.consumers = Some(wire::Consumers { all: all.collect() });
-    }
-
-    /// Adds up to about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
-    pub fn send_dispatches<I: Inbox<C>>(
-        &mut self,
-        inboxes: &Inboxes<I>,
-        to: NodeId,
-        room: usize,
-        part: &mut Part,
-        mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
-    ) -> bool {
-        let remote = &mut self.peers.entry(to).or_default().consumers;
-        let mut bytes = 0;
-        for (id, proxy) in &mut remote.proxies {
-            if let Some(inbox) = inboxes.get(&(proxy.group, proxy.consumer)) {
-                proxy.unsent.append(&mut inbox.take());
-            }
-            while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX)) {
-                let message = encode(&parcel.item, self.replica.message_id_at(parcel.position.0));
-                bytes += message.content.len();
-                part.dispatches.push(wire::Dispatch {
-                    receiver: remote.writer,
-                    consumer: *id,
-                    lease: parcel.lease.map(|lease| lease.0),
-                    position: parcel.position.0,
-                    attempt: parcel.attempts.number(),
-                    message,
-                    unanswered: parcel.attempts.unanswered,
-                    is_doubtful: parcel.is_doubtful,
-                });
-            }
-        }
-        remote.proxies.values().any(|proxy| !proxy.unsent.is_empty())
-    }
-
-    /// Sends a local consumer's response to the dispatching node. An acknowledgment remains valid even if that node
-    /// dies.
-    pub fn send_answer(
-        &mut self,
-        queue: &mut Queue<C>,
-        group: GroupId,
-        consumer: ConsumerId,
-        dispatcher: &RemoteDispatcher,
-        answer: Answer,
-        reason: Option<String>,
-    ) {
-        let (kind, time_ms) = match answer {
-            Answer::End(verdict) => VerdictKind::of(verdict),
-            Answer::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
-            Answer::Taken => (VerdictKind::Taken, None),
-        };
-        let RemoteDispatcher { node, writer, lease, position, message_id } = *dispatcher;
-        let kind = kind.into();
-        let verdict = wire::Verdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
-        self.peers.entry(node).or_default().consumers.verdicts.push(verdict);
-        if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) =
-            (answer, message_id, queue.inspect().group_name(group))
-        {
-            self.replica.finish(message_id, Some(name));
-            if let Some(here) = self.replica.position_of(message_id) {
-                queue.replication().settle(Some(group), &Bitmap::run(here, 1));
-            }
-        }
-    }
-
-    /// Records a part's writer. A new replica on that node reuses the old one's consumer IDs, so the old proxies are
-    /// removed.
-    pub fn handle_writer<I: Inbox<C>>(
-        &mut self,
-        now_ms: u64,
-        queue: &mut Queue<C>,
-        inboxes: &mut Inboxes<I>,
-        from: NodeId,
-        writer: u64,
-    ) {
-        let peer = self.peers.entry(from).or_default();
-        if std::mem::replace(&mut peer.consumers.writer, writer) != writer {
-            peer.copies.last_delayed = None;
-            peer.consumers.listed.clear();
-            self.arranged = None;
-            self.arrange(now_ms, queue, inboxes);
-        }
-    }
-
     /// Returns the local lease that another node's verdict refers to, along with the response. Returns `None` if the
     /// proxy no longer exists.
     #[must_use]
@@ -1040,18 +736,6 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             None => Answer::Taken,
         };
         Some((receipt, answer))
-    }
-
-    /// Replaces a node's list of consumers. A consumer responds to every message it has seen before it leaves the list,
-    /// so its remaining messages were still in flight.
-    pub fn handle_consumers(&mut self, now_ms: u64, queue: &mut Queue<C>, from: NodeId, listed: Vec<wire::Consumer>) {
-        let remote = &mut self.peers.entry(from).or_default().consumers;
-        let staying: BTreeSet<u32> = listed.iter().map(|consumer| consumer.id).collect();
-        for (_, proxy) in remote.proxies.iter().filter(|(id, _)| !staying.contains(id)) {
-            queue.consumers().release_all(now_ms, proxy.group, proxy.consumer);
-        }
-        remote.listed = listed;
-        self.arranged = None;
     }
 }
 
@@ -1079,6 +763,19 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     pub fn knows_all_messages(&self, now_ms: u64, membership: &Membership) -> bool {
         let is_in_step = self.replica.is_agreed(now_ms) && !self.replica.is_behind();
         self.reaches_leader() && is_in_step && self.reaches_holder(membership)
+    }
+}
+
+/// Views.
+impl<C: Replicable, W> ReplicatedQueue<C, W> {
+    /// Exchanges consumers, deliveries and verdicts with other nodes.
+    pub const fn consumers(&mut self) -> ConsumerExchange<'_, C, W> {
+        ConsumerExchange { replicated: self }
+    }
+
+    /// Exchanges message copies with other nodes.
+    pub const fn copies(&mut self) -> CopyExchange<'_, C, W> {
+        CopyExchange { replicated: self }
     }
 }
 

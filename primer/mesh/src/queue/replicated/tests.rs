@@ -82,7 +82,7 @@ fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Or
 #[test]
 fn remote_duplicate_completes_only_with_original() {
     let (mut replicated, mut queue, position) = with_one_order();
-    assert_eq!(replicated.handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
+    assert_eq!(replicated.copies().handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
     assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
     queue.replication().settle(None, &Bitmap::run(position.0, 1));
     pass_events(&mut replicated, &mut queue);
@@ -109,7 +109,7 @@ fn equally_delayed_copies_keep_their_order() {
         let message_id = MessageId { number, ..THEIRS };
         let delayed =
             Arrival { message_id, delay_ms: 1_000, due_at: Some(SteadyTime::from_ms(1_000 + number)), ..arrival(None) };
-        now_ms + replicated.handle_copy(now_ms, &mut queue, OTHER, &delayed).unwrap().delay_ms
+        now_ms + replicated.copies().handle_copy(now_ms, &mut queue, OTHER, &delayed).unwrap().delay_ms
     };
     assert!(due_ms(500, 1) < due_ms(500, 2));
 }

@@ -191,7 +191,7 @@ impl ReplicationTask {
         state.place(queues, now_ms);
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = true;
-            is_waiting |= replicated.remove_lost_consumers(now_ms);
+            is_waiting |= replicated.consumers().remove_lost_consumers(now_ms);
             replicated.release_permits();
         }
         if is_awake {
@@ -260,7 +260,7 @@ impl ReplicationTask {
             state.hold_parts_until_durable(queues, queue.key, commit, HeldParts::Everything);
         }
         if let Some(messages @ 1..) =
-            state.replicated.as_mut().map(|replicated| replicated.drop_surplus(now_ms, &mut state.machine))
+            state.replicated.as_mut().map(|replicated| replicated.copies().drop_surplus(now_ms, &mut state.machine))
         {
             tracing::debug!(queue = name, count = messages, "dropped surplus message replicas");
         }
