@@ -338,6 +338,10 @@ impl SessionState {
                 return;
             };
             let sent = machine.send_again(resend, &delivery, outbox);
+            if self.replica.is_some() && item.lease.is_none() {
+                let order = &hub.replication.inbound_order;
+                order.handle_sent(&hub.plane.node, &self.client_id, delivery.topic, delivery.forward);
+            }
             tally.add(delivery.qos, delivery.payload);
             if sent == Sent::TooLarge {
                 self.take_out(resend.position);
