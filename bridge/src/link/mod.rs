@@ -894,7 +894,7 @@ impl Link<'_> {
                 let step = self
                     .receiver
                     .session
-                    .handle(packet, &mut self.socket.output)
+                    .handle_packet(packet, &mut self.socket.output)
                     .map_err(|violation| violated(&violation))?;
                 if let SessionStep::Publish { incoming, token } = step {
                     publishes.extend(self.handle_publish(now, incoming, token));
@@ -1027,7 +1027,7 @@ impl Link<'_> {
         });
         // The remote resends any messages left unacknowledged.
         let _ = timeout(DRAIN, outcomes).await;
-        self.memory.received = self.receiver.session.received().collect();
+        self.memory.received = self.receiver.session.inspect().received().collect();
     }
 }
 

@@ -47,7 +47,7 @@ impl LinkReceiver {
             alias_maximum: plan.definition.topic_alias_maximum,
             ..ServerOptions::default()
         };
-        received.for_each(|(id, fingerprint)| session.restore_received(id, fingerprint));
+        received.for_each(|(id, fingerprint)| session.storage().restore_received(id, fingerprint));
         session.receive_from_server(version, &options);
         let inlet = Inlet::new(&bridge.broker, bridge.identity.clone(), terms.name);
         Self { session, inlet, received_at: None, stall: None, has_rest: true, skipping: 0 }
@@ -73,7 +73,7 @@ impl LinkReceiver {
         context.show(|state| drop(state.problems.insert("oversized".to_owned(), why)));
         *context.bridge.counters.lock().refused_here.entry("too_large".to_owned()).or_default() += 1;
         let Decoded::Packet { packet, .. } = codec::decode(stand_in, rules)? else { return Ok(None) };
-        let step = self.session.handle(packet, out)?;
+        let step = self.session.handle_packet(packet, out)?;
         Ok(if let SessionStep::Publish { token, .. } = step { token } else { None })
     }
 

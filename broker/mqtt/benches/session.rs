@@ -14,7 +14,7 @@ use primer_mqtt::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, SessionStep, Terms},
+    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, SessionStep, Terms, WriteOrder},
 };
 
 const TOPIC: &str = "bench/topic";
@@ -94,7 +94,12 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
     let mut send = move |session: &mut Session| {
         make_room(&mut out);
         next = next.checked_add(1).unwrap_or(1); // like the session's counter
-        let sent = session.send(black_box(&delivery(QoS::AtLeastOnce)), Position(u64::from(next)), &mut out);
+        let sent = session.send(
+            black_box(&delivery(QoS::AtLeastOnce)),
+            Position(u64::from(next)),
+            WriteOrder::Immediate,
+            &mut out,
+        );
         assert_eq!(sent, Sent::Written);
     };
     (0..in_flight).for_each(|_| send(&mut session));
@@ -104,7 +109,7 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
         oldest = oldest.checked_add(1).unwrap_or(1);
         let packet_id = PacketId::new(oldest).expect("it is not 0");
         let ack = Ack { packet_id, reason: ReasonCode::SUCCESS, properties: Properties::EMPTY };
-        let step = session.handle(Packet::PubAck(ack), &mut Vec::new());
+        let step = session.handle_packet(Packet::PubAck(ack), &mut Vec::new());
         assert!(matches!(step, Ok(SessionStep::Delivered { .. })));
     });
 }
@@ -131,7 +136,8 @@ fn take_in_and_acknowledge(bencher: Bencher<'_, '_>) {
             forwards_unchanged: true,
             payload: &PAYLOAD,
         };
-        let Ok(SessionStep::Publish { token: Some(token), .. }) = session.handle(Packet::Publish(publish), &mut out)
+        let Ok(SessionStep::Publish { token: Some(token), .. }) =
+            session.handle_packet(Packet::Publish(publish), &mut out)
         else {
             unreachable!("the window is open");
         };

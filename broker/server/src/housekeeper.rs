@@ -241,8 +241,8 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         if was_busy {
             state.attachment.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
         }
-        state.active.machine.give_back();
-        state.active.queue.give_back();
+        state.active.machine.release_idle_memory();
+        state.active.queue.memory_mut().release_idle_memory();
         state.active.apply_queue_limits(&hub.settings);
         state.durable.iter_mut().for_each(|durable| durable.give_back());
         replicas::retire(&hub.plane, &hub.replication, &mut state);
@@ -256,7 +256,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
             .for_each_leased(|item| item.message = item.message.as_ref().map(Message::compact_if_wasteful));
         if state.active.queue.has_ready() {
             if !state.is_connected() {
-                state.active.queue.page_out();
+                state.active.queue.memory_mut().page_out();
             }
             state.active.queue.expire(now_ms);
             state.count_dropped(hub);

@@ -294,13 +294,13 @@ impl RecoveredData {
         let floor = if state.active.queue.is_empty() {
             known.next_free()
         } else {
-            state.active.queue.floor().0.max(known.floor())
+            state.active.queue.inspect().floor().0.max(known.floor())
         };
         for position in &lost_leases {
             let at = Location::Nowhere;
             durable.change(Change::Gone { queue, position: *position, floor, at });
         }
-        state.active.queue.skip_to(Position(known.next_free()));
+        state.active.queue.storage().skip_to(Position(known.next_free()));
         durable.note(storage);
         state.durable = Some(Box::new(durable));
         // A session that has not ended may have continued on another node.
@@ -344,7 +344,7 @@ impl RecoveredData {
         replica.messages.restore_gaps(MessageIdSet::from(&gaps));
         replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk restored from an older image doesn't know which packet identifiers the client holds from this node.
-        state.active.machine.set_last_packet_id(primer::internal::system::random() as u16);
+        state.active.machine.replication().set_last_packet_id(primer::internal::system::random() as u16);
         let absent_ms = plane.clock.steady_time().ms_since(gone_at);
         replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());
@@ -355,19 +355,19 @@ impl RecoveredData {
         for (stub, qos) in messages.leased.values() {
             let at = Location::At { sequence: stub.reference, len: stub.len };
             let item = Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
-            state.active.queue.restore_leased(stub.position, item);
+            state.active.queue.storage().restore_leased(stub.position, item);
         }
         let in_flight: Vec<u64> = messages.leased.keys().copied().collect();
         for position in in_sending_order(&in_flight, |position| messages.message_ids.get(position)) {
             let packet_id = known.leases.get(&position).and_then(|tag| packet_id(*tag));
             if let (Some(packet_id), Some((_, qos))) = (packet_id, messages.leased.get(&position)) {
-                state.active.machine.restore_in_flight(packet_id, *qos, Position(position));
+                state.active.machine.storage().restore_in_flight(packet_id, *qos, Position(position));
             }
         }
         let queue = &mut state.active.queue;
-        queue.restore(std::mem::take(&mut messages.waiting), std::mem::take(&mut messages.publishers));
+        queue.storage().restore(std::mem::take(&mut messages.waiting), std::mem::take(&mut messages.publishers));
         if !queue.bounds().trims() {
-            queue.forget_publishers();
+            queue.memory_mut().clear_publishers();
         }
     }
 }
@@ -390,7 +390,7 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
     hub.plane.retained.hasten_expiry(&hub.plane.budget, missed_ms, is_restored);
     for session in hub.registry.all() {
         let mut state = session.lock();
-        state.active.queue.hasten_expiry(missed_ms, |sequence| storage.is_restored(sequence));
+        state.active.queue.storage().shorten_expiry(missed_ms, |sequence| storage.is_restored(sequence));
         // A session with at most its full lifetime left at time 0 was disconnected before startup. In a cluster, the
         // session's row determines when it ends.
         let life_ms = u64::from(state.lifetime.expiry_s()) * 1000;
@@ -433,7 +433,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
         let Some(packet_id) = schema::packet_id_from_key(key) else { continue };
         match key.first() {
             Some(&schema::INBOUND) => {
-                state.active.machine.restore_received(packet_id, schema::ValueReader(value).u32());
+                state.active.machine.storage().restore_received(packet_id, schema::ValueReader(value).u32());
             }
             Some(&schema::OUTBOUND) => {
                 let order = schema::ValueReader(value).u64().unwrap_or(0);
@@ -443,7 +443,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
         }
     }
     for (order, packet_id) in released {
-        state.active.machine.restore_released(packet_id, order);
+        state.active.machine.storage().restore_released(packet_id, order);
     }
 }
 

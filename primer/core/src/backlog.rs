@@ -6,7 +6,11 @@
 //! read a clock; callers pass in the time.
 
 mod cold;
+mod inspect;
+mod memory;
+mod replication;
 pub(crate) mod span;
+mod storage;
 mod stubs;
 
 use std::{collections::VecDeque, ops::Range, sync::Arc};
@@ -16,12 +20,15 @@ use primer_sets::{Bitmap, RangeSet};
 use self::cold::{ColdBacklog, PendingRemoval};
 pub use self::{
     cold::Left,
+    inspect::BacklogInspectView,
+    memory::BacklogMemoryView,
+    replication::BacklogReplicationView,
     span::{Span, Stub},
+    storage::BacklogStorageView,
     stubs::Stubs,
 };
 use crate::{
     commit::{Accepted, Refused},
-    message::advanced_deadline,
     publishers::{Limit, Measure, PublisherIndex, TrimCause},
     shares::TenantId,
 };
@@ -90,7 +97,7 @@ impl BacklogBounds {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position(pub u64);
 
-/// Counts of messages that were dropped without being delivered since the last [`Backlog::take_dropped`], by reason.
+/// Counts of messages that were dropped without being delivered since the last [`Backlog::poll_dropped`], by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dropped {
     /// Messages that expired.
@@ -105,6 +112,26 @@ pub struct Dropped {
     pub evicted: u64,
 }
 
+/// The messages that [`Backlog::remove_matching`] removed, oldest first.
+#[derive(Debug)]
+pub struct MatchedMessages<T> {
+    /// Messages that the consumer had leased.
+    pub leased: Vec<T>,
+    /// Messages that were still waiting.
+    pub ready: Vec<T>,
+}
+
+/// The contents of a backlog, returned by [`Backlog::drain`].
+#[derive(Debug)]
+pub struct DrainedBacklog<T> {
+    /// The leased messages, then the ready ones before the first paged-out message, oldest first.
+    pub head: Vec<T>,
+    /// The paged-out messages, including dropped ones that were not reported yet.
+    pub stored: Stubs,
+    /// The remaining in-memory messages: dropped ones that were not reported yet, then those queued after `stored`.
+    pub tail: Vec<T>,
+}
+
 #[derive(Debug)]
 struct Entry<T> {
     position: u64,
@@ -116,17 +143,40 @@ struct Entry<T> {
 /// Number of gaps tolerated among the leased entries, in addition to one per leased message.
 const GAPS_MAX: usize = 64;
 
-/// A bounded single-consumer queue.
+/// A bounded single-consumer queue. It performs no I/O and has no clock; times are the node's monotonic milliseconds.
 ///
-/// Leased messages stay in place, so they form a prefix of the entries.
+/// The driver runs this loop:
 ///
-/// Invariants: positions ascend within the leased entries and within the unleased ones; the first entry is not a gap;
-/// there are no gaps after the leased entries; the counts and totals cover exactly the queued messages. Memory use
-/// grows with the number of queued messages, not with the distance between their positions.
+/// 1. [`push`](Self::push) new messages. If the queue [trims](BacklogBounds::trims), call
+///    [`record_publisher`](Self::record_publisher) for those that have to wait, so that trimming is fair.
+/// 2. [`lease`](Self::lease) messages while the consumer has capacity. A message stays queued until the driver calls
+///    [`ack`](Self::ack), or is offered again after [`unlease`](Self::unlease).
+/// 3. If `lease` returns `None` although the queue [has ready messages](Self::has_ready), they are paged out. Read
+///    those in [`BacklogStorageView::next_to_load`], pass the results back, and return to step 2.
+/// 4. Call [`poll_dropped`](Self::poll_dropped) for the drop counters and, if the queue is stored or replicated,
+///    [`poll_removed`](Self::poll_removed) for the messages to delete there. Pushing and leasing can both drop
+///    messages, and the reports accumulate until they are polled.
 ///
-/// Unless messages are [inserted](Self::insert) or [leased out of order](Self::lease_at), positions ascend throughout.
+/// There is no timer. An expired message is dropped when `lease` reaches it or its space is needed, so call
+/// [`expire`](Self::expire) periodically. When the session ends, call [`drain`](Self::drain).
+///
+/// Each of the backlog's other collaborators has its own view, which borrows the backlog for one call:
+///
+/// | View | Purpose |
+/// |---|---|
+/// | [`storage`](Self::storage) | load, evict and restore stored messages |
+/// | [`memory_mut`](Self::memory_mut) | page out, trim and release memory |
+/// | [`replication`](Self::replication) | add, lease and remove messages by position |
+/// | [`inspect`](Self::inspect) | read messages, positions and memory use |
 #[derive(Debug)]
 pub struct Backlog<T> {
+    /// Leased messages stay in place, so they form a prefix of the entries. Memory use grows with the number of queued
+    /// messages, not with the distance between their positions.
+    ///
+    /// Invariants: positions ascend within the leased entries and within the unleased ones; the first entry is not a
+    /// gap; there are no gaps after the leased entries; the counts and totals cover exactly the queued messages. Unless
+    /// messages are [inserted](BacklogReplicationView::insert) or
+    /// [leased out of order](BacklogReplicationView::lease_at), positions ascend throughout.
     entries: VecDeque<Entry<T>>,
     /// Number of entries at the front that are leased or gaps.
     leased_entries: usize,
@@ -145,7 +195,7 @@ pub struct Backlog<T> {
     /// Publishers of the waiting messages. Removed messages stay in the index until the next trim, or until they
     /// outnumber the rest.
     publishers: PublisherIndex,
-    /// True if [`Self::take_removed`] also returns messages that are not durable.
+    /// True if [`Self::poll_removed`] also returns messages that are not durable.
     reports_all: bool,
 }
 
@@ -225,21 +275,6 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Frees the publisher index. The queued messages are then treated as belonging to a single user.
-    pub fn forget_publishers(&mut self) {
-        self.publishers = PublisherIndex::new();
-    }
-
-    /// Trims a tenth of the unleased bytes to free memory for other sessions. Does nothing if the overflow policy is to
-    /// reject. Returns the number of trimmed messages.
-    pub fn trim_tenth(&mut self) -> usize {
-        if self.bounds.overflow == OverflowPolicy::Reject {
-            return 0;
-        }
-        let bytes = self.bytes() - self.leased_bytes;
-        self.trim(Limit::Memory, Measure::Bytes, bytes - bytes.div_ceil(10))
-    }
-
     /// Leases the oldest message that is neither leased nor expired.
     pub fn lease(&mut self, now_ms: u64) -> Option<(Position, &T)> {
         loop {
@@ -268,6 +303,12 @@ impl<T: Item> Backlog<T> {
         self.entries.get(self.find(position)?)?.item.as_ref()
     }
 
+    /// Returns a mutable reference to a leased message. The caller must not change its cost.
+    pub fn get_mut(&mut self, position: Position) -> Option<&mut T> {
+        let index = self.find(position)?;
+        self.entries.get_mut(index)?.item.as_mut()
+    }
+
     /// Removes a leased message that the consumer has acknowledged. Returns `None` if it was already removed.
     pub fn ack(&mut self, position: Position) -> Option<T> {
         let index = self.find(position)?;
@@ -275,7 +316,7 @@ impl<T: Item> Backlog<T> {
         self.leased_count -= 1;
         self.leased_bytes -= item.cost();
         self.sweep();
-        give_back(&mut self.entries, BUSY_CAPACITY_MAX);
+        shrink(&mut self.entries, BUSY_CAPACITY_MAX);
         Some(item)
     }
 
@@ -288,7 +329,7 @@ impl<T: Item> Backlog<T> {
         self.leased_count -= 1;
         self.leased_bytes -= item.cost();
         self.sweep();
-        self.insert(position, item);
+        self.replication().insert(position, item);
     }
 
     /// Drops expired unleased messages. Scans the queue only if a message may have expired.
@@ -312,14 +353,13 @@ impl<T: Item> Backlog<T> {
         }
     }
 
-    /// Removes the in-memory messages that match the predicate `is`. Returns the leased and the ready ones separately,
-    /// oldest first.
-    pub fn remove_matching(&mut self, is: impl Fn(&T) -> bool) -> (Vec<T>, Vec<T>) {
+    /// Removes and returns the in-memory messages that match `predicate`.
+    pub fn remove_matching(&mut self, predicate: impl Fn(&T) -> bool) -> MatchedMessages<T> {
         let mut leased = Vec::new();
         let mut ready = Vec::new();
         for index in 0..self.leased_entries {
             let Some(entry) = self.entries.get_mut(index) else { break };
-            if entry.item.as_ref().is_some_and(&is)
+            if entry.item.as_ref().is_some_and(&predicate)
                 && let Some(item) = entry.item.take()
             {
                 self.leased_count -= 1;
@@ -329,7 +369,7 @@ impl<T: Item> Backlog<T> {
         }
         let mut bytes = 0;
         let mut take = |entry: &mut Entry<T>| {
-            let stays = !entry.item.as_ref().is_some_and(&is);
+            let stays = !entry.item.as_ref().is_some_and(&predicate);
             if !stays && let Some(item) = entry.item.take() {
                 bytes += item.cost();
                 ready.push(item);
@@ -348,7 +388,7 @@ impl<T: Item> Backlog<T> {
         self.ready_bytes -= bytes;
         self.sweep();
         self.warm_up();
-        (leased, ready)
+        MatchedMessages { leased, ready }
     }
 
     /// Modifies each leased message in place, for example to call [`crate::message::Message::compact`] when a
@@ -357,29 +397,24 @@ impl<T: Item> Backlog<T> {
         self.entries.iter_mut().take(self.leased_entries).filter_map(|entry| entry.item.as_mut()).for_each(change);
     }
 
-    /// Returns the leased messages, oldest first.
-    pub fn leased(&self) -> impl Iterator<Item = (Position, &T)> {
-        let leased = self.entries.iter().take(self.leased_entries);
-        leased.filter_map(|entry| Some((Position(entry.position), entry.item.as_ref()?)))
-    }
-
-    /// Removes and returns the leased messages and the ready ones before the first stored message, oldest first.
-    /// [`Self::drain_stored`] returns the rest.
-    pub fn drain(&mut self) -> impl Iterator<Item = T> {
+    /// Empties the queue when its session ends. The result includes the messages that [`Self::poll_removed`] has not
+    /// returned yet.
+    pub fn drain(&mut self) -> DrainedBacklog<T> {
+        let ColdBacklog { mut stored, fresh, left } = *self.cold.take().unwrap_or_default();
+        let mut tail = Vec::new();
+        for (_, removed) in left.into_iter().flat_map(PendingRemoval::each) {
+            match removed {
+                Left::Item(item) => tail.push(item),
+                Left::Stub(stub) => stored.insert(stub),
+            }
+        }
+        tail.extend(fresh.into_iter().filter_map(|entry| entry.item));
         self.leased_entries = 0;
         self.leased_count = 0;
         self.leased_bytes = 0;
         self.ready_bytes = 0;
-        std::mem::take(&mut self.entries).into_iter().filter_map(|entry| entry.item)
-    }
-
-    /// Releases memory that an idle queue does not need. Call this periodically rather than per message, or a queue
-    /// that keeps emptying and refilling would reallocate each time.
-    pub fn give_back(&mut self) {
-        give_back(&mut self.entries, IDLE_CAPACITY_MAX);
-        if !self.has_ready() {
-            self.forget_publishers();
-        }
+        let head = std::mem::take(&mut self.entries).into_iter().filter_map(|entry| entry.item).collect();
+        DrainedBacklog { head, stored, tail }
     }
 
     /// Changes the limits, unless the next push would then trim messages accepted under the current limits. In that
@@ -405,12 +440,15 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Returns and resets the counts of dropped messages.
-    pub fn take_dropped(&mut self) -> Dropped {
+    pub fn poll_dropped(&mut self) -> Dropped {
         self.dropped.take().map(|dropped| *dropped).unwrap_or_default()
     }
 
-    fn dropped_counts_mut(&mut self) -> &mut Dropped {
-        self.dropped.get_or_insert_default()
+    /// Returns the durable messages that were removed without an acknowledgment since the last call.
+    pub fn poll_removed(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
+        let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
+        self.cold.take_if(|cold| cold.is_empty());
+        left.unwrap_or_default().into_iter().flat_map(PendingRemoval::each)
     }
 
     /// Returns the number of messages, including leased ones.
@@ -425,28 +463,58 @@ impl<T: Item> Backlog<T> {
         self.entries.is_empty() && self.cold_len() == 0
     }
 
-    /// Returns true if the queue is empty and its owner has collected all reports about removed messages.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.entries.is_empty() && self.cold.is_none() && self.dropped.is_none()
-    }
-
     /// Returns the total size of all messages in bytes, including leased and paged-out ones.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.leased_bytes + self.ready_bytes + self.stored_bytes()
     }
 
-    /// Returns the total size of the leased messages in bytes.
-    #[must_use]
-    pub const fn leased_bytes(&self) -> usize {
-        self.leased_bytes
-    }
-
     /// Returns true if a message is waiting to be leased.
     #[must_use]
     pub fn has_ready(&self) -> bool {
         self.entries.len() > self.leased_entries || self.cold_len() > 0
+    }
+
+    /// Returns the position that the next pushed message will get.
+    #[must_use]
+    pub const fn next_position(&self) -> Position {
+        Position(self.next)
+    }
+
+    /// Returns the position of the most recently pushed message.
+    #[must_use]
+    pub const fn last_position(&self) -> Position {
+        Position(self.next.saturating_sub(1))
+    }
+}
+
+/// Views for the backlog's other collaborators.
+impl<T: Item> Backlog<T> {
+    /// Returns the view for the store, which loads, evicts and restores messages.
+    pub const fn storage(&mut self) -> BacklogStorageView<'_, T> {
+        BacklogStorageView { backlog: self }
+    }
+
+    /// Returns the view that releases memory.
+    pub const fn memory_mut(&mut self) -> BacklogMemoryView<'_, T> {
+        BacklogMemoryView { backlog: self }
+    }
+
+    /// Returns the view that adds, leases and removes messages by position, for a replicated session.
+    pub const fn replication(&mut self) -> BacklogReplicationView<'_, T> {
+        BacklogReplicationView { backlog: self }
+    }
+
+    /// Returns the read-only view.
+    #[must_use]
+    pub const fn inspect(&self) -> BacklogInspectView<'_, T> {
+        BacklogInspectView { backlog: self }
+    }
+}
+
+impl<T: Item> Backlog<T> {
+    fn dropped_counts_mut(&mut self) -> &mut Dropped {
+        self.dropped.get_or_insert_default()
     }
 
     fn has_room(&self, cost: usize) -> bool {
@@ -569,108 +637,6 @@ impl<T: Item> Backlog<T> {
             _ => index_of(&self.entries, 0..self.leased_entries, position),
         }
     }
-}
-
-/// Access by position, for a backlog whose messages are also delivered from other nodes. Such messages can arrive late
-/// and be sent out of position order.
-impl<T: Item> Backlog<T> {
-    /// Makes [`Self::take_removed`] return every message that is removed without an acknowledgment, even if it is not
-    /// durable.
-    pub const fn report_all(&mut self, reports_all: bool) {
-        self.reports_all = reports_all;
-    }
-
-    /// Inserts a message of any size at a free position, without trimming.
-    pub fn insert(&mut self, position: Position, item: T) {
-        if position.0 >= self.next {
-            self.skip_to(position);
-            // The caller has already checked for space and supplies its own proof.
-            let _ = self.append(item);
-            return;
-        }
-        self.ready_bytes += item.cost();
-        self.soonest_expiry_ms = self.soonest_expiry_ms.min(item.expires_at_ms());
-        let index = first_from(&self.entries, self.leased_entries..self.entries.len(), position);
-        self.entries.insert(index, Entry { position: position.0, item: Some(item) });
-    }
-
-    /// Leases the in-memory message at `position`, even if it has expired.
-    pub fn lease_at(&mut self, position: Position) -> Option<(Position, &T)> {
-        let mut index = self.ready_index(position);
-        if index.is_none() {
-            let entry = self.take_fresh(position)?;
-            index = Some(self.entries.len());
-            self.entries.push_back(entry);
-        }
-        let index = self.join_leased(index?)?;
-        let item = self.entries.get(index)?.item.as_ref()?;
-        self.ready_bytes -= item.cost();
-        self.leased_bytes += item.cost();
-        self.leased_count += 1;
-        Some((position, item))
-    }
-
-    /// Drops an unleased message and counts it as expired.
-    pub fn expire_at(&mut self, position: Position) {
-        if self.lose(position) {
-            self.dropped_counts_mut().expired += 1;
-        }
-    }
-
-    /// Removes a message, even if it is leased or paged out.
-    pub fn remove(&mut self, position: Position) -> Option<Left<T>> {
-        let left = self.ack(position).map(Left::Item).or_else(|| self.remove_ready(position));
-        self.warm_up();
-        left
-    }
-
-    /// Undoes all leases and returns their positions.
-    pub fn unlease_all(&mut self) -> Vec<Position> {
-        let leased: Vec<Position> = self.leased().map(|(position, _)| position).collect();
-        self.soonest_expiry_ms =
-            self.leased().map(|(_, item)| item.expires_at_ms()).fold(self.soonest_expiry_ms, u64::min);
-        self.ready_bytes += std::mem::take(&mut self.leased_bytes);
-        self.leased_count = 0;
-        self.leased_entries = 0;
-        self.entries.retain(|entry| entry.item.is_some());
-        self.sort_ready();
-        leased
-    }
-
-    /// Returns a message or its stub without modifying the queue.
-    #[must_use]
-    pub fn peek(&self, position: Position) -> Option<Left<&T>> {
-        if let Some(index) = self.ready_index(position).or_else(|| self.find(position)) {
-            return self.entries.get(index)?.item.as_ref().map(Left::Item);
-        }
-        let cold = self.cold.as_ref()?;
-        if let Some(stub) = cold.stored.first_from(position).filter(|stub| stub.position == position) {
-            return Some(Left::Stub(stub));
-        }
-        let index = index_of(&cold.fresh, 0..cold.fresh.len(), position)?;
-        cold.fresh.get(index)?.item.as_ref().map(Left::Item)
-    }
-
-    /// Returns the positions of unleased messages in ascending order, starting at `first`.
-    pub fn ready_from(&self, first: Position) -> impl Iterator<Item = Position> {
-        let mut next = first;
-        std::iter::from_fn(move || {
-            let position = self.first_ready_from(next)?;
-            next = Position(position.0 + 1);
-            Some(position)
-        })
-    }
-
-    /// Returns the positions of all messages, leased ones first.
-    pub fn positions(&self) -> impl Iterator<Item = Position> {
-        self.leased().map(|(position, _)| position).chain(self.ready_from(Position(0)))
-    }
-
-    /// Returns the position that the next pushed message will get.
-    #[must_use]
-    pub const fn next_position(&self) -> Position {
-        Position(self.next)
-    }
 
     /// Removes an unleased message. The caller must then call [`warm_up`](Self::warm_up).
     fn remove_ready(&mut self, position: Position) -> Option<Left<T>> {
@@ -684,6 +650,14 @@ impl<T: Item> Backlog<T> {
         let item = entry?.item?;
         self.ready_bytes -= item.cost();
         Some(Left::Item(item))
+    }
+
+    /// Removes an unleased message and reports it through [`Self::poll_removed`]. Returns false if there is none.
+    fn discard_ready(&mut self, position: Position) -> bool {
+        let Some(removed) = self.remove_ready(position) else { return false };
+        self.leave(position, removed);
+        self.warm_up();
+        true
     }
 
     fn sort_ready(&mut self) {
@@ -711,188 +685,6 @@ impl<T: Item> Backlog<T> {
     fn take_fresh(&mut self, position: Position) -> Option<Entry<T>> {
         let fresh = &mut self.cold.as_mut()?.fresh;
         fresh.remove(index_of(fresh, 0..fresh.len(), position)?)
-    }
-}
-
-/// Paging messages in and out of memory; see the `cold` module.
-impl<T: Item> Backlog<T> {
-    /// Restores the stored messages from a previous run, after the leased ones.
-    ///
-    /// # Panics
-    /// Panics if the queue already has stored messages.
-    pub fn restore(&mut self, stubs: Stubs, publishers: PublisherIndex) {
-        assert_eq!(self.cold_len(), 0, "stored messages are restored once");
-        self.publishers = publishers;
-        for span in stubs.spans() {
-            self.next = self.next.max(span.positions.end());
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.expires_at_ms);
-        }
-        if !stubs.is_empty() {
-            self.cold.get_or_insert_default().stored = stubs;
-        }
-    }
-
-    /// Restores a leased message from a previous run. Leased messages must be restored before all others.
-    pub fn restore_leased(&mut self, position: Position, item: T) {
-        self.next = self.next.max(position.0 + 1);
-        self.leased_bytes += item.cost();
-        self.leased_count += 1;
-        self.leased_entries += 1;
-        self.entries.push_back(Entry { position: position.0, item: Some(item) });
-    }
-
-    /// Moves the expiry time of some stored messages earlier. `is_meant` selects them by their store reference.
-    pub fn hasten_expiry(&mut self, by_ms: i64, is_meant: impl Fn(u64) -> bool) {
-        let spans = self.cold.iter_mut().flat_map(|cold| cold.stored.spans_mut());
-        for span in spans.filter(|span| is_meant(span.reference)) {
-            span.expires_at_ms = advanced_deadline(span.expires_at_ms, by_ms);
-            self.soonest_expiry_ms = self.soonest_expiry_ms.min(span.expires_at_ms);
-        }
-    }
-
-    /// Advances the next position to `position`, unless it is already higher.
-    pub fn skip_to(&mut self, position: Position) {
-        self.next = self.next.max(position.0);
-    }
-
-    /// Returns a lower bound on the positions of all current messages and future pushes.
-    #[must_use]
-    pub fn floor(&self) -> Position {
-        let position = |entry: Option<&Entry<T>>| entry.map_or(self.next, |entry| entry.position);
-        let mut floor = position(self.entries.front()).min(position(self.entries.get(self.leased_entries)));
-        if let Some(cold) = &self.cold {
-            floor = floor.min(position(cold.fresh.front()));
-            floor = floor.min(cold.stored.first().map_or(self.next, |stub| stub.position.0));
-        }
-        Position(floor)
-    }
-
-    /// Returns the position of the most recently pushed message.
-    #[must_use]
-    pub const fn last_position(&self) -> Position {
-        Position(self.next.saturating_sub(1))
-    }
-
-    /// Returns the memory used by the messages, in bytes. Unlike [`Self::bytes`], this excludes the content of
-    /// paged-out messages.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        let stubs = self.cold.as_ref().map_or(0, |cold| cold.stored.memory());
-        self.leased_bytes + self.ready_bytes + stubs + self.publishers.memory()
-    }
-
-    /// Releases the memory of ready messages, up to the first one that is not stored yet. Drops messages that the store
-    /// rejected.
-    pub fn page_out(&mut self) {
-        let is_stored =
-            |entry: &Entry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
-        let leased = self.leased_entries;
-        let Some(first) = self.entries.get(leased).or_else(|| self.cold.as_ref()?.fresh.front()) else { return };
-        if !is_stored(first) {
-            return;
-        }
-        let cold = self.cold.get_or_insert_default();
-        let ready = self.entries.drain(leased..);
-        if cold.stored.is_empty() {
-            assert!(cold.fresh.is_empty(), "newer messages are apart only while there are stored ones before them");
-            cold.fresh = ready.collect();
-        } else {
-            // An inserted message may need to stay in memory.
-            let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.partition(is_stored);
-            self.entries.extend(staying);
-            for entry in leaving {
-                self.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
-                stub_of(&entry).into_iter().for_each(|stub| cold.stored.insert(stub));
-            }
-        }
-        while cold.fresh.front().is_some_and(is_stored)
-            && let Some(entry) = cold.fresh.pop_front()
-        {
-            self.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
-            stub_of(&entry).into_iter().for_each(|stub| cold.stored.insert(stub));
-        }
-        self.warm_up();
-        let Some(cold) = &mut self.cold else { return };
-        give_back(&mut cold.fresh, BUSY_CAPACITY_MAX);
-        give_back(&mut self.entries, BUSY_CAPACITY_MAX);
-    }
-
-    /// Returns the total size in bytes of the unleased messages in memory.
-    #[must_use]
-    pub const fn ready_bytes(&self) -> usize {
-        self.ready_bytes
-    }
-
-    /// Returns the number of messages that can be leased without loading.
-    #[must_use]
-    pub fn ready_len(&self) -> usize {
-        self.entries.len() - self.leased_entries
-    }
-
-    /// Returns the next stored messages to load, if no ready message is in memory.
-    pub fn to_load(&self) -> impl Iterator<Item = Stub> {
-        let next = self.cold.iter().filter(|_| self.ready_len() == 0);
-        next.flat_map(|cold| cold.stored.iter())
-    }
-
-    /// Supplies the loaded content of a stored message. Does nothing if the message is leased or was removed.
-    pub fn fill(&mut self, position: Position, item: T) {
-        if self.remove_ready(position).is_some() {
-            self.insert(position, item);
-            self.warm_up();
-        }
-    }
-
-    /// Drops a message that failed to load. Returns false if the message is leased or was already removed.
-    pub fn lose(&mut self, position: Position) -> bool {
-        let Some(lost) = self.remove_ready(position) else { return false };
-        self.leave(position, lost);
-        self.warm_up();
-        true
-    }
-
-    /// Returns a mutable reference to a leased message. The caller must not change its cost.
-    pub fn get_mut(&mut self, position: Position) -> Option<&mut T> {
-        let index = self.find(position)?;
-        self.entries.get_mut(index)?.item.as_mut()
-    }
-
-    /// Drops the messages that the store selected on reaching its disk limit, except for leased ones.
-    pub fn evict(&mut self, expired: &RangeSet, evicted: &RangeSet) {
-        let expired = self.drop_at_positions(expired);
-        // The store has read their exact deadlines, whereas a span only knows the latest one.
-        for departure in self.cold.iter_mut().flat_map(|cold| &mut cold.left).filter(|_| expired > 0) {
-            if let PendingRemoval::Stored(span) = departure {
-                span.expires_at_ms = 0;
-            }
-        }
-        let evicted = self.drop_at_positions(evicted);
-        if expired + evicted > 0 {
-            self.dropped_counts_mut().expired += expired;
-            self.dropped_counts_mut().evicted += evicted;
-        }
-    }
-
-    /// Returns the durable messages that were removed without an acknowledgment since the last call.
-    pub fn take_removed(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
-        let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
-        self.cold.take_if(|cold| cold.is_empty());
-        left.unwrap_or_default().into_iter().flat_map(PendingRemoval::each)
-    }
-
-    /// Removes and returns the stored messages and the newer in-memory ones after them. Both include the messages that
-    /// [`Self::take_removed`] would return.
-    pub fn drain_stored(&mut self) -> (Stubs, Vec<T>) {
-        let ColdBacklog { mut stored, fresh, left } = *self.cold.take().unwrap_or_default();
-        let mut items = Vec::new();
-        for (_, removed) in left.into_iter().flat_map(PendingRemoval::each) {
-            match removed {
-                Left::Item(item) => items.push(item),
-                Left::Stub(stub) => stored.insert(stub),
-            }
-        }
-        items.extend(fresh.into_iter().filter_map(|entry| entry.item));
-        (stored, items)
     }
 
     /// Returns the number of messages queued after `entries`.
@@ -950,7 +742,7 @@ impl<T: Item> Backlog<T> {
             self.leave(position, Left::Item(item));
         }
         self.warm_up();
-        give_back(&mut self.entries, BUSY_CAPACITY_MAX);
+        shrink(&mut self.entries, BUSY_CAPACITY_MAX);
     }
 
     /// Moves the newer messages into `entries` once no stored messages are left.
@@ -997,17 +789,10 @@ const BUSY_CAPACITY_MAX: usize = 1024;
 const IDLE_CAPACITY_MAX: usize = 16;
 
 /// Shrinks a list that is much shorter than its capacity.
-fn give_back<E>(entries: &mut VecDeque<E>, capacity_max: usize) {
+fn shrink<E>(entries: &mut VecDeque<E>, capacity_max: usize) {
     if entries.capacity() > capacity_max && entries.len() < entries.capacity() / 4 {
         entries.shrink_to(entries.len() * 2);
     }
-}
-
-/// Returns an entry's stub if its message is stored.
-fn stub_of<T: Item>(entry: &Entry<T>) -> Option<Stub> {
-    let item = entry.item.as_ref()?;
-    let cost = u32::try_from(item.cost()).ok()?;
-    Some(Stub::exact(Position(entry.position), item.stub()?, cost, item.expires_at_ms()))
 }
 
 #[cfg(test)]

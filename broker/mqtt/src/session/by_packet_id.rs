@@ -97,13 +97,19 @@ impl<E> ByPacketId<E> {
     }
 
     /// Returns all open exchanges, in no particular order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (PacketId, &E)> {
+        let slots = self.slots.iter().filter_map(|slot| Some((slot.packet_id, slot.exchange.as_ref()?)));
+        slots.chain(self.stragglers.iter().map(|(packet_id, exchange)| (*packet_id, exchange)))
+    }
+
+    /// Like [`iter`](Self::iter), but with mutable references.
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (PacketId, &mut E)> {
         let slots = self.slots.iter_mut().filter_map(|slot| Some((slot.packet_id, slot.exchange.as_mut()?)));
         slots.chain(self.stragglers.iter_mut().map(|(packet_id, exchange)| (*packet_id, exchange)))
     }
 
     /// Releases memory that an idle session does not need.
-    pub(super) fn give_back(&mut self) {
+    pub(super) fn release_idle_memory(&mut self) {
         if self.slots.capacity() > IDLE_CAPACITY_MAX && self.slots.len() < self.slots.capacity() / 4 {
             self.slots.shrink_to(self.slots.len() * 2);
         }
@@ -201,7 +207,7 @@ mod tests {
             assert_eq!(table.remove(packet_id), Some(turn));
         }
         assert_eq!((table.remove(stuck), table.len()), (Some(0), 0));
-        table.give_back();
+        table.release_idle_memory();
         assert!(table.is_empty() && table.slots.capacity() <= IDLE_CAPACITY_MAX);
     }
 }

@@ -1,23 +1,18 @@
-//! The server's session state machine: packets in, effects and bytes out. It uses no sockets, clocks or locks.
+//! The server's session state machine: packets in, effects and bytes out. [`Session`] describes how to drive it.
 //!
-//! A [`Session`] belongs to one client identifier and outlives its connections: a connection begins with
-//! [`Session::accept`] and ends with [`Session::detach`]. [`Session::handle`] processes the client's packets, writes
-//! the responses that need nothing else (PINGRESP, PUBREL, PUBCOMP), and returns all other work as a [`SessionStep`].
-//! The caller owns the client's message queue. The session reports how many messages may be sent ([`Session::credit`]),
-//! writes them, and reports their delivery.
-//!
-//! **No path in [`Session::handle`] writes a PUBACK or a successful PUBREC for a new message**: only
+//! **No path in [`Session::handle_packet`] writes a PUBACK or a successful PUBREC for a new message**: only
 //! [`Session::acknowledge`] does, and it requires a `Committed`.
 
 mod alias;
 mod by_packet_id;
 pub mod connect;
 mod inbound;
+mod inspect;
 mod link;
 pub mod options;
 mod outbound;
-
-use std::ops::RangeInclusive;
+mod replication;
+mod storage;
 
 use primer_core::{backlog::Position, commit::Committed};
 
@@ -25,14 +20,17 @@ pub use self::{
     alias::{AliasUse, AliasesOut},
     connect::{ConnAckOptions, Opening, SESSION_NEVER_EXPIRES, Terms, refuse_connect},
     inbound::{Incoming, PublishToken, TopicRef},
+    inspect::{SessionInspectView, UnacknowledgedPublish},
     options::ServerOptions,
-    outbound::{Delivery, Resend, Sent},
+    outbound::{Delivery, Resend, Sent, WriteOrder},
+    replication::SessionReplicationView,
+    storage::SessionStorageView,
 };
 use self::{
     connect::{announce, write},
-    inbound::{Exchange, Inbound, take_place, write_ack_with_reason},
+    inbound::{Inbound, take_place, write_ack_with_reason},
     link::ConnectionState,
-    outbound::{InFlight, Outbound, OutboundPhase, write_publish},
+    outbound::{Outbound, OutboundPhase, write_publish},
 };
 use crate::{
     ReasonCode, Version,
@@ -103,7 +101,37 @@ pub enum SessionStep<'a> {
     },
 }
 
-/// Protocol state of one client's session, across its connections.
+/// Protocol state of one client's session, across its connections. It uses no sockets, clocks or locks.
+///
+/// The driver owns the socket, the keep-alive timer and the client's message queue, whose messages the session knows
+/// only by position. Methods append packets to an `out` buffer, which the driver must send in order, except for
+/// [held](WriteOrder::Held) publishes.
+///
+/// A connection starts with [`accept`](Self::accept), preceded by [`clear`](Self::clear) for a clean start. A bridge
+/// calls [`receive_from_server`](Self::receive_from_server) instead. The driver then runs this loop:
+///
+/// 1. Pass each packet to [`handle_packet`](Self::handle_packet), and carry out the [`SessionStep`] that it returns.
+///    The session writes the responses that need nothing else, such as PINGRESP, PUBREL and PUBCOMP.
+/// 2. Hand back each [`PublishToken`] once: to [`acknowledge`](Self::acknowledge) when the message is committed, or
+///    else to [`refuse`](Self::refuse), [`discard`](Self::discard) or [`abandon`](Self::abandon). Responses are written
+///    immediately, so the driver must keep them in publish order.
+/// 3. Call [`poll_resend`](Self::poll_resend) until it returns `None`. Pass each result to
+///    [`send_again`](Self::send_again) or [`give_up`](Self::give_up). If its message is not loaded yet,
+///    [`postpone`](Self::postpone) it and stop polling.
+/// 4. [`send`](Self::send) new messages while there is [`credit`](Self::credit), and keep each one queued until
+///    [`SessionStep::Delivered`] reports it. [`send_at_most_once`](Self::send_at_most_once) needs no credit.
+///
+/// Before closing a connection, for example after a [`Violation`], call [`disconnect`](Self::disconnect) to report the
+/// reason. Whenever a connection ends, call [`detach`](Self::detach); open exchanges resume on the next one. An
+/// [idle](Self::is_idle) session can [`hibernate`](Self::hibernate) to save memory.
+///
+/// Each of the session's other collaborators has its own view, which borrows the session for one call:
+///
+/// | View | Purpose |
+/// |---|---|
+/// | [`storage`](Self::storage) | restore open exchanges |
+/// | [`replication`](Self::replication) | continue another server's exchanges, and choose packet identifiers |
+/// | [`inspect`](Self::inspect) | read the connection's parameters and the open exchanges |
 #[derive(Debug, Default)]
 pub struct Session {
     link: Option<Box<ConnectionState>>,
@@ -121,7 +149,7 @@ impl Session {
     /// Returns an error if the client violated the protocol. The connection must then be closed with the violation's
     /// reason code.
     #[expect(clippy::needless_pass_by_value, reason = "a packet is handled once")]
-    pub fn handle<'a>(&mut self, packet: Packet<'a>, out: &mut Vec<u8>) -> Result<SessionStep<'a>, Violation> {
+    pub fn handle_packet<'a>(&mut self, packet: Packet<'a>, out: &mut Vec<u8>) -> Result<SessionStep<'a>, Violation> {
         match packet {
             Packet::Publish(publish) => self.handle_publish(publish, out),
             Packet::PubAck(ack) => self.handle_puback(&ack),
@@ -194,12 +222,6 @@ impl Session {
         write_auth(reason, method, data, link.version, out);
     }
 
-    /// Returns the current connection's protocol version.
-    #[must_use]
-    pub fn version(&self) -> Option<Version> {
-        self.link.as_ref().map(|link| link.version)
-    }
-
     /// Returns the options that apply to a subscription. MQTT 3.1 and 3.1.1 bridges always get No Local and Retain As
     /// Published, which they have no way to request. Otherwise, a bridge would receive its own messages and could not
     /// recognize retained ones.
@@ -211,12 +233,6 @@ impl Session {
             retain_as_published: asked.retain_as_published || is_bridge,
             ..asked
         }
-    }
-
-    /// Returns the current connection's enhanced authentication method.
-    #[must_use]
-    pub fn authentication_method(&self) -> Option<&str> {
-        self.link.as_ref()?.authentication_method.as_deref()
     }
 
     /// Returns true if nothing is in flight in either direction.
@@ -276,7 +292,7 @@ impl Session {
     }
 
     fn handle_auth<'a>(&self, outcome: Outcome<'a>) -> Result<SessionStep<'a>, Violation> {
-        match self.authentication_method() {
+        match self.inspect().authentication_method() {
             None => Err(Violation::protocol("MQTT-4.12.0-7", "unexpected AUTH: CONNECT had no authentication method")),
             Some(method) if outcome.properties.authentication_method() != Some(method) => {
                 let detail = "authentication method in AUTH must match CONNECT";
@@ -349,26 +365,7 @@ impl Session {
 
 /// Publishes from the client (MQTT 5.0, 4.3, 4.9).
 impl Session {
-    /// Restores a QoS 2 exchange whose message was committed before the server restarted. `fingerprint` is the
-    /// value from the token, if known.
-    pub fn restore_received(&mut self, packet_id: PacketId, fingerprint: Option<u32>) {
-        let serial = self.inbound.next_serial();
-        let epoch = self.epoch;
-        let counted = epoch.wrapping_sub(1); // takes its place when the client sends the publish again
-        self.inbound.received.insert(packet_id, Exchange { serial, fingerprint, epoch, counted, is_committed: true });
-    }
-
-    /// Returns the committed QoS 2 publishes that are awaiting PUBREL, each with its fingerprint.
-    pub fn received(&self) -> impl Iterator<Item = (PacketId, Option<u32>)> {
-        let committed = self.inbound.received.iter().filter(|(_, exchange)| exchange.is_committed);
-        committed.map(|(packet_id, exchange)| (*packet_id, exchange.fingerprint))
-    }
-
-    pub(super) fn handle_publish<'a>(
-        &mut self,
-        publish: Publish<'a>,
-        out: &mut Vec<u8>,
-    ) -> Result<SessionStep<'a>, Violation> {
+    fn handle_publish<'a>(&mut self, publish: Publish<'a>, out: &mut Vec<u8>) -> Result<SessionStep<'a>, Violation> {
         let epoch = self.epoch;
         let Some(link) = &mut self.link else { return Ok(SessionStep::Nothing) };
         if publish.qos > link.qos_max {
@@ -527,7 +524,7 @@ impl Session {
         }
     }
 
-    pub(super) fn handle_pubrel(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<(), Violation> {
+    fn handle_pubrel(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<(), Violation> {
         let Some(link) = self.link.as_mut() else { return Ok(()) };
         let mut reason = ReasonCode::SUCCESS;
         match self.inbound.received.get(&ack.packet_id) {
@@ -552,12 +549,6 @@ impl Session {
 
 /// Publishes to the client (MQTT 5.0, 4.3, 4.4, 4.6, 4.9).
 impl Session {
-    /// Returns the total length in bytes of the topics for which the client has set an alias.
-    #[must_use]
-    pub fn alias_bytes(&self) -> usize {
-        self.link.as_ref().map_or(0, |link| link.aliases_in.bytes())
-    }
-
     /// Returns how many new QoS 1 and 2 publishes may be sent now. This is 0 without a connection or while
     /// retransmissions are pending, and never exceeds the client's Receive Maximum [MQTT-3.3.4-7].
     #[must_use]
@@ -570,8 +561,8 @@ impl Session {
 
     /// Releases memory that an idle session does not need. Call this occasionally rather than for every message;
     /// otherwise a window that keeps emptying and filling would reallocate each time.
-    pub fn give_back(&mut self) {
-        self.outbound.give_back();
+    pub fn release_idle_memory(&mut self) {
+        self.outbound.release_idle_memory();
     }
 
     /// Returns true if publishes are waiting for retransmission.
@@ -594,35 +585,19 @@ impl Session {
         (link.aliases_out.is_off() && frame_bytes <= link.packet_bytes_max as usize).then_some(link.version)
     }
 
-    /// Returns the client's maximum packet size in bytes, or `None` without a connection.
-    #[must_use]
-    pub fn packet_bytes_max(&self) -> Option<u32> {
-        self.link.as_ref().map(|link| link.packet_bytes_max)
-    }
-
     /// Writes a QoS 0 publish.
     pub fn send_at_most_once(&mut self, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
-        write_publish(link, delivery, false, false, None, out)
+        write_publish(link, delivery, false, WriteOrder::Immediate, None, out)
     }
 
-    /// Writes a new QoS 1 or 2 publish for the message at `position`. The caller must have
-    /// checked [`credit`](Self::credit).
-    pub fn send(&mut self, delivery: &Delivery<'_>, position: Position, out: &mut Vec<u8>) -> Sent {
-        self.send_new(delivery, position, false, out)
-    }
-
-    /// Like [`send`](Self::send), for a packet that is held back while later packets overtake it. Uses no topic alias,
-    /// because an overtaking packet could use the alias before the client has received it.
-    pub fn send_held(&mut self, delivery: &Delivery<'_>, position: Position, out: &mut Vec<u8>) -> Sent {
-        self.send_new(delivery, position, true, out)
-    }
-
-    fn send_new(&mut self, delivery: &Delivery<'_>, position: Position, held: bool, out: &mut Vec<u8>) -> Sent {
+    /// Writes a new QoS 1 or 2 publish for the message at `position`. The caller must have checked
+    /// [`credit`](Self::credit).
+    pub fn send(&mut self, delivery: &Delivery<'_>, position: Position, order: WriteOrder, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
         let before = self.outbound.last_packet_id;
         let Some(packet_id) = self.outbound.next_packet_id() else { return Sent::Offline };
-        let sent = write_publish(link, delivery, false, held, Some(packet_id), out);
+        let sent = write_publish(link, delivery, false, order, Some(packet_id), out);
         if sent == Sent::Written {
             link.unacked = link.unacked.saturating_add(1);
             self.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
@@ -632,77 +607,9 @@ impl Session {
         sent
     }
 
-    /// Writes a publish that another server has already sent, with the same packet identifier and DUP set. `held` is
-    /// true for a packet that is [held back](Self::send_held). The caller must have checked [`credit`](Self::credit).
-    ///
-    /// # Panics
-    /// Panics unless the identifier [is free](Self::is_free).
-    pub fn send_resumed(
-        &mut self,
-        delivery: &Delivery<'_>,
-        position: Position,
-        packet_id: PacketId,
-        held: bool,
-        out: &mut Vec<u8>,
-    ) -> Sent {
-        assert!(self.is_free(packet_id), "packet identifier is already in use");
-        let Some(link) = &mut self.link else { return Sent::Offline };
-        let sent = write_publish(link, delivery, true, held, Some(packet_id), out);
-        if sent == Sent::Written {
-            link.unacked = link.unacked.saturating_add(1);
-            self.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
-        }
-        sent
-    }
-
-    /// Returns true if no outbound exchange is using the packet identifier.
-    #[must_use]
-    pub fn is_free(&self, packet_id: PacketId) -> bool {
-        !self.outbound.in_flight.contains(packet_id)
-    }
-
-    /// Returns the publishes waiting for a PUBACK or a PUBREC.
-    pub fn unacknowledged(&mut self) -> impl Iterator<Item = (PacketId, QoS, Position)> {
-        self.outbound.in_flight.iter_mut().filter_map(|(packet_id, entry)| match entry.phase {
-            OutboundPhase::AtLeastOnce => Some((packet_id, QoS::AtLeastOnce, entry.position)),
-            OutboundPhase::ExactlyOnce => Some((packet_id, QoS::ExactlyOnce, entry.position)),
-            OutboundPhase::Released => None,
-        })
-    }
-
-    /// Returns the packet identifiers waiting for a PUBCOMP, in the order of their PUBRECs.
-    pub fn released(&mut self) -> Vec<PacketId> {
-        let mut released = Vec::new();
-        for (packet_id, entry) in self.outbound.in_flight.iter_mut() {
-            if matches!(entry.phase, OutboundPhase::Released) {
-                released.push((entry.order, packet_id));
-            }
-        }
-        released.sort_unstable();
-        released.into_iter().map(|(_, packet_id)| packet_id).collect()
-    }
-
-    /// Makes new packet identifiers start after `last`.
-    pub const fn set_last_packet_id(&mut self, last: u16) {
-        self.outbound.last_packet_id = last;
-    }
-
-    /// Makes the next new publish use a free, unreserved packet identifier from `range`. Returns false and changes
-    /// nothing if there is none.
-    pub fn choose_packet_id(&mut self, range: RangeInclusive<u16>, is_reserved: impl Fn(PacketId) -> bool) -> bool {
-        let first = usize::from(*range.start());
-        let len = range.len();
-        // Continue cyclically through the range, even if the last identifier was outside it.
-        let next = usize::from(self.outbound.last_packet_id) + 1 + first * len.saturating_sub(1);
-        let mut ids = (next..next + len).filter_map(|number| PacketId::new((first + number % len) as u16));
-        let Some(id) = ids.find(|id| self.is_free(*id) && !is_reserved(*id)) else { return false };
-        self.outbound.last_packet_id = id.get() - 1;
-        true
-    }
-
     /// Returns the next publish to retransmit, if the window allows one. Write it with
     /// [`send_again`](Self::send_again).
-    pub fn next_resend(&mut self) -> Option<Resend> {
+    pub fn poll_resend(&mut self) -> Option<Resend> {
         let link = self.link.as_ref()?;
         if link.unacked >= link.window {
             return None;
@@ -721,7 +628,7 @@ impl Session {
     /// Retransmits a publish with the same packet identifier and DUP set [MQTT-3.3.1-1].
     pub fn send_again(&mut self, resend: Resend, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
         let Some(link) = &mut self.link else { return Sent::Offline };
-        let sent = write_publish(link, delivery, true, false, Some(resend.packet_id), out);
+        let sent = write_publish(link, delivery, true, WriteOrder::Immediate, Some(resend.packet_id), out);
         match sent {
             Sent::Written => {
                 link.unacked = link.unacked.saturating_add(1);
@@ -740,52 +647,6 @@ impl Session {
         self.outbound.resend.push_front(resend.packet_id);
     }
 
-    /// Restores a publish that was in flight before the server restarted. Call this in transmission order.
-    pub fn restore_in_flight(&mut self, packet_id: PacketId, qos: QoS, position: Position) {
-        let order = self.outbound.next_order;
-        self.restore(packet_id, InFlight { phase: OutboundPhase::first(qos), position, order, counted: false });
-    }
-
-    /// Restores a QoS 2 publish that was waiting for its PUBCOMP. `order` is its position in PUBREC order.
-    pub fn restore_released(&mut self, packet_id: PacketId, order: u64) {
-        self.restore(
-            packet_id,
-            InFlight { phase: OutboundPhase::Released, position: Position(0), order, counted: false },
-        );
-    }
-
-    /// Resumes a QoS 2 exchange at its PUBREL, because another server may have received the PUBREC. The packet
-    /// identifier must be free or waiting for a PUBREC. If there is no connection, the PUBREL is written on the next
-    /// one.
-    pub fn send_release(&mut self, packet_id: PacketId, out: &mut Vec<u8>) {
-        self.end_exchange(packet_id);
-        self.outbound.begin(packet_id, OutboundPhase::Released, Position(0), self.link.is_some());
-        if let Some(link) = &mut self.link {
-            link.unacked = link.unacked.saturating_add(1);
-            encode_ack(AckKind::PubRel, packet_id, ReasonCode::SUCCESS, link.version, out);
-        }
-    }
-
-    fn restore(&mut self, packet_id: PacketId, entry: InFlight) {
-        self.outbound.next_order = self.outbound.next_order.max(entry.order + 1);
-        if !self.outbound.in_flight.contains(packet_id) {
-            self.outbound.in_flight.insert(packet_id, entry);
-            self.outbound.last_packet_id = packet_id.get();
-        }
-    }
-
-    /// Returns the order of the PUBREC that was just handled, so that it can be persisted across restarts.
-    #[must_use]
-    pub const fn last_pubrec(&self) -> u64 {
-        self.outbound.next_order.saturating_sub(1)
-    }
-
-    /// Returns the most recently assigned packet identifier.
-    #[must_use]
-    pub const fn last_packet_id(&self) -> u16 {
-        self.outbound.last_packet_id
-    }
-
     /// Removes an exchange whose message will not be sent again.
     pub fn give_up(&mut self, resend: Resend) {
         self.outbound.finish(resend.packet_id);
@@ -802,11 +663,7 @@ impl Session {
         }
     }
 
-    pub(super) fn handle_pubrec(
-        &mut self,
-        ack: &Ack<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<SessionStep<'static>, Violation> {
+    fn handle_pubrec(&mut self, ack: &Ack<'_>, out: &mut Vec<u8>) -> Result<SessionStep<'static>, Violation> {
         let Some(version) = self.link.as_ref().map(|link| link.version) else { return Ok(SessionStep::Nothing) };
         let order = self.outbound.next_order;
         let mut reason = ReasonCode::SUCCESS;
@@ -857,6 +714,28 @@ impl Session {
         if let Some(link) = self.link.as_mut().filter(|_| counted) {
             link.unacked = link.unacked.saturating_sub(1);
         }
+    }
+}
+
+/// Views for the session's other collaborators.
+impl Session {
+    /// Returns the view that restores open exchanges.
+    #[inline]
+    pub const fn storage(&mut self) -> SessionStorageView<'_> {
+        SessionStorageView { session: self }
+    }
+
+    /// Returns the view for a session that moves between servers.
+    #[inline]
+    pub const fn replication(&mut self) -> SessionReplicationView<'_> {
+        SessionReplicationView { session: self }
+    }
+
+    /// Returns the read-only view.
+    #[inline]
+    #[must_use]
+    pub const fn inspect(&self) -> SessionInspectView<'_> {
+        SessionInspectView { session: self }
     }
 }
 

@@ -37,6 +37,16 @@ pub struct Delivery<'m> {
     pub subscription_ids: &'m [u32],
 }
 
+/// When a written publish goes out, relative to the packets written after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteOrder {
+    /// Packets reach the client in the order in which they were written.
+    Immediate,
+    /// The caller holds the packet back, so later packets may overtake it. It uses no topic alias, because an
+    /// overtaking packet could use the alias before the client has received it.
+    Held,
+}
+
 /// Result of sending a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sent {
@@ -147,8 +157,8 @@ impl Outbound {
         self.in_flight.remove(packet_id);
     }
 
-    pub(super) fn give_back(&mut self) {
-        self.in_flight.give_back();
+    pub(super) fn release_idle_memory(&mut self) {
+        self.in_flight.release_idle_memory();
         if self.resend.is_empty() {
             self.resend = VecDeque::new();
         }
@@ -160,7 +170,7 @@ pub(super) fn write_publish(
     link: &mut ConnectionState,
     delivery: &Delivery<'_>,
     dup: bool,
-    held: bool,
+    order: WriteOrder,
     packet_id: Option<PacketId>,
     out: &mut Vec<u8>,
 ) -> Sent {
@@ -176,7 +186,7 @@ pub(super) fn write_publish(
         forward: delivery.forward,
         payload: delivery.payload,
     };
-    let mut may_alias = !held && !link.aliases_out.is_off();
+    let mut may_alias = order == WriteOrder::Immediate && !link.aliases_out.is_off();
     if may_alias || link.packet_bytes_max != u32::MAX {
         // Check the size before choosing an alias, because a chosen alias must be sent. A length of 0 means that the
         // message doesn't fit in any packet.

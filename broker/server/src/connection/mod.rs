@@ -961,7 +961,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
     fn reauthenticate(&mut self, outcome: &Outcome<'_>) -> Result<(), ConnectionEnd> {
         let ended = |reason| ConnectionEnd::told(reason, Some("re-authentication failed".to_owned()));
-        let method = self.session.lock().active.machine.authentication_method().unwrap_or_default().to_owned();
+        let method =
+            self.session.lock().active.machine.inspect().authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
             ReasonCode::RE_AUTHENTICATE => {
                 self.activity.exchange =

@@ -68,7 +68,7 @@ impl DirectSender {
 
     /// Returns the length in bytes of the largest packet that the client accepts.
     pub(crate) fn packet_bytes_max(&self) -> usize {
-        self.session.lock().active.machine.packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
+        self.session.lock().active.machine.inspect().packet_bytes_max().map_or(usize::MAX, |bytes| bytes as usize)
     }
 
     pub(crate) fn send(&self, topic: &str, forward: &[u8], payload: &[u8]) {

@@ -274,7 +274,7 @@ fn hold_by_policy(
     held: &HeldMessage<'_>,
     position: Position,
 ) -> DeliveryResult {
-    state.active.queue.skip_to(position);
+    state.active.queue.storage().skip_to(position);
     let mut delivered = DeliveryResult::Gone;
     // Record it first, because the message may be sent and completed immediately.
     if let Some(replica) = &mut state.replica {
@@ -320,13 +320,13 @@ fn hold_copy(
     } else {
         item.message = Some(batch.own_message(burst, index));
     }
-    state.active.queue.insert(position, item);
+    state.active.queue.replication().insert(position, item);
     assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
     state.record_publisher(position, publication.user, cost);
     stats.counters.repaired.add(u64::from(matches!(held.path, DeliveryPath::Stale | DeliveryPath::Repaired)));
-    if state.active.queue.ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
-        state.active.queue.page_out();
+    if state.active.queue.inspect().ready_len() > READY_KEPT_MAX || state.attachment.connected().is_none() {
+        state.active.queue.memory_mut().page_out();
     }
     let Some(durable) = state.durable.as_mut().filter(|_| is_stored) else {
         return DeliveryResult::Queued(Ok(state.active.queue.confirm()));

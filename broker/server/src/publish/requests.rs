@@ -57,5 +57,5 @@ pub(super) fn take_answers(
 }
 
 pub(super) fn is_v5(session: &SharedSession) -> bool {
-    session.lock().active.machine.version().is_some_and(Version::is_v5)
+    session.lock().active.machine.inspect().version().is_some_and(Version::is_v5)
 }

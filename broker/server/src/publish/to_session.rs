@@ -224,8 +224,8 @@ pub(crate) fn enqueue(
     if goes_at_all {
         state.pump(hub, batch.now_ms);
     } else {
-        if state.active.queue.ready_len() > READY_KEPT_MAX || !state.is_connected() {
-            state.active.queue.page_out();
+        if state.active.queue.inspect().ready_len() > READY_KEPT_MAX || !state.is_connected() {
+            state.active.queue.memory_mut().page_out();
         }
         state.count_dropped(hub);
     }
@@ -261,8 +261,8 @@ pub(crate) fn check_room_for(
 /// Drops a queue's oldest in-memory messages, as at its high watermark. Frees at least `bytes` if possible, so
 /// replacing small messages with large ones doesn't grow the queue.
 fn evict_oldest_messages(state: &mut SessionState, bytes: usize) {
-    let goal = state.active.queue.memory().saturating_sub(bytes);
-    while state.active.queue.trim_tenth() > 0 && state.active.queue.memory() > goal {}
+    let goal = state.active.queue.inspect().memory().saturating_sub(bytes);
+    while state.active.queue.memory_mut().trim_tenth() > 0 && state.active.queue.inspect().memory() > goal {}
 }
 
 /// Adds a publication to a persistent session's queue and to the store. `item` includes the content only if the message

@@ -9,7 +9,10 @@
 
 use primer::internal::{cluster::MessageId, storage::Change};
 use primer_core::{backlog::Position, time::SteadyTime};
-use primer_mqtt::codec::packet::{PacketId, QoS};
+use primer_mqtt::{
+    codec::packet::{PacketId, QoS},
+    session::UnacknowledgedPublish,
+};
 use primer_sessions::{
     in_flight::ExchangeUpdate,
     wire::{Exchanges, Message as _, ReceivedPublish, SentPublish},
@@ -29,7 +32,7 @@ use crate::{
 /// Returns the latest exchanges known to this node. QoS 1 publishes are included only if `is_whole` is set.
 pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
     let orphans = orphans(state);
-    let last_packet_id = state.active.machine.last_packet_id().into();
+    let last_packet_id = state.active.machine.inspect().last_packet_id().into();
     let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
     let clock = &plane.clock;
     let replica = state.replica.as_mut()?;
@@ -42,8 +45,9 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
         return Exchanges::default();
     };
     exchanges.forget_done(messages);
-    let wanted = state.active.machine.unacknowledged().filter(|(_, qos, _)| is_whole || *qos == QoS::ExactlyOnce);
-    let sent = wanted.filter_map(|(packet_id, qos, position)| {
+    let wanted =
+        state.active.machine.inspect().unacknowledged().filter(|publish| is_whole || publish.qos == QoS::ExactlyOnce);
+    let sent = wanted.filter_map(|UnacknowledgedPublish { packet_id, qos, position }| {
         let MessageId { writer, number } = messages.message_id_at(position.0)?;
         Some(SentPublish {
             packet_id: packet_id.get().into(),
@@ -53,10 +57,12 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
         })
     });
     let sent = sent.chain(exchanges.resumed().filter(|publish| is_whole || publish.is_exactly_once).cloned()).collect();
-    let released = state.active.machine.released().into_iter().map(|packet_id| packet_id.get().into()).collect();
+    let released =
+        state.active.machine.inspect().released().into_iter().map(|packet_id| packet_id.get().into()).collect();
     let received = state
         .active
         .machine
+        .inspect()
         .received()
         .map(|(id, fingerprint)| ReceivedPublish { packet_id: id.get().into(), fingerprint });
     Exchanges { sent, released, received: received.collect(), ..Exchanges::default() }
@@ -93,23 +99,24 @@ pub(crate) fn adopt(plane: &Plane, replication: &Replication, state: &mut Sessio
     let term = view.get(view.own).map_or(0, |own| own.term);
     let stride = PACKET_ID_STRIDE + ((view.own.0 ^ term) % PACKET_ID_SPREAD) as u16;
     let machine = &mut state.active.machine;
-    machine.set_last_packet_id(machine.last_packet_id().wrapping_add(stride));
+    let last_packet_id = machine.inspect().last_packet_id().wrapping_add(stride);
+    machine.replication().set_last_packet_id(last_packet_id);
     release_done(plane, state, &[]);
     adopt_orphans(plane, state, own_orphans);
 }
 
 fn replace(state: &mut SessionState, later: &Exchanges) {
     clear(state);
-    state.active.machine.set_last_packet_id(later.last_packet_id as u16);
+    state.active.machine.replication().set_last_packet_id(later.last_packet_id as u16);
     let mut entries = Vec::new();
     for (packet_id, order) in later.released.iter().filter_map(|id| packet_id(*id)).zip(0_u64..) {
-        state.active.machine.restore_released(packet_id, order);
+        state.active.machine.storage().restore_released(packet_id, order);
         entries.push((by_packet_id(OUTBOUND, packet_id), order.to_le_bytes().into()));
     }
     for (id, fingerprint) in
         later.received.iter().filter_map(|publish| Some((packet_id(publish.packet_id)?, publish.fingerprint)))
     {
-        state.active.machine.restore_received(id, fingerprint);
+        state.active.machine.storage().restore_received(id, fingerprint);
         entries.push((by_packet_id(INBOUND, id), fingerprint.into_iter().flat_map(u32::to_le_bytes).collect()));
     }
     if let Some(durable) = &mut state.durable {
@@ -118,15 +125,15 @@ fn replace(state: &mut SessionState, later: &Exchanges) {
 }
 
 fn clear(state: &mut SessionState) {
-    let leased = state.active.queue.unlease_all();
+    let leased = state.active.queue.replication().unlease_all();
     state.replica.iter_mut().for_each(|replica| replica.messages.handle_all_unsent());
     if let Some(durable) = &mut state.durable {
         let queue = durable.queue;
         leased
             .into_iter()
             .for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0, ticket: None }));
-        state.active.machine.released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
-        state.active.machine.received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
+        state.active.machine.inspect().released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
+        state.active.machine.inspect().received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
     }
     state.active.machine.clear();
 }
@@ -172,8 +179,9 @@ pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u
     let owed = replica.exchanges.take_done(&replica.messages);
     let mut ids = unused_packet_ids(state, owed);
     if !removed.is_empty() {
-        let sent = state.active.machine.unacknowledged().filter(|(_, qos, _)| *qos == QoS::ExactlyOnce);
-        ids.extend(sent.filter(|(.., position)| removed.binary_search(&position.0).is_ok()).map(|(id, ..)| id));
+        let sent = state.active.machine.inspect().unacknowledged().filter(|publish| publish.qos == QoS::ExactlyOnce);
+        let done = sent.filter(|publish| removed.binary_search(&publish.position.0).is_ok());
+        ids.extend(done.map(|publish| publish.packet_id));
     }
     release(plane, state, &ids);
 }
@@ -191,7 +199,11 @@ fn recover_exchanges(plane: &Plane, state: &mut SessionState, told: &Exchanges) 
 
 /// Returns the packet identifiers that no local exchange uses.
 fn unused_packet_ids(state: &SessionState, numbers: impl IntoIterator<Item = u32>) -> Vec<PacketId> {
-    numbers.into_iter().filter_map(packet_id).filter(|id| state.active.machine.is_free(*id)).collect()
+    numbers
+        .into_iter()
+        .filter_map(packet_id)
+        .filter(|id| state.active.machine.inspect().is_packet_id_free(*id))
+        .collect()
 }
 
 /// Sends PUBRELs once the store and the followers have recorded them.
@@ -200,9 +212,9 @@ fn release(plane: &Plane, state: &mut SessionState, ids: &[PacketId]) {
     replica.exchanges.handle_exactly_once();
     let mut packets = Vec::new();
     for id in ids {
-        state.active.machine.send_release(*id, &mut packets);
+        state.active.machine.replication().send_release(*id, &mut packets);
         if let Some(durable) = &mut state.durable {
-            durable.put(by_packet_id(OUTBOUND, *id), state.active.machine.last_pubrec().to_le_bytes().into());
+            durable.put(by_packet_id(OUTBOUND, *id), state.active.machine.inspect().last_pubrec().to_le_bytes().into());
         }
     }
     match state.durable {

@@ -102,7 +102,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
     for (position, message_id) in state.replica.iter().flat_map(|replica| replica.messages.find(wanted)) {
         let stored =
             || Some(FetchSource::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
-        let (source, cost) = match state.active.queue.peek(Position(position)) {
+        let (source, cost) = match state.active.queue.inspect().peek(Position(position)) {
             Some(Left::Item(Queued {
                 message: Some(message), qos, retain, was_retained, ids, share, cost, ..
             })) => {
@@ -160,10 +160,10 @@ async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, FetchSou
                     // A stored message's expiry is only known once its record is loaded.
                     Some(fetched) if fetched.message.expires_at_ms() < hub.plane.clock.now_ms() => {
                         let mut state = session.lock();
-                        state.active.queue.evict(&(position..position + 1).into(), &RangeSet::new());
+                        state.active.queue.storage().evict(&(position..position + 1).into(), &RangeSet::new());
                         state.count_dropped(hub);
                         // A message in flight does not expire.
-                        messages.extend(state.active.queue.peek(Position(position)).map(|_| fetched));
+                        messages.extend(state.active.queue.inspect().peek(Position(position)).map(|_| fetched));
                     }
                     Some(fetched) => messages.push(fetched),
                     None => {
@@ -171,7 +171,7 @@ async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, FetchSou
                         state.count_drops(
                             hub,
                             Reason::Damaged,
-                            u64::from(state.active.queue.peek(Position(position)).is_some()),
+                            u64::from(state.active.queue.inspect().peek(Position(position)).is_some()),
                         );
                         state.lose(&hub.plane, &hub.replication, Position(position));
                         state.remove_all(&[position]);

@@ -64,7 +64,7 @@ pub(crate) fn replicate(
     if is_new && !state.active.queue.is_empty() {
         // Otherwise, other nodes would search for the messages that were already delivered.
         done.insert_run(first(0), state.active.queue.next_position().0);
-        state.active.queue.positions().for_each(|position| done.remove(first(position.0)));
+        state.active.queue.inspect().positions().for_each(|position| done.remove(first(position.0)));
         if let Some(durable) = &mut state.durable {
             store_done(durable, note.first_writer, &done, true);
         }
@@ -72,13 +72,14 @@ pub(crate) fn replicate(
     let mut replica = ReplicaState::new(SessionReplica::new(writer(), done), note, Ownership::new(cluster.node()));
     let message_id = |position: u64| message_id_of(position).unwrap_or(first(position));
     let is_leased = |position: &Position| {
-        matches!(state.active.queue.peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })))
+        matches!(state.active.queue.inspect().peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })))
     };
-    let own = state.active.queue.positions().filter(|position| !is_leased(position)).map(|position| position.0);
+    let own =
+        state.active.queue.inspect().positions().filter(|position| !is_leased(position)).map(|position| position.0);
     let known: Vec<u64> = own.filter(|position| !replica.messages.insert(*position, message_id(*position))).collect();
-    state.active.queue.leased().for_each(|(position, _)| replica.messages.handle_sent(position.0));
+    state.active.queue.inspect().leased().for_each(|(position, _)| replica.messages.handle_sent(position.0));
     state.replica = Some(Box::new(replica));
-    state.active.queue.report_all(true);
+    state.active.queue.replication().report_all(true);
     state.remove_all(&known);
     store_note(state);
 }
@@ -208,7 +209,7 @@ pub(crate) fn take_gate(hub: &Hub, state: &mut SessionState) -> Option<Arc<Confi
 #[cold]
 fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
     if state.replica.as_ref().is_none_or(|replica| !replica.exchanges.is_replicating_exchanges())
-        && state.active.machine.received().next().is_none()
+        && state.active.machine.inspect().received().next().is_none()
     {
         return;
     }

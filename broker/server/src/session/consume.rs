@@ -73,7 +73,7 @@ pub(crate) fn advance(hub: &Hub, state: &mut SessionState, cx: &Context<'_>, now
     if let Some(consuming) = state.consuming.as_mut().filter(|_| count > 1) {
         consuming
             .leases
-            .renew_waiting(now_ms, state.active.queue.leased().filter_map(|(_, item)| item.lease.as_deref()));
+            .renew_waiting(now_ms, state.active.queue.inspect().leased().filter_map(|(_, item)| item.lease.as_deref()));
     }
     let mut idle = 0;
     let mut withheld = 0;
@@ -143,7 +143,7 @@ impl<'s> ConsumerContext<'s> {
             account: state.memory.account(),
             restricted: state.rights.reader_with_rules(&hub.access),
             options: ConsumeOptions { is_adaptive, keeps_leases: true, tenant, ..ConsumeOptions::prefetch(prefetch) },
-            is_v5: state.active.machine.version().is_some_and(Version::is_v5),
+            is_v5: state.active.machine.inspect().version().is_some_and(Version::is_v5),
         };
         Some(Self { consuming, client_id: &state.client_id, worker })
     }

@@ -81,7 +81,7 @@ pub(crate) async fn answer(hub: &Hub, request: EvictionRequest) {
                 EvictionRequest::Remove(victims) => {
                     let (expired, evicted) =
                         (queue_positions(&victims.expired, queue), queue_positions(&victims.evicted, queue));
-                    state.active.queue.evict(expired, evicted);
+                    state.active.queue.storage().evict(expired, evicted);
                     state.count_dropped(hub); // also notifies the store
                 }
             }

@@ -107,7 +107,7 @@ impl ReserveSlot {
         if filters.any(|filter| !self.has_filter(filter))
             || !state.is_served_here()
             || self.is_subscriber && state.lifetime.expiry_s() > 0
-            || state.active.machine.received().next().is_some()
+            || state.active.machine.inspect().received().next().is_some()
         {
             return SlotUsage::Stateful;
         }

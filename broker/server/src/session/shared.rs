@@ -196,7 +196,7 @@ mod tests {
     fn offline_session_hibernates_in_312_bytes_and_restores_state() {
         let session = offline_session();
         let mut state = session.lock();
-        state.active.queue.skip_to(Position(7));
+        state.active.queue.storage().skip_to(Position(7));
         state.lifetime.set_ends_at_ms(8);
         state.connections.begin(9, 10);
         let before = format!("{:?}", *state);
@@ -230,7 +230,7 @@ mod tests {
     fn idle_connection_adds_72_bytes_and_restores_state() {
         let session = idle_session();
         let mut state = session.lock();
-        state.active.queue.skip_to(Position(7));
+        state.active.queue.storage().skip_to(Position(7));
         state.will.set_queue(Some(QueueId(8)));
         state.connections.begin(9, 10);
         let before = format!("{:?}", *state);
@@ -250,7 +250,7 @@ mod tests {
     #[test]
     fn open_exchange_prevents_hibernation() {
         let session = offline_session();
-        session.lock().active.machine.restore_received(PacketId::new(1).unwrap(), None);
+        session.lock().active.machine.storage().restore_received(PacketId::new(1).unwrap(), None);
         assert!(!is_hibernated(&session));
     }
 }

@@ -30,13 +30,13 @@ use primer::{
     },
 };
 use primer_core::{
-    backlog::{Backlog, Item, Left, Position, Stubs},
+    backlog::{Backlog, DrainedBacklog, Item, Left, Position, Stubs},
     message::Message,
 };
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::packet::{Packet, PacketId, QoS},
-    session::{Sent, Session, SessionStep, Terms},
+    session::{Sent, Session, SessionStep, Terms, WriteOrder},
 };
 use primer_sessions::admission::Dropped;
 
@@ -160,7 +160,7 @@ impl SessionState {
             None => item.message = item.message.as_ref().map(Message::compact),
         });
         if let (Some(durable), Some(storage)) = (&mut self.durable, hub.plane.storage()) {
-            self.active.queue.page_out();
+            self.active.queue.memory_mut().page_out();
             durable.detach();
             let gone_at = storage.to_steady(now_ms).unwrap_or(schema::ENDED);
             durable.put(schema::GONE_AT.into(), gone_at.to_le_bytes().into());
@@ -178,14 +178,13 @@ impl SessionState {
         self.lifetime.end();
         self.announce_all(hub);
         self.replica = None;
-        self.active.queue.report_all(false);
+        self.active.queue.replication().report_all(false);
         self.active.machine.clear();
         self.active.replays.clear();
         self.consuming = None;
-        let (stubs, newer) = self.active.queue.drain_stored();
-        let mut left: Vec<Queued> = self.active.queue.drain().collect();
+        let DrainedBacklog { head: mut left, stored: stubs, tail } = self.active.queue.drain();
         if let Some(durable) = self.durable.take() {
-            left.extend(newer);
+            left.extend(tail);
             left.iter().for_each(|item| storage::release(&item.at));
             let is_shared = self.subscriptions.filters().any(|filter| filter.starts_with("$share/"));
             rest = Some(StoredRemnant { durable, stubs, is_shared, has_will: self.will.is_some() });
@@ -301,7 +300,8 @@ impl SessionState {
         if let Some(waker) = connected.waker.take() {
             self.account(plane);
             wakers.push(waker);
-        } else if self.active.queue.memory() + self.active.outbox.len() > self.memory.charged() + UNACCOUNTED_BYTES_MAX
+        } else if self.active.queue.inspect().memory() + self.active.outbox.len()
+            > self.memory.charged() + UNACCOUNTED_BYTES_MAX
         {
             self.account(plane);
         }
@@ -320,7 +320,7 @@ impl SessionState {
 
     fn send_again(&mut self, hub: &Hub, now_ms: u64, tally: &mut SendTally) {
         while self.backlog() < PUMP_BYTES_MAX
-            && let Some(resend) = self.active.machine.next_resend()
+            && let Some(resend) = self.active.machine.poll_resend()
         {
             let ActiveSession { machine, queue, outbox, .. } = &mut *self.active;
             let Some(item) = queue.get(resend.position) else {
@@ -364,7 +364,7 @@ impl SessionState {
             let chosen = self.replica.is_some().then(|| self.next_in_memory(hub, now_ms));
             let ActiveSession { machine, queue, outbox, .. } = &mut *self.active;
             let leased = match chosen {
-                Some(position) => position.and_then(|position| queue.lease_at(position)),
+                Some(position) => position.and_then(|position| queue.replication().lease_at(position)),
                 None => queue.lease(now_ms),
             };
             let Some((position, item)) = leased else {
@@ -397,22 +397,19 @@ impl SessionState {
             };
             let at_most_once = item.qos == QoS::AtMostOnce;
             let resumed = self.replica.as_mut().and_then(|replica| replica.sends(position, item.qos));
-            let resumed = resumed.filter(|id| machine.is_free(*id));
+            let resumed = resumed.filter(|id| machine.inspect().is_packet_id_free(*id));
             let replica = self.replica.as_ref();
+            let (order, out) = if is_held { (WriteOrder::Held, &mut held) } else { (WriteOrder::Immediate, outbox) };
             let sent = match (item.qos, resumed) {
-                (QoS::AtMostOnce, _) => machine.send_at_most_once(&delivery, outbox),
-                (_, Some(id)) => {
-                    let out = if is_held { &mut held } else { outbox };
-                    machine.send_resumed(&delivery, position, id, is_held, out)
-                }
+                (QoS::AtMostOnce, _) => machine.send_at_most_once(&delivery, out),
+                (_, Some(id)) => machine.replication().send_resumed(&delivery, position, id, order, out),
                 // If no identifier is free, the message waits for an exchange to finish.
                 _ if replica
                     .is_some_and(|replica_state| !replica_state.choose_id(&hub.replication, item.qos, machine)) =>
                 {
                     Sent::Offline
                 }
-                _ if is_held => machine.send_held(&delivery, position, &mut held),
-                _ => machine.send(&delivery, position, outbox),
+                _ => machine.send(&delivery, position, order, out),
             };
             match sent {
                 Sent::Written => {
@@ -447,7 +444,7 @@ impl SessionState {
             if at_most_once || sent == Sent::TooLarge {
                 self.finish_without_ack(position, sent);
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
-                let tag = resumed.map_or(self.active.machine.last_packet_id(), PacketId::get);
+                let tag = resumed.map_or(self.active.machine.inspect().last_packet_id(), PacketId::get);
                 durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
             }
         }
@@ -460,8 +457,10 @@ impl SessionState {
         loop {
             self.collect_dropped(hub); // later messages must not wait for these
             let position = self.replica.as_mut()?.next_to_send(&self.active.queue, now_ms)?;
-            match self.active.queue.peek(position) {
-                Some(Left::Item(item)) if now_ms > item.expires_at_ms => self.active.queue.expire_at(position),
+            match self.active.queue.inspect().peek(position) {
+                Some(Left::Item(item)) if now_ms > item.expires_at_ms => {
+                    self.active.queue.replication().expire_at(position);
+                }
                 Some(Left::Item(_)) => return Some(position),
                 Some(Left::Stub(_)) => return None,
                 None => self.lose(&hub.plane, &hub.replication, position), // the store has refused the message
@@ -473,7 +472,7 @@ impl SessionState {
     /// commit.
     fn wait_for_store(&mut self, hub: &Hub, commit: Option<CommitId>) {
         let Some(commit) = commit else {
-            self.active.queue.page_out();
+            self.active.queue.memory_mut().page_out();
             return self.load_next(hub);
         };
         if let Some(durable) = &mut self.durable {
@@ -533,7 +532,7 @@ impl SessionState {
             return Ok(if has_credit { SessionStep::Credit } else { SessionStep::Nothing });
         }
         let ActiveSession { machine, outbox, .. } = &mut *self.active;
-        let step = machine.handle(packet, outbox);
+        let step = machine.handle_packet(packet, outbox);
         if let Ok(SessionStep::Delivered { position, reason }) = step {
             self.end_delivery(hub, position, reason, pubrec);
             return Ok(SessionStep::Credit);
@@ -558,7 +557,7 @@ impl SessionState {
         let key = schema::by_packet_id(kind, packet_id);
         let is_complete = matches!(packet, Packet::PubComp(_));
         let mut answer = Vec::new();
-        let step = self.active.machine.handle(packet, &mut answer)?;
+        let step = self.active.machine.handle_packet(packet, &mut answer)?;
         let delivered = match step {
             SessionStep::Delivered { position, reason } => {
                 self.end_delivery(hub, position, reason, pubrec);
@@ -580,7 +579,7 @@ impl SessionState {
         if pubrec.is_none() {
             durable.remove(key);
         } else if delivered.is_some_and(|reason| !reason.is_error()) {
-            durable.put(key, self.active.machine.last_pubrec().to_le_bytes().into());
+            durable.put(key, self.active.machine.inspect().last_pubrec().to_le_bytes().into());
         }
         let commit = durable.submit(storage);
         durable.hold(commit, answer);
@@ -636,7 +635,7 @@ impl SessionState {
     /// Removes messages that the replica no longer holds.
     pub(crate) fn remove_all(&mut self, positions: &[u64]) {
         for position in positions.iter().copied().map(Position) {
-            if let Some(left) = self.active.queue.remove(position) {
+            if let Some(left) = self.active.queue.replication().remove(position) {
                 self.store_removal(position, durable::location(left));
             }
         }
@@ -652,7 +651,7 @@ impl SessionState {
     #[cold]
     pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &Replication) {
         let Some(replica) = &self.replica else { return };
-        let is_lost = |position: &Position| match self.active.queue.peek(*position) {
+        let is_lost = |position: &Position| match self.active.queue.inspect().peek(*position) {
             Some(Left::Item(item)) => item.is_withdrawn(),
             Some(Left::Stub(_)) => false,
             None => true,
@@ -678,7 +677,7 @@ impl SessionState {
     /// Accounts for the messages that the queue has dropped, but leaves the changes for the next draft.
     #[inline]
     fn collect_dropped(&mut self, hub: &Hub) {
-        let dropped = self.active.queue.take_dropped();
+        let dropped = self.active.queue.poll_dropped();
         self.count_drops(hub, Reason::Expired, dropped.expired);
         if let Some(cause) = &dropped.trim_cause {
             let detail = cause.describe("sessions.max_queued_messages", "sessions.max_queued_bytes");
@@ -692,7 +691,7 @@ impl SessionState {
             self.record_replica_drops(hub, dropped.evicted > 0);
         }
         if self.durable.is_some() {
-            for (position, left) in self.active.queue.take_removed() {
+            for (position, left) in self.active.queue.poll_removed() {
                 self.store_removal(position, durable::location(left));
             }
         }
@@ -701,7 +700,7 @@ impl SessionState {
     /// Updates the replica and the store for the messages that the queue has dropped.
     #[cold]
     fn record_replica_drops(&mut self, hub: &Hub, is_evicted: bool) {
-        for (position, left) in self.active.queue.take_removed() {
+        for (position, left) in self.active.queue.poll_removed() {
             let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
             let (expires_at_ms, sequence) = match &left {
@@ -729,7 +728,7 @@ impl SessionState {
     fn store_removal(&mut self, position: Position, at: Location) {
         // A fetched message may still be placed ahead of the queue's first position.
         let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
-        let floor = self.active.queue.floor().min(Position(reserved.unwrap_or(u64::MAX)));
+        let floor = self.active.queue.inspect().floor().min(Position(reserved.unwrap_or(u64::MAX)));
         if let Some(durable) = &mut self.durable {
             durable.gone(position, floor, at);
         }
@@ -806,7 +805,7 @@ impl SessionState {
 
     /// Updates the charge if the topic aliases have changed.
     pub(crate) fn account_aliases(&mut self, plane: &Plane) {
-        let bytes = self.active.machine.alias_bytes();
+        let bytes = self.active.machine.inspect().alias_bytes();
         if let Some(connected) = self.attachment.connected_mut().filter(|connected| connected.alias_bytes != bytes) {
             connected.alias_bytes = bytes;
             self.account(plane);
@@ -816,7 +815,7 @@ impl SessionState {
     /// Releases the memory of an offline session's written messages, so that it does not count against a new message.
     pub(crate) fn page_out_if_offline(&mut self, plane: &Plane) {
         if self.durable.is_some() && !self.is_connected() && plane.budget.is_short() {
-            self.active.queue.page_out();
+            self.active.queue.memory_mut().page_out();
             self.account(plane);
         }
     }
@@ -837,10 +836,10 @@ impl SessionState {
         }
         let before = self.memory.charged();
         if self.durable.is_some() {
-            self.active.queue.page_out();
-            self.active.queue.forget_publishers();
+            self.active.queue.memory_mut().page_out();
+            self.active.queue.memory_mut().clear_publishers();
         } else {
-            self.active.queue.trim_tenth();
+            self.active.queue.memory_mut().trim_tenth();
         }
         self.count_dropped(hub);
         self.account(&hub.plane);
@@ -885,7 +884,7 @@ impl SessionState {
         if let Some(small) = self.active.wake_up() {
             self.replica = Some(small.expand());
         }
-        self.active.queue.report_all(self.replica.is_some());
+        self.active.queue.replication().report_all(self.replica.is_some());
     }
 
     // Queries that span several parts or are widely used.
@@ -939,7 +938,7 @@ impl SessionState {
     pub(crate) fn credit(&self, plane: &Plane) -> usize {
         // In-flight messages can't be dropped or paged out. Without this limit, a client with a large window that never
         // acknowledges would use up everyone else's memory.
-        let in_flight = self.active.queue.leased_bytes();
+        let in_flight = self.active.queue.inspect().leased_bytes();
         let lacks_memory =
             || self.memory.account().is_crowded_by(&plane.budget, in_flight) || self.memory.is_exhausted(&plane.budget);
         let must_acknowledge =
@@ -973,7 +972,7 @@ impl SessionState {
     /// clients' last of all.
     pub(crate) fn must_trim_backlog(&self, plane: &Plane) -> bool {
         let budget = &plane.budget;
-        match self.active.queue.memory() - self.active.queue.leased_bytes() {
+        match self.active.queue.inspect().memory() - self.active.queue.inspect().leased_bytes() {
             0 => false,
             // A stored backlog uses too little memory for trimming to help.
             _ if self.durable.is_some() => false,
@@ -1001,7 +1000,7 @@ impl SessionState {
             && self.will.get().is_none()
             && self.lifetime.ends_at_ms() == u64::MAX
             && self.active.machine.in_flight() == 0
-            && self.active.machine.received().next().is_none()
+            && self.active.machine.inspect().received().next().is_none()
     }
 
     /// Returns false for a copy or stub of a session that another node serves.

@@ -345,7 +345,7 @@ fn reject_unsubscribe_if_unwritable(
     }
     let codes = vec![ReasonCode::UNSPECIFIED_ERROR.0; packet.filters.iter().count()];
     let ActiveSession { machine, outbox, .. } = &mut *state.active;
-    let has_codes = machine.version().is_some_and(Version::is_v5);
+    let has_codes = machine.inspect().version().is_some_and(Version::is_v5);
     if has_codes && machine.answer_unsubscribe(packet.packet_id, &codes, outbox) {
         stats.counters.totals.packets_sent.add(1);
     } else {

@@ -1,8 +1,8 @@
 //! The paged-out part of a backlog: messages in a store, tracked as [spans](Span).
 //!
-//! Unless messages are [inserted](super::Backlog::insert), stored messages come after the in-memory entries and before
-//! newer messages ([`ColdBacklog::fresh`]), which stay in memory until they are stored too. When the consumer is ready
-//! for more, the owner loads the first stored messages and passes them back to the queue.
+//! Unless messages are [inserted](super::BacklogReplicationView::insert), stored messages come after the in-memory
+//! entries and before newer messages ([`ColdBacklog::fresh`]), which stay in memory until they are stored too. When the
+//! consumer is ready for more, the owner loads the first stored messages and passes them back to the queue.
 
 use std::collections::VecDeque;
 

@@ -54,9 +54,9 @@ fn queue(messages_max: usize) -> Backlog<Letter> {
 
 /// Loads the next message and leases it.
 fn load_and_lease(queue: &mut Backlog<Letter>) -> Option<u64> {
-    let next = queue.to_load().next();
+    let next = queue.storage().next_to_load().next();
     if let Some(stub) = next {
-        queue.fill(stub.position, written(stub.reference));
+        queue.storage().handle_loaded(stub.position, written(stub.reference));
     }
     queue.lease(0).map(|(_, letter)| letter.id)
 }
@@ -67,11 +67,11 @@ fn paged_out_backlog_reloads_in_order() {
     for id in 0..1_000 {
         let _accepted = queue.push(0, written(id)).unwrap();
         if id % 100 == 99 {
-            queue.page_out();
+            queue.memory_mut().page_out();
         }
     }
-    assert_eq!((queue.len(), queue.bytes(), queue.ready_len()), (1_000, 1_000, 0));
-    assert_eq!(queue.memory(), size_of::<Span>());
+    assert_eq!((queue.len(), queue.bytes(), queue.inspect().ready_len()), (1_000, 1_000, 0));
+    assert_eq!(queue.inspect().memory(), size_of::<Span>());
     let order: Vec<u64> = std::iter::from_fn(|| load_and_lease(&mut queue)).collect();
     assert_eq!(order, (0..1_000).collect::<Vec<_>>());
 }
@@ -80,14 +80,14 @@ fn paged_out_backlog_reloads_in_order() {
 fn unwritten_message_waits_behind_stored_ones() {
     let mut queue = queue(100);
     let _ = queue.push(0, written(0)).unwrap();
-    queue.page_out();
+    queue.memory_mut().page_out();
     let late = letter(1, 1, u64::MAX);
     let _ = queue.push(0, late.clone()).unwrap();
-    queue.page_out();
-    assert_eq!((queue.to_load().count(), queue.len()), (1, 2));
+    queue.memory_mut().page_out();
+    assert_eq!((queue.storage().next_to_load().count(), queue.len()), (1, 2));
     late.is_written.set(true);
-    queue.page_out();
-    assert_eq!(queue.to_load().count(), 2);
+    queue.memory_mut().page_out();
+    assert_eq!(queue.storage().next_to_load().count(), 2);
     assert_eq!((load_and_lease(&mut queue), load_and_lease(&mut queue)), (Some(0), Some(1)));
 }
 
@@ -100,8 +100,8 @@ fn page_out_drops_messages_rejected_by_store() {
         let _accepted = queue.push(0, letter).unwrap();
     }
     refused.is_void.set(true);
-    queue.page_out();
-    assert_eq!((queue.len(), queue.bytes(), queue.to_load().count()), (2, 2, 2));
+    queue.memory_mut().page_out();
+    assert_eq!((queue.len(), queue.bytes(), queue.storage().next_to_load().count()), (2, 2, 2));
 }
 
 #[test]
@@ -110,27 +110,27 @@ fn lost_and_evicted_messages_are_reported() {
     for id in 0..5 {
         let _ = queue.push(0, written(id)).unwrap();
     }
-    queue.page_out();
-    assert!(queue.lose(Position(0)) && !queue.lose(Position(0)));
-    queue.evict(&RangeSet::new(), &(0..3).into());
-    assert_eq!(queue.take_dropped().evicted, 2);
-    let left: Vec<u64> = queue.take_removed().map(|(position, _)| position.0).collect();
-    assert_eq!((left, queue.floor()), (vec![0, 1, 2], Position(3)));
+    queue.memory_mut().page_out();
+    assert!(queue.storage().handle_load_failure(Position(0)) && !queue.storage().handle_load_failure(Position(0)));
+    queue.storage().evict(&RangeSet::new(), &(0..3).into());
+    assert_eq!(queue.poll_dropped().evicted, 2);
+    let left: Vec<u64> = queue.poll_removed().map(|(position, _)| position.0).collect();
+    assert_eq!((left, queue.inspect().floor()), (vec![0, 1, 2], Position(3)));
 }
 
 #[test]
 fn restored_backlog_resumes_at_saved_positions() {
     let mut queue = queue(100);
-    queue.restore_leased(Position(7), written(7));
+    queue.storage().restore_leased(Position(7), written(7));
     let mut stubs = Stubs::default();
     for position in [8, 9, 12] {
         let stub = Stub::exact(Position(position), (position, 1), 1, u64::MAX);
         stubs.insert(stub);
     }
-    queue.restore(stubs, PublisherIndex::new());
-    queue.skip_to(Position(20));
+    queue.storage().restore(stubs, PublisherIndex::new());
+    queue.storage().skip_to(Position(20));
     let _ = queue.push(0, written(20)).unwrap();
-    assert_eq!((queue.len(), queue.floor(), queue.last_position()), (5, Position(7), Position(20)));
+    assert_eq!((queue.len(), queue.inspect().floor(), queue.last_position()), (5, Position(7), Position(20)));
     let order: Vec<u64> = std::iter::from_fn(|| load_and_lease(&mut queue)).collect();
     assert_eq!(order, [8, 9, 12, 20]);
     assert_eq!(queue.ack(Position(7)).map(|letter| letter.id), Some(7));
@@ -165,7 +165,7 @@ fn act() -> impl Strategy<Value = Act> {
 
 proptest! {
     /// With any mix of in-memory and stored messages, each is leased once and in order. Every message ends up
-    /// acknowledged, reported by [`Backlog::take_removed`], or still queued, and the totals match.
+    /// acknowledged, reported by [`Backlog::poll_removed`], or still queued, and the totals match.
     #[test]
     fn every_message_is_accounted_for(acts in proptest::collection::vec(act(), 0..150), messages_max in 2_usize..20) {
         let mut queue = queue(messages_max);
@@ -188,14 +188,15 @@ proptest! {
                 Act::Commit(n) => pushed.iter().filter(|letter| !letter.is_written.get()).take(n).for_each(|letter| {
                     letter.is_written.set(true);
                 }),
-                Act::Chill => queue.page_out(),
+                Act::Chill => queue.memory_mut().page_out(),
                 Act::Load(is_sound) => {
-                    let next = queue.to_load().next();
+                    let next = queue.storage().next_to_load().next();
                     if let Some(stub) = next {
                         if is_sound {
-                            queue.fill(stub.position, pushed[usize::try_from(stub.reference).unwrap()].clone());
+                            let loaded = pushed[usize::try_from(stub.reference).unwrap()].clone();
+                            queue.storage().handle_loaded(stub.position, loaded);
                         } else {
-                            prop_assert!(queue.lose(stub.position));
+                            prop_assert!(queue.storage().handle_load_failure(stub.position));
                         }
                     }
                 }
@@ -213,20 +214,21 @@ proptest! {
                 }
                 Act::Ack(_) => {}
                 Act::Expire => queue.expire(now),
-                Act::Evict(below) => queue.evict(&RangeSet::new(), &(below / 2..below).into()),
+                Act::Evict(below) => queue.storage().evict(&RangeSet::new(), &(below / 2..below).into()),
                 Act::Tick(by) => now += by,
             }
-            left += queue.take_removed().count();
+            left += queue.poll_removed().count();
             prop_assert_eq!(queue.len() + acked + left, pushed.len());
             // Only a push can exceed the bounds, and only if all other messages are leased.
             let is_within = queue.len() <= messages_max;
-            let is_alone = queue.len() <= queue.leased().count() + 1;
+            let is_alone = queue.len() <= queue.inspect().leased().count() + 1;
             prop_assert!(is_within || is_alone || pushed.len() == pushed_before);
-            prop_assert!(leased.iter().all(|position| queue.get(*position).is_some() && *position >= queue.floor()));
+            let floor = queue.inspect().floor();
+            prop_assert!(leased.iter().all(|position| queue.get(*position).is_some() && *position >= floor));
             prop_assert_eq!(queue.bytes() == 0, queue.is_empty());
         }
-        let (stubs, items) = queue.drain_stored();
-        let there: usize = stubs.len() + items.len() + queue.drain().count();
+        let DrainedBacklog { head, stored, tail } = queue.drain();
+        let there: usize = head.len() + stored.len() + tail.len();
         prop_assert_eq!(there + acked + left, pushed.len());
     }
 }
@@ -266,16 +268,19 @@ proptest! {
             match act {
                 Change::Insert if !letters.contains_key(&at) => {
                     letters.insert(at, letter(at, 1, u64::MAX));
-                    queue.insert(position, letters[&at].clone());
+                    queue.replication().insert(position, letters[&at].clone());
                     model.insert(at, false);
                 }
                 Change::Write => letters.range(at / 2..=at).for_each(|(_, letter)| letter.is_written.set(true)),
-                Change::Chill => queue.page_out(),
-                Change::Fill if letters.contains_key(&at) => queue.fill(position, letters[&at].clone()),
+                Change::Chill => queue.memory_mut().page_out(),
+                Change::Fill if letters.contains_key(&at) => {
+                    queue.storage().handle_loaded(position, letters[&at].clone());
+                }
                 Change::LeaseAt => {
-                    let is_in_memory = matches!(queue.peek(position), Some(Left::Item(_)));
+                    let is_in_memory = matches!(queue.inspect().peek(position), Some(Left::Item(_)));
                     let is_ready = is_in_memory && model.get(&at) == Some(&false);
-                    prop_assert_eq!(queue.lease_at(position).map(|(_, letter)| letter.id), is_ready.then_some(at));
+                    let leased = queue.replication().lease_at(position).map(|(_, letter)| letter.id);
+                    prop_assert_eq!(leased, is_ready.then_some(at));
                     model.entry(at).and_modify(|is_leased| *is_leased |= is_ready);
                 }
                 Change::Lease => model.extend(queue.lease(0).map(|(position, _)| (position.0, true))),
@@ -283,13 +288,18 @@ proptest! {
                     queue.unlease(position);
                     model.entry(at).and_modify(|is_leased| *is_leased = false);
                 }
-                Change::Remove => prop_assert_eq!(queue.remove(position).is_some(), model.remove(&at).is_some()),
-                Change::UnleaseAll => model.extend(queue.unlease_all().into_iter().map(|at| (at.0, false))),
+                Change::Remove => {
+                    prop_assert_eq!(queue.replication().remove(position).is_some(), model.remove(&at).is_some());
+                }
+                Change::UnleaseAll => {
+                    model.extend(queue.replication().unlease_all().into_iter().map(|at| (at.0, false)));
+                }
                 Change::Insert | Change::Fill => {}
             }
             let with = |is_leased| model.iter().filter(move |(_, is)| **is == is_leased).map(|(at, _)| Position(*at));
-            prop_assert!(queue.positions().eq(with(true).chain(with(false))));
-            prop_assert!(model.keys().all(|at| queue.peek(Position(*at)).is_some() && queue.floor().0 <= *at));
+            prop_assert!(queue.inspect().positions().eq(with(true).chain(with(false))));
+            let view = queue.inspect();
+            prop_assert!(model.keys().all(|at| view.peek(Position(*at)).is_some() && view.floor().0 <= *at));
             prop_assert_eq!((queue.len(), queue.bytes()), (model.len(), model.len()));
         }
     }

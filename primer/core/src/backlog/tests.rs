@@ -49,7 +49,7 @@ fn reject_policy_keeps_existing_messages() {
     let _ = (queue.push(0, job(0)).unwrap(), queue.push(0, job(1)).unwrap());
     assert_eq!(queue.push(0, job(2)).unwrap_err(), Refused::QueueFull);
     assert_eq!(queue.lease(0).unwrap().1.id, 0);
-    assert_eq!(queue.take_dropped(), Dropped { refused: 1, ..Dropped::default() });
+    assert_eq!(queue.poll_dropped(), Dropped { refused: 1, ..Dropped::default() });
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn drop_oldest_skips_leased_messages() {
     let _accepted = queue.push(0, job(3)).unwrap();
     assert_eq!(queue.get(leased).unwrap().id, 0);
     assert_eq!(queue.lease(0).unwrap().1.id, 2);
-    assert_eq!(queue.take_dropped().overflow, 1);
+    assert_eq!(queue.poll_dropped().overflow, 1);
 }
 
 #[test]
@@ -72,8 +72,8 @@ fn expired_messages_are_dropped_before_live_ones() {
     let _ = queue.push(0, Job { expires_at_ms: 5, ..job(1) }).unwrap();
     let _ = queue.push(0, job(2)).unwrap();
     let _ = queue.push(10, job(3)).unwrap();
-    assert_eq!(queue.take_dropped(), Dropped { expired: 1, ..Dropped::default() });
-    let order: Vec<u32> = queue.drain().map(|job| job.id).collect();
+    assert_eq!(queue.poll_dropped(), Dropped { expired: 1, ..Dropped::default() });
+    let order: Vec<u32> = queue.drain().head.iter().map(|job| job.id).collect();
     assert_eq!(order, [0, 2, 3]);
 }
 
@@ -129,9 +129,9 @@ fn order_survives_out_of_order_acks_and_trimming() {
     for id in 10_000..10_600 {
         let _accepted = queue.push(0, job(id)).unwrap();
     }
-    let dropped = u32::try_from(queue.take_dropped().overflow).unwrap();
+    let dropped = u32::try_from(queue.poll_dropped().overflow).unwrap();
     assert!(dropped >= 101, "{dropped}");
-    let order: Vec<u32> = queue.drain().map(|job| job.id).collect();
+    let order: Vec<u32> = queue.drain().head.iter().map(|job| job.id).collect();
     let expected: Vec<u32> = [0, 500].into_iter().chain(501 + dropped..10_600).collect();
     assert_eq!(order, expected);
 }
@@ -145,7 +145,7 @@ fn oversized_message_does_not_trigger_trim() {
         let _accepted = queue.push(0, job(id)).unwrap();
     }
     assert!(queue.push(0, Job { cost: 11, ..job(9) }).is_err());
-    assert_eq!((queue.len(), queue.take_dropped().overflow), (5, 0));
+    assert_eq!((queue.len(), queue.poll_dropped().overflow), (5, 0));
 }
 
 #[derive(Debug, Clone)]
@@ -218,12 +218,12 @@ proptest! {
                 Act::Expire => queue.expire(now),
                 Act::Tick(by) => now += by,
             }
-            let more = queue.take_dropped();
+            let more = queue.poll_dropped();
             dropped.expired += more.expired;
             dropped.overflow += more.overflow;
             // Only a push can exceed the bounds, and only if all other messages are leased.
             let is_within = queue.len() <= messages_max && queue.bytes() <= bytes_max;
-            let is_alone = !reject && queue.len() <= queue.leased().count() + 1;
+            let is_alone = !reject && queue.len() <= queue.inspect().leased().count() + 1;
             prop_assert!(is_within || is_alone || pushed == pushed_before);
             prop_assert!(leased.iter().all(|position| queue.get(*position).is_some()));
             let gone = acked + usize::try_from(dropped.expired + dropped.overflow).unwrap();
@@ -245,7 +245,7 @@ fn append_exceeds_bounds_without_trimming() {
     assert!(!queue.is_full());
     let _accepted = queue.append(Job { cost: 500, ..job(1) });
     assert!(queue.is_full(), "by bytes");
-    assert_eq!((queue.len(), queue.bytes(), queue.take_dropped()), (2, 560, Dropped::default()));
+    assert_eq!((queue.len(), queue.bytes(), queue.poll_dropped()), (2, 560, Dropped::default()));
 }
 
 /// Regression: one reload lowered the limit of a rejecting queue, and a second reload then let it trim down to that

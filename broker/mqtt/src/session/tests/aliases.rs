@@ -8,7 +8,7 @@ use super::rig::{Rig, ServerPacket, connect, delivery};
 use crate::{
     Version,
     codec::packet::QoS,
-    session::{Delivery, Sent},
+    session::{Delivery, Sent, WriteOrder},
 };
 
 fn rig(alias_out_maximum: u16, packet_bytes_max: u32) -> Rig {
@@ -70,13 +70,13 @@ fn aliases_reset_on_new_connection() {
     let mut rig = rig(4, u32::MAX);
     for (position, topic) in topics().take(50).enumerate() {
         let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
-        rig.session.send(&delivery, Position(position as u64), &mut rig.out);
+        rig.session.send(&delivery, Position(position as u64), WriteOrder::Immediate, &mut rig.out);
     }
     for maximum in [4, 2, 0] {
         rig.accept(&connect(Version::V5), |terms| terms.alias_out_maximum = maximum);
         let mut known = ClientAliases::default();
         for topic in topics().take(50) {
-            let resend = rig.session.next_resend().unwrap();
+            let resend = rig.session.poll_resend().unwrap();
             let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
             rig.session.send_again(resend, &delivery, &mut rig.out);
             assert_eq!(known.read(&rig.said(), maximum), topic);

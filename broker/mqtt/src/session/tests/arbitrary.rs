@@ -14,7 +14,7 @@ use crate::{
         packet::{Ack, Outcome, Packet, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{PublishToken, Sent, ServerOptions, SessionStep},
+    session::{PublishToken, Sent, ServerOptions, SessionStep, WriteOrder},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -135,7 +135,7 @@ impl SessionModel {
             RandomAction::Send { qos } => self.send(qos),
             RandomAction::SendAgain => self.send_again(),
             RandomAction::GiveUp => {
-                if let Some(resend) = self.rig.session.next_resend() {
+                if let Some(resend) = self.rig.session.poll_resend() {
                     self.rig.session.give_up(resend);
                     self.end(resend.position.0);
                 }
@@ -177,7 +177,7 @@ impl SessionModel {
         let Some((index, asked)) = self.take(nth) else { return };
         self.committed.insert(index);
         self.rig.session.acknowledge(committed(asked.token, reached), &mut self.rig.out);
-        let is_here = self.rig.session.version().is_some() && asked.connection == self.connection;
+        let is_here = self.rig.session.inspect().version().is_some() && asked.connection == self.connection;
         match (&self.rig.said()[..], asked.qos) {
             ([ServerPacket::Ack(id, reason)], QoS::AtLeastOnce) => {
                 assert!(is_here && *id == asked.id && !reason.is_error(), "PUBACK {id} {reason}");
@@ -212,7 +212,8 @@ impl SessionModel {
             self.rig.said();
         } else if self.rig.session.credit() > 0 {
             self.sent += 1;
-            let sent = self.rig.session.send(&delivery(qos), Position(self.sent), &mut self.rig.out);
+            let sent =
+                self.rig.session.send(&delivery(qos), Position(self.sent), WriteOrder::Immediate, &mut self.rig.out);
             match (sent, &self.rig.said()[..]) {
                 (Sent::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
                     assert_eq!(self.in_use.insert(*id, self.sent), None, "{id} is in use");
@@ -225,7 +226,7 @@ impl SessionModel {
     }
 
     fn send_again(&mut self) {
-        let Some(resend) = self.rig.session.next_resend() else { return };
+        let Some(resend) = self.rig.session.poll_resend() else { return };
         let position = resend.position.0;
         let qos = *self.unsettled.get(&position).expect("what is settled is not sent again");
         let sent = self.rig.session.send_again(resend, &delivery(qos), &mut self.rig.out);
@@ -254,7 +255,7 @@ impl SessionModel {
             _ => None,
         };
         let is_pubrec = matches!(&packet, Packet::PubRec(ack) if !ack.reason.is_error());
-        match self.rig.session.handle(packet, &mut self.rig.out) {
+        match self.rig.session.handle_packet(packet, &mut self.rig.out) {
             Ok(SessionStep::Publish { incoming, token: Some(token) }) => {
                 let id = heard.unwrap();
                 let qos = incoming.qos;

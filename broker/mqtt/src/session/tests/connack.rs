@@ -110,10 +110,10 @@ fn connack_includes_client_specific_properties() {
 fn oversized_connack_is_not_written() {
     for (packet_bytes_max, is_accepted) in [(1, false), (4, false), (5, true)] {
         let mut rig = Rig::connected_with(Version::V5, |terms| terms.packet_bytes_max = packet_bytes_max);
-        assert_eq!(rig.session.version().is_some(), is_accepted, "{packet_bytes_max}");
+        assert_eq!(rig.session.inspect().version().is_some(), is_accepted, "{packet_bytes_max}");
         assert_eq!(rig.session.credit() > 0, is_accepted);
         rig.reconnect();
-        assert!(rig.session.version().is_some(), "the next connection is another matter");
+        assert!(rig.session.inspect().version().is_some(), "the next connection is another matter");
     }
 }
 

@@ -110,7 +110,7 @@ fn auth_method_must_match_connect() {
     rig.session.continue_authentication(SUCCESS, None, &mut rig.out);
     assert!(rig.out.is_empty());
     let mut rig = rig_with(&[Property::AuthenticationMethod("M")], ServerOptions::default());
-    assert_eq!(rig.session.authentication_method(), Some("M"));
+    assert_eq!(rig.session.inspect().authentication_method(), Some("M"));
     assert_eq!(authenticate(&mut rig, "M"), Ok(()));
     assert_eq!(authenticate(&mut rig, "m").unwrap_err().reason, ReasonCode::BAD_AUTHENTICATION_METHOD);
     rig.session.continue_authentication(ReasonCode::CONTINUE_AUTHENTICATION, Some(b"data"), &mut rig.out);
@@ -123,7 +123,7 @@ fn auth_method_must_match_connect() {
         ref other => panic!("{other:?}"),
     }
     rig.reconnect();
-    assert_eq!(rig.session.authentication_method(), None, "it belonged to the connection");
+    assert_eq!(rig.session.inspect().authentication_method(), None, "it belonged to the connection");
 }
 
 /// [MQTT-3.12.4-1]

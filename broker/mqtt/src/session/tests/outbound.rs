@@ -6,7 +6,7 @@ use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, delivery, publish_id
 use crate::{
     ReasonCode, Version,
     codec::packet::{Packet, QoS},
-    session::{Delivery, Sent, ServerOptions, SessionStep},
+    session::{Delivery, Sent, ServerOptions, SessionStep, WriteOrder},
 };
 
 const REFUSED: ReasonCode = ReasonCode::UNSPECIFIED_ERROR;
@@ -27,9 +27,9 @@ fn detached_session_sends_nothing() {
     assert_eq!(rig.session.credit(), 0);
     assert_eq!(rig.send(QoS::AtLeastOnce, 0), Sent::Offline);
     assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), Sent::Offline);
-    assert_eq!(rig.session.next_resend(), None);
+    assert_eq!(rig.session.poll_resend(), None);
     assert!(rig.out.is_empty() && rig.session.is_idle());
-    assert_eq!((rig.session.version(), rig.session.shared_frame_version(1)), (None, None));
+    assert_eq!((rig.session.inspect().version(), rig.session.shared_frame_version(1)), (None, None));
 }
 
 /// [MQTT-3.3.1-2], [MQTT-2.2.1-2]
@@ -178,7 +178,11 @@ fn message_above_protocol_maximum_is_too_large() {
         for packet_bytes_max in [u32::MAX, u32::MAX - 1] {
             let mut rig = Rig::connected_with(version, |terms| terms.packet_bytes_max = packet_bytes_max);
             let delivery = Delivery { payload: &payload, ..delivery(QoS::AtLeastOnce) };
-            assert_eq!(rig.session.send(&delivery, Position(0), &mut rig.out), Sent::TooLarge, "{version:?}");
+            assert_eq!(
+                rig.session.send(&delivery, Position(0), WriteOrder::Immediate, &mut rig.out),
+                Sent::TooLarge,
+                "{version:?}"
+            );
             assert!(rig.out.is_empty() && rig.session.is_idle());
         }
     }
@@ -207,7 +211,7 @@ fn delivery_is_encoded_with_all_fields() {
         ..delivery(QoS::AtLeastOnce)
     };
     let mut rig = Rig::connected(Version::V5);
-    rig.session.send(&delivery, Position(0), &mut rig.out);
+    rig.session.send(&delivery, Position(0), WriteOrder::Immediate, &mut rig.out);
     match &super::rig::packets(&rig.out, Version::V5)[..] {
         [Packet::Publish(publish)] => {
             assert!(publish.retain && !publish.dup);

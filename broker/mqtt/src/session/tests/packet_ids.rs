@@ -8,7 +8,7 @@ use super::rig::{Rig, SUCCESS, ServerPacket, ack, connect, delivery, publish_ids
 use crate::{
     Version,
     codec::packet::{Packet, QoS},
-    session::{Delivery, Sent, ServerOptions, SessionStep},
+    session::{Delivery, Sent, ServerOptions, SessionStep, WriteOrder},
 };
 
 /// A connection without limits, with its in-flight messages by packet identifier.
@@ -124,7 +124,10 @@ fn oversized_messages_do_not_consume_packet_ids() {
         let id = flights.send(QoS::AtLeastOnce);
         flights.ack(id);
         for _ in 0..65_533 {
-            assert_eq!(flights.rig.session.send(&large, Position(0), &mut flights.rig.out), Sent::TooLarge);
+            assert_eq!(
+                flights.rig.session.send(&large, Position(0), WriteOrder::Immediate, &mut flights.rig.out),
+                Sent::TooLarge
+            );
         }
     }
     assert_eq!(flights.rig.session.credit(), 1);
@@ -134,7 +137,7 @@ fn oversized_messages_do_not_consume_packet_ids() {
 fn choose_packet_id_wraps_and_skips_used_and_reserved() {
     let mut flights = Flights::new(10);
     let send = |flights: &mut Flights| {
-        let has_one = flights.rig.session.choose_packet_id(65_532..=65_535, |id| id.get() == 65_534);
+        let has_one = flights.rig.session.replication().choose_packet_id(65_532..=65_535, |id| id.get() == 65_534);
         has_one.then(|| flights.send(QoS::AtLeastOnce))
     };
     assert_eq!([(); 4].map(|()| send(&mut flights)), [Some(65_533), Some(65_535), Some(65_532), None]);

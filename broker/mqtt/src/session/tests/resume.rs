@@ -14,7 +14,7 @@ const MIXED: [QoS; 4] = [QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::ExactlyOnce, Q
 /// Sends all pending retransmissions, each with the QoS for its position in [`MIXED`].
 fn retransmit_mixed(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
     let mut sent = Vec::new();
-    while let Some(resend) = rig.session.next_resend() {
+    while let Some(resend) = rig.session.poll_resend() {
         let position = resend.position.0;
         let qos = MIXED[usize::try_from(position).unwrap()];
         assert_eq!(rig.session.send_again(resend, &delivery(qos), &mut rig.out), Sent::Written);
@@ -130,7 +130,7 @@ fn late_pubrec_cancels_retransmission() {
         rig.handle(Packet::PubRec(ack(1, SUCCESS))).unwrap();
         rig.handle(Packet::PubComp(ack(1, SUCCESS))).unwrap();
         rig.said();
-        assert_eq!(rig.session.next_resend(), None, "PUBLISH after PUBREL");
+        assert_eq!(rig.session.poll_resend(), None, "PUBLISH after PUBREL");
         assert_eq!(rig.session.in_flight(), 1);
         assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)], "PUBCOMP is still due");
     }
@@ -154,7 +154,7 @@ fn oversized_retransmission_ends_exchange() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.accept(&connect(Version::V5), |terms| terms.packet_bytes_max = 10);
-    let resend = rig.session.next_resend().unwrap();
+    let resend = rig.session.poll_resend().unwrap();
     assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), Sent::TooLarge);
     assert!(rig.out.is_empty() && rig.session.is_idle() && rig.session.credit() > 0);
 }
@@ -165,7 +165,7 @@ fn give_up_ends_exchange_without_using_credit() {
     rig.send(QoS::AtLeastOnce, 0);
     rig.send(QoS::AtLeastOnce, 1);
     rig.reconnect_with_window(1);
-    let resend = rig.session.next_resend().unwrap();
+    let resend = rig.session.poll_resend().unwrap();
     rig.session.give_up(resend);
     assert_eq!(rig.send_again(QoS::AtLeastOnce), [1], "it has taken no place");
     assert_eq!(rig.session.in_flight(), 1);
@@ -177,7 +177,7 @@ fn unwritten_retransmission_is_retried_on_reconnect() {
     let mut rig = Rig::connected(Version::V5);
     rig.send(QoS::AtLeastOnce, 0);
     rig.reconnect();
-    let resend = rig.session.next_resend().unwrap();
+    let resend = rig.session.poll_resend().unwrap();
     rig.session.detach();
     assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), Sent::Offline);
     rig.reconnect();
@@ -195,7 +195,7 @@ fn clean_start_retransmits_nothing() {
     rig.session.clear();
     assert!(rig.session.is_idle());
     assert_eq!(rig.reconnect(), []);
-    assert_eq!(rig.session.next_resend(), None);
+    assert_eq!(rig.session.poll_resend(), None);
     rig.send(QoS::AtLeastOnce, 2);
     assert_eq!(publish_ids(&rig.said()), [(3, false)]);
 }

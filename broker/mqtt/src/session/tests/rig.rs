@@ -12,7 +12,9 @@ use crate::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, SessionStep, Terms},
+    session::{
+        ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, SessionStep, Terms, WriteOrder,
+    },
 };
 
 pub(super) const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
@@ -200,7 +202,7 @@ impl Rig {
     }
 
     pub(super) fn handle<'a>(&mut self, packet: Packet<'a>) -> Result<SessionStep<'a>, Violation> {
-        self.session.handle(packet, &mut self.out)
+        self.session.handle_packet(packet, &mut self.out)
     }
 
     /// Handles a publish that must be routed, and returns its token.
@@ -221,13 +223,13 @@ impl Rig {
 
     /// Sends a new message at queue position `position`, if the connection allows it.
     pub(super) fn send(&mut self, qos: QoS, position: u64) -> Sent {
-        self.session.send(&delivery(qos), Position(position), &mut self.out)
+        self.session.send(&delivery(qos), Position(position), WriteOrder::Immediate, &mut self.out)
     }
 
     /// Sends all pending retransmissions and returns their positions.
     pub(super) fn send_again(&mut self, qos: QoS) -> Vec<u64> {
         let mut positions = Vec::new();
-        while let Some(resend) = self.session.next_resend() {
+        while let Some(resend) = self.session.poll_resend() {
             assert_eq!(self.session.send_again(resend, &delivery(qos), &mut self.out), Sent::Written);
             positions.push(resend.position.0);
         }

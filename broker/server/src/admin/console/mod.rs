@@ -730,14 +730,15 @@ fn peek(
     from: u64,
     limit: usize,
 ) -> (Vec<SessionMessage>, Vec<LoadRequest>, Option<u64>) {
-    let sent = state.active.queue.leased().map(|(position, _)| position).filter(|position| position.0 >= from);
+    let sent =
+        state.active.queue.inspect().leased().map(|(position, _)| position).filter(|position| position.0 >= from);
     let mut positions: Box<dyn Iterator<Item = Position>> =
-        if is_sent { Box::new(sent) } else { Box::new(state.active.queue.ready_from(Position(from))) };
+        if is_sent { Box::new(sent) } else { Box::new(state.active.queue.inspect().ready_from(Position(from))) };
     let mut page = Vec::new();
     let mut wants = Vec::new();
     let mut bytes = 0;
     for Position(position) in positions.by_ref().take(LOOKS_MAX) {
-        let cost = match state.active.queue.peek(Position(position)) {
+        let cost = match state.active.queue.inspect().peek(Position(position)) {
             None => continue,
             Some(Left::Stub(stub)) => stub.cost,
             Some(Left::Item(item)) => {

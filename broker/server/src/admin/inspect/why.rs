@@ -710,7 +710,7 @@ impl ClientDiagnosis<'_> {
         let is_full = state.active.queue.is_full();
         let unread = state.attachment.is_blocked().then(|| state.backlog());
         let oldest_ms = state.active.oldest_ms(self.now_ms);
-        let packet_bytes_max = state.active.machine.packet_bytes_max().unwrap_or(0);
+        let packet_bytes_max = state.active.machine.inspect().packet_bytes_max().unwrap_or(0);
         drop(state);
         let has_dropped =
             |reason: Reason| self.own().any(|entry| self.is_recent(entry) && entry.incident.reason == reason.name());

@@ -88,13 +88,17 @@ impl ActiveSession {
         if self.queue.is_empty() {
             self.ages = None;
         } else {
-            self.ages.get_or_insert_default().mark(now_ms, self.queue.floor().0, self.queue.next_position().0);
+            self.ages.get_or_insert_default().mark(
+                now_ms,
+                self.queue.inspect().floor().0,
+                self.queue.next_position().0,
+            );
         }
     }
 
     /// Returns a lower bound for the age of the oldest message, in milliseconds.
     pub(crate) fn oldest_ms(&self, now_ms: u64) -> Option<u64> {
-        self.ages.as_ref()?.age_ms(now_ms, self.queue.floor().0)
+        self.ages.as_ref()?.age_ms(now_ms, self.queue.inspect().floor().0)
     }
 
     /// Returns true if there may be messages to send.
@@ -104,7 +108,7 @@ impl ActiveSession {
 
     /// Returns the stub for a message whose content is only in the store.
     pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
-        match self.queue.peek(position)? {
+        match self.queue.inspect().peek(position)? {
             Left::Stub(stub) => Some(stub),
             Left::Item(item) if item.message.is_some() => None,
             Left::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
@@ -116,12 +120,12 @@ impl ActiveSession {
     pub(super) fn memory(&self) -> usize {
         // Normal-sized buffers are pooled between connections, so only their content is charged here.
         let outbox = if self.outbox.capacity() > KEPT_BYTES_MAX { self.outbox.capacity() } else { self.outbox.len() };
-        self.queue.memory() + outbox
+        self.queue.inspect().memory() + outbox
     }
 
     /// Returns true if hibernating would not lose any message, exchange or response.
     pub(super) fn is_empty(&self) -> bool {
-        let has_messages = !self.queue.is_blank() || !self.replays.is_empty() || !self.machine.is_idle();
+        let has_messages = !self.queue.inspect().is_blank() || !self.replays.is_empty() || !self.machine.is_idle();
         // A bridge's inlet has these despite having no connection.
         let has_answers = self.marks.is_some() || !self.outbox.is_empty();
         !has_messages && !has_answers
@@ -167,7 +171,7 @@ impl ActiveSlot {
         let ActiveForm::Hibernated { bounds, next_position, machine, replica } = &mut self.0 else { return None };
         let replica = replica.take();
         let mut queue = Backlog::new(Arc::clone(bounds));
-        queue.skip_to(*next_position);
+        queue.storage().skip_to(*next_position);
         self.0 = ActiveForm::Active(Box::new(ActiveSession::new(take(machine).into(), queue)));
         replica
     }

@@ -5,7 +5,11 @@
 use std::{sync::Arc, task::Context};
 
 use primer::{Start, internal::cluster::Confirmation};
-use primer_core::{address::DeliveryForm, backlog::Backlog, queue::Verdict};
+use primer_core::{
+    address::DeliveryForm,
+    backlog::{Backlog, MatchedMessages},
+    queue::Verdict,
+};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
 use super::{durable::DurableSession, filters};
@@ -144,7 +148,7 @@ impl ConsumerSet {
     /// Leaves all queues, and releases their messages in the session's `queue` to other consumers.
     pub(super) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: DisconnectCause) {
         self.subscriptions.iter_mut().for_each(SubscriptionFeed::close);
-        let (sent, unsent) = queue.remove_matching(|item| item.lease.is_some());
+        let MatchedMessages { leased: sent, ready: unsent } = queue.remove_matching(|item| item.lease.is_some());
         // The sent messages are older, and must be redelivered first.
         std::mem::take(&mut self.leases).close(sent.into_iter().filter_map(|item| Some(*item.lease?)), leaving);
         for lease in unsent.into_iter().filter_map(|item| item.lease) {

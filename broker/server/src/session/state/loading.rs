@@ -42,7 +42,7 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
     let messages_max = messages_max.clamp(1, LOAD_MESSAGES_MAX);
     let mut wanted: Vec<Wanted> = Vec::new();
     if state.active.machine.has_resends() {
-        let leased = state.active.queue.leased().filter(|(_, item)| item.message.is_none());
+        let leased = state.active.queue.inspect().leased().filter(|(_, item)| item.message.is_none());
         let place = |(position, item): (Position, &Queued)| match item.at {
             // A message in flight does not expire.
             Location::At { sequence, len } => {
@@ -78,27 +78,27 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
 /// Returns the messages to load, if the client's next one is not in memory.
 fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> Vec<Stub> {
     let Some(replica) = &mut state.replica else {
-        return state.active.queue.to_load().take(messages_max).collect();
+        return state.active.queue.storage().next_to_load().take(messages_max).collect();
     };
     let next = replica.next_to_send(&state.active.queue, plane.clock.now_ms());
     // The next positions are only a guess at the send order. Loaded messages that are still waiting must not pile up,
     // or use the memory needed to fetch older ones.
     let is_in_the_way = next.is_none() && state.memory.is_exhausted(&plane.budget);
-    if is_in_the_way || next.is_some() && state.active.queue.ready_bytes() > 4 * LOAD_BYTES_MAX {
-        state.active.queue.page_out();
+    if is_in_the_way || next.is_some() && state.active.queue.inspect().ready_bytes() > 4 * LOAD_BYTES_MAX {
+        state.active.queue.memory_mut().page_out();
     }
     let Some(next) = next else { return Vec::new() };
     let stub = |position| state.active.stub_at(position);
-    state.active.queue.ready_from(next).take(messages_max).filter_map(stub).collect()
+    state.active.queue.inspect().ready_from(next).take(messages_max).filter_map(stub).collect()
 }
 
 /// Drops the queued messages whose records the store has lost.
 pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
     for position in lost.numbers().map(Position) {
-        if let Some(Left::Stub(_)) = state.active.queue.peek(position) {
+        if let Some(Left::Stub(_)) = state.active.queue.inspect().peek(position) {
             state.lose(&hub.plane, &hub.replication, position);
-            let was_there = state.active.queue.lose(position);
+            let was_there = state.active.queue.storage().handle_load_failure(position);
             count_damaged(state, was_there);
         }
     }
@@ -119,9 +119,9 @@ fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: V
             state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have a sound copy
         }
         match (wanted, item) {
-            (Wanted::Ready(stub), Some(item)) => state.active.queue.fill(stub.position, item),
+            (Wanted::Ready(stub), Some(item)) => state.active.queue.storage().handle_loaded(stub.position, item),
             (Wanted::Ready(stub), None) => {
-                let was_there = state.active.queue.lose(stub.position);
+                let was_there = state.active.queue.storage().handle_load_failure(stub.position);
                 count_damaged(state, was_there);
             }
             (Wanted::Leased(Stub { position, .. }), Some(item)) => {

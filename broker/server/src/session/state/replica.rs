@@ -155,7 +155,7 @@ impl ReplicaState {
 
     /// Returns the next queued message that the replica allows to be sent.
     pub(crate) fn next_to_send(&mut self, queue: &Backlog<Queued>, now_ms: u64) -> Option<Position> {
-        let first_from = |from| queue.ready_from(Position(from)).next().map(|position| position.0);
+        let first_from = |from| queue.inspect().ready_from(Position(from)).next().map(|position| position.0);
         self.messages.next_to_send(now_ms, first_from).map(Position)
     }
 
@@ -177,7 +177,7 @@ impl ReplicaState {
         let is_resumed =
             |id: PacketId| self.exchanges.resumed().any(|publish| publish.packet_id == u32::from(id.get()));
         qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0
-            || machine.choose_packet_id(replication.packet_ids(), is_resumed)
+            || machine.replication().choose_packet_id(replication.packet_ids(), is_resumed)
     }
 
     /// Adds the changed sets of completed messages to the pending store changes. Unless `must_write` is set, they

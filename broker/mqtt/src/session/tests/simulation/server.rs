@@ -18,7 +18,7 @@ use crate::{
         packet::{Connect, Packet, QoS},
     },
     session::{
-        ConnAckOptions, Delivery, PublishToken, Sent, Session, SessionStep, Terms,
+        ConnAckOptions, Delivery, PublishToken, Sent, Session, SessionStep, Terms, WriteOrder,
         tests::rig::{committed, delivery},
     },
 };
@@ -78,8 +78,13 @@ impl Server {
         self.session.accept(opening, &terms, &plan.options, ConnAckOptions::default(), &mut self.fresh);
         for number in 1..65_520 {
             let id = crate::session::tests::rig::ack(number, ReasonCode::SUCCESS);
-            self.session.send(&delivery(QoS::AtLeastOnce), primer_core::backlog::Position(0), &mut self.fresh);
-            self.session.handle(Packet::PubAck(id), &mut self.fresh).unwrap();
+            self.session.send(
+                &delivery(QoS::AtLeastOnce),
+                primer_core::backlog::Position(0),
+                WriteOrder::Immediate,
+                &mut self.fresh,
+            );
+            self.session.handle_packet(Packet::PubAck(id), &mut self.fresh).unwrap();
             self.fresh.clear();
         }
         self.session.detach();
@@ -115,7 +120,7 @@ impl Server {
     pub(super) fn pump(&mut self, limit: usize, ledger: &mut Ledger) {
         for _ in 0..limit {
             self.show(ledger);
-            if let Some(resend) = self.session.next_resend() {
+            if let Some(resend) = self.session.poll_resend() {
                 let item = self.queue.get(resend.position).expect("a message in flight stays in its queue");
                 let number = item.number;
                 let payload = payload_of(item.number);
@@ -133,7 +138,7 @@ impl Server {
                 let delivery = Delivery { topic: &topic, payload: &payload, ..delivery(item.qos) };
                 let sent = match item.qos {
                     QoS::AtMostOnce => self.session.send_at_most_once(&delivery, &mut self.fresh),
-                    _ => self.session.send(&delivery, position, &mut self.fresh),
+                    _ => self.session.send(&delivery, position, WriteOrder::Immediate, &mut self.fresh),
                 };
                 if sent == Sent::TooLarge {
                     ledger.leave_out(number);
@@ -177,7 +182,7 @@ impl Server {
             Packet::Publish(publish) => publish.packet_id.map(|id| (id.get(), publish.qos)),
             _ => None,
         };
-        match self.session.handle(packet, &mut self.fresh) {
+        match self.session.handle_packet(packet, &mut self.fresh) {
             Ok(SessionStep::Nothing | SessionStep::Credit) => {}
             Ok(SessionStep::Delivered { position, .. }) => {
                 self.queue.ack(position);
@@ -258,7 +263,7 @@ impl Server {
 
     fn forget(&mut self, ledger: &mut Ledger) {
         self.session.clear();
-        self.queue.drain().for_each(drop);
+        self.queue.drain();
         ledger.record_session_deleted();
     }
 }
