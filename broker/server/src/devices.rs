@@ -68,7 +68,7 @@ impl DeviceHost {
             || node.backend().has_bound_logs()
             || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
             || hub.outlets.is_any() && hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
-            || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
+            || node.cluster().is_some_and(|cluster| cluster.routes().has_subscribers(topic))
     }
 
     /// Returns true if the password file or ACL file contains this user.

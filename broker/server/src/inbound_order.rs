@@ -371,12 +371,12 @@ impl InboundOrder {
 
 /// Returns true while a member is unreachable, and for a minute afterward.
 pub(crate) fn is_disrupted(node: &Node) -> bool {
-    node.cluster().is_some_and(|cluster| !cluster.is_whole())
+    node.cluster().is_some_and(|cluster| !cluster.rows().is_whole())
 }
 
 /// Returns true if a broker is unreachable, or a reconnected node has not yet sent everything that this one missed.
 fn is_cut_off(node: &Node) -> bool {
-    node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers() || cluster.has_backlog())
+    node.cluster().is_some_and(|cluster| cluster.membership().lacks_brokers() || cluster.rows().has_backlog())
 }
 
 /// Returns the streams on which more than one node has received messages during the current disruption.

@@ -341,8 +341,11 @@ impl RecoveredData {
         replicas::replicate(plane, state, note, done, |position| messages.message_ids.get(position));
         let Some(replica) = &mut state.replica else { return };
         let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
-        replica.messages.restore_gaps(MessageIdSet::from(&gaps));
-        replica.messages.restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
+        replica.messages.storage().restore_gaps(MessageIdSet::from(&gaps));
+        replica
+            .messages
+            .storage()
+            .restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk restored from an older image doesn't know which packet identifiers the client holds from this node.
         state.active.machine.replication().set_last_packet_id(primer::internal::system::random() as u16);
         let absent_ms = plane.clock.steady_time().ms_since(gone_at);

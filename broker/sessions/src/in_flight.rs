@@ -183,13 +183,14 @@ impl ExchangeReplica {
     /// Removes the resumed publishes whose messages are done. The host has already [taken](Self::take_done) the QoS 2
     /// ones.
     pub fn forget_done(&mut self, messages: &SessionReplica) {
-        self.resumed.retain(|message_id, _| !messages.is_done(*message_id));
+        self.resumed.retain(|message_id, _| !messages.inspect().is_done(*message_id));
     }
 
     /// Returns the packet identifiers that are owed a PUBREL, because another node has just finished their messages.
     pub fn take_done(&mut self, messages: &SessionReplica) -> Vec<u32> {
-        let done =
-            self.resumed.extract_if(.., |message_id, publish| publish.is_exactly_once && messages.is_done(*message_id));
+        let done = self
+            .resumed
+            .extract_if(.., |message_id, publish| publish.is_exactly_once && messages.inspect().is_done(*message_id));
         done.map(|(_, publish)| publish.packet_id).collect()
     }
 

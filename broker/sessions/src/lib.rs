@@ -19,13 +19,16 @@ pub mod claim;
 mod gaps;
 mod held_messages;
 pub mod in_flight;
+mod inspect_view;
 mod limits;
 pub mod ownership;
 pub mod packet_ids;
 pub mod pending_work;
 mod report;
 mod send_order;
+mod sending_view;
 pub mod stop_checks;
+mod storage_view;
 pub mod take_over;
 pub mod wills;
 pub mod wire;
@@ -48,10 +51,13 @@ use self::{
     send_order::SendOrder,
 };
 pub use self::{
+    inspect_view::SessionReplicaView,
     report::{Report, ReportPurpose},
     send_order::in_sending_order,
+    sending_view::SendingView,
+    storage_view::SessionStorageView,
 };
-use crate::limits::{DONE_RUNS_MAX, HELD_BACK_BYTES, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX};
+use crate::limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX};
 
 /// How a message reaches a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,7 +113,38 @@ pub struct ReplicaStub {
     past: Option<Box<StubHistory>>,
 }
 
-/// What one node knows about one session's messages.
+/// What one node knows about one session's messages. It performs no I/O and has no clock. The host stores the messages,
+/// and identifies them by their positions in its queue.
+///
+/// At startup, the host [inserts](Self::insert) its stored messages, and then restores the rest through
+/// [`storage`](Self::storage). It reports these inputs as they occur:
+///
+/// - **The view or the session's leader changes:** [`place`](Self::place).
+/// - **A message is published here:** [`address`](Self::address) it, and send it to the holders. If this node is one of
+///   them and rejects the message, call [`handle_own_refusal`](Self::handle_own_refusal). A message that no publisher
+///   waits for only needs [`next_message_id`](Self::next_message_id), [`insert`](Self::insert) and an
+///   [`offer`](Self::offer).
+/// - **A message reaches this holder:** [`check_placement`](Self::check_placement) if it is new, then
+///   [`replace_spare`](Self::replace_spare), [`take_in`](Self::take_in), and [`insert`](Self::insert) if it is stored.
+///   [`admission`] describes the protocol.
+/// - **A message leaves the queue:** [`finish`](Self::finish) if all nodes must drop it, [`lose`](Self::lose) if it
+///   must be fetched again, or [`remove`](Self::remove) if it was rejected. [`handle_drop`](Self::handle_drop) chooses
+///   among these for a message that the queue itself dropped.
+/// - **A report arrives:** [`handle_report`](Self::handle_report), and remove the returned messages. Respond to a fetch
+///   with the messages from [`find`](Self::find), followed by a [`report`](Self::report).
+/// - **The client connects here:** [`catch_up`](Self::catch_up). Serving the client while the replica [has pending
+///   requests](SessionReplicaView::has_pending_requests) causes duplicates.
+///
+/// After each report, and every few milliseconds until the replica [is idle](Self::is_idle), the host collects the
+/// outputs:
+///
+/// 1. Call [`set_fetch_mode`](Self::set_fetch_mode) and [`poll`](Self::poll), and send the returned reports.
+/// 2. Persist the changes from [`storage`](Self::storage).
+/// 3. Resume [`sending`](Self::sending) to the client, if messages were [held back](SessionReplicaView::held_back) or a
+///    catch-up has ended.
+///
+/// A replica without messages can be shrunk with [`hibernate`](Self::hibernate) or [`take_stub`](Self::take_stub).
+/// Queries that are not part of these steps are in [`inspect`](Self::inspect).
 #[derive(Debug)]
 pub struct SessionReplica {
     /// The last message ID that this replica assigned.
@@ -242,7 +279,7 @@ impl SessionReplica {
 
     /// Returns the position for a message, or `None` if it is already held or done. `end` is the position just past the
     /// host's queue. The host then calls [`insert`](Self::insert), unless it rejects the message.
-    pub fn admit(&mut self, now_ms: u64, message_id: MessageId, path: DeliveryPath, end: u64) -> Option<u64> {
+    fn admit(&mut self, now_ms: u64, message_id: MessageId, path: DeliveryPath, end: u64) -> Option<u64> {
         if self.seen.contains(message_id) {
             return None;
         }
@@ -431,14 +468,6 @@ impl SessionReplica {
         reports
     }
 
-    /// Returns the done messages of each writer that has changed since the last call, for the host to persist.
-    pub fn take_unstored(&mut self) -> Vec<(u64, MessageIdSet)> {
-        std::mem::take(&mut self.unstored)
-            .into_iter()
-            .map(|writer| (writer, self.done.writer_subset(writer, RUNS_PER_WRITER_MAX)))
-            .collect()
-    }
-
     /// Returns the full state as a report.
     #[must_use]
     pub fn report(&self, purpose: ReportPurpose) -> Report {
@@ -446,44 +475,15 @@ impl SessionReplica {
         Report { purpose, done: self.done.clone(), held: self.held.message_ids().clone(), missing }
     }
 
-    /// Returns the position and ID of each held message, in queue order.
-    pub fn messages(&self) -> impl Iterator<Item = (u64, MessageId)> {
-        self.held.iter()
-    }
-
-    /// Returns the number of held messages.
-    #[must_use]
-    pub const fn held_count(&self) -> usize {
-        self.held.len()
-    }
-
-    /// Estimates the memory that grows with the number of messages, in bytes.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        self.held.heap_bytes() + self.held_back() * HELD_BACK_BYTES
-    }
-
     /// Returns the held messages among `message_ids`, in queue order.
     pub fn find(&self, message_ids: &MessageIdSet) -> impl Iterator<Item = (u64, MessageId)> {
         self.held.find(message_ids)
-    }
-
-    /// Returns the ID of a held message.
-    #[must_use]
-    pub fn message_id_at(&self, position: u64) -> Option<MessageId> {
-        self.held.get(position)
     }
 
     /// Returns true if a message is held or done.
     #[must_use]
     pub fn has_seen(&self, message_id: MessageId) -> bool {
         self.seen.contains(message_id)
-    }
-
-    /// Returns true if a message is known to be done.
-    #[must_use]
-    pub fn is_done(&self, message_id: MessageId) -> bool {
-        self.done.contains(message_id)
     }
 
     /// Returns the nodes that receive new messages. [One of them](View::first_holder) decides whether to accept each
@@ -499,30 +499,10 @@ impl SessionReplica {
         self.placement
     }
 
-    /// Returns true while older messages may still arrive and new messages are being parked.
-    #[must_use]
-    pub const fn is_catching_up(&self) -> bool {
-        self.catch_up.is_some()
-    }
-
-    /// Returns true until all nodes have reported which messages are done. A client that is served before then receives
-    /// duplicates.
-    #[must_use]
-    pub fn has_pending_requests(&self) -> bool {
-        self.catch_up.as_ref().is_some_and(|catch_up| catch_up.has_pending_requests())
-    }
-
-    /// Returns true if neither this node nor a holder is known to be missing a message that a reachable node has. A
-    /// backlog that is waiting out the grace period only counts on the node that offers it.
-    #[must_use]
-    pub fn is_in_step(&self) -> bool {
-        self.catch_up.as_ref().is_none_or(|catch_up| catch_up.is_suspended()) && self.offer_at_ms.is_none()
-    }
-
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+        self.inspect().is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
     }
 
     /// Records a message's arrival, and returns the highest number previously received from its writer.
@@ -717,7 +697,7 @@ impl SessionReplica {
     /// spare copy stays where it is and stops waiting.
     pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
         let Arrival { message_id, path, .. } = arrival;
-        let is_fetched = path == DeliveryPath::Repaired && self.is_catching_up();
+        let is_fetched = path == DeliveryPath::Repaired && self.inspect().is_catching_up();
         let is_twin = is_fetched && self.order.take_spare(message_id);
         if !is_twin || !has_room {
             return None;
@@ -730,7 +710,8 @@ impl SessionReplica {
     }
 
     /// Decides what a holder does with a message. `room` indicates whether the message fits without dropping another
-    /// one. `end` is the position just past the host's queue.
+    /// one. `end` is the position just past the host's queue. If the host stores the message, it must then call
+    /// [`insert`](Self::insert).
     pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> IntakeAction {
         let Arrival { message_id, path, .. } = arrival;
         if self.has_seen(message_id) {
@@ -745,133 +726,36 @@ impl SessionReplica {
         }
         // The overflow policy must not drop or reject messages for a client that is waiting for them.
         let overflows = matches!(room, Err(Refused::QueueFull | Refused::MemoryFull));
-        if overflows && self.held_back() > 0 {
-            self.stop_waiting();
+        if overflows && self.inspect().held_back() > 0 {
+            self.sending().stop_waiting();
         }
         let position = self.admit(now_ms, message_id, path, end).expect("the message is neither held nor done");
         if arrival.decides() { IntakeAction::ByPolicy(position) } else { IntakeAction::Keep(position) }
     }
 }
 
-/// Sending messages to the client. See `send_order` and `gaps` for the rules.
+/// Views.
 impl SessionReplica {
-    /// Returns the position of the next message to send to the client, or `None` if all must wait. Starts a search for
-    /// any missing messages that are blocking delivery.
-    ///
-    /// `first_from` returns the first unsent message in the host's queue at or after a position. The host calls
-    /// [`handle_sent`](Self::handle_sent) for the returned message. It tries again after each [`poll`](Self::poll)
-    /// while the replica [holds messages back](Self::held_back), and polls if the replica [may
-    /// unblock](Self::may_unblock).
-    pub fn next_to_send(&mut self, now_ms: u64, first_from: impl Fn(u64) -> Option<u64>) -> Option<u64> {
-        let with_message_id = |from| first_from(from).map(|position| (position, self.held.get(position)));
-        let next = self.order.next(self.catch_up.is_some(), with_message_id, |message_id| {
-            // This runs for every fetched message, so it must not visit all the gaps in a long backlog.
-            if let Some(catch_up) = &self.catch_up
-                && self.gaps.first_before(message_id, &self.seen).is_some_and(|first| catch_up.will_fetch(first))
-            {
-                return true;
-            }
-            let missing = self.gaps.before(message_id, &self.seen);
-            let mut unsearched = self.gaps.searchable(&missing);
-            if let Some(catch_up) = &self.catch_up {
-                unsearched = unsearched.without(catch_up.gaps());
-            }
-            if !unsearched.is_empty() {
-                // A single search resolves all of the writer's gaps, of which a long backlog may have thousands.
-                let newest =
-                    self.held.message_ids().run_up_to(message_id.with(u64::MAX)).map_or(message_id, |(first, _)| first);
-                let all = self.gaps.before(newest, &self.seen);
-                self.catch_up.get_or_insert_default().add_gaps(now_ms, &self.gaps.searchable(&all));
-            }
-            !missing.is_empty()
-        });
-        if let Some(catch_up) = &mut self.catch_up {
-            catch_up.has_client_waited |= self.order.held_back_len() > 0;
-        }
-        next
+    /// Chooses the next message for the client, and tracks what has been sent.
+    pub const fn sending(&mut self) -> SendingView<'_> {
+        SendingView { replica: self }
     }
 
-    /// Releases the messages that are waiting for older ones, at the expense of ordering.
-    pub fn stop_waiting(&mut self) {
-        let searched = self.catch_up.as_ref().map(|catch_up| catch_up.gaps().clone());
-        self.gaps.give_up_all(&searched.unwrap_or_default());
-        self.order.end_parking();
+    /// Collects and restores the state that the host persists.
+    pub const fn storage(&mut self) -> SessionStorageView<'_> {
+        SessionStorageView { replica: self }
     }
 
-    /// Records that a message has been sent to the client.
-    pub fn handle_sent(&mut self, position: u64) {
-        if let Some(message_id) = self.held.get(position) {
-            self.order.remove(message_id);
-        }
-    }
-
-    /// Records that all held messages must be resent.
-    pub fn handle_all_unsent(&mut self) {
-        self.order.take_back(self.held.message_ids());
-    }
-
-    /// Records that the client has disconnected and is no longer waiting for messages.
-    pub fn handle_disconnect(&mut self) {
-        self.order.rewind();
-    }
-
-    /// Returns the number of messages that had to wait their turn and are still unsent.
+    /// Looks up messages and the progress of replication.
     #[must_use]
-    pub fn held_back(&self) -> usize {
-        self.order.held_back_len()
-    }
-
-    /// Returns true if the client could accept a message but all messages must wait.
-    #[must_use]
-    pub const fn is_blocked(&self) -> bool {
-        self.order.is_blocked()
-    }
-
-    /// Returns true if the replica [is blocked](Self::is_blocked) and something has changed since it blocked.
-    #[must_use]
-    pub const fn may_unblock(&self) -> bool {
-        self.order.may_unblock()
-    }
-
-    /// Returns the lowest position that a later message may be given, if that is before the end of the host's queue.
-    #[must_use]
-    pub fn first_reserved(&self) -> Option<u64> {
-        self.order.first_reserved()
-    }
-
-    /// Returns the missing messages that are known to exist, if there is a change that the host must persist.
-    pub fn take_unstored_gaps(&mut self) -> Option<&MessageIdSet> {
-        self.gaps.take_unstored()
-    }
-
-    /// Restores the result of [`take_unstored_gaps`](Self::take_unstored_gaps) after a restart.
-    pub fn restore_gaps(&mut self, missing: MessageIdSet) {
-        self.gaps.restore(missing);
-    }
-
-    /// Returns the position from which messages are spare copies, if there is a change that the host must persist.
-    pub fn take_unstored_spares(&mut self) -> Option<u64> {
-        self.order.take_unstored_spares()
-    }
-
-    /// Restores the last result of [`take_unstored_spares`](Self::take_unstored_spares). Call this after restoring the
-    /// messages.
-    pub fn restore_spares(&mut self, from: u64) {
-        if from < u64::MAX {
-            self.order.restore_spares(from, self.held.iter());
-        }
+    pub const fn inspect(&self) -> SessionReplicaView<'_> {
+        SessionReplicaView { replica: self }
     }
 }
 
 /// Conversion to a [`ReplicaStub`], the compact form of a replica that holds no messages
 /// (docs/design/replication.md#stubs).
 impl SessionReplica {
-    /// Returns true if the replica knows of no messages and has nothing to do.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        self.seen.is_empty() && self.gaps.elsewhere().is_empty() && self.leftovers.is_empty() && self.is_idle()
-    }
-
     /// Moves the replica's holders into a stub and returns it. The stub does not include the done messages.
     ///
     /// # Panics

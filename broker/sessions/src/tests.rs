@@ -61,7 +61,7 @@ fn done_set_is_bounded_and_keeps_active_writer() {
     replica.handle_report(&view, OTHER, &report);
     replica.poll(0, &view);
     assert_eq!(replica.report(ReportPurpose::Offer).done.len(), DONE_RUNS_MAX as u64);
-    assert!(replica.is_done(active));
+    assert!(replica.inspect().is_done(active));
 }
 
 #[test]
@@ -82,9 +82,9 @@ fn copy_lost_after_receipt_is_offered_again() {
     let (mut leader, view) = leader(3);
     follower.lose(0, 1);
     let reports = follower.poll(0, &View { own: OTHER, ..view.clone() });
-    assert!(leader.is_in_step());
+    assert!(leader.inspect().is_in_step());
     reports.iter().for_each(|(_, report)| assert!(leader.handle_report(&view, OTHER, report).is_empty()));
-    assert!(!leader.is_in_step());
+    assert!(!leader.inspect().is_in_step());
 }
 
 /// Regression: a node with no space had searched in vain for a missed message. The search was about to end when space
@@ -100,9 +100,9 @@ fn new_message_restarts_search_for_older_ones() {
     assert_eq!(replica.admit(end_ms - 1, missed.with(3), PUBLISHED, 0), Some(PARKING_DISTANCE));
     replica.insert(PARKING_DISTANCE, missed.with(3));
     replica.poll(end_ms, &view);
-    assert!(replica.is_catching_up());
+    assert!(replica.inspect().is_catching_up());
     replica.poll(end_ms + GAP_TIMEOUT_MS, &view);
-    assert!(!replica.is_catching_up(), "the wait is bounded");
+    assert!(!replica.inspect().is_catching_up(), "the wait is bounded");
 }
 
 /// Returns the ID of a message published on `OTHER`.
@@ -116,16 +116,16 @@ fn cut_off(whole: &View) -> View {
 }
 
 fn hold(replica: &mut SessionReplica, now_ms: u64, message_id: MessageId, path: DeliveryPath) {
-    let end = replica.messages().last().map_or(0, |(position, _)| position + 1);
+    let end = replica.inspect().messages().last().map_or(0, |(position, _)| position + 1);
     let position = replica.admit(now_ms, message_id, path, end).unwrap();
     replica.insert(position, message_id);
 }
 
 /// Delivers and acknowledges every message that can be sent now, and returns their numbers.
 fn deliver(replica: &mut SessionReplica, now_ms: u64) -> Vec<u64> {
-    let mut queue: BTreeMap<u64, MessageId> = replica.messages().collect();
+    let mut queue: BTreeMap<u64, MessageId> = replica.inspect().messages().collect();
     let next = || {
-        let position = replica.next_to_send(now_ms, |from| queue.range(from..).next().map(|(at, _)| *at))?;
+        let position = replica.sending().next_to_send(now_ms, |from| queue.range(from..).next().map(|(at, _)| *at))?;
         replica.finish(position);
         queue.remove(&position).map(|message_id| message_id.number)
     };
@@ -242,7 +242,7 @@ fn declined_catch_up_keeps_positions_contiguous() {
     let (mut replica, view) = leader(0);
     replica.set_fetch_mode(FetchMode::Declined);
     replica.handle_report(&view, OTHER, &peer_report(ReportPurpose::Offer, &[1]));
-    assert!(replica.is_catching_up());
+    assert!(replica.inspect().is_catching_up());
     let message_id = replica.next_message_id();
     assert_eq!(replica.admit(0, message_id, PUBLISHED, 5), Some(5));
 }
@@ -273,7 +273,7 @@ fn new_holder_parks_messages_behind_spare_copies() {
     let spare = replica.next_message_id();
     hold(&mut replica, 0, spare, DeliveryPath::Spare);
     hold(&mut replica, 0, remote_message_id(1), PUBLISHED);
-    assert!(replica.first_reserved().is_some(), "the fetched twin of the spare copy gets a place before");
+    assert!(replica.inspect().first_reserved().is_some(), "the fetched twin of the spare copy gets a place before");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn backlog_wait_survives_restart() {
     let (mut before, whole) = replica_behind_backlog();
     let (mut replica, _) = leader(0);
     replica.insert(0, remote_message_id(6));
-    replica.restore_gaps(before.take_unstored_gaps().unwrap().clone());
+    replica.storage().restore_gaps(before.storage().take_unstored_gaps().unwrap().clone());
     assert_eq!(search(&mut replica, 0, &cut_off(&whole)), [0; 0]);
 }
 
@@ -338,7 +338,7 @@ fn repeated_report_does_not_reopen_gaps() {
     replica.handle_report(&view, OTHER, &report);
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
     replica.poll(0, &view);
-    replica.stop_waiting();
+    replica.sending().stop_waiting();
     replica.handle_report(&view, OTHER, &report);
     assert_eq!(deliver(&mut replica, 0), [2_000]);
 }
@@ -377,7 +377,7 @@ fn reachable_publisher_does_not_wait_for_its_backlog() {
 fn client_leaving_during_search_gets_messages_on_reconnect() {
     let (mut replica, view) = replica_behind_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
-    replica.handle_disconnect();
+    replica.sending().handle_disconnect();
     replica.poll(GAP_TIMEOUT_MS, &view);
     replica.poll(GAP_TIMEOUT_MS + FETCH_TIMEOUT_MS, &view);
     assert_eq!(deliver(&mut replica, 60_000), [6]);
@@ -447,7 +447,7 @@ proptest! {
             if kind % 3 == 0 {
                 deliver(&mut replica, position * 400);
             }
-            prop_assert!(replica.messages().all(|(_, message_id)| !replica.is_done(message_id)));
+            prop_assert!(replica.inspect().messages().all(|(_, message_id)| !replica.inspect().is_done(message_id)));
         }
     }
 }

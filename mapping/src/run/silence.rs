@@ -124,7 +124,7 @@ fn reachability(shared: &Shared) -> Reachability {
     let Some(cluster) = shared.node.cluster() else { return Reachability::default() };
     let membership = cluster.membership();
     // A merge counts as an outage, because this node may not have recorded the one that preceded it.
-    let is_merging = cluster.has_backlog() || membership.is_merging(shared.node.backend().clock().now_ms());
+    let is_merging = cluster.rows().has_backlog() || membership.is_merging(shared.node.backend().clock().now_ms());
     let other_brokers = membership.members().iter().skip(1).filter(|member| member.has_clients());
     // A node whose disk has failed or hangs cannot hand over the messages that it has already accepted.
     let unreachable = other_brokers

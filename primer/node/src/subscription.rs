@@ -71,7 +71,7 @@ impl Subscriptions {
         inserted.map_err(|_| wrong(TopicError::TooLong))?;
         self.all.lock().insert(key, Arc::clone(&subscriber));
         self.count.fetch_add(1, Ordering::AcqRel);
-        let confirmation = services.cluster().and_then(|cluster| cluster.subscribe(std::iter::once(filter)));
+        let confirmation = services.cluster().and_then(|cluster| cluster.routes().subscribe(std::iter::once(filter)));
         Ok(Subscription {
             all: Arc::clone(self),
             services: services.handle(services),
@@ -220,7 +220,7 @@ impl Drop for Subscription {
         all.all.lock().remove(&self.key);
         all.count.fetch_sub(1, Ordering::AcqRel);
         if let Some(cluster) = self.services.cluster() {
-            cluster.unsubscribe(std::iter::once(&*self.filter));
+            cluster.routes().unsubscribe(std::iter::once(&*self.filter));
         }
     }
 }

@@ -108,7 +108,7 @@ pub(crate) async fn has_accounts(hub: &Arc<Hub>) -> bool {
 
 /// Returns true once the node no longer expects any more seeds to respond.
 fn has_finished_search(hub: &Hub, cluster: &Cluster) -> bool {
-    cluster.has_met_all() || cluster.has_waited_for_seeds() && requires_login(hub)
+    cluster.members().has_met_all() || cluster.members().has_waited_for_seeds() && requires_login(hub)
 }
 
 fn requires_login(hub: &Hub) -> bool {
@@ -123,7 +123,7 @@ async fn accounts_have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
     let plane = &hub.plane;
     // Check this before the call, so that the ban and device rows are in their tables once it returns.
     let has_met_all = has_finished_search(hub, cluster);
-    if cluster.has_ended() || !(has_met_all || cluster.has_synced_any_peer()) {
+    if cluster.has_ended() || !(has_met_all || cluster.rows().has_synced_any_peer()) {
         return false;
     }
     let replies = plane.node.backend().call_others(&GetAccountsState, |_| true).await;

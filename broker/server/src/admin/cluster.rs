@@ -226,7 +226,7 @@ async fn reconnect(hub: Arc<Hub>, Reconnect { address }: Reconnect) -> Result<Re
         // Don't echo the value, because it may be SECRET@HOST.
         return Err(CommandError::invalid("address must be HOST or HOST:PORT, without a secret"));
     }
-    Ok(Reconnected { name: cluster(&hub.plane)?.reconnect(&address).await? })
+    Ok(Reconnected { name: cluster(&hub.plane)?.members().reconnect(&address).await? })
 }
 
 async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
@@ -318,14 +318,14 @@ async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<F
         Ok(peer) => peer.id,
         Err(why) => identifier(&name).ok_or(why)?, // no node that has heard of it may be running any more
     };
-    cluster.forget(node);
+    cluster.members().forget(node);
     stored(&hub.plane.node).await?;
     Ok(Forgotten { name, id: node.to_string() })
 }
 
 async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
     let cluster = cluster(&hub.plane)?;
-    if !identifier(&id).is_some_and(|node| cluster.readmit(node)) {
+    if !identifier(&id).is_some_and(|node| cluster.members().readmit(node)) {
         return Err(CommandError::invalid(format!("{id:?} is not the ID of a removed node"))
             .with_hint("a removed node prints its ID when the cluster rejects it"));
     }

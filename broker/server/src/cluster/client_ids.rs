@@ -85,8 +85,8 @@ pub(super) fn defend(plane: &Plane, replication: &Replication, state: &mut Sessi
     let (Some(cluster), Some(connected)) = (plane.node.cluster(), connected) else { return false };
     connected.intruders -= 1;
     let identity = Arc::clone(&connected.identity);
-    cluster.observe(theirs);
-    let claim = cluster.next_claim(&identity.client_id);
+    cluster.rows().observe(theirs);
+    let claim = cluster.sessions().next_claim(&identity.client_id);
     state.claim = Some(Box::new(claim));
     tell(cluster, claim, &identity);
     replication.defer(&identity.client_id); // the row follows the claim
@@ -106,7 +106,7 @@ pub(super) fn tell(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
 /// nodes had not seen each other's claim.
 pub(crate) fn handle(hub: &Hub, ConnectNotice { stamp, address, client_id }: ConnectNotice) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    cluster.observe(stamp);
+    cluster.rows().observe(stamp);
     let Some(session) = hub.registry.get(&client_id) else { return };
     let mut state = session.lock();
     let is_later = state.claim.as_ref().is_some_and(|own| **own < stamp);

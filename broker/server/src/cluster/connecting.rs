@@ -64,12 +64,12 @@ pub(crate) async fn charge_link_usage(plane: &Plane, tenants: &Tenants, identity
     let will_bytes = will.map_or(0, |will| 2 * will.bytes());
     let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
     while bytes > MODEST_BYTES_MAX
-        && let Some(renewed) = cluster.await_share(&share)
+        && let Some(renewed) = cluster.link_shares().await_share(&share)
     {
         // Waiting for link capacity cannot fail.
         let _ = renewed.wait().await;
     }
-    cluster.charge(&share, bytes);
+    cluster.link_shares().charge(&share, bytes);
 }
 
 /// Moves the client's persistent session to this node, if it exists elsewhere.
@@ -79,8 +79,8 @@ pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &T
     session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
     if terms.clean_start && session.lock().subscriptions.filters().any(|filter| filter.starts_with(SHARE)) {
         // The session is about to end and hand its messages over to other group members.
-        let has_all =
-            session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.is_catching_up()));
+        let has_all = session
+            .until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.inspect().is_catching_up()));
         // Any messages still missing are discarded with the session.
         let _ = timeout(MOVE_TIMEOUT, has_all).await;
     }
@@ -107,7 +107,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
         let absent_ms = replica.ownership.absent_ms(now_ms).unwrap_or(0);
         let is_in_time = absent_ms < u64::from(row.expiry_s) * 1000;
-        let claim = rows.cluster.next_claim(client_id);
+        let claim = rows.cluster.sessions().next_claim(client_id);
         client_ids::tell(rows.cluster, claim, identity);
         let claimed =
             SessionRow { leader: rows.own.0, is_connected: false, will, absent_ms, is_presumed: false, ..row };
@@ -136,8 +136,8 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
     session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
     reports::poll(&hub, [Arc::clone(&session)]);
-    let all_have_answered =
-        session.until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.has_pending_requests()));
+    let all_have_answered = session
+        .until(|state| state.replica.as_ref().is_none_or(|replica| !replica.messages.inspect().has_pending_requests()));
     // A node that doesn't respond in time merges its state later.
     let _ = timeout(MOVE_TIMEOUT, all_have_answered).await;
     let mut state = session.lock();
@@ -166,7 +166,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
 pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
     let Some(rows) = SessionRows::lock(hub) else {
         if let Some(cluster) = hub.plane.node.cluster() {
-            let claim = cluster.stamp();
+            let claim = cluster.rows().stamp();
             session.lock().claim = Some(Box::new(claim));
             client_ids::tell(cluster, claim, identity);
         }
@@ -182,7 +182,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         replicas::yield_to_newer_connection(hub, &mut state);
         return hub.replication.defer(client_id);
     }
-    let claim = rows.cluster.next_claim(client_id);
+    let claim = rows.cluster.sessions().next_claim(client_id);
     state.claim = Some(Box::new(claim));
     let is_new = state.replica.is_none() && terms.session_expiry_s > 0;
     if is_new {

@@ -16,7 +16,7 @@ pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     let node = &hub.plane.node;
     let order = &hub.replication.inbound_order;
     // A correction must be queued behind all stale messages.
-    if cluster.has_backlog() || hub.replication.membership().is_merging(now_ms) {
+    if cluster.rows().has_backlog() || hub.replication.membership().is_merging(now_ms) {
         return;
     }
     let is_in_step = hub.replication.is_in_step();

@@ -56,19 +56,19 @@ pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Clust
 fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     let replaced = hub.replication.retained_wills.lock().take_replaced();
     for (topic, before) in replaced {
-        let Some((present, _)) = cluster.retained(&topic) else { continue };
+        let Some((present, _)) = cluster.retained().get(&topic) else { continue };
         if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
             continue; // a later publish, which stays
         }
         let mut batch = Batch::for_task(hub);
         let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
-        let stamp = cluster.next_retained_stamp(&topic);
+        let stamp = cluster.retained().next_stamp(&topic);
         let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
         batch.finish(hub);
         if is_refused {
             // A failed local disk must not leave the client marked offline on other nodes. Nothing waits for the
             // confirmation.
-            let _ = cluster.retain(&before, stamp);
+            let _ = cluster.retained().put(&before, stamp);
             retained_in_cluster::store_later(&hub.plane, &hub.replication, &topic);
         }
         hub.stats.counters.wills_withdrawn.add(1);

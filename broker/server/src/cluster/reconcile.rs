@@ -40,7 +40,7 @@ pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
 /// sessions.
 pub(crate) fn begin(rows: &SessionRows<'_>) {
     let hub = rows.hub;
-    let first = claim::of(rows.cluster.first_stamp());
+    let first = claim::of(rows.cluster.rows().first_stamp());
     for local in hub.registry.all() {
         let mut state = local.lock();
         if state.replica.is_none() && state.lifetime.expiry_s() > 0 {
@@ -60,13 +60,13 @@ pub(crate) fn begin(rows: &SessionRows<'_>) {
         session(rows, &local.client_id);
         subscriptions(rows, &local);
     }
-    rows.cluster.session_keys("").iter().filter(|key| !key.contains('\0')).for_each(|key| session(rows, key));
+    rows.cluster.sessions().keys("").iter().filter(|key| !key.contains('\0')).for_each(|key| session(rows, key));
 }
 
 /// Applies a session's row.
 pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
     let hub = rows.hub;
-    let is_partial = rows.cluster.is_partial();
+    let is_partial = rows.cluster.rows().is_partial();
     let (row, stamp) = rows.session(client_id).unzip();
     let row = row.flatten();
     if let Some(row) = row.as_ref().filter(|row| row.leader != rows.own.0) {
@@ -87,7 +87,7 @@ pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
                 .into_iter()
                 .for_each(|stamp| reconcile_connected(rows, &local, &mut state, row.as_ref(), stamp));
         }
-        if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.is_partial()) {
+        if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.rows().is_partial()) {
             return hub.replication.defer(client_id);
         }
         if state.replica.as_ref().is_some_and(|replica| !ownership::continues(row.as_ref(), replica.note.epoch)) {
@@ -232,7 +232,7 @@ fn apply_row_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState,
 pub(crate) fn subscriptions(rows: &SessionRows<'_>, session: &Arc<SharedSession>) {
     let prefix = subscription_key(&session.client_id, "");
     let mut all = session.lock().subscriptions.filters().all();
-    all.extend(rows.cluster.session_keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
+    all.extend(rows.cluster.sessions().keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
     all.sort_unstable();
     all.dedup();
     all.iter().for_each(|whole| subscription(rows, session, whole));
@@ -247,7 +247,7 @@ fn subscription(rows: &SessionRows<'_>, session: &Arc<SharedSession>, whole: &st
     }
     let hub = rows.hub;
     let key = subscription_key(&session.client_id, whole);
-    let row = rows.cluster.session_row(&key);
+    let row = rows.cluster.sessions().get(&key);
     let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
     let own = stored::get(&hub.plane, session, whole);
     match ownership::merge_subscription(epoch, own.as_deref(), row) {
@@ -257,7 +257,7 @@ fn subscription(rows: &SessionRows<'_>, session: &Arc<SharedSession>, whole: &st
         SubscriptionStep::Restore(own) => {
             let stamp = match row {
                 Some((_, stamp)) => claim::revise(stamp, rows.own),
-                None => claim::of(rows.cluster.first_stamp()),
+                None => claim::of(rows.cluster.rows().first_stamp()),
             };
             rows.write(&key, Some(&subscription_row(epoch, own)), stamp);
         }

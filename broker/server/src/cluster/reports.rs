@@ -104,7 +104,7 @@ fn unknown_session_reply(asked: &SessionReport, purpose: ReportPurpose) -> Optio
 /// Applies a row. If that closes a local connection, returns a confirmation that completes once all nodes have the
 /// connection's will, so the new connection's publishes are ordered after it.
 fn apply_urgent_row(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
-    hub.plane.node.cluster()?.put_session_row(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
+    hub.plane.node.cluster()?.sessions().put(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
     reconcile::changed(hub, &[Box::from(&*row.key)]);
     let ends_connection = hub.registry.get(&row.key).is_some_and(|session| is_ending(&session.lock()));
     ends_connection.then(|| when_ended(hub, Box::from(&*row.key)))

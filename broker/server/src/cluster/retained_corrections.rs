@@ -13,7 +13,7 @@ use crate::{
 /// Sends the corrections that are due.
 pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     // A backlog may deliver the value anyway. Once it has drained, other nodes need a moment to withdraw wills.
-    if cluster.has_backlog() || hub.replication.membership().is_healing(now_ms.saturating_sub(QUIET_MS)) {
+    if cluster.rows().has_backlog() || hub.replication.membership().is_healing(now_ms.saturating_sub(QUIET_MS)) {
         return;
     }
     let last_values = &hub.replication.last_values;
@@ -44,5 +44,5 @@ fn may_still_receive_value(registry: &SessionRegistry, recipient: &Recipient) ->
     let Some(session) = registry.get(client_id) else { return false };
     let state = session.lock();
     let Some(replica) = state.replica.as_ref().filter(|replica| replica.ownership.is_leader()) else { return false };
-    !state.is_connected() || state.active.queue.has_ready() || replica.messages.is_catching_up()
+    !state.is_connected() || state.active.queue.has_ready() || replica.messages.inspect().is_catching_up()
 }

@@ -111,7 +111,7 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
         let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
             if let Some(replica) = &mut session.lock().replica {
                 replica.begin_turn();
-                is_in_step &= replica.messages.is_in_step();
+                is_in_step &= replica.messages.inspect().is_in_step();
             }
         });
         reports::poll(hub, sessions);
@@ -121,7 +121,7 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
 }
 
 async fn sweep(hub: &Hub, cluster: &Cluster) {
-    for keys in cluster.session_keys("").chunks(SWEEP_SLICE) {
+    for keys in cluster.sessions().keys("").chunks(SWEEP_SLICE) {
         for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
             SessionRows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
         }

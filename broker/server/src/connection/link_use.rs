@@ -32,15 +32,19 @@ impl LinkUsage {
         self.is_waiting = false;
         batch.link_share = Some(Arc::clone(&self.share));
         let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;
-        let is_share_spent = cluster.spent_period(&self.share).is_some_and(|period| !is_modest(period));
+        let is_share_spent = cluster.link_shares().spent_period(&self.share).is_some_and(|period| !is_modest(period));
         let is_cut_short = self.is_cut_short;
-        LinkAdmission { is_share_spent: is_share_spent || is_cut_short, is_cut_short, busy_bytes: cluster.busy_bytes() }
+        LinkAdmission {
+            is_share_spent: is_share_spent || is_cut_short,
+            is_cut_short,
+            busy_bytes: cluster.link_shares().busy_bytes(),
+        }
     }
 
     /// Records that a packet is waiting. Returns a confirmation that completes when the user's share is renewed.
     pub(super) fn wait(&mut self, cluster: &Cluster) -> Option<Arc<Confirmation>> {
         self.is_waiting = true;
-        cluster.await_share(&self.share)
+        cluster.link_shares().await_share(&self.share)
     }
 
     /// Abandons a closing connection's publishes that are waiting for the share. None of them has been acknowledged.
@@ -53,9 +57,10 @@ impl LinkUsage {
     /// Charges the user for the traffic that `len` bytes of input added to busy links.
     pub(super) fn charge(&mut self, cluster: &Cluster, admission: LinkAdmission, len: usize) {
         // Other threads add bytes too.
-        let added = (cluster.busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
+        let added =
+            (cluster.link_shares().busy_bytes() - admission.busy_bytes).min((len * LINK_BYTES_PER_BYTE_MAX) as u64);
         if added > 0 {
-            let period = cluster.charge(&self.share, added as usize);
+            let period = cluster.link_shares().charge(&self.share, added as usize);
             self.bytes = self.bytes_in(period) + len;
             self.period = period;
         }
@@ -72,7 +77,7 @@ pub(super) struct LinkAdmission {
     is_share_spent: bool,
     /// True if packets that would have to wait are dropped instead.
     pub(super) is_cut_short: bool,
-    /// [`Cluster::busy_bytes`](primer::internal::cluster::Cluster::busy_bytes) before the read.
+    /// [`busy_bytes`](primer::internal::cluster::ClusterShares::busy_bytes) before the read.
     busy_bytes: u64,
 }
 

@@ -143,7 +143,11 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
         return false;
     }
     // The node that ended the session already counted the messages it knew about.
-    if state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.is_in_step()) {
+    if state
+        .replica
+        .as_ref()
+        .is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.inspect().is_in_step())
+    {
         hub.plane.drops.add(Reason::SessionEnded, state.active.queue.len() as u64);
     }
     state.will.set(None);

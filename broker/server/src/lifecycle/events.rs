@@ -220,7 +220,7 @@ pub(crate) fn log_suppressed_lines(stats: &Stats, now_ms: u64) {
 pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
     let Some(cluster) = hub.plane.node.cluster().filter(|_| !is_assigned(client_id)) else { return false };
     let topic = event_topic(&hub.settings, &hub.diagnostics, client_id, "connected");
-    topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.has_subscribers(&topic))
+    topic.is_some_and(|topic| hub.has_subscribers(&topic) || cluster.routes().has_subscribers(&topic))
 }
 
 /// Returns an event's topic, or `None` if no events are published for this client.

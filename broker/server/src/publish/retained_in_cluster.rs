@@ -60,12 +60,12 @@ pub(crate) fn retain(
     let topic = publication.topic;
     hub.replication.before_retained(Recipient::LIVE, topic);
     let stamp = match change {
-        RetainedChange::Published => cluster.next_retained_stamp(topic),
-        RetainedChange::RecoveredWill => cluster.stored_will_stamp(topic),
-        RetainedChange::Quiet => cluster.next_retained_stamp(topic).quiet(),
+        RetainedChange::Published => cluster.retained().next_stamp(topic),
+        RetainedChange::RecoveredWill => cluster.retained().stored_will_stamp(topic),
+        RetainedChange::Quiet => cluster.retained().next_stamp(topic).quiet(),
     };
-    let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained(topic).is_some();
-    if publication.payload.is_empty() && !is_known() && cluster.is_whole() {
+    let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained().get(topic).is_some();
+    if publication.payload.is_empty() && !is_known() && cluster.rows().is_whole() {
         // Clients often clear topics that have no retained message. That only matters if an unreachable node may have
         // one.
         let kept = to_retained::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
@@ -83,7 +83,7 @@ pub(crate) fn retain(
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
     }
     let forwarded = Forwarded { message, qos: publication.qos as u8, retain: true };
-    let confirmation = cluster.retain(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
+    let confirmation = cluster.retained().put(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
     RetainResult { kept, has_row: true, confirmation }
 }
 
@@ -93,7 +93,7 @@ pub(crate) fn retain(
 /// messages aren't charged to any store, so their growth and the number of new topics are limited separately.
 fn retains_despite_rejection(plane: &Plane, cluster: &Cluster, notes: &RetainedRetries, message: &Message) -> bool {
     let is_fault_of_disk = plane.storage().is_some_and(|storage| storage.check_writable().is_err());
-    let has_place = cluster.retained(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
+    let has_place = cluster.retained().get(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
     let has_room =
         message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_memory_for_messages();
@@ -121,7 +121,7 @@ fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic
     let present = hub.plane.retained.get(topic);
     // If there is no row, the other nodes deleted the message and dropped the tombstone while this node was cut off.
     let forgotten_deletion = || Some((None, *present.as_ref()?.stamp.as_deref()?));
-    let Some((message, stamp)) = cluster.retained(topic).or_else(forgotten_deletion) else { return };
+    let Some((message, stamp)) = cluster.retained().get(topic).or_else(forgotten_deletion) else { return };
     let refused = notes.refused.remove(topic);
     let is_known = match (&message, &present) {
         (None, None) => true,
@@ -148,7 +148,7 @@ fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic
         };
         hub.replication.record_conflict(json!({"retained": topic, "kept": shown(&message), "replaced": shown(before)}));
     }
-    let is_late = replacement.is_late(batch.now_ms, cluster.stamp().time, &membership);
+    let is_late = replacement.is_late(batch.now_ms, cluster.rows().stamp().time, &membership);
     // Subscribers also receive messages that the store rejects, so they may have any value.
     let was_refused = refused.is_some();
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
@@ -190,7 +190,8 @@ pub(crate) fn after_arrival(
 
 /// Returns the local subscribers that receive a topic row's message live rather than through a queue.
 fn live_recipients(settings: &Settings, plane: &Plane, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
-    let qos = cluster.retained(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
+    let qos =
+        cluster.retained().get(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
     let routes = plane.routes.read();
     let has_subscriber = |recipient: &&Recipient| {
         let mut has_any = false;
@@ -232,7 +233,7 @@ pub(crate) fn tidy(hub: &Hub) {
 /// Returns the cluster's retained message for a topic, which the local store may have rejected. A deletion is returned
 /// as an empty message.
 pub(crate) fn of_cluster(cluster: &Cluster, topic: &str) -> Option<(Message, QoS)> {
-    cluster.retained(topic).map(|(value, _)| message_or_tombstone(topic, value))
+    cluster.retained().get(topic).map(|(value, _)| message_or_tombstone(topic, value))
 }
 
 fn message_or_tombstone(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
@@ -261,7 +262,7 @@ fn keep(
 
 /// Returns true if a stored retained message was deleted, but the process exited before removing it.
 pub(crate) fn is_deleted(plane: &Plane, topic: &str, note: &[u8]) -> bool {
-    let row = plane.node.cluster().and_then(|cluster| cluster.retained(topic));
+    let row = plane.node.cluster().and_then(|cluster| cluster.retained().get(topic));
     matches!(row.zip(schema::retained_stamp(note)), Some(((None, deleted), published)) if deleted > published)
 }
 
@@ -271,13 +272,13 @@ pub(crate) fn is_deleted(plane: &Plane, topic: &str, note: &[u8]) -> bool {
 /// stamp was published while the node was standalone, and therefore after any deletion it has saved.
 pub(crate) fn restore(plane: &Plane, message: &Message, qos: u8, note: &[u8]) {
     let Some(cluster) = plane.node.cluster().filter(|_| !access::is_sys(message.topic())) else { return };
-    let after_deletion = || match cluster.retained(message.topic())? {
+    let after_deletion = || match cluster.retained().get(message.topic())? {
         (None, deleted) => Some(deleted.after(deleted)),
         (Some(_), _) => None,
     };
-    let stamp = schema::retained_stamp(note).or_else(after_deletion).unwrap_or_else(|| cluster.first_stamp());
+    let stamp = schema::retained_stamp(note).or_else(after_deletion).unwrap_or_else(|| cluster.rows().first_stamp());
     // No acknowledgement depends on the confirmation.
-    let _ = cluster.retain(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
+    let _ = cluster.retained().put(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
 }
 
 /// Announces all retained messages of a node that joins at runtime. The cluster's messages count as newer.
@@ -304,12 +305,12 @@ pub(crate) fn store_later(plane: &Plane, replication: &Replication, topic: &str)
 pub(crate) fn expire(plane: &Plane, replication: &Replication, now_ms: u64, topic: &str) {
     let Some(cluster) = plane.node.cluster() else { return };
     let _order_guard = replication.retained_notes.lock();
-    if let Some((Some(present), stamp)) = cluster.retained(topic)
+    if let Some((Some(present), stamp)) = cluster.retained().get(topic)
         && present.message.is_expired(now_ms)
         && stamp.is_by(cluster.node())
     {
         let forwarded = Forwarded { message: tombstone_message(topic), qos: 0, retain: true };
         // No acknowledgement depends on the confirmation.
-        let _ = cluster.retain(&forwarded, stamp.after(stamp));
+        let _ = cluster.retained().put(&forwarded, stamp.after(stamp));
     }
 }

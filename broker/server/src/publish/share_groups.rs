@@ -64,8 +64,9 @@ pub(super) fn deliver_local_burst<'g>(
         let may_pass_on = !access::is_node_local_sys_topic(burst.first().topic);
         let dispatched = deliver_to_group(fan_out, group, may_pass_on, &mut *answer);
         let cluster = hub.plane.node.cluster();
-        let has_others =
-            || cluster.is_some_and(|cluster| cluster.has_members(&group_full_name(group), burst.first().topic));
+        let has_others = || {
+            cluster.is_some_and(|cluster| cluster.routes().has_members(&group_full_name(group), burst.first().topic))
+        };
         match dispatched {
             GroupDispatch::Served => names.served.extend(cluster.map(|_| group_full_name(group))),
             GroupDispatch::PassedOn => names.full.push(group_full_name(group)),
@@ -153,7 +154,7 @@ fn deliver_to_group(
     let has_room = |member: &Subscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
     if let Some(cluster) = hub.plane.node.cluster().filter(|cluster| may_pass_on && cluster.has_routes())
         && !members.values().take(SHARE_LOOKS_MAX).any(has_room)
-        && cluster.has_members(&group_full_name(group), burst.first().topic)
+        && cluster.routes().has_members(&group_full_name(group), burst.first().topic)
     {
         return if members.values().any(counts) { GroupDispatch::PassedOn } else { GroupDispatch::NoMember };
     }

@@ -74,7 +74,7 @@ pub(crate) fn deliver_to_retained(
     }
     if is_refused && lacks_room && collector.is_awaited() {
         RetainedOutcome::NoRoom
-    } else if is_refused && cluster.is_some_and(|cluster| cluster.retained(publication.topic).is_some()) {
+    } else if is_refused && cluster.is_some_and(|cluster| cluster.retained().get(publication.topic).is_some()) {
         RetainedOutcome::OlderStays
     } else {
         RetainedOutcome::Done

@@ -48,7 +48,7 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
     let wanted =
         state.active.machine.inspect().unacknowledged().filter(|publish| is_whole || publish.qos == QoS::ExactlyOnce);
     let sent = wanted.filter_map(|UnacknowledgedPublish { packet_id, qos, position }| {
-        let MessageId { writer, number } = messages.message_id_at(position.0)?;
+        let MessageId { writer, number } = messages.inspect().message_id_at(position.0)?;
         Some(SentPublish {
             packet_id: packet_id.get().into(),
             writer,
@@ -126,7 +126,7 @@ fn replace(state: &mut SessionState, later: &Exchanges) {
 
 fn clear(state: &mut SessionState) {
     let leased = state.active.queue.replication().unlease_all();
-    state.replica.iter_mut().for_each(|replica| replica.messages.handle_all_unsent());
+    state.replica.iter_mut().for_each(|replica| replica.messages.sending().handle_all_unsent());
     if let Some(durable) = &mut state.durable {
         let queue = durable.queue;
         leased

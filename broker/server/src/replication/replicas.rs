@@ -53,7 +53,7 @@ pub(crate) fn replicate(
     message_id_of: impl Fn(u64) -> Option<MessageId>,
 ) {
     let Some(cluster) = plane.node.cluster() else { return };
-    let writer = || new_writer(cluster.stamp().time, cluster.node(), primer::internal::system::random());
+    let writer = || new_writer(cluster.rows().stamp().time, cluster.node(), primer::internal::system::random());
     let is_new = note.is_none();
     let note = note.unwrap_or_else(|| ReplicaNote {
         epoch: 0,
@@ -77,7 +77,7 @@ pub(crate) fn replicate(
     let own =
         state.active.queue.inspect().positions().filter(|position| !is_leased(position)).map(|position| position.0);
     let known: Vec<u64> = own.filter(|position| !replica.messages.insert(*position, message_id(*position))).collect();
-    state.active.queue.inspect().leased().for_each(|(position, _)| replica.messages.handle_sent(position.0));
+    state.active.queue.inspect().leased().for_each(|(position, _)| replica.messages.sending().handle_sent(position.0));
     state.replica = Some(Box::new(replica));
     state.active.queue.replication().report_all(true);
     state.remove_all(&known);
@@ -92,7 +92,7 @@ pub(crate) fn ensure_stored(plane: &Plane, registry: &SessionRegistry, state: &m
     let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
     let mut durable = DurableSession::define(storage, &session);
     for whole in state.subscriptions.filters().all() {
-        let row = cluster.session_row(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
+        let row = cluster.sessions().get(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
         if let Some(subscription) = row.as_ref().and_then(|row| row.get(size_of::<u64>()..)) {
             durable.put(schema::filter_key(&whole), subscription.into());
         }
@@ -157,7 +157,7 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     else {
         return Vec::new();
     };
-    let was_catching_up = replica.messages.is_catching_up();
+    let was_catching_up = replica.messages.inspect().is_catching_up();
     let fetch_mode = match (is_offline, is_short_of_space) {
         (true, _) if is_disk_failing => FetchMode::Unwritable,
         (true, true) => FetchMode::Declined,
@@ -166,7 +166,7 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     };
     replica.messages.set_fetch_mode(fetch_mode);
     let reports = replica.messages.poll(hub.plane.clock.now_ms(), &hub.replication.view());
-    let has_caught_up = was_catching_up && !replica.messages.is_catching_up();
+    let has_caught_up = was_catching_up && !replica.messages.inspect().is_catching_up();
     // Messages that were completed without ever being written don't justify a write now.
     let must_write = state.durable.as_mut().is_some_and(|durable| durable.take_has_stored_removal());
     replica.store_done(state.durable.as_deref_mut(), must_write);
@@ -176,9 +176,9 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     let has_filter = |is_shared| state.subscriptions.filters().any(|filter| filter.starts_with(SHARE) == is_shared);
     let may_fetch = matches!(fetch_mode, FetchMode::Eager | FetchMode::Paced);
     if has_caught_up && may_fetch && has_filter(true) && !has_filter(false) {
-        replica.messages.stop_waiting();
+        replica.messages.sending().stop_waiting();
     }
-    if has_caught_up || replica.messages.held_back() > 0 {
+    if has_caught_up || replica.messages.inspect().held_back() > 0 {
         // A connection that is about to sleep checks its output, not the queue.
         state.pump(hub, hub.plane.clock.now_ms());
         state.attachment.wake();
@@ -230,7 +230,7 @@ fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
 /// While any member is unreachable, the node keeps everything. That member may hold messages that only this node knows
 /// are complete, and this node may have to stand in again.
 pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut SessionState) {
-    let is_whole = || plane.node.cluster().is_some_and(primer::internal::cluster::Cluster::is_whole);
+    let is_whole = || plane.node.cluster().is_some_and(|cluster| cluster.rows().is_whole());
     if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
         return;
     }

@@ -40,7 +40,7 @@ impl<'h> SessionRows<'h> {
 
     /// Returns a session's row and its stamp. The row is `None` if the session has ended.
     pub(crate) fn session(&self, client_id: &str) -> Option<(Option<SessionRow>, Stamp)> {
-        let (value, stamp) = self.cluster.session_row(client_id)?;
+        let (value, stamp) = self.cluster.sessions().get(client_id)?;
         Some((value.and_then(|value| SessionRow::decode(&*value).ok()), stamp))
     }
 
@@ -57,7 +57,7 @@ impl<'h> SessionRows<'h> {
     }
 
     pub(crate) fn write(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        self.cluster.put_session_row(key, value, stamp);
+        self.cluster.sessions().put(key, value, stamp);
     }
 
     /// Changes or deletes a row without making a new claim. `read` is the stamp that the caller based its decision on.
@@ -142,11 +142,12 @@ impl<'h> SessionRows<'h> {
         for (key, value) in keys {
             if self
                 .cluster
-                .session_row(&key)
+                .sessions()
+                .get(&key)
                 .and_then(|(known, _)| known)
                 .is_some_and(|known| known.starts_with(&epoch.to_le_bytes()))
             {
-                self.write(&key, Some(&subscription_row(epoch, &value)), self.cluster.next_claim(&key));
+                self.write(&key, Some(&subscription_row(epoch, &value)), self.cluster.sessions().next_claim(&key));
                 // No acknowledgement depends on the confirmation.
                 let _ = self.barrier([key]);
             }
@@ -169,8 +170,8 @@ impl<'h> SessionRows<'h> {
             let will_only = SessionRow { is_persistent: false, is_connected: true, ..row };
             self.revise(client_id, Some(&will_only.encode_to_vec()), stamp);
         }
-        for key in self.cluster.session_keys(&subscription_key(client_id, "")) {
-            self.cluster.session_row(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
+        for key in self.cluster.sessions().keys(&subscription_key(client_id, "")) {
+            self.cluster.sessions().get(&key).into_iter().for_each(|(_, stamp)| self.revise(&key, None, stamp));
         }
     }
 
@@ -187,7 +188,7 @@ impl<'h> SessionRows<'h> {
             let key = subscription_key(&session.client_id, whole);
             let value = value.map(|value| subscription_row(epoch, &value));
             if self.must_record(&key, value.as_deref()) {
-                self.write(&key, value.as_deref(), self.cluster.next_claim(&key));
+                self.write(&key, value.as_deref(), self.cluster.sessions().next_claim(&key));
             }
             keys.push(key);
         }
@@ -196,16 +197,16 @@ impl<'h> SessionRows<'h> {
 
     /// Returns true if a SUBSCRIBE or an UNSUBSCRIBE needs a row.
     fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
-        let row = self.cluster.session_row(key);
+        let row = self.cluster.sessions().get(key);
         let row = row.as_ref().map(|(known, stamp)| (known.as_deref(), *stamp));
-        ownership::must_record(self.cluster.stamp(), value, row, || self.cluster.is_whole())
+        ownership::must_record(self.cluster.rows().stamp(), value, row, || self.cluster.rows().is_whole())
     }
 
     /// Returns a confirmation that completes once all steady nodes have applied these rows and received all of this
     /// node's earlier routes and messages.
     pub(crate) fn barrier(&self, keys: impl IntoIterator<Item = String>) -> Option<Arc<Confirmation>> {
         let urgent = |key: String| {
-            let (value, stamp) = self.cluster.session_row(&key)?;
+            let (value, stamp) = self.cluster.sessions().get(&key)?;
             Some(UrgentRow { key, stamp: stamp.to_bytes().into(), value: value.map(Vec::from) })
         };
         let notice = Notice { rows: keys.into_iter().filter_map(urgent).collect(), ..Notice::default() };

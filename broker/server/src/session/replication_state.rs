@@ -193,13 +193,13 @@ impl Replication {
     /// All waiting backlogs are woken together, and the first page may use up the capacity, so the caller must check
     /// again.
     pub(crate) fn await_links(&self) -> Option<Arc<Confirmation>> {
-        self.cluster.get()?.await_share(&self.backlog_share)
+        self.cluster.get()?.link_shares().await_share(&self.backlog_share)
     }
 
     /// Records that a backlog page was sent over the links.
     pub(crate) fn charge_links(&self, bytes: usize) {
         if let Some(cluster) = self.cluster.get() {
-            cluster.charge(&self.backlog_share, bytes);
+            cluster.link_shares().charge(&self.backlog_share, bytes);
         }
     }
 
@@ -272,7 +272,7 @@ impl Replication {
         let Some(cluster) = node.cluster().filter(|cluster| self.is_on() && !cluster.has_ended()) else { return };
         // A topic without a row is treated as empty. During a merge, its first row may still arrive, and may be a
         // deletion.
-        let retained = cluster.retained(topic).and_then(|(value, _)| value);
+        let retained = cluster.retained().get(topic).and_then(|(value, _)| value);
         if retained.as_ref().map_or(&[][..], |retained| retained.message.payload()) != payload {
             self.record_stale_value(now_ms, recipients, topic, Some(payload));
         }

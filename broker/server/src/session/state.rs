@@ -147,7 +147,7 @@ impl SessionState {
         self.attachment = Attachment::Releasing { close: self.attachment.close_reason() };
         if let Some(replica) = &mut self.replica {
             replica.ownership.handle_disconnect(now_ms, 0);
-            replica.messages.handle_disconnect();
+            replica.messages.sending().handle_disconnect();
         }
         self.announce_all(hub);
         self.active.outbox = Vec::new();
@@ -432,7 +432,7 @@ impl SessionState {
                     if item.lease.is_some() {
                         self.on_lease_sent(position);
                     } else if let Some(replica) = &mut self.replica {
-                        replica.messages.handle_sent(position.0);
+                        replica.messages.sending().handle_sent(position.0);
                     }
                 }
                 Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
@@ -656,7 +656,8 @@ impl SessionState {
             Some(Left::Stub(_)) => false,
             None => true,
         };
-        let lost: Vec<Position> = replica.messages.messages().map(|(at, _)| Position(at)).filter(is_lost).collect();
+        let lost: Vec<Position> =
+            replica.messages.inspect().messages().map(|(at, _)| Position(at)).filter(is_lost).collect();
         for position in lost {
             self.lose(plane, replication, position);
             let is_in_flight = self.active.queue.get(position).is_some();
@@ -727,7 +728,7 @@ impl SessionState {
     #[inline]
     fn store_removal(&mut self, position: Position, at: Location) {
         // A fetched message may still be placed ahead of the queue's first position.
-        let reserved = self.replica.as_ref().and_then(|replica| replica.messages.first_reserved());
+        let reserved = self.replica.as_ref().and_then(|replica| replica.messages.inspect().first_reserved());
         let floor = self.active.queue.inspect().floor().min(Position(reserved.unwrap_or(u64::MAX)));
         if let Some(durable) = &mut self.durable {
             durable.gone(position, floor, at);
@@ -930,7 +931,7 @@ impl SessionState {
 
     /// Returns true if a queued message is waiting only for the client or the store.
     pub(crate) fn has_next(&self) -> bool {
-        let waits_for_older = || self.replica.as_ref().is_some_and(|replica| replica.messages.is_blocked());
+        let waits_for_older = || self.replica.as_ref().is_some_and(|replica| replica.messages.inspect().is_blocked());
         self.active.queue.has_ready() && !waits_for_older()
     }
 
@@ -986,7 +987,10 @@ impl SessionState {
     pub(crate) fn is_stub(&self) -> bool {
         self.durable.is_none()
             && self.is_unused()
-            && self.replica.as_ref().is_some_and(|replica| replica.messages.is_blank() && replica.exchanges.is_blank())
+            && self
+                .replica
+                .as_ref()
+                .is_some_and(|replica| replica.messages.inspect().is_blank() && replica.exchanges.is_blank())
     }
 
     /// Returns true for a replica that is neither the leader nor a holder, and has no messages, connection or pending

@@ -162,8 +162,8 @@ fn push_retained(
 
 /// Returns true if retained messages may be sent now, meaning no queued message is waiting and the buffer has space.
 fn has_room(state: &SessionState) -> bool {
-    let holds =
-        state.holds_packets() || state.replica.as_ref().is_some_and(|replica| replica.messages.is_catching_up());
+    let holds = state.holds_packets()
+        || state.replica.as_ref().is_some_and(|replica| replica.messages.inspect().is_catching_up());
     // While the queue is waiting for older messages, each retained message may make it grow.
     let piles_up = state.active.queue.has_ready() && state.active.queue.inspect().memory() > PUMP_BYTES_MAX;
     state.is_connected() && !holds && !piles_up && !state.has_next() && state.backlog() < PUMP_BYTES_MAX

@@ -7,7 +7,10 @@ use primer_mesh::{
     id::NodeId,
     message_id::{MessageId, MessageIdSet},
 };
-use primer_sessions::{DeliveryPath, SessionReplica};
+use primer_sessions::{
+    DeliveryPath, SessionReplica,
+    admission::{Arrival, IntakeAction},
+};
 
 /// A message: its publisher's node and its number among all messages.
 pub(super) type Content = (usize, u64);
@@ -52,7 +55,8 @@ impl Node {
     }
 
     pub(super) fn hold(&mut self, now_ms: u64, message: (MessageId, Content), path: DeliveryPath) {
-        let Some(position) = self.replica.admit(now_ms, message.0, path, self.next) else { return };
+        let arrival = Arrival { message_id: message.0, path, is_first: false };
+        let IntakeAction::Keep(position) = self.replica.take_in(now_ms, arrival, Ok(()), self.next) else { return };
         self.next = self.next.max(position + 1);
         assert!(self.replica.insert(position, message.0));
         self.memory.queue.insert(position, message);
@@ -60,7 +64,9 @@ impl Node {
 
     /// Returns the position of the next message that the replica allows to be sent to the client.
     pub(super) fn next_to_send(&mut self, now_ms: u64) -> Option<u64> {
-        self.replica.next_to_send(now_ms, |from| self.memory.queue.range(from..).next().map(|(position, _)| *position))
+        self.replica
+            .sending()
+            .next_to_send(now_ms, |from| self.memory.queue.range(from..).next().map(|(position, _)| *position))
     }
 
     /// Delivers a message, which the client acknowledges.

@@ -340,7 +340,7 @@ impl World {
     fn consume(&mut self) -> bool {
         let Some((at, waits)) = &self.client else { return false };
         let node = &mut self.nodes[*at];
-        self.is_served |= waits.is_empty() && !node.replica.has_pending_requests()
+        self.is_served |= waits.is_empty() && !node.replica.inspect().has_pending_requests()
             || self.mutant == Some(Mutant::ServesWithoutAsking);
         let next = match self.mutant {
             _ if !self.is_served => None,
@@ -360,7 +360,7 @@ impl World {
             std::mem::take(&mut node.memory.queue).into_keys().for_each(|position| node.replica.remove(position));
         }
         let reports = node.replica.poll(self.now_ms, &node.view);
-        node.memory.done.extend(node.replica.take_unstored());
+        node.memory.done.extend(node.replica.storage().take_unstored_done());
         reports.into_iter().for_each(|(to, report)| self.send(at, to.0 as usize, Frame::Report(report)));
     }
 

@@ -1,10 +1,14 @@
 //! One node's replica of a queue.
 
+mod inspect_view;
+mod waiters_view;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use primer_core::{queue::Role, time::ClusterTime};
 use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
 
+pub use self::{inspect_view::QueueReplicaView, waiters_view::WaitersView};
 use super::{
     maybe_delivered::{MaybeDelivered, ReplicaSnapshot},
     placement::{Placement, Shedding, choose},
@@ -17,7 +21,7 @@ use crate::{
     id::NodeId,
     limits::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
-        PRUNE_INTERVAL, QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_TIMEOUT_MS,
+        QUIET_MS, REFUSAL_MS, REFUSAL_PAUSE_MS, SURPLUS_TIMEOUT_MS,
     },
     message_id::{MessageId, MessageIdSet},
 };
@@ -45,11 +49,41 @@ pub enum MessageLookup {
     Sent(usize),
     /// The message must be read first.
     Later,
-    /// The message must not leave the node until [`QueueReplica::rewind`] is called.
+    /// The message must not leave the node until the host releases it.
     Withheld,
 }
 
-/// One node's replication state for one queue. `W` identifies a waiting publisher.
+/// One node's replication state for one queue. It performs no I/O and has no clock. The host stores the messages, and
+/// identifies them by their positions in its queue. `W` identifies a waiting publisher or command.
+///
+/// At startup, the host [inserts](Self::insert) its stored messages and [merges](Self::merge) its stored summary. It
+/// then reports these inputs as they occur:
+///
+/// - **The view changes:** [`place`](Self::place). It also calls [`record_partition`](Self::record_partition) before it
+///   adds or dispatches a message.
+/// - **A message is published:** [`insert`](Self::insert) it under [`next_message_id`](Self::next_message_id), and
+///   register the publisher with [`WaitersView::await_copies`].
+/// - **A group finishes a message:** [`finish`](Self::finish).
+/// - **A message leaves the queue:** [`remove`](Self::remove), followed by [`finish`](Self::finish) if all nodes must
+///   drop it, or by [`lose`](Self::lose) if they must resend it.
+/// - **An update arrives:** [`handle_update`](Self::handle_update), and apply the returned [`Changes`]. If they allow
+///   it, insert the copies that the replica has not [seen](QueueReplicaView::has_seen), or [`refuse`](Self::refuse)
+///   them if there is no space. If the update has `wants_stored` set, make the copies durable before responding.
+/// - **An operator changes the queue:** [`add_group`](Self::add_group), [`remove_group`](Self::remove_group) or
+///   [`set_paused`](Self::set_paused). To delete the queue, merge its [`tombstone`](Self::tombstone).
+///
+/// After any input, and periodically until the replica [is idle](Self::is_idle), the host collects the outputs:
+///
+/// 1. Call [`elect`](Self::elect) and [`pass_token`](Self::pass_token). If the token moved, make the summary durable
+///    before step 4.
+/// 2. Drop the messages returned by [`take_surplus`](Self::take_surplus).
+/// 3. Respond to the waiters returned by [`WaitersView::take_settled`].
+/// 4. Send each other node the result of [`poll_update`](Self::poll_update), in order.
+/// 5. Store the summary returned by [`take_unstored`](Self::take_unstored).
+///
+/// The host may only dispatch as far as its current [`role`](Self::role) allows. Read-only queries are in
+/// [`inspect`](Self::inspect). [`ReplicatedQueue`](super::replicated::ReplicatedQueue) connects a replica to a core
+/// queue.
 #[derive(Debug)]
 pub struct QueueReplica<W> {
     /// Last message ID assigned by the replica.
@@ -72,9 +106,8 @@ pub struct QueueReplica<W> {
     stats: Option<QueueStats>,
     /// The current round with each node in the view.
     rounds: BTreeMap<NodeId, SyncRound>,
-    /// The writer, round and number of each node's latest update, provided that no message from that round is missing
-    /// here.
-    unbroken: BTreeMap<NodeId, (u64, u64, u64)>,
+    /// Each node's latest update, provided that no message from its round is missing here.
+    unbroken: BTreeMap<NodeId, UpdateId>,
     /// Duration and end time of the backoff after the last rejection. `None` if messages have been added or removed
     /// since.
     pub(super) refusal_ms: Option<(u64, u64)>,
@@ -147,16 +180,10 @@ impl<W> QueueReplica<W> {
     /// before adding a message.
     pub fn record_partition(&mut self, now_ms: u64, absent: usize) {
         if absent > 0 || self.maybe_delivered.is_open() {
-            let is_in_step = self.is_agreed(now_ms) && !self.is_behind();
+            let is_in_step = self.inspect().is_agreed(now_ms) && !self.inspect().is_behind();
             self.maybe_delivered
                 .update(now_ms, ReplicaSnapshot { absent, is_in_step, leader: self.summary.leader, end: self.end });
         }
-    }
-
-    /// Returns true if another node may have delivered the message during a partition or before it died.
-    #[must_use]
-    pub fn is_doubtful(&self, now_ms: u64, position: u64) -> bool {
-        self.maybe_delivered.covers(now_ms, position)
     }
 
     /// Returns the ID for the next locally published message.
@@ -215,7 +242,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Like [`remove`](Self::remove), for many messages.
-    pub fn remove_all(&mut self, positions: &Bitmap) -> MessageIdSet {
+    pub(super) fn remove_all(&mut self, positions: &Bitmap) -> MessageIdSet {
         let mut removed = MessageIdSet::default();
         for lane in self.message_ids.remove_all(0, positions) {
             self.positions.remove_all(lane.first_value(), lane.values());
@@ -226,7 +253,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Like [`finish`](Self::finish), for many messages.
-    pub fn finish_all(&mut self, message_ids: &MessageIdSet, group: Option<&str>) {
+    pub(super) fn finish_all(&mut self, message_ids: &MessageIdSet, group: Option<&str>) {
         let new = message_ids.without(&self.summary.done);
         if new.is_empty() {
             return;
@@ -247,13 +274,13 @@ impl<W> QueueReplica<W> {
     }
 
     /// Like [`mark_unseen`](Self::mark_unseen), for many messages.
-    pub fn mark_all_unseen(&mut self, message_ids: &MessageIdSet) {
+    pub(super) fn mark_all_unseen(&mut self, message_ids: &MessageIdSet) {
         self.seen.subtract(&message_ids.without(&self.summary.done));
     }
 
     /// Marks a message as done on all nodes, either for one group or for all groups.
     pub fn finish(&mut self, message_id: MessageId, group: Option<&str>) {
-        if self.is_done(message_id, group) {
+        if self.inspect().is_done(message_id, group) {
             return;
         }
         self.is_stored = false;
@@ -277,7 +304,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Allows other nodes to resend a removed message in the next round.
-    pub fn mark_unseen(&mut self, message_id: MessageId) {
+    pub(super) fn mark_unseen(&mut self, message_id: MessageId) {
         if !self.summary.done.contains(message_id) {
             self.seen.remove(message_id);
         }
@@ -346,69 +373,6 @@ impl<W> QueueReplica<W> {
     #[must_use]
     pub const fn summary(&self) -> &Summary {
         &self.summary
-    }
-
-    /// Returns the position and ID of each held message, in order.
-    pub fn messages(&self) -> impl Iterator<Item = (u64, MessageId)> {
-        self.message_ids.iter_from(0)
-    }
-
-    /// Returns the position of the last held message.
-    #[must_use]
-    pub fn last_position(&self) -> Option<u64> {
-        self.message_ids.lanes().map(|(_, lane)| lane.keys().last()).max()
-    }
-
-    /// Returns the ID of a held message.
-    #[must_use]
-    pub fn message_id_at(&self, position: u64) -> Option<MessageId> {
-        self.message_ids.get(position)
-    }
-
-    /// Returns the IDs of the held messages at the given positions.
-    #[must_use]
-    pub fn message_ids_at(&self, positions: &Bitmap) -> MessageIdSet {
-        let mut message_ids = MessageIdSet::default();
-        self.message_ids
-            .select(0, positions)
-            .for_each(|lane| message_ids.insert_bitmap(lane.first_value(), lane.values()));
-        message_ids
-    }
-
-    /// Estimates the memory that grows with the number of messages, in bytes.
-    #[must_use]
-    pub fn memory(&self) -> usize {
-        self.message_ids.heap_bytes() + self.positions.heap_bytes()
-    }
-
-    /// Returns the position of a held message.
-    #[must_use]
-    pub fn position_of(&self, message_id: MessageId) -> Option<u64> {
-        self.positions.get(message_id)
-    }
-
-    /// Returns true if the replica does not need a copy of the message.
-    #[must_use]
-    pub fn has_seen(&self, message_id: MessageId) -> bool {
-        self.seen.contains(message_id)
-    }
-
-    /// Returns true if a message has permanently left the queue or has been finished by the given group.
-    #[must_use]
-    pub fn is_done(&self, message_id: MessageId, group: Option<&str>) -> bool {
-        let group = group.and_then(|name| self.summary.groups.get(name));
-        self.summary.done.contains(message_id) || group.is_some_and(|group| group.done.contains(message_id))
-    }
-
-    /// Returns the other holders that have all of the local node's older messages and receive new ones immediately.
-    pub fn in_step(&self) -> impl Iterator<Item = NodeId> {
-        self.rounds.iter().filter(|(node, round)| self.is_holder(**node) && round.is_caught_up).map(|(node, _)| *node)
-    }
-
-    /// Returns true while this node or a holder is missing older messages.
-    #[must_use]
-    pub fn is_behind(&self) -> bool {
-        self.rounds.iter().any(|(node, round)| self.is_holder(*node) && !round.is_caught_up || round.awaits_backlog)
     }
 
     /// Returns true if there is nothing to do until the next input.
@@ -481,10 +445,11 @@ impl<W> QueueReplica<W> {
 /// Exchanging updates. Messages are sent in queue order, so that no message overtakes an older one.
 impl<W> QueueReplica<W> {
     /// Handles an update from the replica `writer` on another node.
-    pub fn handle(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Changes {
+    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Changes {
         // Messages from an earlier round are still accepted, because on a slow link a large message can take longer
         // than a whole round.
-        let follows = self.unbroken.remove(&from) == Some((writer, update.round, update.number.wrapping_sub(1)));
+        let id = UpdateId { writer, round: update.round, number: update.number };
+        let follows = self.unbroken.remove(&from) == Some(UpdateId { number: id.number.wrapping_sub(1), ..id });
         let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.writer != writer);
         let in_round = self.continue_round(now_ms, from, writer, update);
         let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return Changes::default() };
@@ -494,7 +459,7 @@ impl<W> QueueReplica<W> {
             self.begin_all_rounds(now_ms);
         }
         if takes_copies {
-            self.unbroken.insert(from, (writer, update.round, update.number));
+            self.unbroken.insert(from, id);
         }
         self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
@@ -567,12 +532,12 @@ impl<W> QueueReplica<W> {
     }
 
     /// Resumes sending withheld messages, starting at `position`.
-    pub fn rewind(&mut self, position: u64) {
+    pub(super) fn rewind(&mut self, position: u64) {
         self.rounds.values_mut().for_each(|round| round.cursor.position = round.cursor.position.min(position));
     }
 
     /// Returns the next update for a node, if any. Calls `look` for each message that the node is missing.
-    pub fn poll(
+    pub fn poll_update(
         &mut self,
         now_ms: u64,
         to: NodeId,
@@ -636,7 +601,7 @@ impl<W> QueueReplica<W> {
 
     /// Starts a new round after an out-of-space backoff, or when the node has become a holder.
     fn refresh_round(&mut self, now_ms: u64, to: NodeId) {
-        let is_to_holder = self.is_holder(to);
+        let is_to_holder = self.inspect().is_holder(to);
         let Some(round) = self.rounds.get(&to) else { return };
         let is_deferred = self.defers_backlog(to, round);
         let has_become_holder = is_to_holder && !round.is_to_holder && round.sent > 0;
@@ -689,14 +654,6 @@ impl<W> QueueReplica<W> {
 
 /// Managing the holders. See `placement.rs` for the rules.
 impl<W> QueueReplica<W> {
-    /// Returns true if `node` receives all of the queue's messages.
-    #[must_use]
-    pub fn is_holder(&self, node: NodeId) -> bool {
-        self.placement.is_chosen(node)
-            || self.summary.leader.holder() == Some(node)
-            || self.placement.former.contains(&node)
-    }
-
     /// Lets large backlogs wait for a holder that is briefly offline. `message_bytes` is the mean message size.
     ///
     /// A node only accepts messages in order, so new messages are short one copy in the meantime. The host therefore
@@ -717,7 +674,7 @@ impl<W> QueueReplica<W> {
     /// Makes the local node step back until it has space again. Returns true if that state changed.
     fn update_own_place(&mut self, view: &View) -> bool {
         let is_full = view.get(view.own).is_some_and(|own| own.is_full);
-        let is_of_no_use = self.refusal_ms.is_some() || self.messages().next().is_none();
+        let is_of_no_use = self.refusal_ms.is_some() || self.message_ids.iter_from(0).next().is_none();
         let steps_back = is_full && (is_of_no_use || self.placement.has_stepped_back(view.own));
         self.placement.set_stepped_back(view.own, steps_back)
     }
@@ -758,7 +715,7 @@ impl<W> QueueReplica<W> {
     /// The confirming node therefore needs a confirmation later than its own before it can drop the message, so no
     /// chain of confirmations can form a cycle.
     pub fn take_surplus(&mut self, now_ms: u64, has_leases: bool) -> RangeSet {
-        let is_needed = self.is_holder(self.placement.own)
+        let is_needed = self.inspect().is_holder(self.placement.own)
             || self.placement.keeps_surplus
             || has_leases
             // A node with a different view would resend the messages.
@@ -773,7 +730,7 @@ impl<W> QueueReplica<W> {
                 self.placement.shedding = Some(Shedding::Asking);
                 self.placement.chosen.clone().into_iter().for_each(|node| self.begin_round(now_ms, node));
             }
-            Some(Shedding::Asking) if self.is_stored_by_chosen() && self.is_agreed(now_ms) => {
+            Some(Shedding::Asking) if self.is_stored_by_chosen() && self.inspect().is_agreed(now_ms) => {
                 return self.drop_surplus(now_ms);
             }
             Some(_) => {}
@@ -827,15 +784,9 @@ impl<W> QueueReplica<W> {
 /// The leader attaches an [`Inventory`] to every update for a node that is missing messages. That node can then count
 /// them, enforce the watermarks, and delete the queue without asking the leader.
 impl<W> QueueReplica<W> {
-    /// Returns the leader's latest inventory, or `None` if the local node has all messages.
-    #[must_use]
-    pub fn inventory(&self) -> Option<&Inventory> {
-        self.inventory.as_ref().filter(|_| !self.is_leader())
-    }
-
     /// Collects the host queue's statistics if another node needs them. The host calls this before each series of
-    /// [polls](Self::poll). Changes are sent to other nodes after a delay, or immediately if `is_urgent`.
-    pub fn update_stats(&mut self, stats: impl FnOnce() -> QueueStats, is_urgent: bool) {
+    /// [polls](Self::poll_update). Changes are sent to other nodes after a delay, or immediately if `is_urgent`.
+    pub(super) fn update_stats(&mut self, stats: impl FnOnce() -> QueueStats, is_urgent: bool) {
         let lacking: Vec<NodeId> = self.rounds.keys().copied().filter(|node| self.needs_inventory(*node)).collect();
         let stats = (!lacking.is_empty()).then(stats);
         if stats == self.stats {
@@ -868,13 +819,13 @@ impl<W> QueueReplica<W> {
     /// Returns true if the local node or the leader has messages, including all those listed by a former leader.
     pub(super) fn is_backlog_reachable(&self) -> bool {
         let at_leader = self.unseen();
-        let has_messages = self.messages().next().is_some() || !at_leader.is_empty();
+        let has_messages = self.message_ids.iter_from(0).next().is_some() || !at_leader.is_empty();
         has_messages && self.listed.without(&self.seen).without(&at_leader).is_empty()
     }
 
     /// Returns the messages in the inventory that are neither held nor done here.
     fn unseen(&self) -> MessageIdSet {
-        self.inventory().map(|inventory| inventory.message_ids.without(&self.seen)).unwrap_or_default()
+        self.inspect().inventory().map(|inventory| inventory.message_ids.without(&self.seen)).unwrap_or_default()
     }
 
     /// Returns the inventory for the next update to a node.
@@ -891,7 +842,7 @@ impl<W> QueueReplica<W> {
 
     fn needs_inventory(&self, node: NodeId) -> bool {
         let is_lagging = || self.rounds.get(&node).is_some_and(|round| round.has_backlog() || round.is_refused);
-        self.is_leader() && (!self.is_holder(node) || is_lagging() || self.hides_completions())
+        self.is_leader() && (!self.inspect().is_holder(node) || is_lagging() || self.hides_completions())
     }
 
     fn is_leader(&self) -> bool {
@@ -950,7 +901,7 @@ impl<W> QueueReplica<W> {
             Some(since_ms) => {
                 better.filter(|_| !has_leases || now_ms >= since_ms + patience_ms).map(|candidate| candidate.node)
             }
-            None if is_vacant && self.is_agreed(now_ms) => {
+            None if is_vacant && self.inspect().is_agreed(now_ms) => {
                 // Nodes can disagree about a grace period, and would then wait for each other.
                 let claimant = if now_ms < absent_ms + LOST_MS + HAND_OVER_MS { successor } else { best };
                 Some(view.own).filter(|own| claimant.is_none_or(|candidate| candidate.node == *own))
@@ -973,7 +924,7 @@ impl<W> QueueReplica<W> {
     pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
         let Some(leader) = self.summary.leader.holder().filter(|node| view.get(*node).is_some()) else { return false };
         let token_holder = self.summary.token_holder;
-        let may_take = leader == view.own && self.is_agreed(now_ms);
+        let may_take = leader == view.own && self.inspect().is_agreed(now_ms);
         self.summary.token_holder = match token_holder.holder() {
             // A queue created on both sides of a partition gets two tokens, and both sides dispatch until they
             // reconnect. The merge keeps the higher term. Writer IDs increase with the wall clock, so the complement
@@ -994,7 +945,8 @@ impl<W> QueueReplica<W> {
     /// Returns the local node's role, which determines the groups that it may dispatch to right now.
     #[must_use]
     pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
-        let is_leader = self.summary.leader.holder() == Some(own) && !self.is_resigning() && self.is_agreed(now_ms);
+        let is_leader =
+            self.summary.leader.holder() == Some(own) && !self.is_resigning() && self.inspect().is_agreed(now_ms);
         match (is_leader, self.summary.token_holder.holder() == Some(own)) {
             (false, _) => Role::Follower,
             (true, false) => Role::Successor,
@@ -1005,93 +957,19 @@ impl<W> QueueReplica<W> {
     const fn is_resigning(&self) -> bool {
         self.resigned_ms.is_some() || self.intact_node.is_some()
     }
-
-    /// Returns true if all nodes in the view name the same leader and token holder. In that case only the leader is
-    /// dispatching, and all of them have reported their state.
-    ///
-    /// A stalled replica is ignored, because it would block the queue. Like a node outside the view, it may disagree.
-    #[must_use]
-    pub fn is_agreed(&self, now_ms: u64) -> bool {
-        let own = Some((self.summary.leader, self.summary.token_holder));
-        self.rounds.values().all(|round| round.agreed == own || round.is_stalled(now_ms))
-    }
 }
 
-/// Publishers and commands that wait for other nodes.
+/// Views.
 impl<W> QueueReplica<W> {
-    /// Registers a waiter that completes once all messages so far have reached the leader and are fully replicated.
-    pub fn await_copies(&mut self, waiter: W) {
-        self.last_wait += 1;
-        self.publishers.push_back((StreamMark { wait: self.last_wait, position: self.end }, waiter));
+    /// Registers and releases the publishers and commands that wait for other nodes.
+    pub const fn waiters(&mut self) -> WaitersView<'_, W> {
+        WaitersView { replica: self }
     }
 
-    /// Registers a waiter that completes once every node in the view has the current summary, excluding its hidden
-    /// ends.
-    pub fn await_summary(&mut self, waiter: W) {
-        self.last_wait += 1;
-        self.barriers.push_back((StreamMark { wait: self.last_wait, position: 0 }, waiter));
-    }
-
-    /// Returns the next waiter that may proceed, and whether its message has fewer than `copies` copies. If
-    /// `is_patient` is set, an under-replicated waiter keeps waiting.
-    pub fn take_settled(&mut self, now_ms: u64, view: &View, copies: usize, is_patient: bool) -> Option<(W, bool)> {
-        let awaits = |one: &Candidate, mark| {
-            self.rounds.get(&one.node).is_some_and(|round| round.is_awaited(now_ms, mark, one.is_unsteady))
-        };
-        let is_known = |mark| !view.nodes.iter().any(|candidate| awaits(candidate, mark));
-        if let Some((_, waiter)) = self.barriers.pop_front_if(|(mark, _)| is_known(*mark)) {
-            return Some((waiter, false));
-        }
-        let mark = self.publishers.front()?.0;
-        let has_it =
-            |node| node == view.own || self.rounds.get(&node).is_some_and(|round| round.confirmed.covers(mark));
-        let holders = view.nodes.iter().filter(|candidate| has_it(candidate.node));
-        let is_under_replicated = holders.clone().count() < copies;
-        let leader = self.summary.leader.holder().and_then(|node| view.get(node));
-        let is_enough = holders.filter(|candidate| !candidate.is_draining).count() >= copies
-            && leader.is_none_or(|leader| !awaits(leader, mark));
-        let is_awaited = view.nodes.iter().any(|candidate| self.is_holder(candidate.node) && awaits(candidate, mark));
-        let is_over = is_enough || !(is_awaited || is_under_replicated && is_patient);
-        let (_, waiter) = self.publishers.pop_front_if(|_| is_over)?;
-        if is_under_replicated {
-            self.last_under_replicated = mark;
-        }
-        Some((waiter, is_under_replicated))
-    }
-
-    /// Returns true while a holder in the view is missing messages whose publishers have stopped waiting for it. That
-    /// node is not necessarily [behind](Self::is_behind), since its link may have stalled after it caught up.
+    /// Looks up messages and the progress of replication.
     #[must_use]
-    pub fn owes_copies(&self) -> bool {
-        self.rounds
-            .iter()
-            .any(|(node, round)| self.is_holder(*node) && !round.has_all_before(self.last_under_replicated))
-    }
-
-    /// Returns the oldest waiting publisher and the nodes that it is waiting for.
-    pub fn oldest_wait(&self, now_ms: u64) -> Option<(&W, impl Iterator<Item = NodeId>)> {
-        let (mark, waiter) = self.publishers.front()?;
-        let holders = self.rounds.iter().filter(|(node, _)| self.is_holder(**node));
-        let awaited = holders.filter(move |(_, round)| round.is_awaited(now_ms, *mark, false));
-        Some((waiter, awaited.map(|(node, _)| *node)))
-    }
-
-    /// Periodically removes the publishers for which `is_there` returns false. Patient waits can last for days.
-    pub fn prune_waiters(&mut self, is_there: impl Fn(&W) -> bool) {
-        if self.last_wait.is_multiple_of(PRUNE_INTERVAL) {
-            self.publishers.retain(|(_, waiter)| is_there(waiter));
-        }
-    }
-
-    /// Removes and returns all waiters when the replica shuts down.
-    pub fn take_waiters(&mut self) -> impl Iterator<Item = W> {
-        self.barriers.drain(..).chain(self.publishers.drain(..)).map(|(_, waiter)| waiter)
-    }
-
-    /// Returns true if `node` has confirmed the messages up to and including `position`.
-    #[must_use]
-    pub fn is_copied(&self, node: NodeId, position: u64) -> bool {
-        self.rounds.get(&node).is_some_and(|round| round.confirmed.position > position)
+    pub const fn inspect(&self) -> QueueReplicaView<'_, W> {
+        QueueReplicaView { replica: self }
     }
 }
 
@@ -1156,6 +1034,14 @@ impl<W> QueueReplica<W> {
     }
 }
 
+/// Identifies an update from another replica.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct UpdateId {
+    writer: u64,
+    round: u64,
+    number: u64,
+}
+
 /// The completions hidden during one period of under-replication.
 #[derive(Debug, Default)]
 struct HiddenCompletions {
@@ -1189,12 +1075,12 @@ mod tests {
     fn talk(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<MessageId> {
         let mut sent = Vec::new();
         for [from, to] in [[first, second], [second, first]].repeat(5) {
-            let update = replicas[from].poll(0, NodeId(to as u64), |_, message_id| {
+            let update = replicas[from].poll_update(0, NodeId(to as u64), |_, message_id| {
                 sent.push(message_id);
                 MessageLookup::Sent(1)
             });
             let writer = replicas[from].next_message_id().writer;
-            update.iter().for_each(|update| drop(replicas[to].handle(0, NodeId(from as u64), writer, update)));
+            update.iter().for_each(|update| drop(replicas[to].handle_update(0, NodeId(from as u64), writer, update)));
         }
         sent
     }
@@ -1222,11 +1108,11 @@ mod tests {
         talk(&mut replicas, [0, 1]);
         let message_id = replicas[0].next_message_id();
         replicas[0].insert(0, message_id);
-        let late = replicas[0].poll(0, NodeId(1), |_, _| MessageLookup::Sent(1)).unwrap();
+        let late = replicas[0].poll_update(0, NodeId(1), |_, _| MessageLookup::Sent(1)).unwrap();
 
         (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| look(replica, own, &[1, 2]));
         assert_eq!(talk(&mut replicas, [1, 2]), []);
-        assert!(replicas[1].handle(0, NodeId(0), message_id.writer, &late).takes_copies);
+        assert!(replicas[1].handle_update(0, NodeId(0), message_id.writer, &late).takes_copies);
         replicas[1].insert(0, message_id);
         assert_eq!(talk(&mut replicas, [1, 2]), [message_id]);
     }

@@ -15,6 +15,9 @@ mod confirmation;
 mod driver;
 pub(crate) mod host;
 mod link;
+mod members;
+mod routes;
+mod rows;
 pub(crate) mod saved_rows;
 mod shares;
 mod transport;
@@ -31,21 +34,15 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
-use primer_core::{message::Message, scope::Scope, time::ClusterTime};
-use primer_diagnostic::Diagnostic;
+use primer_core::message::Message;
 use primer_mesh::{
     channel::{CallReply, CallRequest, internal_parcel},
     id::Origin,
-    limits::{DELETIONS_MEMORY_PART, WILL_AFTER_COMMIT_MS},
     link::{
-        endpoint::{
-            self, DriverWork, Endpoint, Publisher, SavedRow, Signal,
-            content::{ReplicatedValue, TABLES, common_key, retained_key, session_key, table_key},
-        },
+        endpoint::{self, DriverWork, Endpoint, Publisher, Signal},
         forwards::Parcel,
     },
     log::wire::Bytes,
-    table::claim,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -55,16 +52,18 @@ pub use self::{
     calls::{Call, NoReply, Replies},
     channels::{Channels, Responder},
     confirmation::Confirmation,
-    shares::LinkShare,
+    members::MemberRoster,
+    routes::ClusterRoutes,
+    rows::{ClusterRetained, ClusterRows, ClusterSessions},
+    shares::{ClusterShares, LinkShare},
     transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
 };
 use self::{
     calls::{PendingCall, steady_term},
     host::{Departure, Host},
-    saved_rows::SavedRows,
     view::SharedView,
 };
-use crate::{clock::Clock, store::NodeStorage, system::random, watched::Watched};
+use crate::{clock::Clock, system::random, watched::Watched};
 pub(crate) use primer_mesh::channel::Encoded;
 pub use primer_mesh::{
     channel::Request,
@@ -129,7 +128,35 @@ pub struct ClusterOptions {
     pub is_wan: bool,
 }
 
-/// A node's handle to its cluster. Cheap to clone.
+/// A node's handle to its cluster. Cheap to clone, and usable from any thread.
+///
+/// The cluster runs its own tasks for connections and timers, so there is nothing to poll. A frontend uses it in this
+/// order:
+///
+/// 1. Get the handle from `Backend::prepare_to_join`, restore the stored [routes](Self::routes) and rows, and call
+///    `Backend::run_cluster`.
+/// 2. Wait until the node is [`ready`](Self::ready) before accepting publishers.
+/// 3. Send messages with [`publish`](Self::publish) or [`send_copy`](Self::send_copy), and hold back the publisher's
+///    acknowledgment until the returned confirmations complete. These methods only queue frames, so the caller must
+///    wake the `wakers` that they collect. Other nodes' messages are passed to the frontend, which must
+///    [`answer`](Self::answer) each one that has a [`ReplyTo`].
+/// 4. Make requests with [`send`](Self::send), [`tell_all`](Self::tell_all) or [`call`](Self::call). A request can
+///    overtake a row, so first wait for [`routes_known`](Self::routes_known) if it depends on one.
+/// 5. Call [`finish`](Self::finish) just before stopping the node. To leave permanently, first
+///    [drain](Self::set_draining) the node, hand over its data, and call [`leave`](Self::leave). The node must also
+///    stop once it has been [`removed`](Self::removed).
+///
+/// A method that changes state may call back into the frontend before it returns, on the same thread but without the
+/// cluster's lock. [`membership`](Self::membership) does not take that lock, so it is safe to call under any other.
+///
+/// | View | Purpose |
+/// |---|---|
+/// | [`routes`](Self::routes) | advertise and look up subscribers |
+/// | [`members`](Self::members) | remove, readmit and reconnect members |
+/// | [`link_shares`](Self::link_shares) | divide busy links among users |
+/// | [`rows`](Self::rows) | get stamps, and check whether the replicated table is in sync |
+/// | [`retained`](Self::retained) | read and write retained messages |
+/// | [`sessions`](Self::sessions) | read and write session rows |
 #[derive(Debug, Clone)]
 pub struct Cluster(Arc<Shared>);
 
@@ -195,18 +222,6 @@ impl Cluster {
         driver::sync_members_and_clocks(&self.0);
     }
 
-    /// Adds a member from the store.
-    pub(crate) fn remember(&self, node: NodeId, member: Member) {
-        self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.members_mut().remember(now_ms, node, ReplicatedValue::Member(Box::new(member)));
-        });
-    }
-
-    /// Removes a stored member that left while this node was off.
-    pub(crate) fn drop_remembered(&self, node: NodeId) {
-        self.0.act_now(|endpoint, _| endpoint.mesh.members_mut().drop_remembered(node));
-    }
-
     /// Connects to the other nodes once `is_numbered` completes, which happens when the term has been persisted.
     pub(crate) fn run(&self, is_numbered: impl Future<Output = ()> + Send + 'static) {
         self.0.endpoint.lock().mesh.rows_mut().finish_restore(self.0.now_ms());
@@ -255,37 +270,10 @@ impl Cluster {
         })
     }
 
-    /// Returns true if other nodes have members of a share group who may read the topic. The group is given as
-    /// `$share/GROUP/FILTER`.
-    #[must_use]
-    pub fn has_members(&self, group: &str, topic: &str) -> bool {
-        self.0.endpoint.lock().mesh.routes().has_members(group, topic)
-    }
-
-    /// Returns true if other nodes have subscribers for a topic, not counting replicated sessions.
-    #[must_use]
-    pub fn has_subscribers(&self, topic: &str) -> bool {
-        self.has_routes() && self.0.endpoint.lock().mesh.routes().has_subscribers(topic)
-    }
-
-    /// Adds a local subscriber for each filter to the cluster's routes. Shared subscriptions are given as
-    /// `$share/GROUP/FILTER`. Returns the confirmation that the SUBACK must wait for, or `None` if there is no need to
-    /// wait.
-    pub(crate) fn subscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|endpoint, now_ms| endpoint.subscribe(now_ms, filters))
-    }
-
     /// Returns a confirmation that completes once all nodes know this node's routes, or `None` if they already do.
     #[must_use]
     pub fn routes_known(&self) -> Option<Arc<Confirmation>> {
-        self.subscribe(std::iter::empty())
-    }
-
-    /// Notifies the other nodes that a subscriber is gone.
-    pub(crate) fn unsubscribe<'f>(&self, filters: impl Iterator<Item = &'f str>) {
-        self.0.act_now(|endpoint, now_ms| {
-            filters.for_each(|filter| endpoint.mesh.routes_mut().unsubscribe(now_ms, filter));
-        });
+        self.routes().subscribe(std::iter::empty())
     }
 
     /// Returns a node's human-readable name.
@@ -346,31 +334,15 @@ impl Cluster {
         self.0.transport.node()
     }
 
-    /// Deletes everything that the cluster knows about a node. All nodes close their connections to it and reject it
-    /// from then on.
-    pub fn forget(&self, node: NodeId) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.members_mut().forget(now_ms, node));
-        self.0.host.set_departure(node, Some(Departure::Removed));
-    }
-
-    /// Allows a [forgotten](Self::forget) node to rejoin. Returns false if the node was not forgotten.
-    #[must_use]
-    pub fn readmit(&self, node: NodeId) -> bool {
-        let was_removed = self.0.host.departure(node) == Some(Departure::Removed);
-        if was_removed {
-            self.0.host.set_departure(node, None);
-        }
-        was_removed
-    }
-
     /// Waits until another node reports that an operator has removed this node. The application should then stop the
     /// node.
     pub async fn removed(&self) {
         self.0.is_removed.wait_for(|is_removed| *is_removed).await;
     }
 
-    /// Makes the other nodes [forget](Self::forget) this one. The caller must already have handed over everything that
-    /// the node holds, and must stop it afterwards. This is the last step of the broker's `leave` command.
+    /// Makes the other nodes [forget](MemberRoster::forget) this one. The caller must already have handed over
+    /// everything that the node holds, and must stop it afterwards. This is the last step of the broker's `leave`
+    /// command.
     pub async fn leave(&self) {
         self.0.host.set_departure(self.node(), Some(Departure::Removed));
         if let Some(known) = self.routes_known() {
@@ -404,33 +376,6 @@ impl Cluster {
     #[must_use]
     pub fn peers(&self) -> Vec<Peer> {
         self.0.endpoint.lock().peers(self.0.now_ms())
-    }
-
-    /// Returns true once a node has responded at every seed and every other node has sent all its rows.
-    #[must_use]
-    pub fn has_met_all(&self) -> bool {
-        self.0.endpoint.lock().mesh.members().has_met_all()
-    }
-
-    /// Returns true if this node is one of its own seeds and has waited long enough for the unresponsive ones.
-    #[must_use]
-    pub fn has_waited_for_seeds(&self) -> bool {
-        self.0.endpoint.lock().mesh.members().has_waited_for_seeds(self.0.now_ms())
-    }
-
-    /// Connects to a member at an address that this node does not know, and returns the member's name. The two nodes
-    /// then exchange and store their current addresses.
-    ///
-    /// # Errors
-    /// Fails if no other member of this cluster responds at the address.
-    pub async fn reconnect(&self, address: &str) -> Result<String, Diagnostic> {
-        driver::reconnect(&self.0, address).await
-    }
-
-    /// Returns true if any other node has sent all its rows.
-    #[must_use]
-    pub fn has_synced_any_peer(&self) -> bool {
-        self.0.endpoint.lock().mesh.rows().has_synced_any_peer()
     }
 
     /// Returns the cluster's nodes, excluding embedded applications, which have no sessions or bridges.
@@ -533,32 +478,9 @@ impl Cluster {
 
 /// # For frontends
 impl Cluster {
-    /// Returns true while another node's rows have only partially arrived. A replaced row may be missing until the rest
-    /// arrive.
-    #[must_use]
-    pub fn is_partial(&self) -> bool {
-        self.0.endpoint.lock().mesh.rows().is_partial()
-    }
-
-    /// Returns true while rows or messages from before a new connection are in transit from a responsive node.
-    #[must_use]
-    pub fn has_backlog(&self) -> bool {
-        self.0.endpoint.lock().mesh.rows().has_backlog()
-    }
-
     /// Records that messages for a node waited for seconds before they could be sent.
     pub(crate) fn record_long_wait(&self, node: NodeId) {
         self.0.endpoint.lock().mesh.handle_long_wait(self.0.now_ms(), node);
-    }
-
-    /// Adds an interest in a filter's topics, optionally limited to a scope. Interests are reference-counted.
-    pub fn add_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.routes_mut().add_interest(now_ms, interest, filter, scope));
-    }
-
-    /// Removes an interest that was added with the same arguments.
-    pub fn remove_interest(&self, interest: RouteInterest, filter: &str, scope: Option<&Arc<Scope>>) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.routes_mut().remove_interest(now_ms, interest, filter, scope));
     }
 
     /// Sends a copy of a message to one node, where it arrives with the encoded `addressees` in its [`Audience`]. The
@@ -589,195 +511,42 @@ impl Cluster {
     }
 }
 
-/// # Shares of the links
-///
-/// While a frontend handles a user's input, it [charges](Self::charge) that user for any growth in
-/// [`busy_bytes`](Self::busy_bytes). It handles no more publishes until [`await_share`](Self::await_share) allows it.
+/// # Views
 impl Cluster {
-    /// Returns the total number of bytes ever added to busy links.
+    /// Advertises this node's subscribers, and looks up those of other nodes.
     #[must_use]
-    pub fn busy_bytes(&self) -> u64 {
-        self.0.busy_bytes.load(Ordering::Relaxed)
+    pub const fn routes(&self) -> ClusterRoutes<'_> {
+        ClusterRoutes { shared: &self.0 }
     }
 
-    /// Charges a user for link traffic, which only counts while a link is busy. Returns the number of the busy period.
-    pub fn charge(&self, share: &LinkShare, bytes: usize) -> u64 {
-        let endpoint = self.0.endpoint.lock();
-        let load = endpoint.load();
-        load.charge(&mut share.usage.lock(), bytes);
-        load.period()
-    }
-
-    /// Returns the number of the current busy period if the user has exhausted their share of it.
+    /// Adds, removes and reconnects members.
     #[must_use]
-    pub fn spent_period(&self, share: &LinkShare) -> Option<u64> {
-        if !share.usage.lock().has_bytes() {
-            return None; // the usual case needs no lock that users share
-        }
-        let endpoint = self.0.endpoint.lock();
-        let load = endpoint.load();
-        load.is_spent(&mut share.usage.lock()).then(|| load.period())
+    pub const fn members(&self) -> MemberRoster<'_> {
+        MemberRoster { shared: &self.0 }
     }
 
-    /// Returns a confirmation that completes once the user's share is replenished, or `None` if it is not exhausted.
+    /// Divides busy links fairly among users.
     #[must_use]
-    pub fn await_share(&self, share: &LinkShare) -> Option<Arc<Confirmation>> {
-        let mut endpoint = self.0.endpoint.lock();
-        // Check under the lock, because a stop only releases those who are already waiting.
-        if self.has_ended() { None } else { endpoint.await_share(&mut share.usage.lock()) }
-    }
-}
-
-/// # The replicated table
-impl Cluster {
-    /// Restores the rows saved by the previous process. Deletions are limited to a fraction of the node's memory limit.
-    pub(crate) fn restore_rows(&self, saved: &Mutex<SavedRows>, memory_bytes_max: usize) {
-        let (found, writers) = saved.lock().take_found();
-        let steady_time = self.0.clock.steady_time();
-        self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.rows_mut().limit_deletions(memory_bytes_max / DELETIONS_MEMORY_PART);
-            writers.into_iter().for_each(|writer| endpoint.mesh.rows_mut().restore_writer(writer));
-            for SavedRow { key, value, stamp, saved_at } in found {
-                endpoint.mesh.rows_mut().restore(now_ms, &key, value, stamp, steady_time.ms_since(saved_at));
-            }
-        });
+    pub const fn link_shares(&self) -> ClusterShares<'_> {
+        ClusterShares { shared: &self.0 }
     }
 
-    /// Passes the changed rows to the store, if there is one.
-    pub(crate) fn save_rows(&self, saved: &Mutex<SavedRows>, storage: Option<&NodeStorage>) {
-        // The lock spans taking and saving, so an empty result means that the store has the changes.
-        let mut saved = saved.lock();
-        let changes = self.0.endpoint.lock().mesh.rows_mut().poll_unsaved();
-        if let Some(storage) = storage {
-            saved.save(storage, self.0.clock.steady_time(), changes);
-        }
-    }
-
-    /// Ensures that all future stamps from this node are later than `stamp`.
-    pub fn observe(&self, stamp: Stamp) {
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.observe(now_ms, stamp));
-    }
-
-    /// Returns a stamp for the current cluster time.
+    /// Issues stamps, and reports how far the replicated table is in sync.
     #[must_use]
-    pub fn stamp(&self) -> Stamp {
-        self.0.endpoint.lock().mesh.rows().feed().stamp(self.0.now_ms())
+    pub const fn rows(&self) -> ClusterRows<'_> {
+        ClusterRows { shared: &self.0 }
     }
 
-    /// Returns a stamp for a new retained message that is later than that of the topic's current message.
+    /// Reads and writes the retained messages in the replicated table.
     #[must_use]
-    pub fn next_retained_stamp(&self, topic: &str) -> Stamp {
-        self.0.endpoint.lock().mesh.rows().next_stamp(self.0.now_ms(), &retained_key(topic))
+    pub const fn retained(&self) -> ClusterRetained<'_> {
+        ClusterRetained { shared: &self.0 }
     }
 
-    /// Returns the stamp for a retained will from the store. A node that has not received the others' rows since
-    /// startup stamps the will with the end of its previous process, because the client may have reconnected elsewhere.
+    /// Reads and writes the session rows in the replicated table.
     #[must_use]
-    pub fn stored_will_stamp(&self, topic: &str) -> Stamp {
-        let ended_at = self.0.clock.last_cluster_time().map(|last| last.plus_ms(WILL_AFTER_COMMIT_MS));
-        let past =
-            |ended_at| self.0.endpoint.lock().mesh.rows().past_stamp(self.0.now_ms(), &retained_key(topic), ended_at);
-        ended_at.and_then(past).unwrap_or_else(|| self.next_retained_stamp(topic))
-    }
-
-    /// Returns true if no member has been away recently. Only then may old deletions be forgotten.
-    #[must_use]
-    pub fn is_whole(&self) -> bool {
-        self.0.endpoint.lock().mesh.members().is_whole(self.0.now_ms())
-    }
-
-    /// Returns the stamp for values that this node had before it joined a cluster. These are older than all other
-    /// values.
-    ///
-    /// A joining node therefore adds its keys without replacing any value that was written in the cluster. If two
-    /// values both predate the cluster, the one from the cluster's first node wins, or otherwise the one from the
-    /// higher node ID.
-    #[must_use]
-    pub fn first_stamp(&self) -> Stamp {
-        Stamp { time: ClusterTime::from_ms(self.0.is_first.into()), node: self.node() }
-    }
-
-    /// Replaces a topic's retained message on all nodes. An empty payload deletes it. Returns the confirmation that the
-    /// publisher's acknowledgment must wait for, or `None` if there is no need to wait.
-    pub fn retain(&self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
-        self.0.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
-    }
-
-    /// Returns a topic's retained message and the time it was published. The message is `None` if it has been deleted.
-    #[must_use]
-    pub fn retained(&self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
-        let endpoint = self.0.endpoint.lock();
-        let (value, stamp) = endpoint.mesh.rows().row(&retained_key(topic))?;
-        let message = match value {
-            Some(ReplicatedValue::Retained(message)) => Some(message.clone()),
-            _ => None,
-        };
-        Some((message, stamp))
-    }
-
-    /// Sets or deletes a replicated value, unless there is already a later one.
-    pub(crate) fn put(&self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| ReplicatedValue::Text(value.into()));
-        self.0.act_now(|endpoint, now_ms| {
-            endpoint.mesh.rows_mut().write_at(now_ms, &common_key(table, key), value, stamp)
-        });
-    }
-
-    /// Replaces or deletes the current value on all nodes.
-    pub(crate) fn put_now(&self, table: &str, key: &str, value: Option<&[u8]>) {
-        let key = common_key(table, key);
-        let value = value.map(|value| ReplicatedValue::Text(value.into()));
-        self.0.act_now(|endpoint, now_ms| {
-            let stamp = endpoint.mesh.rows().next_stamp(now_ms, &key);
-            endpoint.mesh.rows_mut().write_at(now_ms, &key, value, stamp)
-        });
-    }
-
-    /// Returns a replicated value and the time it was changed. The value is `None` if it has been deleted.
-    pub(crate) fn value(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        self.text(&common_key(table, key))
-    }
-
-    /// Returns the [value](Self::value) of an entry in a shared table.
-    pub(crate) fn table_row(&self, table: &str, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        self.value(TABLES, &table_key(table, key))
-    }
-
-    fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        let endpoint = self.0.endpoint.lock();
-        let (value, stamp) = endpoint.mesh.rows().row(key)?;
-        let text = match value {
-            Some(ReplicatedValue::Text(text) | ReplicatedValue::Session(text)) => Some(text.clone()),
-            _ => None,
-        };
-        Some((text, stamp))
-    }
-
-    /// Writes or deletes a session row on all nodes, unless there is already a row with the same or a later stamp.
-    pub fn put_session_row(&self, key: &str, value: Option<&[u8]>, stamp: Stamp) {
-        let value = value.map(|value| ReplicatedValue::Session(value.into()));
-        self.0.act_now(|endpoint, now_ms| endpoint.mesh.rows_mut().write_at(now_ms, &session_key(key), value, stamp));
-    }
-
-    /// Returns a claim that supersedes a key's current row and every claim that the node has [observed](Self::observe).
-    #[must_use]
-    pub fn next_claim(&self, key: &str) -> Stamp {
-        let now = self.stamp();
-        let least = self.session_row(key).map_or(ClusterTime::ZERO, |(_, last)| last.time.plus_ms(1));
-        claim::of(Stamp { time: now.time.max(least), ..now })
-    }
-
-    /// Returns a session row and its stamp. The value is `None` if it has been deleted.
-    #[must_use]
-    pub fn session_row(&self, key: &str) -> Option<(Option<Box<[u8]>>, Stamp)> {
-        self.text(&session_key(key))
-    }
-
-    /// Returns the keys of the session rows that start with `prefix`, excluding deleted ones.
-    #[must_use]
-    pub fn session_keys(&self, prefix: &str) -> Vec<Box<str>> {
-        let keys = self.0.endpoint.lock().mesh.rows().keys(&session_key(prefix));
-        keys.iter().filter_map(|key| std::str::from_utf8(key.get(1..)?).ok().map(Box::from)).collect()
+    pub const fn sessions(&self) -> ClusterSessions<'_> {
+        ClusterSessions { shared: &self.0 }
     }
 }
 

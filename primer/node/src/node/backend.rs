@@ -456,7 +456,7 @@ impl Backend<'_> {
         let cluster =
             Cluster::new(self.node.parts.services.clock.clone(), next_term(self.node), options, transport, host);
         // Do this first, so that no task sees the cluster without its rows or without a view.
-        cluster.restore_rows(&self.node.parts.services.saved_rows, self.node.parts.services.budget.limit());
+        cluster.rows().restore(&self.node.parts.services.saved_rows, self.node.parts.services.budget.limit());
         self.node.parts.services.join(cluster.clone());
         cluster.begin();
         task::begin_replication(&self.node.parts.queues, &cluster, redundancy);
@@ -464,7 +464,7 @@ impl Backend<'_> {
         log::serve(&self.node.parts.log_host);
         commands::counts::serve(self.node);
         // No acknowledgement depends on the confirmation.
-        let _ = cluster.subscribe(self.node.parts.subscriptions.filters().iter().map(|filter| &**filter));
+        let _ = cluster.routes().subscribe(self.node.parts.subscriptions.filters().iter().map(|filter| &**filter));
         cluster
     }
 

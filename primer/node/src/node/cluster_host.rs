@@ -93,7 +93,7 @@ impl Host for ClusterHost {
 
     fn save_rows(&self, cluster: &Cluster) {
         if let Some(parts) = self.node.upgrade() {
-            cluster.save_rows(&parts.services.saved_rows, parts.services.storage());
+            cluster.rows().save(&parts.services.saved_rows, parts.services.storage());
         }
     }
 

@@ -68,13 +68,13 @@ impl ClusterMembers {
 
     /// Permanently removes another member from the cluster. All nodes disconnect from it and reject it from then on.
     pub fn forget(&self, member: NodeId) {
-        self.0.forget(member);
+        self.0.members().forget(member);
     }
 
     /// Allows a [forgotten](Self::forget) node to rejoin. Returns `false` if the node had not been forgotten.
     #[must_use]
     pub fn readmit(&self, member: NodeId) -> bool {
-        self.0.readmit(member)
+        self.0.members().readmit(member)
     }
 
     /// Waits until another node reports that this node has been [forgotten](Self::forget) by the cluster. The
@@ -98,7 +98,7 @@ impl Members {
     pub(crate) fn tick(&mut self, node: &Node, cluster: &Cluster) {
         let peers = cluster.peers();
         let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
-        if node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.has_met_all() {
+        if node.parts.tables.value(OWN_TABLE, HAS_MET_ALL).is_none() && cluster.members().has_met_all() {
             // If this entry is lost, the node merely waits one more time.
             let _ = node.table(OWN_TABLE).set(HAS_MET_ALL, Some(b"1"));
         }
@@ -122,7 +122,7 @@ impl Members {
 
         let was_deleted = |peer: &&Peer| !peer.has_introduced_itself() && names.get(&peer.id.to_string()).is_none();
         for peer in peers.iter().filter(was_deleted) {
-            cluster.drop_remembered(peer.id);
+            cluster.members().drop_remembered(peer.id);
         }
 
         for (key, name) in names.entries("") {
@@ -136,7 +136,7 @@ impl Members {
             let name = String::from_utf8_lossy(&name).into_owned();
             let (addresses, host_names) = (lines(&addresses), lines(&host_names));
             let is_program = programs.get(&key).is_some();
-            cluster.remember(id, Member { name, addresses, host_names, is_program, ..Member::default() });
+            cluster.members().remember(id, Member { name, addresses, host_names, is_program, ..Member::default() });
             self.known.insert(id); // the cluster may forget the member before the next tick
         }
     }

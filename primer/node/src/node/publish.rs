@@ -47,7 +47,7 @@ pub trait Frontend: Send + Sync + std::fmt::Debug {
     /// ([`Cluster::retained`](crate::cluster::Cluster::retained)) after other nodes have changed them.
     fn retain(&self, topics: &[Box<str>]);
 
-    /// Applies the rows with these keys ([`Cluster::session_row`](crate::cluster::Cluster::session_row)) after other
+    /// Applies the rows with these keys ([`Cluster::sessions`](crate::cluster::Cluster::sessions)) after other
     /// nodes have changed them.
     fn apply_session_rows(&self, keys: &[Box<str>]);
 

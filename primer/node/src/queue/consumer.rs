@@ -496,7 +496,7 @@ impl Delivery {
             return dispatcher.message_id;
         }
         let state = self.lease.place.shared_queue.state.lock();
-        state.replicated.as_ref()?.replica.message_id_at(self.lease.position.0)
+        state.replicated.as_ref()?.replica.inspect().message_id_at(self.lease.position.0)
     }
 
     /// Returns the underlying message, which can be cloned and kept after the delivery is settled.
@@ -562,7 +562,7 @@ impl Delivery {
         let state = self.lease.place.shared_queue.state.lock();
         let queue = *state.kept.as_ref()?.groups.get(&self.lease.place.group)?;
         let Some(dispatcher) = &self.lease.dispatcher else { return Some((queue, self.envelope.position())) };
-        Some((queue, Position(state.replicated.as_ref()?.replica.position_of(dispatcher.message_id?)?)))
+        Some((queue, Position(state.replicated.as_ref()?.replica.inspect().position_of(dispatcher.message_id?)?)))
     }
 
     /// Makes other nodes keep the message after it is acknowledged, until its results are replicated.

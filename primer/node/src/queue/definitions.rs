@@ -89,7 +89,7 @@ pub(crate) fn follow_definition(queues: &Arc<Queues>, cluster: &Cluster, name: &
     // up with the winning definition regardless of call order.
     let _order_guard = queues.definition_order.lock();
     // A forgotten deletion leaves no row, and doesn't affect a later queue with the same name.
-    let Some((value, _)) = cluster.table_row(QUEUE_DEFINITIONS, name) else { return };
+    let Some((value, _)) = cluster.rows().table_row(QUEUE_DEFINITIONS, name) else { return };
     let Some(value) = value else { return apply_cluster_deletion(queues, name) };
     let Ok(definition) = serde_json::from_slice::<Definition>(&value) else { return };
     let applied = match queues.find(name) {
@@ -188,7 +188,7 @@ fn write_definition(queues: &Arc<Queues>, name: &str, value: Option<&[u8]>) {
 }
 
 fn definition_in_cluster(queues: &Arc<Queues>, name: &str) -> Option<Vec<u8>> {
-    let (value, _) = queues.services.cluster()?.table_row(QUEUE_DEFINITIONS, name)?;
+    let (value, _) = queues.services.cluster()?.rows().table_row(QUEUE_DEFINITIONS, name)?;
     value.map(Vec::from)
 }
 

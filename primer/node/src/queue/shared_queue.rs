@@ -818,7 +818,7 @@ impl SharedQueue {
         let bytes = QUEUE_BYTES
             + self.name.len()
             + state.machine.inspect().memory_bytes()
-            + state.replicated.as_ref().map_or(0, |replicated| QUEUE_BYTES + replicated.replica.memory());
+            + state.replicated.as_ref().map_or(0, |replicated| QUEUE_BYTES + replicated.replica.inspect().memory());
         let bytes = if state.is_ended { 0 } else { bytes };
         let is_stored = state.kept.is_some() && !state.machine.inspect().may_evict() && !state.is_ended;
         let disk_bytes = if is_stored { store::disk_bytes(state.machine.len(), state.machine.bytes()) } else { 0 };
@@ -846,7 +846,7 @@ impl SharedQueue {
                     // An at-most-once group has a single dispatcher, even during a network partition.
                     let replicated = state.replicated.as_ref().filter(|_| lease.is_some());
                     let is_doubtful = replicated.is_some_and(|replicated| {
-                        replicated.replica.is_doubtful(queues.services.clock.now_ms(), position.0)
+                        replicated.replica.inspect().is_doubtful(queues.services.clock.now_ms(), position.0)
                     });
                     let parcel = Parcel { lease, position, attempts, is_doubtful, item, dispatcher: None };
                     if lease.is_none() && (state.kept.is_some() || state.replicated.is_some()) {

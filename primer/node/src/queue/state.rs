@@ -452,7 +452,7 @@ impl QueueState {
         let replicated = self.replicated.as_mut().filter(|_| queues.replicator.is_on())?;
         let copied = Confirmation::of(1);
         replicated.await_copies(queues.services.clock.now_ms(), Arc::clone(&copied), messages);
-        replicated.replica.prune_waiters(|waiter| Arc::strong_count(&waiter.token) > 1);
+        replicated.replica.waiters().prune(|waiter| Arc::strong_count(&waiter.token) > 1);
         Some(copied)
     }
 

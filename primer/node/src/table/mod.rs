@@ -304,7 +304,7 @@ impl Table {
         self.take_in(key, value);
         let cluster = self.cluster();
         if let Some(cluster) = cluster {
-            cluster.put_now(TABLES, &self.row_key(key), value);
+            cluster.rows().put_now(TABLES, &self.row_key(key), value);
         }
         // Write the entry and its stamp in one commit. With a stale stamp, the change would lose conflicts after a
         // restart.
@@ -414,7 +414,7 @@ impl Table {
     /// Propagates a local change to a shared table to the other nodes.
     pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
         if let Some(cluster) = self.cluster() {
-            cluster.put_now(TABLES, &self.row_key(key), value);
+            cluster.rows().put_now(TABLES, &self.row_key(key), value);
             self.apply_cluster_row(key);
         }
     }
@@ -422,7 +422,7 @@ impl Table {
     /// Publishes a value that predates joining the cluster. Any change made in the cluster overrides it.
     pub(crate) fn share_if_new(&self, key: &str, value: &[u8]) {
         if let Some(cluster) = self.cluster() {
-            cluster.put(TABLES, &self.row_key(key), Some(value), cluster.first_stamp());
+            cluster.rows().put(TABLES, &self.row_key(key), Some(value), cluster.rows().first_stamp());
             self.apply_cluster_row(key);
         }
     }
@@ -449,7 +449,7 @@ impl Table {
     /// The feed has already picked the last writer, so no stamps are compared here. Reading the current row under the
     /// table's lock makes late and repeated calls harmless.
     fn sync_entry_from_cluster(&self, cluster: &Cluster, content: &mut TableContent, key: &str, draft: &mut Draft) {
-        let (value, stamp) = cluster.table_row(&self.shared.name, key).unzip();
+        let (value, stamp) = cluster.rows().table_row(&self.shared.name, key).unzip();
         if stamp.is_none() && !content.stamps.contains_key(key) {
             return; // the entry has never been in the cluster
         }
@@ -495,14 +495,15 @@ impl Table {
         let Some(cluster) = self.services.cluster() else { return };
         let content = self.shared.content.lock();
         let row = |key: Box<str>| {
-            let stamp = content.stamps.get(&key).copied().or(content.is_shared.then(|| cluster.first_stamp()))?;
+            let stamp =
+                content.stamps.get(&key).copied().or(content.is_shared.then(|| cluster.rows().first_stamp()))?;
             let value = content.entries.get(&key).cloned();
             Some((key, value, stamp))
         };
         let rows: Vec<_> = content.keys().into_iter().filter_map(row).collect();
         drop(content);
         for (key, value, stamp) in rows {
-            cluster.put(TABLES, &self.row_key(&key), value.as_deref(), stamp);
+            cluster.rows().put(TABLES, &self.row_key(&key), value.as_deref(), stamp);
             self.apply_cluster_row(&key); // the cluster may have saved a later deletion
         }
     }

@@ -206,7 +206,7 @@ fn withdrawn_will_clears_previously_empty_retained_topic() {
     let will = wire::Will::new("status/pump", b"offline").qos(1).retain();
     let _pump = world.connect(0, wire::connect(Version::V5, "pump").will(will), &[]);
     let has_will = |world: &World, at| {
-        world.with(at, |node| matches!(node.cluster().unwrap().retained("status/pump"), Some((Some(_), _))))
+        world.with(at, |node| matches!(node.cluster().unwrap().retained().get("status/pump"), Some((Some(_), _))))
     };
     world.cut_off(0);
     world.run(5 * SECOND);

@@ -332,7 +332,7 @@ impl ClientDiagnosis<'_> {
         let mut is_subscribed = false;
         self.hub.plane.routes.read().matching(topic, |_| is_subscribed = true);
         is_subscribed
-            || node.cluster().is_some_and(|cluster| cluster.has_subscribers(topic))
+            || node.cluster().is_some_and(|cluster| cluster.routes().has_subscribers(topic))
             || !matches!(Address::of(topic), Address::Topic | Address::Log(_))
             || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
             || node.backend().appenders_for_topic(topic).is_ok_and(|logs| !logs.is_empty())

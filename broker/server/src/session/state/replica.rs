@@ -108,7 +108,7 @@ impl ReplicaState {
 
     /// Schedules the session for the next turn if the replica has work to do.
     pub(crate) fn schedule(&mut self, replication: &Replication, client_id: &Arc<str>) {
-        if !self.is_scheduled && (!self.messages.is_idle() || self.messages.may_unblock()) {
+        if !self.is_scheduled && (!self.messages.is_idle() || self.messages.inspect().may_unblock()) {
             self.is_scheduled = true;
             replication.schedule(client_id);
         }
@@ -156,7 +156,7 @@ impl ReplicaState {
     /// Returns the next queued message that the replica allows to be sent.
     pub(crate) fn next_to_send(&mut self, queue: &Backlog<Queued>, now_ms: u64) -> Option<Position> {
         let first_from = |from| queue.inspect().ready_from(Position(from)).next().map(|position| position.0);
-        self.messages.next_to_send(now_ms, first_from).map(Position)
+        self.messages.sending().next_to_send(now_ms, first_from).map(Position)
     }
 
     /// Records that a message is being sent. Returns its packet identifier if another node has sent it before.
@@ -168,7 +168,7 @@ impl ReplicaState {
         if self.exchanges.resumed().len() == 0 {
             return None;
         }
-        packet_id(self.exchanges.take_resumed(self.messages.message_id_at(position.0)?)?)
+        packet_id(self.exchanges.take_resumed(self.messages.inspect().message_id_at(position.0)?)?)
     }
 
     /// Chooses the packet identifier for a new publish if the client might already hold the next one from another node
@@ -183,7 +183,7 @@ impl ReplicaState {
     /// Adds the changed sets of completed messages to the pending store changes. Unless `must_write` is set, they
     /// piggyback on the next write.
     pub(crate) fn store_done(&mut self, mut durable: Option<&mut DurableSession>, must_write: bool) {
-        for (writer, done) in self.messages.take_unstored() {
+        for (writer, done) in self.messages.storage().take_unstored_done() {
             if let Some(durable) = &mut durable {
                 store_done(durable, writer, &done, must_write);
             }
@@ -192,7 +192,7 @@ impl ReplicaState {
 
     /// Adds the message gaps to the pending store changes.
     pub(crate) fn store_gaps(&mut self, durable: Option<&mut DurableSession>) {
-        if let (Some(durable), Some(missing)) = (durable, self.messages.take_unstored_gaps()) {
+        if let (Some(durable), Some(missing)) = (durable, self.messages.storage().take_unstored_gaps()) {
             // Not worth a separate write, because it only matters once a later message is written.
             let value = Runs::from(missing).encode_to_vec().into();
             durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
@@ -202,7 +202,7 @@ impl ReplicaState {
     /// Records in the next commit which messages are spare copies. Otherwise they would be sent first after a restart.
     pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut DurableSession>) {
         let (Some(durable), Some(storage)) = (durable, plane.storage()) else { return };
-        let Some(spares) = self.messages.take_unstored_spares() else { return };
+        let Some(spares) = self.messages.storage().take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
         durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
         durable.note(storage);
@@ -246,7 +246,7 @@ impl ReplicaState {
     pub(crate) fn is_unused(&self) -> bool {
         let is_elsewhere = !self.ownership.is_leader() && self.placed.is_some() && !self.is_holder();
         let is_at_rest = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
-        is_elsewhere && is_at_rest && self.messages.held_count() == 0
+        is_elsewhere && is_at_rest && self.messages.inspect().held_count() == 0
     }
 
     /// Returns true if the holders were chosen for the current view and leader.
@@ -256,7 +256,7 @@ impl ReplicaState {
 
     /// Returns the bytes charged to the session.
     pub(crate) fn memory(&self) -> usize {
-        REPLICA_BYTES + self.messages.memory()
+        REPLICA_BYTES + self.messages.inspect().memory()
     }
 }
 

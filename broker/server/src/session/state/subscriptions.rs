@@ -110,10 +110,10 @@ impl Subscriptions {
         };
         // Add the new routes first, so no message is missed in between.
         for interest in new.need.interests() {
-            cluster.add_interest(*interest, &route, new.scope.as_ref());
+            cluster.routes().add_interest(*interest, &route, new.scope.as_ref());
         }
         for interest in old.need.interests() {
-            cluster.remove_interest(*interest, &route, old.scope.as_ref());
+            cluster.routes().remove_interest(*interest, &route, old.scope.as_ref());
         }
     }
 }

@@ -80,7 +80,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
     pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<View>) -> bool {
         // This only applies after startup. A later round must not interrupt the active node.
         self.replicated.is_informed = self.replicated.is_informed
-            || self.replicated.replica.is_agreed(now_ms)
+            || self.replicated.replica.inspect().is_agreed(now_ms)
                 && self.replicated.arranged == Some(self.replicated.replica.summary().leader)
                 && Arc::ptr_eq(latest, &self.replicated.view);
         self.replicated.is_informed && self.replicated.reaches_leader()
@@ -138,7 +138,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
                 proxy.unsent.append(&mut inbox.take());
             }
             while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX)) {
-                let message = encode(&parcel.item, self.replicated.replica.message_id_at(parcel.position.0));
+                let message = encode(&parcel.item, self.replicated.replica.inspect().message_id_at(parcel.position.0));
                 bytes += message.content.len();
                 part.dispatches.push(wire::Dispatch {
                     receiver: remote.writer,
@@ -179,7 +179,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
             (answer, message_id, queue.inspect().group_name(group))
         {
             self.replicated.replica.finish(message_id, Some(name));
-            if let Some(here) = self.replicated.replica.position_of(message_id) {
+            if let Some(here) = self.replicated.replica.inspect().position_of(message_id) {
                 queue.replication().settle(Some(group), &Bitmap::run(here, 1));
             }
         }

@@ -37,7 +37,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         let peer = self.replicated.peers.entry(to).or_default();
         let stream = &mut peer.copies;
         let mut waiting = None;
-        part.update = self.replicated.replica.poll(now_ms, to, |position, message_id| {
+        part.update = self.replicated.replica.poll_update(now_ms, to, |position, message_id| {
             if self.replicated.withheld.contains(&position) {
                 return MessageLookup::Withheld;
             }
@@ -121,7 +121,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
     /// Applies a part's update, or returns `None` if it has none.
     pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<ReceivedUpdate> {
         let update = part.update.as_ref()?;
-        let changes = self.replicated.replica.handle(now_ms, from, part.writer, update);
+        let changes = self.replicated.replica.handle_update(now_ms, from, part.writer, update);
         let summary = self.replicated.replica.summary();
         let proves_existence = part.exists && update.summary.deleted_cluster_ms == summary.deleted_cluster_ms;
         Some(ReceivedUpdate { changes, proves_existence, is_from_leader: summary.leader.holder() == Some(from) })
@@ -136,14 +136,16 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         arrival: &Arrival<'_>,
     ) -> Option<CopyAdmission> {
         let message_id = arrival.message_id;
-        let is_known =
-            self.replicated.replica.has_seen(message_id) || self.replicated.replica.position_of(message_id).is_some();
+        let is_known = self.replicated.replica.inspect().has_seen(message_id)
+            || self.replicated.replica.inspect().position_of(message_id).is_some();
         if is_known || self.replicated.absorb_duplicate(now_ms, queue, arrival) {
             return None;
         }
         let delay_ms = self.replicated.peers.entry(from).or_default().copies.delay_ms(now_ms, arrival);
-        let finished =
-            queue.inspect().groups().filter(|(_, name, _)| self.replicated.replica.is_done(message_id, Some(name)));
+        let finished = queue
+            .inspect()
+            .groups()
+            .filter(|(_, name, _)| self.replicated.replica.inspect().is_done(message_id, Some(name)));
         Some(CopyAdmission { delay_ms, finished: finished.map(|(group, ..)| group).collect() })
     }
 

@@ -250,12 +250,12 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Registers a waiter that completes once all messages so far are replicated. If copies are missing, the last
     /// `messages` are counted as under-replicated.
     pub fn await_copies(&mut self, now_ms: u64, token: W, messages: u64) {
-        self.replica.await_copies(ReplicationWaiter { token, messages, since_ms: now_ms });
+        self.replica.waiters().await_copies(ReplicationWaiter { token, messages, since_ms: now_ms });
     }
 
     /// Registers a waiter that completes once all reachable nodes know the groups and the done messages.
     pub fn await_summary(&mut self, now_ms: u64, token: W) {
-        self.replica.await_summary(ReplicationWaiter { token, messages: 0, since_ms: now_ms });
+        self.replica.waiters().await_summary(ReplicationWaiter { token, messages: 0, since_ms: now_ms });
     }
 
     /// Returns the next waiter that is ready for a response.
@@ -266,7 +266,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     ) -> Option<(ReplicationWaiter<W>, ReplicationOutcome)> {
         let Redundancy { copies, under_replicated: short, .. } = redundancy;
         let (waiter, is_under_replicated) =
-            self.replica.take_settled(now_ms, &self.view, copies, short == UnderReplicated::Wait)?;
+            self.replica.waiters().take_settled(now_ms, &self.view, copies, short == UnderReplicated::Wait)?;
         let copied = match short {
             _ if !is_under_replicated => ReplicationOutcome::Fully,
             UnderReplicated::Reject => ReplicationOutcome::Refused,
@@ -298,7 +298,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns the nodes that a publisher has been waiting on for seconds. The congestion window keeps responses prompt
     /// even on a saturated link, so waiting publishers are the only sign that the link is slow.
     pub fn slow_nodes(&self, now_ms: u64) -> impl Iterator<Item = NodeId> {
-        let late = self.replica.oldest_wait(now_ms).filter(|(waiter, _)| now_ms >= waiter.since_ms + SLOW_MS);
+        let late = self.replica.inspect().oldest_wait(now_ms).filter(|(waiter, _)| now_ms >= waiter.since_ms + SLOW_MS);
         late.into_iter().flat_map(|(_, nodes)| nodes)
     }
 
@@ -317,7 +317,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns true if the local node receives all messages.
     #[must_use]
     pub fn is_holder(&self) -> bool {
-        self.replica.is_holder(self.view.own)
+        self.replica.inspect().is_holder(self.view.own)
     }
 
     /// Returns true if the local node must accept copies even on a nearly full disk, because it is the leader and no
@@ -342,7 +342,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             queue.replication().settle(None, &self.replica.restore(&lane)); // a failed commit has left these records behind
         }
         for message_id in found.finished.numbers().filter_map(|position| found.message_ids.get(position)) {
-            if !self.replica.has_seen(message_id) {
+            if !self.replica.inspect().has_seen(message_id) {
                 self.replica.finish(message_id, None);
             }
         }
@@ -380,7 +380,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             .view
             .nodes
             .iter()
-            .any(|candidate| !candidate.is_draining && self.replica.is_copied(candidate.node, position));
+            .any(|candidate| !candidate.is_draining && self.replica.inspect().is_copied(candidate.node, position));
         let is_draining = self.view.get(self.view.own).is_some_and(|own| own.is_draining);
         let awaits_successor = is_draining && self.replica.is_filling_chosen(&self.view, position);
         is_safe && !awaits_successor
@@ -412,7 +412,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         if !self.reaches_holder(membership) && !self.replica.is_backlog_reachable() {
             return Route::OutOfReach;
         }
-        let has_all = self.is_holder() && self.replica.inventory().is_none() && !self.replica.is_behind();
+        let has_all =
+            self.is_holder() && self.replica.inspect().inventory().is_none() && !self.replica.inspect().is_behind();
         let leader = self.replica.summary().leader.holder().filter(|leader| *leader != self.view.own);
         leader.map_or(Route::Here, |node| Route::Leader { node, has_all })
     }
@@ -450,12 +451,12 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 | Event::AllDone { fate: EndReason::Removed, .. } => {}
                 Event::AllDone { group, positions, .. } => {
                     let Some(name) = queue.inspect().group_name(*group) else { continue };
-                    self.replica.finish_all(&self.replica.message_ids_at(positions), Some(name));
+                    self.replica.finish_all(&self.replica.inspect().message_ids_at(positions), Some(name));
                 }
                 Event::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
                 Event::Done { group, position, fate, .. } => {
                     let Some((message_id, name)) =
-                        self.replica.message_id_at(position.0).zip(queue.inspect().group_name(*group))
+                        self.replica.inspect().message_id_at(position.0).zip(queue.inspect().group_name(*group))
                     else {
                         continue;
                     };
@@ -523,7 +524,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let Some((_, name, options)) = queue.inspect().groups().find(|(one, ..)| *one == group) else { return };
         self.replica.add_group(now, name, encode_options(options));
         for positions in queue.inspect().finished_by(group) {
-            self.replica.finish_all(&self.replica.message_ids_at(&positions), Some(name));
+            self.replica.finish_all(&self.replica.inspect().message_ids_at(&positions), Some(name));
         }
     }
 
@@ -542,14 +543,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 self.hide_completion_with_duplicates(position, message_id);
             }
         }
-        if self.replica.message_id_at(position).is_none() {
+        if self.replica.inspect().message_id_at(position).is_none() {
             self.finish_duplicates(position);
         }
     }
 
     /// Makes other nodes keep a message that is about to be acknowledged until its results have been replicated.
     pub fn hide_completion(&mut self, position: u64) {
-        if let Some(message_id) = self.replica.message_id_at(position) {
+        if let Some(message_id) = self.replica.inspect().message_id_at(position) {
             self.hide_completion_with_duplicates(position, message_id);
         }
     }
@@ -583,8 +584,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         id: Option<&[u8]>,
         awaits_store: bool,
     ) {
-        let is_own =
-            self.replica.message_id_at(position.0).is_some_and(|message_id| message_id.writer == self.writer());
+        let is_own = self
+            .replica
+            .inspect()
+            .message_id_at(position.0)
+            .is_some_and(|message_id| message_id.writer == self.writer());
         // Other nodes remember the deduplication ID, and would mistake the publisher's retry for a duplicate.
         let is_refused = self.withheld.remove(&position.0) || is_own && id.is_none() && awaits_store;
         match self.removal_scope(queue, fate) {
@@ -755,13 +759,13 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns the leader's statistics, or `None` if the local node has all messages.
     #[must_use]
     pub fn stats_at_leader(&self) -> Option<&QueueStats> {
-        Some(&self.replica.inventory()?.stats)
+        Some(&self.replica.inspect().inventory()?.stats)
     }
 
     /// Returns true if the message count is based on information from a holder.
     #[must_use]
     pub fn knows_all_messages(&self, now_ms: u64, membership: &Membership) -> bool {
-        let is_in_step = self.replica.is_agreed(now_ms) && !self.replica.is_behind();
+        let is_in_step = self.replica.inspect().is_agreed(now_ms) && !self.replica.inspect().is_behind();
         self.reaches_leader() && is_in_step && self.reaches_holder(membership)
     }
 }

@@ -83,10 +83,10 @@ fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Or
 fn remote_duplicate_completes_only_with_original() {
     let (mut replicated, mut queue, position) = with_one_order();
     assert_eq!(replicated.copies().handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
-    assert!(!replicated.replica.is_done(THEIRS, None), "the other node would end its only copy");
+    assert!(!replicated.replica.inspect().is_done(THEIRS, None), "the other node would end its only copy");
     queue.replication().settle(None, &Bitmap::run(position.0, 1));
     pass_events(&mut replicated, &mut queue);
-    assert!(replicated.replica.is_done(THEIRS, None));
+    assert!(replicated.replica.inspect().is_done(THEIRS, None));
 }
 
 /// Regression: a refill that outpaced the disk backed off for longer and longer, and took minutes.

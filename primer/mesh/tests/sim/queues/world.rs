@@ -62,7 +62,7 @@ impl Node {
     /// Removes the messages that all groups have finished.
     fn tidy(&mut self) {
         self.queue.retain(|position, (message_id, _)| {
-            let is_done = GROUPS.iter().all(|group| self.replica.is_done(*message_id, Some(group)));
+            let is_done = GROUPS.iter().all(|group| self.replica.inspect().is_done(*message_id, Some(group)));
             if is_done {
                 self.replica.remove(*position);
                 self.replica.finish(*message_id, None);
@@ -163,7 +163,7 @@ impl World {
             if self.is(Mutant::KeepsWriter) { self.nodes[at].replica.next_message_id().writer } else { new_writer };
         self.links.retain(|(from, _), _| *from != at);
         let node = &mut self.nodes[at];
-        node.replica.take_waiters().for_each(|number| assert!(self.waiting.remove(&number)));
+        node.replica.waiters().take_all().for_each(|number| assert!(self.waiting.remove(&number)));
         node.replica = QueueReplica::new(writer);
         node.queue = node.disk.0.clone();
         node.queue.iter().for_each(|(position, (message_id, _))| node.replica.insert(*position, *message_id));
@@ -240,7 +240,7 @@ impl World {
         let node = &mut self.nodes[at];
         node.queue.insert(number, (node.replica.next_message_id(), number));
         node.replica.insert(number, node.replica.next_message_id());
-        node.replica.await_copies(number);
+        node.replica.waiters().await_copies(number);
         node.store();
         self.waiting.insert(number);
     }
@@ -256,8 +256,10 @@ impl World {
             }
         };
         let node = &mut self.nodes[at];
-        let Some(&message) =
-            node.queue.values().find(|(message_id, _)| may_dispatch && !node.replica.is_done(*message_id, Some(name)))
+        let Some(&message) = node
+            .queue
+            .values()
+            .find(|(message_id, _)| may_dispatch && !node.replica.inspect().is_done(*message_id, Some(name)))
         else {
             return false;
         };
@@ -283,14 +285,14 @@ impl World {
         self.give_away(at, &surplus);
         let node = &mut self.nodes[at];
         while let Some((number, is_under_replicated)) =
-            node.replica.take_settled(self.now_ms, &node.view, copies, self.seed.is_multiple_of(3))
+            node.replica.waiters().take_settled(self.now_ms, &node.view, copies, self.seed.is_multiple_of(3))
         {
             self.waiting.remove(&number);
             self.acknowledged.extend((!is_under_replicated || self.faults != Faults::OneLoss).then_some(number));
         }
         for (to, id) in all.into_iter().enumerate() {
             let mut copies = Vec::new();
-            let update = node.replica.poll(self.now_ms, id, |position, _| {
+            let update = node.replica.poll_update(self.now_ms, id, |position, _| {
                 copies.push(node.queue[&position]);
                 MessageLookup::Sent(PAGE_BYTES_MAX / 2)
             });
@@ -326,14 +328,14 @@ impl World {
         if self.is(Mutant::MergeOnlyAdds) {
             update.summary = update.summary.header();
         }
-        let takes_copies = self.nodes[to].replica.handle(self.now_ms, sender.0, sender.1, &update).takes_copies;
+        let takes_copies = self.nodes[to].replica.handle_update(self.now_ms, sender.0, sender.1, &update).takes_copies;
         if is_full && !copies.is_empty() && !self.is(Mutant::HidesRefusal) {
             self.nodes[to].replica.refuse(self.now_ms);
         }
         for message in copies.into_iter().filter(|_| takes_copies && !is_full) {
             let position = self.number();
             let node = &mut self.nodes[to];
-            if !node.replica.has_seen(message.0) {
+            if !node.replica.inspect().has_seen(message.0) {
                 node.replica.insert(position, message.0);
                 node.queue.insert(position, message);
             }
@@ -370,7 +372,7 @@ impl World {
         let seed = self.seed;
         let content = |node: &Node| node.queue.values().copied().collect::<BTreeSet<_>>();
         let all: BTreeSet<Message> = self.nodes.iter().flat_map(content).collect();
-        let is_holder = |node: &&Node| node.replica.is_holder(node.own.node);
+        let is_holder = |node: &&Node| node.replica.inspect().is_holder(node.own.node);
         assert_eq!(self.nodes.iter().filter(is_holder).count(), COPIES, "seed {seed}: number of holders");
         for node in &self.nodes {
             assert_eq!(node.replica.summary(), self.nodes[0].replica.summary(), "seed {seed}: summaries differ");
@@ -382,7 +384,7 @@ impl World {
                     "seed {seed}: surplus stays"
                 );
             }
-            assert!(!node.replica.is_behind(), "seed {seed}: behind");
+            assert!(!node.replica.inspect().is_behind(), "seed {seed}: behind");
         }
         let roles = self.nodes.iter().map(|node| node.replica.role(self.now_ms, node.view.own));
         assert!(roles.filter(|role| *role != Role::Follower).eq([Role::Leader]), "seed {seed}: not one leader");

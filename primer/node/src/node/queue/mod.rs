@@ -196,7 +196,7 @@ impl Queue {
             groups: groups.collect(),
             leader: state.replicated.as_ref().and_then(|replicated| replicated.replica.summary().leader.holder()),
             is_holder: state.replicated.as_ref().is_none_or(|replicated| replicated.is_holder()),
-            followers: state.replicated.iter().flat_map(|replicated| replicated.replica.in_step()).collect(),
+            followers: state.replicated.iter().flat_map(|replicated| replicated.replica.inspect().in_step()).collect(),
             stalled_by: state.replicated.as_ref().and_then(|replicated| replicated.stalled_by(&state.machine)),
         }
     }

@@ -14,7 +14,7 @@ pub(crate) async fn queues_at_risk(queues: &Arc<Queues>) -> Vec<Arc<str>> {
         .is_some_and(|cluster| cluster.peers().first().is_some_and(|own| own.member.is_draining));
     let ask = |state: &mut QueueState| {
         let replicated = state.replicated.as_ref()?;
-        let last = replicated.replica.last_position();
+        let last = replicated.replica.inspect().last_position();
         Some((is_draining && replicated.has_role(), last, state.await_summary(queues)?))
     };
     let all = queues.registry.all().into_iter().filter(|queue| queue.is_known());
@@ -53,7 +53,7 @@ pub(crate) fn end_replication(queues: &Arc<Queues>) {
     for queue in queues.registry.all() {
         queue.with(queues, |state, _| {
             let Some(replicated) = &mut state.replicated else { return };
-            for waiter in replicated.replica.take_waiters() {
+            for waiter in replicated.replica.waiters().take_all() {
                 waiter.token.confirm(Err(Refused::Stopping));
             }
         });

@@ -69,7 +69,7 @@ impl DerefMut for Replicated {
 /// A deleted queue needs no copies.
 impl Drop for Replicated {
     fn drop(&mut self) {
-        for waiter in self.machine.replica.take_waiters() {
+        for waiter in self.machine.replica.waiters().take_all() {
             waiter.token.confirm(Ok(()));
         }
     }

@@ -229,7 +229,7 @@ impl ReplicationTask {
         if let Some(replicated) = &mut state.replicated {
             replicated.is_scheduled = has_more;
             let is_waiting = is_waiting || !replicated.replica.is_idle();
-            let is_behind = replicated.replica.is_behind() || replicated.replica.owes_copies();
+            let is_behind = replicated.replica.inspect().is_behind() || replicated.replica.inspect().owes_copies();
             let leftover = RemainingWork { has_more, is_waiting, is_behind };
             self.schedule.end_turn(queue.key.0, leftover);
         }

@@ -90,9 +90,9 @@ impl KeyedTable {
         let cluster = self.services.cluster().filter(|_| content.observer.is_some());
         // The cluster may not have the row's last change yet, and rejects a second value with the same stamp. After a
         // deletion, only the cluster has the stamp.
-        let in_cluster = cluster.and_then(|cluster| cluster.value(KEYED, &self.row_key(key)));
+        let in_cluster = cluster.and_then(|cluster| cluster.rows().value(KEYED, &self.row_key(key)));
         let last = before.and_then(|row| row.stamp).max(in_cluster.map(|(_, stamp)| stamp));
-        let stamp = cluster.map(Cluster::stamp).map(|now| last.map_or(now, |last| now.after(last)));
+        let stamp = cluster.map(|cluster| cluster.rows().stamp()).map(|now| last.map_or(now, |last| now.after(last)));
         self.replace(&mut content, KeyedRow { key, stamp, value: value.as_deref() });
         drop(content);
         if let Some((cluster, stamp)) = cluster.zip(stamp) {
@@ -159,7 +159,7 @@ impl KeyedTable {
     /// Applies a row change from the cluster.
     pub(crate) fn apply_cluster_row(&self, cluster: &Cluster, key: &str) {
         let mut content = self.content.lock();
-        match cluster.value(KEYED, &self.row_key(key)) {
+        match cluster.rows().value(KEYED, &self.row_key(key)) {
             Some(value) => self.adopt_if_newer(&mut content, cluster, key, value),
             // The other nodes deleted the row and forgot the deletion while this node was partitioned from them.
             None if content.observer.is_some() && content.row(key).is_some_and(|row| row.value.is_some()) => {
@@ -173,9 +173,9 @@ impl KeyedTable {
     /// had no value there.
     fn put(&self, cluster: &Cluster, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let row_key = self.row_key(key);
-        cluster.put(KEYED, &row_key, value, stamp);
+        cluster.rows().put(KEYED, &row_key, value, stamp);
         let mut content = self.content.lock();
-        if let Some(value) = cluster.value(KEYED, &row_key) {
+        if let Some(value) = cluster.rows().value(KEYED, &row_key) {
             self.adopt_if_newer(&mut content, cluster, key, value);
         }
     }
@@ -194,7 +194,7 @@ impl KeyedTable {
     ) {
         let (value, stamp) = row;
         let own = content.row(key).filter(|row| !row.is_plain_deletion());
-        let own_stamp = own.map(|row| row.stamp.unwrap_or_else(|| cluster.first_stamp()));
+        let own_stamp = own.map(|row| row.stamp.unwrap_or_else(|| cluster.rows().first_stamp()));
         match value {
             Some(value) if own_stamp < Some(stamp) && key.len() <= TABLE_KEY_BYTES_MAX => {
                 self.replace_observed(content, key, Some(stamp), Some(&value));
@@ -224,7 +224,7 @@ impl KeyedTable {
         let rows: Vec<Vec<u8>> = rows.map(|row| row.encode()).collect();
         drop(content);
         for row in rows.iter().filter_map(|row| KeyedRow::decode(row)) {
-            self.put(cluster, row.key, row.value, row.stamp.unwrap_or_else(|| cluster.first_stamp()));
+            self.put(cluster, row.key, row.value, row.stamp.unwrap_or_else(|| cluster.rows().first_stamp()));
         }
     }
 
