@@ -1,4 +1,9 @@
 //! Supervises a bridge: its queues and outlet, its election in a cluster, its tasks and its retained messages.
+//!
+//! Every node has a supervisor for each bridge, but only the elected node connects. The registry calls
+//! [`apply`](BridgeSupervisor::apply) when the definition changes, and [`tick`](BridgeSupervisor::tick) periodically.
+//! The supervisor never touches a connection itself. It publishes [`LinkDirectives`], which each connection's task
+//! follows.
 
 use std::{
     collections::BTreeSet,
@@ -6,7 +11,7 @@ use std::{
 };
 
 use primer::{Consumer, Group, error::QueueError, internal::cluster::Peer};
-use primer_broker::bridging::{Outlet, OutletRoute};
+use primer_broker::bridging::Outlet;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::{task::JoinHandle, time::Instant};
@@ -22,10 +27,13 @@ use crate::{
     status::Phase,
 };
 
-/// Keys in a bridge's persistent state.
+/// Persistent state key: true while an operator has paused the bridge.
 pub(crate) const PAUSED: &str = "paused";
+/// Persistent state key: the names of the `out` mappings whose retained messages have been copied to the outbox.
 pub(crate) const SYNCED: &str = "synced";
+/// Persistent state key: the `out` mappings that messages in the outbox may need.
 const MAPPINGS: &str = "mappings";
+/// Persistent state key: the elected node's [`BridgePresence`].
 const PRESENCE: &str = "presence";
 
 /// A bridge's state on the elected node, shared with the other nodes.
@@ -34,6 +42,47 @@ pub(crate) struct BridgePresence {
     pub(crate) node: Option<String>,
     pub(crate) address: String,
     pub(crate) is_connected: bool,
+}
+
+/// Progress of copying retained messages to the outbox, so that the remote also gets those that predate a mapping.
+#[derive(Debug)]
+enum RetainedSync {
+    /// Some mappings may not have been copied yet.
+    Pending,
+    /// A task is copying. Once it finishes, the mappings are checked again, because it may have failed or the plan may
+    /// have changed.
+    Copying(JoinHandle<()>),
+    /// All mappings in the current plan have been copied.
+    Done,
+}
+
+/// The work needed to copy the retained messages of all mappings.
+#[derive(Debug, Default)]
+struct SyncPlan {
+    /// Indexes of the routes to copy now.
+    routes: Vec<usize>,
+    /// Names of the mappings that are in sync once those routes have been copied.
+    synced: BTreeSet<String>,
+    /// Names of the mappings that cannot be copied until the bridge connects.
+    deferred: BTreeSet<String>,
+}
+
+/// Schedules early reconnects after a node joins or returns.
+#[derive(Debug, Default)]
+struct HealRetries {
+    /// Number of steady nodes at the last tick.
+    nodes: usize,
+    due_at: Vec<Instant>,
+}
+
+impl HealRetries {
+    /// Records the number of steady nodes, and returns true if a retry is due.
+    fn poll(&mut self, now: Instant, nodes: usize) -> bool {
+        if nodes > std::mem::replace(&mut self.nodes, nodes) {
+            self.due_at = HEAL_RETRIES.map(|delay| now + delay).into();
+        }
+        self.due_at.extract_if(.., |at| *at <= now).count() > 0
+    }
 }
 
 #[derive(Debug)]
@@ -45,18 +94,14 @@ pub(crate) struct BridgeSupervisor {
     pub(crate) lacks_secrets: bool,
     /// Election consumer. It is active only on the node that runs the bridge.
     candidate: Option<Consumer>,
+    /// One task per connection.
     runners: Vec<JoinHandle<()>>,
-    /// Task that copies retained messages into the outbox.
-    syncing: Option<JoinHandle<()>>,
-    /// True once the retained messages for all mappings have been copied.
-    is_synced: bool,
+    retained_sync: RetainedSync,
+    /// When the current plan was applied.
     applied_at: Instant,
     /// Memory budget that the lane sizes were derived from.
     applied_budget: usize,
-    /// Number of steady nodes at the last tick.
-    nodes: usize,
-    /// Times at which to cut a reconnect delay short.
-    retries_at: Vec<Instant>,
+    heal_retries: HealRetries,
 }
 
 impl BridgeSupervisor {
@@ -75,20 +120,17 @@ impl BridgeSupervisor {
             hold_ms: 0,
             state: Arc::clone(&bridge.outlet),
         });
-        let (presence, candidate, runners, syncing) = Default::default();
         let mut supervisor = Self {
             bridge,
             outlet,
-            presence,
+            presence: BridgePresence::default(),
             lacks_secrets: false,
-            candidate,
-            runners,
-            syncing,
-            is_synced: false,
+            candidate: None,
+            runners: Vec::new(),
+            retained_sync: RetainedSync::Pending,
             applied_at: Instant::now(),
             applied_budget: 0,
-            nodes: 0,
-            retries_at: Vec::new(),
+            heal_retries: HealRetries::default(),
         };
         supervisor.apply(plan)?;
         if let Some(Diagnostic { message: reason, hint }) = supervisor.hold_reason() {
@@ -107,15 +149,18 @@ impl BridgeSupervisor {
         let definition = &plan.definition;
         self.applied_budget = bridge.broker.options().node.memory_bytes_max;
         let (lanes, mut routes) = outbox::prepare(&bridge.broker, &bridge.name, &plan)?;
-        routes.retain(|_| definition.enabled);
         if !definition.enabled {
-            bridge.remember(SYNCED, &BTreeSet::<String>::new()); // changes of retained messages are missed from now on
+            // Without routes, the bridge misses changes to retained messages, so it must copy them all again later.
+            routes.clear();
+            bridge.remember(SYNCED, &BTreeSet::<String>::new());
         }
+        // Messages in the outbox still need the mappings that they were queued under, even if those have been removed.
         let earlier = if outbox::backlog(&lanes) > 0 { bridge.recall(MAPPINGS) } else { Vec::new() };
         bridge.remember(MAPPINGS, &plan.inherit(earlier));
         let identity = Arc::clone(&bridge.identity);
         let state = Arc::clone(&bridge.outlet);
         self.outlet = Arc::new(Outlet { identity, routes, hold_ms: definition.wait_for_remote.ms(), state });
+        // The election runs in the first lane's group, so a candidate in any other group is obsolete.
         let is_same_group = self
             .orders()
             .lanes
@@ -124,7 +169,10 @@ impl BridgeSupervisor {
             .is_some_and(|(old, new)| old.group.name() == new.group.name());
         self.candidate.take_if(|candidate| !is_same_group || candidate.is_deleted());
         self.lacks_secrets = definition.lacks_secrets();
-        self.is_synced = false;
+        // A running copy continues, and the new plan is checked when it finishes.
+        if matches!(self.retained_sync, RetainedSync::Done) {
+            self.retained_sync = RetainedSync::Pending;
+        }
         self.applied_at = Instant::now();
         bridge.orders.send_modify(|orders| (orders.plan, orders.lanes) = (plan, lanes.into()));
         Ok(())
@@ -135,6 +183,7 @@ impl BridgeSupervisor {
     /// a reload changed the memory limit.
     pub(crate) fn clean_up_lanes(&mut self) -> bool {
         let lanes = self.orders().lanes;
+        // Publishers and other nodes may still write to a former lane shortly after a new plan is applied.
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
         for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.is_surely_empty()) {
             // Another node may have deleted the queue already.
@@ -154,19 +203,37 @@ impl BridgeSupervisor {
     pub(crate) fn tick(&mut self, seed: u64) {
         let LinkDirectives { plan, request: before, .. } = self.orders();
         let is_elected = self.is_elected(&plan);
-        let request = match () {
-            () if !plan.definition.enabled => RunRequest::Rest(Phase::Disabled),
-            () if self.bridge.recall(PAUSED) || self.hold_reason().is_some() => RunRequest::Rest(Phase::Paused),
-            () if !is_elected => RunRequest::Rest(Phase::Standby),
-            () => RunRequest::Run,
+        let request = if !plan.definition.enabled {
+            RunRequest::Rest(Phase::Disabled)
+        } else if self.bridge.recall(PAUSED) || self.hold_reason().is_some() {
+            RunRequest::Rest(Phase::Paused)
+        } else if is_elected {
+            RunRequest::Run
+        } else {
+            RunRequest::Rest(Phase::Standby)
         };
         if request != before {
             self.bridge.orders.send_modify(|orders| orders.request = request);
         }
+        // A sink has no session to take back, and its remote may have asked for the delay.
         if plan.is_mqtt() {
-            self.retry_after_heal(); // a sink has no session, and may have asked for the pause
+            self.retry_after_heal();
         }
-        for index in 0..plan.definition.connections {
+        self.spawn_runners(plan.definition.connections, seed);
+        if is_elected {
+            self.share_presence();
+            self.sync_new_mappings();
+        } else {
+            self.presence = self.bridge.recall(PRESENCE);
+            // A node that crashes leaves its last presence behind.
+            self.presence.is_connected &= self.is_elected_node_reachable();
+        }
+        self.bridge.outlet.is_connected.store(self.presence.is_connected, Ordering::Relaxed);
+    }
+
+    /// Starts a task for each connection that does not have a running one.
+    fn spawn_runners(&mut self, connections: usize, seed: u64) {
+        for index in 0..connections {
             let start = || {
                 primer::internal::system::spawn(
                     ConnectionRunner::new(&self.bridge, index, seed).run().instrument(self.bridge.span()),
@@ -178,22 +245,18 @@ impl BridgeSupervisor {
                 None => self.runners.push(start()),
             }
         }
-        if is_elected {
-            let links = self.bridge.links.lock();
-            let is_connected = links.values().any(|link| link.phase == Phase::Connected);
-            let address = links.values().find(|link| link.phase == Phase::Connected).map(|link| link.address.clone());
-            let node = self.bridge.broker.node().cluster().map(|cluster| cluster.name().to_owned());
-            self.presence = BridgePresence { node, address: address.unwrap_or_default(), is_connected };
-            drop(links);
-            if self.presence.node.is_some() {
-                self.bridge.remember(PRESENCE, &self.presence);
-            }
-            self.sync_new_mappings();
-        } else {
-            self.presence = self.bridge.recall(PRESENCE);
-            self.presence.is_connected &= self.is_any_candidate_elsewhere();
+    }
+
+    /// Derives the presence from the local connections. In a cluster, also stores it for the other nodes.
+    fn share_presence(&mut self) {
+        let links = self.bridge.links.lock();
+        let address = links.values().find(|link| link.phase == Phase::Connected).map(|link| link.address.clone());
+        drop(links);
+        let node = self.bridge.broker.node().cluster().map(|cluster| cluster.name().to_owned());
+        self.presence = BridgePresence { node, is_connected: address.is_some(), address: address.unwrap_or_default() };
+        if self.presence.node.is_some() {
+            self.bridge.remember(PRESENCE, &self.presence);
         }
-        self.bridge.outlet.is_connected.store(self.presence.is_connected, Ordering::Relaxed);
     }
 
     /// Returns the reason why a bridge restored from a dump must not connect yet, if any.
@@ -221,7 +284,10 @@ impl BridgeSupervisor {
     pub(crate) fn end(&mut self, request: RunRequest) -> Vec<JoinHandle<()>> {
         self.bridge.orders.send_modify(|orders| orders.request = request);
         self.bridge.outlet.is_connected.store(false, Ordering::Relaxed);
-        self.syncing.take().inspect(JoinHandle::abort);
+        if let RetainedSync::Copying(task) = &self.retained_sync {
+            task.abort();
+            self.retained_sync = RetainedSync::Pending;
+        }
         std::mem::take(&mut self.runners)
     }
 
@@ -230,11 +296,7 @@ impl BridgeSupervisor {
     fn retry_after_heal(&mut self) {
         let Some(cluster) = self.bridge.broker.node().cluster() else { return };
         let nodes = cluster.brokers().into_iter().filter(Peer::is_steady).count();
-        let now = Instant::now();
-        if nodes > std::mem::replace(&mut self.nodes, nodes) {
-            self.retries_at = HEAL_RETRIES.map(|delay| now + delay).into();
-        }
-        let is_due = self.retries_at.extract_if(.., |at| *at <= now).count() > 0;
+        let is_due = self.heal_retries.poll(Instant::now(), nodes);
         if is_due && self.bridge.links.lock().values().any(|link| link.phase == Phase::Disconnected) {
             self.bridge.orders.send_modify(|orders| orders.retries += 1);
         }
@@ -250,7 +312,9 @@ impl BridgeSupervisor {
         // A node that received the definition from another node may not have the certificates.
         let is_local = || self.bridge.definition_file().is_some_and(|file| file.node.is_none());
         let has_files = || is_local() || plan.definition.clone().files_mut().all(|(_, file)| file.exists());
-        let may_run = plan.definition.node.as_ref().is_none_or(|node| node == cluster.name())
+        let is_pinned_elsewhere = plan.definition.node.as_ref().is_some_and(|node| node != cluster.name());
+        // The files are only checked before becoming a candidate, to keep disk access out of every tick.
+        let may_run = !is_pinned_elsewhere
             && !self.bridge.broker.options().cluster.node.is_witness
             && (self.candidate.is_some() || has_files());
         self.candidate.take_if(|_| !may_run);
@@ -261,56 +325,68 @@ impl BridgeSupervisor {
     }
 
     /// Returns true if the node that last ran the bridge is still reachable.
-    fn is_any_candidate_elsewhere(&self) -> bool {
+    fn is_elected_node_reachable(&self) -> bool {
         let peers = self.bridge.broker.node().cluster().map(|cluster| cluster.peers()).unwrap_or_default();
         peers.iter().any(|peer| peer.link.is_some() && Some(&peer.member.name) == self.presence.node.as_ref())
     }
 
     /// Copies retained messages to the outbox for each new mapping, or for all mappings when a link requests it.
     fn sync_new_mappings(&mut self) {
-        if self.syncing.as_ref().is_some_and(|task| !task.is_finished()) {
+        if matches!(&self.retained_sync, RetainedSync::Copying(task) if !task.is_finished()) {
             return;
         }
-        let has_rested = self.bridge.copy_at.lock().is_none_or(|at| at <= Instant::now());
-        if has_rested && self.bridge.wants_copy.swap(false, Ordering::Relaxed) {
+        // Large copies are spaced out, so that a remote that keeps losing its session does not flood the outbox.
+        let may_copy_all = self.bridge.copy_at.lock().is_none_or(|at| at <= Instant::now());
+        if may_copy_all && self.bridge.wants_copy.swap(false, Ordering::Relaxed) {
             self.bridge.remember(SYNCED, &BTreeSet::<String>::new());
-            self.is_synced = false;
+            self.retained_sync = RetainedSync::Pending;
         }
         let plan = self.orders().plan;
         // A table or log records each publish once, and a retained message is not a new publish.
         let takes_state = matches!(plan.remote(), RemoteKind::Broker | RemoteKind::Http { .. });
-        if self.is_synced || !takes_state {
+        if matches!(self.retained_sync, RetainedSync::Done) || !takes_state {
             return;
         }
-        let known = self.bridge.recall::<BTreeSet<String>>(SYNCED);
-        let mappings = plan
-            .out
-            .iter()
-            .map(|route| format!("{} {}", route.mapping.topic, route.mapping.to.as_deref().unwrap_or_default()));
-        let is_connected = self.bridge.outlet.is_connected.load(Ordering::Relaxed);
-        let can_take = |route: &OutletRoute| is_connected || route.offline_queue(true).is_some();
-        let all: Vec<(String, &OutletRoute)> = mappings.zip(&self.outlet.routes).collect();
-        let is_new = |(name, route): &(String, &OutletRoute)| {
-            !known.contains(name) && self.bridge.broker.may_have_retained(&route.filter)
-        };
-        let new: Vec<usize> = (0..all.len()).filter(|at| is_new(&all[*at]) && can_take(all[*at].1)).collect();
-        let done: BTreeSet<String> =
-            all.iter().filter(|entry| !is_new(entry) || can_take(entry.1)).map(|(name, _)| name.clone()).collect();
-        self.is_synced = new.is_empty() && all.iter().all(|(name, _)| done.contains(name));
-        if new.is_empty() {
-            return if plan.definition.enabled {
-                self.bridge.remember(SYNCED, &done);
-            };
+        let SyncPlan { routes, synced, deferred } = self.plan_sync(&plan);
+        if routes.is_empty() {
+            // Two mappings can have the same name, in which case they count as one.
+            self.retained_sync = if deferred.is_subset(&synced) { RetainedSync::Done } else { RetainedSync::Pending };
+            if plan.definition.enabled {
+                self.bridge.remember(SYNCED, &synced);
+            }
+            return;
         }
         let bridge = Arc::clone(&self.bridge);
         let outlet = Arc::clone(&self.outlet);
         let sync = async move {
-            if let Some(count) = copy_retained(&bridge, &outlet, new).await {
+            if let Some(count) = copy_retained(&bridge, &outlet, routes).await {
                 *bridge.copy_at.lock() = pause_after(count).map(|pause| Instant::now() + pause);
-                bridge.remember(SYNCED, &done);
+                bridge.remember(SYNCED, &synced);
             }
         };
-        self.syncing = Some(primer::internal::system::spawn(sync.instrument(self.bridge.span())));
+        let task = primer::internal::system::spawn(sync.instrument(self.bridge.span()));
+        self.retained_sync = RetainedSync::Copying(task);
+    }
+
+    /// Determines which mappings have retained messages to copy, and which of those can be copied now.
+    fn plan_sync(&self, plan: &BridgePlan) -> SyncPlan {
+        let already_synced = self.bridge.recall::<BTreeSet<String>>(SYNCED);
+        let is_connected = self.bridge.outlet.is_connected.load(Ordering::Relaxed);
+        let mut sync = SyncPlan::default();
+        // The outlet has one route per mapping, in the same order, or none if the bridge is disabled.
+        for (index, (out, route)) in plan.out.iter().zip(&self.outlet.routes).enumerate() {
+            let name = format!("{} {}", out.mapping.topic, out.mapping.to.as_deref().unwrap_or_default());
+            if already_synced.contains(&name) || !self.bridge.broker.may_have_retained(&route.filter) {
+                sync.synced.insert(name);
+            } else if is_connected || route.offline_queue(true).is_some() {
+                sync.routes.push(index);
+                sync.synced.insert(name);
+            } else {
+                // A live-only route would drop the copies while the bridge is disconnected.
+                sync.deferred.insert(name);
+            }
+        }
+        sync
     }
 }
 

@@ -3,6 +3,20 @@
 //! No message is sent past a gap until a search has given up on it. Most gaps that no node can fill are messages that
 //! were never accepted, and a single search resolves them. A message that is known to exist is worth a longer wait: if
 //! its publisher's node is silent, nothing new arrives from that node, so waiting delays nobody else.
+//!
+//! A message is *missing* if it is not in the replica's `seen` set, which callers pass in. Each missing message is in
+//! one of three states:
+//!
+//! | State | Blocks later messages | Searched for | Ends when |
+//! |---|---|---|---|
+//! | open (the default) | yes | yes | a search fails to find it |
+//! | cut off | yes | no | the view changes, or the host stops waiting |
+//! | given up | no | no | another node is first reported to hold it |
+//!
+//! Whether the message is known to exist is tracked separately, and decides which state follows a failed search. For
+//! example, suppose that a replica has seen messages 1, 2 and 5 from one writer, and a search finds neither 3 nor 4. If
+//! no node ever reported them, both are given up and 5 is sent. If a node did report 4 and its publisher's node is
+//! silent, 4 is cut off and 5 keeps waiting.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +28,7 @@ use crate::limits::DONE_RUNS_MAX;
 /// What is known about missing messages.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Gaps {
-    /// Missing messages that another node is known to hold.
+    /// Missing messages that another node is known to hold, in any state.
     elsewhere: MessageIdSet,
     /// True if `elsewhere` has grown or become empty since the host last persisted it.
     is_unstored: bool,
@@ -37,6 +51,7 @@ impl Gaps {
         let new = new.intersection(&self.elsewhere);
         self.is_unstored |= !new.is_empty();
         self.given_up.subtract(&new);
+        // Move the shortcut back, or it would skip the gaps that were just reopened.
         for (first, _) in new.runs() {
             if let Some(clear) = self.clear_up_to.get_mut(&first.writer) {
                 *clear = first.number.saturating_sub(1).min(*clear);
@@ -44,6 +59,8 @@ impl Gaps {
         }
     }
 
+    /// Returns the messages that are known to exist. This can include some that have arrived since the last
+    /// [`prune`](Self::prune).
     pub(super) const fn elsewhere(&self) -> &MessageIdSet {
         &self.elsewhere
     }
@@ -70,9 +87,10 @@ impl Gaps {
     }
 
     /// Returns the missing messages that `message_id` must wait for.
-    pub(super) fn before(&mut self, message_id: MessageId, seen: &MessageIdSet) -> MessageIdSet {
+    pub(super) fn blocking(&mut self, message_id: MessageId, seen: &MessageIdSet) -> MessageIdSet {
         let mut earlier = MessageIdSet::default();
-        let clear = self.clear_up_to.get(&message_id.writer).copied().unwrap_or(0);
+        let clear = self.cleared_number(message_id.writer);
+        // In the usual case, the writer's latest run of seen messages extends back to the part that is already clear.
         let has_no_gap = seen.run_up_to(message_id).is_some_and(|(first, _)| first.number.saturating_sub(1) <= clear);
         if has_no_gap {
             return earlier;
@@ -85,12 +103,14 @@ impl Gaps {
         missing
     }
 
-    /// Returns the oldest of the messages that [`before`](Self::before) would return, without visiting the others.
-    pub(super) fn first_before(&self, message_id: MessageId, seen: &MessageIdSet) -> Option<MessageId> {
-        let mut next = self.clear_up_to.get(&message_id.writer).copied().unwrap_or(0).checked_add(1)?;
+    /// Returns the oldest of the messages that [`blocking`](Self::blocking) would return, without visiting the others.
+    pub(super) fn first_blocking(&self, message_id: MessageId, seen: &MessageIdSet) -> Option<MessageId> {
+        let mut next = self.cleared_number(message_id.writer).checked_add(1)?;
+        // Skip whole runs of seen or given-up messages, until a number is in neither set.
         while next < message_id.number {
             let candidate = message_id.with(next);
             let end_of_run = |set: &MessageIdSet| set.run_up_to(candidate).map(|(_, last)| last);
+            // `run_up_to` also returns a run that ends before the candidate, which does not cover it.
             match end_of_run(seen).max(end_of_run(&self.given_up)).filter(|last| *last >= next) {
                 Some(last) => next = last.checked_add(1)?,
                 None => return Some(candidate),
@@ -99,12 +119,17 @@ impl Gaps {
         None
     }
 
-    /// Returns the messages that a search could find right now.
+    /// Returns the number up to which none of a writer's messages block later ones. Numbers start at 1.
+    fn cleared_number(&self, writer: u64) -> u64 {
+        self.clear_up_to.get(&writer).copied().unwrap_or(0)
+    }
+
+    /// Returns the messages among `missing` that a search could find right now, which excludes those that are cut off.
     pub(super) fn searchable(&self, missing: &MessageIdSet) -> MessageIdSet {
         missing.without(&self.cut_off)
     }
 
-    /// Returns the messages that no search has resolved yet.
+    /// Returns the messages among `missing` that are still open.
     pub(super) fn unsettled(&self, missing: &MessageIdSet) -> MessageIdSet {
         self.searchable(missing).without(&self.given_up)
     }
@@ -117,6 +142,7 @@ impl Gaps {
     /// Decides what to do about the messages that a search did not find.
     pub(super) fn handle_not_found(&mut self, unfound: &MessageIdSet, view: &View, has_client_waited: bool) {
         let existing = unfound.intersection(&self.elsewhere);
+        // A message that no node has ever reported was most likely never accepted.
         self.given_up.add(&unfound.without(&existing));
         // As long as no client is waiting, a later search may still succeed.
         if !has_client_waited {
@@ -124,26 +150,32 @@ impl Gaps {
         }
         for (first, last) in existing.runs() {
             let is_silent = view.awaited.iter().any(|node| first.is_from_node(*node));
-            let answers = view.nodes.iter().any(|candidate| first.is_from_node(candidate.node));
-            let set = if is_silent && !answers { &mut self.cut_off } else { &mut self.given_up };
+            // A writer ID contains only part of its node's ID, so it can match a reachable node as well. Waiting could
+            // then hold up that node's new messages.
+            let is_reachable = view.nodes.iter().any(|candidate| first.is_from_node(candidate.node));
+            let set = if is_silent && !is_reachable { &mut self.cut_off } else { &mut self.given_up };
             set.insert_run(first, last);
         }
     }
 
     /// Removes messages that have arrived, and the oldest entries beyond a limit. `runs_to_fetch` is the number of runs
     /// that a catch-up has yet to fetch.
-    pub(super) fn tidy(&mut self, seen: &MessageIdSet, runs_to_fetch: usize) {
+    pub(super) fn prune(&mut self, seen: &MessageIdSet, runs_to_fetch: usize) {
         let had_some = !self.elsewhere.is_empty();
         self.elsewhere = self.elsewhere.without(seen);
         self.elsewhere.keep_last(DONE_RUNS_MAX);
+        // A stored set that is too large is harmless, because it is filtered by `seen` again after a restart. A set
+        // that merely shrinks is therefore not rewritten.
         self.is_unstored |= had_some && self.elsewhere.is_empty();
         // Each gap that must remain given up is followed by a run of messages that have been seen or are about to be
         // fetched.
         let runs_max = DONE_RUNS_MAX + seen.run_count() + runs_to_fetch;
+        // Pruning visits the whole set, so let it grow to twice the limit first.
         if self.given_up.run_count() > 2 * runs_max {
             self.given_up = self.given_up.without(seen);
             self.given_up.keep_last(runs_max);
         }
+        // Writer IDs increase over time, so this drops the shortcuts for the oldest writers.
         while self.clear_up_to.len() > DONE_RUNS_MAX {
             self.clear_up_to.pop_first();
         }

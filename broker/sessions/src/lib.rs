@@ -447,7 +447,7 @@ impl SessionReplica {
             out.extend(self.progress(view));
         }
         self.prune_done_messages();
-        self.gaps.tidy(&self.seen, self.catch_up.as_ref().map_or(0, |catch_up| catch_up.runs_to_fetch()));
+        self.gaps.prune(&self.seen, self.catch_up.as_ref().map_or(0, |catch_up| catch_up.runs_to_fetch()));
         out
     }
 
@@ -584,7 +584,7 @@ impl SessionReplica {
         if catch_up.has_client_waited && !catch_up.has_pending_requests() {
             // A single search also resolves the gaps in pages that have not arrived yet.
             for newest in catch_up.take_newest_reported() {
-                let missing = self.gaps.before(newest, &self.seen);
+                let missing = self.gaps.blocking(newest, &self.seen);
                 let unavailable = catch_up.unavailable(self.gaps.searchable(&missing));
                 if !unavailable.is_empty() {
                     catch_up.add_gaps(now_ms, &unavailable);

@@ -22,11 +22,11 @@ impl SendingView<'_> {
         let next = order.next(catch_up.is_some(), with_message_id, |message_id| {
             // This runs for every fetched message, so it must not visit all the gaps in a long backlog.
             if let Some(catch_up) = &catch_up
-                && gaps.first_before(message_id, seen).is_some_and(|first| catch_up.will_fetch(first))
+                && gaps.first_blocking(message_id, seen).is_some_and(|first| catch_up.will_fetch(first))
             {
                 return true;
             }
-            let missing = gaps.before(message_id, seen);
+            let missing = gaps.blocking(message_id, seen);
             let mut unsearched = gaps.searchable(&missing);
             if let Some(catch_up) = &catch_up {
                 unsearched = unsearched.without(catch_up.gaps());
@@ -35,7 +35,7 @@ impl SendingView<'_> {
                 // A single search resolves all of the writer's gaps, of which a long backlog may have thousands.
                 let newest =
                     held.message_ids().run_up_to(message_id.with(u64::MAX)).map_or(message_id, |(first, _)| first);
-                let all = gaps.before(newest, seen);
+                let all = gaps.blocking(newest, seen);
                 catch_up.get_or_insert_default().add_gaps(now_ms, &gaps.searchable(&all));
             }
             !missing.is_empty()

@@ -396,7 +396,7 @@ impl SessionState {
                 break;
             };
             let at_most_once = item.qos == QoS::AtMostOnce;
-            let resumed = self.replica.as_mut().and_then(|replica| replica.sends(position, item.qos));
+            let resumed = self.replica.as_mut().and_then(|replica| replica.handle_send(position, item.qos));
             let resumed = resumed.filter(|id| machine.inspect().is_packet_id_free(*id));
             let replica = self.replica.as_ref();
             let (order, out) = if is_held { (WriteOrder::Held, &mut held) } else { (WriteOrder::Immediate, outbox) };

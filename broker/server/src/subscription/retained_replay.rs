@@ -171,5 +171,5 @@ fn has_room(state: &SessionState) -> bool {
 
 /// Numbers the last message in a replicated session's queue.
 fn number_last(state: &mut SessionState, now_ms: u64) -> Option<MessageId> {
-    Some(state.replica.as_mut()?.number(now_ms, state.active.queue.last_position()))
+    Some(state.replica.as_mut()?.assign_message_id(now_ms, state.active.queue.last_position()))
 }

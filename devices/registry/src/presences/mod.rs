@@ -39,7 +39,7 @@ use primer_devices::{
 pub(crate) use self::outbox::count_refusal;
 use self::{
     counters::{Counters, DeviceCounterTable},
-    outbox::Outbox,
+    outbox::{Outbox, PresenceEvent},
 };
 use crate::{
     limits::{DISPLACED_MS, EVENTS_PER_COMMIT_MAX, share},
@@ -137,7 +137,7 @@ impl PresenceTracker {
             }
         });
         is_started.store(true, Ordering::Relaxed);
-        for (id, event) in events {
+        for PresenceEvent { id, presence: event } in events {
             let number = |presence: Option<&Presence>| presence.map(|presence| presence.number);
             table.update(&id, |row| {
                 let before = row.and_then(Presence::decode);
@@ -313,7 +313,7 @@ impl PresenceTracker {
         if let Some(saving) = saving {
             let draft = &mut step.joint().draft;
             result = match saving.add(&outbox.table, [], draft) || !events.is_empty() {
-                true => (outbox.next, saving.add(&self.table, events.iter().map(|(id, _)| &**id), draft)),
+                true => (outbox.next, saving.add(&self.table, events.iter().map(|event| &*event.id), draft)),
                 false => (outbox.durable, false),
             };
         }

@@ -4,10 +4,19 @@
 //! another change. The second publishes the event, stores the device's row and removes the event. Any events found at
 //! startup are published.
 //!
+//! Events have consecutive sequence numbers, and move through the outbox in order:
+//!
 //! ```text
-//! table "devices/events", of one node
-//!   16 hexadecimal digits   identifier, a zero, the presence row; no row for a removed device
-//!   "~alive"                u64 milliseconds since 1970 at which the node was running (little-endian)
+//!  published │ stored, ready to publish │ waiting for their first commit │
+//!          first                     durable                            next
+//! ```
+//!
+//! They are stored in this format:
+//!
+//! ```text
+//! table "devices/events" (not replicated)
+//!   sequence number, as 16 hex digits   device ID, a zero byte, the presence row (empty for a removed device)
+//!   "~alive"                            when the node was last running, in Unix milliseconds (u64, little-endian)
 //! ```
 
 use std::ops::Bound;
@@ -24,24 +33,40 @@ use crate::limits::{EVENTS_MAX, EVENTS_PER_COMMIT_MAX};
 
 /// The queue that receives all events, if it exists.
 pub(super) const QUEUE: &str = "presence";
+
+/// The key of the heartbeat. It is not valid hexadecimal, so it cannot be mistaken for an event.
 const ALIVE: &str = "~alive";
 
-/// A device's identifier and new presence, which is `None` if the device was removed.
-pub(super) type Event = (String, Option<Presence>);
+/// Bytes of a commit that are budgeted for each event that it publishes.
+const PUBLISHED_EVENT_BYTES: usize = 3_000;
+
+/// Number of new events that a commit can store for each event that it publishes. Table rows get half of a commit's
+/// bytes, and this many fit in half of [`PUBLISHED_EVENT_BYTES`].
+const STORED_PER_PUBLISHED_EVENT: u64 = 8;
+
+/// A change to a device's presence.
+#[derive(Debug, PartialEq)]
+pub(super) struct PresenceEvent {
+    pub(super) id: String,
+    /// The new presence, or `None` if the device was removed.
+    pub(super) presence: Option<Presence>,
+}
 
 /// Pending events, in the order they occurred.
 #[derive(Debug)]
 pub(super) struct Outbox {
     pub(super) table: KeyedTable,
-    /// Sequence numbers of the oldest event, the first non-durable event, and the next event.
+    /// Sequence number of the oldest unpublished event.
     first: u64,
+    /// Sequence number of the oldest event that has not been stored. The caller advances it after each commit.
     pub(super) durable: u64,
+    /// Sequence number for the next event.
     pub(super) next: u64,
 }
 
 impl Outbox {
     /// Opens the outbox and returns the events left by the previous process.
-    pub(super) fn open(node: &Node) -> (Self, Vec<Event>) {
+    pub(super) fn open(node: &Node) -> (Self, Vec<PresenceEvent>) {
         let table = node.backend().keyed_table("devices/events");
         let mut numbers = Vec::new();
         let mut events = Vec::new();
@@ -53,13 +78,17 @@ impl Outbox {
             true
         });
         let next = numbers.last().map_or(0, |last| last.saturating_add(1));
-        (Self { table, first: numbers.first().copied().unwrap_or(0), durable: next, next }, events)
+        let first = numbers.first().copied().unwrap_or(0);
+        // Every event that survived a restart is durable.
+        (Self { table, first, durable: next, next }, events)
     }
 
     pub(super) const fn is_empty(&self) -> bool {
         self.first == self.next
     }
 
+    /// Adds an event with a device's encoded presence, or `None` if the device was removed. If the outbox is full, the
+    /// event is dropped and counted.
     pub(super) fn push(&mut self, node: &Node, id: &str, row: Option<&[u8]>) {
         if self.table.len() < EVENTS_MAX {
             self.table.set(&key(self.next), Some([id.as_bytes(), &[0], row.unwrap_or_default()].concat()));
@@ -69,20 +98,25 @@ impl Outbox {
         }
     }
 
-    /// Removes one commit's worth of durable events. Removes none if that commit could not also store all later events,
-    /// since the device rows would then be ahead of the stored events.
-    pub(super) fn pop(&mut self, node: &Node) -> Vec<Event> {
-        /// Draft bytes budgeted per published event. Half of this covers eight stored events.
-        const EVENT_BYTES: usize = 3_000;
-        let room = node.backend().storage().map_or(usize::MAX, |storage| storage.store().draft_bytes_max());
-        let count = (room / EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
-        let end = if self.next - self.durable > 8 * count { self.first } else { self.durable.min(self.first + count) };
+    /// Removes and returns the durable events that the next commit should publish.
+    pub(super) fn pop(&mut self, node: &Node) -> Vec<PresenceEvent> {
+        let commit_bytes = node.backend().storage().map_or(usize::MAX, |storage| storage.store().draft_bytes_max());
+        let batch_len = (commit_bytes / PUBLISHED_EVENT_BYTES).clamp(1, EVENTS_PER_COMMIT_MAX) as u64;
+        // Publishing an event also stores its device's current row, which may already reflect later events. The same
+        // commit must store all of those, or a crash would leave the row ahead of them. If there are too many, this
+        // commit only stores events.
+        let unstored = self.next - self.durable;
+        if unstored > STORED_PER_PUBLISHED_EVENT * batch_len {
+            return Vec::new();
+        }
+        let batch = self.first..self.durable.min(self.first + batch_len);
+        self.first = batch.end;
         let take = |number| {
             let event = self.table.get(&key(number), decode);
             self.table.set(&key(number), None);
             event
         };
-        (std::mem::replace(&mut self.first, end)..end).filter_map(take).collect()
+        batch.filter_map(take).collect()
     }
 
     /// Returns the last time the node is known to have been running.
@@ -90,19 +124,25 @@ impl Outbox {
         self.table.get(ALIVE, |row| Some(u64::from_le_bytes(*row.first_chunk()?))).unwrap_or(0)
     }
 
+    /// Records that the node is running. After a crash, this is the last-seen time of the devices that were connected.
     pub(super) fn record_heartbeat(&self, unix_ms: u64) {
         self.table.set(ALIVE, Some(unix_ms.to_le_bytes().into()));
     }
 }
 
 /// Publishes an event as part of the transaction `step`.
-pub(super) fn publish(node: &Node, step: &mut Transaction, (id, presence): &Event) {
+pub(super) fn publish(node: &Node, step: &mut Transaction, PresenceEvent { id, presence }: &PresenceEvent) {
     let topic = presence::topic(id);
     let is_bound = node.backend().queues_of(&topic).is_ok_and(|all| all.iter().any(|queue| queue.name() == QUEUE));
-    let message = Message::new(presence.as_ref().map(Presence::payload).unwrap_or_default()).topic(topic).qos(1);
+    // A removed device gets an empty payload, which deletes its retained message.
+    let payload = presence.as_ref().map(Presence::payload).unwrap_or_default();
+    let message = Message::new(payload).topic(topic).qos(1);
+    // A queue that is bound to the topic receives the publish below, so a push would duplicate the event.
     let pushed = (!is_bound && node.find_queue(QUEUE).is_some()).then(|| step.push(QUEUE, message.clone()));
-    let results = pushed.into_iter().chain([step.publish(message.retain(true))]);
-    results.filter_map(Result::err).for_each(|error| count_refusal(node, &error));
+    let published = step.publish(message.retain(true));
+    for error in pushed.into_iter().chain([published]).filter_map(Result::err) {
+        count_refusal(node, &error);
+    }
 }
 
 /// Counts a registry message that a queue rejected. Such messages are not retried.
@@ -112,13 +152,14 @@ pub(crate) fn count_refusal(node: &Node, error: &PublishError) {
     node.drops().add(reason, 1);
 }
 
+/// Returns an event's key. The padding makes keys sort in numeric order.
 fn key(number: u64) -> String {
     format!("{number:016x}")
 }
 
-fn decode(row: &[u8]) -> Option<Event> {
+fn decode(row: &[u8]) -> Option<PresenceEvent> {
     let (id, presence) = row.split_at(row.iter().position(|byte| *byte == 0)?);
-    Some((String::from_utf8(id.to_vec()).ok()?, Presence::decode(presence.get(1..)?)))
+    Some(PresenceEvent { id: String::from_utf8(id.to_vec()).ok()?, presence: Presence::decode(presence.get(1..)?) })
 }
 
 #[cfg(test)]
@@ -133,7 +174,7 @@ mod tests {
         (0..EVENTS_MAX + 2).for_each(|number| outbox.push(&node, &number.to_string(), None));
         assert_eq!((outbox.next, node.drops().get(Reason::Overloaded)), (EVENTS_MAX as u64, 2));
         outbox.durable = outbox.next;
-        assert_eq!(outbox.pop(&node)[0], ("0".to_owned(), None));
+        assert_eq!(outbox.pop(&node)[0], PresenceEvent { id: "0".to_owned(), presence: None });
         outbox.push(&node, "later", None);
         assert_eq!(outbox.next, EVENTS_MAX as u64 + 1);
     }

@@ -57,10 +57,10 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         let peer = open.origin.and_then(|origin| links.peers.get_mut(&origin.node));
         if let Some(peer) = peer.filter(|peer| peer.incarnation.receiving == Some(Path::Direct(connection))) {
             peer.hear(now_ms);
-            peer.incarnation.recent_bytes += bytes;
-            if peer.incarnation.recent_bytes >= BUSY_BYTES_MIN {
+            peer.incarnation.traffic.recent_bytes += bytes;
+            if peer.incarnation.traffic.recent_bytes >= BUSY_BYTES_MIN {
                 peer.answered_ms = now_ms;
-                peer.incarnation.busy_until_ms = now_ms + LOST_MS;
+                peer.incarnation.traffic.busy_until_ms = now_ms + LOST_MS;
             }
         }
     }

@@ -77,8 +77,9 @@ impl Heartbeats {
         peer.heard_ms = now_ms;
         peer.answered_ms = now_ms;
         let incarnation = &mut peer.incarnation;
-        let lacks_rows = incarnation.knows < table.feed.written() || incarnation.merge != Merge::Done;
-        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || incarnation.is_slow_there;
+        let lacks_rows =
+            incarnation.rows.confirmed_by_peer < table.feed.written() || incarnation.rows.merge != Merge::Done;
+        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || incarnation.responses.is_slow_there;
         let probes = &mut incarnation.probes;
         let interval_ms = if probes.has_sent_live { PROBE_MS } else { interval_ms };
         let is_due = is_awaited || probes.is_wanted || now_ms >= probes.answered_ms + interval_ms;
@@ -99,8 +100,8 @@ impl Heartbeats {
         is_reply: bool,
     ) {
         let Some(peer) = links.peers.get(&to) else { return };
-        let heard = peer.incarnation.heard;
-        let is_slow = peer.incarnation.is_slow;
+        let heard = peer.incarnation.heard.here;
+        let is_slow = peer.incarnation.responses.is_slow;
         links.send(to, Frame::Beat { heard, misses: self.misses.clone(), times, is_slow, is_reply });
     }
 

@@ -136,18 +136,20 @@ impl<V, C: Clone> Links<V, C> {
     /// older rows.
     pub(super) fn is_whole(&self, now_ms: u64) -> bool {
         let has_lasted = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
-        self.peers.values().all(|peer| peer.incarnation.has_told && peer.steady_since_ms.is_some_and(has_lasted))
+        self.peers
+            .values()
+            .all(|peer| peer.incarnation.rows.has_received_all && peer.steady_since_ms.is_some_and(has_lasted))
     }
 
     /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
     /// arrive.
     pub(super) fn is_partial(&self) -> bool {
-        self.peers.values().any(|peer| peer.incarnation.is_partial)
+        self.peers.values().any(|peer| peer.incarnation.rows.is_partial)
     }
 
     /// Returns true if `node` has confirmed this node's rows up to `number`.
     pub(super) fn is_known_by(&self, node: NodeId, number: u64) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.incarnation.knows >= number)
+        self.peers.get(&node).is_some_and(|peer| peer.incarnation.rows.confirmed_by_peer >= number)
     }
 }
 

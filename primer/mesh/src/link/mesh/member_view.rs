@@ -54,7 +54,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
             .links
             .peers
             .iter()
-            .filter(|(_, peer)| peer.incarnation.is_unsteady && peer.presence == Presence::Steady)
+            .filter(|(_, peer)| peer.incarnation.flapping.is_unsteady && peer.presence == Presence::Steady)
             .map(|(node, _)| *node)
     }
 
@@ -70,7 +70,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
     pub fn is_awaited(self, connection: ConnectionId) -> bool {
         let origin = self.mesh.connections.get(connection).and_then(|connection| connection.origin);
         let peer = origin.and_then(|origin| self.mesh.links.peers.get(&origin.node));
-        peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.incarnation.is_unsteady)
+        peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.incarnation.flapping.is_unsteady)
     }
 
     /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),

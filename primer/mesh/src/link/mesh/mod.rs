@@ -59,8 +59,8 @@ use super::{
 use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{
-        BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS,
-        SILENT_MS, UNSTEADY_MS,
+        BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS, SILENT_MS,
+        UNSTEADY_MS,
     },
     routes::{Audience, DeliveryScope},
     table::{Batch, Difference, FeedDigest, MergeResult, Row, RowValue, plumtree::Edge},
@@ -170,7 +170,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     fn has_all_peer_rows(&self) -> bool {
-        self.links.peers.values().all(|peer| peer.incarnation.has_told)
+        self.links.peers.values().all(|peer| peer.incarnation.rows.has_received_all)
     }
 }
 
@@ -241,7 +241,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// is then briefly considered slow, however promptly the node responds.
     pub fn handle_long_wait(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
+            peer.incarnation.responses.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
         }
     }
 }
@@ -353,7 +353,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn on_times(&mut self, now_ms: u64, from: NodeId, times: ClockReadings) {
         let Some(peer) = self.links.peers.get_mut(&from).filter(|_| times != ClockReadings::default()) else { return };
         peer.incarnation.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
-        peer.incarnation.told_time = times.cluster_time;
+        peer.incarnation.reported_time = times.cluster_time;
         if std::mem::replace(&mut self.has_heard_time, true) {
             return self.table.feed.advance(now_ms, times.cluster_time);
         }
@@ -376,8 +376,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Records that the transport has reached a node. On a saturated link, the hello that follows may never arrive.
     pub fn handle_handshake(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.openings = peer.incarnation.openings.saturating_add(1);
-            peer.incarnation.opened_ms = now_ms;
+            peer.incarnation.openings.count = peer.incarnation.openings.count.saturating_add(1);
+            peer.incarnation.openings.last_ms = now_ms;
         }
     }
 
@@ -494,7 +494,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         peer.incarnation.rival = Some(rival);
         // A slow link can keep delivering a dead process's frames for a long time, but they carry old timestamps.
         let has_gone_on =
-            peer.heard_ms > rival.since_ms + LOST_MS && peer.incarnation.told_time > rival.since.plus_ms(LOST_MS);
+            peer.heard_ms > rival.since_ms + LOST_MS && peer.incarnation.reported_time > rival.since.plus_ms(LOST_MS);
         if has_gone_on {
             peer.copy_term = Some(origin.term);
         }
@@ -527,14 +527,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.copy_term.take_if(|term| *term == origin.term);
             self.has_member_change = true;
         }
-        peer.incarnation.has = known;
+        peer.incarnation.rows.digest = known;
         let needs_it = is_new_term || peer.needs(now_ms, path);
-        peer.incarnation.is_congested |= needs_it && peer.sending.is_some() && now_ms < peer.incarnation.busy_until_ms;
+        peer.incarnation.traffic.is_congested |=
+            needs_it && peer.sending.is_some() && peer.incarnation.traffic.is_busy(now_ms);
         peer.hear(now_ms);
         // An unsolicited hello does not prove that the peer can hear this node. It is counted once, so that both ends
         // of a new connection become steady together, but no more, since a peer whose responses are being lost keeps
         // redialing.
-        if is_answer || !std::mem::replace(&mut peer.incarnation.is_unproven, true) {
+        if is_answer || !std::mem::replace(&mut peer.incarnation.heard.is_unproven, true) {
             peer.answered_ms = now_ms;
         }
         self.on_times(now_ms, node, times);
@@ -555,10 +556,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         let needs_flush = std::mem::take(&mut peer.incarnation.needs_flush);
         let replaced = peer.sending.replace(path);
-        peer.incarnation.is_comparing = false;
-        peer.incarnation.merge = Merge::Rows(self.table.feed.written());
-        let is_partial = peer.incarnation.is_partial;
-        let difference = self.table.feed.difference(&peer.incarnation.has);
+        peer.incarnation.rows.is_comparing = false;
+        peer.incarnation.rows.merge = Merge::Rows(self.table.feed.written());
+        let is_partial = peer.incarnation.rows.is_partial;
+        let difference = self.table.feed.difference(&peer.incarnation.rows.digest);
         self.links.send_switch(node, replaced.filter(|_| needs_flush));
         self.table.confirm(&mut self.links, node);
         self.links.send(node, Frame::Difference(difference));
@@ -583,13 +584,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Switch(number) => self.on_switch(node, path, number),
             Frame::Flush(number) => self.links.send(node, Frame::Flushed(number)),
             Frame::Flushed(number) => self.links.on_flushed(node, number),
-            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.record_live_message(path) => {
+            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.switches.record_live_message(path) => {
                 multicast::on_live(&mut self.links, origin, frame);
             }
             Frame::Live(..) | Frame::Multicast(_) => self.links.tell(Event::Dropped(1)),
             _ if !is_present_path => {} // the peer has repeated on its present path whatever was not answered
             Frame::Beat { heard, misses, times, is_slow, is_reply } => {
-                peer.incarnation.is_slow_there = is_slow;
+                peer.incarnation.responses.is_slow_there = is_slow;
                 peer.handle_beat(now_ms, heard);
                 let missed_before = std::mem::replace(&mut peer.incarnation.misses, misses.iter().copied().collect());
                 for missed in misses.into_iter().filter(|peer_id| !missed_before.contains(peer_id)) {
@@ -605,7 +606,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, from, to, *frame),
             Frame::Rows(batch) => {
                 if batch.rows.is_empty() {
-                    peer.incarnation.is_comparing = false; // the peer repeats what may be lost
+                    peer.incarnation.rows.is_comparing = false; // the peer repeats what may be lost
                 }
                 let merged = self.table.on_push(&mut self.links, now_ms, node, &batch);
                 self.on_rows(now_ms, node, batch.origin.node, &merged);
@@ -618,11 +619,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Difference(difference) => self.on_difference(now_ms, node, difference),
             Frame::Compare(known) => {
                 let difference = self.table.feed.difference(&known);
-                peer.incarnation.has = known;
+                peer.incarnation.rows.digest = known;
                 self.links.send(node, Frame::Difference(difference));
             }
             Frame::Knows(number) => {
-                peer.incarnation.knows = number.max(peer.incarnation.knows);
+                peer.incarnation.rows.confirmed_by_peer = number.max(peer.incarnation.rows.confirmed_by_peer);
                 self.table.report_known_rows(&mut self.links);
             }
             Frame::Forward(forward) => self.links.on_forward(origin, forward),
@@ -636,22 +637,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn on_switch(&mut self, node: NodeId, path: Path, number: u64) {
         let Some(Peer { incarnation, .. }) = self.links.peers.get_mut(&node) else { return };
-        incarnation.record_switch(number, path);
-        if number > incarnation.switched {
+        if incarnation.switches.record(number, path) {
             incarnation.receiving = Some(path);
-            incarnation.switched = number;
-            incarnation.has_told = false; // a difference follows each switch
-            incarnation.merge = Merge::Rows(self.table.feed.written());
-            incarnation.is_comparing = false;
+            incarnation.rows.has_received_all = false; // a difference follows each switch
+            incarnation.rows.merge = Merge::Rows(self.table.feed.written());
+            incarnation.rows.is_comparing = false;
             self.links.resend_unanswered(node); // answers may be lost with the earlier path
         }
     }
 
     fn on_difference(&mut self, now_ms: u64, node: NodeId, difference: Difference<Value<V>>) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.is_comparing = false;
-            peer.incarnation.has_told = !difference.has_more;
-            peer.incarnation.is_partial = difference.has_more;
+            peer.incarnation.rows.is_comparing = false;
+            peer.incarnation.rows.has_received_all = !difference.has_more;
+            peer.incarnation.rows.is_partial = difference.has_more;
         }
         let seen_before = self.table.feed.known().seen.clone();
         let merged = self.table.feed.apply(now_ms, difference);
@@ -659,7 +658,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.announce_difference(&mut self.links, now_ms, node, &seen_before, &merged);
         // A difference contains rows from all nodes.
         let has_news = |(writer, peer): &(&NodeId, &Peer<C>)| {
-            self.table.feed.seen_of(Origin { node: **writer, term: peer.incarnation.term }) > peer.incarnation.confirmed
+            self.table.feed.seen_of(Origin { node: **writer, term: peer.incarnation.term })
+                > peer.incarnation.rows.confirmed_to_peer
         };
         let writers: Vec<NodeId> = self.links.peers.iter().filter(has_news).map(|(writer, _)| *writer).collect();
         for writer in writers {
@@ -742,11 +742,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
                 continue;
             };
             if peer.outgoing.bytes() >= BUSY_BYTES_MIN {
-                peer.incarnation.busy_until_ms = now_ms + LOST_MS;
+                peer.incarnation.traffic.busy_until_ms = now_ms + LOST_MS;
             }
-            peer.incarnation.is_congested &= now_ms < peer.incarnation.busy_until_ms;
+            peer.incarnation.traffic.is_congested &= peer.incarnation.traffic.is_busy(now_ms);
             if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + LOST_MS) {
-                peer.incarnation.openings = 0;
+                peer.incarnation.openings.count = 0;
             }
             peer.measure_response_time(now_ms);
             peer.incarnation.probes.is_wanted |= has_new_misses;
@@ -771,10 +771,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         let presence = peer.presence_at(now_ms);
         if peer.presence == Presence::Steady && presence != Presence::Steady {
-            peer.incarnation.is_unsteady =
-                peer.incarnation.quiet_ms.replace(now_ms).is_some_and(|last_ms| now_ms < last_ms + FLAPPING_MS);
+            peer.incarnation.flapping.record_silence(now_ms);
         } else if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNSTEADY_MS) {
-            peer.incarnation.is_unsteady = false;
+            peer.incarnation.flapping.is_unsteady = false;
         }
         let before = std::mem::replace(&mut peer.presence, presence);
         if before == presence {
@@ -782,8 +781,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         if (before, presence) == (Presence::Quiet, Presence::Steady) {
             // Rows written during the silence may still be in transit, because heartbeats overtake them.
-            peer.incarnation.merge = Merge::Rows(self.table.feed.written());
-            peer.incarnation.is_resuming = true;
+            peer.incarnation.rows.merge = Merge::Rows(self.table.feed.written());
+            peer.incarnation.rows.is_resuming = true;
         }
         self.has_member_change = true;
         peer.steady_since_ms = (presence == Presence::Steady).then_some(now_ms);
@@ -855,7 +854,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.next_seed_ms = now_ms + if now_ms < self.started_ms + LOST_MS { MESH_TICK_MS } else { REDIAL_MS };
         // A node on a saturated link is dialed at its own addresses instead, with backoff.
         let is_found = |peer: &Peer<C>| {
-            peer.presence != Presence::Lost || peer.backoff() > 1 && now_ms < peer.incarnation.opened_ms + SEED_PAUSE_MS
+            peer.presence != Presence::Lost
+                || peer.backoff() > 1 && now_ms < peer.incarnation.openings.last_ms + SEED_PAUSE_MS
         };
         let is_there = |node: &NodeId| *node == self.origin.node || self.links.peers.get(node).is_some_and(is_found);
         let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_there));

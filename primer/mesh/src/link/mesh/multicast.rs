@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{links::Links, output::Event, table_sync::TableSync, value::Value};
+use super::{links::Links, output::Event, peer::LastMulticast, table_sync::TableSync, value::Value};
 use crate::{
     id::{NodeId, Origin},
     link::frame::{Frame, Multicast},
@@ -111,13 +111,14 @@ fn is_in_order<V, C: Clone>(links: &mut Links<V, C>, from: Origin, sender: NodeI
     let Some(incarnation) = links.peers.get_mut(&from.node).map(|peer| &mut peer.incarnation) else { return true };
     if incarnation.term != from.term {
         // An entry may still be forwarding an earlier process's messages while the current one's are arriving.
-        let is_overtaken = from.term < incarnation.term && incarnation.multicast_sender.is_some();
+        let is_overtaken = from.term < incarnation.term && incarnation.last_multicast.is_some();
         return !is_overtaken;
     }
-    let is_in_order = incarnation.multicast_sender == Some(sender) || number > incarnation.last_multicast;
+    let last = incarnation.last_multicast;
+    let highest = last.map_or(0, |last| last.number);
+    let is_in_order = last.is_some_and(|last| last.sender == sender) || number > highest;
     if is_in_order {
-        incarnation.multicast_sender = Some(sender);
-        incarnation.last_multicast = number.max(incarnation.last_multicast);
+        incarnation.last_multicast = Some(LastMulticast { number: number.max(highest), sender });
     }
     is_in_order
 }

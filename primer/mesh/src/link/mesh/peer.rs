@@ -1,4 +1,10 @@
 //! State for one peer: its connections, its liveness, and its in-flight messages.
+//!
+//! A [`Peer`] lasts for as long as the node is a member. Everything that only applies to one of that node's processes
+//! is in its [`Incarnation`], which is replaced when a hello arrives with a new term.
+//!
+//! Each side chooses the [`Path`] that it sends on, and announces a change with a numbered *switch*. The two directions
+//! can therefore use different paths, and one can fail while the other still works.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +14,7 @@ use super::heartbeats::Probes;
 use crate::{
     id::NodeId,
     limits::{
-        CONGESTED_SILENT_MS, DIAL_FACTOR, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SLOW_MS,
+        CONGESTED_SILENT_MS, DIAL_FACTOR, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SLOW_MS,
         SWITCHES_KEPT_MAX,
     },
     link::forwards::{Incoming, Outgoing},
@@ -91,6 +97,7 @@ pub(super) struct Peer<C> {
     pub(super) heard_ms: u64,
     /// When the peer last showed that it can hear this node.
     pub(super) answered_ms: u64,
+    /// When this node last dialed the peer.
     pub(super) dialled_ms: u64,
     /// Term of a process that has run alongside the known one, on a copy of its disk.
     pub(super) copy_term: Option<u64>,
@@ -110,37 +117,102 @@ pub(super) struct RivalProcess {
 /// A peer's state within its current term. A node that has lost its state starts a new term.
 #[derive(Debug, Default)]
 pub(super) struct Incarnation {
-    pub(super) rival: Option<RivalProcess>,
-    /// Number of connections opened since the peer was last steady for [`LOST_MS`].
-    pub(super) openings: u32,
-    /// When the last of those was opened.
-    pub(super) opened_ms: u64,
-    /// The cluster time that the peer last reported.
-    pub(super) told_time: ClusterTime,
     pub(super) term: u64,
+    pub(super) rival: Option<RivalProcess>,
+    /// True if the peer has left the cluster and its connection is about to close.
+    pub(super) has_left: bool,
+
     /// The path on which the peer sends.
     pub(super) receiving: Option<Path>,
-    /// Paths of the peer's most recent switches, by number.
-    pub(super) switches: BTreeMap<u64, Path>,
+    pub(super) switches: PathSwitches,
     /// True if messages that need no response were sent on the current path to the peer.
     pub(super) needs_flush: bool,
+    pub(super) openings: Openings,
+    /// Nodes that the peer knows about but cannot reach directly.
+    pub(super) misses: BTreeSet<NodeId>,
+
+    pub(super) incoming: Incoming,
+    pub(super) last_multicast: Option<LastMulticast>,
+    pub(super) rows: RowSync,
+
     pub(super) probes: Probes,
-    /// Number of the switch whose path carried the peer's last such message.
-    pub(super) live_switch: u64,
-    /// Number of the peer's most recent path switch.
-    pub(super) switched: u64,
+    pub(super) heard: HeardCounts,
+    pub(super) flapping: Flapping,
+    pub(super) traffic: LinkTraffic,
+    pub(super) responses: ResponseTimes,
+
+    /// The cluster time that the peer last reported.
+    pub(super) reported_time: ClusterTime,
+    /// The peer's wall clock, or `None` until it has reported it.
+    pub(super) wall_clock: Option<WallClock>,
+}
+
+/// The peer's announcements of the path that it sends on. They travel on different paths, so they can arrive out of
+/// order.
+#[derive(Debug, Default)]
+pub(super) struct PathSwitches {
+    /// Paths of the most recent switches, by number.
+    paths: BTreeMap<u64, Path>,
+    /// The highest number received.
+    latest: u64,
+    /// Number of the switch whose path carried the peer's last message that needs no response.
+    live: u64,
+}
+
+impl PathSwitches {
+    /// Records a switch, and returns true if it is the latest one. The path of an overtaken switch is recorded too,
+    /// because messages may still arrive on it.
+    pub(super) fn record(&mut self, number: u64, path: Path) -> bool {
+        self.paths.insert(number, path);
+        if self.paths.len() > SWITCHES_KEPT_MAX {
+            self.paths.pop_first();
+        }
+        let is_latest = number > self.latest;
+        self.latest = self.latest.max(number);
+        is_latest
+    }
+
+    /// Records a message that needs no response. Returns false if a message on a later path has overtaken it.
+    pub(super) fn record_live_message(&mut self, path: Path) -> bool {
+        let switch = self.paths.range(self.live..).rfind(|(_, known)| **known == path);
+        let Some((number, _)) = switch else { return false };
+        self.live = *number;
+        true
+    }
+}
+
+/// The connections opened since the peer was last steady for [`LOST_MS`]. They determine the
+/// [backoff](Peer::backoff).
+#[derive(Debug, Default)]
+pub(super) struct Openings {
+    pub(super) count: u32,
+    /// When the last one was opened.
+    pub(super) last_ms: u64,
+}
+
+/// The latest [`Multicast`](crate::link::frame::Multicast) messages accepted from the peer.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LastMulticast {
+    /// The highest number so far.
+    pub(super) number: u64,
+    /// The node that sent or forwarded the most recent one.
+    pub(super) sender: NodeId,
+}
+
+/// Progress of exchanging table rows with the peer.
+///
+/// The flags are independent. For example, a peer that has sent all its rows becomes partial again when it is asked for
+/// the rest of a lost node's rows.
+#[derive(Debug, Default)]
+pub(super) struct RowSync {
     /// The rows that the peer last reported having.
-    pub(super) has: FeedDigest,
+    pub(super) digest: FeedDigest,
     /// Number of this node's last row that the peer uses for its messages.
-    pub(super) knows: u64,
+    pub(super) confirmed_by_peer: u64,
     /// Number of the peer's last row that this node has confirmed.
-    pub(super) confirmed: u64,
-    /// Highest [`Multicast`](crate::link::frame::Multicast) number received from the peer.
-    pub(super) last_multicast: u64,
-    /// The node that sent or forwarded that multicast.
-    pub(super) multicast_sender: Option<NodeId>,
-    /// True once the peer has sent the rows that this node was missing.
-    pub(super) has_told: bool,
+    pub(super) confirmed_to_peer: u64,
+    /// True once the peer has sent the rows that this node was missing. Each switch resets it.
+    pub(super) has_received_all: bool,
     /// True while only some of the peer's rows have arrived. This node confirms none until the last part arrives.
     pub(super) is_partial: bool,
     /// True while a [`Difference`](crate::table::Difference) request to the peer is outstanding.
@@ -148,33 +220,59 @@ pub(super) struct Incarnation {
     pub(super) merge: Merge,
     /// True from the end of a short silence until the merge completes.
     pub(super) is_resuming: bool,
-    /// True if the peer has left the cluster and its connection is about to close.
-    pub(super) has_left: bool,
-    /// Nodes that the peer knows about but cannot reach directly.
-    pub(super) misses: BTreeSet<NodeId>,
-    pub(super) incoming: Incoming,
+}
+
+/// Evidence that the link works in both directions. Each heartbeat carries its sender's count, so a count that has
+/// changed proves that the peer can hear this node.
+#[derive(Debug, Default)]
+pub(super) struct HeardCounts {
     /// How many times anything has been received from the peer.
-    pub(super) heard: u64,
-    /// The peer's own `heard` count, as last reported.
-    pub(super) heard_there: u64,
+    pub(super) here: u64,
+    /// The peer's own count, as last reported.
+    there: u64,
     /// True if a hello from the peer was counted as a response, and no heartbeat has since shown that the peer can hear
     /// this node.
     pub(super) is_unproven: bool,
-    /// The peer's wall clock, or `None` until it has reported it.
-    pub(super) wall_clock: Option<WallClock>,
+}
+
+/// Detects a peer that goes silent repeatedly.
+#[derive(Debug, Default)]
+pub(super) struct Flapping {
+    /// When the peer last went silent.
+    last_silence_ms: Option<u64>,
+    pub(super) is_unsteady: bool,
+}
+
+impl Flapping {
+    /// Records the start of a silence. The peer is unsteady if the previous one started less than [`FLAPPING_MS`] ago.
+    pub(super) fn record_silence(&mut self, now_ms: u64) {
+        self.is_unsteady = self.last_silence_ms.replace(now_ms).is_some_and(|last_ms| now_ms < last_ms + FLAPPING_MS);
+    }
+}
+
+/// The load on the link, which distinguishes a saturated link from a broken one.
+#[derive(Debug, Default)]
+pub(super) struct LinkTraffic {
     /// Bytes received from the peer since its last heartbeat.
     pub(super) recent_bytes: usize,
-    /// When the peer last went silent.
-    pub(super) quiet_ms: Option<u64>,
-    pub(super) is_unsteady: bool,
     /// The link is considered busy with messages until this time.
     pub(super) busy_until_ms: u64,
     /// True if a silent connection was replaced and the link has been busy ever since.
     pub(super) is_congested: bool,
-    /// Number of the message whose response is being timed, and when timing started.
-    pub(super) timed: Option<(u64, u64)>,
+}
+
+impl LinkTraffic {
+    pub(super) const fn is_busy(&self, now_ms: u64) -> bool {
+        now_ms < self.busy_until_ms
+    }
+}
+
+/// How promptly the peer responds to messages. See [`Peer::measure_response_time`].
+#[derive(Debug, Default)]
+pub(super) struct ResponseTimes {
+    timed: Option<TimedMessage>,
     /// Start of the current streak of timed messages that each waited at least [`LATE_ANSWER_MS`].
-    pub(super) late_since_ms: Option<u64>,
+    late_since_ms: Option<u64>,
     /// Until this time, messages are considered to be delayed by seconds at the host.
     pub(super) long_wait_until_ms: u64,
     /// True if responses have been late for [`SLOW_MS`], or messages have waited that long at the host.
@@ -184,22 +282,11 @@ pub(super) struct Incarnation {
     pub(super) is_slow_there: bool,
 }
 
-impl Incarnation {
-    /// Records a switch's path, even if a later switch has overtaken it.
-    pub(super) fn record_switch(&mut self, number: u64, path: Path) {
-        self.switches.insert(number, path);
-        if self.switches.len() > SWITCHES_KEPT_MAX {
-            self.switches.pop_first();
-        }
-    }
-
-    /// Records a message that needs no response. Returns false if a message on a later path has overtaken it.
-    pub(super) fn record_live_message(&mut self, path: Path) -> bool {
-        let switch = self.switches.range(self.live_switch..).rfind(|(_, known)| **known == path);
-        let Some((number, _)) = switch else { return false };
-        self.live_switch = *number;
-        true
-    }
+/// The message whose response is being timed.
+#[derive(Debug, Clone, Copy)]
+struct TimedMessage {
+    number: u64,
+    since_ms: u64,
 }
 
 /// Progress of the merge that runs after each new path to a peer, and after each silence.
@@ -226,6 +313,7 @@ pub(super) struct FormerPeer {
 
 impl<C: Clone> Peer<C> {
     pub(super) fn new(now_ms: u64, FormerPeer { last, term, incoming }: FormerPeer) -> Self {
+        // A new peer counts as lost until it responds.
         let long_ago_ms = now_ms.saturating_sub(LOST_MS);
         Self {
             sending: None,
@@ -243,16 +331,16 @@ impl<C: Clone> Peer<C> {
     /// Records that something was received from the peer.
     pub(super) const fn hear(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
-        self.incarnation.heard += 1;
+        self.incarnation.heard.here += 1;
     }
 
     /// Records a heartbeat from a peer that has heard from this node `heard` times.
     pub(super) const fn handle_beat(&mut self, now_ms: u64, heard: u64) {
-        self.incarnation.recent_bytes = 0;
-        if heard != self.incarnation.heard_there {
-            self.incarnation.heard_there = heard;
+        self.incarnation.traffic.recent_bytes = 0;
+        if heard != self.incarnation.heard.there {
+            self.incarnation.heard.there = heard;
             self.answered_ms = now_ms;
-            self.incarnation.is_unproven = false;
+            self.incarnation.heard.is_unproven = false;
             self.incarnation.probes.handle_answer(now_ms);
         }
     }
@@ -262,30 +350,36 @@ impl<C: Clone> Peer<C> {
     ///
     /// Consecutive late responses add up, just as they do for a publish that needs several round trips.
     pub(super) fn measure_response_time(&mut self, now_ms: u64) {
-        let incarnation = &mut self.incarnation;
-        let timed = incarnation.timed.filter(|_| self.presence == Presence::Steady);
-        let is_awaited = timed.is_some_and(|(number, _)| self.outgoing.awaits_up_to(number));
-        match timed.filter(|(_, since_ms)| now_ms >= since_ms + LATE_ANSWER_MS) {
-            Some((_, since_ms)) => incarnation.late_since_ms = incarnation.late_since_ms.or(Some(since_ms)),
-            None if !is_awaited => incarnation.late_since_ms = None,
+        let responses = &mut self.incarnation.responses;
+        // A silent peer is reported as quiet or lost, not as slow.
+        let timed = responses.timed.filter(|_| self.presence == Presence::Steady);
+        let is_awaited = timed.is_some_and(|timed| self.outgoing.awaits_up_to(timed.number));
+        match timed.filter(|timed| now_ms >= timed.since_ms + LATE_ANSWER_MS) {
+            Some(late) => responses.late_since_ms = responses.late_since_ms.or(Some(late.since_ms)),
+            // A prompt response, or having nothing to wait for, ends the streak.
+            None if !is_awaited => responses.late_since_ms = None,
+            // The response may still turn out to be late.
             None => {}
         }
-        let are_answers_late = incarnation.late_since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS);
-        incarnation.is_slow = are_answers_late || now_ms < incarnation.long_wait_until_ms;
+        let are_answers_late = responses.late_since_ms.is_some_and(|since_ms| now_ms >= since_ms + SLOW_MS);
+        responses.is_slow = are_answers_late || now_ms < responses.long_wait_until_ms;
         if !is_awaited {
-            incarnation.timed = (self.outgoing.bytes() > 0).then(|| (self.outgoing.last(), now_ms));
+            responses.timed =
+                (self.outgoing.bytes() > 0).then(|| TimedMessage { number: self.outgoing.last(), since_ms: now_ms });
         }
     }
 
     /// Returns the peer's state for the host. `own_clock` is the local wall clock.
     pub(super) fn info(&self, now_ms: u64, node: NodeId, own_clock: WallClock) -> PeerInfo {
+        let Incarnation { flapping, responses, rows, .. } = &self.incarnation;
+        let is_steady = self.presence == Presence::Steady;
         PeerInfo {
             node,
             presence: self.presence,
-            is_unsteady: self.incarnation.is_unsteady,
-            is_slow: self.incarnation.is_slow || self.incarnation.is_slow_there && self.presence == Presence::Steady,
-            is_syncing: self.presence == Presence::Steady
-                && (!self.incarnation.has_told || self.incarnation.is_resuming),
+            is_unsteady: flapping.is_unsteady,
+            // The peer's own verdict is outdated once its heartbeats stop.
+            is_slow: responses.is_slow || responses.is_slow_there && is_steady,
+            is_syncing: is_steady && (!rows.has_received_all || rows.is_resuming),
             through: match self.sending {
                 Some(Path::Relay(through)) => Some(through),
                 _ => None,
@@ -310,14 +404,17 @@ impl<C: Clone> Peer<C> {
         now_ms.saturating_sub(self.heard_ms.min(self.answered_ms))
     }
 
+    /// Returns true if the current path has been silent for long enough to look for another one.
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
-        self.silence_ms(now_ms) >= if self.incarnation.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS }
+        // Wait longer on a congested link, because a new connection would resend large messages from the start.
+        let limit_ms = if self.incarnation.traffic.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS };
+        self.silence_ms(now_ms) >= limit_ms
     }
 
     /// Returns the multiplier for the redial delay. Connections that open but do not help indicate a saturated link,
     /// and each additional one costs it more than 10 KB.
     pub(super) fn backoff(&self) -> u64 {
-        DIAL_FACTOR.nth(self.incarnation.openings.saturating_sub(PROMPT_OPENINGS_MAX))
+        DIAL_FACTOR.nth(self.incarnation.openings.count.saturating_sub(PROMPT_OPENINGS_MAX))
     }
 
     /// Returns true if the direct connection works.
@@ -333,8 +430,9 @@ impl<C: Clone> Peer<C> {
         }
     }
 
-    /// Returns true if a new path should replace the sending path. A working connection is kept, so two nodes that
-    /// dialed each other simultaneously may use two connections, one per direction.
+    /// Returns true if a new path should replace the sending path: if there is none, if it is silent, or if the new
+    /// path avoids a relay. A working connection is kept, so two nodes that dialed each other simultaneously may use
+    /// two connections, one per direction.
     pub(super) fn needs(&self, now_ms: u64, path: Path) -> bool {
         self.sending.is_none_or(|present| self.is_silent(now_ms) || path.is_direct() && !present.is_direct())
     }
@@ -355,7 +453,7 @@ mod tests {
             peer.outgoing.push(Parcel::new(1, Audience::default(), ()));
             peer.measure_response_time(sent_ms);
         }
-        peer.incarnation.is_slow
+        peer.incarnation.responses.is_slow
     }
 
     /// Regression: a publish to a log waited 10 s across several round trips while the status reported no problem.

@@ -69,7 +69,8 @@ impl<V: RowValue> TableSync<V> {
     /// Notifies the host when the highest row number known to all steady nodes changes.
     pub(super) fn report_known_rows<C: Clone>(&mut self, links: &mut Links<V, C>) {
         let steady = links.peers.values().filter(|peer| peer.presence == Presence::Steady);
-        let known = steady.map(|peer| peer.incarnation.knows).min().unwrap_or_else(|| self.feed.written());
+        let known =
+            steady.map(|peer| peer.incarnation.rows.confirmed_by_peer).min().unwrap_or_else(|| self.feed.written());
         if std::mem::replace(&mut self.known, known) != known {
             links.tell(Event::Known(known));
         }
@@ -85,7 +86,7 @@ impl<V: RowValue> TableSync<V> {
             return;
         };
         let known = self.feed.seen_of(Origin { node: writer, term: peer.incarnation.term });
-        peer.incarnation.confirmed = known;
+        peer.incarnation.rows.confirmed_to_peer = known;
         links.send(writer, Frame::Knows(known));
     }
 
@@ -94,10 +95,9 @@ impl<V: RowValue> TableSync<V> {
     pub(super) fn row_before_message<C: Clone>(&self, links: &Links<V, C>, to: NodeId) -> u64 {
         let written = self.feed.written();
         // Transferring the rows of a merge can take minutes, so messages never wait for them.
-        let lacks_new_rows = links
-            .peers
-            .get(&to)
-            .is_some_and(|peer| peer.incarnation.merge == Merge::Done && peer.incarnation.knows < written);
+        let lacks_new_rows = links.peers.get(&to).is_some_and(|peer| {
+            peer.incarnation.rows.merge == Merge::Done && peer.incarnation.rows.confirmed_by_peer < written
+        });
         let may_overtake =
             lacks_new_rows && self.is_in_own_tree(to) && !self.plumtree.eager_peers(self.origin).contains(&to);
         if may_overtake { written } else { 0 }
@@ -135,24 +135,24 @@ impl<V: RowValue> TableSync<V> {
         let Some(peer) = links.peers.get_mut(&node) else {
             return;
         };
-        if !std::mem::replace(&mut peer.incarnation.is_comparing, true) {
+        if !std::mem::replace(&mut peer.incarnation.rows.is_comparing, true) {
             links.send(node, Frame::Compare(self.feed.known().clone()));
         }
     }
 
     pub(super) fn advance_merge<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
         let Some(Peer { incarnation, .. }) = links.peers.get_mut(&node) else { return };
-        if !incarnation.has_told || incarnation.is_comparing {
+        if !incarnation.rows.has_received_all || incarnation.rows.is_comparing {
             return;
         }
-        match incarnation.merge {
-            Merge::Rows(number) if incarnation.knows >= number => {
-                incarnation.merge = Merge::Backlog;
+        match incarnation.rows.merge {
+            Merge::Rows(number) if incarnation.rows.confirmed_by_peer >= number => {
+                incarnation.rows.merge = Merge::Backlog;
                 self.compare_with(links, node);
             }
             Merge::Backlog => {
-                incarnation.merge = Merge::Done;
-                incarnation.is_resuming = false;
+                incarnation.rows.merge = Merge::Done;
+                incarnation.rows.is_resuming = false;
             }
             Merge::Rows(_) | Merge::Done => {}
         }
@@ -161,11 +161,11 @@ impl<V: RowValue> TableSync<V> {
     /// If a lost node had sent only part of a difference, requests the rest from another node.
     pub(super) fn catch_up_elsewhere<C: Clone>(&self, links: &mut Links<V, C>, lost: NodeId) {
         let was_partial =
-            links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.incarnation.is_partial));
+            links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.incarnation.rows.is_partial));
         let other = links.peers.iter_mut().find(|(_, peer)| peer.presence == Presence::Steady);
         if let Some((node, peer)) = other.filter(|_| was_partial) {
-            peer.incarnation.is_partial = true;
-            peer.incarnation.is_comparing = false;
+            peer.incarnation.rows.is_partial = true;
+            peer.incarnation.rows.is_comparing = false;
             let node = *node;
             self.compare_with(links, node);
         }
@@ -178,7 +178,7 @@ impl<V: RowValue> TableSync<V> {
         self.exchanged_with = next;
         let Some(node) = next else { return };
         if let Some(peer) = links.peers.get_mut(&node) {
-            peer.incarnation.is_comparing = false; // an earlier answer may be lost
+            peer.incarnation.rows.is_comparing = false; // an earlier answer may be lost
         }
         self.compare_with(links, node);
     }
@@ -323,7 +323,7 @@ impl<V: RowValue> TableSync<V> {
     fn known_in_zone_of<C: Clone>(&self, links: &Links<V, C>, node: NodeId) -> u64 {
         let entry = self.plumtree.zone_of(node).and_then(|zone| self.plumtree.entry(zone, self.origin.node));
         let entry = entry.filter(|entry| *entry != node).and_then(|entry| links.peers.get(&entry));
-        entry.map_or(self.feed.written(), |entry| entry.incarnation.knows)
+        entry.map_or(self.feed.written(), |entry| entry.incarnation.rows.confirmed_by_peer)
     }
 
     /// Announces other writers' new rows to the neighbors that cannot reach those writers directly.
