@@ -127,7 +127,8 @@ pub struct Broker {
     /// The listener that host-provided streams are attributed to.
     program_listener: Arc<Listener>,
     tasks: Vec<JoinHandle<()>>,
-    inspector: Arc<Inspector>,
+    /// Commands hold this weakly, so they fail once the broker is dropped.
+    console: Arc<Console>,
 }
 
 impl Broker {
@@ -205,6 +206,10 @@ impl Broker {
         }
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&hub)));
         hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&acceptor))));
+        let console = Arc::new(Console::new(&acceptor, inspector));
+        admin::bans::serve(&console);
+        admin::clients::serve(&console);
+        admin::retained::serve(&console);
         set::open_initial_listeners(&acceptor, &hub.settings.options().listeners)?;
         hub.timers.record_turn(hub.plane.clock.now_ms()); // a recovery can take long
         let watched = Arc::clone(&acceptor);
@@ -218,7 +223,7 @@ impl Broker {
             })),
         ];
         let program_listener = Arc::new(Listener::for_host_streams());
-        Ok(Self { hub, acceptor, program_listener, tasks, inspector })
+        Ok(Self { hub, acceptor, program_listener, tasks, console })
     }
 
     /// Returns the report from opening the store, or `None` for an in-memory broker.
@@ -288,7 +293,7 @@ impl Broker {
     /// Returns a handle for use by other frontends, such as HTTP.
     #[must_use]
     pub fn console(&self) -> Console {
-        Console::new(&self.acceptor, self.inspector.clone())
+        Console::clone(&self.console)
     }
 
     /// Returns the endpoints that clients connect to.

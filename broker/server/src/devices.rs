@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use primer::{Node, error::TableError, internal::frontend::RetainedMessage};
+use primer::{
+    Node,
+    internal::frontend::{CommandError, RetainedMessage},
+};
 use primer_mqtt::ReasonCode;
 
 use crate::{
@@ -14,6 +17,7 @@ use crate::{
     accounts::ban_enforcement,
     bans::{Ban, BanKind},
     bridging::Bridging,
+    commands::ban::CreateBan,
     diagnostics::{
         incidents::{CONNECT_REFUSED, IncidentEvent},
         model::Kind,
@@ -140,11 +144,19 @@ impl DeviceHost {
         self.0.diagnostics.record_change(by, "device", what);
     }
 
-    /// Sets or lifts a ban, like [`Console::set_ban`](crate::admin::console::Console::set_ban).
+    /// Executes [`CreateBan`] without waiting for the disk.
     ///
     /// # Errors
-    /// Fails without changing anything if the ban is too long or there are too many bans.
-    pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-        crate::blocking::run(true, || ban_enforcement::set(&self.0, kind, who, ban))
+    /// Fails without changing anything if the request is invalid or there are too many bans.
+    pub fn create_ban(&self, request: CreateBan) -> Result<Ban, CommandError> {
+        ban_enforcement::create(&self.0, request)
+    }
+
+    /// Lifts a ban without waiting for the disk. Returns the ban, or `None` if there was none.
+    ///
+    /// # Errors
+    /// Fails without changing anything if `who` is not valid for this kind of ban.
+    pub fn delete_ban(&self, kind: BanKind, who: &str) -> Result<Option<Ban>, CommandError> {
+        ban_enforcement::delete(&self.0, kind, who)
     }
 }

@@ -285,6 +285,25 @@ pub(crate) const CONTROL_TASKS_MAX: usize = 16;
 /// Approximate maximum size of a response in bytes. Clients request the rest page by page.
 pub(crate) const CONTROL_RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
+/// Default number of rows in a list of clients, subscriptions, retained messages or bans.
+pub(crate) const LIST_ROWS_DEFAULT: usize = 100;
+/// Maximum number of rows in such a list, and of clients that one command can disconnect.
+pub(crate) const LIST_ROWS_MAX: usize = 1_000;
+/// Maximum length of a name or topic in such a list. Clients can choose names of up to 64 KiB.
+const LISTED_NAME_BYTES_MAX: usize = 1_024;
+
+/// Truncates a name or topic to [`LISTED_NAME_BYTES_MAX`].
+pub(crate) fn listed_name(name: &str) -> &str {
+    &name[..name.floor_char_boundary(LISTED_NAME_BYTES_MAX)]
+}
+
+/// Maximum number of entries in a page of the retained topic tree.
+pub(crate) const RETAINED_LEVEL_ENTRIES_MAX: usize = 100;
+/// Maximum size of a payload preview in a list of retained messages.
+pub(crate) const RETAINED_PREVIEW_BYTES_MAX: usize = 256;
+/// Maximum number of retained messages in a list whose publishers are requested from other nodes.
+pub(crate) const RETAINED_PUBLISHERS_MAX: usize = 100;
+
 /// Maximum time a closing connection waits for the store to settle its publishes.
 pub(crate) const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 

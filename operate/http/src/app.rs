@@ -13,7 +13,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::{Mutex, RwLock};
 use primer::{
     Node,
-    internal::frontend::{self, Command},
+    internal::frontend::{self, Command, CommandError},
 };
 use primer_broker::{
     access::Credential,
@@ -55,13 +55,12 @@ pub(crate) struct App {
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) views: Arc<Semaphore>,
     pub(crate) pulls: Arc<Semaphore>,
-    walks: Arc<Semaphore>,
 }
 
 impl App {
     pub(crate) fn new(console: Console, entrance: WebListener, address: SocketAddr, policy: Policy) -> Self {
-        let [publishes, bodies, changes, views, walks] =
-            [PUBLISHES_MAX, 0, CONNECTIONS_MAX, LIVE_VIEWS_MAX, 1].map(|permits| Arc::new(Semaphore::new(permits)));
+        let [publishes, bodies, changes, views] =
+            [PUBLISHES_MAX, 0, CONNECTIONS_MAX, LIVE_VIEWS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             start_unix_ms: console.node().backend().clock().unix_ms(),
             console,
@@ -81,7 +80,6 @@ impl App {
             changes,
             views,
             pulls: Arc::new(Semaphore::new(PULLS_MAX)),
-            walks,
         }
     }
 
@@ -133,28 +131,14 @@ impl App {
         self.call(request).await.map(|_| StatusCode::NO_CONTENT)
     }
 
-    /// Runs a scan of all sessions or topics on a blocking thread. Only one scan runs at a time, so they use at most
-    /// one core.
-    pub(crate) async fn walk<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Console) -> T + Send + 'static,
-    ) -> Result<T, ApiError> {
-        let permit = Arc::clone(&self.walks).acquire_owned().await;
-        let console = self.console.clone();
-        primer::internal::system::spawn_blocking(move || {
-            let _permit = permit;
-            work(&console)
-        })
-        .await
-        .map_err(ApiError::from)
+    /// Executes a command that limits its own number of rows, so that a page is never cut short by its size.
+    pub(crate) async fn list<C: Command>(&self, request: C) -> Result<C::Answer, CommandError> {
+        frontend::call(self.console.node(), request, usize::MAX).await
     }
 
-    /// Waits until all changes so far are durable.
-    pub(crate) async fn synced(&self) -> Done {
-        match self.console.node().sync().await {
-            Ok(()) => Ok(StatusCode::NO_CONTENT),
-            Err(_) => Err(frontend::CommandError::not_stored().into()),
-        }
+    /// Executes a command about one client. Like [`list`](Self::list), this does not limit the response size.
+    pub(crate) async fn call_for_client<C: Command>(&self, request: C) -> Result<C::Answer, ApiError> {
+        self.list(request).await.map_err(ApiError::of_client)
     }
 }
 

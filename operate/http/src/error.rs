@@ -6,7 +6,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use primer::internal::frontend::{CommandError, ErrorCode};
-use primer_broker::admin::console::{PullError, SessionError};
+use primer_broker::admin::console::PullError;
 use primer_diagnostic::Diagnostic;
 use serde::Serialize;
 use tokio::task::JoinError;
@@ -47,10 +47,6 @@ impl ApiError {
         CommandError::invalid(error).into()
     }
 
-    pub(crate) fn exists(error: impl Into<Diagnostic>) -> Self {
-        CommandError::exists(error).into()
-    }
-
     pub(crate) fn missing(error: impl Into<Diagnostic>) -> Self {
         CommandError::not_found(error).into()
     }
@@ -77,6 +73,14 @@ impl ApiError {
             .with_hint("see the broker's log for details")
     }
 
+    /// Converts the error of a command about one client, for which EMQX has its own "not found" code.
+    pub(crate) fn of_client(error: CommandError) -> Self {
+        match error.code {
+            ErrorCode::NotFound => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error),
+            _ => error.into(),
+        }
+    }
+
     /// Converts the error of a queue or a log, as that of the command which would have had it.
     pub(crate) fn of_node(error: impl Into<CommandError>) -> Self {
         Self::from(error.into())
@@ -90,16 +94,7 @@ impl From<CommandError> for ApiError {
             ErrorCode::NotFound => StatusCode::NOT_FOUND,
             ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         };
-        Self::new(status, error.code.name(), error)
-    }
-}
-
-impl From<SessionError> for ApiError {
-    fn from(error: SessionError) -> Self {
-        match error {
-            SessionError::Unknown => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error),
-            _ => Self::bad(error),
-        }
+        Self { reason_code: error.reason_code, ..Self::new(status, error.code.name(), error) }
     }
 }
 

@@ -5,6 +5,7 @@ mod addresses;
 mod backlogs;
 mod backup;
 mod bridges;
+mod client_commands;
 mod clients;
 mod clocks;
 mod commands;

@@ -2,7 +2,11 @@
 //! host application.
 
 pub mod access;
+pub mod ban;
+pub mod client;
 pub mod cluster;
 pub mod config;
+pub mod listing;
 pub mod logging;
+pub mod retained;
 pub mod site;

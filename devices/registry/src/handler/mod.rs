@@ -10,6 +10,7 @@ use std::sync::{Arc, Weak};
 use primer::internal::frontend::{CommandError, Router, stored, within};
 use primer_broker::{
     bans::{self, Ban, BanKind},
+    commands::ban::CreateBan,
     diagnostics::model::{Finding, Severity},
 };
 use primer_core::{humanize::span, text::truncated};
@@ -65,30 +66,24 @@ async fn list_bans(service: Arc<Service>, _: ListBans) -> Result<BanList, Comman
 }
 
 async fn ban(service: Arc<Service>, request: AddBan) -> Result<Ban, CommandError> {
-    let (kind, who) = banned(request.r#as, &request.who)?;
-    let at_unix_ms = service.host.node().backend().clock().common_unix_ms();
-    let until_unix_ms = Some(at_unix_ms + duration_ms(request.seconds, 86_400)?);
-    let reason = request.reason.unwrap_or_default();
-    let ban = Ban { kind, who, by: "command".to_owned(), reason, at_unix_ms, until_unix_ms };
-    service.host.set_ban(kind, &ban.who, Some(&ban)).map_err(|error| error.to_string())?;
+    let now_unix_ms = service.host.node().backend().clock().common_unix_ms();
+    let ban = service.host.create_ban(CreateBan {
+        r#as: request.r#as.unwrap_or(BanKind::ClientId),
+        who: request.who,
+        by: None,
+        reason: request.reason,
+        until_unix_ms: Some(now_unix_ms + duration_ms(request.seconds, 86_400)?),
+        replace: Some(true),
+    })?;
     saved(&service).await?;
     Ok(ban)
 }
 
-async fn unban(service: Arc<Service>, request: EndBan) -> Result<EndedBan, CommandError> {
-    let (kind, who) = banned(request.r#as, &request.who)?;
-    if bans::get(service.host.node(), kind, &who).is_none() {
-        return Err(CommandError::not_found(format!("no ban found for {who:?}")));
-    }
-    service.host.set_ban(kind, &who, None).map_err(|error| error.to_string())?;
+async fn unban(service: Arc<Service>, EndBan { r#as, who }: EndBan) -> Result<EndedBan, CommandError> {
+    let ban = service.host.delete_ban(r#as.unwrap_or(BanKind::ClientId), &who)?;
+    let ban = ban.ok_or_else(|| CommandError::not_found(format!("no ban found for {who:?}")))?;
     saved(&service).await?;
-    Ok(EndedBan { who })
-}
-
-/// Returns the ban kind and the canonical form of `who`.
-fn banned(kind: Option<BanKind>, who: &str) -> Result<(BanKind, String), CommandError> {
-    let kind = kind.unwrap_or(BanKind::ClientId);
-    Ok((kind, kind.canonical(who).map_err(|wanted| format!("`who` must be {wanted}, got {who:?}"))?))
+    Ok(EndedBan { who: ban.who })
 }
 
 fn twins(service: &Service) -> Result<&Twins, CommandError> {

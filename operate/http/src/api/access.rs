@@ -49,7 +49,7 @@ struct Accounts {
 #[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = Accounts)))]
 async fn get_access(app: AppState) -> Answer<Accounts> {
     let Json(list) = app.call(GetAccess {}).await?;
-    app.walk(|_| Json(Accounts { permission_sets: permission_sets::by_user(&list.rules), list })).await
+    Ok(app.console.scan(|_| Json(Accounts { permission_sets: permission_sets::by_user(&list.rules), list })).await?)
 }
 
 /// Returns the effective permissions of a user, and the rule that applies to a given topic.

@@ -9,7 +9,7 @@ use axum::{
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use primer::internal::cluster::Call;
-use primer_broker::admin::console::{Console, Replies};
+use primer_broker::{admin::console::Replies, commands::listing::Listing};
 use serde::{Deserialize, Serialize};
 
 use super::pagination::{Page, Paging};
@@ -35,24 +35,6 @@ pub(super) struct ClusterResponse<T> {
 
 pub(super) type ClusterAnswer<T> = Result<ClusterResponse<T>, ApiError>;
 
-/// Request for a range of the rows of one node. A list of sessions can be long, so a node sends only its part of a page.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListRange<L> {
-    list: L,
-    leader: String,
-    skip: u64,
-    take: usize,
-}
-
-/// Range of the rows of one node, and the number of all.
-#[derive(Serialize, Deserialize)]
-pub(super) struct Rows<T> {
-    skip: u64,
-    take: usize,
-    taken: Vec<T>,
-    count: u64,
-}
-
 impl Scope {
     /// Returns the reply of this node, and then the others by name. Fails if a single node is wanted, and is unknown or
     /// silent.
@@ -66,64 +48,12 @@ impl Scope {
         replies.by_node.sort_by_cached_key(|(name, _)| (*name != own, name.clone()));
         Ok(replies)
     }
-
-    /// Returns a page of a list that has the rows of one node after another, in the order of their names.
-    pub(super) async fn page<L: Clone, T>(&self, app: &Arc<App>, paging: Paging, list: L) -> ClusterAnswer<Page<T>>
-    where
-        ListRange<L>: Call<State = App, Reply = Rows<T>>,
-    {
-        let mut page = paging.begin();
-        let mut missing = Vec::new();
-        for leader in self.node.clone().map_or_else(|| app.console.node_names(), |node| vec![node]) {
-            let (skip, take) = page.room();
-            let range = ListRange { list: list.clone(), leader: leader.clone(), skip, take };
-            let of_leader = Self { node: Some(leader.clone()) };
-            let rows = match of_leader.ask(app, range.clone()).await {
-                Ok(replies) => {
-                    let mut namesakes = replies.by_node.into_iter();
-                    let first = namesakes.next();
-                    // Machines cloned from one image can share a name, but a row range applies to a single node.
-                    missing.extend(namesakes.map(|(name, _)| name).chain(replies.missing));
-                    first.map(|(_, rows)| rows)
-                }
-                Err(error) if self.node.is_some() => return Err(error),
-                Err(_) => {
-                    missing.push(leader);
-                    range.answer(app).await // the local copies of its persistent sessions
-                }
-            };
-            if let Some(Rows { taken, count, .. }) = rows {
-                page.append(taken, count);
-            }
-        }
-        Ok(ClusterResponse { body: page, missing })
-    }
 }
 
-impl<T> Rows<T> {
-    /// Counts a row, and makes the row only if the row is in the range.
-    pub(super) fn offer(&mut self, row: impl FnOnce() -> T) {
-        if self.count >= self.skip && self.taken.len() < self.take {
-            self.taken.push(row());
-        }
-        self.count += 1;
-    }
-}
-
-impl<L: Send + 'static> ListRange<L> {
-    /// Returns the range of the rows that `offer_rows` finds for the sessions of a leader.
-    pub(super) async fn walk<T: Send + 'static>(
-        self,
-        app: &App,
-        offer_rows: fn(&L, &Console, &str, &mut Rows<T>),
-    ) -> Option<Rows<T>> {
-        let Self { list, leader, skip, take } = self;
-        let walk = move |console: &Console| {
-            let mut rows = Rows { skip, take, taken: Vec::new(), count: 0 };
-            offer_rows(&list, console, &leader, &mut rows);
-            rows
-        };
-        app.walk(walk).await.ok()
+impl<T> ClusterResponse<Page<T>> {
+    /// Like [`Paging::of_listing`], but keeps the missing nodes.
+    pub(super) fn of_listing<R: Into<T>>(paging: Paging, mut listing: Listing<R>) -> Self {
+        Self { missing: std::mem::take(&mut listing.missing), body: paging.of_listing(listing) }
     }
 }
 

@@ -1,19 +1,22 @@
-//! Endpoints for listing, creating and deleting bans.
+//! Ban endpoints, backed by the `$CONTROL/ban/v1` commands.
 
 use axum::{
     Extension, Json,
     extract::{Path, Query},
     response::IntoResponse,
 };
-use primer_broker::bans::{self, Ban, BanKind};
+use primer_broker::{
+    bans::{Ban, BanKind},
+    commands::ban::{CreateBan, DeleteBan, ListActiveBans},
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    pagination::{Page, Paging, cut, read_time, time},
+    pagination::{Page, Paging, read_time, time},
     routes::{Routes, routes},
 };
 use crate::{
-    app::{App, AppState},
+    app::AppState,
     auth::caller::Caller,
     error::{Answer, ApiError, Done},
     guard::Audit,
@@ -66,20 +69,9 @@ struct NewBan {
     until: Option<Until>,
 }
 
-fn canonical(kind: BanKind, who: &str) -> Result<String, ApiError> {
-    kind.canonical(who).map_err(|wanted| ApiError::bad(format!("`who` must be {wanted}, got {:?}", cut(who))))
-}
-
 /// Operators ban single clients. The ban of a user or an address can shut out many, and needs an administrator.
 fn check_role(caller: &Caller, kind: BanKind) -> Result<(), ApiError> {
     caller.require(if matches!(kind, BanKind::ClientId) { Role::Operator } else { Role::Administrator })
-}
-
-async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
-    app.walk(move |console| console.set_ban(kind, &who, ban.as_ref()))
-        .await?
-        .map_err(|error| ApiError::bad(error.to_string()))?;
-    app.synced().await
 }
 
 /// Lists the active bans.
@@ -87,7 +79,8 @@ async fn set(app: &App, kind: BanKind, who: String, ban: Option<Ban>) -> Done {
     get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
 )]
 async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
-    app.walk(move |console| Json(paging.of(bans::all(console.node()), Banned::from))).await
+    let request = ListActiveBans { skip: Some(paging.skip()), limit: Some(paging.limit()) };
+    Ok(Json(paging.of_listing(app.list(request).await?)))
 }
 
 /// Bans and disconnects a client, user or IP address on all nodes. Operators can only ban by `clientid`.
@@ -100,42 +93,28 @@ async fn create_ban(
     Json(new): Json<NewBan>,
 ) -> Result<impl IntoResponse, ApiError> {
     check_role(&caller, new.r#as)?;
-    let kind = new.r#as;
-    let who = canonical(new.r#as, &new.who)?;
-    let at_unix_ms = app.console.node().backend().clock().common_unix_ms();
+    let now_unix_ms = app.console.node().backend().clock().common_unix_ms();
     let until_unix_ms = match new.until {
         Some(Until::Seconds(seconds)) => Some(seconds.saturating_mul(1_000)),
         Some(Until::Text(text)) if text != "infinity" => Some(read_time("until", &text, 1_000)?),
         _ => None,
     };
-    if until_unix_ms.is_some_and(|until| until <= at_unix_ms) {
+    // The command checks this too, but its error names a different field and does not format the time.
+    if until_unix_ms.is_some_and(|until| until <= now_unix_ms) {
         return Err(ApiError::bad(format!(
             "`until` must be in the future (the broker's clock reads {})",
-            time(at_unix_ms)
+            time(now_unix_ms)
         )));
     }
-    if bans::get(app.console.node(), kind, &who).is_some() {
-        return Err(
-            ApiError::exists(format!("{:?} is already banned", cut(&who))).with_hint("delete the existing ban first")
-        );
-    }
-    let ban = Ban {
-        kind,
-        who: who.clone(),
-        by: new.by.unwrap_or_else(|| caller.actor.name.to_string()),
-        reason: new.reason.unwrap_or_default(),
-        at_unix_ms,
-        until_unix_ms,
-    };
-    set(&app, kind, who.clone(), Some(ban.clone())).await?;
-    Ok((Extension(Audit::Detail(who)), Json(Banned::from(ban))))
+    let by = Some(new.by.unwrap_or_else(|| caller.actor.name.to_string()));
+    let request = CreateBan { r#as: new.r#as, who: new.who, by, reason: new.reason, until_unix_ms, replace: None };
+    let Json(ban) = app.call(request).await?;
+    Ok((Extension(Audit::Detail(ban.who.clone())), Json(Banned::from(ban))))
 }
 
 /// Deletes a ban. Operators can only delete `clientid` bans.
 #[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
 async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
     check_role(&caller, kind)?;
-    let ban = bans::get(app.console.node(), kind, &canonical(kind, &who)?)
-        .ok_or_else(|| ApiError::missing(format!("ban for {:?} not found", cut(&who))))?;
-    set(&app, kind, ban.who, None).await
+    app.run(DeleteBan { r#as: kind, who }).await
 }

@@ -1,6 +1,6 @@
-//! Endpoints for the clients and sessions on all nodes.
+//! Client and session endpoints, backed by the `$CONTROL/client/v1` commands.
 
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr};
 
 use axum::{
     Extension, Json,
@@ -9,16 +9,16 @@ use axum::{
     response::IntoResponse,
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
-use futures_util::future::join_all;
-use primer::internal::cluster::Call;
-use primer_broker::admin::console::{Console, SessionError, SessionInfo, SessionMessage};
+use primer_broker::commands::client::{
+    ClientCursor, ClientDetails, ClientMessage, DisconnectClient, DisconnectClients, GetClient, ListClientMessages,
+    ListClients,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, ListRange, Rows, Scope, missing_header},
-    forward::{ForClient, Outcome, call_session_owner},
-    pagination::{Page, Paging, check_bulk, cut, read_time, time},
+    aggregate::{ClusterAnswer, ClusterResponse, Scope, missing_header},
+    pagination::{Page, Paging, check_bulk, read_time, time},
     routes::{Routes, routes},
 };
 use crate::{
@@ -37,9 +37,9 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// MQTT client and its session. If `fields` is specified, only those fields are included.
-#[derive(Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Default, Serialize, utoipa::ToSchema)]
 #[serde(default)]
-pub(super) struct Client {
+struct Client {
     clientid: String,
     username: Option<String>,
     node: String,
@@ -65,45 +65,44 @@ pub(super) struct Client {
     send_msg: u32,
 }
 
-impl Client {
-    fn of(console: &Console, one: SessionInfo) -> Self {
-        let peer = one.identity.as_ref().map(|identity| identity.peer);
+impl From<ClientDetails> for Client {
+    fn from(details: ClientDetails) -> Self {
         Self {
-            clientid: cut(&one.id),
-            username: one.identity.and_then(|identity| identity.username.as_deref().map(cut)),
-            node: one.leader.unwrap_or_else(|| console.node_name()),
-            connected: one.is_connected,
-            connected_at: one.connected_unix_ms.map(time),
-            disconnected_at: one.disconnected_unix_ms.map(time),
-            ip_address: peer.map(|peer| peer.ip().to_string()),
-            port: peer.map(|peer| peer.port()),
-            proto_name: if one.level == Some(3) { "MQIsdp" } else { "MQTT" }.to_owned(),
-            proto_ver: one.level,
-            keepalive: one.keep_alive_s,
-            clean_start: one.clean_start,
-            expiry_interval: one.expiry_s,
-            is_persistent: one.expiry_s > 0,
-            durable: one.is_durable,
-            subscriptions_cnt: one.subscriptions,
-            mqueue_len: one.waiting,
-            mqueue_max: console.options().queue.messages_max as u64,
-            mqueue_dropped: one.dropped,
-            inflight_cnt: one.in_flight,
-            inflight_max: one.window,
-            recv_msg: one.received,
-            send_msg: one.sent,
+            clientid: details.client,
+            username: details.user,
+            node: details.node,
+            connected: details.connected,
+            connected_at: details.connected_unix_ms.map(time),
+            disconnected_at: details.disconnected_unix_ms.map(time),
+            ip_address: details.address.map(|address| address.ip().to_string()),
+            port: details.address.map(|address| address.port()),
+            proto_name: if details.protocol_level == Some(3) { "MQIsdp" } else { "MQTT" }.to_owned(),
+            proto_ver: details.protocol_level,
+            keepalive: details.keep_alive_s,
+            clean_start: details.clean_start,
+            expiry_interval: details.expiry_s,
+            is_persistent: details.expiry_s > 0,
+            durable: details.durable,
+            subscriptions_cnt: details.subscriptions,
+            mqueue_len: details.queued,
+            mqueue_max: details.queued_max,
+            mqueue_dropped: details.dropped,
+            inflight_cnt: details.in_flight,
+            inflight_max: details.in_flight_max,
+            recv_msg: details.received,
+            send_msg: details.sent,
         }
     }
 }
 
-#[derive(Clone, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(PartialEq, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ConnState {
     Connected,
     Disconnected,
 }
 
-#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct Filter {
     clientid: Option<String>,
@@ -128,67 +127,35 @@ struct Filter {
 }
 
 impl Filter {
-    fn admits(&self, one: &SessionInfo) -> bool {
-        let user = one.identity.as_ref().and_then(|identity| identity.username.as_deref()).unwrap_or_default();
-        self.clientid.as_deref().is_none_or(|id| *id == *one.id)
-            && self.username.as_deref().is_none_or(|name| name == user)
-            && self.like_clientid.as_deref().is_none_or(|part| one.id.contains(part))
-            && self.like_username.as_deref().is_none_or(|part| user.contains(part))
-            && self.ip_address.is_none_or(|ip| one.identity.as_ref().is_some_and(|identity| identity.peer.ip() == ip))
-            && self.conn_state.as_ref().is_none_or(|state| (*state == ConnState::Connected) == one.is_connected)
-            && self.proto_ver.is_none_or(|level| Some(level) == one.level)
-            && self.clean_start.is_none_or(|is| is == one.clean_start)
+    fn into_request(self, paging: Paging, scope: Scope) -> Result<ListClients, ApiError> {
+        let bound = |name, text: Option<String>| text.map(|text| read_time(name, &text, 1)).transpose();
+        Ok(ListClients {
+            client: self.clientid,
+            user: self.username,
+            client_contains: self.like_clientid,
+            user_contains: self.like_username,
+            ip_address: self.ip_address,
+            connected: self.conn_state.map(|state| state == ConnState::Connected),
+            protocol_level: self.proto_ver,
+            clean_start: self.clean_start,
+            since_unix_ms: bound("gte_connected_at", self.gte_connected_at)?,
+            until_unix_ms: bound("lte_connected_at", self.lte_connected_at)?,
+            after: self.cursor.as_deref().map(read_cursor).transpose()?,
+            node: scope.node,
+            skip: Some(paging.skip()),
+            limit: Some(paging.limit()),
+        })
     }
 }
 
-/// List of clients. Each row has the number of its session.
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Clients {
-    filter: Filter,
-    connected_unix_ms: RangeInclusive<u64>,
-    /// Node and number of the last session of the page before.
-    after: Option<(String, u64)>,
-}
-
-impl Clients {
-    fn of(filter: Filter) -> Result<Self, ApiError> {
-        let bound = |name, text: &Option<String>| text.as_ref().map(|text| read_time(name, text, 1)).transpose();
-        let earliest = bound("gte_connected_at", &filter.gte_connected_at)?.unwrap_or(0);
-        let latest = bound("lte_connected_at", &filter.lte_connected_at)?.unwrap_or(u64::MAX);
-        let read_cursor = |text: &str| {
-            let place = text.split_once('-').and_then(|(number, node)| Some((node.to_owned(), number.parse().ok()?)));
-            place.ok_or_else(|| {
-                ApiError::bad(format!("invalid cursor {text:?}")).with_hint("pass `meta.cursor` from the previous page")
-            })
-        };
-        let after = filter.cursor.as_deref().map(read_cursor).transpose()?;
-        Ok(Self { filter, connected_unix_ms: earliest..=latest, after })
-    }
-}
-
-impl Call for ListRange<Clients> {
-    const CHANNEL: &'static str = "$cluster/http/clients";
-    type State = App;
-    type Reply = Rows<(u64, Client)>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        self.walk(app, Clients::offer_rows).await
-    }
-}
-
-impl Clients {
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<(u64, Client)>) {
-        let own = console.node_name();
-        let is_wanted = |one: &SessionInfo| {
-            one.leader.as_deref().unwrap_or(&own) == leader
-                && self.after.as_ref().is_none_or(|(node, number)| (leader, one.number) > (node.as_str(), *number))
-                && self.connected_unix_ms.contains(&one.connected_unix_ms.unwrap_or(0))
-                && self.filter.admits(one)
-        };
-        for session in console.sessions().filter(is_wanted) {
-            rows.offer(|| (session.number, Client::of(console, session)));
-        }
-    }
+/// Parses `NUMBER-NODE`.
+fn read_cursor(text: &str) -> Result<ClientCursor, ApiError> {
+    let cursor = text
+        .split_once('-')
+        .and_then(|(number, node)| Some(ClientCursor { node: node.to_owned(), number: number.parse().ok()? }));
+    cursor.ok_or_else(|| {
+        ApiError::bad(format!("invalid cursor {text:?}")).with_hint("pass `meta.cursor` from the previous page")
+    })
 }
 
 /// Lists clients, grouped by node, oldest session first.
@@ -204,13 +171,16 @@ async fn list_clients(
     filter: Query<Filter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Value>> {
-    let ClusterResponse { body, missing } = scope.page(&app, *paging, Clients::of(filter.0.clone())?).await?;
-    let Page { data, mut meta } = body;
-    meta.cursor = data.last().filter(|_| meta.hasnext).map(|(number, last)| format!("{number}-{}", last.node));
+    let Query(mut filter) = filter;
+    let fields = filter.fields.take();
+    let listing = app.list(filter.into_request(*paging, scope.0)?).await?;
+    let missing = listing.missing;
+    let Page { data, mut meta } = paging.page(listing.rows, listing.count);
+    meta.cursor = data.last().filter(|_| meta.hasnext).map(|last| format!("{}-{}", last.number, last.node));
     let fields: Option<BTreeSet<&str>> =
-        filter.fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
-    let row = |(_, client): (u64, Client)| {
-        let mut row = json!(client);
+        fields.as_deref().filter(|all| *all != "all").map(|all| all.split(',').collect());
+    let row = |details: ClientDetails| {
+        let mut row = json!(Client::from(details));
         if let Some((row, fields)) = row.as_object_mut().zip(fields.as_ref()) {
             row.retain(|name, _| fields.contains(&**name));
         }
@@ -235,52 +205,17 @@ async fn scroll_clients(
     list_clients(app, paging, filter, scope).await
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct GetClient;
-
-impl Call for ForClient<GetClient> {
-    const CHANNEL: &'static str = "$cluster/http/client";
-    type State = App;
-    type Reply = Outcome<Client>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        let session = app.console.session(&self.client).ok_or_else(|| ApiError::from(SessionError::Unknown).into());
-        Some(session.map(|session| Client::of(&app.console, session)))
-    }
-}
-
 /// Returns a client, regardless of which node it is connected to.
 #[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
-async fn get_client(app: AppState, id: Path<String>) -> Answer<Client> {
-    call_session_owner(&app, id.0, GetClient).await.map(Json)
+async fn get_client(app: AppState, Path(client): Path<String>) -> Answer<Client> {
+    Ok(Json(app.call_for_client(GetClient { client }).await?.into()))
 }
 
-#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct DisconnectParams {
+struct DisconnectParams {
     /// Whether to also delete a persistent session and its queued messages.
     discard: Option<bool>,
-}
-
-impl Call for ForClient<DisconnectParams> {
-    const CHANNEL: &'static str = "$cluster/http/disconnect";
-    type State = App;
-    type Reply = Outcome<()>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
-    }
-}
-
-impl DisconnectParams {
-    async fn carry_out(self, app: &App, client: String) -> Result<(), ApiError> {
-        let discards = self.discard == Some(true);
-        app.console.disconnect(&client, discards).await?;
-        if discards {
-            app.synced().await?;
-        }
-        Ok(())
-    }
 }
 
 /// Disconnects a client. Unlike in EMQX, a persistent session is kept by default.
@@ -291,22 +226,8 @@ async fn disconnect(
     query: Query<DisconnectParams>,
 ) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
-    call_session_owner(&app, id.0, query.0).await?;
+    app.call_for_client(DisconnectClient { client: id.0, discard: query.discard }).await?;
     Ok((discards.then(|| Extension(Audit::Detail("(session deleted)".to_owned()))), StatusCode::NO_CONTENT))
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct DisconnectAll(Vec<String>);
-
-impl Call for DisconnectAll {
-    const CHANNEL: &'static str = "$cluster/http/disconnect-all";
-    type State = App;
-    type Reply = ();
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        join_all(self.0.iter().map(|id| app.console.disconnect(id, false))).await;
-        Some(())
-    }
 }
 
 /// Disconnects multiple clients.
@@ -315,11 +236,11 @@ impl Call for DisconnectAll {
 )]
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
     check_bulk(&ids)?;
-    let replies = Scope { node: None }.ask(&app, DisconnectAll(ids.to_vec())).await?;
-    Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&replies.missing), StatusCode::NO_CONTENT))
+    let Json(disconnected) = app.call(DisconnectClients { ids: ids.to_vec(), wait: None }).await?;
+    Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&disconnected.missing), StatusCode::NO_CONTENT))
 }
 
-#[derive(Clone, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(PartialEq, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum Encoding {
     Base64,
@@ -327,7 +248,7 @@ enum Encoding {
     None,
 }
 
-#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct SessionMessageParams {
     /// Value of `meta.position` from the previous page.
@@ -337,7 +258,7 @@ struct SessionMessageParams {
     payload: Option<Encoding>,
 }
 
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Serialize, utoipa::ToSchema)]
 struct Held {
     msgid: String,
     topic: String,
@@ -346,41 +267,26 @@ struct Held {
     payload: Option<String>,
 }
 
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Serialize, utoipa::ToSchema)]
 struct HeldMeta {
     count: usize,
     /// Position of the next page, or `end_of_data`.
     position: String,
 }
 
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub(super) struct HeldPage {
+#[derive(Serialize, utoipa::ToSchema)]
+struct HeldPage {
     data: Vec<Held>,
     meta: HeldMeta,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListSessionMessages {
-    is_sent: bool,
-    limit: usize,
-    query: SessionMessageParams,
-}
-
-impl Call for ForClient<ListSessionMessages> {
-    const CHANNEL: &'static str = "$cluster/http/held";
-    type State = App;
-    type Reply = Outcome<HeldPage>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(held(app, &self.client, self.request).await.map_err(Into::into))
-    }
-}
-
-async fn held(
+async fn list_messages(
     app: &App,
-    id: &str,
-    ListSessionMessages { is_sent, limit, query }: ListSessionMessages,
-) -> Result<HeldPage, ApiError> {
+    client: String,
+    in_flight: bool,
+    paging: Paging,
+    query: SessionMessageParams,
+) -> Answer<HeldPage> {
     const END: &str = "end_of_data";
     let from = match query.position.as_deref() {
         None | Some("none") => 0,
@@ -389,27 +295,29 @@ async fn held(
             ApiError::bad(format!("invalid position {text:?}")).with_hint("pass `meta.position` from the previous page")
         })?,
     };
-    let ((messages, next), session) = app
-        .console
-        .session_messages(id, is_sent, from, limit)
-        .await
-        .zip(app.console.session(id))
-        .ok_or(SessionError::Unknown)?;
-    let row = |SessionMessage { position, qos, message }| Held {
+    let request = ListClientMessages {
+        client,
+        in_flight: Some(in_flight),
+        from: Some(from),
+        limit: Some(paging.limit()),
+        payload: Some(query.payload != Some(Encoding::None)),
+    };
+    let page = app.call_for_client(request).await?;
+    let encode = |base64: String| match query.payload {
+        Some(Encoding::Plain) => {
+            String::from_utf8_lossy(&BASE64_STANDARD.decode(base64).unwrap_or_default()).into_owned()
+        }
+        _ => base64,
+    };
+    let row = |ClientMessage { position, topic, qos, payload }| Held {
         msgid: position.to_string(),
-        topic: message.topic().to_owned(),
-        qos: qos as u8,
-        payload: match query.payload {
-            Some(Encoding::None) => None,
-            Some(Encoding::Plain) => Some(String::from_utf8_lossy(message.payload()).into_owned()),
-            Some(Encoding::Base64) | None => Some(BASE64_STANDARD.encode(message.payload())),
-        },
+        topic,
+        qos,
+        payload: payload.map(encode),
     };
-    let meta = HeldMeta {
-        count: if is_sent { session.in_flight } else { session.waiting },
-        position: next.map_or_else(|| END.to_owned(), |next| next.to_string()),
-    };
-    Ok(HeldPage { data: messages.into_iter().map(row).collect(), meta })
+    let meta =
+        HeldMeta { count: page.count, position: page.next.map_or_else(|| END.to_owned(), |next| next.to_string()) };
+    Ok(Json(HeldPage { data: page.messages.into_iter().map(row).collect(), meta }))
 }
 
 /// Lists the messages that are queued for a client.
@@ -425,9 +333,7 @@ async fn list_waiting(
     paging: Query<Paging>,
     query: Query<SessionMessageParams>,
 ) -> Answer<HeldPage> {
-    call_session_owner(&app, id.0, ListSessionMessages { is_sent: false, limit: paging.limit(), query: query.0 })
-        .await
-        .map(Json)
+    list_messages(&app, id.0, false, *paging, query.0).await
 }
 
 /// Lists a client's in-flight (unacknowledged) messages.
@@ -443,7 +349,5 @@ async fn list_in_flight(
     paging: Query<Paging>,
     query: Query<SessionMessageParams>,
 ) -> Answer<HeldPage> {
-    call_session_owner(&app, id.0, ListSessionMessages { is_sent: true, limit: paging.limit(), query: query.0 })
-        .await
-        .map(Json)
+    list_messages(&app, id.0, true, *paging, query.0).await
 }

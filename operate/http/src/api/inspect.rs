@@ -188,13 +188,10 @@ async fn list_audit(
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<AuditEntry>> {
     let AuditQuery { kind, user } = query.0;
-    let mut page = paging.begin();
-    let (skip, limit) = page.room();
-    let skip = usize::try_from(skip).unwrap_or(usize::MAX);
-    let selection = AuditSelection { kind, user, node: scope.0.node, skip, limit };
+    let skip = usize::try_from(paging.skip()).unwrap_or(usize::MAX);
+    let selection = AuditSelection { kind, user, node: scope.0.node, skip, limit: paging.limit() };
     let AuditPage { entries, count, missing } = app.console.audit(&selection).await?;
-    page.append(entries, count as u64);
-    Ok(ClusterResponse { body: page, missing })
+    Ok(ClusterResponse { body: paging.page(entries, count as u64), missing })
 }
 
 /// Bytes written to disk, by cause.
@@ -266,7 +263,7 @@ impl Call for GetStore {
     type Reply = Option<Store>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        let flash_wear_percent = app.walk(|_| flash_wear()).await.ok()?;
+        let flash_wear_percent = app.console.scan(|_| flash_wear()).await.ok()?;
         Some(own_store(app, flash_wear_percent))
     }
 }

@@ -9,7 +9,6 @@ mod charts;
 mod clients;
 mod cluster;
 mod devices;
-mod forward;
 mod health;
 mod inspect;
 mod live;
@@ -33,7 +32,6 @@ use std::sync::Arc;
 
 use axum::{Extension, Router, middleware, routing::get};
 
-use self::{aggregate::ListRange, forward::Forwarded};
 use crate::{app::App, guard, options::Role, web};
 
 fn all_routes() -> routes::Routes {
@@ -86,25 +84,15 @@ pub(crate) fn router(app: &Arc<App>) -> Router {
         .with_state(Arc::clone(app))
 }
 
-/// Lets other cluster nodes forward requests about this node and its clients.
+/// Lets other cluster nodes query this node.
 pub(crate) fn serve_other_nodes(app: &Arc<App>) {
     let channels = app.console.node().backend().channels();
-    channels.serve_call::<Forwarded<clients::GetClient>>(app);
-    channels.serve_call::<Forwarded<clients::DisconnectParams>>(app);
-    channels.serve_call::<Forwarded<clients::ListSessionMessages>>(app);
-    channels.serve_call::<Forwarded<subscriptions::ListSubscriptions>>(app);
-    channels.serve_call::<Forwarded<subscriptions::SetSubscription>>(app);
     channels.serve_call::<charts::GetChart>(app);
-    channels.serve_call::<clients::DisconnectAll>(app);
     channels.serve_call::<stats::GetNode>(app);
     channels.serve_call::<stats::GetMetricValues>(app);
     channels.serve_call::<stats::ListAlarms>(app);
     channels.serve_call::<stats::ListListeners>(app);
     channels.serve_call::<inspect::GetStore>(app);
-    channels.serve_call::<retained::ListPublishers>(app);
     channels.serve_call::<settings::ListSettings>(app);
     channels.serve_call::<settings::ReloadNode>(app);
-    channels.serve_call::<ListRange<clients::Clients>>(app);
-    channels.serve_call::<ListRange<subscriptions::Filter>>(app);
-    channels.serve_call::<ListRange<subscriptions::ExactTopicFilter>>(app);
 }

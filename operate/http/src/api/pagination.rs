@@ -3,6 +3,7 @@
 use std::num::NonZeroU64;
 
 use jiff::Timestamp;
+use primer_broker::commands::listing::Listing;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -46,49 +47,35 @@ impl Paging {
 
     /// Returns the number of rows that it takes to fill this page, and to know whether another one follows.
     pub(super) fn rows_needed(self) -> u64 {
-        self.page.map_or(1, NonZeroU64::get).saturating_mul(self.limit() as u64).saturating_add(1)
+        self.number().saturating_mul(self.limit() as u64).saturating_add(1)
     }
 
-    pub(super) fn begin<T>(self) -> Page<T> {
-        Page {
-            data: Vec::new(),
-            meta: Meta {
-                page: self.page.map_or(1, NonZeroU64::get),
-                limit: self.limit(),
-                count: 0,
-                hasnext: false,
-                cursor: None,
-            },
-        }
+    /// Returns the number of rows before this page.
+    pub(super) fn skip(self) -> u64 {
+        (self.number() - 1).saturating_mul(self.limit() as u64)
     }
 
-    pub(super) fn of<S, T>(self, all: impl IntoIterator<Item = S>, mut row: impl FnMut(S) -> T) -> Page<T> {
-        let mut page = self.begin();
-        all.into_iter().for_each(|item| page.offer(|| row(item)));
-        page
-    }
-}
-
-impl<T> Page<T> {
-    /// Counts a row, and makes the row only if the row is on the page.
-    pub(super) fn offer(&mut self, row: impl FnOnce() -> T) {
-        let page = self.meta.count / self.meta.limit as u64 + 1;
-        self.data.extend((page == self.meta.page).then(row));
-        self.meta.hasnext = page > self.meta.page;
-        self.meta.count += 1;
+    /// Returns this page of a list, given the page's rows and the length of the whole list.
+    pub(super) fn page<T>(self, data: Vec<T>, count: u64) -> Page<T> {
+        let (page, limit) = (self.number(), self.limit());
+        let hasnext = count > page.saturating_mul(limit as u64);
+        Page { data, meta: Meta { page, limit, count, hasnext, cursor: None } }
     }
 
-    /// Returns the number of further rows that come before the page, and the number of rows that the page lacks.
-    pub(super) fn room(&self) -> (u64, usize) {
-        let before = (self.meta.page - 1).saturating_mul(self.meta.limit as u64);
-        (before.saturating_sub(self.meta.count), self.meta.limit.saturating_sub(self.data.len()))
+    /// Converts the response of a command that was asked for the rows of this page.
+    pub(super) fn of_listing<R: Into<T>, T>(self, listing: Listing<R>) -> Page<T> {
+        self.page(listing.rows.into_iter().map(Into::into).collect(), listing.count)
     }
 
-    /// Counts further rows, and adds those of them that fill the [room](Self::room).
-    pub(super) fn append(&mut self, rows: Vec<T>, count: u64) {
-        self.data.extend(rows);
-        self.meta.count = self.meta.count.saturating_add(count);
-        self.meta.hasnext = self.meta.count > self.meta.page.saturating_mul(self.meta.limit as u64);
+    /// Selects this page from a whole list, converting only the items on the page.
+    pub(super) fn of<S, T>(self, all: Vec<S>, row: impl FnMut(S) -> T) -> Page<T> {
+        let count = all.len() as u64;
+        let skip = usize::try_from(self.skip()).unwrap_or(usize::MAX);
+        self.page(all.into_iter().skip(skip).take(self.limit()).map(row).collect(), count)
+    }
+
+    fn number(self) -> u64 {
+        self.page.map_or(1, NonZeroU64::get)
     }
 }
 

@@ -12,12 +12,9 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::{StreamExt, future::join_all};
 use primer_broker::admin::console::{Outgoing, PublishError};
 use primer_core::{text, topic};
-use primer_mqtt::{
-    ReasonCode,
-    codec::{
-        packet::QoS,
-        properties::{PropertiesBuf, Property},
-    },
+use primer_mqtt::codec::{
+    packet::QoS,
+    properties::{PropertiesBuf, Property},
 };
 use serde::{
     Deserialize, Serialize,
@@ -88,7 +85,7 @@ enum Published {
     Other { reason_code: u8, message: String },
 }
 
-pub(super) fn read_qos(qos: u8) -> Result<QoS, ApiError> {
+fn read_qos(qos: u8) -> Result<QoS, ApiError> {
     [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce]
         .get(usize::from(qos))
         .copied()
@@ -147,11 +144,8 @@ impl Publish {
 }
 
 impl From<PublishError> for ApiError {
-    fn from(PublishError { code, text }: PublishError) -> Self {
-        let is_passing = [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
-        let mut error = if is_passing { Self::unavailable(text) } else { Self::bad(text) };
-        error.reason_code = Some(code.0);
-        error
+    fn from(error: PublishError) -> Self {
+        Self::of_node(error)
     }
 }
 

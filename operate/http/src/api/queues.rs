@@ -48,7 +48,8 @@ pub(super) fn add(all: &mut Routes) {
 )]
 async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) -> ClusterAnswer<Page<QueueDetails>> {
     let Page { data: names, meta } = app
-        .walk(move |console| paging.of(console.node().queues(None, usize::MAX), |queue| queue.name().to_owned()))
+        .console
+        .scan(move |console| paging.of(console.node().queues(None, usize::MAX), |queue| queue.name().to_owned()))
         .await?;
     let mut data: Vec<QueueDetails> = Vec::new();
     for name in names {

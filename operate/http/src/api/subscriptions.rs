@@ -1,10 +1,5 @@
-//! Endpoints for subscriptions and their filters, which EMQX calls topics.
-
-use std::{
-    collections::HashSet,
-    hash::{BuildHasher, RandomState},
-    sync::Arc,
-};
+//! Endpoints for subscriptions and their filters, which EMQX calls topics. They are backed by the `$CONTROL/client/v1`
+//! commands.
 
 use axum::{
     Extension, Json,
@@ -12,24 +7,21 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::internal::cluster::Call;
-use primer_broker::admin::console::{Console, SubscriptionInfo};
-use primer_core::topic;
-use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
+use primer_broker::commands::client::{
+    AddSubscription, ListClientSubscriptions, ListSubscribedTopics, ListSubscriptions, RemoveSubscription,
+    SubscribedTopic, SubscriptionDetails,
+};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, ListRange, Rows, Scope},
-    forward::{ForClient, Outcome, call_session_owner},
-    pagination::{Page, Paging, cut},
-    publish::read_qos,
+    aggregate::{ClusterAnswer, ClusterResponse, Scope},
+    pagination::{Page, Paging},
     routes::{Routes, routes},
 };
 use crate::{
-    app::{App, AppState},
+    app::AppState,
     error::{Answer, ApiError},
     guard::Audit,
-    limits::ROWS_MAX,
     options::Role,
 };
 
@@ -41,8 +33,8 @@ pub(super) fn add(all: &mut Routes) {
     all.add(Role::Operator, [routes!(subscribe), routes!(unsubscribe)]);
 }
 
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub(super) struct Subscription {
+#[derive(Serialize, utoipa::ToSchema)]
+struct Subscription {
     node: String,
     clientid: String,
     topic: String,
@@ -55,27 +47,23 @@ pub(super) struct Subscription {
     rh: u8,
 }
 
-impl Subscription {
-    fn of(node: &str, SubscriptionInfo { client, filter, options }: SubscriptionInfo<'_>) -> Self {
+impl From<SubscriptionDetails> for Subscription {
+    fn from(details: SubscriptionDetails) -> Self {
         Self {
-            node: node.to_owned(),
-            clientid: cut(client),
-            topic: cut(filter),
-            qos: options.qos as u8,
-            nl: options.no_local.into(),
-            rap: options.retain_as_published.into(),
-            rh: options.retain_handling as u8,
+            node: details.node,
+            clientid: details.client,
+            topic: details.topic,
+            qos: details.qos,
+            nl: details.no_local.into(),
+            rap: details.retain_as_published.into(),
+            rh: details.retain_handling,
         }
     }
 }
 
-fn leader(console: &Console, client: &str) -> String {
-    console.session(client).and_then(|session| session.leader).unwrap_or_else(|| console.node_name())
-}
-
-#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+#[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Filter {
+struct Filter {
     clientid: Option<String>,
     qos: Option<u8>,
     share_group: Option<String>,
@@ -83,36 +71,6 @@ pub(super) struct Filter {
     topic: Option<String>,
     /// Returns only subscriptions that match this topic.
     match_topic: Option<String>,
-}
-
-impl Filter {
-    fn admits(&self, one: SubscriptionInfo<'_>) -> bool {
-        let (group, plain) = topic::split_shared(one.filter).ok().flatten().unwrap_or(("", one.filter));
-        self.qos.is_none_or(|qos| qos == one.options.qos as u8)
-            && self.share_group.as_deref().is_none_or(|name| name == group)
-            && self.topic.as_deref().is_none_or(|exact| [one.filter, plain].contains(&exact))
-            && self.match_topic.as_deref().is_none_or(|name| topic::matches(plain, name))
-    }
-}
-
-impl Call for ListRange<Filter> {
-    const CHANNEL: &'static str = "$cluster/http/all-subscriptions";
-    type State = App;
-    type Reply = Rows<Subscription>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        self.walk(app, Filter::offer_rows).await
-    }
-}
-
-impl Filter {
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Subscription>) {
-        console.visit_subscriptions(leader, self.clientid.as_deref(), |sub| {
-            if self.admits(sub) {
-                rows.offer(|| Subscription::of(leader, sub));
-            }
-        });
-    }
 }
 
 /// Lists subscriptions, grouped by node.
@@ -128,34 +86,10 @@ async fn list_subscriptions(
     filter: Query<Filter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Subscription>> {
-    scope.page(&app, *paging, filter.0).await
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListSubscriptions;
-
-impl Call for ForClient<ListSubscriptions> {
-    const CHANNEL: &'static str = "$cluster/http/subscriptions";
-    type State = App;
-    type Reply = Outcome<Vec<Subscription>>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
-    }
-}
-
-impl ListSubscriptions {
-    async fn carry_out(self, app: &App, client: String) -> Result<Vec<Subscription>, ApiError> {
-        app.walk(move |console| {
-            let mut all = Vec::new();
-            let leader = leader(console, &client);
-            console.visit_subscriptions(&leader, Some(&client), |sub| {
-                all.extend((all.len() < ROWS_MAX).then(|| Subscription::of(&leader, sub)));
-            });
-            all
-        })
-        .await
-    }
+    let Filter { clientid: client, qos, share_group, topic, match_topic } = filter.0;
+    let (node, skip, limit) = (scope.0.node, Some(paging.skip()), Some(paging.limit()));
+    let request = ListSubscriptions { client, qos, share_group, topic, match_topic, node, skip, limit };
+    Ok(ClusterResponse::of_listing(*paging, app.list(request).await?))
 }
 
 /// Lists up to 1,000 of a client's subscriptions.
@@ -165,10 +99,11 @@ impl ListSubscriptions {
     responses((status = 200, body = Vec<Subscription>))
 )]
 async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
-    call_session_owner(&app, id.0, ListSubscriptions).await.map(Json)
+    let listing = app.call_for_client(ListClientSubscriptions { client: id.0 }).await?;
+    Ok(Json(listing.rows.into_iter().map(Subscription::from).collect()))
 }
 
-#[derive(Clone, Default, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Deserialize, utoipa::ToSchema)]
 struct Subscribe {
     topic: String,
     #[serde(default)]
@@ -185,47 +120,6 @@ struct Subscribe {
     rh: u8,
 }
 
-impl Subscribe {
-    fn options(&self, console: &Console) -> Result<SubscribeOptions, ApiError> {
-        let handling = [RetainHandling::Always, RetainHandling::IfNew, RetainHandling::Never].get(usize::from(self.rh));
-        let retain_handling = *handling
-            .filter(|_| self.nl.max(self.rap) <= 1)
-            .ok_or_else(|| ApiError::bad("`nl` and `rap` must be 0 or 1, and `rh` must be 0, 1 or 2"))?;
-        Ok(SubscribeOptions {
-            qos: read_qos(self.qos)?.min(console.options().protocol.qos_max),
-            no_local: self.nl == 1,
-            retain_as_published: self.rap == 1,
-            retain_handling,
-        })
-    }
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub(super) struct SetSubscription {
-    subscription: Subscribe,
-    is_wanted: bool,
-}
-
-impl Call for ForClient<SetSubscription> {
-    const CHANNEL: &'static str = "$cluster/http/subscribe";
-    type State = App;
-    type Reply = Outcome<Subscription>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(self.request.carry_out(app, self.client).await.map_err(Into::into))
-    }
-}
-
-impl SetSubscription {
-    async fn carry_out(self, app: &App, client: String) -> Result<Subscription, ApiError> {
-        let filter = &self.subscription.topic;
-        let options = self.subscription.options(&app.console)?;
-        app.console.set_subscription(&client, filter, self.is_wanted.then_some(options)).await?;
-        app.synced().await?;
-        Ok(Subscription::of(&app.console.node_name(), SubscriptionInfo { client: &client, filter, options }))
-    }
-}
-
 /// Subscribes on behalf of a client. The client's own permissions apply.
 #[utoipa::path(
     post,
@@ -238,7 +132,18 @@ async fn subscribe(
     id: Path<String>,
     Json(body): Json<Subscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let row = call_session_owner(&app, id.0, SetSubscription { subscription: body.clone(), is_wanted: true }).await?;
+    if body.nl > 1 || body.rap > 1 || body.rh > 2 {
+        return Err(ApiError::bad("`nl` and `rap` must be 0 or 1, and `rh` must be 0, 1 or 2"));
+    }
+    let request = AddSubscription {
+        client: id.0,
+        topic: body.topic.clone(),
+        qos: body.qos,
+        no_local: body.nl == 1,
+        retain_as_published: body.rap == 1,
+        retain_handling: body.rh,
+    };
+    let row = Subscription::from(app.call_for_client(request).await?);
     Ok((Extension(Audit::Detail(body.topic)), Json(row)))
 }
 
@@ -259,44 +164,26 @@ async fn unsubscribe(
     id: Path<String>,
     Json(body): Json<Unsubscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
-    let subscription = Subscribe { topic: body.topic.clone(), ..Subscribe::default() };
-    call_session_owner(&app, id.0, SetSubscription { subscription, is_wanted: false }).await?;
+    app.call_for_client(RemoveSubscription { client: id.0, topic: body.topic.clone() }).await?;
     Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
-#[derive(Serialize, Deserialize, utoipa::ToSchema)]
-pub(super) struct Route {
+#[derive(Serialize, utoipa::ToSchema)]
+struct Route {
     topic: String,
     node: String,
 }
 
-#[derive(Clone, Serialize, Deserialize, utoipa::IntoParams)]
+impl From<SubscribedTopic> for Route {
+    fn from(SubscribedTopic { topic, node }: SubscribedTopic) -> Self {
+        Self { topic, node }
+    }
+}
+
+#[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct ExactTopicFilter {
+struct ExactTopicFilter {
     topic: Option<String>,
-}
-
-impl Call for ListRange<ExactTopicFilter> {
-    const CHANNEL: &'static str = "$cluster/http/routes";
-    type State = App;
-    type Reply = Rows<Route>;
-
-    async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        self.walk(app, ExactTopicFilter::offer_rows).await
-    }
-}
-
-impl ExactTopicFilter {
-    fn offer_rows(&self, console: &Console, leader: &str, rows: &mut Rows<Route>) {
-        let mut seen = HashSet::new();
-        let hasher = RandomState::new();
-        console.visit_subscriptions(leader, None, |sub| {
-            let is_wanted = self.topic.as_deref().is_none_or(|exact| exact == sub.filter);
-            if is_wanted && seen.insert(hasher.hash_one(sub.filter)) {
-                rows.offer(|| Route { topic: cut(sub.filter), node: leader.to_owned() });
-            }
-        });
-    }
 }
 
 /// Lists subscribed topic filters, with one entry per filter and node.
@@ -312,7 +199,9 @@ async fn list_topics(
     query: Query<ExactTopicFilter>,
     scope: Query<Scope>,
 ) -> ClusterAnswer<Page<Route>> {
-    scope.page(&app, *paging, query.0).await
+    let (skip, limit) = (Some(paging.skip()), Some(paging.limit()));
+    let request = ListSubscribedTopics { topic: query.0.topic, node: scope.0.node, skip, limit };
+    Ok(ClusterResponse::of_listing(*paging, app.list(request).await?))
 }
 
 /// Lists the nodes that have subscribers for a topic filter.
@@ -320,8 +209,8 @@ async fn list_topics(
     get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
 )]
 async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
-    let ClusterResponse { body, missing } =
-        scope.page(&app, Paging::default(), ExactTopicFilter { topic: Some(topic.clone()) }).await?;
+    let query = Query(ExactTopicFilter { topic: Some(topic.clone()) });
+    let ClusterResponse { body, missing } = list_topics(app, Query::default(), query, scope).await?;
     if body.data.is_empty() {
         let silent =
             if missing.is_empty() { String::new() } else { format!(" (no response from {})", missing.join(", ")) };

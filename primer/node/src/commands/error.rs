@@ -1,9 +1,10 @@
 //! The error type of all commands. Frontends choose their status from the [`ErrorCode`], never from the message.
 
 use primer_diagnostic::{Diagnostic, Hint};
+use serde::{Deserialize, Serialize};
 
 /// Error returned by a command.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct CommandError {
     /// The machine-readable kind of error.
@@ -12,10 +13,12 @@ pub struct CommandError {
     pub message: String,
     /// What the user can do about it.
     pub hint: Option<String>,
+    /// The frontend protocol's reason code, if the command failed because a publish was rejected.
+    pub reason_code: Option<u8>,
 }
 
 /// The kind of a [`CommandError`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ErrorCode {
     /// The command is invalid, or is not allowed in the current state.
     BadRequest,
@@ -44,7 +47,7 @@ impl CommandError {
     /// Creates an error from a string, a [`Diagnostic`], or a typed error that implements [`Hint`].
     pub fn new(code: ErrorCode, error: impl Into<Diagnostic>) -> Self {
         let Diagnostic { message, hint } = error.into();
-        Self { code, message, hint }
+        Self { code, message, hint, reason_code: None }
     }
 
     /// Creates an error with [`ErrorCode::BadRequest`].

@@ -32,6 +32,14 @@ pub struct CommandContext {
     pub room: usize,
 }
 
+impl CommandContext {
+    /// Returns true if the caller may read messages on this topic.
+    #[must_use]
+    pub fn may_read(&self, topic: &str) -> bool {
+        self.caller.as_ref().is_none_or(|caller| caller.may_read(topic))
+    }
+}
+
 /// A command handler with one function per command. `S` is the state passed to the functions.
 pub struct Router<S> {
     state: Box<dyn Fn() -> Option<S> + Send + Sync>,

@@ -1,8 +1,8 @@
 //! Lets another frontend, such as HTTP, inspect and modify a running broker. The frontend is responsible for
 //! authorization.
 //!
-//! Queues, rules, the cluster, incidents and traces use commands instead; see
-//! [`primer::internal::frontend::Backend::commands`].
+//! Clients, subscriptions, retained messages, bans, queues, rules, the cluster, incidents and traces use commands
+//! instead; see [`primer::internal::frontend::Backend::commands`].
 
 mod publish;
 mod retained;
@@ -13,11 +13,11 @@ use std::{fmt::Display, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
 use primer::{
     Node,
-    error::TableError,
     internal::{
         cluster::{Cluster, NodeId},
         frontend::{CommandError, Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
         storage::LoadRequest,
+        system::spawn_blocking,
     },
 };
 use primer_core::{
@@ -35,20 +35,26 @@ use primer_mqtt::{
     },
     session::{Incoming, PublishToken, SessionStep, TopicRef},
 };
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task::JoinError,
+    time::timeout,
+};
 
 pub use self::{
     publish::{Outgoing, PublishError},
-    retained::RetainedTreeEntry,
-    sessions::{SessionError, SessionInfo, SessionMessage, SubscriptionInfo},
+    sessions::{SessionError, SessionInfo},
     web_listener::WebListener,
+};
+pub(super) use self::{
+    retained::RetainedTreeEntry,
+    sessions::{SessionMessage, SubscriptionInfo},
 };
 use super::inspect::{alarms, inspector::Inspector};
 pub use crate::http_leases::PullError;
 use crate::{
     access::{self, Identity, ReadCoverage},
-    accounts::{ban_enforcement, new_node},
-    bans::{Ban, BanKind},
+    accounts::new_node,
     cluster::calls,
     diagnostics::model::{
         AuditKind, AuditPage, AuditSelection, Finding, Incident, ListenerRow, LiveTopics, Overview, Selection,
@@ -99,6 +105,8 @@ pub struct Console {
     hub: Arc<Hub>,
     acceptor: Arc<Acceptor>,
     inspector: Arc<Inspector>,
+    /// A single permit, which each [scan](Self::scan) holds.
+    scans: Arc<Semaphore>,
 }
 
 /// The person or program making a change.
@@ -123,7 +131,38 @@ impl Actor {
 
 impl Console {
     pub(crate) fn new(acceptor: &Arc<Acceptor>, inspector: Arc<Inspector>) -> Self {
-        Self { hub: Arc::clone(&acceptor.hub), acceptor: Arc::clone(acceptor), inspector }
+        let scans = Arc::new(Semaphore::new(1));
+        Self { hub: Arc::clone(&acceptor.hub), acceptor: Arc::clone(acceptor), inspector, scans }
+    }
+
+    pub(super) fn hub(&self) -> &Hub {
+        &self.hub
+    }
+
+    /// Runs a scan of all sessions or topics on a blocking thread. Only one scan runs at a time, so they use at most
+    /// one core.
+    ///
+    /// # Errors
+    /// Fails if `work` panics or the runtime is shutting down.
+    pub async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Result<T, JoinError> {
+        let (sender, receiver) = oneshot::channel();
+        // The result is discarded if the caller was canceled.
+        self.scan_boxed(Box::new(move |console| drop(sender.send(work(console))))).await?;
+        Ok(receiver.await.expect("a finished scan has sent its result"))
+    }
+
+    /// Not generic, because tokio generates its whole task machinery for each type of closure that is spawned.
+    async fn scan_boxed(&self, work: Box<dyn FnOnce(&Self) + Send>) -> Result<(), JoinError> {
+        let permit = Arc::clone(&self.scans).acquire_owned().await;
+        let console = self.clone();
+        spawn_blocking(move || {
+            let _permit = permit;
+            work(&console);
+        })
+        .await
     }
 
     /// Returns the broker's node.
@@ -216,14 +255,6 @@ impl Console {
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
         self.inspector.node_names()
-    }
-
-    /// Sets or lifts a ban and disconnects the banned clients. Use [`Node::sync`] to wait for the disk. This blocks.
-    ///
-    /// # Errors
-    /// Returns an error if the ban is too long or there are too many bans, in which case nothing is changed.
-    pub fn set_ban(&self, kind: BanKind, who: &str, ban: Option<&Ban>) -> Result<(), TableError> {
-        ban_enforcement::set(&self.hub, kind, who, ban)
     }
 
     /// Records a change in the log, in the audit trail and as an incident. The entry becomes durable within five
@@ -338,7 +369,7 @@ impl Console {
     ///
     /// # Errors
     /// Returns an error if the topic is reserved for the broker or the disk has failed. The message is then kept.
-    pub async fn delete_retained(&self, topic: &str) -> Result<(), PublishError> {
+    pub(super) async fn delete_retained(&self, topic: &str) -> Result<(), PublishError> {
         if access::is_sys(topic) {
             return Err(PublishError { code: ReasonCode::NOT_AUTHORIZED, text: OWN_TOPIC.to_owned() });
         }
@@ -419,7 +450,7 @@ impl Console {
 impl Console {
     /// Returns a topic's retained message.
     #[must_use]
-    pub fn retained(&self, topic: &str) -> Option<RetainedMessage> {
+    pub(super) fn retained(&self, topic: &str) -> Option<RetainedMessage> {
         self.hub.plane.retained.get(topic)
     }
 
@@ -428,11 +459,19 @@ impl Console {
         self.hub.plane.retained.for_each_match(filter, self.hub.plane.clock.now_ms(), visit);
     }
 
-    /// Returns the entries directly below a prefix, starting at `from`.
-    pub fn branches(&self, prefix: &str, from: &str) -> impl Iterator<Item = RetainedTreeEntry> {
+    /// Returns the entries directly below a prefix, starting at `from`, as if only the visible topics existed.
+    pub(super) fn branches(
+        &self,
+        prefix: &str,
+        from: &str,
+        is_visible: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = RetainedTreeEntry> {
         let mut next = from.max(prefix).to_owned();
         std::iter::from_fn(move || {
-            let found = self.hub.plane.retained.first_from(&next)?;
+            let mut found = self.hub.plane.retained.first_from(&next)?;
+            while found.message.topic().starts_with(prefix) && !is_visible(found.message.topic()) {
+                found = self.hub.plane.retained.first_from(&format!("{}\0", found.message.topic()))?;
+            }
             let Some((level, _)) = found.message.topic().strip_prefix(prefix)?.split_once('/') else {
                 next = format!("{}\0", found.message.topic());
                 return Some(RetainedTreeEntry::Leaf(found));
@@ -458,7 +497,12 @@ impl Console {
 
     /// Calls `visit` for each subscription of one client, or of all clients, whose session is led by the node `leader`.
     /// This blocks.
-    pub fn visit_subscriptions(&self, leader: &str, client: Option<&str>, mut visit: impl FnMut(SubscriptionInfo<'_>)) {
+    pub(super) fn visit_subscriptions(
+        &self,
+        leader: &str,
+        client: Option<&str>,
+        mut visit: impl FnMut(SubscriptionInfo<'_>),
+    ) {
         let own = self.node_name();
         let all = client
             .map_or_else(|| self.sessions_oldest_first(), |client| self.hub.registry.get(client).into_iter().collect());
@@ -480,7 +524,7 @@ impl Console {
 
     /// Returns a page of unacknowledged or unsent messages starting at `from`, and the position of the next page.
     /// Returns `None` if the session does not exist.
-    pub async fn session_messages(
+    pub(super) async fn session_messages(
         &self,
         client: &str,
         is_sent: bool,
@@ -512,16 +556,7 @@ impl Console {
     /// deleted.
     pub async fn disconnect(&self, client: &str, discards: bool) -> Result<(), SessionError> {
         let session = self.own_session(client)?;
-        let connection = {
-            let mut state = session.lock();
-            state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-            state.attachment.wake();
-            state.connections.current()
-        };
-        // A slow connection will close on its own later.
-        let _ =
-            timeout(CLOSE_TIMEOUT, session.until(|state| state.is_free() || state.connections.current() != connection))
-                .await;
+        close_connection(&session, true).await;
         if discards && session.lock().is_free() {
             // The caller waits for the commit.
             let _ = end::end_session(&self.hub, &session);
@@ -533,13 +568,20 @@ impl Console {
         Ok(())
     }
 
+    /// Disconnects a client with 0x98, optionally waiting for the connection to close. Returns false if the client was
+    /// not connected to this node.
+    pub(super) async fn disconnect_if_connected(&self, client: &str, waits: bool) -> bool {
+        let Ok(session) = self.own_session(client) else { return false };
+        close_connection(&session, waits).await
+    }
+
     /// Adds a subscription on a client's behalf, subject to the client's permissions; `None` removes it. Use
     /// [`Node::sync`](primer::Node::sync) to wait for the disk.
     ///
     /// # Errors
     /// Returns an error if the session is not on this node, or if the client's own SUBSCRIBE would fail. Nothing is
     /// changed in that case.
-    pub async fn set_subscription(
+    pub(super) async fn set_subscription(
         &self,
         client: &str,
         whole: &str,
@@ -688,6 +730,22 @@ impl Console {
             dropped: state.traffic.dropped.get(),
         }
     }
+}
+
+/// Asks a session's connection to close. Returns false if there was none.
+async fn close_connection(session: &SharedSession, waits: bool) -> bool {
+    let (was_connected, connection) = {
+        let mut state = session.lock();
+        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
+        state.attachment.wake();
+        (state.is_connected(), state.connections.current())
+    };
+    if waits {
+        let closed = session.until(|state| state.is_free() || state.connections.current() != connection);
+        // A slow connection will close on its own later.
+        let _ = timeout(CLOSE_TIMEOUT, closed).await;
+    }
+    was_connected
 }
 
 /// Finishes a batch that has one open acknowledgment. The future waits for the store and the other nodes.

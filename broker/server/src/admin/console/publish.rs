@@ -1,5 +1,6 @@
 //! A message published by a frontend, and the error if it is rejected.
 
+use primer::internal::frontend::CommandError;
 use primer_mqtt::{
     ReasonCode,
     codec::{packet::QoS, properties::PropertiesBuf},
@@ -30,4 +31,12 @@ pub struct PublishError {
     pub code: ReasonCode,
     /// Human-readable reason.
     pub text: String,
+}
+
+impl From<PublishError> for CommandError {
+    fn from(PublishError { code, text }: PublishError) -> Self {
+        let is_temporary = [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
+        let error = if is_temporary { Self::unavailable(text) } else { Self::invalid(text) };
+        Self { reason_code: Some(code.0), ..error }
+    }
 }

@@ -4,9 +4,19 @@ use primer::internal::frontend::RetainedMessage;
 
 /// An entry at one level of the retained topic tree. A name can appear once as each kind.
 #[derive(Debug)]
-pub enum RetainedTreeEntry {
+pub(crate) enum RetainedTreeEntry {
     /// A prefix of deeper topics, including the trailing `/`.
     Prefix(String),
     /// A retained message.
     Leaf(RetainedMessage),
+}
+
+impl RetainedTreeEntry {
+    /// Returns the prefix or topic, by which entries are sorted.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Prefix(prefix) => prefix,
+            Self::Leaf(retained) => retained.message.topic(),
+        }
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use primer::internal::frontend::CommandError;
 use primer_core::message::Message;
 use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
@@ -56,24 +57,24 @@ pub struct SessionInfo {
 
 /// One of a session's subscriptions.
 #[derive(Debug, Clone, Copy)]
-pub struct SubscriptionInfo<'s> {
+pub(crate) struct SubscriptionInfo<'s> {
     /// Client identifier.
-    pub client: &'s str,
+    pub(crate) client: &'s str,
     /// Topic filter, including any share prefix.
-    pub filter: &'s str,
+    pub(crate) filter: &'s str,
     /// The subscription's QoS and flags.
-    pub options: SubscribeOptions,
+    pub(crate) options: SubscribeOptions,
 }
 
 /// A message queued in a session.
 #[derive(Debug)]
-pub struct SessionMessage {
+pub(crate) struct SessionMessage {
     /// Position in the session's queue.
-    pub position: u64,
+    pub(crate) position: u64,
     /// QoS at which the message is delivered.
-    pub qos: QoS,
+    pub(crate) qos: QoS,
     /// The message itself.
-    pub message: Message,
+    pub(crate) message: Message,
 }
 
 /// An error from a session request.
@@ -97,6 +98,15 @@ impl Hint for SessionError {
             Self::Unknown => None,
             Self::Elsewhere(node) => Some(format!("send the request to node {node:?}")),
             Self::Refused(error) => error.hint.clone(),
+        }
+    }
+}
+
+impl From<SessionError> for CommandError {
+    fn from(error: SessionError) -> Self {
+        match error {
+            SessionError::Unknown => Self::not_found(error),
+            SessionError::Elsewhere(_) | SessionError::Refused(_) => Self::invalid(error),
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use futures_util::future::join;
 use primer::internal::{
     cluster::{Call, Cluster, Peer, Replies},
-    frontend::CommandError,
+    frontend::{self, CommandError},
 };
 
 use super::{
@@ -18,11 +18,11 @@ use super::{
     merge,
     overview::OverviewCache,
     queries::{
-        self, AskWhy, Disconnect, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace,
-        WhyReply,
+        self, AskWhy, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace, WhyReply,
     },
 };
 use crate::{
+    commands::client::DisconnectClients,
     diagnostics::model::{
         AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, TraceOutput, Why, cut,
     },
@@ -146,12 +146,13 @@ impl Inspector {
     }
 
     pub(super) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
-        let replies = self.ask(Disconnect { client: client.to_owned() }, None).await?;
-        if replies.by_node.iter().any(|(_, was_connected)| *was_connected) {
+        let request = DisconnectClients { ids: vec![client.to_owned()], wait: Some(false) };
+        let disconnected = frontend::call(&self.hub()?.plane.node, request, usize::MAX).await?;
+        if !disconnected.ids.is_empty() {
             return Ok(());
         }
         let client = cut(client);
-        Err(match replies.missing.first() {
+        Err(match disconnected.missing.first() {
             Some(node) => CommandError::unavailable(format!("client {client:?} may be on unreachable node {node:?}")),
             None => CommandError::not_found(format!("client {client:?} is not connected")),
         })

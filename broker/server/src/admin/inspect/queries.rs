@@ -3,7 +3,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use primer::internal::{cluster::Call, system::spawn_blocking};
-use primer_mqtt::ReasonCode;
 use serde::{Deserialize, Serialize};
 
 use super::{flows, inspector::Inspector, merge, why};
@@ -27,7 +26,6 @@ pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
     channels.serve_call::<ListIncidents>(hub);
     channels.serve_call::<ListAuditEntries>(hub);
     channels.serve_call::<Trace>(hub);
-    channels.serve_call::<Disconnect>(hub);
 }
 
 /// Requests the statistics and the top rows.
@@ -202,26 +200,5 @@ impl Call for Trace {
         let lines =
             taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
         Some(TraceOutput { trace, lines, left_out: taken.left_out, similar })
-    }
-}
-
-/// Closes a client's connection. The node that had the connection replies with true.
-#[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Disconnect {
-    pub(crate) client: String,
-}
-
-impl Call for Disconnect {
-    const CHANNEL: &'static str = "$cluster/inspect/disconnect";
-    type State = Hub;
-    type Reply = bool;
-
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        let session = hub.registry.get(&self.client);
-        let state = session.as_ref().map(|session| session.lock()).filter(|state| state.is_connected());
-        let Some(mut state) = state else { return Some(false) };
-        state.attachment.request_close(ReasonCode::ADMINISTRATIVE_ACTION);
-        state.attachment.wake();
-        Some(true)
     }
 }
