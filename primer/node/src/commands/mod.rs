@@ -8,12 +8,12 @@ pub(crate) mod page;
 pub(crate) mod request;
 mod router;
 
-use std::{collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
+use std::{any::Any, collections::BTreeMap, future::Future, pin::Pin, sync::Arc};
 
 use parking_lot::RwLock;
 use serde_json::{Map, Value};
 
-pub(crate) use self::router::write_json;
+pub(crate) use self::router::downcast;
 pub use self::{
     catalog::{
         Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
@@ -31,7 +31,10 @@ pub use self::{
 const REQUEST_BYTES_MAX: usize = 1024 * 1024;
 
 /// A future that executes a command.
-pub type CommandFuture<'c> = Pin<Box<dyn Future<Output = Result<Value, CommandError>> + Send + 'c>>;
+pub type CommandFuture<'c, T = Value> = Pin<Box<dyn Future<Output = Result<T, CommandError>> + Send + 'c>>;
+
+/// A [`Command`] or its response, with the type erased.
+pub(crate) type AnyValue = Box<dyn Any + Send>;
 
 /// A [`Router`] with its state type erased.
 pub trait Commands: Send + Sync + std::fmt::Debug {
@@ -42,6 +45,10 @@ pub trait Commands: Send + Sync + std::fmt::Debug {
         fields: Map<String, Value>,
         context: CommandContext,
     ) -> CommandFuture<'c>;
+
+    /// Executes the named command for a caller in this process, without converting to and from JSON. `request` must be
+    /// that command's [`Command`] type, and the result is its [`Command::Answer`].
+    fn call<'c>(&'c self, command: &'c str, request: AnyValue, context: CommandContext) -> CommandFuture<'c, AnyValue>;
 
     /// Returns a command's effect, or `None` if there is no such command.
     fn effect(&self, command: &str) -> Option<CommandEffect>;

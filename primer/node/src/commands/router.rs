@@ -1,4 +1,5 @@
-//! A handler's router, which deserializes a command's request, calls its function, and serializes the response.
+//! A handler's router, which calls a command's function. For callers that speak JSON, it also deserializes the request
+//! and serializes the response.
 
 use std::{fmt, sync::Arc};
 
@@ -6,7 +7,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use super::{
-    CommandError, CommandFuture, Commands, REQUEST_BYTES_MAX,
+    AnyValue, CommandError, CommandFuture, Commands, REQUEST_BYTES_MAX,
     command::{Command, CommandEffect},
 };
 
@@ -51,10 +52,12 @@ struct CommandRoute<S> {
     name: &'static str,
     effect: CommandEffect,
     function: Box<CommandFunction<S>>,
+    read_request: fn(Map<String, Value>) -> Result<AnyValue, CommandError>,
+    write_response: fn(AnyValue) -> Result<Value, CommandError>,
 }
 
 type CommandFunction<S> =
-    dyn Fn(S, Map<String, Value>, CommandContext) -> Result<CommandFuture<'static>, CommandError> + Send + Sync;
+    dyn Fn(S, AnyValue, CommandContext) -> Result<CommandFuture<'static, AnyValue>, CommandError> + Send + Sync;
 
 impl<S> Router<S> {
     /// Creates a router with no commands. `state` returns `None` once the commands' owner has stopped.
@@ -87,11 +90,17 @@ impl<S> Router<S> {
     where
         F: Future<Output = Result<C::Answer, CommandError>> + Send + 'static,
     {
-        let function: Box<CommandFunction<S>> = Box::new(move |state, fields, context| {
-            let answer = function(state, read_request(fields)?, context);
-            Ok(Box::pin(async move { write_json(&answer.await?) }))
+        let function: Box<CommandFunction<S>> = Box::new(move |state, request, context| {
+            let answer = function(state, downcast(request)?, context);
+            Ok(Box::pin(async move { Ok(Box::new(answer.await?) as AnyValue) }))
         });
-        self.routes.push(CommandRoute { name: C::NAME, effect: C::EFFECT, function });
+        self.routes.push(CommandRoute {
+            name: C::NAME,
+            effect: C::EFFECT,
+            function,
+            read_request: |fields| Ok(Box::new(read_request::<C>(fields)?)),
+            write_response: |answer| write_json(&downcast::<C::Answer>(answer)?),
+        });
         self
     }
 
@@ -114,7 +123,16 @@ impl<S> Commands for Router<S> {
         Box::pin(async move {
             let route = self.route(command)?;
             let state = (self.state)().ok_or_else(CommandError::stopping)?;
-            let future = (route.function)(state, fields, context)?;
+            let future = (route.function)(state, (route.read_request)(fields)?, context)?;
+            (route.write_response)(future.await?)
+        })
+    }
+
+    fn call<'c>(&'c self, command: &'c str, request: AnyValue, context: CommandContext) -> CommandFuture<'c, AnyValue> {
+        Box::pin(async move {
+            let route = self.route(command)?;
+            let state = (self.state)().ok_or_else(CommandError::stopping)?;
+            let future = (route.function)(state, request, context)?;
             future.await
         })
     }
@@ -154,6 +172,14 @@ fn explain(error: &serde_path_to_error::Error<serde_json::Error>) -> CommandErro
     if names_field { why.into() } else { format!("{field}: {why}").into() }
 }
 
-pub(crate) fn write_json(value: &impl Serialize) -> Result<Value, CommandError> {
+/// Recovers a request or response. This fails only if two types declare the same handler and command name.
+pub(crate) fn downcast<T: 'static>(value: AnyValue) -> Result<T, CommandError> {
+    match value.downcast() {
+        Ok(value) => Ok(*value),
+        Err(_) => Err("command is registered with a different request type".into()),
+    }
+}
+
+fn write_json(value: &impl Serialize) -> Result<Value, CommandError> {
     serde_json::to_value(value).map_err(|error| CommandError::unavailable(format!("failed to serialize JSON: {error}")))
 }

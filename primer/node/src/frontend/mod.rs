@@ -10,8 +10,6 @@ pub(crate) mod lease;
 pub(crate) mod retained_store;
 pub(crate) mod routes;
 
-use serde_json::{Map, Value};
-
 pub use self::{
     data_plane::{DataPlane, NodeOptions},
     lease::{Acknowledgements, Lease, WorkerAnswer},
@@ -47,7 +45,10 @@ pub use crate::{
         row::{KeyedRow, keyed_name, read_keyed_name},
     },
 };
-use crate::{commands::write_json, node::Node};
+use crate::{
+    commands::{AnyValue, downcast},
+    node::Node,
+};
 pub use primer_core::{queue::name, time::SteadyTime};
 pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 
@@ -56,22 +57,19 @@ pub use primer_mesh::link::endpoint::content::QUEUE_DEFINITIONS;
 /// # Errors
 /// Returns the command's error, or [`ErrorCode::NotFound`] if the node has no handler for it.
 pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
-    let answer = call_with_json(node, C::HANDLER, C::NAME, write_json(&request)?, room).await?;
-    serde_json::from_value(answer)
-        .map_err(|error| CommandError::unavailable(format!("failed to parse command response: {error}")))
+    downcast(call_erased(node, C::HANDLER, C::NAME, Box::new(request), room).await?)
 }
 
-async fn call_with_json(
+async fn call_erased(
     node: &Node,
     handler: &str,
     command: &str,
-    request: Value,
+    request: AnyValue,
     room: usize,
-) -> Result<Value, CommandError> {
+) -> Result<AnyValue, CommandError> {
     let missing = || CommandError::not_found(format!("{handler} commands are not enabled on this broker"));
     let commands = node.backend().commands(handler).ok_or_else(missing)?;
-    let fields = if let Value::Object(fields) = request { fields } else { Map::new() };
-    commands.carry_out(command, fields, CommandContext { caller: None, room }).await
+    commands.call(command, request, CommandContext { caller: None, room }).await
 }
 
 /// Waits until a command's changes are durable.
