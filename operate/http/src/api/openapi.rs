@@ -7,11 +7,7 @@ use axum::{
     response::IntoResponse,
 };
 use serde_json::{Value, json};
-use utoipa::{
-    OpenApi,
-    openapi::{Paths, extensions::Extensions},
-};
-use utoipa_axum::router::OpenApiRouter;
+use utoipa::{OpenApi, openapi::extensions::Extensions};
 
 use crate::{error::ApiError, guard::Access};
 
@@ -34,12 +30,16 @@ pub(super) async fn serve() -> impl IntoResponse {
 }
 
 fn document() -> Value {
-    let mut router = OpenApiRouter::with_openapi(Document::openapi());
-    for (access, (schemas, mut paths, handler)) in super::all_routes().0 {
-        add_role(access, &mut paths);
-        router = router.routes((schemas, paths, handler));
+    let mut api = Document::openapi();
+    let mut schemas = Vec::new();
+    for (access, route) in super::all_routes().0 {
+        let mut operation = (route.operation)();
+        operation.extensions = Some(Extensions::from_iter([("x-role", &*role_name(access))]));
+        api.paths.add_path_operation((route.path)(), (route.methods)(), operation);
+        (route.add_schemas)(&mut schemas);
     }
-    let mut document = json!(router.into_openapi());
+    api.components.get_or_insert_default().schemas.extend(schemas);
+    let mut document = json!(api);
     document["components"]["securitySchemes"] =
         json!({"key": {"type": "http", "scheme": "basic"}, "token": {"type": "http", "scheme": "bearer"}});
     let content = json!({"application/json": {"schema": {"$ref": "#/components/schemas/ApiError"}}});
@@ -50,19 +50,11 @@ fn document() -> Value {
     document
 }
 
-fn add_role(access: Access, paths: &mut Paths) {
-    let role = match access {
+fn role_name(access: Access) -> String {
+    match access {
         Access::Open => "none".to_owned(),
         Access::Metrics => "metrics".to_owned(),
         Access::Role(role) => role.name(),
-    };
-    for operation in paths
-        .paths
-        .values_mut()
-        .flat_map(|item| [&mut item.get, &mut item.post, &mut item.put, &mut item.delete])
-        .flatten()
-    {
-        operation.extensions = Some(Extensions::from_iter([("x-role", &*role)]));
     }
 }
 
