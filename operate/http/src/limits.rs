@@ -20,8 +20,8 @@ pub(crate) const CSV_CHUNK_BYTES: usize = 64 << 10;
 pub(crate) const GRACE: Duration = Duration::from_secs(1);
 /// Grace period for an unauthenticated peer during a flood.
 pub(crate) const GRACE_MIN: Duration = Duration::from_millis(10);
-/// Maximum length of a name or topic in a list. Clients can choose names of up to 64 KiB.
-pub(crate) const NAME_BYTES_MAX: usize = 1_024;
+/// Maximum length of the error for an invalid publish body, which may quote the body.
+pub(crate) const PARSE_ERROR_BYTES_MAX: usize = 1_024;
 /// Maximum open event streams.
 pub(crate) const LIVE_VIEWS_MAX: usize = 16;
 /// Maximum size of a request head.

@@ -55,13 +55,13 @@ fn start() -> (Cluster, Client, Client) {
 fn commands_manage_client_on_another_node() {
     let (cluster, mut ann, mut van) = start();
     assert_eq!(run(&mut ann, "client", "getClient", json!({"client": "van"}))["node"], "node1");
-    let clients = run(&mut ann, "client", "listClients", json!({"client_contains": "an", "skip": 1}));
+    let clients = run(&mut ann, "client", "listClients", json!({"user_contains": "an", "skip": 1}));
     assert_eq!((column(&clients["rows"], "client"), &clients["count"]), (json!(["van"]), &json!(2)));
 
     run(&mut ann, "client", "subscribe", json!({"client": "van", "topic": "open/+", "qos": 1}));
     van.publish("open/door", "hello", 1);
     assert_eq!(van.recv().text(), "hello");
-    let topics = run(&mut ann, "client", "listTopics", json!({}));
+    let topics = run(&mut ann, "client", "listTopics", json!({"topic": "open/+"}));
     assert_eq!(topics["rows"], json!([{"topic": "open/+", "node": "node1"}]));
     run(&mut ann, "client", "unsubscribe", json!({"client": "van", "topic": "open/+"}));
     assert_eq!(run(&mut ann, "client", "listSubscriptions", json!({"client": "van"}))["count"], 0);

@@ -11,8 +11,8 @@
 //! accepted. The commands in a request run sequentially and independently: a rejected command changes nothing, and the
 //! rest still run.
 //!
-//! Any client that may publish to the topic may use all of its commands; see [`crate::access::Authorizer`]. Log records,
-//! retained messages and the messages in sessions are shown only if the client may read their topics.
+//! Any client that may publish to the topic may use all of its commands; see [`crate::access::Authorizer`].
+//! Log records, retained messages and the messages in sessions are shown only if the client may read their topics.
 
 use std::sync::Arc;
 

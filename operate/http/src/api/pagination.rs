@@ -6,10 +6,7 @@ use jiff::Timestamp;
 use primer_broker::commands::listing::Listing;
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    error::ApiError,
-    limits::{NAME_BYTES_MAX, ROWS_MAX},
-};
+use crate::{error::ApiError, limits::ROWS_MAX};
 
 #[derive(Clone, Copy, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -98,9 +95,4 @@ pub(super) fn check_bulk<T>(items: &[T]) -> Result<(), ApiError> {
     (items.len() <= ROWS_MAX)
         .then_some(())
         .ok_or_else(|| ApiError::bad(format!("bulk request must have at most {ROWS_MAX} items, got {}", items.len())))
-}
-
-/// Cuts a name that a client has chosen.
-pub(super) fn cut(name: &str) -> String {
-    name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }

@@ -23,14 +23,14 @@ use serde::{
 use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::{
-    pagination::{check_bulk, cut},
+    pagination::check_bulk,
     routes::{Routes, routes},
 };
 use crate::{
     app::{App, AppState},
     auth::{caller::Caller, tokens::secret},
     error::ApiError,
-    limits::GRACE,
+    limits::{GRACE, PARSE_ERROR_BYTES_MAX},
     options::Role,
 };
 
@@ -190,7 +190,10 @@ async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec
 }
 
 fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    Json::from_bytes(bytes).map(|json| json.0).map_err(|error| ApiError::bad(cut(&error.body_text())))
+    Json::from_bytes(bytes).map(|json| json.0).map_err(|error| {
+        let text = error.body_text();
+        ApiError::bad(&text[..text.floor_char_boundary(PARSE_ERROR_BYTES_MAX)])
+    })
 }
 
 fn decode_all(bytes: &[u8]) -> Result<Vec<Outgoing>, ApiError> {

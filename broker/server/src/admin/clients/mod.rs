@@ -110,8 +110,10 @@ async fn list_client_subscriptions(
     ListClientSubscriptions { client }: ListClientSubscriptions,
     context: CommandContext,
 ) -> Result<Listing<SubscriptionDetails>, CommandError> {
-    let operation = SessionOperation::ListSubscriptions { room: context.room };
-    run_on_owner(&console, client, operation).await
+    let mut listing: Listing<SubscriptionDetails> =
+        run_on_owner(&console, client, SessionOperation::ListSubscriptions).await?;
+    listing.rows.truncate(count_fitting(&listing.rows, context.room));
+    Ok(listing)
 }
 
 async fn subscribe(console: Arc<Console>, request: AddSubscription) -> Result<SubscriptionDetails, CommandError> {

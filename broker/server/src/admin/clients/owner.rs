@@ -30,7 +30,7 @@ pub(super) enum SessionOperation {
     Get,
     Disconnect { discard: bool },
     ListMessages { in_flight: bool, from: u64, limit: usize, with_payloads: bool },
-    ListSubscriptions { room: usize },
+    ListSubscriptions,
     Subscribe(AddSubscription),
     Unsubscribe { filter: String },
 }
@@ -104,8 +104,8 @@ impl SessionCall {
                 let count = if in_flight { session.in_flight } else { session.waiting };
                 json!(ClientMessages { messages, count, next })
             }
-            SessionOperation::ListSubscriptions { room } => {
-                let listing = list_subscriptions(console, client, room).await?;
+            SessionOperation::ListSubscriptions => {
+                let listing = list_subscriptions(console, client).await?;
                 json!(listing)
             }
             SessionOperation::Subscribe(request) => {
@@ -136,18 +136,14 @@ fn client_message(SessionMessage { position, qos, message }: &SessionMessage, wi
     }
 }
 
-async fn list_subscriptions(
-    console: &Console,
-    client: String,
-    room: usize,
-) -> Result<Listing<SubscriptionDetails>, CommandError> {
+async fn list_subscriptions(console: &Console, client: String) -> Result<Listing<SubscriptionDetails>, CommandError> {
     let mut rows = RowCollector::new(RowRange::new(None, Some(LIST_ROWS_MAX))?);
     let scan = move |console: &Console| {
         let leader = console.session(&client).and_then(|session| session.leader).unwrap_or_else(|| console.node_name());
         console.visit_subscriptions(&leader, Some(&client), |subscription| {
             rows.offer(|| subscription_details(&leader, subscription));
         });
-        rows.finish(room)
+        rows.finish(usize::MAX)
     };
     console.scan(scan).await.map_err(|_| CommandError::stopping())
 }
