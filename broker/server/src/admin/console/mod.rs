@@ -148,19 +148,11 @@ impl Console {
         &self,
         work: impl FnOnce(&Self) -> T + Send + 'static,
     ) -> Result<T, JoinError> {
-        let (sender, receiver) = oneshot::channel();
-        // The result is discarded if the caller was canceled.
-        self.scan_boxed(Box::new(move |console| drop(sender.send(work(console))))).await?;
-        Ok(receiver.await.expect("a finished scan has sent its result"))
-    }
-
-    /// Not generic, because tokio generates its whole task machinery for each type of closure that is spawned.
-    async fn scan_boxed(&self, work: Box<dyn FnOnce(&Self) + Send>) -> Result<(), JoinError> {
         let permit = Arc::clone(&self.scans).acquire_owned().await;
         let console = self.clone();
         spawn_blocking(move || {
             let _permit = permit;
-            work(&console);
+            work(&console)
         })
         .await
     }
