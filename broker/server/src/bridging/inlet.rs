@@ -31,10 +31,9 @@ use crate::{
     loops::MarkTrust,
     publish::{
         ack_collector::Acks,
+        arrival::{Arrival, Publisher, forwarded},
         batch::Batch,
-        bridged,
-        pipeline::{self, Arrival, Publisher},
-        refusal,
+        from_bridge, refusal,
     },
     session::{SharedSession, hub::Hub},
 };
@@ -102,11 +101,11 @@ impl Inlet {
         for IncomingPublish { incoming, is_dispatched, token, note } in messages {
             let Some(incoming) = incoming.as_ref().filter(|message| !Address::of(&message.topic).needs_connection())
             else {
-                token.into_iter().for_each(|token| bridged::acknowledge(&mut self.acks, token));
+                token.into_iter().for_each(|token| from_bridge::acknowledge(&mut self.acks, token));
                 continue;
             };
             let stamped = hub.replication.is_on().then(|| {
-                let mut properties = pipeline::forwarded(incoming).into_owned();
+                let mut properties = forwarded(incoming).into_owned();
                 let is_stale = self.stamper.stamp(&hub.plane.node, &incoming.topic, &mut properties);
                 hub.stats.counters.totals.inbound_stale.add(is_stale.into());
                 properties
@@ -116,7 +115,7 @@ impl Inlet {
             let incoming = &Incoming { properties, ..incoming.clone() };
             let trust = if is_dispatched { MarkTrust::None } else { MarkTrust::Number };
             let screened =
-                bridged::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
+                from_bridge::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
             repeats.iter_mut().zip(screened.repeats).for_each(|(sum, count)| *sum += count);
             note.filter(|_| !screened.has_refusal).into_iter().for_each(|note| batch.draft.when_durable(note));
         }

@@ -25,7 +25,7 @@ use crate::{
     loops::{BridgeOrigin, EgressContext},
     options::Options,
     publication::{Publication, qos_of, targets::strip_delay_prefix},
-    publish::{batch::Batch, bridged, pipeline},
+    publish::{batch::Batch, pipeline, to_bridges},
     session::hub::Hub,
 };
 pub use crate::{
@@ -189,7 +189,7 @@ impl Bridging {
                 let publication =
                     Publication::of_message(&retained.message, qos_of(retained.qos.max(1)), true, batch.now_ms);
                 let publication = Publication { publisher: retained.publisher.as_ref(), ..publication };
-                count += usize::from(bridged::enqueue_retained_in_outlet(hub, &mut batch, &publication, outlet));
+                count += usize::from(to_bridges::enqueue_retained_in_outlet(hub, &mut batch, &publication, outlet));
             }
             batch.finish(hub);
             if hub.plane.node.sync().await.is_err() {

@@ -15,7 +15,7 @@ use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
 use crate::{
     publication::{Burst, Publication, qos_of},
-    publish::{batch::Batch, fanout, holder, refusal, retained_in_cluster},
+    publish::{batch::Batch, holder, refusal, retained_in_cluster, to_subscribers},
     session::{delivery::DeliveryResult, hub::Hub},
 };
 
@@ -127,7 +127,7 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[InboundMessage]) 
     if is_retained {
         hub.replication.before_retained(recipients, topic);
     }
-    fanout::route_from_peer(hub, batch, burst, &first.audience, |index, places, delivered| {
+    to_subscribers::route_from_peer(hub, batch, burst, &first.audience, |index, places, delivered| {
         let taken = &mut taken[index];
         let mut result = Outcome::Pending;
         match delivered {

@@ -1,7 +1,7 @@
 //! Cluster support for the broker: joining, leaving, and delivering messages from other nodes.
 //!
-//! `publish/pipeline.rs` forwards messages to other nodes as one of a publish's destinations. `subscription` announces
-//! subscriptions to them.
+//! `publish/destinations.rs` forwards messages to other nodes as one of a publish's destinations. `subscription`
+//! announces subscriptions to them.
 //!
 //! `reconcile` keeps the node's sessions in sync with the rows in `replication`, and `reports` exchanges replica
 //! reports between nodes. `connecting` moves a session to its client's node, `take_over` moves it off a lost node, and

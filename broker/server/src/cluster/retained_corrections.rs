@@ -6,7 +6,7 @@ use primer::internal::cluster::{Cluster, QUIET_MS, last_values::Recipient};
 use crate::{
     limits::SWEEP_SLICE,
     publication::{Burst, Publication},
-    publish::{batch::Batch, fanout, retained_in_cluster},
+    publish::{batch::Batch, retained_in_cluster, to_subscribers},
     session::{hub::Hub, registry::SessionRegistry, replication_state::hash},
 };
 
@@ -29,7 +29,7 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
         }
         let mut batch = Batch::for_task(hub);
         let publication = Publication::of_message(&message, qos, true, now_ms);
-        fanout::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
+        to_subscribers::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
             retained_in_cluster::matches_recipient(&recipient, subscription, qos)
         });
         batch.finish(hub);

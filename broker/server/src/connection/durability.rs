@@ -14,7 +14,7 @@ use tokio::{
 use super::Connection;
 use crate::{
     limits::STORE_TIMEOUT,
-    publish::{batch::Batch, pipeline},
+    publish::{ack_writer, batch::Batch},
     session::{SessionState, disconnect_reason::ConnectionEnd},
     subscription::retained_replay,
 };
@@ -47,7 +47,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let state = &mut *guard;
         let settled = if has_acks {
             state.ensure_buffer();
-            pipeline::write_acks(&hub, &mut self.activity.acks, state)
+            ack_writer::write_acks(&hub, &mut self.activity.acks, state)
         } else {
             Ok(())
         };
@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.apply_finished_commits(storage) {
             let mut guard = self.session.lock();
             // The connection is already closing, so a rejection needs no DISCONNECT.
-            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
+            let _ = ack_writer::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }

@@ -59,10 +59,7 @@ use crate::{
         WRITES_PER_FLUSH_MAX,
     },
     loops::BrokerName,
-    publish::{
-        batch::Batch,
-        pipeline::{self, Publisher},
-    },
+    publish::{ack_writer, arrival::Publisher, batch::Batch, pipeline},
     replication::replicas,
     session::{
         SessionState, SharedSession, buffers, consume,
@@ -677,7 +674,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let mut written = Ok(());
         if has_acks {
             state.ensure_buffer();
-            written = pipeline::write_acks(&hub, &mut self.activity.acks, state);
+            written = ack_writer::write_acks(&hub, &mut self.activity.acks, state);
         }
         drop(guard);
         if has_acks {
@@ -708,7 +705,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             let hub = Arc::clone(&self.hub);
             let mut guard = self.session.lock();
             // The connection is already closing, so a rejection needs no DISCONNECT.
-            let _ = pipeline::write_acks(&hub, &mut self.activity.acks, &mut guard);
+            let _ = ack_writer::write_acks(&hub, &mut self.activity.acks, &mut guard);
         }
     }
 }
@@ -936,7 +933,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         self.abandon(rest);
         if !self.activity.acks.is_empty() {
             let mut state = self.session.lock();
-            if let Err(violation) = pipeline::write_acks(&self.hub, &mut self.activity.acks, &mut state) {
+            if let Err(violation) = ack_writer::write_acks(&self.hub, &mut self.activity.acks, &mut state) {
                 drop(state);
                 ending.get_or_insert_with(|| self.violated(&violation));
             }

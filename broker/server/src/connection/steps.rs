@@ -6,7 +6,7 @@ use primer_mqtt::{Violation, codec::packet::Packet, session::SessionStep};
 
 use crate::{
     limits::{BURST_MAX, TOPIC_BYTES_PER_TURN_MAX},
-    publish::pipeline::Arrival,
+    publish::arrival::Arrival,
     session::SessionState,
 };
 

@@ -7,7 +7,7 @@ use primer::drops::reason_of;
 use primer_core::{backlog::OverflowPolicy, commit::Refused};
 use primer_mqtt::codec::packet::QoS;
 
-use super::{batch::Batch, to_session};
+use super::{batch::Batch, session_queue};
 use crate::{
     publication::{Burst, Publication},
     session::hub::Hub,
@@ -28,7 +28,7 @@ pub(super) fn check(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>) -> Resul
         let is_own = subscription.options.no_local && first.from == Some(key);
         if subscription.options.qos != QoS::AtMostOnce && !is_own {
             let mut state = subscription.session.lock();
-            let room = to_session::check_room_for(hub, &mut state, batch.now_ms, burst);
+            let room = session_queue::check_room_for(hub, &mut state, batch.now_ms, burst);
             room.inspect_err(|why| state.count_drops(hub, reason_of(*why), refusals))?;
         }
     }

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use primer_core::message::NEVER_MS;
 use primer_mqtt::codec::packet::QoS;
 
-use super::{batch::Batch, to_session};
+use super::{batch::Batch, session_delivery};
 use crate::{
     publication::{Burst, Provenance, Publication},
     session::{
@@ -98,7 +98,7 @@ impl DirectSender {
             message_id: None,
         };
         // A direct message has no copies for other nodes.
-        let _ = to_session::deliver(
+        let _ = session_delivery::deliver(
             &self.hub,
             &mut batch,
             &self.session,

@@ -1,24 +1,18 @@
-//! Routes a burst to sessions, handling topic matching, overlapping subscriptions and No Local.
+//! Delivers a burst to the sessions behind matching subscriptions, handling overlapping subscriptions and No Local.
 
 use std::collections::BTreeSet;
 
-use primer::internal::{cluster::Audience, frontend::SubscriberKey};
-use primer_core::trie::Subscribers;
+use primer::internal::frontend::SubscriberKey;
+use primer_core::trie::{self, Subscribers};
 use primer_mqtt::codec::packet::QoS;
 use primer_sessions::bundles::AddressedRange;
 
-use super::{copies, fanout_check, to_session};
+use super::{batch::Batch, copies, fanout_check, session_delivery};
 use crate::{
-    blocking,
     limits::COPIES_EACH_MAX,
     loops::WANTS_MARKS,
     options::OverlapPolicy,
     publication::Burst,
-    publish::{
-        batch::Batch,
-        bridged,
-        share_groups::{self, ServedGroups},
-    },
     session::{
         SharedSession, Subscription,
         delivery::{DeliveryOptions, DeliveryResult, Source},
@@ -28,147 +22,32 @@ use crate::{
 
 type Node = Subscribers<SubscriberKey, Subscription>;
 
-/// Work that the fan-out leaves for later destinations.
-#[derive(Debug, Default)]
-pub(super) struct FanOutResult {
-    /// Bridges among the subscribers, which get a marked copy.
-    pub(super) marking: Option<BridgeSubscribers>,
-    pub(super) groups: ServedGroups,
-}
+pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
 
 /// Sessions belonging to other brokers' bridges, which the fan-out skipped.
 #[derive(Debug)]
 pub(crate) struct BridgeSubscribers {
     /// True to include every subscription that looks like a bridge's, not just those that ask for marks.
-    is_for_all: bool,
+    pub(super) is_for_all: bool,
     pub(super) subscribers: BTreeSet<SubscriberKey>,
-}
-
-/// Delivers a local burst, which the batch has [begun](Batch::next_burst), to every session subscribed to its topic.
-/// Calls `answer` with the result for each publication and session.
-pub(super) fn route(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    mut answer: impl FnMut(usize, DeliveryResult),
-) -> FanOutResult {
-    let trie = hub.plane.routes.read();
-    let mut matching = MatchingNodes::default();
-    trie.matching(burst.first().topic, |node| matching.add(node));
-    if matching.is_empty() {
-        return FanOutResult::default();
-    }
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    let is_heavy = fan_out.count_deliveries(&matching);
-    let groups = blocking::run(is_heavy, || {
-        fan_out.deliver_to_subscribers(&matching, &mut answer);
-        share_groups::deliver_local_burst(&mut fan_out, matching.groups(), &mut answer)
-    });
-    drop(trie);
-    let marking = fan_out.marking.take();
-    fan_out.send_copies(answer);
-    FanOutResult { marking, groups }
-}
-
-/// Like [`route`], but for a burst from another node, which is delivered only to its audience. `answer` also receives
-/// the audience indices of the share groups that a result applies to.
-pub(crate) fn route_from_peer(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    audience: &Audience,
-    mut answer: impl FnMut(usize, &[usize], DeliveryResult),
-) {
-    let trie = hub.plane.routes.read();
-    let mut matching = MatchingNodes::default();
-    trie.matching(burst.first().topic, |node| matching.add(node));
-    if matching.is_empty() {
-        return;
-    }
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::OtherNode);
-    let is_heavy = fan_out.count_deliveries(&matching);
-    blocking::run(is_heavy, || {
-        if audience.has_subscribers {
-            fan_out.deliver_to_subscribers(&matching, &mut |index, delivered| answer(index, &[], delivered));
-        }
-        share_groups::deliver_peer_burst(&mut fan_out, matching.groups(), audience, &mut answer);
-    });
-    drop(trie);
-    fan_out.send_copies(|index, delivered| answer(index, &[], delivered));
-}
-
-/// Delivers a burst's marked copy to the sessions that [`route`] skipped, even if their options have since changed.
-pub(crate) fn route_to_bridges(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    marking: &BridgeSubscribers,
-    mut answer: impl FnMut(usize, DeliveryResult),
-) {
-    let trie = hub.plane.routes.read();
-    let mut matches = Vec::new();
-    trie.matching(burst.first().topic, |node| {
-        matches.extend(node.direct().filter(|(key, _)| marking.subscribers.contains(key)));
-    });
-    if batch.options.overlap == OverlapPolicy::CopyEach {
-        // The session's other subscriptions have already received their copies.
-        let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
-            needs_marked_copy(burst, key, subscription, marking.is_for_all)
-        };
-        let marked: BTreeSet<SubscriberKey> =
-            matches.iter().filter(|matched| is_marked(matched)).map(|matched| matched.0).collect();
-        matches.retain(|matched| is_marked(matched) || !marked.contains(&matched.0));
-    }
-    if burst.first().provenance.passage.begins_hold {
-        matches
-            .iter()
-            .for_each(|(_, subscription)| bridged::hold_output(&hub.loops, &subscription.session, batch.now_ms));
-    }
-    let is_heavy = batch.is_heavy_with(0);
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    blocking::run(is_heavy, || fan_out.deliver_to_sessions(matches, &mut answer));
-    drop(trie);
-    fan_out.send_copies(answer);
-}
-
-/// Delivers a burst to the matching subscriptions selected by `is_wanted`, skipping share groups.
-pub(crate) fn route_to_selected(
-    hub: &Hub,
-    batch: &mut Batch<'_>,
-    burst: Burst<'_, '_>,
-    is_wanted: impl Fn(&Subscription) -> bool,
-) {
-    batch.next_burst();
-    let trie = hub.plane.routes.read();
-    let mut matches = Vec::new();
-    trie.matching(burst.first().topic, |node| {
-        matches.extend(node.direct().filter(|(_, subscription)| is_wanted(subscription)));
-    });
-    // No publisher is waiting for the results.
-    let mut ignore = |_, _| ();
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
-    fan_out.deliver_to_sessions(matches, &mut ignore);
-    drop(trie);
-    fan_out.send_copies(ignore);
-    batch.store(&hub.plane, burst);
 }
 
 /// The routing table nodes whose filters match a topic. Allocates only if filters overlap.
 #[derive(Default)]
-struct MatchingNodes<'n> {
+pub(super) struct MatchingNodes<'n> {
     first: Option<&'n Node>,
     others: Vec<&'n Node>,
 }
 
 impl<'n> MatchingNodes<'n> {
-    fn add(&mut self, node: &'n Node) {
+    pub(super) fn add(&mut self, node: &'n Node) {
         match self.first {
             None => self.first = Some(node),
             Some(_) => self.others.push(node),
         }
     }
 
-    const fn is_empty(&self) -> bool {
+    pub(super) const fn is_empty(&self) -> bool {
         self.first.is_none()
     }
 
@@ -176,7 +55,7 @@ impl<'n> MatchingNodes<'n> {
         self.first.into_iter().chain(self.others.iter().copied())
     }
 
-    fn groups(&self) -> impl Iterator<Item = &'n share_groups::ShareGroup> {
+    pub(super) fn groups(&self) -> impl Iterator<Item = &'n ShareGroup> {
         self.nodes().flat_map(Subscribers::groups).map(|(_, group)| group)
     }
 }
@@ -190,7 +69,7 @@ pub(super) struct FanOut<'f, 'b> {
     source: Source,
     /// True if several subscribers receive the burst, so its encoded frames are worth caching.
     shares_frames: bool,
-    marking: Option<BridgeSubscribers>,
+    pub(super) marking: Option<BridgeSubscribers>,
     /// Copies collected so far for the other holders of replicated sessions.
     copies: Vec<AddressedRange>,
 }
@@ -227,14 +106,18 @@ impl<'f, 'b> FanOut<'f, 'b> {
     }
 
     /// Reports the number of deliveries to the batch. Returns true if they must move off the runtime's worker pool.
-    fn count_deliveries(&mut self, matching: &MatchingNodes<'_>) -> bool {
+    pub(super) fn count_deliveries(&mut self, matching: &MatchingNodes<'_>) -> bool {
         let destinations: usize = matching.nodes().map(Subscribers::destinations).sum();
         fanout_check::sample(self.hub, self.batch.now_ms, self.burst.first().topic, matching.nodes());
         self.batch.expect_subscribers(destinations);
         self.batch.is_heavy_with(destinations * self.burst.len())
     }
 
-    fn deliver_to_subscribers(&mut self, matching: &MatchingNodes<'_>, answer: &mut impl FnMut(usize, DeliveryResult)) {
+    pub(super) fn deliver_to_subscribers(
+        &mut self,
+        matching: &MatchingNodes<'_>,
+        answer: &mut impl FnMut(usize, DeliveryResult),
+    ) {
         if matching.others.is_empty() || self.batch.options.overlap == OverlapPolicy::CopyEach {
             for node in matching.nodes() {
                 self.deliver_per_subscription(node, answer);
@@ -272,7 +155,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
         self.deliver_to_sessions(matches, answer);
     }
 
-    fn deliver_to_sessions(
+    pub(super) fn deliver_to_sessions(
         &mut self,
         mut matches: Vec<(SubscriberKey, &Subscription)>,
         answer: &mut impl FnMut(usize, DeliveryResult),
@@ -305,7 +188,9 @@ impl<'f, 'b> FanOut<'f, 'b> {
         which: impl ExactSizeIterator<Item = usize> + Clone,
         answer: impl FnMut(usize, DeliveryResult),
     ) {
-        if let Some(copies) = to_session::deliver(self.hub, self.batch, session, options, self.burst, which, answer) {
+        if let Some(copies) =
+            session_delivery::deliver(self.hub, self.batch, session, options, self.burst, which, answer)
+        {
             self.copies.extend(copies);
         }
     }
@@ -331,7 +216,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
 
 /// Returns true if the subscription belongs to a bridge other than the one the burst came from. A bridge is recognized
 /// by its use of No Local together with Retain As Published.
-fn needs_marked_copy(
+pub(super) fn needs_marked_copy(
     burst: Burst<'_, '_>,
     key: SubscriberKey,
     Subscription { options, id, .. }: &Subscription,

@@ -29,7 +29,7 @@ use primer_sessions::{
     wire::{Addressee, Addressees, Message as _},
 };
 
-use super::{batch::Batch, retained_in_cluster, to_session};
+use super::{batch::Batch, retained_in_cluster, session_queue};
 use crate::{
     limits::{BUNDLE_BYTES_MAX, READY_KEPT_MAX},
     publication::{Burst, Publication},
@@ -169,7 +169,7 @@ impl BundleIntake<'_> {
                 }
             }
         } else if state.rights.may_read(&hub.access, topic) {
-            to_session::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
+            session_queue::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
         }
         state.schedule(&hub.replication);
         session.update_capacity(&state);
@@ -282,7 +282,7 @@ fn hold_by_policy(
     }
     let options = &DeliveryOptions { message_id: Some(held.message_id), ..held.options };
     let which = std::iter::once(held.index);
-    to_session::enqueue(hub, batch, state, options, held.burst, which, &mut |_, answer| delivered = answer);
+    session_queue::enqueue(hub, batch, state, options, held.burst, which, &mut |_, answer| delivered = answer);
     if let Some(replica) = state.replica.as_mut().filter(|_| state.active.queue.next_position() == position) {
         match delivered {
             DeliveryResult::Queued(Err(_)) => replica.messages.remove(position.0),

@@ -10,7 +10,7 @@ use primer::{
 };
 use primer_core::{address::Target, commit::Refused};
 
-use super::{ack_collector::AckCollector, batch::Batch, delay_intake::PublishDelay, pipeline, to_queue};
+use super::{ack_collector::AckCollector, batch::Batch, delay_intake::PublishDelay, destinations, to_queue};
 use crate::{
     blocking,
     diagnostics::{incidents::IncidentEvent, model::Kind},
@@ -22,8 +22,24 @@ use crate::{
     },
 };
 
+/// Passes publications with one topic and QoS through the ingress, if it applies to the topic, and on to their
+/// destinations.
+pub(super) fn route(
+    hub: &Hub,
+    batch: &mut Batch<'_>,
+    publications: &[Publication<'_>],
+    collector: &mut AckCollector<'_>,
+    delay: Option<PublishDelay<'_>>,
+) {
+    let ingress = publications.first().and_then(|first| hub.plane.node.backend().ingress_for_topic(first.topic));
+    match ingress {
+        Some(ingress) => apply_rules(hub, batch, ingress, publications, collector, delay),
+        None => destinations::commit_now_or_later(hub, batch, publications, collector, delay),
+    }
+}
+
 /// Passes publications on one topic through the ingress and on to their destinations, after any delay.
-pub(crate) fn commit(
+fn apply_rules(
     hub: &Hub,
     batch: &mut Batch<'_>,
     ingress: &Arc<dyn Ingress>,
@@ -114,7 +130,7 @@ fn route_unchanged(
     delay: Option<PublishDelay<'_>>,
 ) {
     collector.base = range.start;
-    pipeline::commit_now_or_later(hub, batch, &publications[range], collector, delay);
+    destinations::commit_now_or_later(hub, batch, &publications[range], collector, delay);
 }
 
 fn arriving<'a>(publication: &Publication<'a>) -> Arriving<'a> {
@@ -170,5 +186,6 @@ fn produce(
         provenance,
         ..from_app_message(&built, message, batch.now_ms)
     };
-    pipeline::commit_now_or_later(hub, batch, &[publication], collector, delay);
+    // The output skips the rules, even if one matches its topic, so this never recurses.
+    destinations::commit_now_or_later(hub, batch, &[publication], collector, delay);
 }

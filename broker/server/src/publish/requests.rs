@@ -3,14 +3,14 @@
 use primer::drops::reason_of;
 use primer_mqtt::Version;
 
-use super::control;
+use super::{
+    ack_collector::AckCollector,
+    arrival::Publisher,
+    control,
+    refusal::{log_rejected_publish, note_refusal},
+};
 use crate::{
     publication::{Burst, Publication},
-    publish::{
-        ack_collector::AckCollector,
-        pipeline::Publisher,
-        refusal::{log_rejected_publish, note_refusal},
-    },
     session::{SharedSession, consume, delivery::DeliveryResult, hub::Hub},
 };
 

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::{
     batch::Batch,
-    to_retained::{self, RetainTerms},
+    retained_store::{self, RetainTerms},
 };
 use crate::{
     access,
@@ -68,13 +68,13 @@ pub(crate) fn retain(
     if publication.payload.is_empty() && !is_known() && cluster.rows().is_whole() {
         // Clients often clear topics that have no retained message. That only matters if an unreachable node may have
         // one.
-        let kept = to_retained::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
+        let kept = retained_store::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
         return RetainResult { kept, has_row: false, confirmation: None };
     }
     let kept =
         keep(hub, batch, publication, RetainTerms { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
     let is_refused = kept.is_err();
-    let kept = to_retained::answer(&hub.plane, kept);
+    let kept = retained_store::answer(&hub.plane, kept);
     let message = batch.own_message(Burst::one(publication), 0);
     if is_refused {
         if !retains_despite_rejection(&hub.plane, cluster, &notes, &message) {
@@ -255,7 +255,7 @@ fn keep(
     terms: RetainTerms,
     notes: &mut RetainedRetries,
 ) -> Result<DeliveryResult, Refused> {
-    let delivered = to_retained::try_store_retained(hub, batch, publication, terms)?;
+    let delivered = retained_store::try_store_retained(hub, batch, publication, terms)?;
     notes.refused.remove(publication.topic);
     Ok(delivered)
 }

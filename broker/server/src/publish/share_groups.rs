@@ -9,19 +9,19 @@ use std::{
 
 use primer::{
     drops::Reason,
-    internal::{
-        cluster::{Audience, DeliveryScope},
-        frontend::SubscriberKey,
-    },
+    internal::cluster::{Audience, DeliveryScope},
 };
-use primer_core::trie;
 
+use super::{
+    batch::Batch,
+    fanout::{FanOut, ShareGroup},
+    share_dispatch,
+};
 use crate::{
     access,
     limits::SHARE_LOOKS_MAX,
     options::ShareStrategy,
     publication::Burst,
-    publish::{batch::Batch, fanout::FanOut, share_dispatch},
     schema::Share,
     session::{
         Subscription,
@@ -29,8 +29,6 @@ use crate::{
         hub::Hub,
     },
 };
-
-pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
 
 /// The result of delivering a burst to a share group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

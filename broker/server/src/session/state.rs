@@ -2,7 +2,7 @@
 //! them.
 //!
 //! The logic that operates *on* a session lives elsewhere and calls into this module: `lifecycle`, `subscription`,
-//! `publish::to_session` for new messages, `consume` for queues and logs, and `replication`.
+//! `publish::session_queue` for new messages, `consume` for queues and logs, and `replication`.
 
 pub(crate) mod active;
 pub(crate) mod attachment;

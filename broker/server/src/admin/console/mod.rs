@@ -67,9 +67,9 @@ use crate::{
     publication::{Burst, Publication, RetainedChange, targets},
     publish::{
         ack_collector::{AckCollector, Acks},
+        arrival::{Arrival, Publisher},
         batch::Batch,
-        pipeline::{self, Arrival, Publisher},
-        refusal, to_retained,
+        pipeline, refusal, to_retained,
     },
     replication::rows::SessionRows,
     schema::{self, SubscriptionRecord},
