@@ -20,7 +20,12 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
             Moved::Retained(replaced) if is_durable => replaced.let_go(storage, &mut batch.draft),
             Moved::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {
-                    restored.extend(replaced.put_back(&hub.plane, storage, &mut batch.draft));
+                    restored.extend(replaced.put_back(
+                        &hub.plane.retained,
+                        &hub.plane.budget,
+                        storage,
+                        &mut batch.draft,
+                    ));
                 }
             }
             Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),

@@ -182,7 +182,7 @@ fn run_timers(hub: &Hub, batch: &mut Batch) {
             }
             Some(Timer::GrantEnd(client_id)) => {
                 hub.registry.get(&client_id).inspect(|session| {
-                    session.lock().attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
+                    session.lock().attachment.watch_grant(&hub.plane.clock, &hub.timers, &session.client_id);
                 });
             }
             Some(Timer::PauseEnd(client_id)) => {
@@ -247,7 +247,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
         state.durable.iter_mut().for_each(|durable| durable.give_back());
         replicas::retire(&hub.plane, &hub.replication, &mut state);
         state.active.mark_age(now_ms);
-        state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
+        state.attachment.watch_grant(&hub.plane.clock, &hub.timers, &session.client_id);
         // Messages that were sent immediately share a buffer with others from the same read. A client that is slow to
         // acknowledge would keep that buffer alive.
         state

@@ -175,7 +175,7 @@ impl RecoveredData {
                 // The client started a new session while this one's messages were being handed over. Resume the
                 // handover.
                 let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
-                leftovers.push((DurableSession::new(queue, &session), messages.into_stubs()));
+                leftovers.push((DurableSession::new(queue, Arc::downgrade(&session)), messages.into_stubs()));
                 continue;
             }
             let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
@@ -257,7 +257,7 @@ impl RecoveredData {
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
         let state = &mut *guard;
-        let mut durable = DurableSession::new(queue, session);
+        let mut durable = DurableSession::new(queue, Arc::downgrade(session));
         state.lifetime.establish();
         state
             .lifetime
@@ -411,7 +411,7 @@ fn recover_connection_will(hub: &Hub, queue: QueueId, known: &QueueState) -> Opt
     let will = stored_will(known)?;
     let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
     if identity.is_some_and(|identity| !will.is_allowed(&hub.access, &identity)) {
-        will.give_up(&hub.plane, &hub.stats, client_id);
+        authorization::drop_denied_will(&hub.plane, &hub.stats, &will, client_id);
         return None;
     }
     Some(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))

@@ -11,7 +11,10 @@ use crate::{
     publish::batch::Batch,
     replication::{replicas, rows::SessionRows},
     schema,
-    session::will::{DueWill, StoredWill, Will},
+    session::{
+        authorization,
+        will::{DueWill, StoredWill, Will},
+    },
     will::due,
 };
 
@@ -63,7 +66,7 @@ fn publish_will(rows: &SessionRows<'_>, client_id: &str, row: &SessionRow, stamp
             due::publish(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing), hub, &mut batch);
             batch.finish(hub);
         } else {
-            will.give_up(&hub.plane, &hub.stats, client_id);
+            authorization::drop_denied_will(&hub.plane, &hub.stats, &will, client_id);
         }
     }
     if !rows.is_publishing_will(client_id, stamp) {

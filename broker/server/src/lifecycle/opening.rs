@@ -342,7 +342,7 @@ impl SessionRequest<'_> {
         if !machine.accept(proof, terms, self.limits, greeting, outbox) {
             state.attachment.force_close(ReasonCode::PACKET_TOO_LARGE);
         }
-        state.attachment.watch_grant(&hub.plane, &hub.timers, &session.client_id);
+        state.attachment.watch_grant(&hub.plane.clock, &hub.timers, &session.client_id);
         consume::begin(hub, state, self.prefetch);
         state.pump(hub, now_ms);
         session.set_online(true);
@@ -381,7 +381,7 @@ fn store_opening(
     let mut is_new = false;
     if state.durable.is_none() {
         is_new = true;
-        state.durable = Some(Box::new(DurableSession::define(storage, session)));
+        state.durable = Some(Box::new(DurableSession::define(storage, &session.client_id, Arc::downgrade(session))));
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();

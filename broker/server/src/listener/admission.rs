@@ -10,7 +10,7 @@ use crate::{
     bans,
     diagnostics::model::cut,
     quotas::QuotaPermit,
-    session::{hub::Hub, will::Will},
+    session::{authorization, hub::Hub, reserve},
     transport::origin::Origin,
 };
 
@@ -73,10 +73,10 @@ pub(super) fn judge(
         return Err(ConnectRejection::new(ReasonCode::BANNED, "client ID, username or IP address is banned"));
     }
     hub.access.devices.service().map_or(Ok(()), |service| service.admit(&mut identity))?;
-    if !Will::admit(hub, &identity, &mut request.will) {
+    if !authorization::admit_will(hub, &identity, &mut request.will) {
         return Err(ConnectRejection::will_not_authorized(request.will.as_ref().map_or("", |will| will.topic())));
     }
-    if origin.is_over_limit && !hub.reserve.admit_connection(hub, &identity) {
+    if origin.is_over_limit && !reserve::admit_connection(hub, &identity) {
         return Err(ConnectRejection::new(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT));
     }
     let identity = Arc::new(identity);
@@ -92,12 +92,12 @@ fn check_memory(hub: &Hub, identity: &Arc<Identity>) -> Result<(), Denial> {
     } else if hub.tenants.is_greedy(&hub.plane.budget, identity) {
         (ReasonCode::QUOTA_EXCEEDED, "memory quota exceeded for this user or IP address")
     } else {
-        hub.reserve.release(hub, identity);
+        reserve::release(hub, identity);
         return Ok(());
     };
     // Existing sessions are admitted, because their backlogs may be what uses the memory.
     let has_session = hub.registry.get(&identity.client_id).is_some();
-    if has_session || hub.reserve.admit(hub, identity) { Ok(()) } else { Err(denial) }
+    if has_session || reserve::admit(hub, identity) { Ok(()) } else { Err(denial) }
 }
 
 pub(crate) fn identity(request: &ConnectRequest, origin: &Origin, verification: Verification) -> Identity {

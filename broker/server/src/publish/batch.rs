@@ -433,7 +433,7 @@ impl<'b> Batch<'b> {
             (true, true) => storage.store().submit(draft),
         };
         if !self.moved.is_empty() {
-            hub.uncommitted.track_commit(hub, storage, std::mem::take(&mut self.moved), commit);
+            hub.track_commit(storage, std::mem::take(&mut self.moved), commit);
         }
         Some(commit)
     }
@@ -452,7 +452,7 @@ impl<'b> Batch<'b> {
             if let Some(hub) = hub.upgrade()
                 && let Some(storage) = hub.plane.storage()
             {
-                hub.uncommitted.track_commit(&hub, storage, moved, commit);
+                hub.track_commit(storage, moved, commit);
             }
         });
     }

@@ -201,7 +201,8 @@ pub(super) fn hold(
     state.page_out_if_offline(&hub.plane);
     let arrival = Arrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
     let short = || hub.settings.options().cluster.short(held.burst.first().topic);
-    let storage = arrival.storage(disk_health(&hub.plane, state.durable.as_deref()), state.is_connected(), short);
+    let storage =
+        arrival.storage(disk_health(hub.plane.storage(), state.durable.as_deref()), state.is_connected(), short);
     let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
         StorageTarget::Disk => check_disk(&hub.plane, state, held),
         StorageTarget::Memory(_) => Ok(()),

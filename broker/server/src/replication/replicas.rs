@@ -90,7 +90,7 @@ pub(crate) fn ensure_stored(plane: &Plane, registry: &SessionRegistry, state: &m
     let (Some(storage), Some(cluster)) = (plane.storage(), plane.node.cluster()) else { return };
     let Some(session) = registry.get(&state.client_id) else { return };
     let absent_ms = replica.ownership.absent_ms(plane.clock.now_ms());
-    let mut durable = DurableSession::define(storage, &session);
+    let mut durable = DurableSession::define(storage, &session.client_id, Arc::downgrade(&session));
     for whole in state.subscriptions.filters().all() {
         let row = cluster.sessions().get(&schema::subscription_key(&state.client_id, &whole)).and_then(|(row, _)| row);
         if let Some(subscription) = row.as_ref().and_then(|row| row.get(size_of::<u64>()..)) {
@@ -150,7 +150,7 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     place(hub, state);
     // On such a disk, a copy may evict a message that has no other copy. Only a connected client is worth that risk.
     let is_short_of_space = hub.plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT));
-    let is_disk_failing = disk_health(&hub.plane, state.durable.as_deref()) != DiskHealth::Sound;
+    let is_disk_failing = disk_health(hub.plane.storage(), state.durable.as_deref()) != DiskHealth::Sound;
     let is_offline = state.is_free();
     let Some(replica) =
         state.replica.as_mut().filter(|replica| replica.ownership.moving() != Some(MoveStage::Claiming))

@@ -2,12 +2,16 @@
 
 use std::sync::Arc;
 
-use super::hub::Hub;
-use crate::{
-    access::Identity,
-    schema,
-    session::{SessionState, consume},
+use primer::drops::reason_of;
+use primer_core::commit::Refused;
+
+use super::{
+    consume,
+    hub::{Hub, Plane},
+    state::SessionState,
+    will::Will,
 };
+use crate::{access::Identity, publication::targets, schema, stats::Stats};
 
 /// Restores the identity of the last client connected before a restart.
 pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: Identity) {
@@ -82,11 +86,46 @@ fn check_will(hub: &Hub, state: &mut SessionState) {
     if let (Some(will), Some(reader)) = (state.will.get(), state.rights.reader())
         && !will.is_allowed(&hub.access, reader)
     {
-        will.give_up(&hub.plane, &hub.stats, &state.client_id);
+        drop_denied_will(&hub.plane, &hub.stats, will, &state.client_id);
         state.cancel_will(&hub.replication);
         if let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) {
             durable.remove(schema::WILL.into());
             durable.note(storage);
         }
     }
+}
+
+/// Checks a connecting client's will. Returns false if the client must be rejected. If denied publishes are
+/// dropped, only the will is dropped and the client is accepted.
+pub(crate) fn admit_will(hub: &Hub, identity: &Identity, will: &mut Option<Box<Will>>) -> bool {
+    will.iter_mut().for_each(|will| will.set_user(identity));
+    let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
+    let topic = denied.topic();
+    let is_dropped = targets::is_plain(topic) && hub.settings.drops_denied(topic);
+    hub.stats.denials.log(hub.plane.clock.now_ms(), || {
+        let (qos, retain) = (denied.qos as u8, denied.retain);
+        if is_dropped {
+            tracing::info!(topic, qos, retain, "not authorized to publish to will topic; ignoring will message");
+        } else {
+            tracing::info!(topic, qos, retain, "not authorized to publish to will topic; rejecting connection");
+        }
+    });
+    if is_dropped {
+        *will = None;
+    }
+    is_dropped
+}
+
+/// Counts a will as dropped, because its client may no longer publish to the topic and is not connected to be
+/// notified.
+pub(crate) fn drop_denied_will(plane: &Plane, stats: &Stats, will: &Will, client_id: &str) {
+    stats.denials.log(plane.clock.now_ms(), || {
+        tracing::info!(
+            parent: None,
+            client = client_id,
+            topic = will.topic(),
+            "client is no longer authorized to publish; dropping will message"
+        );
+    });
+    plane.drops.add(reason_of(Refused::NotAuthorized), 1);
 }

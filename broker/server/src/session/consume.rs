@@ -45,7 +45,7 @@ pub(crate) fn rejoin_queues(hub: &Hub, state: &mut SessionState) {
 
 fn join(hub: &Hub, state: &mut SessionState) {
     if let Some(ConsumerContext { consuming, client_id, worker }) = ConsumerContext::of(hub, state) {
-        consuming.join(hub, client_id, worker);
+        consuming.join(&hub.settings, &hub.access, client_id, worker);
     }
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn advance(hub: &Hub, state: &mut SessionState, cx: &Context<'_>, now
     let mut withheld = 0;
     while idle < count && withheld < PASSED_OVER_MAX && has_room(state) {
         let Some(ConsumerContext { consuming, client_id, worker }) = ConsumerContext::of(hub, state) else { break };
-        match consuming.take_turn(hub, client_id, worker, cx, now_ms) {
+        match consuming.take_turn(&hub.timers, client_id, worker, cx, now_ms) {
             ConsumeOutcome::Taken(item) => {
                 // No publisher is waiting for this entry, which is sent immediately.
                 let _ = state.active.queue.append(item);

@@ -10,13 +10,15 @@ use std::{
 };
 
 use primer::internal::{
-    frontend::{DataPlane, name},
+    frontend::{DataPlane, NodeStorage, name},
+    storage::CommitId,
     tls::Tokens,
 };
 
 use super::{
-    Subscription, recent_packets::RecentPackets, registry::SessionRegistry, replication_state::Replication,
-    reserve::OverloadReserve, uncommitted::UncommittedMoves, user_budget::Tenants, will::WaitingWills,
+    recent_packets::RecentPackets, registry::SessionRegistry, replication_state::Replication,
+    reserve_state::OverloadReserve, shared::Subscription, uncommitted::UncommittedMoves, user_budget::Tenants,
+    will::WaitingWills,
 };
 use crate::{
     access::{Authenticator, Authorizer},
@@ -114,6 +116,15 @@ impl Hub {
         self.settings.count_reload();
         for session in self.registry.all().iter().filter(|session| session.is_online()) {
             session.lock().attachment.wake();
+        }
+    }
+
+    /// Associates the moves in a submitted batch with their commit, and wakes the housekeeper when it finishes if a
+    /// share handover is waiting for it.
+    pub(crate) fn track_commit(&self, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) {
+        let has_leftover = self.uncommitted.track_commit(storage, moved, commit);
+        if has_leftover && self.me().is_none_or(|hub| !storage.store().wake_when(commit, &alarm(&hub))) {
+            self.timers.wake_housekeeper();
         }
     }
 

@@ -15,6 +15,7 @@ pub(crate) mod recent_packets;
 pub(crate) mod registry;
 pub(crate) mod replication_state;
 pub(crate) mod reserve;
+pub(crate) mod reserve_state;
 pub(crate) mod retained_notes;
 pub(crate) mod shared;
 pub(crate) mod state;
@@ -27,3 +28,7 @@ pub(crate) use self::{
     shared::{SharedSession, Subscription},
     state::{SessionState, StoredRemnant},
 };
+
+/// The only reference to a later layer. A stored session points back at its own lock, so that the store's thread can
+/// hand it the messages that it loaded. The state only keeps this handle, and `loading` uses it.
+type WeakSession = std::sync::Weak<SharedSession>;

@@ -7,23 +7,15 @@
 
 use std::{
     cmp::Reverse,
-    collections::BTreeSet,
-    fs::File,
-    sync::{
-        Arc, Weak,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
-use parking_lot::Mutex;
-use primer_core::{
-    address::{FilterAddress, queue_rule_topic},
-    shares::TenantId,
-};
+use primer_core::address::{FilterAddress, queue_rule_topic};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
 use super::{
     hub::Hub,
+    reserve_state::{Backlogs, ReserveSlot},
     subscription_rights::{is_routed, reading, split},
 };
 use crate::{
@@ -31,10 +23,8 @@ use crate::{
     timers::Timer,
 };
 
-/// Number of operator socket connections that are exempt from connection limits.
-pub(crate) const OPERATOR_CONNECTIONS: usize = 16;
-
-/// The same for remote administrators. Handshakes that are already in progress can exceed it.
+/// Number of remote administrator connections that are exempt from connection limits. Handshakes that are already in
+/// progress can exceed it.
 const ADMINISTRATOR_CONNECTIONS: usize = 8;
 
 /// Maximum number of sessions in the reserve. Administrators and consumers get this many each.
@@ -49,40 +39,6 @@ pub(crate) const SUBSCRIPTION_BYTES_MAX: usize = 8 * 1024;
 const BACKLOGS_MAX: usize = 256;
 const BACKLOGS_CACHE_MS: u64 = 1_000;
 
-/// Spare file descriptors, and how many of them the HTTP server must leave for the operator socket.
-const SPARE_FILES: usize = 8;
-pub(crate) const OPERATOR_FILES: usize = 4;
-
-/// Addresses of non-empty queues, and filters of share groups that have pending messages.
-type Backlogs = BTreeSet<String>;
-
-#[derive(Debug, Default)]
-pub(crate) struct OverloadReserve {
-    /// Number of open [`OPERATOR_CONNECTIONS`].
-    pub(crate) operators: AtomicUsize,
-    /// Number of open remote administrator connections beyond the limits.
-    pub(crate) administrators: AtomicUsize,
-    /// Oldest first. Locked before any session.
-    slots: Mutex<Vec<ReserveSlot>>,
-    /// Cached list, with its expiry time in milliseconds.
-    backlogs: Mutex<(u64, Arc<Backlogs>)>,
-    /// Open only to hold file descriptors for the operator socket and the HTTP server.
-    spare_files: Mutex<Vec<File>>,
-}
-
-#[derive(Debug)]
-struct ReserveSlot {
-    client_id: Arc<str>,
-    tenant: TenantId,
-    is_admin: bool,
-    /// Subscriptions that were accepted because of this slot.
-    filters: Vec<Box<str>>,
-    /// True if any of them is not a queue subscription, so messages are stored in the session itself.
-    is_subscriber: bool,
-    /// Keeps the slot occupied during the handshake, before the session exists.
-    handshake: Weak<Identity>,
-}
-
 /// What a session in the reserve is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SlotUsage {
@@ -96,133 +52,112 @@ enum SlotUsage {
     Ended,
 }
 
-impl ReserveSlot {
-    fn usage(&self, hub: &Hub, backlogs: &Backlogs) -> SlotUsage {
-        let Some(session) = hub.registry.get(&self.client_id) else {
-            return if self.handshake.strong_count() > 0 { SlotUsage::Active } else { SlotUsage::Ended };
-        };
-        let state = session.lock();
-        let filters = state.subscriptions.filters();
-        let has_messages = !state.active.queue.is_empty();
-        if filters.any(|filter| !self.has_filter(filter))
-            || !state.is_served_here()
-            || self.is_subscriber && state.lifetime.expiry_s() > 0
-            || state.active.machine.inspect().received().next().is_some()
-        {
-            return SlotUsage::Stateful;
-        }
-        let is_active = if state.is_connected() {
-            self.is_admin || has_messages || filters.any(|filter| is_backlog(hub, backlogs, filter))
-        } else {
-            !state.is_free() || !state.lifetime.is_established()
-        };
-        if is_active { SlotUsage::Active } else { SlotUsage::Idle }
+fn usage_of(slot: &ReserveSlot, hub: &Hub, backlogs: &Backlogs) -> SlotUsage {
+    let Some(session) = hub.registry.get(&slot.client_id) else {
+        return if slot.handshake.strong_count() > 0 { SlotUsage::Active } else { SlotUsage::Ended };
+    };
+    let state = session.lock();
+    let filters = state.subscriptions.filters();
+    let has_messages = !state.active.queue.is_empty();
+    if filters.any(|filter| !slot.has_filter(filter))
+        || !state.is_served_here()
+        || slot.is_subscriber && state.lifetime.expiry_s() > 0
+        || state.active.machine.inspect().received().next().is_some()
+    {
+        return SlotUsage::Stateful;
     }
+    let is_active = if state.is_connected() {
+        slot.is_admin || has_messages || filters.any(|filter| is_backlog(hub, backlogs, filter))
+    } else {
+        !state.is_free() || !state.lifetime.is_established()
+    };
+    if is_active { SlotUsage::Active } else { SlotUsage::Idle }
+}
 
-    fn has_filter(&self, filter: &str) -> bool {
-        self.filters.iter().any(|known| **known == *filter)
-    }
-
-    /// Disconnects the client and expires its session. A persistent session would otherwise accumulate outside the
-    /// reserve.
-    fn evict(self, hub: &Hub) {
-        let Some(session) = hub.registry.get(&self.client_id) else { return };
-        let now_ms = hub.plane.clock.now_ms();
-        tracing::debug!(evicted = &*self.client_id, "overload reserve is full; discarding idle session");
-        let mut state = session.lock();
-        state.lifetime.set_expiry_s(0);
-        if state.is_connected() {
-            state.attachment.force_close(ReasonCode::SERVER_BUSY);
-            state.attachment.wake();
-        } else {
-            state.lifetime.set_ends_at_ms(now_ms);
-            drop(state);
-            hub.timers.arm(now_ms, Timer::SessionEnd(self.client_id));
-        }
+/// Disconnects the client and expires its session. A persistent session would otherwise accumulate outside the
+/// reserve.
+fn evict(slot: ReserveSlot, hub: &Hub) {
+    let Some(session) = hub.registry.get(&slot.client_id) else { return };
+    let now_ms = hub.plane.clock.now_ms();
+    tracing::debug!(evicted = &*slot.client_id, "overload reserve is full; discarding idle session");
+    let mut state = session.lock();
+    state.lifetime.set_expiry_s(0);
+    if state.is_connected() {
+        state.attachment.force_close(ReasonCode::SERVER_BUSY);
+        state.attachment.wake();
+    } else {
+        state.lifetime.set_ends_at_ms(now_ms);
+        drop(state);
+        hub.timers.arm(now_ms, Timer::SessionEnd(slot.client_id));
     }
 }
 
-impl OverloadReserve {
-    /// Returns true if a client may connect even though a connection limit has been reached.
-    pub(crate) fn admit_connection(&self, hub: &Hub, identity: &Identity) -> bool {
-        is_admin(hub, identity) && self.administrators.load(Ordering::Relaxed) < ADMINISTRATOR_CONNECTIONS
-    }
+/// Returns true if a client may connect even though a connection limit has been reached.
+pub(crate) fn admit_connection(hub: &Hub, identity: &Identity) -> bool {
+    is_admin(hub, identity) && hub.reserve.administrators.load(Ordering::Relaxed) < ADMINISTRATOR_CONNECTIONS
+}
 
-    /// Returns true if a client may open a new session even though memory is exhausted.
-    pub(crate) fn admit(&self, hub: &Hub, identity: &Arc<Identity>) -> bool {
-        if identity.is_operator {
-            return true;
-        }
-        let backlogs = self.backlogs(hub);
-        let may_consume = |filter: &String| {
-            let address = hub.settings.address_of(filter);
-            let is_routed = is_routed(&hub.plane.node, address);
-            reading(&*hub.access.decider, identity, filter, address, is_routed) == ReadCoverage::All
-        };
-        (is_admin(hub, identity) || !identity.is_provisioning() && backlogs.iter().any(may_consume))
-            && take_slot(&mut self.slots.lock(), hub, &backlogs, identity, Arc::downgrade(identity)).is_some()
+/// Returns true if a client may open a new session even though memory is exhausted.
+pub(crate) fn admit(hub: &Hub, identity: &Arc<Identity>) -> bool {
+    if identity.is_operator {
+        return true;
     }
+    let backlogs = cached_backlogs(hub);
+    let may_consume = |filter: &String| {
+        let address = hub.settings.address_of(filter);
+        let is_routed = is_routed(&hub.plane.node, address);
+        reading(&*hub.access.decider, identity, filter, address, is_routed) == ReadCoverage::All
+    };
+    (is_admin(hub, identity) || !identity.is_provisioning() && backlogs.iter().any(may_consume))
+        && take_slot(&mut hub.reserve.slots.lock(), hub, &backlogs, identity, Arc::downgrade(identity)).is_some()
+}
 
-    /// Returns true if a connected client may subscribe even though memory is exhausted. Must not be called with a
-    /// session locked.
-    pub(crate) fn admit_subscription(&self, hub: &Hub, identity: &Identity, filter: &str, is_to_queue: bool) -> bool {
-        if identity.is_operator {
-            return true;
-        }
-        let backlogs = self.backlogs(hub);
-        if !is_to_queue && !backlogs.contains(filter) && !is_admin(hub, identity) {
-            return false;
-        }
-        let mut slots = self.slots.lock();
-        // Persistent subscribers are never replaced, so they would accumulate without a limit of their own.
-        let is_rival = |slot: &&ReserveSlot| slot.is_subscriber && slot.client_id != identity.client_id;
-        let rivals = slots.iter().filter(is_rival).filter(|slot| slot.tenant == identity.tenant());
-        if !is_to_queue
-            && rivals.filter(|slot| slot.usage(hub, &backlogs) == SlotUsage::Stateful).count() >= SESSIONS_PER_USER_MAX
-        {
-            return false;
-        }
-        let Some(slot) = take_slot(&mut slots, hub, &backlogs, identity, Weak::new()) else { return false };
-        slot.is_subscriber |= !is_to_queue;
-        if !slot.has_filter(filter) && slot.filters.len() < SUBSCRIPTIONS_MAX {
-            slot.filters.push(filter.into());
-        }
-        slot.is_admin || slot.has_filter(filter)
+/// Returns true if a connected client may subscribe even though memory is exhausted. Must not be called with a
+/// session locked.
+pub(crate) fn admit_subscription(hub: &Hub, identity: &Identity, filter: &str, is_to_queue: bool) -> bool {
+    if identity.is_operator {
+        return true;
     }
+    let backlogs = cached_backlogs(hub);
+    if !is_to_queue && !backlogs.contains(filter) && !is_admin(hub, identity) {
+        return false;
+    }
+    let mut slots = hub.reserve.slots.lock();
+    // Persistent subscribers are never replaced, so they would accumulate without a limit of their own.
+    let is_rival = |slot: &&ReserveSlot| slot.is_subscriber && slot.client_id != identity.client_id;
+    let rivals = slots.iter().filter(is_rival).filter(|slot| slot.tenant == identity.tenant());
+    if !is_to_queue
+        && rivals.filter(|slot| usage_of(slot, hub, &backlogs) == SlotUsage::Stateful).count() >= SESSIONS_PER_USER_MAX
+    {
+        return false;
+    }
+    let Some(slot) = take_slot(&mut slots, hub, &backlogs, identity, Weak::new()) else { return false };
+    slot.is_subscriber |= !is_to_queue;
+    if !slot.has_filter(filter) && slot.filters.len() < SUBSCRIPTIONS_MAX {
+        slot.filters.push(filter.into());
+    }
+    slot.is_admin || slot.has_filter(filter)
+}
 
-    /// Frees the slots of sessions that fit within the limits again. Call this when `identity` has memory available.
-    pub(crate) fn release(&self, hub: &Hub, identity: &Identity) {
-        self.slots.lock().retain(|slot| {
-            hub.plane.budget.is_short() && slot.tenant != identity.tenant() && slot.client_id != identity.client_id
-        });
-    }
+/// Frees the slots of sessions that fit within the limits again. Call this when `identity` has memory available.
+pub(crate) fn release(hub: &Hub, identity: &Identity) {
+    hub.reserve.slots.lock().retain(|slot| {
+        hub.plane.budget.is_short() && slot.tenant != identity.tenant() && slot.client_id != identity.client_id
+    });
+}
 
-    /// The result is cached, so that a flood of rejected clients does not scan every queue and session each time.
-    fn backlogs(&self, hub: &Hub) -> Arc<Backlogs> {
-        let mut cache = self.backlogs.lock();
-        if hub.plane.clock.now_ms() >= cache.0 {
-            let mut queues = hub.plane.node.infos();
-            queues.retain(|queue| queue.messages > 0);
-            queues.sort_unstable_by_key(|queue| Reverse(queue.messages));
-            let mut backlogs = share_backlogs(hub);
-            backlogs.extend(queues.iter().take(BACKLOGS_MAX).map(|queue| queue_rule_topic(&queue.name)));
-            *cache = (hub.plane.clock.now_ms() + BACKLOGS_CACHE_MS, Arc::new(backlogs));
-        }
-        Arc::clone(&cache.1)
+/// The result is cached, so that a flood of rejected clients does not scan every queue and session each time.
+fn cached_backlogs(hub: &Hub) -> Arc<Backlogs> {
+    let mut cache = hub.reserve.backlogs.lock();
+    if hub.plane.clock.now_ms() >= cache.0 {
+        let mut queues = hub.plane.node.infos();
+        queues.retain(|queue| queue.messages > 0);
+        queues.sort_unstable_by_key(|queue| Reverse(queue.messages));
+        let mut backlogs = share_backlogs(hub);
+        backlogs.extend(queues.iter().take(BACKLOGS_MAX).map(|queue| queue_rule_topic(&queue.name)));
+        *cache = (hub.plane.clock.now_ms() + BACKLOGS_CACHE_MS, Arc::new(backlogs));
     }
-
-    /// Sets aside spare file descriptors, if the process has any left.
-    pub(crate) fn refill_spare_files(&self) {
-        let mut files = self.spare_files.lock();
-        let missing = SPARE_FILES - files.len();
-        files.extend((0..missing).map_while(|_| File::open("/dev/null").ok()));
-    }
-
-    /// Frees one file descriptor. Returns false if no more than `keep` spares are left.
-    pub(crate) fn close_spare_file(&self, keep: usize) -> bool {
-        let mut files = self.spare_files.lock();
-        files.len() > keep && files.pop().is_some()
-    }
+    Arc::clone(&cache.1)
 }
 
 /// Returns the client's slot, or a new one. Returns `None` if the reserve is full and no session in it is idle.
@@ -235,7 +170,7 @@ fn take_slot<'s>(
 ) -> Option<&'s mut ReserveSlot> {
     let mut usages = Vec::new();
     slots.retain(|slot| {
-        let usage = slot.usage(hub, backlogs);
+        let usage = usage_of(slot, hub, backlogs);
         usages.extend((usage != SlotUsage::Ended).then_some(usage));
         usage != SlotUsage::Ended
     });
@@ -252,7 +187,7 @@ fn take_slot<'s>(
         is_subscriber: false,
         handshake,
     };
-    let is_stateful = new.usage(hub, backlogs) == SlotUsage::Stateful;
+    let is_stateful = usage_of(&new, hub, backlogs) == SlotUsage::Stateful;
     let mut rivals: Vec<usize> = (0..slots.len())
         .filter(|&index| slots[index].is_admin == is_admin && (usages[index] == SlotUsage::Stateful) == is_stateful)
         .collect();
@@ -263,7 +198,7 @@ fn take_slot<'s>(
     }
     if is_user_full || rivals.len() >= SESSIONS_MAX {
         let oldest_idle = rivals.into_iter().find(|&index| usages[index] == SlotUsage::Idle)?;
-        slots.remove(oldest_idle).evict(hub);
+        evict(slots.remove(oldest_idle), hub);
     }
     slots.push(new);
     slots.last_mut()

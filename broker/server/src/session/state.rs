@@ -250,7 +250,8 @@ impl SessionState {
     pub(super) fn store_positions(&mut self, plane: &Plane, timers: &Timers) {
         if let Some(consuming) = &mut self.consuming {
             consuming.store_positions(
-                plane,
+                &plane.node,
+                &plane.clock,
                 timers,
                 &self.client_id,
                 self.durable.as_deref_mut(),
@@ -275,7 +276,7 @@ impl SessionState {
                 is_connected: self.is_connected(),
                 restricted: self.rights.restricted_reader(),
             };
-            self.subscriptions.announce(hub, whole, subscriber);
+            self.subscriptions.announce(&hub.plane.node, &hub.settings, &hub.access, whole, subscriber);
         }
     }
 
@@ -781,7 +782,7 @@ impl SessionState {
     /// Records in the next commit which of a replicated session's messages are spare copies.
     pub(crate) fn store_spares(&mut self, plane: &Plane) {
         if let Some(replica) = &mut self.replica {
-            replica.store_spares(plane, self.durable.as_deref_mut());
+            replica.store_spares(plane.storage(), self.durable.as_deref_mut());
         }
     }
 

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use primer::internal::{
-    frontend::{RetainedMessage, Undo},
+    frontend::{Budget, RetainedMessage, RetainedStore, Undo},
     storage::{Change, CommitId, Draft, Location, NodeStorage, QueueId},
 };
 use primer_core::{
@@ -18,10 +18,7 @@ use primer_core::{
 };
 use primer_mqtt::codec::packet::QoS;
 
-use super::{
-    hub::{Hub, Plane, alarm},
-    will::DueWill,
-};
+use super::will::DueWill;
 use crate::{
     limits::{FETCH_BYTES_MAX, LOAD_MESSAGES_MAX},
     schema::Share,
@@ -130,14 +127,20 @@ impl RetainedReplacement {
 
     /// Restores the previous message after its replacement was rejected. Returns the topic, unless a later message has
     /// replaced both.
-    pub(crate) fn put_back(self, plane: &Plane, storage: &NodeStorage, draft: &mut Draft) -> Option<Box<str>> {
+    pub(crate) fn put_back(
+        self,
+        retained: &RetainedStore,
+        budget: &Budget,
+        storage: &NodeStorage,
+        draft: &mut Draft,
+    ) -> Option<Box<str>> {
         let Self { topic, position, before, .. } = self;
         let queue = storage.retained.id;
         if let Some(position) = position {
             // The rejected message may have reached the file anyway.
             draft.change(Change::Gone { queue, position, floor: 0, at: Location::Nowhere });
         }
-        match plane.retained.put_back(&plane.budget, &topic, position, before) {
+        match retained.put_back(budget, &topic, position, before) {
             Ok(()) => {
                 tracing::warn!(topic = &*topic, "publish rejected; restored previous retained message");
                 Some(topic)
@@ -166,8 +169,9 @@ impl UncommittedMoves {
         self.0.lock().open.is_empty()
     }
 
-    /// Associates the moves in a submitted batch with their commit.
-    pub(crate) fn track_commit(&self, hub: &Hub, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) {
+    /// Associates the moves in a submitted batch with their commit. Returns true if one of them is a share handover,
+    /// which continues when the commit finishes.
+    pub(super) fn track_commit(&self, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) -> bool {
         let mut moves = self.0.lock();
         let is_leftover = |id: &u64| matches!(moves.open.get(id), Some((_, Moved::Leftover(_))));
         let has_leftover = moved.iter().any(is_leftover);
@@ -180,10 +184,7 @@ impl UncommittedMoves {
         {
             entry.remove();
         }
-        drop(moves);
-        if has_leftover && hub.me().is_none_or(|hub| !storage.store().wake_when(commit, &alarm(&hub))) {
-            hub.timers.wake_housekeeper();
-        }
+        has_leftover
     }
 
     /// Reverts the state that rules recorded for publishes in failed commits, newest first. Must be called before the

@@ -4,18 +4,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::{
-    drops::reason_of,
-    internal::{cluster::Stamp, frontend::SubscriberKey, storage::QueueId},
-};
-use primer_core::{
-    commit::Refused,
-    message::{Message, NEVER_MS, Parts},
-};
+use primer::internal::{cluster::Stamp, frontend::SubscriberKey, storage::QueueId};
+use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::{self, QoS};
 use primer_sessions::{claim, wire::SessionRow};
 
-use super::hub::{Hub, Plane};
 use crate::{
     access::Identity,
     access_control::AccessControl,
@@ -23,7 +16,6 @@ use crate::{
     limits::{QUEUED_OVERHEAD_BYTES, WAITING_WILLS_BYTES_MAX},
     publication::{Provenance, Publication, expires_at_ms, targets},
     schema::{self, CorruptIdentity, WillRecord},
-    stats::Stats,
 };
 
 /// What to remove from the store when the will is published.
@@ -97,8 +89,8 @@ fn cost(due: &DueWill) -> usize {
 pub(crate) struct Will {
     message: Message,
     expiry_s: Option<u32>,
-    qos: QoS,
-    retain: bool,
+    pub(super) qos: QoS,
+    pub(super) retain: bool,
     /// The client's username. `None` for a will handed over by another node.
     user: Option<Arc<str>>,
     /// Seconds between the end of the connection and the publication.
@@ -171,41 +163,6 @@ impl Will {
 
     pub(crate) fn topic(&self) -> &str {
         self.message.topic()
-    }
-
-    /// Checks a connecting client's will. Returns false if the client must be rejected. If denied publishes are
-    /// dropped, only the will is dropped and the client is accepted.
-    pub(crate) fn admit(hub: &Hub, identity: &Identity, will: &mut Option<Box<Self>>) -> bool {
-        will.iter_mut().for_each(|will| will.set_user(identity));
-        let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
-        let topic = denied.message.topic();
-        let is_dropped = targets::is_plain(topic) && hub.settings.drops_denied(topic);
-        hub.stats.denials.log(hub.plane.clock.now_ms(), || {
-            let (qos, retain) = (denied.qos as u8, denied.retain);
-            if is_dropped {
-                tracing::info!(topic, qos, retain, "not authorized to publish to will topic; ignoring will message");
-            } else {
-                tracing::info!(topic, qos, retain, "not authorized to publish to will topic; rejecting connection");
-            }
-        });
-        if is_dropped {
-            *will = None;
-        }
-        is_dropped
-    }
-
-    /// Counts the will as dropped, because its client may no longer publish to the topic and is not connected to be
-    /// notified.
-    pub(crate) fn give_up(&self, plane: &Plane, stats: &Stats, client_id: &str) {
-        stats.denials.log(plane.clock.now_ms(), || {
-            tracing::info!(
-                parent: None,
-                client = client_id,
-                topic = self.message.topic(),
-                "client is no longer authorized to publish; dropping will message"
-            );
-        });
-        plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
 
     /// Returns true for QoS 1 and 2.

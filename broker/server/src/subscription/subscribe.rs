@@ -382,7 +382,7 @@ pub(crate) fn unroute(plane: &Plane, session: &SharedSession, filters: &[impl As
 
 /// Removes a subscription from its session. Returns true if it was a queue subscription.
 pub(crate) fn remove(plane: &Plane, state: &mut SessionState, whole: &str) -> bool {
-    state.subscriptions.remove(plane, state.memory.account(), whole);
+    state.subscriptions.remove(&plane.node, state.memory.account(), whole);
     state.active.replays.cancel(whole); // [MQTT-3.10.4-2]
     state.consuming.as_mut().is_some_and(|consuming| consuming.remove(whole))
 }
@@ -476,7 +476,7 @@ fn check_memory(hub: &Hub, session: &SharedSession, identity: &Identity, wanted:
         let fits_reserve = || {
             SUBSCRIPTIONS_MAX - left < reserve::SUBSCRIPTIONS_MAX
                 && bytes <= reserve::SUBSCRIPTION_BYTES_MAX
-                && hub.reserve.admit_subscription(hub, identity, one.whole, one.is_existing_queue(&hub.plane))
+                && reserve::admit_subscription(hub, identity, one.whole, one.is_existing_queue(&hub.plane))
         };
         if left == 0 || bytes > bytes_left && !fits_reserve() {
             one.refused = Some(ReasonCode::QUOTA_EXCEEDED);

@@ -25,7 +25,7 @@ use crate::{
     diagnostics::{expiry::CertificateExpiry, model::ListenerRow},
     lifecycle::arrival_order::{Arrival, ArrivalCounter},
     options::{Bind, CertificateName, ListenerOptions},
-    session::{hub::Hub, reserve::OPERATOR_CONNECTIONS},
+    session::{hub::Hub, reserve_state::OPERATOR_CONNECTIONS},
 };
 
 /// The peer address reported for Unix socket clients, which is localhost.

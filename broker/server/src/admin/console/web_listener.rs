@@ -18,7 +18,7 @@ use crate::{
     lifecycle::events,
     listener::{Acceptor, accept},
     options::{Bind, ListenerOptions, TlsOptions, WebSocketOptions},
-    session::reserve::OPERATOR_FILES,
+    session::reserve_state::OPERATOR_FILES,
     transport::{
         Tls, TlsError, WebSocket,
         origin::{Listener, Origin},

@@ -232,7 +232,7 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     let store = hub.plane.storage().unwrap().store();
     let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
     let queue = store.new_queue();
-    let mut durable = DurableSession::new(queue, &session);
+    let mut durable = DurableSession::new(queue, Arc::downgrade(&session));
     durable.change(Change::Define { queue, name: schema::session_name(client_id) });
     durable.put(schema::EXPIRY.into(), u32::MAX.to_le_bytes().into());
     assert!(store.ended(durable.submit(hub.plane.storage().unwrap())).await);

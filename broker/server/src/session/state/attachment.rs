@@ -2,13 +2,12 @@
 
 use std::{sync::Arc, task::Waker};
 
-use primer::internal::cluster::Confirmation;
+use primer::internal::{cluster::Confirmation, frontend::Clock};
 use primer_mqtt::ReasonCode;
 
 use crate::{
     access::Identity,
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
-    session::hub::Plane,
     stats::traffic::AckTimer,
     timers::{Timer, Timers},
 };
@@ -96,9 +95,8 @@ impl Attachment {
 
     /// Disconnects a client whose grant has expired, or arms the expiry timer. The expiry is a wall-clock time, so the
     /// housekeeper calls this again on every sweep.
-    pub(crate) fn watch_grant(&mut self, plane: &Plane, timers: &Timers, client_id: &Arc<str>) {
+    pub(crate) fn watch_grant(&mut self, clock: &Clock, timers: &Timers, client_id: &Arc<str>) {
         let Some(end_s) = self.grant_end_s().filter(|_| self.close_reason().is_none()) else { return };
-        let clock = &plane.clock;
         let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
         if left_ms == 0 {
             self.force_close(ReasonCode::NOT_AUTHORIZED);

@@ -4,7 +4,10 @@
 
 use std::{sync::Arc, task::Context};
 
-use primer::{Start, internal::cluster::Confirmation};
+use primer::{
+    Node, Start,
+    internal::{cluster::Confirmation, frontend::Clock},
+};
 use primer_core::{
     address::DeliveryForm,
     backlog::{Backlog, MatchedMessages},
@@ -24,11 +27,9 @@ use crate::{
             lease::{DisconnectCause, OpenLeases},
         },
         delivery::Queued,
-        hub::{Hub, Plane},
         subscription_rights,
     },
     settings::Settings,
-    stats::Stats,
     timers::{Timer, Timers},
 };
 
@@ -134,13 +135,19 @@ impl ConsumerSet {
     }
 
     /// Starts consuming from all subscribed queues and logs that have no consumer yet.
-    pub(crate) fn join(&mut self, hub: &Hub, client_id: &str, worker: WorkerContext<'_>) {
+    pub(crate) fn join(
+        &mut self,
+        settings: &Settings,
+        access: &AccessControl,
+        client_id: &str,
+        worker: WorkerContext<'_>,
+    ) {
         for feed in &mut self.subscriptions {
             if !feed.is_open()
-                && may_consume(&hub.settings, &hub.access, worker.restricted, &feed.whole)
+                && may_consume(settings, access, worker.restricted, &feed.whole)
                 && let Err(unserved) = feed.open(worker, None)
             {
-                log_unserved_subscription(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
+                log_unserved_subscription(worker, client_id, &feed.whole, &unserved);
             }
         }
     }
@@ -159,7 +166,7 @@ impl ConsumerSet {
     /// Takes a message from the next subscription in the rotation.
     pub(crate) fn take_turn(
         &mut self,
-        hub: &Hub,
+        timers: &Timers,
         client_id: &Arc<str>,
         worker: WorkerContext<'_>,
         cx: &Context<'_>,
@@ -177,13 +184,13 @@ impl ConsumerSet {
             Ok(FeedPoll::Withheld) => return ConsumeOutcome::Withheld,
             Ok(FeedPoll::Nothing) => return ConsumeOutcome::Idle,
             Err(unserved) => {
-                log_unserved_subscription(&hub.plane, &hub.stats, client_id, &feed.whole, &unserved);
+                log_unserved_subscription(worker, client_id, &feed.whole, &unserved);
                 return ConsumeOutcome::Idle;
             }
         };
         let has_others = self.subscriptions.len() > 1;
         if let Some(end_ms) = self.leases.pause_after(now_ms, &lease, feed.qos == QoS::AtMostOnce, has_others) {
-            hub.timers.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
+            timers.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
         }
         let mut item = Queued::new(message, feed.qos, false, SubscriptionIds::from_slice(feed.id.as_slice()), None);
         item.lease = Some(Box::new(lease));
@@ -193,7 +200,8 @@ impl ConsumerSet {
     /// Stores the log positions that acknowledgements have advanced. Other nodes are notified a second later.
     pub(super) fn store_positions(
         &mut self,
-        plane: &Plane,
+        node: &Node,
+        clock: &Clock,
         timers: &Timers,
         client_id: &Arc<str>,
         mut durable: Option<&mut DurableSession>,
@@ -203,12 +211,12 @@ impl ConsumerSet {
             if !feed.log.as_mut().is_some_and(|log| log.advance()) {
                 continue;
             }
-            if let (Some(durable), Some(storage)) = (&mut durable, plane.storage()) {
+            if let (Some(durable), Some(storage)) = (&mut durable, node.backend().storage()) {
                 durable.put(schema::filter_key(&feed.whole), feed.to_stored());
                 durable.note(storage);
             }
             if is_replicated && !std::mem::replace(&mut self.has_moved, true) {
-                timers.arm(plane.clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
+                timers.arm(clock.now_ms() + POSITIONS_MS, Timer::Positions(Arc::clone(client_id)));
             }
         }
     }
@@ -262,14 +270,8 @@ fn may_consume(settings: &Settings, access: &AccessControl, reader: Option<&Iden
 }
 
 /// Logs why a subscription is not receiving messages.
-fn log_unserved_subscription(
-    plane: &Plane,
-    stats: &Stats,
-    client_id: &str,
-    whole: &str,
-    FeedError(_, why): &FeedError,
-) {
-    stats.denials.log(plane.clock.now_ms(), || {
+fn log_unserved_subscription(worker: WorkerContext<'_>, client_id: &str, whole: &str, FeedError(_, why): &FeedError) {
+    worker.denials.log(worker.clock.now_ms(), || {
         tracing::info!(
             parent: None,
             client = client_id,

@@ -1,7 +1,7 @@
 //! The stored part of a session: its queue in the store, unsubmitted changes, packets held until their commit, and
 //! messages being loaded.
 
-use std::sync::{Arc, Weak};
+use std::sync::Weak;
 
 use primer::internal::{
     frontend::NodeStorage,
@@ -16,7 +16,7 @@ use primer_sessions::admission::DiskHealth;
 
 use crate::{
     schema,
-    session::{SharedSession, delivery::Queued, hub::Plane},
+    session::{WeakSession, delivery::Queued},
 };
 
 /// The stored part of a session.
@@ -24,7 +24,7 @@ use crate::{
 pub(crate) struct DurableSession {
     pub(crate) queue: QueueId,
     /// Session that receives loaded messages.
-    session: Weak<SharedSession>,
+    session: WeakSession,
     changes: Vec<Change>,
     /// True if the next draft should request a sync right after the write.
     syncs_soon: bool,
@@ -50,10 +50,10 @@ pub(crate) struct DurableSession {
 }
 
 impl DurableSession {
-    pub(crate) fn new(queue: QueueId, session: &Arc<SharedSession>) -> Self {
+    pub(crate) fn new(queue: QueueId, session: WeakSession) -> Self {
         Self {
             queue,
-            session: Arc::downgrade(session),
+            session,
             changes: Vec::new(),
             syncs_soon: false,
             held: Pending::default(),
@@ -70,10 +70,10 @@ impl DurableSession {
     }
 
     /// Creates the stored part of a new session.
-    pub(crate) fn define(storage: &NodeStorage, session: &Arc<SharedSession>) -> Self {
+    pub(crate) fn define(storage: &NodeStorage, client_id: &str, session: WeakSession) -> Self {
         let queue = storage.store().new_queue();
         let mut durable = Self::new(queue, session);
-        durable.change(Change::Define { queue, name: schema::session_name(&session.client_id) });
+        durable.change(Change::Define { queue, name: schema::session_name(client_id) });
         durable
     }
 
@@ -224,7 +224,7 @@ impl DurableSession {
     }
 
     /// Records that a load has started. Returns the session that will receive the messages.
-    pub(super) fn begin_load(&mut self) -> Weak<SharedSession> {
+    pub(super) fn begin_load(&mut self) -> WeakSession {
         self.is_loading = true;
         Weak::clone(&self.session)
     }
@@ -282,8 +282,8 @@ pub(crate) fn location(left: Left<Queued>) -> Location {
 }
 
 /// Returns the disk's health as it affects a session with this stored part.
-pub(crate) fn disk_health(plane: &Plane, durable: Option<&DurableSession>) -> DiskHealth {
-    let Some(storage) = plane.storage().filter(|_| durable.is_some()) else { return DiskHealth::Sound };
+pub(crate) fn disk_health(storage: Option<&NodeStorage>, durable: Option<&DurableSession>) -> DiskHealth {
+    let Some(storage) = storage.filter(|_| durable.is_some()) else { return DiskHealth::Sound };
     match storage.check_writable() {
         Err(why) => DiskHealth::Refusing(why),
         Ok(()) if storage.is_hung() => DiskHealth::Hung,

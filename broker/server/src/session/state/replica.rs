@@ -11,6 +11,7 @@ use std::{mem::take, sync::Arc};
 
 use primer::internal::{
     cluster::{MessageId, MessageIdSet, NodeId, Runs},
+    frontend::NodeStorage,
     storage::Change,
 };
 use primer_core::{
@@ -29,7 +30,7 @@ use super::durable::DurableSession;
 use crate::{
     limits::{REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
-    session::{delivery::Queued, hub::Plane, replication_state::Replication},
+    session::{delivery::Queued, replication_state::Replication},
     settings::Settings,
 };
 
@@ -226,8 +227,8 @@ impl ReplicaState {
     }
 
     /// Records in the next commit which messages are spare copies. Otherwise they would be sent first after a restart.
-    pub(crate) fn store_spares(&mut self, plane: &Plane, durable: Option<&mut DurableSession>) {
-        let (Some(durable), Some(storage)) = (durable, plane.storage()) else { return };
+    pub(crate) fn store_spares(&mut self, storage: Option<&NodeStorage>, durable: Option<&mut DurableSession>) {
+        let (Some(durable), Some(storage)) = (durable, storage) else { return };
         let Some(spares) = self.messages.storage().take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
         durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use primer::Node;
 use primer_core::address::{Dialect, FilterAddress, SHARE};
 
 use super::{
@@ -14,7 +15,6 @@ use crate::{
     access_control::AccessControl,
     limits::{LEVEL_BYTES, LOG_SUBSCRIPTION_BYTES, SUBSCRIPTION_BYTES},
     session::{
-        hub::{Hub, Plane},
         subscription_rights::{is_routed, split},
         user_budget::TenantAccount,
     },
@@ -48,8 +48,8 @@ impl Subscriptions {
     }
 
     /// Removes a filter and its routes.
-    pub(crate) fn remove(&mut self, plane: &Plane, account: &TenantAccount, whole: &str) {
-        self.replace_announcement(plane, whole, &Announcement::default());
+    pub(crate) fn remove(&mut self, node: &Node, account: &TenantAccount, whole: &str) {
+        self.replace_announcement(node, whole, &Announcement::default());
         if self.filters.remove(whole) {
             self.bytes -= cost(whole);
             account.remove_filter(whole);
@@ -62,11 +62,18 @@ impl Subscriptions {
     }
 
     /// Updates the routes for one filter.
-    pub(super) fn announce(&mut self, hub: &Hub, whole: &str, subscriber: SubscriberStatus<'_>) {
-        let need = self.need(&hub.settings, &hub.plane, whole, subscriber);
+    pub(super) fn announce(
+        &mut self,
+        node: &Node,
+        settings: &Settings,
+        access: &AccessControl,
+        whole: &str,
+        subscriber: SubscriberStatus<'_>,
+    ) {
+        let need = self.need(settings, node, whole, subscriber);
         let restricted = subscriber.restricted.filter(|_| need != RouteDemand::Nothing);
-        let scope = restricted.and_then(|reader| scope(&hub.access, reader, split(whole).0));
-        self.replace_announcement(&hub.plane, whole, &Announcement { need, scope });
+        let scope = restricted.and_then(|reader| scope(access, reader, split(whole).0));
+        self.replace_announcement(node, whole, &Announcement { need, scope });
     }
 
     pub(crate) const fn filters(&self) -> &FilterSet {
@@ -77,16 +84,10 @@ impl Subscriptions {
         self.bytes
     }
 
-    fn need(
-        &mut self,
-        settings: &Settings,
-        plane: &Plane,
-        whole: &str,
-        subscriber: SubscriberStatus<'_>,
-    ) -> RouteDemand {
+    fn need(&mut self, settings: &Settings, node: &Node, whole: &str, subscriber: SubscriberStatus<'_>) -> RouteDemand {
         // A filter stays in the routing table even if a queue with its name is created later.
         let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != RouteDemand::Nothing);
-        if subscriber.has_ended || !(was_routed || is_routed(&plane.node, settings.address_of(whole))) {
+        if subscriber.has_ended || !(was_routed || is_routed(node, settings.address_of(whole))) {
             return RouteDemand::Nothing;
         }
         let is_member = split(whole).1.is_some();
@@ -99,9 +100,9 @@ impl Subscriptions {
         }
     }
 
-    fn replace_announcement(&mut self, plane: &Plane, whole: &str, new: &Announcement) {
+    fn replace_announcement(&mut self, node: &Node, whole: &str, new: &Announcement) {
         let known = self.filters.announcement_mut(whole).filter(|known| *known != new);
-        let Some((cluster, known)) = plane.node.cluster().zip(known) else { return };
+        let Some((cluster, known)) = node.cluster().zip(known) else { return };
         let old = std::mem::replace(known, new.clone());
         self.bytes = self.bytes + new.bytes(whole) - old.bytes(whole);
         let route = match split(whole) {
