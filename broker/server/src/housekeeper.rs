@@ -18,8 +18,9 @@ use crate::{
     session::{
         eviction,
         hub::{Hub, Plane},
+        loading,
         replication_state::Replication,
-        state::{attachment::Connected, loading},
+        state::attachment::Connected,
     },
     sys::{self, dropped::Dropped, tree::SysPublisher},
     timers::{Timer, Timers, keep_alive},

@@ -18,8 +18,8 @@ use crate::{
     schema,
     session::{
         SharedSession,
-        consume::lease::DisconnectCause,
         disconnect_reason::WillAction,
+        feed::lease::DisconnectCause,
         hub::Hub,
         state::attachment::Attachment,
         will::{DueWill, StoredWill},

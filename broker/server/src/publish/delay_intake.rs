@@ -12,7 +12,7 @@ use crate::{
     schema,
     session::{
         hub::Hub,
-        user_budget::kept_messages::{KeptAccount, KeptPool},
+        kept_messages::{KeptAccount, KeptPool},
     },
 };
 

@@ -63,7 +63,7 @@ pub(super) fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, col
     }
 }
 
-/// Passes a burst to the device service and then to its topic's destinations, unless the service consumes or rejects it.
+/// Passes a burst to the device service and then to its destinations, unless the service consumes or rejects it.
 #[cold]
 pub(super) fn deliver_via_device_service(
     hub: &Hub,

@@ -39,7 +39,8 @@ use crate::{
         SessionState,
         delivery::{self, DeliveryOptions, DeliveryResult, Queued, Source},
         hub::{Hub, Plane},
-        state::{durable::disk_health, loading::ids_of},
+        loading::ids_of,
+        state::durable::disk_health,
     },
     stats::Stats,
 };

@@ -17,8 +17,8 @@ use crate::{
     session::{
         delivery::DeliveryResult,
         hub::{Hub, Plane},
+        kept_messages::{KeptAccount, KeptPool},
         uncommitted::{Moved, RetainedReplacement},
-        user_budget::kept_messages::{KeptAccount, KeptPool},
     },
 };
 

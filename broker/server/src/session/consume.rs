@@ -1,28 +1,23 @@
 //! Lets a connected client consume from queues and logs, by joining them and moving their messages into the session
 //! while the client has capacity. [`ConsumerSet`] holds the subscriptions.
 
-pub(crate) mod feed;
-pub(crate) mod lease;
-pub(crate) mod log_feed;
-mod presentation;
-
 use std::{sync::Arc, task::Context};
 
 use primer::ConsumeOptions;
 use primer_core::commit::Refused;
 use primer_mqtt::Version;
 
-use self::{
-    feed::{FeedError, WorkerContext},
-    lease::DisconnectCause,
+use super::{
+    feed::{FeedError, WorkerContext, lease::DisconnectCause},
+    hub::{Hub, Plane},
+    state::{
+        SessionState,
+        consuming::{ConsumeOutcome, ConsumerSet, NewFeed},
+    },
 };
-use super::hub::Hub;
 use crate::{
     limits::{PASSED_OVER_MAX, PREFETCH_MAX, PUMP_BYTES_MAX},
-    session::{
-        SessionState,
-        state::consuming::{ConsumeOutcome, ConsumerSet, NewFeed},
-    },
+    timers::Timers,
 };
 
 /// Sets the prefetch requested by a new connection, and starts consuming from the subscribed queues and logs.
@@ -62,7 +57,7 @@ pub(crate) fn subscribe(hub: &Hub, state: &mut SessionState, new: NewFeed<'_>) -
 /// Handles a worker's publish to `$ack/TOKEN`.
 ///
 /// # Errors
-/// See [`OpenLeases::answer`](lease::OpenLeases::answer).
+/// See [`OpenLeases::answer`](super::feed::lease::OpenLeases::answer).
 pub(crate) fn answer(state: &mut SessionState, token: &str, payload: &[u8]) -> Result<(), Refused> {
     state.consuming.as_mut().ok_or(Refused::NoLease)?.leases.answer(token, payload)
 }
@@ -113,6 +108,30 @@ pub(crate) fn has_room(state: &SessionState) -> bool {
         && state.active.machine.credit() > 0
         && state.backlog() < PUMP_BYTES_MAX
         && !state.active.queue.is_full() // a refused message would come again at once, over and over
+}
+
+impl SessionState {
+    /// Leaves all queues and logs, and releases their messages to other consumers.
+    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &Timers, leaving: DisconnectCause) {
+        self.store_positions(plane, timers);
+        if let Some(consuming) = &mut self.consuming {
+            consuming.leave(&mut self.active.queue, leaving);
+        }
+    }
+
+    /// Stores the log positions that acknowledgements have advanced.
+    fn store_positions(&mut self, plane: &Plane, timers: &Timers) {
+        if let Some(consuming) = &mut self.consuming {
+            consuming.store_positions(
+                &plane.node,
+                &plane.clock,
+                timers,
+                &self.client_id,
+                self.durable.as_deref_mut(),
+                self.replica.is_some(),
+            );
+        }
+    }
 }
 
 /// A session's queue and log subscriptions, along with their view of the client.

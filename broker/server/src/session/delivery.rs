@@ -16,7 +16,7 @@ use primer_mqtt::{codec::packet::QoS, session::Delivery};
 use crate::{
     limits::QUEUED_OVERHEAD_BYTES,
     schema::{Note, Share, SubscriptionIds},
-    session::consume::lease::Lease,
+    session::feed::lease::Lease,
 };
 
 /// Options for delivering a message to a subscription.

@@ -6,8 +6,8 @@ use primer::internal::storage::{EvictionRequest, Holder, queue_positions};
 use tokio::time::Instant;
 
 use super::{
-    SharedSession,
     hub::{Hub, Plane},
+    shared::SharedSession,
 };
 use crate::limits::{PUMP_BYTES_MAX, RELIEF_INTERVAL, SWEEP_SLICE, URGENT_PART};
 

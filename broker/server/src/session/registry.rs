@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 use primer::internal::frontend::SubscriberKey;
 use primer_core::backlog::{Backlog, BacklogBounds};
 
-use crate::{limits::REGISTRY_SHARDS, session::SharedSession, timers::keep_alive::SessionLocator};
+use super::shared::SharedSession;
+use crate::{limits::REGISTRY_SHARDS, timers::keep_alive::SessionLocator};
 
 type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 

@@ -22,7 +22,7 @@ use primer_core::backlog::Backlog;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 use tokio::sync::Notify;
 
-use super::{SessionState, delivery::Queued};
+use super::{delivery::Queued, state::SessionState};
 use crate::{limits::PUMP_BYTES_MAX, schema::Share};
 
 /// A session, shared by its own connection and every connection that delivers to it.

@@ -4,7 +4,6 @@
 //! No tenant is limited while there is enough memory. [`Budget::excess`] defines a tenant's share.
 
 pub(crate) mod filter_quota;
-pub(crate) mod kept_messages;
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, sync::Arc};
 
@@ -68,8 +67,8 @@ pub(crate) struct Tenant {
     queues: Arc<Budget>,
     /// The size in bytes of the tenant's retained and delayed messages, and the number of delayed ones. Each message
     /// holds a clone.
-    kept: Arc<Budget>,
-    delayed: Arc<Budget>,
+    pub(super) kept: Arc<Budget>,
+    pub(super) delayed: Arc<Budget>,
     link_share: Arc<LinkShare>,
     browse_turn: BrowseTurn,
 }
@@ -125,7 +124,7 @@ fn is_used(tenant: &Arc<Tenant>) -> bool {
 
 /// Deposits for the size and number of delayed messages, keyed by due time.
 #[derive(Debug, Default)]
-pub(crate) struct DelayedDeposits(Mutex<BTreeMap<u64, Vec<BudgetGuard>>>);
+pub(crate) struct DelayedDeposits(pub(super) Mutex<BTreeMap<u64, Vec<BudgetGuard>>>);
 
 impl DelayedDeposits {
     /// Releases the deposits for messages that are due.
@@ -142,8 +141,8 @@ impl DelayedDeposits {
 pub(crate) struct Tenants {
     by_name: Mutex<HashMap<TenantName, Arc<Tenant>>>,
     pub(crate) delayed: DelayedDeposits,
-    /// Bytes that all tenants keep in the [reserve](kept_messages::Pool::Reserve).
-    reserve: Arc<Budget>,
+    /// Bytes that all tenants keep in the [reserve](super::kept_messages::KeptPool::Reserve).
+    pub(super) reserve: Arc<Budget>,
 }
 
 impl Default for Tenants {
@@ -155,7 +154,7 @@ impl Default for Tenants {
 
 impl Tenants {
     /// Returns a client's tenant.
-    fn of(&self, identity: &Identity) -> Arc<Tenant> {
+    pub(super) fn of(&self, identity: &Identity) -> Arc<Tenant> {
         self.named(TenantName::of(identity))
     }
 

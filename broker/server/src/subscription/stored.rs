@@ -10,7 +10,7 @@ use crate::{
     schema::{self, Share, SubscriptionRecord},
     session::{
         SharedSession, Subscription,
-        consume::log_feed::{LogFeed, Selection},
+        feed::log_feed::{LogFeed, Selection},
         hub::{Hub, Plane},
         subscription_rights::{self, split},
     },

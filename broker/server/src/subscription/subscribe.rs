@@ -30,8 +30,8 @@ use crate::{
     replication::rows::SessionRows,
     schema::{self, Share, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, Subscription, authorization,
-        consume::{self, feed::FeedError},
+        SessionState, SharedSession, Subscription, authorization, consume,
+        feed::FeedError,
         hub::{Hub, Plane},
         replication_state::Replication,
         reserve,

@@ -74,11 +74,8 @@ use crate::{
     replication::rows::SessionRows,
     schema::{self, SubscriptionRecord},
     session::{
-        SessionState, SharedSession,
-        consume::{
-            self,
-            log_feed::{self, LogFeed},
-        },
+        SessionState, SharedSession, consume,
+        feed::log_feed::{self, LogFeed},
         hub::Hub,
         state::retained_lookups::RetainedLookup,
         subscription_rights,

@@ -79,7 +79,7 @@ impl ActiveSession {
     }
 
     /// Releases the reservations for bridged messages whose publishes will never get an outcome.
-    pub(super) fn forget_marks(&mut self) {
+    pub(crate) fn forget_marks(&mut self) {
         self.marks = None;
     }
 
@@ -117,7 +117,7 @@ impl ActiveSession {
 
     /// Returns the bytes charged for the queue and the output.
     #[inline]
-    pub(super) fn memory(&self) -> usize {
+    pub(crate) fn memory(&self) -> usize {
         // Normal-sized buffers are pooled between connections, so only their content is charged here.
         let outbox = if self.outbox.capacity() > KEPT_BYTES_MAX { self.outbox.capacity() } else { self.outbox.len() };
         self.queue.inspect().memory() + outbox

@@ -22,11 +22,11 @@ use crate::{
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, SubscriptionIds},
     session::{
-        consume::{
-            feed::{FeedError, FeedPoll, SubscriptionFeed, WorkerContext},
+        delivery::Queued,
+        feed::{
+            FeedError, FeedPoll, SubscriptionFeed, WorkerContext,
             lease::{DisconnectCause, OpenLeases},
         },
-        delivery::Queued,
         subscription_rights,
     },
     settings::Settings,
@@ -153,7 +153,7 @@ impl ConsumerSet {
     }
 
     /// Leaves all queues, and releases their messages in the session's `queue` to other consumers.
-    pub(super) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: DisconnectCause) {
+    pub(crate) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: DisconnectCause) {
         self.subscriptions.iter_mut().for_each(SubscriptionFeed::close);
         let MatchedMessages { leased: sent, ready: unsent } = queue.remove_matching(|item| item.lease.is_some());
         // The sent messages are older, and must be redelivered first.
@@ -198,7 +198,7 @@ impl ConsumerSet {
     }
 
     /// Stores the log positions that acknowledgements have advanced. Other nodes are notified a second later.
-    pub(super) fn store_positions(
+    pub(crate) fn store_positions(
         &mut self,
         node: &Node,
         clock: &Clock,

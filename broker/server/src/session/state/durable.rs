@@ -186,7 +186,7 @@ impl DurableSession {
     }
 
     /// Records the commit that the next queued message is waiting for.
-    pub(super) const fn wait_for(&mut self, commit: CommitId) {
+    pub(crate) const fn wait_for(&mut self, commit: CommitId) {
         self.waiting_for = Some(commit);
     }
 
@@ -219,23 +219,23 @@ impl DurableSession {
         Ok(())
     }
 
-    pub(super) const fn is_loading(&self) -> bool {
+    pub(crate) const fn is_loading(&self) -> bool {
         self.is_loading
     }
 
     /// Records that a load has started. Returns the session that will receive the messages.
-    pub(super) fn begin_load(&mut self) -> WeakSession {
+    pub(crate) fn begin_load(&mut self) -> WeakSession {
         self.is_loading = true;
         Weak::clone(&self.session)
     }
 
-    pub(super) const fn end_load(&mut self) {
+    pub(crate) const fn end_load(&mut self) {
         self.is_loading = false;
         self.has_loaded = true;
     }
 
     /// Counts a message whose record is corrupt.
-    pub(super) const fn add_damaged(&mut self) {
+    pub(crate) const fn add_damaged(&mut self) {
         self.damaged += 1;
     }
 

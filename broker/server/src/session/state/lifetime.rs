@@ -27,7 +27,7 @@ impl SessionLifetime {
         self.stage = SessionStage::Established;
     }
 
-    pub(super) const fn end(&mut self) {
+    pub(crate) const fn end(&mut self) {
         self.stage = SessionStage::Ended;
     }
 
@@ -36,7 +36,7 @@ impl SessionLifetime {
     }
 
     /// Starts the expiry interval when a connection closes.
-    pub(super) fn start_expiry_interval(&mut self, now_ms: u64) {
+    pub(crate) fn start_expiry_interval(&mut self, now_ms: u64) {
         self.ends_at_ms = match self.expiry_s {
             SESSION_NEVER_EXPIRES => u64::MAX,
             seconds => now_ms + u64::from(seconds) * 1000,

@@ -22,7 +22,7 @@ impl MemoryAccount {
     }
 
     /// Sets the number of bytes that the session uses.
-    pub(super) fn set(&mut self, node: &Budget, bytes: usize) {
+    pub(crate) fn set(&mut self, node: &Budget, bytes: usize) {
         self.charge.set(node, bytes);
         self.account.set(bytes);
     }

@@ -85,7 +85,7 @@ impl ReadPermissions {
 
     /// Returns true if a queued message may be sent. Messages that are only in the store are checked after loading.
     #[inline]
-    pub(super) fn may_send(&self, access: &AccessControl, item: &Queued) -> bool {
+    pub(crate) fn may_send(&self, access: &AccessControl, item: &Queued) -> bool {
         match (self.restricted_reader(), &item.message) {
             (Some(reader), Some(message)) if item.lease.is_none() => access.decider.may_read(reader, message.topic()),
             _ => true,

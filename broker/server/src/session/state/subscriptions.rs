@@ -31,12 +31,12 @@ pub(crate) struct Subscriptions {
 
 /// The session properties that determine its routes on other nodes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct SubscriberStatus<'s> {
-    pub(super) has_ended: bool,
-    pub(super) is_replicated: bool,
-    pub(super) is_connected: bool,
+pub(crate) struct SubscriberStatus<'s> {
+    pub(crate) has_ended: bool,
+    pub(crate) is_replicated: bool,
+    pub(crate) is_connected: bool,
     /// The client, if it may not read everything it subscribes to.
-    pub(super) restricted: Option<&'s Arc<Identity>>,
+    pub(crate) restricted: Option<&'s Arc<Identity>>,
 }
 
 impl Subscriptions {
@@ -62,7 +62,7 @@ impl Subscriptions {
     }
 
     /// Updates the routes for one filter.
-    pub(super) fn announce(
+    pub(crate) fn announce(
         &mut self,
         node: &Node,
         settings: &Settings,
@@ -80,7 +80,7 @@ impl Subscriptions {
         &self.filters
     }
 
-    pub(super) const fn bytes(&self) -> usize {
+    pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 

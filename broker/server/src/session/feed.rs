@@ -1,5 +1,9 @@
 //! A queue or log subscription that feeds messages into a session. The session decides when to take one.
 
+pub(crate) mod lease;
+pub(crate) mod log_feed;
+mod presentation;
+
 use std::{
     sync::Arc,
     task::{Context, Poll},
@@ -20,8 +24,8 @@ use primer_mqtt::{
     codec::packet::{QoS, RetainHandling, SubscribeOptions},
 };
 
-use super::{
-    lease::{self, Lease, LeaseKind},
+use self::{
+    lease::{Lease, LeaseKind},
     log_feed::{LogFeed, NextRecord, Selection},
     presentation::{DeliveryTarget, Origin, OutgoingDelivery},
 };

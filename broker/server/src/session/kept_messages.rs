@@ -9,12 +9,11 @@ use std::sync::Arc;
 use primer::internal::frontend::{Budget, BudgetGuard};
 use primer_core::commit::Refused;
 
-use super::{Tenant, Tenants};
-use crate::{
-    access::Identity,
-    limits::RESERVE_PART,
-    session::hub::{Hub, Plane},
+use super::{
+    hub::{Hub, Plane},
+    user_budget::{Tenant, Tenants},
 };
+use crate::{access::Identity, limits::RESERVE_PART};
 
 /// Per-message overhead charged for a delayed message, in bytes.
 const DELAYED_BYTES: usize = 256;

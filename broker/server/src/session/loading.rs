@@ -6,14 +6,15 @@ use primer_core::{
     message::NEVER_MS,
 };
 
+use super::{
+    delivery::{self, Queued},
+    hub::{Hub, Plane},
+    shared::SharedSession,
+    state::SessionState,
+};
 use crate::{
     limits::{LOAD_BYTES_MAX, LOAD_MESSAGES_MAX},
     schema::{self, SubscriptionIds},
-    session::{
-        SessionState, SharedSession,
-        delivery::Queued,
-        hub::{Hub, Plane},
-    },
 };
 
 /// A message to load from the store.
@@ -154,7 +155,7 @@ fn read(hub: &Hub, session: &SharedSession, stub: &Stub, loaded: &LoadedMessage)
     if schema::has_many_ids(note) {
         item.ids = SubscriptionIds::from_slice(&ids_of(&hub.plane, session, message.topic()));
     }
-    item.cost = crate::session::delivery::cost(message.len(), &item.ids);
+    item.cost = delivery::cost(message.len(), &item.ids);
     item.was_retained = schema::was_retained(note);
     item.expires_at_ms = message.expires_at_ms();
     item.message = Some(message);
