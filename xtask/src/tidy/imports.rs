@@ -5,6 +5,10 @@
 //! before it. In other crates, an import cycle may contain at most four modules. A module is a file or a whole
 //! directory directly under `src`. Its imports are the `use` trees and paths that begin with `crate`, `self` or
 //! `super`. Tests are excluded.
+//!
+//! Any module can order its own submodules with the same heading, in its `mod.rs` or equivalent. These may not use the
+//! parent's types or re-exports, which would hide a dependency. To allow a reference to a later layer, define a type
+//! alias in the parent and document the reason there.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +29,8 @@ type Files = BTreeMap<Path, String>;
 #[derive(Debug, Default)]
 pub(super) struct Imports {
     crates: BTreeMap<String, Files>,
-    layers: BTreeMap<String, Vec<String>>,
+    /// The layers of each module that lists some. The crate root has the empty path.
+    layers: BTreeMap<String, BTreeMap<Path, Vec<String>>>,
 }
 
 impl Imports {
@@ -37,7 +42,12 @@ impl Imports {
             path.pop();
         }
         if path == ["lib"] || path == ["main"] {
-            self.layers.extend(layers_in(text).map(|layers| (name.to_owned(), layers)));
+            path.clear();
+        }
+        if let Some(layers) = layers_in(text) {
+            self.layers.entry(name.to_owned()).or_default().insert(path.clone(), layers);
+        }
+        if path.is_empty() {
             return;
         }
         let shipped = source.lines().filter(|(_, line)| !line.is_test);
@@ -48,10 +58,15 @@ impl Imports {
     pub(super) fn check(&self) -> Vec<Finding> {
         let mut findings = Vec::new();
         for (name, files) in &self.crates {
-            let faults = match self.layers.get(name) {
-                Some(layers) => layer_violations(files, layers),
-                None => cycle_violation(files).into_iter().collect(),
-            };
+            let lists = self.layers.get(name);
+            let mut faults: BTreeSet<String> = lists
+                .into_iter()
+                .flatten()
+                .flat_map(|(parent, layers)| layer_violations(files, parent, layers))
+                .collect();
+            if !lists.is_some_and(|lists| lists.contains_key(&Path::new())) {
+                faults.extend(cycle_violation(files));
+            }
             findings.extend(faults.into_iter().map(|says| Finding::new(&format!("{name}/src"), 0, says)));
         }
         findings
@@ -68,29 +83,38 @@ fn layers_in(text: &str) -> Option<Vec<String>> {
     Some(quoted.map(str::to_owned).collect())
 }
 
-fn layer_violations(files: &Files, layers: &[String]) -> BTreeSet<String> {
+/// Checks the imports between the submodules of `parent` against its `layers`.
+fn layer_violations(files: &Files, parent: &Path, layers: &[String]) -> BTreeSet<String> {
+    let list = if parent.is_empty() { "lib.rs".to_owned() } else { parent.join("/") };
     let level = |module: &str| layers.iter().position(|layer| layer == module);
-    let gone = layers.iter().filter(|layer| !files.keys().any(|path| path[0] == **layer));
-    let mut faults: BTreeSet<String> = gone.map(|layer| format!("the layer {layer} in lib.rs is no module")).collect();
+    let gone = layers.iter().filter(|layer| !files.keys().any(|path| child_of(parent, path) == Some(layer.as_str())));
+    let mut faults: BTreeSet<String> = gone.map(|layer| format!("the layer {layer} in {list} is no module")).collect();
+    let is_alias = |name: &str| files.get(parent).is_some_and(|code| code.contains(&format!("type {name} =")));
     for (path, code) in files {
-        let Some(own) = level(&path[0]) else {
-            faults.insert(format!("the module {} is missing in the layers in lib.rs", path[0]));
+        let Some(module) = child_of(parent, path) else { continue };
+        let Some(own) = level(module) else {
+            faults.insert(format!("the module {module} is missing in the layers in {list}"));
             continue;
         };
         let file = path.join("/");
         for named in paths_in(code) {
-            let is_through_root =
-                named[0] == "crate" && named.get(1).is_some_and(|name| name.starts_with(char::is_uppercase));
-            if is_through_root {
+            let whole = absolute(path, &named);
+            let Some(child) = child_of(parent, &whole) else { continue };
+            if child.starts_with(char::is_uppercase) && !is_alias(child) {
                 faults
                     .insert(format!("{file} names {}: name the module too, so that its layer shows", named.join("::")));
             }
-            if let Some(target) = resolve(files, path, &named).filter(|target| level(&target[0]) > Some(own)) {
+            if let Some(target) = resolve(files, path, &named).filter(|_| level(child) > Some(own)) {
                 faults.insert(format!("{file} imports {}, which is in a later layer: {REMEDY}", target.join("/")));
             }
         }
     }
     faults
+}
+
+/// Returns the name that follows `parent` in a path, or `None` if the path is not inside `parent`.
+fn child_of<'p>(parent: &[String], path: &'p [String]) -> Option<&'p str> {
+    path.strip_prefix(parent)?.first().map(String::as_str)
 }
 
 fn cycle_violation(files: &Files) -> Option<String> {
@@ -182,22 +206,22 @@ fn read_tree<'t>(mut text: &'t str, prefix: &mut Path, paths: &mut Vec<Path>) ->
 
 /// Returns the module that a path points into, which is the path's longest prefix that is a module.
 fn resolve<'m>(modules: &'m Files, from: &Path, path: &[String]) -> Option<&'m Path> {
-    let mut base = from.clone();
-    let mut names = path.iter().peekable();
-    while let Some(name) = names.next_if(|name| matches!(name.as_str(), "crate" | "self" | "super")) {
+    let whole = absolute(from, path);
+    (0..=whole.len()).rev().find_map(|len| modules.get_key_value(&whole[..len])).map(|(known, _)| known)
+}
+
+/// Rewrites a path in the module `from` so that it starts at the crate root.
+fn absolute(from: &Path, path: &[String]) -> Path {
+    let mut whole = from.clone();
+    for name in path {
         match name.as_str() {
-            "crate" => base.clear(),
-            "super" => drop(base.pop()),
-            _ => {}
+            "crate" => whole.clear(),
+            "super" => drop(whole.pop()),
+            "self" => {}
+            _ => whole.push(name.clone()),
         }
     }
-    let mut found = None;
-    for len in 0..=names.len() {
-        let mut whole = base.clone();
-        whole.extend(names.clone().take(len).cloned());
-        found = modules.get_key_value(&whole).map(|(known, _)| known).or(found);
-    }
-    found
+    whole
 }
 
 #[cfg(test)]
@@ -258,5 +282,27 @@ mod tests {
         assert!(with_b("use crate::{X, a};").contains("b names crate::X"));
         let renamed = faults(&[lib, ("x/src/d.rs", ""), ("x/src/b.rs", ""), c]);
         assert!(renamed.contains("the layer a in lib.rs is no module") && renamed.contains("the module d is missing"));
+    }
+
+    #[test]
+    fn submodule_may_import_only_earlier_layers_of_its_parent() {
+        let parent = ("x/src/p/mod.rs", "//! # Layers\n//!\n//! 1. `a`, `b`: first.\n//! 2. `c`: last.\n");
+        let c = ("x/src/p/c.rs", "use super::b::X;");
+        let outside = ("x/src/q.rs", "use crate::p::{X, c};");
+        let with_b = |file, code| faults(&[parent, ("x/src/p/a.rs", ""), (file, code), c, outside]);
+        assert_eq!(with_b("x/src/p/b.rs", "use super::a::X; use crate::q::X;"), "");
+        assert!(with_b("x/src/p/b.rs", "use super::c::X;").contains("p/b imports p/c, which is in a later layer"));
+        assert!(with_b("x/src/p/b/inner.rs", "use crate::p::c;").contains("p/b/inner imports p/c"));
+        let renamed = with_b("x/src/p/d.rs", "");
+        assert!(renamed.contains("the layer b in p is no module") && renamed.contains("the module d is missing"));
+    }
+
+    #[test]
+    fn submodule_may_use_type_alias_but_not_reexport_of_its_parent() {
+        let parent = ("x/src/p.rs", "//! # Layers\n//!\n//! 1. `a`, `b`: all.\n\nuse self::b::X;\ntype Back = X;\n");
+        let with_a = |code| faults(&[parent, ("x/src/p/a.rs", code), ("x/src/p/b.rs", "")]);
+        assert_eq!(with_a("use super::Back;"), "");
+        assert!(with_a("use super::X;").contains("p/a names super::X"));
+        assert!(with_a("use crate::p::X;").contains("p/a names crate::p::X"));
     }
 }
