@@ -29,11 +29,7 @@ use tokio::{
 use crate::{
     access::{Authenticator, Authorizer},
     accounts,
-    admin::{
-        self,
-        console::Console,
-        inspect::{commands, inspector::Inspector},
-    },
+    admin::{self, console::Console},
     bridging::Bridging,
     cluster::{self, leaving, reconcile},
     housekeeper,
@@ -161,7 +157,8 @@ impl Broker {
         })
     }
 
-    /// Like [`start_with`](Self::start_with), but `prepare` can also start bridges.
+    /// Like [`start_with`](Self::start_with), but `prepare` can also start bridges and other components, such as
+    /// `primer-inspect`.
     ///
     /// # Errors
     /// Fails in the same cases as [`start`](Self::start), or if `prepare` fails, in which case no listener is opened.
@@ -188,8 +185,7 @@ impl Broker {
         hub.plane.node.backend().set_frontend(Arc::new(MqttFrontend(Arc::downgrade(&hub))));
         cluster::serve(&hub);
         hub.plane.node.backend().set_commands("cluster", Arc::new(admin::cluster::router(Arc::downgrade(&hub))));
-        let inspector = Inspector::start(&hub);
-        hub.plane.node.backend().set_commands("broker", Arc::new(commands::router(inspector.clone())));
+        hub.plane.node.backend().set_name(&hub.settings.options().node_name);
         admin::accounts::serve(&hub);
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
@@ -206,7 +202,7 @@ impl Broker {
         }
         let acceptor = Arc::new(Acceptor::new(Arc::clone(&hub)));
         hub.plane.node.backend().set_commands("health", Arc::new(readiness::router(Arc::downgrade(&acceptor))));
-        let console = Arc::new(Console::new(&acceptor, inspector));
+        let console = Arc::new(Console::new(&acceptor));
         admin::bans::serve(&console);
         admin::clients::serve(&console);
         admin::retained::serve(&console);
@@ -217,7 +213,6 @@ impl Broker {
             primer::internal::system::spawn(readiness::watch(Arc::clone(&acceptor))),
             primer::internal::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
             primer::internal::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
-            primer::internal::system::spawn(admin::inspect::alarm_topics::run(Arc::clone(&hub))),
             primer::internal::system::spawn(accept::watch_certificates(Arc::clone(&hub), move || {
                 watched.listeners.all()
             })),

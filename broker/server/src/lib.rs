@@ -25,7 +25,7 @@
 //! 14. `transport`, `auth`, `connection`, `listener`: from accepting a socket through CONNECT to the packet loop.
 //! 15. `sys`, `bridging`, `devices`: the `$SYS` tree, and the interfaces for bridges and the device registry.
 //! 16. `restore`, `housekeeper`, `reload`: state recovery at startup, scheduled work, and limit changes.
-//! 17. `admin`: the console, inspection and command handlers. Only `broker` imports it.
+//! 17. `admin`: the console, the view for `primer-inspect`, and command handlers. Only `broker` imports it.
 //! 18. `broker`: startup and shutdown.
 //!
 //! `docs/ARCHITECTURE.md` walks through a single publish.

@@ -405,8 +405,9 @@ pub(crate) const CONFLICTS_MAX: usize = 100;
 /// Maximum length of a name, a topic or a payload in incidents, samples and traces, in bytes.
 pub(crate) const SHOWN_BYTES_MAX: usize = 200;
 
-/// Truncates a string from a client to [`SHOWN_BYTES_MAX`].
-pub(crate) fn cut(text: &str) -> &str {
+/// Truncates a string from a client to the length that incidents, samples and traces keep.
+#[must_use]
+pub fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(SHOWN_BYTES_MAX)]
 }
 
@@ -414,7 +415,7 @@ pub(crate) fn cut(text: &str) -> &str {
 pub(crate) const INCIDENTS_MAX: usize = 1_024;
 
 /// How long sampling and traces continue after the last request, in milliseconds.
-pub(crate) const WATCH_LEASE_MS: u64 = 10_000;
+pub const WATCH_LEASE_MS: u64 = 10_000;
 
 /// Target number of samples per second. Below this rate, every message is sampled.
 pub(crate) const SAMPLES_A_SECOND: u64 = 200;
@@ -426,7 +427,7 @@ pub(crate) const SAMPLE_WINDOW_MS: u64 = 5_000;
 pub(crate) const SAMPLE_BYTES_MAX: usize = 1024;
 
 /// Maximum number of concurrent traces.
-pub(crate) const TRACES_MAX: usize = 16;
+pub const TRACES_MAX: usize = 16;
 
 /// Maximum number of lines in a trace, both per second and between requests.
 pub(crate) const TRACE_LINES_MAX: usize = 1_000;

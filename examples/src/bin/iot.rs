@@ -10,6 +10,7 @@ use primer_broker::{
     access::{Anonymous, Open},
     options::ListenerOptions,
 };
+use primer_inspect::Inspector;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -28,7 +29,11 @@ async fn main() -> anyhow::Result<()> {
         data: data.map(|directory| DataOptions { directory, store: StoreOptions::default() }),
         ..Options::default()
     };
-    let broker = Broker::start(options, Anonymous, Open)?;
+    let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
+        // Optional: serves `primer top` and `primer why`, and publishes the broker's own alarms under `$SYS`.
+        Inspector::serve(bridging).start_publishing_alarms();
+        Ok(())
+    })?;
     println!("listening on {:?}", broker.addresses());
     let handlers: Vec<_> = (0..2).map(|_| tokio::spawn(handle(broker.node()))).collect();
     tokio::signal::ctrl_c().await?;

@@ -1,10 +1,8 @@
 //! `primer client`: manage a running broker's MQTT clients, whether connected or offline with a session.
 
 use clap::{Args, Subcommand};
-use primer_broker::{
-    access::COMMAND_LINE_PREFIX,
-    admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
-};
+use primer_broker::access::COMMAND_LINE_PREFIX;
+use primer_inspect::commands::{AskWhy, Disconnect, GetOverview};
 use serde_json::json;
 
 use crate::{

@@ -19,6 +19,7 @@ use primer_broker::{
     access::Credential,
     admin::console::{Console, WebListener},
 };
+use primer_inspect::Inspector;
 use serde_json::{Map, Value};
 use tokio::sync::Semaphore;
 
@@ -35,6 +36,7 @@ pub(crate) type AppState = State<Arc<App>>;
 #[derive(Debug)]
 pub(crate) struct App {
     pub(crate) console: Console,
+    pub(crate) inspector: Arc<Inspector>,
     pub(crate) entrance: WebListener,
     pub(crate) address: SocketAddr,
     pub(crate) host_name: String,
@@ -58,12 +60,19 @@ pub(crate) struct App {
 }
 
 impl App {
-    pub(crate) fn new(console: Console, entrance: WebListener, address: SocketAddr, policy: Policy) -> Self {
+    pub(crate) fn new(
+        console: Console,
+        inspector: Arc<Inspector>,
+        entrance: WebListener,
+        address: SocketAddr,
+        policy: Policy,
+    ) -> Self {
         let [publishes, bodies, changes, views] =
             [PUBLISHES_MAX, 0, CONNECTIONS_MAX, LIVE_VIEWS_MAX].map(|permits| Arc::new(Semaphore::new(permits)));
         Self {
             start_unix_ms: console.node().backend().clock().unix_ms(),
             console,
+            inspector,
             entrance,
             address,
             host_name: primer_broker::cluster::host_name(),

@@ -24,6 +24,7 @@ use primer_broker::{
     admin::console::{Console, WebListener},
     transport::TlsError,
 };
+use primer_inspect::Inspector;
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::timeout,
@@ -65,11 +66,16 @@ impl Admin {
     ///
     /// # Errors
     /// The address or the certificate cannot be used.
-    pub fn start(console: Console, options: Options, policy: Policy) -> Result<Self, StartError> {
+    pub fn start(
+        console: Console,
+        inspector: Arc<Inspector>,
+        options: Options,
+        policy: Policy,
+    ) -> Result<Self, StartError> {
         let entrance = WebListener::new(&console, options.bind, options.tls)?;
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
-        let app = Arc::new(App::new(console, entrance, address, policy));
+        let app = Arc::new(App::new(console, inspector, entrance, address, policy));
         let archive = HistoryArchive::open(&app.console, &app.monitor);
         let mut tasks = JoinSet::new();
         api::serve_other_nodes(&app);
@@ -90,7 +96,7 @@ impl Admin {
         let shared = Arc::clone(&app);
         let saving = OptionFuture::from(archive.clone().map(HistoryArchive::run));
         let recording = tasks.spawn(async move {
-            tokio::join!(shared.monitor.run(&shared.console), saving);
+            tokio::join!(shared.monitor.run(&shared.console, &shared.inspector), saving);
         });
         Ok(Self { app, archive, recording, _tasks: tasks })
     }
@@ -101,7 +107,7 @@ impl Admin {
         let Some(archive) = &self.archive else { return };
         self.recording.abort();
         let save = async {
-            self.app.monitor.run_once(&self.app.console).await;
+            self.app.monitor.run_once(&self.app.console, &self.app.inspector).await;
             archive.save_all().await;
         };
         if timeout(LAST_SAVE_TIME, save).await.is_err() {

@@ -6,7 +6,8 @@ use crate::rust_source::RustSource;
 
 /// Directories whose code runs in the simulator. The store and the pure crates have no access to
 /// `primer::internal::system`.
-const SIMULATED: [&str; 5] = ["primer/node/", "broker/server/", "bridge/", "devices/registry/", "mapping/"];
+const SIMULATED: [&str; 6] =
+    ["primer/node/", "broker/server/", "bridge/", "devices/registry/", "mapping/", "operate/inspect/"];
 
 /// The only file that may call the operating system directly.
 const PORT: &str = "primer/node/src/system.rs";

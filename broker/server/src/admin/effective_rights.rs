@@ -3,16 +3,20 @@
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
 use primer::internal::frontend::CommandError;
-use primer_core::topic;
+use primer_core::{
+    address::{Address, FilterAddress},
+    queue::name::is_for_operators,
+    topic,
+};
 
-use super::inspect::why;
 use crate::{
     access::{AccessGuard, Action, Authenticator, Identity, QoS, ReadCoverage, Realm},
     access_control::AccessControl,
     bans,
     commands::access::{Access, AccessDecision, EffectiveRights, GetRights},
     device_service::DeviceLogin,
-    session::hub::Hub,
+    publication::targets::strip_delay_prefix,
+    session::{hub::Hub, subscription_rights},
     settings::Settings,
 };
 
@@ -86,9 +90,40 @@ pub(super) fn identity(access: &AccessControl, name: Option<&str>) -> Identity {
     }
 }
 
+/// Returns the rule that denies a publish to a topic or a subscription to a filter, or `None` if the action is allowed.
+pub(super) fn denial(
+    settings: &Settings,
+    access: &AccessControl,
+    identity: &Identity,
+    topic: &str,
+    action: Action,
+) -> Option<String> {
+    const INTERNAL: &str = "only operators can access the internal queues of bridges and rules";
+    let decider = &*access.decider;
+    let address = settings.address_of(topic);
+    let (is_allowed, topic) = match action {
+        Action::Write if Address::of(strip_delay_prefix(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
+        Action::Write => (
+            decider.may_publish(identity, strip_delay_prefix(topic), QoS::AtMostOnce, false),
+            strip_delay_prefix(topic),
+        ),
+        Action::Read => {
+            let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
+            (subscription_rights::reading(decider, identity, topic, address, false) != ReadCoverage::None, plain)
+        }
+    };
+    (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
+        Some(FilterAddress::Invalid(hint)) => hint.to_owned(),
+        Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
+            INTERNAL.to_owned()
+        }
+        _ => decider.explain(identity, topic, action),
+    })
+}
+
 fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Action) -> AccessDecision {
     let access = if action == Action::Read { Access::Read } else { Access::Write };
-    if let Some(reason) = why::denial(&hub.settings, &hub.access, identity, topic, action) {
+    if let Some(reason) = denial(&hub.settings, &hub.access, identity, topic, action) {
         return AccessDecision { access, is_allowed: false, reason };
     }
     let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == ReadCoverage::Some;

@@ -1,4 +1,5 @@
-//! Administration of a running broker: the console for other frontends, inspection, and the command handlers.
+//! Administration of a running broker: the console for other frontends, the read-only view for inspection, and the
+//! command handlers.
 
 pub(crate) mod accounts;
 pub(crate) mod bans;
@@ -6,6 +7,7 @@ pub(crate) mod clients;
 pub(crate) mod cluster;
 pub mod console;
 pub(crate) mod effective_rights;
-pub mod inspect;
 mod listing;
 pub(crate) mod retained;
+pub mod status_messages;
+pub mod view;

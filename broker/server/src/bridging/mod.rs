@@ -7,7 +7,7 @@ mod inlet;
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, Weak, atomic::Ordering},
 };
 
 use primer::{
@@ -37,7 +37,25 @@ pub use crate::{
 #[derive(Debug, Clone)]
 pub struct Bridging(pub(crate) Arc<Hub>);
 
+/// A [`Bridging`] that does not keep the broker alive, for command handlers and other state that the broker owns.
+#[derive(Debug, Clone)]
+pub struct WeakBridging(Weak<Hub>);
+
+impl WeakBridging {
+    /// Returns the handle, or `None` if the broker has been shut down and dropped.
+    #[must_use]
+    pub fn upgrade(&self) -> Option<Bridging> {
+        self.0.upgrade().map(Bridging)
+    }
+}
+
 impl Bridging {
+    /// Returns a handle that does not keep the broker alive.
+    #[must_use]
+    pub fn downgrade(&self) -> WeakBridging {
+        WeakBridging(Arc::downgrade(&self.0))
+    }
+
     /// Sets the hook that renews the listeners' certificates. Only the first call has an effect.
     pub fn set_certificate_renewer(&self, renewer: Arc<dyn CertificateRenewer>) {
         // A second hook is ignored, as documented.

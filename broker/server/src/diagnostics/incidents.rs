@@ -18,15 +18,15 @@ use crate::{
 };
 
 /// Reason for a denied PUBLISH.
-pub(crate) const MAY_NOT_WRITE: &str = "not_authorized";
+pub const MAY_NOT_WRITE: &str = "not_authorized";
 /// Reason for a denied SUBSCRIBE.
-pub(crate) const MAY_NOT_SUBSCRIBE: &str = "subscribe_denied";
+pub const MAY_NOT_SUBSCRIBE: &str = "subscribe_denied";
 /// Reason for a SUBSCRIBE that is allowed but cannot be served.
-pub(crate) const CANNOT_SUBSCRIBE: &str = "subscribe_refused";
+pub const CANNOT_SUBSCRIBE: &str = "subscribe_refused";
 /// Reason for a rejected CONNECT.
-pub(crate) const CONNECT_REFUSED: &str = "connect_refused";
+pub const CONNECT_REFUSED: &str = "connect_refused";
 /// Reason for a disconnect caused by a newer connection with the same client ID.
-pub(crate) const TAKEN_OVER: &str = "takenover";
+pub const TAKEN_OVER: &str = "takenover";
 
 /// A borrowed view of an incident as it happens, so nothing is copied for a repeat.
 #[derive(Clone, Copy)]
@@ -51,22 +51,27 @@ impl<'e> IncidentEvent<'e> {
     }
 }
 
+/// A recorded incident, with the details that are not shown to operators.
 #[derive(Debug, Clone)]
-pub(crate) struct IncidentEntry {
-    pub(crate) incident: Incident,
+pub struct IncidentEntry {
+    /// The part that operators see. Its `node` is empty.
+    pub incident: Incident,
     /// Time on the node's clock, which operators cannot set. `None` for an incident from an earlier process.
     at_ms: Option<u64>,
     /// The client and action that were denied, used to look up the rule later.
-    pub(crate) denied: Option<Box<(Identity, Action)>>,
+    pub denied: Option<Box<(Identity, Action)>>,
 }
 
 impl IncidentEntry {
     /// Returns true if the incident occurred in this process within the last `span_ms`.
-    pub(crate) fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
+    #[must_use]
+    pub fn is_within(&self, span_ms: u64, now_ms: u64) -> bool {
         self.at_ms.is_some_and(|at_ms| now_ms < at_ms + span_ms)
     }
 
-    pub(crate) fn age_ms(&self, clock: &Clock) -> u64 {
+    /// Returns the time since the incident. For one from an earlier process, this relies on the wall clock.
+    #[must_use]
+    pub fn age_ms(&self, clock: &Clock) -> u64 {
         match self.at_ms {
             Some(at_ms) => clock.now_ms().saturating_sub(at_ms),
             None => clock.unix_ms().saturating_sub(self.incident.unix_ms),
@@ -76,7 +81,8 @@ impl IncidentEntry {
 
 impl Incident {
     /// Returns the severity of the message loss. Drops requested by a client or a rule are not a problem.
-    pub(crate) fn severity(&self) -> Severity {
+    #[must_use]
+    pub fn severity(&self) -> Severity {
         match self.kind {
             _ if [Reason::Offline, Reason::Expired, Reason::DroppedByRule]
                 .iter()

@@ -1,11 +1,12 @@
 //! Diagnostics that connections record for operators as events happen: incidents, the audit trail, traces and samples.
 //!
-//! [`model`] defines the responses for `$CONTROL/broker/v1` (docs/design/operation.md#inspection).
+//! This module only records. `primer-inspect` reads the records through a
+//! [`BrokerView`](crate::admin::view::BrokerView) and analyzes them (docs/design/operation.md#inspection).
 
 mod arguments;
 pub(crate) mod audit;
 pub mod expiry;
-pub(crate) mod incidents;
+pub mod incidents;
 pub mod model;
 pub(crate) mod packets;
 mod sampled_alarm;
@@ -24,7 +25,7 @@ use primer::{
     internal::{cluster::NodeId, frontend::Clock, storage::Report},
 };
 
-pub use self::arguments::format_arguments;
+pub use self::{arguments::format_arguments, packets::list};
 use self::{
     audit::AuditTrail,
     expiry::{CertificateExpiry, ClientExpiries},

@@ -98,8 +98,8 @@ pub(crate) fn payload(topic: &str, payload: &[u8]) -> String {
     }
 }
 
-/// Joins the first few items.
-pub(crate) fn list(mut items: impl Iterator<Item = String>) -> String {
+/// Joins the first few items with commas, and adds an ellipsis if there are more.
+pub fn list(mut items: impl Iterator<Item = String>) -> String {
     let first = items.by_ref().take(ITEMS_MAX).collect::<Vec<_>>().join(", ");
     if items.next().is_some() { first + ", ..." } else { first }
 }

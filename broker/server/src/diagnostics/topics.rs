@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use primer::internal::frontend::{Clock, RetainedStore};
 use primer_core::address::SYS;
 
-use super::model::{LiveTopics, SampledMessage, TopicRow, cut};
+use super::model::{SampledMessage, TopicRow, cut};
 use crate::{
     limits::{SAMPLE_BYTES_MAX, SAMPLE_WINDOW_MS, WATCH_LEASE_MS},
     publication::Burst,
@@ -18,6 +18,15 @@ use crate::{
 
 /// Maximum number of topics to record, and of retained topics that one request examines.
 const TOPICS_MAX: usize = 5_000;
+
+/// Topics with their latest messages.
+#[derive(Debug)]
+pub struct TopicList {
+    /// The topics, sorted by name.
+    pub topics: Vec<TopicRow>,
+    /// True if there may be more topics than the broker examined.
+    pub is_truncated: bool,
+}
 
 /// Topics used within the last [`SAMPLE_WINDOW_MS`].
 #[derive(Debug, Default)]
@@ -52,7 +61,7 @@ impl RecentTopics {
     }
 
     /// Starts or extends recording. Returns the topics that contain `filter`, which must be lowercase.
-    pub(crate) fn list(&self, now_ms: u64, filter: &str) -> LiveTopics {
+    pub(crate) fn list(&self, now_ms: u64, filter: &str) -> TopicList {
         if self.until_ms.swap(now_ms + WATCH_LEASE_MS, Relaxed) <= now_ms {
             self.since_ms.store(now_ms, Relaxed);
             self.by_name.lock().clear();
@@ -67,7 +76,7 @@ impl RecentTopics {
         };
         let all = self.by_name.lock();
         let topics = all.values().filter(|recent| recent.last.topic.to_lowercase().contains(filter)).map(row).collect();
-        LiveTopics { topics, is_estimate: all.len() == TOPICS_MAX, ..LiveTopics::default() }
+        TopicList { topics, is_truncated: all.len() == TOPICS_MAX }
     }
 
     #[cold]
@@ -90,7 +99,7 @@ impl RecentTopics {
 }
 
 /// Returns the retained topics that contain `filter`, which must be lowercase. Their rates are 0.
-pub(crate) fn retained(store: &RetainedStore, clock: &Clock, filter: &str) -> LiveTopics {
+pub(crate) fn retained(store: &RetainedStore, clock: &Clock, filter: &str) -> TopicList {
     let mut all =
         std::iter::successors(store.first_from(""), |last| store.first_from(&format!("{}\0", last.message.topic())));
     let mut topics = Vec::new();
@@ -102,7 +111,7 @@ pub(crate) fn retained(store: &RetainedStore, clock: &Clock, filter: &str) -> Li
             topics.push(TopicRow { rate: 0.0, last: SampledMessage { age_ms, qos: entry.qos, retain: true, ..last } });
         }
     }
-    LiveTopics { topics, is_estimate: all.next().is_some(), ..LiveTopics::default() }
+    TopicList { topics, is_truncated: all.next().is_some() }
 }
 
 fn passed(topic: &str, publisher: Option<&str>, payload: &[u8]) -> SampledMessage {

@@ -20,8 +20,9 @@ use primer_mqtt::{
 
 use super::{
     incidents::IncidentEvent,
-    model::{Kind, cut},
+    model::{Kind, SampledMessage, cut},
     packets,
+    topics::readable,
 };
 use crate::{
     limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS},
@@ -42,17 +43,45 @@ pub(crate) struct TrafficMonitor {
 
 /// A sampled publish that represents `weight` publishes.
 #[derive(Debug)]
-pub(crate) struct PublishSample {
-    pub(crate) at_ms: u64,
-    pub(crate) client: String,
-    pub(crate) topic: String,
-    pub(crate) qos: QoS,
-    pub(crate) retain: bool,
-    pub(crate) bytes: u64,
-    pub(crate) weight: u64,
+pub struct PublishSample {
+    /// Time of the publish on the node's clock.
+    pub at_ms: u64,
+    /// The publisher's client ID, truncated for display.
+    pub client: String,
+    /// The topic, truncated for display.
+    pub topic: String,
+    /// QoS of the publish.
+    pub qos: QoS,
+    /// Retain flag of the publish.
+    pub retain: bool,
+    /// Size of the payload.
+    pub bytes: u64,
+    /// Number of publishes that the sample stands for; 1 unless the node is busy.
+    pub weight: u64,
     /// Beginning of the payload.
-    pub(crate) head: Box<[u8]>,
-    pub(crate) answer: Option<AckSample>,
+    head: Box<[u8]>,
+    answer: Option<AckSample>,
+}
+
+impl PublishSample {
+    /// Returns the sample as operators see it, including the outcome of the publish if that is known by now.
+    #[must_use]
+    pub fn to_message(&self, now_ms: u64) -> SampledMessage {
+        let Self { at_ms, retain, bytes, .. } = *self;
+        let answer = self.answer.as_ref().and_then(|answer| answer.get());
+        SampledMessage {
+            at_ms,
+            age_ms: now_ms.saturating_sub(at_ms),
+            ack_us: answer.map(|(took, _)| took.as_micros() as u64),
+            refusal: answer.and_then(|(_, reason)| Some((*reason)?.name().to_owned())),
+            client: self.client.clone(),
+            topic: self.topic.clone(),
+            qos: self.qos as u8,
+            retain,
+            bytes,
+            text: Some(readable(&self.head, SHOWN_BYTES_MAX)),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -73,13 +102,15 @@ struct Trace {
     lines: Mutex<TraceLines>,
 }
 
+/// The lines that a trace has collected since it was last polled.
 #[derive(Debug, Default)]
-pub(crate) struct TraceLines {
+pub struct TraceLines {
     /// The lines, timestamped with the node's clock.
-    pub(crate) all: Vec<(u64, String)>,
-    pub(crate) left_out: u64,
+    pub all: Vec<(u64, String)>,
+    /// Number of lines skipped because of the limit.
+    pub left_out: u64,
     /// True once a message on the traced topic has been published or sent.
-    pub(crate) has_met: bool,
+    pub has_met: bool,
     until_ms: u64,
     /// The current second and its line count.
     second: (u64, usize),

@@ -9,7 +9,8 @@ pub(crate) fn target(topic: &str) -> Result<Target<'_>, Refused> {
 }
 
 /// Returns the topic name without the delay prefix, if any.
-pub(crate) fn strip_delay_prefix(topic: &str) -> &str {
+#[must_use]
+pub fn strip_delay_prefix(topic: &str) -> &str {
     target(topic).map_or(topic, |target| target.topic)
 }
 

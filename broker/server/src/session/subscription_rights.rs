@@ -13,7 +13,8 @@ use crate::access::{Authorizer, Identity, QoS, ReadCoverage};
 const DEAD_LETTERS_OF_LOGS: &str = "$dead/$log/";
 
 /// Splits a filter, as the client wrote it, into the routing table filter and the share group name.
-pub(crate) fn split(whole: &str) -> (&str, Option<&str>) {
+#[must_use]
+pub fn split(whole: &str) -> (&str, Option<&str>) {
     match topic::split_shared(whole) {
         Ok(Some((group, filter))) => (filter, Some(group)),
         _ => match whole.strip_prefix(address::QUEUE) {

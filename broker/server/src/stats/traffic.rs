@@ -21,18 +21,14 @@ const MARKS_MAX: usize = 8;
 
 /// A session's traffic counters. Only differences are meaningful, so they may wrap.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Traffic<D = Cell<u32>> {
+pub(crate) struct Traffic {
     pub(crate) bytes: u64,
     pub(crate) received: u64,
     pub(crate) sent: u32,
-    pub(crate) dropped: D,
+    pub(crate) dropped: Cell<u32>,
 }
 
 impl Traffic {
-    pub(crate) const fn snapshot(&self) -> Traffic<u32> {
-        Traffic { bytes: self.bytes, received: self.received, sent: self.sent, dropped: self.dropped.get() }
-    }
-
     pub(crate) const fn totals(&self) -> Totals {
         Totals { messages: self.received, bytes: self.bytes }
     }

@@ -21,6 +21,7 @@ use primer_broker::{
 };
 use primer_diagnostic::Diagnostic;
 use primer_dump::{AUTHORITY_KEY, AUTHORITY_TABLE};
+use primer_inspect::Inspector;
 use tokio::time::{Instant, sleep};
 
 use super::certificates::SiteCa;
@@ -39,7 +40,12 @@ pub(super) struct InitialPasswords {
 impl Site {
     pub(super) fn open(options: Options) -> anyhow::Result<Self> {
         let guard = AccessGuard::load(AccessOptions::default())?;
-        let broker = Broker::start(Options { listeners: Vec::new(), ..options }, guard.clone(), guard);
+        let options = Options { listeners: Vec::new(), ..options };
+        let broker = Broker::start_bridging(options, guard.clone(), guard, |bridging| {
+            // The other nodes would otherwise report this one as not responding while it joins.
+            Inspector::serve(bridging).start_publishing_alarms();
+            Ok(())
+        });
         broker.map(Self).with_context(|| {
             Diagnostic::new("failed to open the data directory")
                 .with_hint("stop the broker before running `primer init`")

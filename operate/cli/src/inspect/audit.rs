@@ -3,10 +3,8 @@
 use std::{collections::BTreeSet, process::ExitCode};
 
 use clap::Args;
-use primer_broker::{
-    admin::inspect::commands::ListAudit,
-    diagnostics::model::{AuditEntry, AuditKind},
-};
+use primer_broker::diagnostics::model::{AuditEntry, AuditKind};
+use primer_inspect::commands::ListAudit;
 use serde::Deserialize;
 use serde_json::json;
 

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use primer_bridge::commands::ListBridges;
-use primer_broker::admin::inspect::commands::GetOverview;
+use primer_inspect::commands::GetOverview;
 use serde_json::json;
 
 use super::top_pages;

@@ -3,11 +3,11 @@
 use std::{collections::VecDeque, io::IsTerminal, process::ExitCode, time::Duration};
 
 use clap::{Args, ValueEnum};
-use primer_broker::{
-    admin::inspect::commands::{AskWhy, Disconnect, GetOverview},
-    diagnostics::model::Overview,
-};
 use primer_diagnostic::with_inline_hint;
+use primer_inspect::{
+    commands::{AskWhy, Disconnect, GetOverview},
+    model::Overview,
+};
 use primer_mapping::commands::{GetStats, StatusByRule};
 use ratatui::{
     DefaultTerminal, Frame,

@@ -1,7 +1,8 @@
 //! Renders the pages of `primer top` as text.
 
 use clap::ValueEnum;
-use primer_broker::diagnostics::model::{Finding, Flow, NodeStats, Overview};
+use primer_broker::diagnostics::model::Finding;
+use primer_inspect::model::{Flow, NodeStats, Overview};
 use primer_mapping::commands::StatusByRule;
 
 use crate::{

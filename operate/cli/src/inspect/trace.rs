@@ -6,8 +6,8 @@ use std::{
 };
 
 use clap::Args;
-use primer_broker::{admin::inspect::commands, diagnostics::model::TraceOutput};
 use primer_diagnostic::Diagnostic;
+use primer_inspect::{commands, model::TraceOutput};
 use serde_json::json;
 
 use crate::{

@@ -3,10 +3,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use clap::Args;
-use primer_broker::{
-    admin::inspect::commands::AskWhy,
-    diagnostics::model::{self, Severity},
-};
+use primer_broker::diagnostics::model::Severity;
+use primer_inspect::{commands::AskWhy, model};
 
 use super::trace::TraceReader;
 use crate::{

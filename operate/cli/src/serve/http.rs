@@ -1,19 +1,25 @@
 //! Starts the HTTP server from the configuration.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
 use anyhow::Context;
 use primer_broker::{Broker, access::AccessGuard};
 use primer_config::{Entry, Machine, Origin, Settings};
 use primer_http::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
+use primer_inspect::Inspector;
 
 use crate::{machine::ThisMachine, report};
 
 /// Starts the server, unless it is disabled or the default port is already in use.
-pub(super) fn start(broker: &Broker, guard: &AccessGuard, settings: &Settings) -> anyhow::Result<Option<Admin>> {
+pub(super) fn start(
+    broker: &Broker,
+    inspector: Arc<Inspector>,
+    guard: &AccessGuard,
+    settings: &Settings,
+) -> anyhow::Result<Option<Admin>> {
     let Some(bind) = settings.http.bind else { return Ok(None) };
-    match Admin::start(broker.console(), Options { bind, tls: settings.http.tls.clone() }, policy(settings, settings)?)
-    {
+    let options = Options { bind, tls: settings.http.tls.clone() };
+    match Admin::start(broker.console(), inspector, options, policy(settings, settings)?) {
         Ok(admin) => {
             // On a site that requires authentication, not everyone who can read the log is an administrator.
             let (url, hint) = if guard.is_open() && broker.console().has_accounts() {

@@ -29,6 +29,7 @@ use primer_broker::{Broker, bridging::Bridging, commands::site::Action};
 use primer_config::{Flags, Settings, site::SiteDefinitions};
 use primer_diagnostic::Diagnostic;
 use primer_dump::backup::Backups;
+use primer_inspect::Inspector;
 use primer_login::LoginCache;
 #[cfg(feature = "rules")]
 use primer_mapping::{Host, Mapping};
@@ -202,21 +203,23 @@ async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::R
     let mut parts = None;
     let prepare = |bridging: &Bridging| {
         let node = bridging.node();
+        let inspector = Inspector::serve(bridging);
         crate::init::share_site_ca(node);
         bridging.set_certificate_renewer(Arc::new(crate::init::SiteCertRenewer::default()));
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
-        parts = Some(Services::start(bridging, settings, authority, levels)?);
+        parts = Some((inspector, Services::start(bridging, settings, authority, levels)?));
         Ok(())
     };
     let options = process.options(settings)?;
     let broker =
         Broker::start_bridging(options, guard.clone(), guard.clone(), prepare).context("failed to start broker")?;
-    let services = parts.context("failed to start broker")?;
+    let (inspector, services) = parts.context("failed to start broker")?;
+    inspector.start_publishing_alarms();
     let _backups = start_backups(&broker, flags.clone());
     startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
-    let services = match http::start(&broker, &guard, settings) {
+    let services = match http::start(&broker, inspector, &guard, settings) {
         Ok(admin) => Services { admin, ..services },
         Err(error) => {
             broker.shutdown(Duration::ZERO).await;

@@ -8,14 +8,12 @@ use primer::internal::{
     storage::{Cause, StoreStats, Wear},
 };
 use primer_broker::{
-    admin::{
-        console::Replies,
-        inspect::commands::{AskWhy, ListIncidents},
-    },
-    diagnostics::model::{
-        AuditEntry, AuditKind, AuditPage, AuditSelection, ClientSort, Flow, Incident, Kind, LiveTopics, Overview,
-        Selection, Why,
-    },
+    admin::console::Replies,
+    diagnostics::model::{AuditEntry, AuditKind, Incident, Kind},
+};
+use primer_inspect::{
+    commands::{AskWhy, ListIncidents},
+    model::{AuditPage, AuditSelection, ClientSort, Flow, LiveTopics, Overview, Selection, Why},
 };
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +65,7 @@ async fn get_overview(
     let node = scope.0.node;
     let selection =
         Selection { sort: sort.unwrap_or_default(), filter: filter.unwrap_or_default(), limit: paging.limit(), node };
-    let mut page = app.console.overview(&selection).await?;
+    let mut page = app.inspector.overview(&selection).await?;
     if !caller.can_view_payloads() {
         hide_payloads(&mut page.flows);
     }
@@ -98,7 +96,7 @@ async fn list_live_topics(
     scope: Query<Scope>,
 ) -> ClusterAnswer<LiveTopics> {
     let mut all =
-        app.console.live_topics(search.0.filter.unwrap_or_default(), paging.limit(), scope.node.as_deref()).await?;
+        app.inspector.live_topics(search.0.filter.unwrap_or_default(), paging.limit(), scope.node.as_deref()).await?;
     if !caller.can_view_payloads() {
         all.topics.iter_mut().for_each(|topic| topic.last.text = None);
     }
@@ -190,7 +188,7 @@ async fn list_audit(
     let AuditQuery { kind, user } = query.0;
     let skip = usize::try_from(paging.skip()).unwrap_or(usize::MAX);
     let selection = AuditSelection { kind, user, node: scope.0.node, skip, limit: paging.limit() };
-    let AuditPage { entries, count, missing } = app.console.audit(&selection).await?;
+    let AuditPage { entries, count, missing } = app.inspector.audit(&selection).await?;
     Ok(ClusterResponse { body: paging.page(entries, count as u64), missing })
 }
 

@@ -13,9 +13,9 @@ use axum::{
     response::{IntoResponse, Response, Sse, sse::Event},
 };
 use futures_util::{StreamExt, stream};
-use primer_broker::{
-    admin::inspect::commands::Trace,
-    diagnostics::model::{Flow, Overview, Selection, TraceOutput},
+use primer_inspect::{
+    commands::Trace,
+    model::{Flow, Overview, Selection, TraceOutput},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -84,11 +84,11 @@ impl LastFrame {
         if last.made.is_some_and(|made| made.elapsed() < FRESH) {
             return Arc::clone(&last);
         }
-        let uptime_ms = app.console.overview_ms().await;
+        let uptime_ms = app.inspector.overview_ms().await;
         if uptime_ms != last.uptime_ms {
             let selection = Selection { limit: LANES_MAX, node: self.node.clone(), ..Selection::default() };
             // If the selected node is unresponsive, keep streaming and report it as missing.
-            let page = app.console.overview(&selection).await.unwrap_or_else(|_| Overview {
+            let page = app.inspector.overview(&selection).await.unwrap_or_else(|_| Overview {
                 missing: Vec::from_iter(self.node.clone()),
                 unix_ms: app.console.node().backend().clock().unix_ms(),
                 ..Overview::default()

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use primer::internal::frontend;
 use primer_bridge::commands::{BridgeList, ListBridges};
 use primer_broker::{Snapshot, admin::console::Console};
+use primer_inspect::Inspector;
 use primer_mapping::{RuleStats, commands::GetStats};
 use primer_registry::{commands::StatDevices, status::DeviceCounts};
 use tokio::{
@@ -71,16 +72,16 @@ impl Monitor {
     }
 
     /// Takes one census and records a chart frame. Used at shutdown, after [`run`](Self::run) has stopped.
-    pub(crate) async fn run_once(&self, console: &Console) {
+    pub(crate) async fn run_once(&self, console: &Console, inspector: &Inspector) {
         let mut census = self.census.subscribe();
         tokio::select! {
             biased;
             _ = census.changed() => {}
-            () = self.run(console) => {}
+            () = self.run(console, inspector) => {}
         }
     }
 
-    pub(crate) async fn run(&self, console: &Console) {
+    pub(crate) async fn run(&self, console: &Console, inspector: &Inspector) {
         // Queue growth is measured against the older snapshot, so it spans 10 to 20 seconds.
         let mut older = Snapshot::default();
         let mut newer = Snapshot::default();
@@ -108,7 +109,7 @@ impl Monitor {
                 )
             };
             let Ok((queues, mut now, process)) = primer::internal::system::spawn_blocking(walk).await else { return };
-            let alarms = console.alarms(&now, &older).await;
+            let alarms = inspector.alarms(&now, &older).await;
             let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if begun >= due {

@@ -12,12 +12,13 @@ use primer::{
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
     Broker, DataOptions, Options, StartError,
-    access::{AccessGuard, Anonymous, Attempt, Authenticator, Credentials, Open, ReasonCode, Verification},
+    access::{AccessGuard, Anonymous, Attempt, Authenticator, Authorizer, Credentials, Open, ReasonCode, Verification},
     bridging::Bridging,
     cluster::{ClusterOptions, Secret},
     options::Ports,
     options::StoreOptions,
 };
+use primer_inspect::Inspector;
 use primer_mapping::{Host, Mapping};
 use primer_registry::{DeviceRegistry, RegistryOptions};
 use serde_json::json;
@@ -131,23 +132,37 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     let max_messages = access.as_ref().and_then(|access| access.max_messages);
     options.queue.messages_max = max_messages.unwrap_or(options.queue.messages_max);
     let mut parts = Parts::default();
-    let prepare = |bridging: &Bridging| {
-        parts = Parts::start(bridging, workloads, dialer, max_messages);
-        Ok(())
-    };
+    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer, max_messages);
     let broker = match access {
         Some(Access { rights, memory_bytes_max, .. }) => {
             options.node.memory_bytes_max = memory_bytes_max;
-            Broker::start_bridging(options, ByName, rights, prepare)
+            start_broker(options, ByName, rights, prepare)
         }
-        None => Broker::start_bridging(options, Anonymous, Open, prepare),
+        None => start_broker(options, Anonymous, Open, prepare),
     }?;
     Ok((broker, parts))
 }
 
 /// Starts the broker at the far end of the bridge.
 pub(crate) fn start_remote() -> Broker {
-    Broker::start(without_listeners(), Anonymous, Open).unwrap()
+    start_broker(without_listeners(), Anonymous, Open, |_| {}).unwrap()
+}
+
+/// Starts a broker with its inspector, in the same order as `primer serve`.
+fn start_broker(
+    options: Options,
+    authenticator: impl Authenticator,
+    authorizer: impl Authorizer,
+    prepare: impl FnOnce(&Bridging),
+) -> Result<Broker, StartError> {
+    let mut inspector = None;
+    let broker = Broker::start_bridging(options, authenticator, authorizer, |bridging| {
+        inspector = Some(Inspector::serve(bridging));
+        prepare(bridging);
+        Ok(())
+    })?;
+    inspector.unwrap().start_publishing_alarms();
+    Ok(broker)
 }
 
 fn without_listeners() -> Options {

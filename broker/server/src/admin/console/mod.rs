@@ -9,13 +9,13 @@ mod retained;
 mod sessions;
 mod web_listener;
 
-use std::{fmt::Display, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
 use primer::{
     Node,
     internal::{
         cluster::{Cluster, NodeId},
-        frontend::{CommandError, Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
+        frontend::{Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
         storage::LoadRequest,
         system::spawn_blocking,
     },
@@ -50,15 +50,12 @@ pub(super) use self::{
     retained::RetainedTreeEntry,
     sessions::{SessionMessage, SubscriptionInfo},
 };
-use super::inspect::{alarms, inspector::Inspector};
 pub use crate::http_leases::PullError;
 use crate::{
     access::{self, Identity, ReadCoverage},
     accounts::new_node,
     cluster::calls,
-    diagnostics::model::{
-        AuditKind, AuditPage, AuditSelection, Finding, Incident, ListenerRow, LiveTopics, Overview, Selection,
-    },
+    diagnostics::model::{AuditKind, Incident, ListenerRow},
     http_leases::{LeaseToken, PullAnswer},
     lifecycle::end,
     limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
@@ -101,7 +98,6 @@ const PAGE_BYTES_MAX: usize = 1 << 20;
 pub struct Console {
     hub: Arc<Hub>,
     acceptor: Arc<Acceptor>,
-    inspector: Arc<Inspector>,
     /// A single permit, which each [scan](Self::scan) holds.
     scans: Arc<Semaphore>,
 }
@@ -127,9 +123,9 @@ impl Actor {
 }
 
 impl Console {
-    pub(crate) fn new(acceptor: &Arc<Acceptor>, inspector: Arc<Inspector>) -> Self {
+    pub(crate) fn new(acceptor: &Arc<Acceptor>) -> Self {
         let scans = Arc::new(Semaphore::new(1));
-        Self { hub: Arc::clone(&acceptor.hub), acceptor: Arc::clone(acceptor), inspector, scans }
+        Self { hub: Arc::clone(&acceptor.hub), acceptor: Arc::clone(acceptor), scans }
     }
 
     pub(super) fn hub(&self) -> &Hub {
@@ -209,41 +205,16 @@ impl Console {
         Snapshot::recount(&self.hub, walked)
     }
 
-    /// Returns the active alarms, most severe first. Queue growth is derived from the two snapshots.
-    pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
-        alarms::between(&self.hub, &now.queues, &before.queues, now.uptime.saturating_sub(before.uptime)).await
-    }
-
-    /// Returns the latest overview, and samples publishes for the next 10 seconds. The first call takes a second.
-    ///
-    /// # Errors
-    /// Returns an error if the selected node is unknown or does not respond.
-    pub async fn overview(&self, selection: &Selection) -> Result<Overview, CommandError> {
-        self.inspector.overview(selection).await
-    }
-
-    /// Returns the `uptime_ms` that an [overview](Self::overview) would report now, without querying other nodes.
-    pub async fn overview_ms(&self) -> u64 {
-        self.inspector.observer.overview(&self.hub).await.uptime_ms
-    }
-
-    /// Returns the active topics that contain `filter`, and samples publishes for the next 10 seconds.
-    ///
-    /// # Errors
-    /// Returns an error if `node` is unknown or does not respond.
-    pub async fn live_topics(
-        &self,
-        filter: String,
-        limit: usize,
-        node: Option<&str>,
-    ) -> Result<LiveTopics, CommandError> {
-        self.inspector.topics(filter, limit, node).await
-    }
-
     /// Returns the names of all brokers in the cluster, in order.
     #[must_use]
     pub fn node_names(&self) -> Vec<String> {
-        self.inspector.node_names()
+        let mut names = BTreeSet::from([self.node_name()]);
+        if let Some(cluster) = self.node().cluster().filter(|cluster| !cluster.has_ended()) {
+            let others =
+                cluster.brokers().into_iter().filter(|peer| peer.id != cluster.node() && !peer.member.is_witness);
+            names.extend(others.map(|peer| peer.member.name));
+        }
+        names.into_iter().collect()
     }
 
     /// Records a change in the log, in the audit trail and as an incident. The entry becomes durable within five
@@ -270,14 +241,6 @@ impl Console {
     /// Waits up to two seconds for the audit trail to become durable.
     pub async fn save_audit(&self) {
         self.hub.diagnostics.audit.save(&self.hub.plane.node).await;
-    }
-
-    /// Returns a page of the cluster's audit trail.
-    ///
-    /// # Errors
-    /// Returns an error if the selected node is unknown or does not respond.
-    pub async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
-        self.inspector.audit(selection).await
     }
 
     /// Returns this node's latest incidents of each kind, newest first. The period is in milliseconds since the node

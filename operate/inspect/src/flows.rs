@@ -5,20 +5,17 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
 };
 
+use primer_broker::{
+    admin::view::{BrokerView, PublishSample, PublishSamples, strip_delay_prefix},
+    diagnostics::{
+        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
+        model::{Incident, Kind, cut},
+    },
+};
 use primer_core::address::Address;
 use primer_mqtt::codec::packet::QoS;
 
-use crate::{
-    bridge_routes::Outlets,
-    diagnostics::{
-        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, MAY_NOT_SUBSCRIBE},
-        model::{Flow, FlowLoss, Incident, Kind, SampledMessage, cut},
-        topics::readable,
-        trace::PublishSample,
-    },
-    limits::{LOOKS_MAX, SHOWN_BYTES_MAX},
-    session::hub::{Hub, Plane},
-};
+use crate::model::{Flow, FlowLoss};
 
 /// Maximum number of names in one column of a flow.
 const NAMES_MAX: usize = 8;
@@ -36,7 +33,7 @@ struct TopicDestinations {
 const LOSS_WINDOW_MS: u64 = 15_000;
 
 /// Maximum number of samples per flow.
-pub(super) const SAMPLES_MAX: usize = 3;
+pub(crate) const SAMPLES_MAX: usize = 3;
 
 /// The samples and incidents for one topic or flow.
 #[derive(Default)]
@@ -48,16 +45,14 @@ struct FlowBucket<'l> {
 }
 
 /// Returns the flows from this node's publishers.
-pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
-    let now_ms = hub.plane.clock.now_ms();
-    let (samples, window_ms) = hub.diagnostics.watch.samples(now_ms);
+pub(crate) async fn all(broker: &BrokerView) -> Vec<Flow> {
+    let now_ms = broker.clock().now_ms();
+    let PublishSamples { samples, window_ms } = broker.samples(now_ms);
     let is_loss = |one: &Incident| {
         one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*one.reason)
     };
-    let losses = hub
-        .diagnostics
-        .incidents
-        .last(usize::MAX, |entry| entry.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&entry.incident));
+    let losses =
+        broker.incidents(usize::MAX, |entry| entry.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&entry.incident));
     let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
         losses.iter().map(|entry| &entry.incident).partition(|incident| incident.topic.is_empty());
     let mut topics: HashMap<&str, FlowBucket<'_>, foldhash::fast::RandomState> = HashMap::default();
@@ -66,7 +61,7 @@ pub(crate) async fn all(hub: &Hub) -> Vec<Flow> {
     let mut lanes: BTreeMap<_, FlowBucket<'_>> = BTreeMap::new();
     for (topic, traffic) in topics {
         let (qos, retain) = traffic.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
-        let way = destinations_for(&hub.plane, &hub.outlets, topic, qos, retain);
+        let way = destinations_for(broker, topic, qos, retain);
         let kinds = [&way.rules, &way.queues, &way.subscribers]
             .map(|names| names.iter().map(|name| kind(name)).collect::<BTreeSet<_>>());
         let lane = lanes
@@ -103,12 +98,9 @@ pub(crate) fn sort(flows: &mut [Flow]) {
 }
 
 /// Returns this node's subscribers to any of the topics, with similar names grouped.
-pub(crate) fn subscribers(plane: &Plane, outlets: &Outlets, topics: &[String]) -> Vec<String> {
+pub(crate) fn subscribers(broker: &BrokerView, topics: &[String]) -> Vec<String> {
     joined(
-        &topics
-            .iter()
-            .flat_map(|topic| destinations_for(plane, outlets, topic, QoS::AtMostOnce, false).subscribers)
-            .collect(),
+        &topics.iter().flat_map(|topic| destinations_for(broker, topic, QoS::AtMostOnce, false).subscribers).collect(),
     )
 }
 
@@ -127,31 +119,14 @@ fn by_reason(incidents: &[&Incident]) -> Vec<FlowLoss> {
     all.into_values().collect()
 }
 
-fn passed(sample: &PublishSample, now_ms: u64) -> SampledMessage {
-    let PublishSample { at_ms, retain, bytes, .. } = *sample;
-    let answer = sample.answer.as_ref().and_then(|answer| answer.get());
-    SampledMessage {
-        at_ms,
-        age_ms: now_ms.saturating_sub(at_ms),
-        ack_us: answer.map(|(took, _)| took.as_micros() as u64),
-        refusal: answer.and_then(|(_, reason)| Some((*reason)?.name().to_owned())),
-        client: sample.client.clone(),
-        topic: sample.topic.clone(),
-        qos: sample.qos as u8,
-        retain,
-        bytes,
-        text: Some(readable(&sample.head, SHOWN_BYTES_MAX)),
-    }
-}
-
-fn destinations_for(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, retain: bool) -> TopicDestinations {
-    let node = &plane.node;
-    let topic = crate::publication::targets::strip_delay_prefix(whole);
+fn destinations_for(broker: &BrokerView, whole: &str, qos: QoS, retain: bool) -> TopicDestinations {
+    let node = broker.node();
+    let topic = strip_delay_prefix(whole);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.backend().queues_of(topic).unwrap_or_default(),
     };
-    queues.extend(outlets.all().iter().filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
+    queues.extend(broker.outboxes(topic));
     let mut way = TopicDestinations {
         rules: node.backend().ingress_for_topic(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
@@ -163,19 +138,11 @@ fn destinations_for(plane: &Plane, outlets: &Outlets, whole: &str, qos: QoS, ret
         way.subscribers.insert(format!("$log/{}", appender.log()));
         way.is_stored |= node.backend().storage().is_some();
     }
-    plane.routes.read().matching(topic, |found| {
-        way.subscribers.extend(found.groups().take(NAMES_MAX).map(|(name, _)| format!("$share/{}", cut(name))));
-        let is_alone = node.cluster().is_none();
-        let direct = found.direct().take(LOOKS_MAX / 10);
-        let own = direct.filter(|(_, subscriber)| is_alone || subscriber.session.lock().is_served_here());
-        way.subscribers.extend(own.map(|(_, subscriber)| cut(&subscriber.session.client_id).to_owned()));
-        way.subscribers.extend((found.direct_len() > LOOKS_MAX / 10).then(|| "others".to_owned()));
-        let members = found.groups().flat_map(|(_, group)| group.members().values());
-        let mut first = found.direct().map(|(_, subscriber)| subscriber).chain(members).take(LOOKS_MAX / 10);
-        way.is_stored |= first.any(|subscriber| {
-            subscriber.options.qos.min(qos) != QoS::AtMostOnce && subscriber.session.lock().is_durable(plane)
-        });
-    });
+    let subscribers = broker.subscribers(topic, qos, NAMES_MAX);
+    way.subscribers.extend(subscribers.share_groups.iter().map(|name| format!("$share/{}", cut(name))));
+    way.subscribers.extend(subscribers.clients.iter().map(|client| cut(client).to_owned()));
+    way.subscribers.extend(subscribers.is_truncated.then(|| "others".to_owned()));
+    way.is_stored |= subscribers.is_stored;
     way
 }
 
@@ -210,7 +177,7 @@ fn flow(FlowBucket { way, topics, mut samples, losses }: FlowBucket<'_>, now_ms:
         byte_rate: rate(|sample| sample.bytes),
         is_estimate: samples.iter().any(|sample| sample.weight > 1),
         losses: by_reason(&losses),
-        samples: samples[..shown].iter().map(|sample| passed(sample, now_ms)).collect(),
+        samples: samples[..shown].iter().map(|sample| sample.to_message(now_ms)).collect(),
     }
 }
 
@@ -232,19 +199,19 @@ pub(crate) fn kind(name: &str) -> String {
 }
 
 /// Groups names that differ only in their numbers.
-pub(super) fn joined(names: &BTreeSet<String>) -> Vec<String> {
+pub(crate) fn joined(names: &BTreeSet<String>) -> Vec<String> {
     group_counted_names(names.iter().map(|name| (name.as_str(), 1)))
 }
 
 /// Merges the [joined] names from two nodes.
-pub(super) fn merge_grouped_names(first: &[String], second: &[String]) -> Vec<String> {
+pub(crate) fn merge_grouped_names(first: &[String], second: &[String]) -> Vec<String> {
     // Each client is on only one node, but logs and share groups are on all of them.
     let is_new = |name: &&String| !first.contains(name) || counted(name).1 > 1 && !name.starts_with('$');
     group_counted_names(first.iter().chain(second.iter().filter(is_new)).map(|name| counted(name)))
 }
 
 /// Splits a name such as `plc-* (40)` into its pattern and count.
-pub(super) fn counted(name: &str) -> (&str, usize) {
+pub(crate) fn counted(name: &str) -> (&str, usize) {
     let parts = name.strip_suffix(')').and_then(|rest| rest.rsplit_once(" (")).filter(|(kind, _)| kind.contains('*'));
     parts.and_then(|(kind, count)| Some((kind, count.parse::<u16>().ok()?.into()))).unwrap_or((name, 1))
 }

@@ -1,57 +1,84 @@
 //! Answers cluster-wide queries (docs/design/operation.md#cluster-wide-queries). A standalone broker is treated as a
 //! cluster of one.
 
-use std::{
-    cmp::Reverse,
-    collections::BTreeSet,
-    sync::{Arc, Weak},
-};
+use std::{cmp::Reverse, sync::Arc};
 
 use futures_util::future::join;
 use primer::internal::{
-    cluster::{Call, Cluster, Peer, Replies},
+    cluster::{Call, Replies},
     frontend::{self, CommandError},
+    system::{spawn, spawn_blocking},
+};
+use primer_broker::{
+    Snapshot,
+    admin::view::{BrokerView, TRACES_MAX},
+    bridging::{Bridging, WeakBridging},
+    commands::client::DisconnectClients,
+    diagnostics::model::{Finding, Incident, cut},
 };
 
-use super::{
+use crate::{
+    alarm_topics, alarms, commands,
     flows::merge_grouped_names,
     merge,
+    model::{AuditPage, AuditSelection, Flow, LiveTopics, Overview, Selection, TraceOutput, Why},
     overview::OverviewCache,
     queries::{
         self, AskWhy, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace, WhyReply,
     },
 };
-use crate::{
-    commands::client::DisconnectClients,
-    diagnostics::model::{
-        AuditPage, AuditSelection, Flow, Incident, LiveTopics, Overview, Selection, TraceOutput, Why, cut,
-    },
-    limits::TRACES_MAX,
-    session::hub::Hub,
-};
 
-/// Queries all brokers in a cluster.
+/// Queries all brokers in a cluster, and answers their queries about this one.
+///
+/// The broker's node owns the inspector, so there is no need to keep the handle or to stop it. Once the broker has been
+/// shut down and dropped, queries fail and lists are empty.
 #[derive(Debug)]
-pub(crate) struct Inspector {
-    hub: Weak<Hub>,
-    pub(crate) observer: OverviewCache,
+pub struct Inspector {
+    /// Weak, because the node's command handler holds the inspector.
+    broker: WeakBridging,
+    pub(crate) overviews: OverviewCache,
 }
 
 impl Inspector {
-    /// Creates a broker's inspector and starts serving queries from other nodes.
-    pub(crate) fn start(hub: &Arc<Hub>) -> Arc<Self> {
-        let inspector = Arc::new(Self { hub: Arc::downgrade(hub), observer: OverviewCache::default() });
-        hub.plane.node.backend().set_name(&hub.settings.options().node_name);
-        queries::serve_all(hub, &inspector);
+    /// Registers the commands of `$CONTROL/broker/v1`, and starts answering queries from other nodes. Call this once,
+    /// from the `prepare` callback of [`Broker::start_bridging`](primer_broker::Broker::start_bridging).
+    pub fn serve(bridging: &Bridging) -> Arc<Self> {
+        let inspector = Arc::new(Self { broker: bridging.downgrade(), overviews: OverviewCache::default() });
+        queries::serve_all(bridging.node(), &inspector);
+        bridging.node().backend().set_commands("broker", Arc::new(commands::router(Arc::clone(&inspector))));
         inspector
     }
 
-    pub(crate) async fn overview(self: &Arc<Self>, selection: &Selection) -> Result<Overview, CommandError> {
-        let hub = self.hub()?;
+    /// Starts a task that publishes the alarms under `$SYS/brokers/NODE/alarms` until the broker stops. Call this once.
+    ///
+    /// # Panics
+    /// Panics outside of a tokio runtime.
+    pub fn start_publishing_alarms(&self) {
+        spawn(alarm_topics::run(self.broker.clone()));
+    }
+
+    /// Returns this node's active alarms, most severe first. Queue growth is derived from the two snapshots.
+    pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
+        let Ok(broker) = self.view() else { return Vec::new() };
+        alarms::between(&broker, &now.queues, &before.queues, now.uptime.saturating_sub(before.uptime)).await
+    }
+
+    /// Returns the `uptime_ms` that an [overview](Self::overview) would report now, without querying other nodes.
+    pub async fn overview_ms(&self) -> u64 {
+        let Ok(broker) = self.view() else { return 0 };
+        self.overviews.overview(&broker).await.uptime_ms
+    }
+
+    /// Returns the latest overview, and samples publishes for the next 10 seconds. The first call takes a second.
+    ///
+    /// # Errors
+    /// Returns an error if the selected node is unknown or does not respond.
+    pub async fn overview(self: &Arc<Self>, selection: &Selection) -> Result<Overview, CommandError> {
+        let broker = self.view()?;
         let question = GetOverview(selection.clone());
         let Replies { mut by_node, missing } =
-            hub.plane.node.backend().gather(question, self, selection.node.as_deref()).await?;
-        if hub.plane.node.cluster().is_none() && !by_node.is_empty() {
+            broker.node().backend().gather(question, self, selection.node.as_deref()).await?;
+        if broker.node().cluster().is_none() && !by_node.is_empty() {
             return Ok(by_node.remove(0).1);
         }
         self.add_subscribers(&mut by_node, &missing).await?;
@@ -61,31 +88,30 @@ impl Inspector {
         Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
     }
 
-    pub(crate) async fn topics(
-        &self,
+    /// Returns the active topics that contain `filter`, and samples publishes for the next 10 seconds.
+    ///
+    /// # Errors
+    /// Returns an error if `node` is unknown or does not respond.
+    pub async fn live_topics(
+        self: &Arc<Self>,
         filter: String,
         limit: usize,
         node: Option<&str>,
     ) -> Result<LiveTopics, CommandError> {
         let filter = filter.to_lowercase();
         let Replies { by_node, missing } = self.ask(ListTopics { filter: filter.clone(), limit }, node).await?;
-        let hub = self.hub()?;
-        let unix_ms = hub.plane.clock.unix_ms();
+        let broker = self.view()?;
+        let unix_ms = broker.clock().unix_ms();
         let mut parts: Vec<_> = by_node.into_iter().map(|(_, part)| part).collect();
         // Retained messages belong to the cluster, and every node has all of them.
         if node.is_none() {
-            parts.extend(
-                primer::internal::system::spawn_blocking(move || {
-                    crate::diagnostics::topics::retained(&hub.plane.retained, &hub.plane.clock, &filter)
-                })
-                .await,
-            );
+            parts.extend(spawn_blocking(move || LiveTopics::from(broker.retained_topics(&filter))).await);
         }
         Ok(LiveTopics { unix_ms, missing, ..merge::topics(parts, limit) })
     }
 
     /// Returns the diagnosis from the node with the best match. Ties go to the node with the latest incident.
-    pub(super) async fn why(&self, question: AskWhy) -> Result<Why, CommandError> {
+    pub(crate) async fn why(self: &Arc<Self>, question: AskWhy) -> Result<Why, CommandError> {
         let Replies { mut by_node, missing } = self.ask(question, None).await?;
         by_node.sort_by_key(|(_, WhyReply { found, why })| {
             let last = why.incidents.iter().find(|incident| incident.client == why.client);
@@ -99,8 +125,8 @@ impl Inspector {
     }
 
     /// Returns the latest incidents, newest first, and the nodes that did not respond.
-    pub(super) async fn incidents(
-        &self,
+    pub(crate) async fn incidents(
+        self: &Arc<Self>,
         question: ListIncidents,
         node: Option<&str>,
     ) -> Result<(Vec<Incident>, Vec<String>), CommandError> {
@@ -119,8 +145,12 @@ impl Inspector {
         Ok((all, missing))
     }
 
-    pub(crate) async fn audit(&self, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
-        let own = self.hub()?.diagnostics.node_name();
+    /// Returns a page of the cluster's audit trail.
+    ///
+    /// # Errors
+    /// Returns an error if the selected node is unknown or does not respond.
+    pub async fn audit(self: &Arc<Self>, selection: &AuditSelection) -> Result<AuditPage, CommandError> {
+        let own = self.view()?.node_name();
         let changes_from = selection.node.clone().unwrap_or(own);
         let question = ListAuditEntries { selection: selection.clone(), changes_from };
         let Replies { by_node, missing } = self.ask(question, selection.node.as_deref()).await?;
@@ -131,7 +161,7 @@ impl Inspector {
         Ok(AuditPage { entries, count, missing })
     }
 
-    pub(crate) async fn trace(&self, question: Trace) -> Result<TraceOutput, CommandError> {
+    pub(crate) async fn trace(self: &Arc<Self>, question: Trace) -> Result<TraceOutput, CommandError> {
         let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
         let mut all = parts.next().ok_or_else(|| {
             CommandError::invalid(format!("trace limit reached ({TRACES_MAX})"))
@@ -145,9 +175,9 @@ impl Inspector {
         Ok(all)
     }
 
-    pub(super) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
+    pub(crate) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
         let request = DisconnectClients { ids: vec![client.to_owned()], wait: Some(false) };
-        let disconnected = frontend::call(&self.hub()?.plane.node, request, usize::MAX).await?;
+        let disconnected = frontend::call(self.view()?.node(), request, usize::MAX).await?;
         if !disconnected.ids.is_empty() {
             return Ok(());
         }
@@ -158,37 +188,39 @@ impl Inspector {
         })
     }
 
-    pub(super) fn hub(&self) -> Result<Arc<Hub>, CommandError> {
-        self.hub.upgrade().ok_or_else(CommandError::stopping)
+    pub(crate) fn bridging(&self) -> Result<Bridging, CommandError> {
+        self.broker.upgrade().ok_or_else(CommandError::stopping)
     }
 
-    /// Returns the names of all brokers, in order.
-    pub(crate) fn node_names(&self) -> Vec<String> {
-        let Some(hub) = self.hub.upgrade() else { return Vec::new() };
-        let others = hub.plane.node.cluster().into_iter().flat_map(other_brokers).map(|peer| peer.member.name);
-        let names: BTreeSet<String> = others.chain([hub.diagnostics.node_name()]).collect();
-        names.into_iter().collect()
+    pub(crate) fn view(&self) -> Result<BrokerView, CommandError> {
+        Ok(self.bridging()?.view())
     }
 
     /// Queries all brokers, or only the one named `node`.
-    async fn ask<C: Call<State = Hub>>(&self, call: C, node: Option<&str>) -> Result<Replies<C::Reply>, CommandError> {
-        let hub = self.hub()?;
-        hub.plane.node.backend().gather(call, &hub, node).await
+    async fn ask<C: Call<State = Self>>(
+        self: &Arc<Self>,
+        call: C,
+        node: Option<&str>,
+    ) -> Result<Replies<C::Reply>, CommandError> {
+        self.view()?.node().backend().gather(call, self, node).await
     }
 
     /// Adds the other nodes' subscribers to each node's flows.
-    async fn add_subscribers(&self, parts: &mut [(String, Overview)], missing: &[String]) -> Result<(), CommandError> {
+    async fn add_subscribers(
+        self: &Arc<Self>,
+        parts: &mut [(String, Overview)],
+        missing: &[String],
+    ) -> Result<(), CommandError> {
         let topics: Vec<_> = parts.iter().flat_map(|(_, part)| &part.flows).map(representative_topics).collect();
         if topics.is_empty() {
             return Ok(());
         }
         let question = ListSubscribers(topics);
-        let hub = self.hub()?;
-        let own = question.clone().answer(&hub);
-        let others =
-            hub.plane.node.backend().call_others(&question, |node| missing.iter().all(|absent| absent != node));
+        let broker = self.view()?;
+        let own = question.clone().answer(self);
+        let others = broker.node().backend().call_others(&question, |node| missing.iter().all(|absent| absent != node));
         let (own, others) = join(own, others).await;
-        let own = own.map(|lists| (hub.diagnostics.node_name(), lists));
+        let own = own.map(|lists| (broker.node_name(), lists));
         for (node, lists) in own.into_iter().chain(others.by_node) {
             let mut lists = lists.iter();
             for (origin, part) in &mut *parts {
@@ -201,13 +233,6 @@ impl Inspector {
         }
         Ok(())
     }
-}
-
-/// Returns the other members that serve clients.
-fn other_brokers(cluster: &Cluster) -> Vec<Peer> {
-    let mut peers = if cluster.has_ended() { Vec::new() } else { cluster.brokers() };
-    peers.retain(|peer| peer.id != cluster.node() && !peer.member.is_witness);
-    peers
 }
 
 /// Returns topics that represent a flow. A flow with only losses has no samples.

@@ -5,14 +5,16 @@ use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
 };
 
-use super::{
+use primer_broker::diagnostics::model::{Finding, TopicRow};
+
+use crate::{
     alarms,
     flows::{self, SAMPLES_MAX, counted, kind, merge_grouped_names},
+    model::{Flow, LiveTopics, Overview, QueueRow, StoreRow},
 };
-use crate::diagnostics::model::{Finding, Flow, LiveTopics, Overview, QueueRow, StoreRow, TopicRow};
 
 /// Merges the nodes' overviews, keeping the first one's timestamp.
-pub(super) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
+pub(crate) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     for part in &mut parts {
         part.alarms.iter_mut().for_each(|alarm| alarm.nodes = vec![part.node.clone()]);
     }

@@ -1,5 +1,5 @@
 //! Commands for inspecting a broker and its cluster: `$CONTROL/broker/v1`. The responses are defined in
-//! [`model`](crate::diagnostics::model).
+//! [`model`](crate::model).
 
 use std::sync::Arc;
 
@@ -7,11 +7,13 @@ use primer::internal::{
     frontend::{CommandError, Router, within},
     system::random,
 };
+use primer_broker::diagnostics::model::{AuditKind, Incident, Kind, cut};
 use serde::{Deserialize, Serialize};
 
-use super::{inspector::Inspector, queries};
-use crate::diagnostics::model::{
-    AuditKind, AuditPage, AuditSelection, ClientSort, Incident, Kind, Overview, Selection, TraceOutput, Why, cut,
+use crate::{
+    inspector::Inspector,
+    model::{AuditPage, AuditSelection, ClientSort, Overview, Selection, TraceOutput, Why},
+    queries,
 };
 
 /// Default and maximum number of rows in a list.

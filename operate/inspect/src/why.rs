@@ -3,38 +3,34 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use primer::drops::Reason;
-use primer_core::{
-    address::{Address, FilterAddress},
-    humanize::{count_of, span},
-    queue::name::is_for_operators,
-    topic,
-};
-use primer_mqtt::{ReasonCode, codec::packet::QoS};
-use serde::{Deserialize, Serialize};
-
-use super::alarms::{self, RECENT_MS};
-use crate::{
-    access::{Action, Grant, Identity, ReadCoverage},
-    access_control::AccessControl,
-    admin::effective_rights,
+use primer_broker::{
+    access::{Action, Grant, Identity},
+    admin::view::{
+        BacklogStatus, BrokerView, ConnectionStatus, MatchingSubscriptions, SessionStatus, SessionView,
+        split_share_group, strip_delay_prefix,
+    },
     diagnostics::{
         incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, IncidentEntry, MAY_NOT_SUBSCRIBE},
+        list,
         model::{
             Finding, Incident, Kind,
             Severity::{self, Fault, Fine, Warning},
-            Why, cut,
+            cut,
         },
-        packets::list,
-        topics,
     },
-    limits::LOOKS_MAX,
-    publication::targets::strip_delay_prefix,
-    session::{
-        SharedSession,
-        hub::Hub,
-        subscription_rights::{self, split},
-    },
-    settings::Settings,
+};
+use primer_core::{
+    address::{Address, FilterAddress},
+    humanize::{count_of, span},
+    topic,
+};
+use primer_mqtt::ReasonCode;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    alarms::{self, RECENT_MS},
+    limits::FILTERS_MAX,
+    model::Why,
 };
 
 /// Number of incidents of each kind in a response.
@@ -50,7 +46,7 @@ const ACL_HINT: &str = "run `primer acl check USER` to list the allowed topics, 
 
 /// A diagnosis in progress, with its steps so far. A step returns `None` after a fault.
 struct ClientDiagnosis<'i> {
-    hub: &'i Hub,
+    broker: &'i BrokerView,
     now_ms: u64,
     client: &'i str,
     /// Incidents involving the client or the topic, newest first.
@@ -60,7 +56,7 @@ struct ClientDiagnosis<'i> {
 
 /// How well a node knows the requested name. The node with the best match supplies the answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum ClientMatch {
+pub(crate) enum ClientMatch {
     Unknown,
     /// One of this user's clients has been seen here.
     UserSeen,
@@ -75,14 +71,14 @@ pub(super) enum ClientMatch {
 
 /// Diagnoses a client, identified by its ID or user name. `publishes` says whether it should publish or receive
 /// `topic`. This blocks, because it may call rules and read all sessions.
-pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -> (ClientMatch, Why) {
-    let now_ms = hub.plane.clock.now_ms();
-    let candidates = find_clients(hub, name, topic, now_ms);
+pub(crate) fn why(broker: &BrokerView, name: &str, topic: Option<&str>, publishes: bool) -> (ClientMatch, Why) {
+    let now_ms = broker.clock().now_ms();
+    let candidates = find_clients(broker, name, topic, now_ms);
     let (found, client) = candidates.last().map_or((ClientMatch::Unknown, name), |(found, client)| (*found, client));
     let is_related =
         |entry: &IncidentEntry| entry.incident.client == cut(client) || Some(&*entry.incident.topic) == topic.map(cut);
-    let incidents = hub.diagnostics.incidents.last(usize::MAX, is_related);
-    let mut inquiry = ClientDiagnosis { hub, now_ms, client: cut(client), incidents, steps: Vec::new() };
+    let incidents = broker.incidents(usize::MAX, is_related);
+    let mut inquiry = ClientDiagnosis { broker, now_ms, client: cut(client), incidents, steps: Vec::new() };
     let mut user_clients = Vec::new();
     if client != name {
         let clients: BTreeSet<&str> = candidates.iter().map(|(_, client)| cut(client)).collect();
@@ -92,28 +88,27 @@ pub(super) fn why(hub: &Hub, name: &str, topic: Option<&str>, publishes: bool) -
             format!("checking {:?}, one of the clients that use the name {:?} ({clients})", cut(client), cut(name));
         inquiry.steps.push(Finding::new(Fine, "user", text, ""));
     }
-    let is_ok = inquiry.follow(hub.registry.get(client), topic, publishes).is_some();
-    let drops = hub.stats.session_drops.all().into_iter().filter(|(of, ..)| **of == *client);
-    let shown = hub.diagnostics.incidents.last(SHOWN_MAX, is_related);
+    let is_ok = inquiry.follow(broker.session(client).as_ref(), topic, publishes).is_some();
+    let drops = broker.session_drops(client).into_iter();
+    let shown = broker.incidents(SHOWN_MAX, is_related);
     let why = Why {
         is_ok,
         client: cut(client).to_owned(),
         user_clients,
-        node: hub.diagnostics.node_name(),
+        node: broker.node_name(),
         missing: Vec::new(),
         steps: inquiry.steps,
-        drops: drops.map(|(_, reason, count)| (reason.name().to_owned(), count)).collect(),
-        incidents: shown.iter().map(|entry| explain_incident(hub, entry)).collect(),
+        drops: drops.map(|(reason, count)| (reason.name().to_owned(), count)).collect(),
+        incidents: shown.iter().map(|entry| explain_incident(broker, entry)).collect(),
     };
     (found, why)
 }
 
 /// Returns the client with this ID, or else the clients of the user with this name. The best match is last.
-fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTreeSet<(ClientMatch, String)> {
-    let incidents = &hub.diagnostics.incidents;
-    let by_id = match hub.registry.get(name) {
-        Some(session) if session.lock().is_served_here() => Some(ClientMatch::ClientServed),
-        None if incidents.last(1, |entry| entry.incident.client == cut(name)).is_empty() => None,
+fn find_clients(broker: &BrokerView, name: &str, topic: Option<&str>, now_ms: u64) -> BTreeSet<(ClientMatch, String)> {
+    let by_id = match broker.session(name) {
+        Some(session) if session.status(now_ms).is_served_here => Some(ClientMatch::ClientServed),
+        None if broker.incidents(1, |entry| entry.incident.client == cut(name)).is_empty() => None,
         _ => Some(ClientMatch::ClientSeen),
     };
     // Devices often use their user name as their client ID, so the ID comes first.
@@ -121,7 +116,7 @@ fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTre
         return BTreeSet::from([(found, name.to_owned())]);
     }
     let mut clients = BTreeSet::new();
-    for entry in incidents.last(usize::MAX, |entry| entry.incident.user.as_deref() == Some(cut(name))) {
+    for entry in broker.incidents(usize::MAX, |entry| entry.incident.user.as_deref() == Some(cut(name))) {
         let is_relevant = entry.incident.reason == CONNECT_REFUSED
             || topic.map_or(!entry.incident.topic.starts_with("$CONTROL"), |topic| entry.incident.topic == cut(topic));
         let is_rejected = entry.incident.kind == Kind::Refusal && is_relevant && entry.is_within(RECENT_MS, now_ms);
@@ -130,12 +125,12 @@ fn find_clients(hub: &Hub, name: &str, topic: Option<&str>, now_ms: u64) -> BTre
             entry.incident.client,
         ));
     }
-    for session in hub.registry.all() {
-        let state = session.lock();
-        let identity = state.attachment.identity().or(state.rights.reader());
-        if state.is_served_here() && identity.is_some_and(|identity| identity.username.as_deref() == Some(name)) {
-            let found = if state.is_connected() { ClientMatch::UserConnected } else { ClientMatch::UserOffline };
-            clients.insert((found, session.client_id.to_string()));
+    for session in broker.sessions() {
+        let SessionStatus { connection, last_identity, is_served_here, .. } = session.status(now_ms);
+        let found = if connection.is_some() { ClientMatch::UserConnected } else { ClientMatch::UserOffline };
+        let identity = connection.map(|connection| connection.identity).or(last_identity);
+        if is_served_here && identity.is_some_and(|identity| identity.username.as_deref() == Some(name)) {
+            clients.insert((found, session.client_id().to_owned()));
         }
     }
     clients
@@ -148,10 +143,10 @@ fn is_rejected_publish(incident: &Incident) -> bool {
 }
 
 /// Returns an incident annotated with the rule behind its denial, according to the current rules.
-fn explain_incident(hub: &Hub, entry: &IncidentEntry) -> Incident {
-    let mut incident = Incident { node: hub.diagnostics.node_name(), ..entry.incident.clone() };
+fn explain_incident(broker: &BrokerView, entry: &IncidentEntry) -> Incident {
+    let mut incident = Incident { node: broker.node_name(), ..entry.incident.clone() };
     if let Some((identity, action)) = entry.denied.as_deref() {
-        let rule = denial(&hub.settings, &hub.access, identity, &incident.topic, *action).unwrap_or_else(|| {
+        let rule = broker.denial(identity, &incident.topic, *action).unwrap_or_else(|| {
             match action {
                 Action::Write if has_conditions(identity) => {
                     "the client's ACL rules do not allow this QoS or retain flag"
@@ -174,40 +169,9 @@ fn quoted(names: impl IntoIterator<Item = String>) -> String {
     list(names.into_iter().map(|name| format!("{:?}", cut(&name))))
 }
 
-/// Returns the rule that denies a publish to a topic or a subscription to a filter, or `None` if the action is allowed.
-pub(crate) fn denial(
-    settings: &Settings,
-    access: &AccessControl,
-    identity: &Identity,
-    topic: &str,
-    action: Action,
-) -> Option<String> {
-    const INTERNAL: &str = "only operators can access the internal queues of bridges and rules";
-    let decider = &*access.decider;
-    let address = settings.address_of(topic);
-    let (is_allowed, topic) = match action {
-        Action::Write if Address::of(strip_delay_prefix(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
-        Action::Write => (
-            decider.may_publish(identity, strip_delay_prefix(topic), QoS::AtMostOnce, false),
-            strip_delay_prefix(topic),
-        ),
-        Action::Read => {
-            let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
-            (subscription_rights::reading(decider, identity, topic, address, false) != ReadCoverage::None, plain)
-        }
-    };
-    (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
-        Some(FilterAddress::Invalid(hint)) => hint.to_owned(),
-        Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
-            INTERNAL.to_owned()
-        }
-        _ => decider.explain(identity, topic, action),
-    })
-}
-
 /// Returns true if a filter or name differs from a topic or name only by a likely typo: case, spaces, slashes or a
 /// letter.
-pub(super) fn is_near(filter: &str, topic: &str) -> bool {
+pub(crate) fn is_near(filter: &str, topic: &str) -> bool {
     let [filter, topic] =
         [filter, topic].map(|text| cut(text).trim_matches(['/', ' ']).to_lowercase().replace('*', "+"));
     let mut levels = topic.split('/');
@@ -225,16 +189,16 @@ pub(super) fn is_near(filter: &str, topic: &str) -> bool {
 }
 
 impl ClientDiagnosis<'_> {
-    fn follow(&mut self, session: Option<Arc<SharedSession>>, topic: Option<&str>, publishes: bool) -> Option<()> {
+    fn follow(&mut self, session: Option<&SessionView>, topic: Option<&str>, publishes: bool) -> Option<()> {
         if let Some(alarm) = alarms::duplicate_client_id_alarm(self.own().filter(|entry| self.is_recent(entry))) {
             self.steps.push(alarm);
             return None;
         }
         // These come first, because a rejection often makes the client disconnect.
-        self.check_rejected_subscription(session.as_deref(), topic.filter(|_| !publishes))?;
+        self.check_rejected_subscription(session, topic.filter(|_| !publishes))?;
         self.rejected_publish(topic)?;
         if let Some(topic) = topic.filter(|_| publishes)
-            && let Some(identity) = self.offline_identity(session.as_deref())
+            && let Some(identity) = self.offline_identity(session)
         {
             let who = identity
                 .username
@@ -246,13 +210,13 @@ impl ClientDiagnosis<'_> {
             return self.publishing(&identity, topic);
         }
         let Some(session) = session else { return self.report_missing_session(publishes) };
-        let identity = self.connection(&session)?;
-        let published = session.lock().traffic.received;
+        let identity = self.connection(session)?;
+        let published = session.status(self.now_ms).traffic.received;
         match topic {
             Some(topic) if publishes => return self.publishing(&identity, topic),
             Some(topic) => {
-                if !self.queues(&session, &identity, topic)? {
-                    self.subscription(&session, &identity, topic)?;
+                if !self.queues(session, &identity, topic)? {
+                    self.subscription(session, &identity, topic)?;
                 }
                 self.publishers(topic)?;
             }
@@ -260,7 +224,7 @@ impl ClientDiagnosis<'_> {
                 if published > 0 {
                     self.add(Fine, "publish", format!("published {}", count_of(published, "message")), "")?;
                 }
-                let filters = session.lock().subscriptions.filters().first(SHOWN_MAX);
+                let filters = session.filters(SHOWN_MAX);
                 if filters.is_empty() {
                     return self.add(
                         if published > 0 { Fine } else { Warning },
@@ -272,7 +236,7 @@ impl ClientDiagnosis<'_> {
                 self.add(Fine, "subscription", format!("subscribed to {}", list(filters.into_iter())), "")?;
             }
         }
-        self.backlog(&session)
+        self.backlog(session)
     }
 
     /// Reports the client's latest rejected publish.
@@ -281,7 +245,7 @@ impl ClientDiagnosis<'_> {
             is_rejected_publish(&entry.incident) && topic.is_none_or(|topic| entry.incident.topic == cut(topic))
         };
         let Some(entry) = self.own().find(is_wanted) else { return Some(()) };
-        let Incident { topic, detail, .. } = explain_incident(self.hub, entry);
+        let Incident { topic, detail, .. } = explain_incident(self.broker, entry);
         let text = format!("publish to {topic:?} was rejected {} ago: {detail}", self.age(entry));
         let (is_current, hint) = match self.is_still_denied(entry) {
             Some(true) => (entry.is_within(DENIAL_CURRENT_MS, self.now_ms), ACL_HINT),
@@ -296,12 +260,12 @@ impl ClientDiagnosis<'_> {
     /// Returns whether the ACL would still deny the action, or `None` if the incident is not an ACL denial.
     fn is_still_denied(&self, entry: &IncidentEntry) -> Option<bool> {
         let (identity, action) = entry.denied.as_deref()?;
-        Some(denial(&self.hub.settings, &self.hub.access, identity, &entry.incident.topic, *action).is_some())
+        Some(self.broker.denial(identity, &entry.incident.topic, *action).is_some())
     }
 
     /// Follows a message from the client to its destinations.
     fn publishing(&mut self, identity: &Identity, topic: &str) -> Option<()> {
-        match denial(&self.hub.settings, &self.hub.access, identity, topic, Action::Write) {
+        match self.broker.denial(identity, topic, Action::Write) {
             Some(rule) => self.add(Fault, "right", format!("not authorized to publish: {rule}"), ACL_HINT),
             None => self.add(Fine, "right", "authorized to publish", ""),
         }?;
@@ -310,15 +274,15 @@ impl ClientDiagnosis<'_> {
             return self.add(Fine, "destination", "a subscription, queue, log, rule or bridge matches the topic", "");
         }
         let mut filters = BTreeSet::new();
-        for session in self.hub.registry.all() {
-            let all = session.lock().subscriptions.filters().first(SHOWN_MAX * 20);
-            filters.extend(all.into_iter().filter(|whole| is_near(split(whole).0, topic)));
+        for session in self.broker.sessions() {
+            let all = session.filters(SHOWN_MAX * 20);
+            filters.extend(all.into_iter().filter(|whole| is_near(split_share_group(whole).0, topic)));
         }
-        let bound = self.hub.plane.node.infos().into_iter().flat_map(|queue| queue.definition.bind.clone());
+        let bound = self.broker.node().infos().into_iter().flat_map(|queue| queue.definition.bind.clone());
         filters.extend(bound.filter(|filter| is_near(filter, topic)));
         let hint = if filters.is_empty() { String::new() } else { format!("similar filters: {}", quoted(filters)) };
         // A retained message still reaches later subscribers.
-        let severity = if self.hub.plane.retained.get(topic).is_some() { Warning } else { Fault };
+        let severity = if self.broker.retained(topic).is_some() { Warning } else { Fault };
         self.add(
             severity,
             "destination",
@@ -328,20 +292,18 @@ impl ClientDiagnosis<'_> {
     }
 
     fn has_destination(&self, topic: &str) -> bool {
-        let (node, topic) = (&self.hub.plane.node, strip_delay_prefix(topic));
-        let mut is_subscribed = false;
-        self.hub.plane.routes.read().matching(topic, |_| is_subscribed = true);
-        is_subscribed
+        let (node, topic) = (self.broker.node(), strip_delay_prefix(topic));
+        self.broker.has_subscribers(topic)
             || node.cluster().is_some_and(|cluster| cluster.routes().has_subscribers(topic))
             || !matches!(Address::of(topic), Address::Topic | Address::Log(_))
             || node.backend().queues_of(topic).is_ok_and(|queues| !queues.is_empty())
             || node.backend().appenders_for_topic(topic).is_ok_and(|logs| !logs.is_empty())
             || node.backend().ingress_for_topic(topic).is_some_and(|ingress| !ingress.rules(topic).is_empty())
-            || self.hub.outlets.all().iter().any(|outlet| outlet.route_of(topic).is_some())
+            || !self.broker.outboxes(topic).is_empty()
     }
 
     fn age(&self, entry: &IncidentEntry) -> String {
-        span(entry.age_ms(&self.hub.plane.clock))
+        span(entry.age_ms(self.broker.clock()))
     }
 
     fn add(&mut self, severity: Severity, name: &str, text: impl Into<String>, hint: &str) -> Option<()> {
@@ -359,43 +321,33 @@ impl ClientDiagnosis<'_> {
 
     /// Returns the identity that an offline client would publish with: that of its session, its last connection, or the
     /// user with this name. Returns `None` if the client is connected or its last login was rejected.
-    fn offline_identity(&self, session: Option<&SharedSession>) -> Option<Arc<Identity>> {
+    fn offline_identity(&self, session: Option<&SessionView>) -> Option<Arc<Identity>> {
         let last = self.last_connection().map(|entry| &entry.incident);
         if last.is_some_and(|last| last.reason == CONNECT_REFUSED) {
             return None;
         }
         if let Some(session) = session {
-            let state = session.lock();
-            if state.attachment.identity().is_some() || !state.is_served_here() {
+            let status = session.status(self.now_ms);
+            if status.connection.is_some() || !status.is_served_here {
                 return None;
             }
-            if let Some(identity) = state.rights.reader() {
-                return Some(Arc::clone(identity));
+            if status.last_identity.is_some() {
+                return status.last_identity;
             }
         }
         let user = match last {
             Some(last) => last.user.as_deref(),
-            None if self.has_account(self.client) => Some(self.client),
+            None if self.broker.has_account(self.client) => Some(self.client),
             None => return None,
         };
-        let identity = effective_rights::identity(&self.hub.access, user);
+        let identity = self.broker.identity_of(user);
         Some(Arc::new(Identity { client_id: self.client.into(), ..identity }))
-    }
-
-    /// Returns true if the name belongs to a user with a password, or to a registered device.
-    fn has_account(&self, name: &str) -> bool {
-        let AccessControl { authenticator, devices, .. } = &self.hub.access;
-        authenticator.guard().map_or_else(|| authenticator.knows_user(name), |guard| guard.has_account(name))
-            || devices.service().is_some_and(|service| service.login_for_device(name).is_some())
     }
 
     /// Returns a phrase stating that the user has no account, or `None` if it has one.
     fn missing_user(&self, name: &str) -> Option<String> {
-        let guard = self.hub.access.authenticator.guard();
-        // The broker cannot list the users of a token issuer or an auth hook.
-        let has_external_users = guard.is_some_and(|guard| !guard.in_force().authorities.is_empty());
-        let problem = if has_external_users { "has no local account" } else { "does not exist" };
-        (!self.has_account(name)).then(|| format!("user {name:?} {problem}"))
+        let problem = if self.broker.has_external_users() { "has no local account" } else { "does not exist" };
+        (!self.broker.has_account(name)).then(|| format!("user {name:?} {problem}"))
     }
 
     /// Returns the client's last disconnect or rejected CONNECT.
@@ -412,19 +364,19 @@ impl ClientDiagnosis<'_> {
 
     /// Reports a rejected SUBSCRIBE, unless the client has a subscription. Many clients disconnect after such a
     /// rejection.
-    fn check_rejected_subscription(&mut self, session: Option<&SharedSession>, topic: Option<&str>) -> Option<()> {
-        let has_none = session.is_none_or(|session| session.lock().subscriptions.filters().len() == 0);
+    fn check_rejected_subscription(&mut self, session: Option<&SessionView>, topic: Option<&str>) -> Option<()> {
+        let has_none = session.is_none_or(|session| session.status(self.now_ms).subscriptions == 0);
         let is_current_denial = |entry: &IncidentEntry| {
             let filter = &entry.incident.topic;
             entry.incident.reason == MAY_NOT_SUBSCRIBE
                 && entry.is_within(DENIAL_CURRENT_MS, self.now_ms)
-                && topic.is_none_or(|topic| filter == topic || topic::matches(split(filter).0, topic))
+                && topic.is_none_or(|topic| filter == topic || topic::matches(split_share_group(filter).0, topic))
                 && self.is_still_denied(entry) == Some(true)
         };
         let is_wanted = |entry: &&IncidentEntry| entry.incident.reason == CANNOT_SUBSCRIBE || is_current_denial(entry);
         let Some(entry) = self.own().find(is_wanted).filter(|_| has_none) else { return Some(()) };
         let hint = if entry.denied.is_some() { ACL_HINT } else { "" };
-        let Incident { topic, detail, .. } = explain_incident(self.hub, entry);
+        let Incident { topic, detail, .. } = explain_incident(self.broker, entry);
         self.add(Fault, "subscription", format!("subscription to {topic:?} was rejected: {detail}"), hint)
     }
 
@@ -460,10 +412,10 @@ impl ClientDiagnosis<'_> {
             let text = format!("user {:?} exists, but has no session or recent connection", self.client);
             return self.add(Fault, "session", text, "check the client's broker address, port and TLS settings");
         };
-        let all = self.hub.registry.all();
+        let all = self.broker.sessions();
         let near = all
             .iter()
-            .map(|session| cut(&session.client_id))
+            .map(|session| cut(session.client_id()))
             .filter(|id| id.contains(self.client) || is_near(id, self.client));
         let hint = match list(near.map(str::to_owned)) {
             near if !near.is_empty() => format!("similar client IDs: {near}"),
@@ -474,22 +426,14 @@ impl ClientDiagnosis<'_> {
         self.add(Fault, "session", text, &hint)
     }
 
-    fn connection(&mut self, session: &SharedSession) -> Option<Arc<Identity>> {
-        let state = session.lock();
-        let identity = state.attachment.identity().cloned();
-        let waiting = state.active.queue.len();
-        let elsewhere = state
-            .replica
-            .as_ref()
-            .filter(|replica| !replica.ownership.is_leader())
-            .map(|replica| replica.ownership.leader());
-        drop(state);
-        match (&identity, elsewhere.zip(self.hub.plane.node.cluster())) {
-            (Some(identity), _) => {
+    fn connection(&mut self, session: &SessionView) -> Option<Arc<Identity>> {
+        let SessionStatus { connection, remote_leader, backlog, .. } = session.status(self.now_ms);
+        match (&connection, remote_leader.zip(self.broker.node().cluster())) {
+            (Some(ConnectionStatus { identity, heard_at_ms, .. }), _) => {
                 let user =
                     identity.username.as_ref().map_or_else(String::new, |name| format!(" as user {:?}", cut(name)));
                 let user = user + &identity.grant.as_deref().map_or_else(String::new, |grant| self.admission(grant));
-                let heard = span(self.now_ms.saturating_sub(session.heard_at_ms()));
+                let heard = span(self.now_ms.saturating_sub(*heard_at_ms));
                 self.add(
                     Fine,
                     "connection",
@@ -504,7 +448,7 @@ impl ClientDiagnosis<'_> {
                 "run `primer cluster status` for details",
             ),
             (None, None) => {
-                let hint = format!("connect the client; its session holds {}", count_of(waiting, "message"));
+                let hint = format!("connect the client; its session holds {}", count_of(backlog.messages, "message"));
                 self.add(
                     Fault,
                     "connection",
@@ -513,34 +457,35 @@ impl ClientDiagnosis<'_> {
                 )
             }
         }?;
-        identity
+        connection.map(|connection| connection.identity)
     }
 
     /// Describes a grant's issuer and expiry.
     fn admission(&self, grant: &Grant) -> String {
-        let left_ms = |end_s: u64| end_s.saturating_mul(1000).saturating_sub(self.hub.plane.clock.unix_ms());
+        let left_ms = |end_s: u64| end_s.saturating_mul(1000).saturating_sub(self.broker.clock().unix_ms());
         let end =
             grant.expires_unix_s.map_or_else(String::new, |end_s| format!(" for another {}", span(left_ms(end_s))));
         format!(", authenticated by {}{end}", grant.issuer)
     }
 
     /// Returns true if the client consumes a queue or log that receives the topic.
-    fn queues(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<bool> {
-        let node = &self.hub.plane.node;
-        for whole in session.consumed().flatten() {
-            if let Some(FilterAddress::Log { name, form, .. }) = self.hub.settings.address_of(&whole)
+    fn queues(&mut self, session: &SessionView, identity: &Identity, topic: &str) -> Option<bool> {
+        let node = self.broker.node();
+        let dialect = self.broker.options().dialect;
+        for whole in session.consumed_filters() {
+            let address = FilterAddress::of(&whole, dialect);
+            if let Some(FilterAddress::Log { name, form, .. }) = address
                 && node.backend().appenders_for_topic(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reading log {name:?}"), "")?;
-                self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
-                let is_hidden = !self.hub.access.decider.may_read(identity, topic);
-                if is_hidden {
-                    self.right(Some(self.hub.access.decider.explain(identity, topic, Action::Read)))?;
+                self.right(self.broker.denial(identity, &whole, Action::Read))?;
+                if let Some(rule) = self.broker.delivery_denial(identity, topic) {
+                    self.right(Some(rule))?;
                 }
                 return Some(true);
             }
-            let Some(FilterAddress::Queue { name, group, .. }) = self.hub.settings.address_of(&whole) else { continue };
+            let Some(FilterAddress::Queue { name, group, .. }) = address else { continue };
             let Ok(info) = node.queue(name).map(|queue| queue.info()) else { continue };
             if Address::of(topic) != Address::Queue(name)
                 && !info.definition.bind.iter().any(|filter| topic::matches(filter, topic))
@@ -548,7 +493,7 @@ impl ClientDiagnosis<'_> {
                 continue;
             }
             self.add(Fine, "subscription", format!("consuming queue {name:?} in group {:?}", cut(group)), "")?;
-            self.right(denial(&self.hub.settings, &self.hub.access, identity, &whole, Action::Read))?;
+            self.right(self.broker.denial(identity, &whole, Action::Read))?;
             let stats = info.groups.iter().find(|known| known.name == group).map(|known| known.stats);
             let ready = stats.map_or(0, |stats| stats.ready());
             match stats.map(|stats| stats.consumers) {
@@ -557,7 +502,7 @@ impl ClientDiagnosis<'_> {
                     self.add(Fault, "queue", format!("queue {name:?} is paused"), &hint)?;
                 }
                 None => self.add(Fault, "queue", "consumer group was deleted", "subscribe again")?,
-                Some(_) if ready > 0 && session.lock().owes_answer() => self.add(
+                Some(_) if ready > 0 && session.status(self.now_ms).has_unacknowledged => self.add(
                     Warning,
                     "prefetch",
                     format!("prefetch limit reached; {ready} waiting in the queue"),
@@ -576,34 +521,25 @@ impl ClientDiagnosis<'_> {
         Some(false)
     }
 
-    fn subscription(&mut self, session: &SharedSession, identity: &Identity, topic: &str) -> Option<()> {
-        let mut direct = Vec::new();
-        let mut shared = None;
-        self.hub.plane.routes.read().matching(topic, |found| {
-            direct
-                .extend(found.direct().find(|(key, _)| *key == session.key).map(|(_, subscriber)| subscriber.options));
-            for (name, group) in found.groups() {
-                let Some(own) = group.members().get(&session.key) else { continue };
-                let others = group.members().iter().filter(|(key, _)| **key != session.key);
-                shared = Some((
-                    own.options,
-                    cut(name).to_owned(),
-                    list(others.map(|(_, member)| cut(&member.session.client_id).to_owned())),
-                ));
-            }
-        });
-        let filters = session.lock().subscriptions.filters().first(LOOKS_MAX);
+    fn subscription(&mut self, session: &SessionView, identity: &Identity, topic: &str) -> Option<()> {
+        let MatchingSubscriptions { direct, shared } = self.broker.matching_subscriptions(session, topic);
+        let filters = session.filters(FILTERS_MAX);
         let Some(qos) =
-            direct.iter().chain(shared.iter().map(|(options, ..)| options)).map(|options| options.qos as u8).max()
+            direct.iter().chain(shared.iter().map(|shared| &shared.options)).map(|options| options.qos as u8).max()
         else {
             return self.report_missing_subscription(filters, topic);
         };
-        let filter =
-            filters.iter().find(|whole| topic::matches(split(whole).0, topic)).map_or("the topic", String::as_str);
+        let filter = filters
+            .iter()
+            .find(|whole| topic::matches(split_share_group(whole).0, topic))
+            .map_or("the topic", String::as_str);
         self.add(Fine, "subscription", format!("subscribed to {filter} at QoS {qos}"), "")?;
-        match shared.filter(|_| direct.is_empty()) {
-            Some((_, _, others)) if others.is_empty() => {}
-            Some((_, group, others)) => self.add(
+        let sharing = shared.filter(|_| direct.is_empty()).map(|shared| {
+            (cut(&shared.group).to_owned(), list(shared.other_members.iter().map(|client| cut(client).to_owned())))
+        });
+        match sharing {
+            Some((_, others)) if others.is_empty() => {}
+            Some((group, others)) => self.add(
                 Warning,
                 "share",
                 format!("messages are shared with {others} (group {group:?})"),
@@ -614,17 +550,14 @@ impl ClientDiagnosis<'_> {
             }
             None => {}
         }
-        self.right(
-            (!self.hub.access.decider.may_read(identity, topic))
-                .then(|| self.hub.access.decider.explain(identity, topic, Action::Read)),
-        )
+        self.right(self.broker.delivery_denial(identity, topic))
     }
 
     fn report_missing_subscription(&mut self, filters: Vec<String>, topic: &str) -> Option<()> {
-        let is_for_topic = |whole: &str| whole == topic || topic::matches(split(whole).0, topic);
+        let is_for_topic = |whole: &str| whole == topic || topic::matches(split_share_group(whole).0, topic);
         let denied =
             self.own().find(|entry| entry.incident.reason == MAY_NOT_SUBSCRIBE && is_for_topic(&entry.incident.topic));
-        if let Some(Incident { topic, detail, .. }) = denied.map(|entry| explain_incident(self.hub, entry)) {
+        if let Some(Incident { topic, detail, .. }) = denied.map(|entry| explain_incident(self.broker, entry)) {
             return self.add(
                 Fault,
                 "right",
@@ -632,19 +565,18 @@ impl ClientDiagnosis<'_> {
                 "after you grant access, the client must subscribe again",
             );
         }
-        let hint =
-            match list(filters.iter().filter(|whole| is_near(split(whole).0, topic)).map(|whole| format!("{whole:?}")))
-            {
-                _ if filters.is_empty() => {
-                    "the client has no subscriptions; if it should publish this topic instead, add `--publish`"
-                        .to_owned()
-                }
-                near if near.is_empty() => format!("current filters: {}", list(filters.into_iter())),
-                near if topic.starts_with('$') => {
-                    format!("similar filters: {near}; a leading wildcard does not match `$`")
-                }
-                near => format!("similar filters: {near}"),
-            };
+        let hint = match list(
+            filters.iter().filter(|whole| is_near(split_share_group(whole).0, topic)).map(|whole| format!("{whole:?}")),
+        ) {
+            _ if filters.is_empty() => {
+                "the client has no subscriptions; if it should publish this topic instead, add `--publish`".to_owned()
+            }
+            near if near.is_empty() => format!("current filters: {}", list(filters.into_iter())),
+            near if topic.starts_with('$') => {
+                format!("similar filters: {near}; a leading wildcard does not match `$`")
+            }
+            near => format!("similar filters: {near}"),
+        };
         self.add(Fault, "subscription", format!("no subscription matches {topic:?}"), &hint)
     }
 
@@ -662,7 +594,7 @@ impl ClientDiagnosis<'_> {
             is_rejected_publish(&entry.incident) && rejected == cut(topic) && reason != Reason::ByRule.name()
         };
         if let Some(entry) = self.incidents.iter().find(is_rejected) {
-            let Incident { client, detail, .. } = explain_incident(self.hub, entry);
+            let Incident { client, detail, .. } = explain_incident(self.broker, entry);
             let is_current = self.is_still_denied(entry) != Some(false) && self.is_recent(entry);
             self.add(
                 if is_current { Fault } else { Warning },
@@ -676,7 +608,7 @@ impl ClientDiagnosis<'_> {
     }
 
     fn ingress_rules(&mut self, topic: &str) -> Option<()> {
-        let ingress = self.hub.plane.node.backend().ingress_for_topic(topic);
+        let ingress = self.broker.node().backend().ingress_for_topic(topic);
         for (passes, text) in ingress.into_iter().flat_map(|ingress| ingress.dry_run(topic)) {
             let (severity, hint) = if passes { (Fine, "") } else { (Fault, "run `primer rule trace` for details") };
             self.add(severity, "rule", text, hint)?;
@@ -688,9 +620,9 @@ impl ClientDiagnosis<'_> {
     ///
     /// The broker only knows about retained topics and those that it has sampled for a monitoring tool.
     fn similar_topics(&mut self, topic: &str) -> Option<()> {
-        let retained = topics::retained(&self.hub.plane.retained, &self.hub.plane.clock, "").topics;
+        let retained = self.broker.retained_topics("").topics;
         let mut known: BTreeSet<String> = retained.into_iter().map(|row| row.last.topic).collect();
-        known.extend(self.hub.diagnostics.watch.samples(self.now_ms).0.iter().map(|sample| sample.topic.clone()));
+        known.extend(self.broker.samples(self.now_ms).samples.iter().map(|sample| sample.topic.clone()));
         if known.contains(topic) {
             return Some(());
         }
@@ -702,16 +634,11 @@ impl ClientDiagnosis<'_> {
         self.add(Warning, "topic", format!("no recent or retained message found on {topic:?}"), &hint)
     }
 
-    fn backlog(&mut self, session: &SharedSession) -> Option<()> {
-        let state = session.lock();
-        let waiting = state.active.queue.len();
-        let in_flight = state.active.machine.in_flight();
-        let credit = state.active.machine.credit();
-        let is_full = state.active.queue.is_full();
-        let unread = state.attachment.is_blocked().then(|| state.backlog());
-        let oldest_ms = state.active.oldest_ms(self.now_ms);
-        let packet_bytes_max = state.active.machine.inspect().packet_bytes_max().unwrap_or(0);
-        drop(state);
+    fn backlog(&mut self, session: &SessionView) -> Option<()> {
+        let SessionStatus { connection, backlog, .. } = session.status(self.now_ms);
+        let BacklogStatus { messages: waiting, in_flight, credit, is_full, oldest_ms, packet_bytes_max } = backlog;
+        let packet_bytes_max = packet_bytes_max.unwrap_or(0);
+        let unread = connection.and_then(|connection| connection.blocked_bytes);
         let has_dropped =
             |reason: Reason| self.own().any(|entry| self.is_recent(entry) && entry.incident.reason == reason.name());
         let [is_too_large, has_expired, is_slow] =

@@ -14,6 +14,10 @@ use primer::{
         storage::StoreStats,
     },
 };
+use primer_broker::{
+    admin::view::{BrokerView, MessageCounts, SessionStatus, SessionTraffic, SessionView, WATCH_LEASE_MS},
+    diagnostics::model::cut,
+};
 use primer_core::{
     address::{Dialect, FilterAddress},
     queue::name::DEFAULT_GROUP,
@@ -24,16 +28,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{alarms, flows};
 use crate::{
-    diagnostics::model::{ClientRow, ClientSort, NodeStats, Overview, QueueRow, Selection, StoreRow, cut},
-    limits::{SWEEP_SLICE, WATCH_LEASE_MS},
-    session::{
-        SharedSession,
-        hub::{Hub, Plane},
-    },
-    settings::Settings,
-    stats::traffic::Traffic,
+    alarms, flows,
+    limits::SCAN_SLICE,
+    model::{ClientRow, ClientSort, NodeStats, Overview, QueueRow, Selection, StoreRow},
 };
 
 /// Minimum interval between scans.
@@ -60,8 +58,8 @@ struct OverviewScan {
     at_ms: u64,
     next_ms: u64,
     took: Duration,
-    publishes: [u64; 2],
-    sessions: HashMap<SubscriberKey, Traffic<u32>, foldhash::fast::RandomState>,
+    messages: MessageCounts,
+    sessions: HashMap<SubscriberKey, SessionTraffic, foldhash::fast::RandomState>,
     /// Two earlier snapshots of the queues, older first.
     queues: [Arc<Baseline>; 2],
     store: Option<StoreStats>,
@@ -79,21 +77,21 @@ struct Baseline {
 
 impl OverviewCache {
     /// Returns the latest overview with all rows. The first viewer waits a second for the rates.
-    pub(crate) async fn overview(&self, hub: &Hub) -> Arc<Overview> {
+    pub(crate) async fn overview(&self, broker: &BrokerView) -> Arc<Overview> {
         let mut last = self.0.lock().await;
-        let clock = hub.plane.clock.clone();
-        hub.diagnostics.watch.extend_sampling(clock.now_ms());
+        let clock = broker.clock();
+        broker.extend_sampling(clock.now_ms());
         // Keep the previous scan until the next one completes, because a viewer can disconnect at any time.
         let before = match &mut *last {
             Some(walk) if clock.now_ms() < walk.next_ms => return Arc::clone(&walk.overview),
             Some(walk) => &*walk,
             None => &{
-                let first = OverviewScan::after(&OverviewScan::default(), hub).await;
+                let first = OverviewScan::after(&OverviewScan::default(), broker).await;
                 sleep(PAUSE_MIN).await;
                 first
             },
         };
-        let next = OverviewScan::after(before, hub).await;
+        let next = OverviewScan::after(before, broker).await;
         let walk = last.insert(next);
         let shared = Arc::clone(&self.0);
         let at_ms = walk.at_ms;
@@ -107,43 +105,47 @@ impl OverviewCache {
 }
 
 impl OverviewScan {
-    async fn after(before: &Self, hub: &Hub) -> Self {
+    async fn after(before: &Self, broker: &BrokerView) -> Self {
         let begun = Instant::now();
-        let at_ms = hub.plane.clock.now_ms();
+        let at_ms = broker.clock().now_ms();
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
-        let publishes = [hub.stats.counters.publishes_received.get(), hub.stats.counters.publishes_sent.get()];
-        let store = hub.plane.storage().map(|storage| storage.store().stats());
-        let mut walk = Self { at_ms, publishes, store, ..Self::default() };
-        let [in_rate, out_rate] = [0, 1].map(|way| (publishes[way] - before.publishes[way]) as f64 / seconds);
-        let store = walk
-            .store
-            .zip(before.store)
-            .map(|(now, before)| store_row(&hub.settings, &hub.plane, &now, &before, seconds));
+        let messages = broker.message_counts();
+        let store = broker.node().backend().storage().map(|storage| storage.store().stats());
+        let mut walk = Self { at_ms, messages, store, ..Self::default() };
+        let in_rate = (messages.received - before.messages.received) as f64 / seconds;
+        let out_rate = (messages.sent - before.messages.sent) as f64 / seconds;
+        let store = walk.store.zip(before.store).map(|(now, before)| store_row(broker, &now, &before, seconds));
         let mut all = Overview {
-            node: hub.diagnostics.node_name(),
+            node: broker.node_name(),
             uptime_ms: at_ms,
-            unix_ms: hub.plane.clock.unix_ms(),
+            unix_ms: broker.clock().unix_ms(),
             in_rate,
             out_rate,
             store,
-            dropped: hub.plane.drops.total(),
+            dropped: messages.dropped,
             ..Overview::default()
         };
         let mut idle = Duration::ZERO;
         let mut consumers = Consumers::new();
-        for sessions in hub.registry.all().chunks(SWEEP_SLICE) {
+        for sessions in broker.sessions().chunks(SCAN_SLICE) {
             for session in sessions {
-                let earlier = before.sessions.get(&session.key).cloned().unwrap_or_default();
-                let (row, traffic) = client_row(session, &all.node, at_ms, &earlier, seconds);
-                walk.sessions.insert(session.key, traffic);
-                all.clients.extend(row);
-                record_consumer(&mut consumers, session);
+                let status = session.status(at_ms);
+                let earlier = before.sessions.get(&session.key()).copied().unwrap_or_default();
+                walk.sessions.insert(session.key(), status.traffic);
+                // Another node's session is reported by that node.
+                if status.is_served_here {
+                    let row = client_row(session.client_id(), &status, at_ms, &earlier, seconds);
+                    all.clients.push(ClientRow { node: all.node.clone(), ..row });
+                }
+                if status.connection.is_some() {
+                    record_consumer(&mut consumers, session, status.has_unacknowledged);
+                }
             }
             idle += timed_yield().await;
         }
         let [older, newer] = &before.queues;
         let mut now = Baseline { at_ms, ..Baseline::default() };
-        for queues in hub.plane.node.queues(None, usize::MAX).chunks(SWEEP_SLICE) {
+        for queues in broker.node().queues(None, usize::MAX).chunks(SCAN_SLICE) {
             for info in queues.iter().map(primer::Queue::info) {
                 let known = [older, newer]
                     .into_iter()
@@ -154,7 +156,7 @@ impl OverviewScan {
                 if info.is_paused || info.groups.iter().all(|group| group.stats.ready() == 0) {
                     at_limit.clear();
                 }
-                let row = queue_row(&hub.plane, &info, then, ago_ms as f64 / 1_000.0);
+                let row = queue_row(broker, &info, then, ago_ms as f64 / 1_000.0);
                 all.queues.push(QueueRow { clients, at_limit, ..row });
                 now.queues.insert(Arc::clone(&info.name), info);
             }
@@ -167,8 +169,8 @@ impl OverviewScan {
         let at_leader: Vec<QueueRow> = all.queues.iter().filter(|row| row.is_from_leader).cloned().collect();
         all.waiting = all.clients.iter().map(|row| row.waiting).chain(at_leader.iter().map(|row| row.messages)).sum();
         all.nodes = vec![node_share(&all)];
-        all.flows = flows::all(hub).await;
-        all.alarms = alarms::all(hub, &at_leader).await;
+        all.flows = flows::all(broker).await;
+        all.alarms = alarms::all(broker, &at_leader).await;
         all.flow_count = all.flows.len() as u64;
         walk.took = begun.elapsed().saturating_sub(idle);
         // A single scan can be slow because the thread was preempted.
@@ -180,19 +182,13 @@ impl OverviewScan {
 /// Consuming clients by queue: all of them, and those with outstanding acknowledgments.
 type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
 
-fn record_consumer(all: &mut Consumers, session: &SharedSession) {
-    let state = session.lock();
-    if !state.is_connected() || state.consuming.is_none() {
-        return;
-    }
-    let owes_answer = state.owes_answer();
-    drop(state);
-    for whole in session.consumed().flatten() {
+fn record_consumer(all: &mut Consumers, session: &SessionView, has_unacknowledged: bool) {
+    for whole in session.consumed_filters() {
         if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, Dialect::Standard) {
             let [clients, busy] = all.entry(name.to_owned()).or_default();
-            let id = cut(&session.client_id);
+            let id = cut(session.client_id());
             clients.insert(id.to_owned());
-            busy.extend(owes_answer.then(|| id.to_owned()));
+            busy.extend(has_unacknowledged.then(|| id.to_owned()));
         }
     }
 }
@@ -208,41 +204,32 @@ fn node_share(all: &Overview) -> NodeStats {
     NodeStats { name: all.node.clone(), connected, in_rate, out_rate, store: all.store.clone() }
 }
 
-/// Returns no row for another node's session, because that node reports it.
-fn client_row(
-    session: &SharedSession,
-    node: &str,
-    now_ms: u64,
-    before: &Traffic<u32>,
-    seconds: f64,
-) -> (Option<ClientRow>, Traffic<u32>) {
-    let state = session.lock();
-    let traffic = state.traffic.snapshot();
-    let from = state.attachment.identity().map(|identity| identity.peer);
-    let row = || ClientRow {
-        node: node.to_owned(),
-        id: cut(&session.client_id).to_owned(),
-        user: state.rights.reader().and_then(|reader| Some(cut(reader.username.as_deref()?).to_owned())),
-        from,
+/// Returns a session's row without its node.
+fn client_row(id: &str, status: &SessionStatus, now_ms: u64, before: &SessionTraffic, seconds: f64) -> ClientRow {
+    let SessionStatus { connection, last_identity, traffic, backlog, .. } = status;
+    ClientRow {
+        node: String::new(),
+        id: cut(id).to_owned(),
+        user: last_identity.as_ref().and_then(|identity| Some(cut(identity.username.as_deref()?).to_owned())),
+        from: connection.as_ref().map(|connection| connection.identity.peer),
         in_rate: (traffic.received - before.received) as f64 / seconds,
         out_rate: f64::from(traffic.sent.wrapping_sub(before.sent)) / seconds,
         byte_rate: (traffic.bytes - before.bytes) as f64 / seconds,
         drop_rate: f64::from(traffic.dropped.wrapping_sub(before.dropped)) / seconds,
-        waiting: state.active.queue.len() as u64,
-        oldest_ms: state.active.oldest_ms(now_ms),
-        unacknowledged: state.active.machine.in_flight() as u64,
-        heard_ms_ago: from.map(|_| now_ms.saturating_sub(session.heard_at_ms())),
-    };
-    (state.is_served_here().then(row), traffic)
+        waiting: backlog.messages as u64,
+        oldest_ms: backlog.oldest_ms,
+        unacknowledged: backlog.in_flight as u64,
+        heard_ms_ago: connection.as_ref().map(|connection| now_ms.saturating_sub(connection.heard_at_ms)),
+    }
 }
 
-pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
+pub(crate) fn queue_row(broker: &BrokerView, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
     let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
     let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
     let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
     let fills_disk =
         now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Durability::Memory;
-    let disk_left = plane.storage().filter(|_| fills_disk).and_then(|storage| storage.full_in_ms());
+    let disk_left = broker.node().backend().storage().filter(|_| fills_disk).and_then(|storage| storage.full_in_ms());
     let time_left = |(now, before, max): (u64, u64, u64)| {
         (now > before || now >= max).then(|| {
             (max.saturating_sub(now) as f64 * 1_000.0 * seconds / now.saturating_sub(before).max(1) as f64) as u64
@@ -252,7 +239,7 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
     // A trimming queue oscillates between its two watermarks, which should count as a single problem.
     let is_trimming = now.has_trimmed || now.counts.trimmed > 0 && fill > 0.85;
     let is_over = 2 * now.messages > before.messages && now.counts.refused > before.counts.refused;
-    let oldest_ms = now.oldest.map(|at| plane.clock.unix_ms().saturating_sub(unix_ms_of(at)));
+    let oldest_ms = now.oldest.map(|at| broker.clock().unix_ms().saturating_sub(unix_ms_of(at)));
     // It isn't a consumer's fault if delayed messages, or those of an offline group, are old.
     let owes_most = |group: &GroupInfo| {
         group.stats.consumers > 0 && 2 * group.stats.pending.saturating_sub(group.stats.waiting) > now.messages
@@ -266,7 +253,10 @@ pub(crate) fn queue_row(plane: &Plane, now: &QueueInfo, before: &QueueInfo, seco
         blocked_key: now.blocked_key.clone(),
         unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
         is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
-        is_from_leader: now.leader.zip(plane.node.cluster()).is_none_or(|(leader, cluster)| leader == cluster.node()),
+        is_from_leader: now
+            .leader
+            .zip(broker.node().cluster())
+            .is_none_or(|(leader, cluster)| leader == cluster.node()),
         name: now.name.to_string(),
         messages: now.messages as u64,
         oldest_ms,
@@ -293,24 +283,24 @@ fn unattended_group(queue: &QueueInfo) -> Option<&str> {
     queue.groups.iter().find(|group| group.stats.consumers == 0 && group.stats.ready() > 0).map(|group| &*group.name)
 }
 
-fn store_row(settings: &Settings, plane: &Plane, now: &StoreStats, before: &StoreStats, seconds: f64) -> StoreRow {
+fn store_row(broker: &BrokerView, now: &StoreStats, before: &StoreStats, seconds: f64) -> StoreRow {
     let rate = |of: fn(&StoreStats) -> u64| (of(now) - of(before)) as f64 / seconds;
     StoreRow {
         written_today_bytes: now.written_today_bytes,
-        daily_budget_bytes: crate::sys::store::daily_budget(settings),
+        daily_budget_bytes: broker.daily_write_budget_bytes(),
         write_rate: rate(|stats| stats.written_bytes),
         payload_rate: rate(|stats| stats.payload_bytes),
         commit_rate: rate(|stats| stats.commits),
         live_bytes: now.live_bytes,
         file_bytes: now.file_bytes,
         limit_bytes: now.budget_bytes,
-        full_in_ms: plane.storage().and_then(|storage| storage.full_in_ms()),
+        full_in_ms: broker.node().backend().storage().and_then(|storage| storage.full_in_ms()),
     }
 }
 
 impl Overview {
     /// Returns the overview limited to the top rows that match the selection.
-    pub(super) fn page(&self, selection: &Selection) -> Self {
+    pub(crate) fn page(&self, selection: &Selection) -> Self {
         let Selection { sort, limit, .. } = *selection;
         let figure = |row: &ClientRow| match sort {
             ClientSort::In => row.in_rate,

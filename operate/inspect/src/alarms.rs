@@ -14,6 +14,18 @@ use primer::{
     },
     log::{LogInfo, ReplicaInfo},
 };
+use primer_broker::{
+    admin::view::{BridgeLoop, BrokerView, MemoryUsage},
+    diagnostics::{
+        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, IncidentEntry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
+        list,
+        model::{
+            Finding, Incident, Kind,
+            Severity::{Fault, Warning},
+            cut,
+        },
+    },
+};
 use primer_core::{
     humanize::{count_of, span},
     quantity::size_text,
@@ -21,25 +33,10 @@ use primer_core::{
 };
 use serde_json::{Map, Value};
 
-use super::{overview::queue_row, stalled};
-use crate::{
-    accounts,
-    diagnostics::{
-        Diagnostics,
-        incidents::{CANNOT_SUBSCRIBE, CONNECT_REFUSED, IncidentEntry, MAY_NOT_SUBSCRIBE, MAY_NOT_WRITE, TAKEN_OVER},
-        model::{
-            Finding, Incident, Kind, QueueRow,
-            Severity::{Fault, Warning},
-        },
-        packets::list,
-    },
-    limits::cut,
-    session::hub::{Hub, Plane},
-    sys,
-};
+use crate::{model::QueueRow, overview::queue_row, stalled};
 
 /// How long an incident counts as recent, in milliseconds.
-pub(super) const RECENT_MS: u64 = 60_000;
+pub(crate) const RECENT_MS: u64 = 60_000;
 
 /// Number of recent takeovers that suggests two devices share a client ID. A device that reconnects causes only one.
 const TAKE_OVERS_MIN: u64 = 3;
@@ -57,7 +54,7 @@ const FULL_SOON_MS: u64 = 3_600_000;
 const NEARLY_FULL: f64 = 0.8;
 
 /// Age of the oldest message at which a queue without acknowledgments is considered stalled, in milliseconds.
-pub(super) const STALLED_MS: u64 = 60_000;
+pub(crate) const STALLED_MS: u64 = 60_000;
 
 /// Maximum number of causes per reason that get their own alarm, since a client can generate any number of them.
 const CAUSES_MAX: usize = 5;
@@ -66,25 +63,30 @@ const CAUSES_MAX: usize = 5;
 const ALARMS_MAX: usize = 50;
 
 /// Computes the alarms from two lists of queues, each sorted by name, taken `elapsed` apart.
-pub(crate) async fn between(hub: &Hub, now: &[QueueInfo], before: &[QueueInfo], elapsed: Duration) -> Vec<Finding> {
+pub(crate) async fn between(
+    broker: &BrokerView,
+    now: &[QueueInfo],
+    before: &[QueueInfo],
+    elapsed: Duration,
+) -> Vec<Finding> {
     let row = |info: &QueueInfo| {
         let at = before.binary_search_by(|known| known.name.cmp(&info.name));
-        queue_row(&hub.plane, info, at.map_or(info, |at| &before[at]), elapsed.as_secs_f64().max(0.001))
+        queue_row(broker, info, at.map_or(info, |at| &before[at]), elapsed.as_secs_f64().max(0.001))
     };
-    all(hub, &now.iter().filter(|info| info.messages > 0 || info.has_trimmed).map(row).collect::<Vec<_>>()).await
+    all(broker, &now.iter().filter(|info| info.messages > 0 || info.has_trimmed).map(row).collect::<Vec<_>>()).await
 }
 
-pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
+pub(crate) async fn all(broker: &BrokerView, queues: &[QueueRow]) -> Vec<Finding> {
     let mut all = Vec::from_iter(
-        sys::store::problems(hub)
+        broker
+            .store_problems()
             .map(|error| Finding::new(Fault, "store", error.message, error.hint.unwrap_or_default())),
     );
-    let used = hub.plane.budget.used();
-    let limit = hub.plane.budget.limit();
+    let MemoryUsage { used_bytes: used, limit_bytes: limit } = broker.memory();
     // In-memory backlogs are trimmed once usage reaches about two thirds of the limit.
     if used > limit / 2 {
-        let largest = hub.tenants.largest().filter(|(_, bytes)| *bytes > used / 2);
-        let culprit = largest.map(|(user, _)| format!(", mostly in sessions of {user}")).unwrap_or_default();
+        let largest = broker.largest_tenant().filter(|largest| largest.used_bytes > used / 2);
+        let culprit = largest.map(|largest| format!(", mostly in sessions of {}", largest.tenant)).unwrap_or_default();
         let text = format!("memory usage is high: {} of the {} MiB budget{culprit}", used >> 20, limit >> 20);
         all.push(Finding::new(
             Warning,
@@ -93,29 +95,30 @@ pub(crate) async fn all(hub: &Hub, queues: &[QueueRow]) -> Vec<Finding> {
             "drain the largest queues and sessions, or increase `--memory-limit`",
         ));
     }
-    all.extend(hub.plane.node.cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| node_alarm(hub, &peer)));
-    let rule_problems = ask(&hub.plane, "rules", "listProblems").await.unwrap_or_default();
-    let pinned_bridges = ask(&hub.plane, "bridge", "listPinned").await.unwrap_or_default();
-    all.extend(stalled::alarm(&hub.plane.node, &rule_problems["paused_silence"], &pinned_bridges));
     all.extend(
-        eviction_alarm(&hub.plane)
-            .or_else(|| disk_alarm(&hub.plane))
+        broker.node().cluster().into_iter().flat_map(Cluster::peers).filter_map(|peer| node_alarm(broker, &peer)),
+    );
+    let rule_problems = ask(broker, "rules", "listProblems").await.unwrap_or_default();
+    let pinned_bridges = ask(broker, "bridge", "listPinned").await.unwrap_or_default();
+    all.extend(stalled::alarm(broker.node(), &rule_problems["paused_silence"], &pinned_bridges));
+    all.extend(
+        eviction_alarm(broker)
+            .or_else(|| disk_alarm(broker))
             .into_iter()
-            .chain(certificate_expiry_alarms(&hub.plane, &hub.diagnostics))
-            .chain(certificate_address_alarms(hub))
+            .chain(broker.certificate_alarms(CAUSES_MAX))
             .chain(rule_alarms(&rule_problems).unwrap_or_default()),
     );
-    all.extend(hub.plane.node.cluster().and_then(placement_alarm));
-    all.extend(accounts::files::alarms(&hub.plane, &hub.access));
+    all.extend(broker.node().cluster().and_then(placement_alarm));
+    all.extend(broker.access_file_alarms());
     all.extend(queues.iter().filter_map(of_queue));
     all.extend(
-        component_alarms(&hub.plane, "bridge").await.unwrap_or_default().into_iter().chain(bridge_loop_alarm(hub)),
+        component_alarms(broker, "bridge").await.unwrap_or_default().into_iter().chain(bridge_loop_alarm(broker)),
     );
-    all.extend(component_alarms(&hub.plane, "device").await.unwrap_or_default());
-    all.extend(hub.plane.node.log_infos().iter().flat_map(of_log));
-    let now_ms = hub.plane.clock.now_ms();
-    all.extend(hub.diagnostics.subscription_load.raised_since(now_ms.saturating_sub(RECENT_MS)));
-    let mut recent = hub.diagnostics.incidents.last(usize::MAX, |entry| entry.is_within(RECENT_MS, now_ms));
+    all.extend(component_alarms(broker, "device").await.unwrap_or_default());
+    all.extend(broker.node().log_infos().iter().flat_map(of_log));
+    let now_ms = broker.clock().now_ms();
+    all.extend(broker.subscription_load_alarm(now_ms.saturating_sub(RECENT_MS)));
+    let mut recent = broker.incidents(usize::MAX, |entry| entry.is_within(RECENT_MS, now_ms));
     all.extend(loss_alarms(&recent));
     recent.sort_by(|a, b| a.incident.client.cmp(&b.incident.client));
     let by_client = recent.chunk_by(|a, b| a.incident.client == b.incident.client);
@@ -134,11 +137,11 @@ fn placement_alarm(cluster: &Cluster) -> Option<Finding> {
     (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, hint))
 }
 
-fn node_alarm(hub: &Hub, peer: &Peer) -> Option<Finding> {
-    Some(Finding { node: Some(peer.member.name.clone()), ..node_problem(hub, peer)? })
+fn node_alarm(broker: &BrokerView, peer: &Peer) -> Option<Finding> {
+    Some(Finding { node: Some(peer.member.name.clone()), ..node_problem(broker, peer)? })
 }
 
-fn node_problem(hub: &Hub, peer: &Peer) -> Option<Finding> {
+fn node_problem(broker: &BrokerView, peer: &Peer) -> Option<Finding> {
     let name = &peer.member.name;
     if let Some(address) = &peer.copy_at {
         let text = format!("two machines are running as node {name:?}; the second is at {address}");
@@ -146,7 +149,7 @@ fn node_problem(hub: &Hub, peer: &Peer) -> Option<Finding> {
     }
     if !peer.is_steady() {
         let text = format!("node {name:?} is unreachable");
-        let address = crate::cluster::own_address(&hub.settings);
+        let address = broker.cluster_address();
         let hint = format!(
             "run `primer cluster status` for details; if the nodes' addresses have changed, run \
              `primer cluster reconnect {address}` on node {name:?}"
@@ -217,9 +220,10 @@ fn of_log(log: &LogInfo) -> Vec<Finding> {
         .collect()
 }
 
-fn eviction_alarm(plane: &Plane) -> Option<Finding> {
-    let storage = plane.storage()?;
-    let Eviction { user, .. } = storage.last_eviction().filter(|last| plane.clock.now_ms() < last.at_ms + RECENT_MS)?;
+fn eviction_alarm(broker: &BrokerView) -> Option<Finding> {
+    let storage = broker.node().backend().storage()?;
+    let Eviction { user, .. } =
+        storage.last_eviction().filter(|last| broker.clock().now_ms() < last.at_ms + RECENT_MS)?;
     let limit = size_text(storage.store().options().budget_bytes);
     let user = if user.is_empty() { "anonymous publishers".to_owned() } else { format!("user {user:?}") };
     let text = format!("disk limit ({limit}) reached; evicted the oldest messages of {user}");
@@ -231,32 +235,16 @@ fn eviction_alarm(plane: &Plane) -> Option<Finding> {
     ))
 }
 
-fn disk_alarm(plane: &Plane) -> Option<Finding> {
-    let storage = plane.storage().filter(|storage| storage.admits().is_ok())?;
-    let (severity, text) = match storage.admits_unevictable(&plane.budget) {
-        Err(_) => (Fault, "queues and retained messages have used up their disk space; new ones are rejected"),
-        Ok(()) if storage.is_above(90) => (Warning, "disk space for messages is over 90% full"),
-        Ok(()) => return None,
+fn disk_alarm(broker: &BrokerView) -> Option<Finding> {
+    let storage = broker.node().backend().storage().filter(|storage| storage.admits().is_ok())?;
+    let (severity, text) = if broker.rejects_unevictable() {
+        (Fault, "queues and retained messages have used up their disk space; new ones are rejected")
+    } else if storage.is_above(90) {
+        (Warning, "disk space for messages is over 90% full")
+    } else {
+        return None;
     };
     Some(Finding::new(severity, "disk", text, "drain the largest queues and sessions, or increase `--disk-limit`"))
-}
-
-fn certificate_expiry_alarms(plane: &Plane, diagnostics: &Diagnostics) -> Vec<Finding> {
-    let mut alarms = Vec::new();
-    for (listener, expiries) in &*diagnostics.certificates.lock() {
-        let owner = format!("listener {listener}");
-        alarms.extend(expiries.iter().filter_map(|expiry| expiry.alarm(&owner, plane.clock.unix_ms())));
-    }
-    alarms.extend(diagnostics.client_certificates.lock().alarms(plane.clock.unix_ms(), CAUSES_MAX));
-    alarms
-}
-
-fn certificate_address_alarms(hub: &Hub) -> Vec<Finding> {
-    // Listeners usually share one certificate, which needs only one alarm.
-    let problems = hub.certificate_renewal.problems.lock();
-    let distinct: BTreeMap<_, _> = problems.values().map(|problem| (&problem.message, problem.hint.clone())).collect();
-    let alarms = distinct.into_iter();
-    alarms.map(|(text, hint)| Finding::new(Warning, "certificate", text, hint.unwrap_or_default())).collect()
 }
 
 fn rule_alarms(problems: &Value) -> Option<Vec<Finding>> {
@@ -293,31 +281,28 @@ fn delayed_rule_alarm(delayed: &Value) -> Option<Finding> {
     Some(Finding { rule: Some(rule.to_owned()), ..Finding::new(Warning, "rule_delayed", text, hint) })
 }
 
-async fn component_alarms(plane: &Plane, name: &str) -> Option<Vec<Finding>> {
-    serde_json::from_value(ask(plane, name, "listAlarms").await?).ok()
+async fn component_alarms(broker: &BrokerView, name: &str) -> Option<Vec<Finding>> {
+    serde_json::from_value(ask(broker, name, "listAlarms").await?).ok()
 }
 
 /// Runs a component's command on this node. Returns `None` if the component is not running.
-async fn ask(plane: &Plane, component: &str, command: &str) -> Option<Value> {
-    let commands = plane.node.backend().commands(component)?;
+async fn ask(broker: &BrokerView, component: &str, command: &str) -> Option<Value> {
+    let commands = broker.node().backend().commands(component)?;
     commands.carry_out(command, Map::new(), CommandContext { caller: None, room: 0 }).await.ok()
 }
 
-fn bridge_loop_alarm(hub: &Hub) -> Option<Finding> {
-    let entries = hub.loops.rings(hub.plane.clock.now_ms());
-    let outlets = hub.outlets.all();
-    let exits: Vec<&str> =
-        outlets.iter().filter(|outlet| !outlet.routes.is_empty()).map(|outlet| &*outlet.identity.client_id).collect();
+fn bridge_loop_alarm(broker: &BrokerView) -> Option<Finding> {
+    let BridgeLoop { entries, exits } = broker.bridge_loop()?;
     let exits = if exits.is_empty() { "bridges on other brokers".to_owned() } else { exits.join(", ") };
     let text = format!(
         "bridge loop detected: messages sent through {exits} return through {} and are dropped",
         entries.join(", ")
     );
     let hint = "remove the loop, or use MQTT 5.0 on every bridge in it";
-    (!entries.is_empty()).then(|| Finding::new(Warning, "bridge_loop", text, hint))
+    Some(Finding::new(Warning, "bridge_loop", text, hint))
 }
 
-pub(super) fn of_queue(queue: &QueueRow) -> Option<Finding> {
+pub(crate) fn of_queue(queue: &QueueRow) -> Option<Finding> {
     let trouble = queue_problem(queue);
     let trouble = if queue.is_trimming { trouble } else { blocked_key_alarm(queue).or(trouble) };
     Some(Finding { queue: Some(queue.name.clone()), ..trouble? })
@@ -435,7 +420,7 @@ fn reconnect_alarm(recent: &[IncidentEntry]) -> Option<Finding> {
 }
 
 /// Returns an alarm if a client ID's recent incidents suggest that two devices share it.
-pub(super) fn duplicate_client_id_alarm<'e>(recent: impl Iterator<Item = &'e IncidentEntry>) -> Option<Finding> {
+pub(crate) fn duplicate_client_id_alarm<'e>(recent: impl Iterator<Item = &'e IncidentEntry>) -> Option<Finding> {
     let ended: Vec<_> = recent.map(|entry| &entry.incident).filter(|incident| incident.reason == TAKEN_OVER).collect();
     let client = &ended.first()?.client;
     let count = ended.iter().map(|incident| incident.count).sum::<u64>();

@@ -1,11 +1,10 @@
 //! The `stalled` alarm, which lists everything that cannot continue without an unreachable node.
 
 use primer::{Mode, Node, NodeId, info::QueueInfo, internal::cluster::LOST_MS};
+use primer_broker::diagnostics::model::{Finding, Severity::Fault};
 use primer_core::queue::name::{GROUP_OF_RULE, OF_RULES};
 use primer_diagnostic::escape::shell_word;
 use serde_json::Value;
-
-use crate::diagnostics::model::{Finding, Severity::Fault};
 
 /// Maximum number of items that the alarm names. A site can have thousands of queues.
 const ITEMS_MAX: usize = 100;
@@ -13,7 +12,7 @@ const ITEMS_MAX: usize = 100;
 /// Returns the alarm, unless all nodes are reachable or nothing depends on the unreachable ones.
 ///
 /// `paused_silence` is an array of rule IDs, and `pinned_bridges` maps bridge names to node names.
-pub(super) fn alarm(node: &Node, paused_silence: &Value, pinned_bridges: &Value) -> Option<Finding> {
+pub(crate) fn alarm(node: &Node, paused_silence: &Value, pinned_bridges: &Value) -> Option<Finding> {
     let membership = node.cluster()?.membership();
     let now_ms = node.backend().clock().now_ms();
     let unreachable = membership.members().iter().filter(|member| !member.is_steady);

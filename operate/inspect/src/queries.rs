@@ -2,35 +2,39 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer::internal::{cluster::Call, system::spawn_blocking};
+use primer::{
+    Node,
+    internal::{cluster::Call, system::spawn_blocking},
+};
+use primer_broker::diagnostics::model::{AuditEntry, AuditKind, Incident, Kind, cut};
 use serde::{Deserialize, Serialize};
 
-use super::{flows, inspector::Inspector, merge, why};
 use crate::{
-    diagnostics::model::{
-        AuditEntry, AuditKind, AuditSelection, Incident, Kind, LiveTopics, Overview, Selection, TraceOutput, Why, cut,
-    },
-    session::hub::Hub,
+    flows,
+    inspector::Inspector,
+    merge,
+    model::{AuditSelection, LiveTopics, Overview, Selection, TraceOutput, Why},
+    why,
 };
 
 /// Maximum number of similar topics in a reply.
 const SIMILAR_MAX: usize = 8;
 
 /// Registers the handlers for queries from other nodes.
-pub(super) fn serve_all(hub: &Arc<Hub>, inspector: &Arc<Inspector>) {
-    let channels = hub.plane.node.backend().channels();
+pub(crate) fn serve_all(node: &Node, inspector: &Arc<Inspector>) {
+    let channels = node.backend().channels();
     channels.serve_call::<GetOverview>(inspector);
-    channels.serve_call::<ListSubscribers>(hub);
-    channels.serve_call::<ListTopics>(hub);
-    channels.serve_call::<AskWhy>(hub);
-    channels.serve_call::<ListIncidents>(hub);
-    channels.serve_call::<ListAuditEntries>(hub);
-    channels.serve_call::<Trace>(hub);
+    channels.serve_call::<ListSubscribers>(inspector);
+    channels.serve_call::<ListTopics>(inspector);
+    channels.serve_call::<AskWhy>(inspector);
+    channels.serve_call::<ListIncidents>(inspector);
+    channels.serve_call::<ListAuditEntries>(inspector);
+    channels.serve_call::<Trace>(inspector);
 }
 
 /// Requests the statistics and the top rows.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct GetOverview(pub(crate) Selection);
+pub(crate) struct GetOverview(pub(crate) Selection);
 
 impl Call for GetOverview {
     const CHANNEL: &'static str = "$cluster/inspect/overview";
@@ -38,62 +42,54 @@ impl Call for GetOverview {
     type Reply = Overview;
 
     async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
-        let hub = inspector.hub().ok()?;
-        let all = inspector.observer.overview(&hub).await;
+        let broker = inspector.view().ok()?;
+        let all = inspector.overviews.overview(&broker).await;
         spawn_blocking(move || all.page(&self.0)).await.ok()
     }
 }
 
 /// Requests the subscribers of flows, each identified by some of its topics.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListSubscribers(pub(crate) Vec<Vec<String>>);
+pub(crate) struct ListSubscribers(pub(crate) Vec<Vec<String>>);
 
 impl Call for ListSubscribers {
     const CHANNEL: &'static str = "$cluster/inspect/subscribers";
-    type State = Hub;
+    type State = Inspector;
     type Reply = Vec<Vec<String>>;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        let hub = Arc::clone(hub);
-        spawn_blocking(move || {
-            self.0.iter().map(|topics| flows::subscribers(&hub.plane, &hub.outlets, topics)).collect()
-        })
-        .await
-        .ok()
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
+        spawn_blocking(move || self.0.iter().map(|topics| flows::subscribers(&broker, topics)).collect()).await.ok()
     }
 }
 
 /// Requests the active topics.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListTopics {
+pub(crate) struct ListTopics {
     pub(crate) filter: String,
     pub(crate) limit: usize,
 }
 
 impl Call for ListTopics {
     const CHANNEL: &'static str = "$cluster/inspect/topics";
-    type State = Hub;
+    type State = Inspector;
     type Reply = LiveTopics;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        let hub = Arc::clone(hub);
-        spawn_blocking(move || {
-            merge::topics([hub.diagnostics.topics.list(hub.plane.clock.now_ms(), &self.filter)], self.limit)
-        })
-        .await
-        .ok()
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
+        spawn_blocking(move || merge::topics([broker.active_topics(&self.filter).into()], self.limit)).await.ok()
     }
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct WhyReply {
-    pub(super) found: why::ClientMatch,
-    pub(super) why: Why,
+pub(crate) struct WhyReply {
+    pub(crate) found: why::ClientMatch,
+    pub(crate) why: Why,
 }
 
 /// Requests a diagnosis of a message's path to or from a client.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct AskWhy {
+pub(crate) struct AskWhy {
     pub(crate) client: String,
     pub(crate) topic: Option<String>,
     pub(crate) publishes: bool,
@@ -101,20 +97,22 @@ pub(super) struct AskWhy {
 
 impl Call for AskWhy {
     const CHANNEL: &'static str = "$cluster/inspect/why";
-    type State = Hub;
+    type State = Inspector;
     type Reply = WhyReply;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        let hub = Arc::clone(hub);
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
         let (found, why) =
-            spawn_blocking(move || why::why(&hub, &self.client, self.topic.as_deref(), self.publishes)).await.ok()?;
+            spawn_blocking(move || why::why(&broker, &self.client, self.topic.as_deref(), self.publishes))
+                .await
+                .ok()?;
         Some(WhyReply { found, why })
     }
 }
 
 /// Requests the latest incidents, newest first.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListIncidents {
+pub(crate) struct ListIncidents {
     pub(crate) kind: Option<Kind>,
     pub(crate) client: Option<String>,
     pub(crate) limit: usize,
@@ -122,12 +120,13 @@ pub(super) struct ListIncidents {
 
 impl Call for ListIncidents {
     const CHANNEL: &'static str = "$cluster/inspect/incidents";
-    type State = Hub;
+    type State = Inspector;
     type Reply = Vec<Incident>;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
         let Self { kind, client, limit } = self;
-        let last = hub.diagnostics.incidents.last(limit, |entry| {
+        let last = broker.incidents(limit, |entry| {
             kind.is_none_or(|kind| kind == entry.incident.kind)
                 && client.as_ref().is_none_or(|client| entry.incident.client == cut(client))
         });
@@ -137,14 +136,14 @@ impl Call for ListIncidents {
 
 /// Requests the newest audit trail entries, up to the end of a page.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct ListAuditEntries {
-    pub(super) selection: AuditSelection,
+pub(crate) struct ListAuditEntries {
+    pub(crate) selection: AuditSelection,
     /// The only node that lists changes, since every node has all of them.
-    pub(super) changes_from: String,
+    pub(crate) changes_from: String,
 }
 
 #[derive(Serialize, Deserialize)]
-pub(super) struct AuditReply {
+pub(crate) struct AuditReply {
     /// Entries with their keys, which order the entries across all nodes.
     pub(crate) entries: Vec<(String, AuditEntry)>,
     pub(crate) count: usize,
@@ -152,20 +151,19 @@ pub(super) struct AuditReply {
 
 impl Call for ListAuditEntries {
     const CHANNEL: &'static str = "$cluster/inspect/audit";
-    type State = Hub;
+    type State = Inspector;
     type Reply = AuditReply;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
-        let hub = Arc::clone(hub);
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
         let AuditSelection { kind, user, node, skip, limit } = self.selection;
-        let lists_changes = hub.diagnostics.node_name() == self.changes_from;
+        let lists_changes = broker.node_name() == self.changes_from;
         let is_wanted = move |entry: &AuditEntry| {
             let is_of_node = node.as_ref().is_none_or(|node| *node == entry.node);
             let is_listed_here = entry.kind != AuditKind::Change || lists_changes && is_of_node;
-            is_listed_here && entry.matches(kind, user.as_deref())
+            is_listed_here && kind.is_none_or(|kind| kind == entry.kind) && (user.is_none() || user == entry.user)
         };
-        let mut entries =
-            spawn_blocking(move || hub.diagnostics.audit.entries(&hub.plane.node, is_wanted)).await.ok()?;
+        let mut entries = spawn_blocking(move || broker.audit_entries(is_wanted)).await.ok()?;
         let count = entries.len();
         entries.truncate(skip.saturating_add(limit));
         Some(AuditReply { entries, count })
@@ -182,18 +180,19 @@ pub(crate) struct Trace {
 
 impl Call for Trace {
     const CHANNEL: &'static str = "$cluster/inspect/trace";
-    type State = Hub;
+    type State = Inspector;
     type Reply = TraceOutput;
 
-    async fn answer(self, hub: &Arc<Hub>) -> Option<Self::Reply> {
+    async fn answer(self, inspector: &Arc<Inspector>) -> Option<Self::Reply> {
+        let broker = inspector.view().ok()?;
         let Self { trace, client, topic } = self;
-        let now_ms = hub.plane.clock.now_ms();
-        let unix_ms = hub.plane.clock.unix_ms();
-        let taken = hub.diagnostics.watch.take_lines(now_ms, trace, &client, topic.as_deref())?;
+        let now_ms = broker.clock().now_ms();
+        let unix_ms = broker.clock().unix_ms();
+        let taken = broker.poll_trace(now_ms, trace, &client, topic.as_deref())?;
         let mut similar = Vec::new();
         if let Some(topic) = topic.filter(|_| !taken.has_met) {
             let used: BTreeSet<String> =
-                hub.diagnostics.watch.samples(now_ms).0.iter().map(|sample| sample.topic.clone()).collect();
+                broker.samples(now_ms).samples.iter().map(|sample| sample.topic.clone()).collect();
             similar
                 .extend(used.into_iter().filter(|used| *used != topic && why::is_near(used, &topic)).take(SIMILAR_MAX));
         }

@@ -1,0 +1,38 @@
+//! Lets `primer-inspect` publish alarms. This is kept out of the read-only [view](super::view).
+
+use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_mqtt::codec::packet::QoS;
+
+use crate::{
+    bridging::Bridging,
+    publication::Publication,
+    publish::{
+        batch::Batch,
+        pipeline::{self, PublishRoute},
+    },
+};
+
+/// A retained message in which the broker reports on itself.
+#[derive(Debug)]
+pub struct StatusMessage {
+    /// A topic under `$SYS`.
+    pub topic: String,
+    /// An empty payload clears the retained message.
+    pub payload: Vec<u8>,
+    /// QoS to publish with.
+    pub qos: QoS,
+}
+
+impl Bridging {
+    /// Publishes retained messages as the broker itself, in order and in one batch. Does not wait for the disk.
+    pub fn publish_statuses(&self, messages: &[StatusMessage]) {
+        let hub = &*self.0;
+        let mut batch = Batch::for_task(hub);
+        for StatusMessage { topic, payload, qos } in messages {
+            let message = Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
+            let publication = Publication::of_message(&message, *qos, true, batch.now_ms);
+            pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
+        }
+        batch.finish(hub);
+    }
+}
