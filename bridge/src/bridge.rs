@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Delivery, Table,
-    internal::frontend::{DefinitionFile, DefinitionKind},
+    frontend::definitions::{DefinitionFile, DefinitionKind},
 };
 use primer_broker::{
     access::Identity,

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use primer::internal::frontend::{Catalog, DefinitionAuthor};
+use primer::frontend::definitions::{Catalog, DefinitionAuthor};
 use primer_broker::bridging::Bridging;
 use primer_diagnostic::Diagnostic;
 
@@ -28,7 +28,7 @@ impl Bridges {
     #[must_use]
     pub fn new(broker: &Bridging) -> Self {
         let dialer: Dialer = Arc::new(|server| Box::pin(handshake::dial(server)));
-        Self::with_dialer(broker, dialer, primer::internal::system::random())
+        Self::with_dialer(broker, dialer, primer::frontend::system::random())
     }
 
     /// Like [`new`](Self::new), but the host program opens the connections, for example simulated ones. `seed`

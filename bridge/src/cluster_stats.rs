@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::CommandError,
+    command::CommandError,
 };
 use primer_broker::bridging::DuplicateReason;
 use serde::{Deserialize, Serialize};

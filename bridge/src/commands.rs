@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use crate::status::{BridgeStatus, TrialStep};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "bridge";
     Reads "listBridges": ListBridges => BridgeList;
     Reads "listAlarms": ListAlarms => Vec<Finding>;
@@ -24,7 +24,7 @@ primer::internal::commands! {
     Changes "testBridge": TestBridge => BridgeTrial;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Lists the bridges with the figures of the cluster, or of one `node`.
     ListBridges { node: Option<String> }
     /// Lists the alarms of this node.

@@ -5,8 +5,9 @@ use std::{
     sync::{Arc, Weak, atomic::Ordering},
 };
 
-use primer::internal::{
-    frontend::{CommandError, DefinitionAuthor, DefinitionKind, Router, stored},
+use primer::frontend::{
+    command::{CommandError, Router, stored},
+    definitions::{DefinitionAuthor, DefinitionKind},
     system::spawn_blocking,
 };
 use primer_broker::diagnostics::{expiry::CertificateExpiry, model::Finding};

@@ -98,7 +98,7 @@ pub(crate) async fn dial(server: Server) -> Result<Link, Diagnostic> {
 /// off.
 pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, Diagnostic> {
     let server = server.clone();
-    let read = primer::internal::system::spawn_blocking(move || tls::config(&server));
+    let read = primer::frontend::system::spawn_blocking(move || tls::config(&server));
     read.await.map_err(|error| error.to_string())?.map_err(with_bridge_key_names)
 }
 
@@ -124,7 +124,7 @@ pub(crate) fn with_bridge_key_names(error: impl Into<Diagnostic>) -> Diagnostic 
 /// Returns the bridge's password, either from its definition or freshly read from the password file.
 pub(crate) async fn password(plan: &BridgePlan) -> Result<Option<String>, Diagnostic> {
     let Some(path) = plan.definition.password_file.clone() else { return Ok(plan.definition.password.clone()) };
-    let read = primer::internal::system::spawn_blocking(move || {
+    let read = primer::frontend::system::spawn_blocking(move || {
         read_line(&path).with_context(|| format!("failed to read `password_file` {}", path.display()))
     });
     read.await.map_err(|error| error.to_string())?.map(Some)

@@ -101,7 +101,7 @@ impl BridgeRegistry {
         if state.phase == RegistryPhase::Prepared {
             state.phase = RegistryPhase::Running;
             self.tick(&mut state);
-            primer::internal::system::spawn(supervise(Arc::clone(self)));
+            primer::frontend::system::spawn(supervise(Arc::clone(self)));
         }
     }
 
@@ -253,7 +253,7 @@ impl BridgeRegistry {
         let node = self.node().clone();
         let name = name.to_owned();
         let me = self.me.clone();
-        primer::internal::system::spawn(async move {
+        primer::frontend::system::spawn(async move {
             for task in tasks {
                 // A slow task will exit on its own later.
                 let _ = timeout(2 * DRAIN, task).await;

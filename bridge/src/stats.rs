@@ -2,17 +2,13 @@
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
-use primer::{
-    Durability, Full,
-    info::QueueInfo,
-    internal::frontend::{NodeStorage, name::DEAD},
-};
+use primer::{Durability, Full, frontend::storage::NodeStorage, info::QueueInfo};
 use primer_broker::{
     access::Action,
     bridging::Bridging,
     diagnostics::model::{Finding, Severity},
 };
-use primer_core::humanize::span;
+use primer_core::{humanize::span, queue::name::DEAD};
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use tokio::time::Instant;
 

@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use primer::{Consumer, Group, error::QueueError, internal::cluster::Peer};
+use primer::{Consumer, Group, error::QueueError, frontend::cluster::Peer};
 use primer_broker::bridging::Outlet;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
@@ -235,7 +235,7 @@ impl BridgeSupervisor {
     fn spawn_runners(&mut self, connections: usize, seed: u64) {
         for index in 0..connections {
             let start = || {
-                primer::internal::system::spawn(
+                primer::frontend::system::spawn(
                     ConnectionRunner::new(&self.bridge, index, seed).run().instrument(self.bridge.span()),
                 )
             };
@@ -364,7 +364,7 @@ impl BridgeSupervisor {
                 bridge.remember(SYNCED, &synced);
             }
         };
-        let task = primer::internal::system::spawn(sync.instrument(self.bridge.span()));
+        let task = primer::frontend::system::spawn(sync.instrument(self.bridge.span()));
         self.retained_sync = RetainedSync::Copying(task);
     }
 

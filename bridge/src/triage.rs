@@ -564,7 +564,7 @@ fn suspect_weight(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
     let (messages_max, bytes_max) = lanes.limits_of(delivery);
     let messages = (messages_max / 2).clamp(1, SUSPECTS_MAX as u64);
     let bytes = (bytes_max / 2).clamp(1, SUSPECT_BYTES_MAX);
-    let cost = primer::internal::frontend::queued_bytes(delivery.message().len()) as u64;
+    let cost = primer::frontend::memory::queued_bytes(delivery.message().len()) as u64;
     (CAPACITY / messages).max((CAPACITY / bytes).saturating_mul(cost).min(CAPACITY))
 }
 

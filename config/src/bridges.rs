@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
-use primer::internal::frontend::DefinitionKind;
+use primer::frontend::definitions::DefinitionKind;
 use primer_bridge::{BridgeDefinition, Lazy, Mapping};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::internal::frontend::Settings;
+use primer::frontend::definitions::Settings;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, de::IntoDeserializer};
 use serde_json::{Map, Value};

@@ -1,6 +1,6 @@
 //! Describes the effective configuration, either as individual keys with their origins or as a whole TOML file.
 
-use primer::internal::frontend::DefinitionKind;
+use primer::frontend::definitions::DefinitionKind;
 use primer_core::quantity::{size_text, time_text};
 use primer_diagnostic::Diagnostic;
 use std::fmt::Write;

@@ -2,7 +2,8 @@
 
 use std::path::Path;
 
-use primer::{Definition, internal::frontend::name};
+use primer::Definition;
+use primer_core::queue::name;
 use toml::{Spanned, de::DeValue};
 
 use crate::{

@@ -52,7 +52,7 @@ fn empty_config_matches_broker_defaults() {
     assert_eq!((settings.log.level.as_str(), settings.log.is_json), ("info", false));
     assert_eq!((settings.rules, settings.drain_timeout), (None, Duration::from_secs(5)));
     let stored = load_text("[storage]\ndirectory = 'd'").broker.data.unwrap();
-    let defaults = storage::Options { budget_bytes: 512 << 20, ..storage::Options::default() };
+    let defaults = StoreOptions { budget_bytes: 512 << 20, ..StoreOptions::default() };
     assert_eq!(format!("{:?}", stored.store), format!("{defaults:?}"), "half of what is free");
     assert_eq!(stored.directory, Path::new("d"));
 }
@@ -167,7 +167,7 @@ disconnect_slow_consumers = true\nshare_strategy = 'sticky'
     assert_eq!((broker.share, broker.sys_interval), (ShareStrategy::StickyByPublisher, Duration::ZERO));
     let store = &broker.data.as_ref().unwrap().store;
     assert_eq!((store.budget_bytes, store.gather), (1 << 30, Duration::from_millis(20)));
-    assert!(matches!(store.sync, Sync::Each) && !store.evicts);
+    assert!(matches!(store.sync, StoreSync::Each) && !store.evicts);
     assert_eq!(store.daily_write_budget_bytes, 1 << 30);
 }
 

@@ -6,7 +6,7 @@ use std::{
     path::Path,
 };
 
-use primer::internal::frontend::{DefinitionKey, DefinitionKind, non_default_settings, parse_definition};
+use primer::frontend::definitions::{DefinitionKey, DefinitionKind, non_default_settings, parse_definition};
 use primer_access::{AclSubject, Hash, Permissions};
 use primer_diagnostic::{Context, Diagnostic};
 use primer_registry::DeviceDefinition;

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::frontend::Empty;
+use primer::frontend::command::Empty;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{COMMANDS, RuleStats};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler COMMANDS;
     Reads "listRules": ListRules => RuleList;
     Reads "getScript": GetScript => ScriptText;
@@ -26,7 +26,7 @@ primer::internal::commands! {
     Changes "resetState": ResetState => StateCleared;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Lists the rules of the cluster, or of one `node`.
     ListRules { node: Option<String> }
     /// Returns the source of a script. `version` defaults to the active version.

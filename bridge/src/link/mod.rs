@@ -116,7 +116,7 @@ fn is_split(bridge: &Bridge) -> bool {
         .broker
         .node()
         .cluster()
-        .is_some_and(|cluster| !cluster.brokers().iter().all(primer::internal::cluster::Peer::is_steady))
+        .is_some_and(|cluster| !cluster.brokers().iter().all(primer::frontend::cluster::Peer::is_steady))
 }
 
 pub(crate) struct Link<'l> {

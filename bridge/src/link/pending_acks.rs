@@ -3,7 +3,7 @@
 
 use std::{collections::VecDeque, task::Context};
 
-use primer::{Node, internal::storage::CommitId};
+use primer::{Node, frontend::storage::CommitId};
 
 /// Fraction of the window (one in this many) that may wait for a commit before one is requested.
 pub(super) const LAZY_PART: usize = 16;

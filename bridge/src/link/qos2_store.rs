@@ -4,7 +4,7 @@
 //! packet ID, and `.../in/ID` holds the fingerprint of the received message. Both are little-endian. Cluster nodes
 //! store nothing, because another node may resume the session.
 
-use primer::{Node, Table, internal::storage::Move};
+use primer::{Node, Table, frontend::storage::Move};
 use primer_broker::bridging::BrokerName;
 use primer_mqtt::codec::packet::PacketId;
 

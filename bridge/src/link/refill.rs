@@ -25,7 +25,7 @@ impl WindowRefill {
         if self.pause.is_none() && is_near && window <= SMALL_WINDOW_MAX {
             self.pause = Some(Box::pin(async move {
                 // If the runtime shuts down, so does the link.
-                let _ = primer::internal::system::spawn_blocking(move || std::thread::sleep(took / 4)).await;
+                let _ = primer::frontend::system::spawn_blocking(move || std::thread::sleep(took / 4)).await;
             }));
         }
     }

@@ -6,7 +6,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::{Node, internal::storage::CommitId};
+use primer::{Node, frontend::storage::CommitId};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::limits::READ_BYTES;

@@ -150,7 +150,7 @@ async fn exchange(
 
 /// Parses a number of seconds or an HTTP date (RFC 9110, 10.2.3).
 fn retry_after(value: &str) -> Option<Duration> {
-    let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(primer::internal::system::wall_time()).ok();
+    let by_date = || httpdate::parse_http_date(value).ok()?.duration_since(primer::frontend::system::wall_time()).ok();
     value.trim().parse().ok().map(Duration::from_secs).or_else(by_date)
 }
 

@@ -112,7 +112,7 @@ impl Postgres {
         let columns = list(table.columns.iter().map(|column| column.name.as_str()));
         let mut sink = Self {
             client,
-            driver: primer::internal::system::spawn(driver).abort_handle(),
+            driver: primer::frontend::system::spawn(driver).abort_handle(),
             kinds: Vec::new(),
             destination: format!("{} AS stored ({columns})", table.sql_name),
             on_conflict: String::new(),

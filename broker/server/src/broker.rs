@@ -10,12 +10,14 @@ use std::{
 
 use primer::{
     Node,
-    error::QueueError,
-    internal::{
+    error::{FolderError, OpenError, QueueError},
+    frontend::{
+        Frontend,
         cluster::InboundMessage,
-        frontend::{Frontend, JointCommit, NodeStorage, ScannedMessages, Sent, read_keyed_name},
-        storage::{Folder, FolderError, OpenError, Report, ScanItem},
+        publish::JointCommit,
+        storage::{Folder, NodeStorage, Report, ScanItem, ScannedMessages, read_keyed_name},
     },
+    info::Sent,
 };
 use primer_core::{commit::Refused, message::Message};
 use primer_diagnostic::{Diagnostic, Hint};
@@ -169,7 +171,7 @@ impl Broker {
         prepare: impl FnOnce(&Bridging) -> Result<(), Diagnostic>,
     ) -> Result<Self, StartError> {
         let mut secret = [0; 32];
-        primer::internal::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
+        primer::frontend::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
         for (pattern, definition) in &hub.settings.options().queues {
@@ -193,7 +195,7 @@ impl Broker {
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
                 let hub = Arc::clone(&hub);
-                primer::internal::system::spawn(async move {
+                primer::frontend::system::spawn(async move {
                     cluster.ready().await; // the wills may have subscribers at other nodes
                     publish_last_wills(&hub, wills);
                 });
@@ -210,10 +212,10 @@ impl Broker {
         hub.timers.record_turn(hub.plane.clock.now_ms()); // a recovery can take long
         let watched = Arc::clone(&acceptor);
         let tasks = vec![
-            primer::internal::system::spawn(readiness::watch(Arc::clone(&acceptor))),
-            primer::internal::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
-            primer::internal::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
-            primer::internal::system::spawn(accept::watch_certificates(Arc::clone(&hub), move || {
+            primer::frontend::system::spawn(readiness::watch(Arc::clone(&acceptor))),
+            primer::frontend::system::spawn(housekeeper::supervise(Arc::clone(&hub))),
+            primer::frontend::system::spawn(crate::publish::delayed::run(Arc::clone(&hub))),
+            primer::frontend::system::spawn(accept::watch_certificates(Arc::clone(&hub), move || {
                 watched.listeners.all()
             })),
         ];
@@ -419,7 +421,7 @@ impl Broker {
             task.abort();
         }
         let hub = self.hub;
-        let closed = primer::internal::system::spawn_blocking(move || {
+        let closed = primer::frontend::system::spawn_blocking(move || {
             if let Some(storage) = hub.plane.storage() {
                 storage.close();
             }

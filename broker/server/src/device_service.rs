@@ -5,9 +5,9 @@ use std::{
     sync::{Arc, OnceLock, Weak},
 };
 
-use primer::internal::{
+use primer::frontend::{
     cluster::Confirmation,
-    frontend::{RetainedMessage, RetainedPage},
+    routing::{RetainedMessage, RetainedPage},
 };
 use primer_core::{commit::Refused, message::Message};
 
@@ -90,7 +90,8 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> PublishDecision;
 
     /// Passes the service's own retained messages to `take`, like
-    /// [`primer::internal::frontend::RetainedStore::look_up`]. `after` is the cursor returned by the previous call.
+    /// [`RetainedStore::look_up`](primer::frontend::routing::RetainedStore::look_up). `after` is the cursor returned by
+    /// the previous call.
     fn look_up(
         &self,
         filter: &str,

@@ -8,7 +8,7 @@ use std::{
 
 use primer::{
     Node,
-    internal::frontend::{CommandError, RetainedMessage},
+    frontend::{command::CommandError, routing::RetainedMessage},
 };
 use primer_mqtt::ReasonCode;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::RetainedMessage;
+use primer::frontend::routing::RetainedMessage;
 use primer_core::message::Message;
 use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep_until};
@@ -37,7 +37,7 @@ const TURN_MAX: usize = 1024;
 /// expiry depend on it.
 pub(crate) async fn supervise(hub: Arc<Hub>) {
     while !hub.shutdown.is_stopping() {
-        if let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub))).await {
+        if let Err(error) = primer::frontend::system::spawn(run(Arc::clone(&hub))).await {
             tracing::error!(%error, "housekeeping task failed; restarting it");
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
@@ -97,7 +97,7 @@ async fn run(hub: Arc<Hub>) {
             maintain_accounts(&hub);
             if hub.diagnostics.audit.tidy(&hub.plane.node) {
                 let hub = Arc::clone(&hub);
-                primer::internal::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
+                primer::frontend::system::spawn(async move { hub.diagnostics.audit.save(&hub.plane.node).await });
             }
             hub.access.quotas.tidy(batch.now_ms);
             hub.tenants.delayed.release(batch.now_ms);

@@ -7,9 +7,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::internal::{
-    cluster::NodeId,
-    frontend::{Lease, WorkerAnswer},
+use primer::{
+    NodeId,
+    frontend::delivery::{Lease, WorkerAnswer},
 };
 use primer_core::queue::Verdict;
 use primer_diagnostic::Hint;
@@ -97,7 +97,7 @@ impl OpenPulls {
         }
         let mut pulls = self.0.lock();
         let mut secret = [0; 8];
-        let number = primer::internal::system::fill_secret(&mut secret).ok().map(|()| u64::from_le_bytes(secret));
+        let number = primer::frontend::system::fill_secret(&mut secret).ok().map(|()| u64::from_le_bytes(secret));
         let number = number.filter(|number| pulls.len() < PULLS_OPEN_MAX && !pulls.contains_key(number));
         let Some(number) = number else {
             drop(pulls);

@@ -21,7 +21,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Node, Table,
-    internal::{cluster::Cluster, frontend::SubscriberKey},
+    frontend::{cluster::Cluster, routing::SubscriberKey},
     limits::TABLE_KEY_BYTES_MAX,
 };
 use primer_core::{

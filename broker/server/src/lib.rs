@@ -77,7 +77,7 @@ mod token_bucket;
 pub mod transport;
 mod will;
 
-pub use primer::{self, internal::storage};
+pub use primer;
 
 pub use self::{
     auth::scram::SCRAM_ITERATIONS,

@@ -8,13 +8,14 @@ use std::{
 
 use primer::{
     drops::Reason,
-    internal::{
+    frontend::{
         cluster::{MessageId, MessageIdSet, Runs},
-        frontend::{Clock, NodeStorage, RetainedMessage, ScannedMessages},
+        routing::RetainedMessage,
         storage::{
-            self, Change, Draft, Location, MessageMeta, QueueId, QueueState, RETAINED, Run, RunMap, ScanItem,
-            StoreState, Stored,
+            self, Change, Draft, Location, MessageMeta, NodeStorage, QueueId, QueueState, RETAINED, Run, RunMap,
+            ScanItem, ScannedMessages, StoreState, Stored,
         },
+        system::Clock,
     },
 };
 use primer_core::{
@@ -347,7 +348,7 @@ impl RecoveredData {
             .storage()
             .restore_spares(entry::<8>(known, schema::SPARES).map_or(u64::MAX, u64::from_le_bytes));
         // A disk restored from an older image doesn't know which packet identifiers the client holds from this node.
-        state.active.machine.replication().set_last_packet_id(primer::internal::system::random() as u16);
+        state.active.machine.replication().set_last_packet_id(primer::frontend::system::random() as u16);
         let absent_ms = plane.clock.steady_time().ms_since(gone_at);
         replica.ownership.handle_disconnect(plane.clock.now_ms(), absent_ms);
         let stored = known.entries.get(schema::EXCHANGES).and_then(|value| Exchanges::decode(value).ok());

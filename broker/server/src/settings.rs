@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use arc_swap::{ArcSwap, Guard};
-use primer::internal::storage::Sync;
+use primer::StoreSync;
 use primer_core::{address::FilterAddress, backlog::BacklogBounds};
 use primer_mqtt::ReasonCode;
 
@@ -69,7 +69,7 @@ impl Settings {
     }
 
     /// Returns the durability configured for a topic, if any.
-    pub(crate) fn sync_of(&self, topic: &str) -> Option<Sync> {
+    pub(crate) fn sync_of(&self, topic: &str) -> Option<StoreSync> {
         let options = self.options();
         let rules = options.durability.iter();
         rules.filter(|(filter, _)| primer_core::topic::matches(filter, topic)).map(|(_, sync)| *sync).max()

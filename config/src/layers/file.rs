@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use primer::internal::frontend::{DefinitionKey, DefinitionKind};
+use primer::frontend::definitions::{DefinitionKey, DefinitionKind};
 use primer_diagnostic::Diagnostic;
 use toml::{
     Spanned,

@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use primer::internal::frontend::DefinitionKey;
+use primer::frontend::definitions::DefinitionKey;
 use primer_diagnostic::Diagnostic;
 
 use self::variables::Scope;

@@ -12,10 +12,7 @@
 #![expect(unused_qualifications, reason = "confique derives them for nested structs")]
 
 use confique::Config;
-use primer::internal::{
-    cluster::{CopySync, UnderReplicated},
-    storage::BUDGET_BYTES_MIN,
-};
+use primer::{CopySync, UnderReplicated, frontend::storage::BUDGET_BYTES_MIN};
 use serde::{Deserialize, Serialize};
 
 use crate::values::{

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::Path};
 
-use primer::internal::frontend::DefinitionKind;
+use primer::frontend::definitions::DefinitionKind;
 use toml::Value;
 
 use super::{MergedConfig, allows_anonymous, has_logins, listeners::own_access_files};

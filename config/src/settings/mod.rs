@@ -14,14 +14,13 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::cluster::{ClusterOptions as NodeOptions, Redundancy, UnderReplicated};
+use primer::{ClusterOptions as NodeOptions, Redundancy, StoreOptions, StoreSync, UnderReplicated, frontend::storage};
 use primer_bridge::BridgeDefinition;
 use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
     cluster::{ClusterOptions, Invitation},
     options::{Dialect, MEMORY_PER_BUDGET_BYTE, OverlapPolicy, ShareStrategy},
-    storage::{self, Sync},
 };
 use primer_core::{backlog::OverflowPolicy, quantity::size_text};
 use primer_diagnostic::Diagnostic;
@@ -331,9 +330,9 @@ fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dy
         node_name: node.name.clone(),
         data: data(tables, machine),
         durability: by_topic([
-            (&storage.topics_background, Sync::Background),
-            (&storage.topics_batch, Sync::Batch),
-            (&storage.topics_each, Sync::Each),
+            (&storage.topics_background, StoreSync::Background),
+            (&storage.topics_batch, StoreSync::Batch),
+            (&storage.topics_each, StoreSync::Each),
         ]),
         reveals_denials: access.reveal_denials,
         drops_denied: access.denied_publish == DeniedPublish::Drop,
@@ -423,11 +422,11 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
 
 fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Option<DataOptions> {
     let directory = optional(&storage.directory)?;
-    let store = storage::Options {
+    let store = StoreOptions {
         sync: match storage.sync {
-            SyncPoint::Background => Sync::Background,
-            SyncPoint::Batch => Sync::Batch,
-            SyncPoint::Each => Sync::Each,
+            SyncPoint::Background => StoreSync::Background,
+            SyncPoint::Batch => StoreSync::Batch,
+            SyncPoint::Each => StoreSync::Each,
         },
         budget_bytes: optional(&storage.disk_limit).unwrap_or_else(|| disk_bytes(machine, &directory)),
         sync_interval: *storage.sync_interval,
@@ -435,7 +434,7 @@ fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Opt
         gather: *storage.commit_delay,
         daily_write_budget_bytes: *storage.daily_write_budget,
         evicts: sessions.overflow == Overflow::DropOldest,
-        ..storage::Options::default()
+        ..StoreOptions::default()
     };
     Some(DataOptions { directory, store })
 }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::internal::frontend::{
+use primer::frontend::definitions::{
     Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
     parse_definition,
 };

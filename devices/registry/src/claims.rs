@@ -3,7 +3,7 @@
 use std::{net::IpAddr, ops::Bound, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::internal::frontend::KeyedTable;
+use primer::frontend::storage::KeyedTable;
 use primer_broker::devices::DeviceHost;
 use primer_devices::{
     claim::{Claim, ClaimError, ClaimRequest},

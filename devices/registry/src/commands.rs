@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::status::{ClaimRow, DeviceCounts, DeviceDetails, DevicePage, DeviceSecret, TwinAnswer};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "device";
     Reads "listDevices": ListDevices => DevicePage;
     Reads "statDevices": StatDevices => DeviceCounts;
@@ -34,7 +34,7 @@ primer::internal::commands! {
     Reads "listAlarms": ListAlarms => Vec<Finding>;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Counts the devices.
     StatDevices {}
     /// Returns the details of a device. Counters cover the whole cluster unless `node` is specified.

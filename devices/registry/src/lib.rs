@@ -63,12 +63,12 @@ impl DeviceRegistry {
         service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
         handler::activity::serve(&service);
         handler::devices::serve_removals(&service);
-        Self { task: primer::internal::system::spawn(task::run(Arc::clone(&service))), service }
+        Self { task: primer::frontend::system::spawn(task::run(Arc::clone(&service))), service }
     }
 
     /// Returns the catalog of registered devices.
     #[must_use]
-    pub fn catalog(&self, bridging: &Bridging) -> Arc<dyn primer::internal::frontend::Catalog> {
+    pub fn catalog(&self, bridging: &Bridging) -> Arc<dyn primer::frontend::definitions::Catalog> {
         Arc::new(catalog::DeviceCatalog(Arc::clone(&self.service), bridging.clone()))
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::internal::{frontend::KeyedTable, storage::PackedMap};
+use primer::frontend::storage::{KeyedTable, PackedMap};
 use primer_access::device_secret::{format_secret, looks_like_secret};
 use primer_broker::{
     access::{Attempt, Credential, Denial, Grant, Identity, Issuer, ReasonCode},
@@ -151,7 +151,7 @@ impl Registry {
         for (id, is_removed) in changed.into_iter().flatten() {
             if is_removed {
                 let host = self.host.clone();
-                primer::internal::system::spawn(async move {
+                primer::frontend::system::spawn(async move {
                     host.end_session(&id).await; // first, because any other end would publish the will
                     host.recheck_client(&id);
                 });
@@ -269,7 +269,7 @@ pub(crate) fn check_disk(host: &DeviceHost) -> Result<(), Diagnostic> {
 /// Returns random bytes from the operating system.
 pub(crate) fn random() -> Result<[u8; 32], Diagnostic> {
     let mut bytes = [0; 32];
-    primer::internal::system::fill_secret(&mut bytes)
+    primer::frontend::system::fill_secret(&mut bytes)
         .map_err(|_| "failed to get random bytes from the operating system")?;
     Ok(bytes)
 }

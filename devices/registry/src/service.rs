@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::internal::{cluster::Confirmation, frontend::RetainedPage};
+use primer::frontend::{cluster::Confirmation, routing::RetainedPage};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::{
     access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},

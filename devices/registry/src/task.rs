@@ -4,9 +4,9 @@ use std::{sync::Arc, task::Poll, time::Duration};
 
 use primer::{
     Message, Node,
-    internal::{
+    frontend::{
         cluster::Confirmation,
-        frontend::{KeyedTable, PendingSave},
+        storage::{KeyedTable, PendingSave},
     },
 };
 use primer_core::commit::Refused;
@@ -173,7 +173,7 @@ async fn publish_all(node: &Node, messages: Vec<Message>) -> Arc<Confirmation> {
 async fn start(future: impl Future<Output = ()> + Send + 'static) {
     let mut future = Box::pin(future);
     if std::future::poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await.is_pending() {
-        primer::internal::system::spawn(future);
+        primer::frontend::system::spawn(future);
     }
 }
 

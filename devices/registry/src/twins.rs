@@ -8,10 +8,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use parking_lot::Mutex;
 use primer::{
     Message,
-    internal::{
-        cluster::Confirmation,
-        frontend::{KeyedTable, RetainedPage},
-    },
+    frontend::{cluster::Confirmation, routing::RetainedPage, storage::KeyedTable},
 };
 use primer_broker::devices::{DeviceHost, PublishDecision, RetainedVisitor};
 use primer_core::{

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::{Message, internal::cluster::Confirmation};
+use primer::{Message, frontend::cluster::Confirmation};
 use primer_core::{
     commit::Refused,
     shares::{Shares, TenantId},

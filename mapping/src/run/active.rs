@@ -362,7 +362,7 @@ impl RuleRunner {
                 };
                 // Error level keeps the span enabled at every log level.
                 let span = tracing::error_span!("rule", rule = &*instance.id);
-                primer::internal::system::spawn_on(&shared.runtime, task.instrument(span))
+                primer::frontend::system::spawn_on(&shared.runtime, task.instrument(span))
             }
             Err(error) => {
                 let why = format!("failed to consume from queue {:?}: {error}", place.queue);
@@ -372,7 +372,7 @@ impl RuleRunner {
                     let rule = &*instance.id;
                     tracing::error!(rule, queue = place.queue, %error, "failed to start rule; retrying");
                 }
-                primer::internal::system::spawn_on(&shared.runtime, std::future::ready(()))
+                primer::frontend::system::spawn_on(&shared.runtime, std::future::ready(()))
             }
         };
         Self { place, instance, stop, task }

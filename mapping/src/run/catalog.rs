@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{
+use primer::frontend::definitions::{
     Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
 };
 use primer_diagnostic::Diagnostic;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::Call;
+use primer::frontend::cluster::Call;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::{self, CommandError, stored},
+    command::{CommandContext, CommandError, stored},
 };
 use serde::{Deserialize, Serialize};
 
@@ -62,7 +62,7 @@ pub(super) fn serve(shared: &Arc<Shared>) {
 pub(super) async fn get(
     shared: Arc<Shared>,
     request: GetState,
-    context: frontend::CommandContext,
+    context: CommandContext,
 ) -> Result<StateEntries, CommandError> {
     let instance = shared.instance(&request.rule)?;
     let only = request.node.or_else(|| state_owner_node(&shared, &instance));

@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::CommandError,
+    command::CommandError,
 };
 use primer_core::address::queue_topic;
 use serde::{Deserialize, Serialize};

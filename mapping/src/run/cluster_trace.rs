@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use primer::internal::{cluster::Call, frontend::CommandError};
+use primer::frontend::{cluster::Call, command::CommandError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 

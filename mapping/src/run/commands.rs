@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::frontend::{CommandContext, CommandError, Empty, Router, stored, within};
+use primer::frontend::command::{CommandContext, CommandError, Empty, Router, stored, within};
 use primer_core::topic;
 
 use super::{
@@ -56,7 +56,7 @@ pub(super) async fn beside<R: Send + 'static>(
     act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
 ) -> Result<R, CommandError> {
     let its = Arc::clone(shared);
-    let done = primer::internal::system::spawn_blocking(move || act(&its)).await;
+    let done = primer::frontend::system::spawn_blocking(move || act(&its)).await;
     done.map_err(|_| "internal error: rule command panicked".into())
 }
 

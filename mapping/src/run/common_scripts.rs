@@ -31,7 +31,7 @@ pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
         let name = changes.next().await.key;
         let Some(shared) = shared.upgrade() else { return };
         // Compiling may take a while.
-        if primer::internal::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
+        if primer::frontend::system::spawn_blocking(move || take_over(&shared, &name)).await.is_err() {
             tracing::error!("panic while loading script from cluster");
         }
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{
     Delivery, Message, NodeId,
-    internal::frontend::{Arriving, IngressOutput},
+    frontend::publish::{Arriving, IngressOutput},
 };
 use primer_core::address::DELAYED;
 

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::frontend::within;
+use primer::frontend::command::within;
 use primer_diagnostic::Diagnostic;
 use tokio::time::Instant;
 

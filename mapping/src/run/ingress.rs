@@ -7,9 +7,10 @@ use std::sync::{
 };
 
 use parking_lot::RwLock;
-use primer::internal::{
-    frontend::{Admission, Arriving, Clock, Ingress, Undo},
+use primer::frontend::{
+    publish::{Admission, Arriving, Ingress, Undo},
     storage::Draft,
+    system::Clock,
 };
 use primer_core::commit::Refused;
 

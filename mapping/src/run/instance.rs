@@ -210,7 +210,7 @@ impl RuleInstance {
     }
 
     /// Adds state changes to the draft for the store. The changes are already in effect.
-    pub(crate) fn note(&self, draft: &mut primer::internal::storage::Draft, changes: &[StateChange]) {
+    pub(crate) fn note(&self, draft: &mut primer::frontend::storage::Draft, changes: &[StateChange]) {
         for StateChange { key, after, .. } in changes {
             if let Some(change) = self.table.change(key, after.as_deref()) {
                 draft.change(change);

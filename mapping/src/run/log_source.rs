@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
-use primer::{GroupOptions, Log, Message, Mode, Node, Order, Start, internal::frontend::unix_ms_of, log::Record};
+use primer::{GroupOptions, Log, Message, Mode, Node, Order, Start, frontend::system::unix_ms_of, log::Record};
 use tokio::time::{sleep, timeout};
 
 /// Maximum number of records moved at a time.

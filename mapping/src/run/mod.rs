@@ -40,7 +40,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, internal::frontend::CommandError};
+use primer::{Node, frontend::command::CommandError};
 use primer_diagnostic::Diagnostic;
 use tokio::runtime::Handle;
 
@@ -167,14 +167,14 @@ impl Mapping {
         cluster_state::serve(&shared);
         cluster_trace::serve(&shared);
         let changes = common_scripts::table(node).watch("");
-        let follower = primer::internal::system::spawn(common_scripts::follow(Arc::downgrade(&shared), changes));
-        let watch = primer::internal::system::spawn(watch(Arc::downgrade(&shared)));
+        let follower = primer::frontend::system::spawn(common_scripts::follow(Arc::downgrade(&shared), changes));
+        let watch = primer::frontend::system::spawn(watch(Arc::downgrade(&shared)));
         Self { shared, watch, follower }
     }
 
     /// Returns the catalog of scripts.
     #[must_use]
-    pub fn catalog(&self) -> Arc<dyn primer::internal::frontend::Catalog> {
+    pub fn catalog(&self) -> Arc<dyn primer::frontend::definitions::Catalog> {
         Arc::new(catalog::ScriptCatalog(Arc::clone(&self.shared)))
     }
 
@@ -222,7 +222,7 @@ async fn watch(shared: Weak<Shared>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };
-        let looked = primer::internal::system::spawn_blocking(move || {
+        let looked = primer::frontend::system::spawn_blocking(move || {
             if shared.node.backend().is_stopping() {
                 return;
             }

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, internal::frontend::IngressOutput};
+use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError, frontend::publish::IngressOutput};
 use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
@@ -107,7 +107,7 @@ async fn step(
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
     let batch: Vec<Delivery> = backlog.drain(..backlog.len().min(*calls_max)).collect();
-    let worked = primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
+    let worked = primer::frontend::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
     let Ok(BatchResults { rule, done, left, took }) = worked else {
         tracing::error!("panic while processing batch; messages will be redelivered");
         return Some(AGAIN);

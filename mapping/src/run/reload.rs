@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use primer::internal::frontend::{DefinitionFile, DefinitionKind, FileSource};
+use primer::frontend::definitions::{DefinitionFile, DefinitionKind, FileSource};
 use primer_diagnostic::Diagnostic;
 
 use super::{
@@ -67,7 +67,7 @@ pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> ReloadOutcome {
 /// Reloads tables and scripts on a blocking thread, retrying any scripts that had errors.
 pub(crate) async fn beside(shared: &Arc<Shared>) -> ReloadOutcome {
     let its = Arc::clone(shared);
-    let reloaded = primer::internal::system::spawn_blocking(move || {
+    let reloaded = primer::frontend::system::spawn_blocking(move || {
         tables(&its);
         let mut reloaded = now(&its, true);
         reloaded.failed.extend(its.table_errors.lock().clone());

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{Consumer, internal::frontend::IngressOutput};
+use primer::{Consumer, frontend::publish::IngressOutput};
 use tokio::time::Instant;
 
 use super::{
@@ -137,7 +137,7 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
     let Ok(CheckResults { outages, calls, noted, has_more, ticked_unix_ms }) =
-        primer::internal::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms, &nodes)).await
+        primer::frontend::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms, &nodes)).await
     else {
         tracing::error!("panic during silence or timer check; retrying later");
         return RETRY;

@@ -3,7 +3,7 @@
 //! A window is stored under `~window/END/KEY`, so that windows sort by end time. The *watermark* is the end of the most
 //! recently closed window. A window that ends at or before the watermark is never reopened.
 
-use primer::internal::cluster::CLOCKS_APART_MS;
+use primer::frontend::cluster::CLOCKS_APART_MS;
 use rhai::{Array, Dynamic, Map, Module, NativeCallContext, plugin::*};
 
 use super::{

@@ -14,8 +14,8 @@ mod sim;
 use std::{sync::Arc, time::Duration};
 
 use primer::{
-    Consumer, Delivery, Message, Node,
-    internal::{frontend::CommandContext, storage},
+    Consumer, Delivery, Message, Node, StoreOptions,
+    frontend::{command::CommandContext, storage},
 };
 use primer_mapping::{Host, Mapping};
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ async fn memory() -> Node {
 }
 
 async fn on(disk: &sim::SimDisk) -> Node {
-    let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
+    let small = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
     Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
 }
 

@@ -7,10 +7,8 @@ use std::{
     time::Duration,
 };
 
-use primer_broker::{
-    DataOptions,
-    storage::{self, Report},
-};
+use primer::frontend::storage::{self, Report};
+use primer_broker::DataOptions;
 use primer_core::quantity::size;
 
 use crate::{machine::ThisMachine, report};

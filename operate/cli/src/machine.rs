@@ -48,7 +48,7 @@ pub(crate) fn environment() -> anyhow::Result<BTreeMap<String, String>> {
             _ => {}
         }
     }
-    environment.insert(primer_config::site::HOSTNAME.to_owned(), primer::internal::system::host_name());
+    environment.insert(primer_config::site::HOSTNAME.to_owned(), primer::frontend::system::host_name());
     Ok(environment)
 }
 

@@ -3,7 +3,7 @@
 use std::{env, fmt::Write, fs, path::Path};
 
 use clap::{Arg, Command};
-use primer::{Definition, LogDefinition, internal::frontend::Settings};
+use primer::{Definition, LogDefinition, frontend::definitions::Settings};
 use primer_config::schema::{Default, Section, listener_sections, sections};
 
 const GENERATED: &str = "This page is generated from the source code (`UPDATE=1 cargo test reference`).";

@@ -2,7 +2,10 @@
 
 use std::error::Error;
 
-use primer::internal::{frontend::CommandError, storage, tls};
+use primer::{
+    error::{FolderError, OpenError, PublishedSecret, ShortSecret},
+    frontend::command::CommandError,
+};
 use primer_diagnostic::{Diagnostic, Hint, escape};
 use serde_json::json;
 
@@ -57,10 +60,10 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
         of::<primer::error::PublishError>,
         of::<primer::error::QueueError>,
         of::<primer::error::StartError>,
-        of::<storage::FolderError>,
-        of::<storage::OpenError>,
-        of::<tls::PublishedSecret>,
-        of::<tls::ShortSecret>,
+        of::<FolderError>,
+        of::<OpenError>,
+        of::<PublishedSecret>,
+        of::<ShortSecret>,
         of::<primer_access::AclError>,
         of::<primer_access::DynamicSecurityError>,
         of::<primer_access::PasswordFileError>,

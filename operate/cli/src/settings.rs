@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, marker::PhantomData};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use primer::internal::frontend::{DefinitionChanges, Setting, Settings};
+use primer::frontend::definitions::{DefinitionChanges, Setting, Settings};
 use serde_json::{Value, json};
 
 use crate::table::plain;

@@ -8,7 +8,10 @@ use std::{
 };
 
 use clap::{Args, Subcommand, ValueEnum};
-use primer_broker::storage::{self, Checked, FileCheck, Folder};
+use primer::{
+    frontend::storage::Folder,
+    offline::{self, Checked, FileCheck},
+};
 use primer_dump::StoreSurvey;
 use serde_json::{Value, json};
 
@@ -73,7 +76,7 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
     primer_dump::check_store_exists(directory)?;
     let folder = Folder::take_for_reading(directory)?;
-    let checked = storage::check(Arc::new(folder))?;
+    let checked = offline::check(Arc::new(folder))?;
     // A record that passes the store's checks may still be invalid for the broker.
     let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();

@@ -1,6 +1,9 @@
 //! Deadline conversion. Stores use [`SteadyTime`], which is meaningless outside the store; dumps use wall-clock time.
 
-use primer::internal::storage::{ClockStamp, StoreState, stamp_of};
+use primer::{
+    frontend::storage::StoreState,
+    offline::{ClockStamp, stamp_of},
+};
 use primer_core::time::SteadyTime;
 
 /// Converts one store's deadlines to wall-clock time.

@@ -8,9 +8,10 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use primer::internal::{
-    log::offline::StoredLog,
-    storage::{Disk, Folder, Image, OfflineStore, OpenError, QueueId, Report, StoreState, Stored},
+use primer::{
+    error::OpenError,
+    frontend::storage::{Disk, Folder, QueueId, Report, StoreState, Stored},
+    offline::{Image, OfflineStore, StoredLog},
 };
 
 use super::{

@@ -5,11 +5,12 @@ use std::{
     collections::{BTreeMap, HashMap, HashSet},
 };
 
-use primer::internal::{
-    cluster::MessageId,
-    frontend::FoundRows,
-    log::FoundBatches,
-    storage::{QueueId, QueueState, RETAINED, StoreState, Stored, queues},
+use primer::{
+    frontend::{
+        cluster::MessageId,
+        storage::{QueueId, QueueState, RETAINED, StoreState, Stored},
+    },
+    offline::{FoundBatches, FoundRows, queues},
 };
 use primer_broker::schema::{self, IdentityRecord, ReplicaNote, SubscriptionIds, SubscriptionRecord, WillRecord};
 use primer_core::{message::NEVER_MS, time::SteadyTime, topic};

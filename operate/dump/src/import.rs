@@ -13,15 +13,9 @@ use std::{
 
 use primer::{
     DeadLetter,
-    internal::{
-        frontend::{KeyedRow, keyed_name, name},
-        log::offline::LogImport,
-        storage::{
-            Change, CommitId, Destinations, Draft, Location, QueueId, RETAINED, RangeSet, Store, Ticket, queues,
-            table_name,
-        },
-    },
+    frontend::storage::{Change, CommitId, Destinations, Draft, Location, QueueId, RETAINED, RangeSet, Store, Ticket},
     limits::{TABLE_BYTES_MAX, TABLE_NAME_BYTES_MAX},
+    offline::{KeyedRow, LogImport, keyed_name, queues, table_name},
 };
 use primer_broker::{
     access::Identity,
@@ -29,6 +23,7 @@ use primer_broker::{
 };
 use primer_core::{
     limits::{GROUPS_MAX, PRIORITY_MAX},
+    queue::name,
     text,
     time::SteadyTime,
     topic,
@@ -716,8 +711,8 @@ fn note(place: &QueuePlacement) -> Result<Vec<u8>, LineError> {
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {
             Some(Sent { qos: 3.., .. }) => return Err(line_error("invalid QoS".to_owned(), "0, 1 or 2")),
-            Some(Sent { qos, retain, hops }) => primer::internal::frontend::Sent { qos, retain, hops },
-            None => primer::internal::frontend::Sent::default(),
+            Some(Sent { qos, retain, hops }) => primer::info::Sent { qos, retain, hops },
+            None => primer::info::Sent::default(),
         },
     };
     let mut note = Vec::new();

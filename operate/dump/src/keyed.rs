@@ -1,11 +1,9 @@
 //! Converts keyed tables between a store and dump lines, one line per row. Dumps omit a cluster's deletions and stamps.
 
 use primer::{
-    internal::{
-        frontend::{FoundRows, read_keyed_name},
-        storage::StoreState,
-    },
+    frontend::storage::{StoreState, read_keyed_name},
     limits::{TABLE_KEY_BYTES_MAX, TABLE_NAME_BYTES_MAX},
+    offline::FoundRows,
 };
 
 use super::format::{Base64, LineError, Row, line_error};

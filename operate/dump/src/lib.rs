@@ -34,7 +34,7 @@ mod union;
 
 use std::{io, path::PathBuf};
 
-use primer::internal::storage::{FolderError, OpenError};
+use primer::error::{FolderError, OpenError};
 use primer_core::humanize::count_of;
 use primer_diagnostic::Hint;
 

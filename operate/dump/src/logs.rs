@@ -3,14 +3,9 @@
 use std::borrow::Cow;
 
 use primer::{
-    internal::{
-        frontend::unix_ms_of,
-        log::{
-            Origin,
-            offline::{LogHeader, LogImport, StoredLog},
-        },
-    },
+    frontend::{publish::Origin, system::unix_ms_of},
     log::{self, LogError},
+    offline::{LogHeader, LogImport, StoredLog},
 };
 use primer_core::message::{NEVER_MS, Parts};
 

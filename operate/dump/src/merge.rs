@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use primer::internal::{
-    frontend::FoundRows,
-    log::FoundBatches,
-    storage::{OfflineStore, OpenError, StoreState},
+use primer::{
+    error::OpenError,
+    frontend::storage::StoreState,
+    offline::{FoundBatches, FoundRows, OfflineStore},
 };
 
 use super::{

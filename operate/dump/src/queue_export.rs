@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::storage::{
-    QueueId, QueueState, RangeSet, StoreState, Stored,
-    queues::{self, GroupRecord, IdRecord},
+use primer::{
+    frontend::storage::{QueueId, QueueState, RangeSet, StoreState, Stored},
+    offline::queues::{self, GroupRecord, IdRecord},
 };
 
 use super::{
@@ -123,7 +123,7 @@ pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Op
             died_unix_ms: dead.died_unix_ms,
         }),
         user: extra.user.map(|user| (*user).to_owned()),
-        sent: (extra.sent != primer::internal::frontend::Sent::default()).then_some(Sent {
+        sent: (extra.sent != primer::info::Sent::default()).then_some(Sent {
             qos: extra.sent.qos,
             retain: extra.sent.retain,
             hops: extra.sent.hops,

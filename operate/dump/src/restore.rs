@@ -8,13 +8,11 @@ use std::{
     time::SystemTime,
 };
 
-use primer::internal::{
-    frontend::FoundRows,
-    log::{
-        FoundBatches,
-        offline::{LogImport, StoredLog},
-    },
-    storage::{Disk, Folder, OfflineStore, OpenError, Options, StagedStore},
+use primer::{
+    StoreOptions,
+    error::OpenError,
+    frontend::storage::{Disk, Folder},
+    offline::{FoundBatches, FoundRows, LogImport, OfflineStore, StagedStore, StoredLog},
 };
 
 use super::{
@@ -68,7 +66,7 @@ pub struct Restore {
     /// The data directory, created if missing.
     pub directory: PathBuf,
     /// Options for the new store.
-    pub store: Options,
+    pub store: StoreOptions,
     /// How to treat an existing store.
     pub existing: ExistingData,
     /// If true, the broker does not connect to a cluster or any remote until an operator allows it.
@@ -381,12 +379,12 @@ fn dump_to_memory(store: &mut OfflineStore) -> Result<Vec<u8>, DumpError> {
 /// than both the dump's and the old store's.
 fn new_store(
     building: &StagedStore,
-    options: &Options,
+    options: &StoreOptions,
     incarnation: u64,
     existing: &OfflineStore,
-) -> Result<primer::internal::storage::Store, OpenError> {
+) -> Result<primer::frontend::storage::Store, OpenError> {
     let incarnation = incarnation.max(existing.report().incarnation).saturating_add(1);
-    building.store(Options { evicts: false, ..options.clone() }, incarnation)
+    building.store(StoreOptions { evicts: false, ..options.clone() }, incarnation)
 }
 
 /// Checks that the existing store permits a restore: it must be intact, and contain no more than `policy` allows.

@@ -2,10 +2,10 @@
 
 use std::{collections::HashMap, path::Path};
 
-use primer::internal::{
-    frontend::FoundRows,
-    log::FoundBatches,
-    storage::{FileStats, OfflineStore, OpenError, QueueId, RETAINED, StoreState, queues},
+use primer::{
+    error::OpenError,
+    frontend::storage::{QueueId, RETAINED, StoreState},
+    offline::{FileStats, FoundBatches, FoundRows, OfflineStore, queues},
 };
 use primer_broker::schema;
 use serde::Serialize;

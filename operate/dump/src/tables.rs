@@ -3,11 +3,9 @@
 use std::{borrow::Cow, collections::HashSet};
 
 use primer::{
-    internal::{
-        frontend::QUEUE_DEFINITIONS,
-        storage::{QueueState, StoreState, read_table_name},
-    },
+    frontend::storage::{QueueState, StoreState},
     limits::{TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
+    offline::{QUEUE_DEFINITIONS, read_table_name},
 };
 use primer_broker::{accounts, restore_hold};
 use serde::{Deserialize, Serialize};
@@ -138,7 +136,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
-            _ if key.first() == Some(&primer::internal::storage::TABLE_STAMP) => {}
+            _ if key.first() == Some(&primer::offline::TABLE_STAMP) => {}
             _ => left_out += 1,
         }
     }
@@ -160,8 +158,8 @@ pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), Li
 mod tests {
     use super::*;
     use primer::{
-        internal::storage::table_name,
         limits::{TABLE_BYTES_MAX, TABLE_NAME_BYTES_MAX},
+        offline::table_name,
     };
 
     #[test]

@@ -10,7 +10,7 @@ use std::{
     path::Path,
 };
 
-use primer::internal::storage::RangeSet;
+use primer::frontend::storage::RangeSet;
 
 use super::{
     DumpError,

@@ -13,7 +13,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::{Mutex, RwLock};
 use primer::{
     Node,
-    internal::frontend::{self, Command, CommandError},
+    frontend::command::{self, Caller, Command, CommandError},
 };
 use primer_broker::{
     access::Credential,
@@ -115,7 +115,7 @@ impl App {
     }
 
     /// Returns a sign-in link. Both the link and the session it opens become invalid when their creator's login does.
-    pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn frontend::Caller>>) -> String {
+    pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn Caller>>) -> String {
         let user = maker.as_ref().and_then(|maker| maker.user());
         let name = user.unwrap_or("sign-in link").into();
         // Delayed messages published from the link's session depend on the same password.
@@ -132,7 +132,7 @@ impl App {
 
     /// Executes a command.
     pub(crate) async fn call<C: Command>(&self, request: C) -> Answer<C::Answer> {
-        Ok(Json(frontend::call(self.console.node(), request, BODY_BYTES_MAX).await?))
+        Ok(Json(command::call(self.console.node(), request, BODY_BYTES_MAX).await?))
     }
 
     /// Executes a command and discards its response.
@@ -142,7 +142,7 @@ impl App {
 
     /// Executes a command that limits its own number of rows, so that a page is never cut short by its size.
     pub(crate) async fn list<C: Command>(&self, request: C) -> Result<C::Answer, CommandError> {
-        frontend::call(self.console.node(), request, usize::MAX).await
+        command::call(self.console.node(), request, usize::MAX).await
     }
 
     /// Executes a command about one client. Like [`list`](Self::list), this does not limit the response size.
@@ -156,7 +156,7 @@ pub(crate) fn with_path<C: Command>(mut body: Map<String, Value>, field: &str, v
     if body.insert(field.to_owned(), value.into()).is_some() {
         return Err(ApiError::bad(format!("`{field}` must be specified in the path, not in the request body")));
     }
-    Ok(frontend::read_request(body)?)
+    Ok(command::read_request(body)?)
 }
 
 /// Returns the node name that limits a command to this node, avoiding traffic between nodes.

@@ -5,7 +5,7 @@ use axum::{
     http::StatusCode,
     response::{IntoResponse, Response},
 };
-use primer::internal::frontend::{CommandError, ErrorCode};
+use primer::frontend::command::{CommandError, ErrorCode};
 use primer_broker::admin::console::PullError;
 use primer_diagnostic::Diagnostic;
 use serde::Serialize;

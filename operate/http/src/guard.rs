@@ -171,7 +171,7 @@ pub(crate) async fn route(
     // Run in a separate task, so that the change is completed and logged even if the caller disconnects.
     let permit = Arc::clone(&app.changes).acquire_owned().await;
     caller.require_valid()?;
-    let change = primer::internal::system::spawn(async move {
+    let change = primer::frontend::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {
             Some(Audit::Nothing) => {}

@@ -145,7 +145,7 @@ pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Requ
     let mut response = create_response_with_body(&request, Body::empty)
         .map_err(|error| ApiError::bad(format!("invalid WebSocket handshake: {error}")))?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else { return };
         let (near, far) = duplex(HEAD_BYTES_MAX);
         app.entrance.serve_websocket(far, caller.actor.peer);

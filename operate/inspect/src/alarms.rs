@@ -6,12 +6,12 @@ use std::{
 };
 
 use primer::{
-    info::QueueInfo,
-    internal::{
+    frontend::{
         cluster::{Cluster, Peer},
-        frontend::{CommandContext, name::DEAD},
+        command::CommandContext,
         storage::Eviction,
     },
+    info::QueueInfo,
     log::{LogInfo, ReplicaInfo},
 };
 use primer_broker::{
@@ -29,7 +29,7 @@ use primer_broker::{
 use primer_core::{
     humanize::{count_of, span},
     quantity::size_text,
-    queue::name::OF_RULES,
+    queue::name::{DEAD, OF_RULES},
 };
 use serde_json::{Map, Value};
 

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
-    frontend::{CommandError, Router, within},
+use primer::frontend::{
+    command::{CommandError, Router, within},
     system::random,
 };
 use primer_broker::diagnostics::model::{AuditKind, Incident, Kind, cut};
@@ -19,7 +19,7 @@ use crate::{
 /// Default and maximum number of rows in a list.
 const ROWS: (usize, usize) = (100, 1_000);
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "broker";
     Reads "getOverview": GetOverview => Overview;
     Reads "why": AskWhy => Why;
@@ -29,7 +29,7 @@ primer::internal::commands! {
     Changes "disconnect": Disconnect => Disconnected;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Returns statistics and the top rows for the cluster, or for one `node`. `filter` is a substring of a name.
     GetOverview { sort: Option<ClientSort>, filter: Option<String>, limit: Option<usize>, node: Option<String> }
     /// Diagnoses why a client cannot connect, publish or receive. `client` is a client ID or a user name.

@@ -4,9 +4,9 @@
 use std::{cmp::Reverse, sync::Arc};
 
 use futures_util::future::join;
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::{self, CommandError},
+    command::{self, CommandError},
     system::{spawn, spawn_blocking},
 };
 use primer_broker::{
@@ -177,7 +177,7 @@ impl Inspector {
 
     pub(crate) async fn disconnect(&self, client: &str) -> Result<(), CommandError> {
         let request = DisconnectClients { ids: vec![client.to_owned()], wait: Some(false) };
-        let disconnected = frontend::call(self.view()?.node(), request, usize::MAX).await?;
+        let disconnected = command::call(self.view()?.node(), request, usize::MAX).await?;
         if !disconnected.ids.is_empty() {
             return Ok(());
         }

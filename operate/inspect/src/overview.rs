@@ -8,11 +8,8 @@ use std::{
 
 use primer::{
     Durability,
+    frontend::{routing::SubscriberKey, storage::StoreStats, system::unix_ms_of},
     info::{GroupInfo, QueueInfo},
-    internal::{
-        frontend::{SubscriberKey, unix_ms_of},
-        storage::StoreStats,
-    },
 };
 use primer_broker::{
     admin::view::{BrokerView, MessageCounts, SessionStatus, SessionTraffic, SessionView, WATCH_LEASE_MS},
@@ -96,7 +93,7 @@ impl OverviewCache {
         let shared = Arc::clone(&self.0);
         let at_ms = walk.at_ms;
         let end = clock.instant(walk.next_ms + WATCH_LEASE_MS);
-        primer::internal::system::spawn(async move {
+        primer::frontend::system::spawn(async move {
             tokio::time::sleep_until(end.into()).await;
             shared.lock().await.take_if(|walk| walk.at_ms == at_ms);
         });

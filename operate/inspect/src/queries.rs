@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use primer::{
     Node,
-    internal::{cluster::Call, system::spawn_blocking},
+    frontend::{cluster::Call, system::spawn_blocking},
 };
 use primer_broker::diagnostics::model::{AuditEntry, AuditKind, Incident, Kind, cut};
 use serde::{Deserialize, Serialize};

@@ -1,6 +1,6 @@
 //! The `stalled` alarm, which lists everything that cannot continue without an unreachable node.
 
-use primer::{Mode, Node, NodeId, info::QueueInfo, internal::cluster::LOST_MS};
+use primer::{Mode, Node, NodeId, frontend::cluster::LOST_MS, info::QueueInfo};
 use primer_broker::diagnostics::model::{Finding, Severity::Fault};
 use primer_core::queue::name::{GROUP_OF_RULE, OF_RULES};
 use primer_diagnostic::escape::shell_word;

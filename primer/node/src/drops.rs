@@ -95,7 +95,7 @@ pub struct Drops {
 impl Drops {
     /// Counts `messages` dropped for `reason`.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub fn add(&self, reason: Reason, messages: u64) {
         if messages > 0

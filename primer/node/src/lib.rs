@@ -16,8 +16,8 @@
 //! 8. `log`: logs, whose outboxes are queues.
 //! 9. `node`: the node itself, queue handles, publishing and transactions.
 //! 10. `tls`, `builder`: encrypted links and node startup.
-//! 11. `frontend`: the interface for protocol servers built on a node.
-//! 12. `error`, `info`, `internal`: re-exports for other crates.
+//! 11. `frontend`, `offline`, `simulation`: the unstable interfaces for protocol servers, tools and the simulator.
+//! 12. `error`, `info`: re-exports for applications.
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
 mod budget;
@@ -28,16 +28,19 @@ mod commands;
 mod definition;
 pub mod drops;
 pub mod error;
-mod frontend;
-pub mod info;
 #[doc(hidden)]
-pub mod internal;
+pub mod frontend;
+pub mod info;
 pub mod limits;
 pub mod log;
 mod message;
 mod node;
+#[doc(hidden)]
+pub mod offline;
 mod queue;
 mod services;
+#[doc(hidden)]
+pub mod simulation;
 mod store;
 mod subscription;
 mod system;

@@ -15,7 +15,8 @@ use std::{
 
 use crate::sim::{CrashSimulator, Folder, Op, Random, SimDisk, seed};
 use primer::{
-    Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, internal::storage,
+    Consumer, Definition, Delivery, Full, GroupOptions, KeyOf, Message, Mode, Node, Order, Queue, StoreOptions,
+    frontend::storage,
 };
 
 const LONG: Duration = Duration::from_secs(10);
@@ -109,8 +110,8 @@ fn number_of(delivery: &Delivery) -> u64 {
     delivery.text().unwrap().split(' ').next().unwrap().parse().unwrap()
 }
 
-fn small() -> storage::Options {
-    storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() }
+fn small() -> StoreOptions {
+    StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() }
 }
 
 async fn open(disk: &SimDisk) -> Node {

@@ -6,12 +6,11 @@ use std::{sync::Arc, time::Duration};
 
 use crate::sim::{Error, Fault, SimDisk, What};
 use primer::{
-    Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt,
+    Definition, Full, GroupOptions, Message, Mode, Node, Order, Receipt, StoreOptions,
     error::{DiskError, Refused},
-    internal::{
-        frontend::{OfferOptions, OfferOutcome},
-        storage,
-        storage::Ticket,
+    frontend::{
+        publish::{OfferOptions, OfferOutcome},
+        storage::{self, Ticket},
     },
 };
 use primer_core::{
@@ -163,7 +162,7 @@ async fn canceled_flush_loses_no_confirmations() {
 #[ignore = "slow"]
 async fn move_on_full_disk_leaves_messages_in_source() {
     async fn open(disk: SimDisk) -> Node {
-        let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };
+        let small = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, evicts: false, ..Default::default() };
         Node::builder().disk(Arc::new(disk)).store(small).start().await.unwrap()
     }
     let disk = SimDisk::new();
@@ -295,7 +294,7 @@ async fn reject_by_one_group_keeps_message_for_others() {
 #[tokio::test]
 async fn reject_before_write_still_stores_message_for_others() {
     let disk = SimDisk::new();
-    let gather = storage::Options { gather: Duration::from_millis(300), ..storage::Options::default() };
+    let gather = StoreOptions { gather: Duration::from_millis(300), ..StoreOptions::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).store(gather).start().await.unwrap();
     let jobs = node.queue("jobs").unwrap();
     let a = jobs.group("a").unwrap();

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use crate::sim::{CrashSimulator, Error, Fault, SimDisk, What};
 use primer::{
-    Durability, Log, LogDefinition, Message, Node, Start, error::LeaseOver, internal::storage::Disk, log::LogError,
+    Durability, Log, LogDefinition, Message, Node, Start, error::LeaseOver, frontend::storage::Disk, log::LogError,
 };
 
 async fn open(disk: &SimDisk, sync: Durability) -> (Node, Log) {

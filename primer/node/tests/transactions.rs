@@ -6,9 +6,9 @@
 use std::{sync::Arc, time::Duration};
 
 use primer::{
-    Consumer, Definition, Message, Node, Queue, Transaction,
+    Consumer, Definition, Message, Node, Queue, StoreOptions, Transaction,
     error::{PublishError, Refused},
-    internal::{frontend::IngressOutput, storage},
+    frontend::{publish::IngressOutput, storage},
 };
 
 use crate::sim::{CrashSimulator, Error, Fault, Folder, Op, Random, SimDisk, What, seed};
@@ -16,7 +16,7 @@ use crate::sim::{CrashSimulator, Error, Fault, Folder, Op, Random, SimDisk, What
 const LONG: Duration = Duration::from_secs(10);
 
 async fn open(disk: &SimDisk) -> Node {
-    let small = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
+    let small = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
     Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
 }
 

@@ -1,7 +1,7 @@
 //! Injects a schedule's faults. Each machine's state is derived from the active spells, so spells may overlap
 //! arbitrarily.
 
-use primer::internal::cluster::Peer;
+use primer::frontend::cluster::Peer;
 use serde_json::{Value, json};
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
     sync::Once,
 };
 
-use primer::internal::cluster::LOST_MS;
+use primer::frontend::cluster::LOST_MS;
 use serde_json::json;
 
 use crate::{

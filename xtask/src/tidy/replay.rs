@@ -5,14 +5,14 @@ use super::Finding;
 use crate::rust_source::RustSource;
 
 /// Directories whose code runs in the simulator. The store and the pure crates have no access to
-/// `primer::internal::system`.
+/// `primer::frontend::system`.
 const SIMULATED: [&str; 6] =
     ["primer/node/", "broker/server/", "bridge/", "devices/registry/", "mapping/", "operate/inspect/"];
 
 /// The only file that may call the operating system directly.
 const PORT: &str = "primer/node/src/system.rs";
 
-/// Banned calls, each with its replacement in `primer::internal::system`.
+/// Banned calls, each with its replacement in `primer::frontend::system`.
 const BANNED: [(&str, &str); 5] = [
     ("SystemTime::now", "wall_time"),
     ("RandomState::new", "random"),

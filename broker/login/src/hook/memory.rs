@@ -15,7 +15,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
-use primer::{Node, Table, internal::frontend::SteadyTime};
+use primer::{Node, Table, frontend::system::SteadyTime};
 use primer_access::{Grant, Hash, Kind, limits::ARGON2_SALT_BYTES};
 use ring::{
     digest, hmac,

@@ -1,6 +1,6 @@
 //! Updates bans and applies them to sessions.
 
-use primer::{error::TableError, internal::frontend::CommandError};
+use primer::{error::TableError, frontend::command::CommandError};
 
 use crate::{
     bans::{self, Ban, BanKind, TABLE, in_force, key},

@@ -5,8 +5,8 @@ use std::{
     sync::Arc,
 };
 
-use primer::internal::{
-    frontend::{
+use primer::frontend::{
+    definitions::{
         Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
         parse_definition,
     },

@@ -3,7 +3,7 @@
 //!
 //! Each node writes its files' fingerprints to a shared table, but only when they change.
 
-use primer::internal::cluster::Peer;
+use primer::frontend::cluster::Peer;
 
 use crate::{
     access::Fingerprints,

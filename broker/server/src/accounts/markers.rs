@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use primer::{Table, internal::system};
+use primer::{Table, frontend::system};
 use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
 
 use crate::{

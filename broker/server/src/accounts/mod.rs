@@ -49,7 +49,7 @@ pub(crate) fn apply_cluster_changes(hub: &Arc<Hub>) {
     if guard.is_behind(&table) {
         apply(hub, guard);
         let hub = Arc::clone(hub);
-        primer::internal::system::spawn(async move { markers::saved(&hub).await });
+        primer::frontend::system::spawn(async move { markers::saved(&hub).await });
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::cluster::{Call, Cluster, OWN_TABLE};
+use primer::frontend::cluster::{Call, Cluster, OWN_TABLE};
 use primer_access::fingerprint;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -73,7 +73,7 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     }
     hub.access.lacks_accounts.store(true, Ordering::Release);
     let hub = Arc::clone(hub);
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         while !accounts_have_arrived(&hub, &cluster).await {
             if hub.shutdown.is_stopping() {
                 return;

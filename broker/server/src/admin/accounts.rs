@@ -3,9 +3,10 @@
 
 use std::{path::Path, sync::Arc};
 
-use primer::internal::{
+use primer::frontend::{
     cluster::Call,
-    frontend::{self, CommandError, DefinitionFiles, DefinitionKind, Router},
+    command::{self, CommandError, Router},
+    definitions::{DefinitionFiles, DefinitionKind},
     system,
 };
 use primer_access::{
@@ -89,7 +90,7 @@ async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> 
     }
     apply_cluster_changes(hub);
     user_removal::finish(hub).await;
-    frontend::stored(&hub.plane.node).await?;
+    command::stored(&hub.plane.node).await?;
     markers::saved(hub).await;
     Ok(())
 }
@@ -112,7 +113,7 @@ impl Context {
         }
         apply(&self.hub, &self.guard);
         user_removal::finish(&self.hub).await;
-        frontend::stored(node).await?;
+        command::stored(node).await?;
         markers::saved(&self.hub).await;
         // Nodes delete their own discard requests, so they can't wait for one to appear.
         entries.retain(|(key, _)| !key.starts_with(user_removal::PREFIX));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{CommandContext, CommandError, Router, stored};
+use primer::frontend::command::{CommandContext, CommandError, Router, stored};
 
 use super::{
     console::Console,

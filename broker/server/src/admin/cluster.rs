@@ -5,10 +5,12 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::{
-    cluster::{Cluster, NodeId, Peer, Presence, blocked_pairs},
-    frontend::{CommandError, Empty, Router, stored},
-    tls,
+use primer::{
+    NodeId,
+    frontend::{
+        cluster::{Cluster, Peer, Presence, blocked_pairs, tls},
+        command::{CommandError, Empty, Router, stored},
+    },
 };
 use primer_core::{humanize::span, queue::name::OUTBOX};
 use primer_diagnostic::{Context, Diagnostic};

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc};
 
-use primer::internal::frontend::CommandError;
+use primer::frontend::command::CommandError;
 use primer_core::{
     address::{Address, FilterAddress},
     queue::name::is_for_operators,

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::Call,
-    frontend::{CommandError, within},
+    command::{CommandError, within},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 

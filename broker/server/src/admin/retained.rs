@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer::internal::{
+use primer::frontend::{
     cluster::Call,
-    frontend::{CommandContext, CommandError, Empty, RetainedMessage, Router},
+    command::{CommandContext, CommandError, Empty, Router},
+    routing::RetainedMessage,
 };
 use primer_core::topic::check_filter;
 use serde::{Deserialize, Serialize};

@@ -18,7 +18,7 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer::internal::frontend::Clock;
+use primer::frontend::system::Clock;
 use primer_access::{HashedCredentials, LoginLane, LoginLimiter, limits::FAILURES_FREE};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},

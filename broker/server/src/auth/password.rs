@@ -80,7 +80,7 @@ impl Login {
             None => None, // without a user name, there is no password to check
         };
         let authenticator = Arc::clone(&access.authenticator);
-        let check = primer::internal::system::spawn_blocking(move || {
+        let check = primer::frontend::system::spawn_blocking(move || {
             let _permit = permit;
             authenticator.authenticate(&self.attempt())
         });

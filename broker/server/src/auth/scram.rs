@@ -39,7 +39,7 @@ impl ScramExchange {
             return Err(ReasonCode::BAD_AUTHENTICATION_METHOD);
         }
         let mut nonce = [0; 18];
-        primer::internal::system::fill_secret(&mut nonce).map_err(|_| ReasonCode::UNSPECIFIED_ERROR)?;
+        primer::frontend::system::fill_secret(&mut nonce).map_err(|_| ReasonCode::UNSPECIFIED_ERROR)?;
         Ok(Self {
             scram: ScramServer::new(nonce, Decoy { secret: access.secret, iterations: SCRAM_ITERATIONS }),
             steps: 0,

@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use primer::internal::{
+use primer::frontend::{
     cluster::Confirmation,
     storage::{CommitId, Move},
 };

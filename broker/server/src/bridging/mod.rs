@@ -12,7 +12,7 @@ use std::{
 
 use primer::{
     Node,
-    internal::frontend::{RetainedMessage, RetainedPage},
+    frontend::routing::{RetainedMessage, RetainedPage},
 };
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;
@@ -103,7 +103,7 @@ impl Bridging {
 
     /// Returns the catalog of users and ACL rules, or `None` if the host application supplies its own authenticator.
     #[must_use]
-    pub fn account_catalog(&self) -> Option<Arc<dyn primer::internal::frontend::Catalog>> {
+    pub fn account_catalog(&self) -> Option<Arc<dyn primer::frontend::definitions::Catalog>> {
         let guard = self.0.access.authenticator.guard()?.clone();
         Some(Arc::new(crate::accounts::catalog::AccountCatalog { hub: Arc::clone(&self.0), guard }))
     }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
-    cluster::{
-        Audience, Cluster, Confirmation, Forwarded, InboundMessage, ReplyTo, UnderReplicated,
-        delivery::{self, Outcome},
-        last_values::Recipient,
+use primer::{
+    UnderReplicated,
+    frontend::{
+        cluster::{
+            self, Audience, Cluster, Confirmation, Forwarded, InboundMessage, Outcome, ReplyTo, retained::Recipient,
+        },
+        storage::CommitId,
     },
-    storage::CommitId,
 };
 use primer_core::commit::{Durable, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
@@ -61,7 +62,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[InboundMessage]) {
     cluster.answer(&answers);
     for (messages, may_give_up) in [(needing_all_copies, false), (waiting, true)] {
         if !messages.is_empty() {
-            primer::internal::system::spawn(reply_when_durable(
+            primer::frontend::system::spawn(reply_when_durable(
                 Arc::clone(hub),
                 cluster.clone(),
                 commit,
@@ -99,7 +100,7 @@ fn is_burst(one: &InboundMessage, next: &InboundMessage) -> bool {
 }
 
 /// The result of a delivery, along with the confirmations it still needs from other nodes.
-type Taken = delivery::Taken<Arc<Confirmation>>;
+type Taken = cluster::Taken<Arc<Confirmation>>;
 
 /// Holds a message for the sessions named by its sender.
 fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &InboundMessage) -> Taken {

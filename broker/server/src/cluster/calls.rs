@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Call, Cluster, NodeId};
+use primer::{
+    NodeId,
+    frontend::cluster::{Call, Cluster},
+};
 use primer_diagnostic::with_inline_hint;
 use serde::{Deserialize, Serialize};
 

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, Stamp};
+use primer::frontend::cluster::{Cluster, Stamp};
 use primer_mqtt::session::Terms;
 use primer_sessions::claim::{self, ConnectNotice};
 use tokio::{task::JoinSet, time::timeout};

@@ -8,7 +8,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Confirmation, MessageIdSet};
+use primer::frontend::cluster::{Confirmation, MessageIdSet};
 use primer_core::{address::SHARE, time::ClusterTime};
 use primer_mqtt::session::Terms;
 use primer_sessions::{
@@ -113,7 +113,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
             SessionRow { leader: rows.own.0, is_connected: false, will, absent_ms, is_presumed: false, ..row };
         rows.write(client_id, Some(&claimed.encode_to_vec()), claim);
         // Run in a separate task, because the client may disconnect.
-        primer::internal::system::spawn(finish_move(
+        primer::frontend::system::spawn(finish_move(
             Arc::clone(hub),
             Arc::clone(&session),
             rows.barrier([client_id.to_owned()]),
@@ -225,7 +225,7 @@ fn when_stored(plane: &Plane) -> Arc<Confirmation> {
     let node = plane.node.clone();
     let stored = Confirmation::of(1);
     let confirmation = Arc::clone(&stored);
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         // If the commit fails, a later commit retries its changes.
         let _ = node.sync().await;
         stored.confirm(Ok(()));

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::CommandError,
+    command::CommandError,
 };
 use serde::{Deserialize, Serialize};
 

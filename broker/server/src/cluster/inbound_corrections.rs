@@ -1,7 +1,7 @@
 //! Resends the newest message from a bridge to subscribers that a merge may have left with an older one.
 //! [`InboundOrder`](crate::inbound_order::InboundOrder) finds the affected topics.
 
-use primer::internal::cluster::Cluster;
+use primer::frontend::cluster::Cluster;
 
 use crate::{
     inbound_order::{self, Correction, InboundStream},

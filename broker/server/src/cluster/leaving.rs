@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Cluster, Peer},
-    frontend::CommandError,
+    command::CommandError,
 };
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::ReasonCode;

@@ -4,7 +4,7 @@
 //! To the other nodes, a power failure and a partition look the same. Only this node can tell whether it was still
 //! serving clients after they last heard from it.
 
-use primer::internal::cluster::{NodeId, OWN_TABLE};
+use primer::{NodeId, frontend::cluster::OWN_TABLE};
 
 use crate::session::hub::{Hub, Plane};
 
@@ -48,7 +48,7 @@ impl LostContacts {
         let bytes: Vec<u8> = nodes.iter().flat_map(|node| node.0.to_le_bytes()).collect();
         if let Ok(receipt) = hub.plane.node.table(OWN_TABLE).set(KEY, (!bytes.is_empty()).then_some(&bytes)) {
             self.stored = nodes;
-            primer::internal::system::spawn(async move {
+            primer::frontend::system::spawn(async move {
                 // If the commit fails, a later commit retries its changes.
                 let _ = receipt.durable().await;
             });

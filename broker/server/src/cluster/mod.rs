@@ -24,10 +24,12 @@ pub(crate) mod ticks;
 
 use std::{future::ready, io, sync::Arc};
 
-use primer::internal::{
-    cluster::{Cluster, OWN_TABLE, Request, Responder, Transport},
-    frontend::{CommandError, stored},
-    tls::{self, TlsTransport},
+use primer::frontend::{
+    cluster::{
+        Cluster, OWN_TABLE, Request, Responder, Transport,
+        tls::{self, TlsTransport},
+    },
+    command::{CommandError, stored},
 };
 use primer_diagnostic::{Context, Diagnostic};
 use primer_sessions::wire::Notice;
@@ -45,9 +47,13 @@ use crate::{
     settings::Settings,
     will::handover,
 };
-pub use primer::internal::{
-    system::host_name,
-    tls::{CLUSTER_PORT, InvalidInvitation, Invitation, SECRET_CHARS_MIN, Secret, ShortSecret, is_host},
+pub use primer::{
+    Secret,
+    error::ShortSecret,
+    frontend::{
+        cluster::tls::{CLUSTER_PORT, InvalidInvitation, Invitation, SECRET_CHARS_MIN, is_host},
+        system::host_name,
+    },
 };
 
 /// Key that stores the invitation if the cluster was created or joined at runtime.
@@ -148,7 +154,7 @@ pub(crate) fn redeem_configured(hub: &Hub) -> Result<(), Diagnostic> {
 }
 
 /// Prepares the node for its cluster, before the first subscription.
-/// [`Backend::run_cluster`](primer::internal::frontend::Backend::run_cluster) connects to the other nodes.
+/// [`Backend::run_cluster`](primer::frontend::Backend::run_cluster) connects to the other nodes.
 pub(crate) fn join(hub: &Hub) -> io::Result<()> {
     let Some(invitation) = invitation(&hub.settings, &hub.plane) else { return Ok(()) };
     if restore_hold::holds_cluster(&hub.plane.node) {

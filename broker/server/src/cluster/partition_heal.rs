@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::internal::cluster::Cluster;
+use primer::frontend::cluster::Cluster;
 use primer_sessions::absences::{Absences, Heal};
 use serde_json::json;
 

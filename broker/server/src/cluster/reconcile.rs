@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{MessageIdSet, NodeId, Stamp};
+use primer::{
+    NodeId,
+    frontend::cluster::{MessageIdSet, Stamp},
+};
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 use primer_sessions::{
     claim,

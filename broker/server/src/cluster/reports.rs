@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use primer::internal::cluster::{Confirmation, NodeId, Stamp};
+use primer::{
+    NodeId,
+    frontend::cluster::{Confirmation, Stamp},
+};
 use primer_sessions::{
     Report, ReportPurpose,
     wire::{Notice, SessionReport, UrgentRow},
@@ -52,7 +55,7 @@ pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>
         let Some(report) = session_report.report() else { continue };
         match merge(hub, from, &session_report, &report) {
             Some(session) if report.purpose == ReportPurpose::Fetch => {
-                drop(primer::internal::system::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
+                drop(primer::frontend::system::spawn(fetches::serve(Arc::clone(hub), session, from, report.held)));
             }
             Some(session) => merged.push(session),
             None => unknown.extend(unknown_session_reply(&session_report, report.purpose)),
@@ -119,7 +122,7 @@ fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
     let hub = Arc::clone(hub);
     let released = Confirmation::of(1);
     let confirmation = Arc::clone(&released);
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         if let Some(session) = hub.registry.get(&client_id) {
             // State that does not arrive in time is merged later.
             let _ = timeout(NODES_TIMEOUT, session.until(|state| !is_ending(state))).await;

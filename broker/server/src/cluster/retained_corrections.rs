@@ -1,7 +1,7 @@
 //! Resends a retained message to subscribers that a merge left with a different value.
-//! [`LastValues`](primer::internal::cluster::last_values::LastValues) tracks those subscribers.
+//! [`LastValues`](primer::frontend::cluster::retained::LastValues) tracks those subscribers.
 
-use primer::internal::cluster::{Cluster, QUIET_MS, last_values::Recipient};
+use primer::frontend::cluster::{Cluster, QUIET_MS, retained::Recipient};
 
 use crate::{
     limits::SWEEP_SLICE,

@@ -1,6 +1,6 @@
 //! Takes over sessions and wills, as decided by [`TakeoverContext`].
 
-use primer::internal::cluster::Stamp;
+use primer::frontend::cluster::Stamp;
 use primer_sessions::{
     take_over::{LocalSession, TakeoverAction, TakeoverContext},
     wire::{Message as _, SessionRow},

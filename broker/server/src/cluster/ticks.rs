@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::Cluster;
+use primer::frontend::cluster::Cluster;
 use primer_core::commit::Refused;
 use primer_sessions::{absences::Absences, packet_ids, pending_work::UnderReplicationAlarm};
 use tokio::time::{Instant, sleep, timeout};
@@ -27,9 +27,9 @@ pub(crate) fn start(hub: &Arc<Hub>) {
     update_packet_ids(&hub.replication, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         cluster.ready().await; // other nodes may have taken over since the last process
-        while let Err(error) = primer::internal::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
+        while let Err(error) = primer::frontend::system::spawn(run(Arc::clone(&hub), cluster.clone())).await
             && error.is_panic()
         {
             tracing::error!(%error, "session replication task failed; restarting it");

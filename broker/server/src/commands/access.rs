@@ -9,7 +9,7 @@ pub(crate) const HANDLER: &str = "access";
 /// Topic of the commands.
 pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Reads "getAccess": GetAccess => AccountList;
     Reads "getRights": GetRights => EffectiveRights;

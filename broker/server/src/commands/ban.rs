@@ -5,14 +5,14 @@ use crate::bans::{Ban, BanKind};
 
 pub(crate) const HANDLER: &str = "ban";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Reads "listBans": ListActiveBans => Listing<Ban>;
     Changes "createBan": CreateBan => Ban;
     Changes "deleteBan": DeleteBan => Ban;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Lists the bans that have not expired.
     ListActiveBans { skip: Option<u64>, limit: Option<usize> }
     /// Bans `who` on all nodes and disconnects the matching clients. The ban is permanent unless `until_unix_ms` is

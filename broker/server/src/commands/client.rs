@@ -4,14 +4,14 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use primer::internal::frontend::Empty;
+use primer::frontend::command::Empty;
 use serde::{Deserialize, Serialize};
 
 use super::listing::Listing;
 
 pub(crate) const HANDLER: &str = "client";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Reads "listClients": ListClients => Listing<ClientDetails>;
     Reads "getClient": GetClient => ClientDetails;
@@ -25,7 +25,7 @@ primer::internal::commands! {
     Changes "unsubscribe": RemoveSubscription => Empty;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Returns a client, regardless of which node it is connected to.
     GetClient { client: String }
     /// Lists a client's queued messages, or with `in_flight` its unacknowledged messages. `from` is the value of `next`

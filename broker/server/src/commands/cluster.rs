@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use primer::{internal::frontend::Empty, log::ReplicaInfo};
+use primer::{frontend::command::Empty, log::ReplicaInfo};
 use serde::{Deserialize, Serialize};
 
 /// Topic of these commands over MQTT.
 pub(crate) const TOPIC: &str = "$CONTROL/cluster/v1";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
     Changes "create": Create => Invited;
@@ -26,7 +26,7 @@ primer::internal::commands! {
     Changes "promote": Promote => Empty;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Lists all nodes as seen from this node.
     GetStatus {}
     /// Creates a cluster if needed, and issues a single-use invitation, valid for `ttl_ms` (default: 15 minutes).

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "config";
     Changes "reload": Reload => Reloaded;
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "logging";
     Reads "getLevel": GetLevel => LogLevels;
     Changes "setLevel": SetLevel => LogLevels;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Returns the log level of all nodes, or of one `node`.
     GetLevel { node: Option<String> }
     /// Sets the log `level` for some `seconds` at all nodes, or at one `node`.

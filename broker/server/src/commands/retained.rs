@@ -1,14 +1,14 @@
 //! Requests and responses for `$CONTROL/retained/v1`. These commands ignore messages on topics that the caller may not
 //! read.
 
-use primer::internal::frontend::Empty;
+use primer::frontend::command::Empty;
 use serde::{Deserialize, Serialize};
 
 use super::listing::Listing;
 
 pub(crate) const HANDLER: &str = "retained";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Reads "listRetained": ListRetained => Listing<RetainedDetails>;
     Reads "listRetainedLevel": ListRetainedLevel => RetainedLevel;
@@ -16,7 +16,7 @@ primer::internal::commands! {
     Changes "deleteRetained": DeleteRetained => Empty;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Lists the messages that match `filter` (default: `#`), sorted by topic. `topic_contains` is case-insensitive.
     /// With `preview`, includes the first 256 bytes of each payload.
     ListRetained {

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::frontend::DefinitionKey;
+use primer::frontend::definitions::DefinitionKey;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 pub(crate) const TOPIC: &str = "$CONTROL/site/v1";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "site";
     Reads "getVariables": GetVariables => BTreeMap<String, String>;
     // Audited, because the response contains password hashes.
@@ -17,7 +17,7 @@ primer::internal::commands! {
     Changes "apply": Apply => Changes;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Returns the built-in variables that a site file can use, as this node defines them.
     GetVariables {}
     /// Returns all definitions. Plaintext secrets are masked, and returned separately if `secrets` is true.

@@ -9,7 +9,7 @@ use std::{
     task::Waker,
 };
 
-use primer::internal::{cluster::Confirmation, storage::CommitId};
+use primer::frontend::{cluster::Confirmation, storage::CommitId};
 use primer_core::{
     commit::{Accepted, PendingAck},
     pending::Pending,

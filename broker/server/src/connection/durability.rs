@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::{frontend::NodeStorage, storage::CommitId};
+use primer::frontend::storage::{CommitId, NodeStorage};
 use primer_core::{commit::Accepted, pending::ResolvedCommit};
 use primer_mqtt::ReasonCode;
 use tokio::{

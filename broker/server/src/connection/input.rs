@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use primer::internal::frontend::Charge;
+use primer::frontend::memory::Charge;
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::{

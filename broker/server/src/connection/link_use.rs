@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, Confirmation, LinkShare};
+use primer::frontend::cluster::{Cluster, Confirmation, LinkShare};
 use primer_mqtt::codec::packet::Packet;
 
 use crate::{
@@ -77,7 +77,7 @@ pub(super) struct LinkAdmission {
     is_share_spent: bool,
     /// True if packets that would have to wait are dropped instead.
     pub(super) is_cut_short: bool,
-    /// [`busy_bytes`](primer::internal::cluster::ClusterShares::busy_bytes) before the read.
+    /// [`busy_bytes`](primer::frontend::cluster::ClusterShares::busy_bytes) before the read.
     busy_bytes: u64,
 }
 

@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer::internal::frontend::Budget;
+use primer::frontend::memory::Budget;
 use primer_mqtt::{
     ReasonCode,
     codec::{self, Decoded},

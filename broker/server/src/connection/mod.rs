@@ -25,7 +25,7 @@ use std::{
 
 use primer::{
     drops::Reason,
-    internal::{cluster::Confirmation, storage::QueueId},
+    frontend::{cluster::Confirmation, storage::QueueId},
 };
 use primer_mqtt::{
     ReasonCode, Violation,

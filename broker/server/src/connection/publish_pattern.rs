@@ -4,7 +4,7 @@
 //! A sensor publishes on a timer, so a later ack shortens the pause before its next message. A publisher that waits for
 //! each ack pauses for the same time afterward, however late the ack is.
 
-use primer::internal::storage::Patience;
+use primer::frontend::storage::Patience;
 use primer_core::backoff::Backoff;
 
 /// A publisher that pauses at least this long after an ack is slow enough to tolerate any delay.

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Node,
-    internal::frontend::{KeyedTable, PendingSave},
+    frontend::storage::{KeyedTable, PendingSave},
 };
 use tokio::time::timeout;
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{drops::Reason, internal::frontend::Clock};
+use primer::{drops::Reason, frontend::system::Clock};
 
 use super::model::{Incident, Kind, Severity, cut};
 use crate::{

@@ -21,8 +21,8 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::{
-    Node,
-    internal::{cluster::NodeId, frontend::Clock, storage::Report},
+    Node, NodeId,
+    frontend::{storage::Report, system::Clock},
 };
 
 pub use self::{arguments::format_arguments, packets::list};

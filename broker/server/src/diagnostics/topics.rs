@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::internal::frontend::{Clock, RetainedStore};
+use primer::frontend::{routing::RetainedStore, system::Clock};
 use primer_core::address::SYS;
 
 use super::model::{SampledMessage, TopicRow, cut};

@@ -312,7 +312,7 @@ impl Sampler {
         } else if samples > SAMPLES_A_SECOND && samples.is_multiple_of(SAMPLES_A_SECOND / 4) {
             self.one_in = 2 * weight;
         }
-        1 + (primer::internal::system::random() % (2 * self.one_in.max(1) - 1)) as i64
+        1 + (primer::frontend::system::random() % (2 * self.one_in.max(1) - 1)) as i64
     }
 
     fn discard_expired(&mut self, now_ms: u64) {

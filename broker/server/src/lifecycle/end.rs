@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    internal::storage::{Change, CommitId, Draft},
+    frontend::storage::{Change, CommitId, Draft},
 };
 
 use crate::{

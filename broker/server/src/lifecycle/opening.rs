@@ -13,10 +13,9 @@
 
 use std::{sync::Arc, task::Poll, time::Duration};
 
-use primer::internal::{
+use primer::frontend::{
     cluster::Confirmation,
-    frontend::NodeStorage,
-    storage::{Change, CommitId, Draft, QueueId},
+    storage::{Change, CommitId, Draft, NodeStorage, QueueId},
 };
 use primer_core::{
     backlog::Backlog,
@@ -433,7 +432,7 @@ pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     let stored = Confirmation::of(1);
     state.attachment.add_gate([Arc::clone(&stored)]);
     let hub = Arc::clone(hub);
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         if let Some(storage) = hub.plane.storage() {
             let has_other_nodes = hub.replication.view().others().next().is_some();
             tokio::select! {

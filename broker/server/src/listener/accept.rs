@@ -52,7 +52,7 @@ async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<Listener>>) -> BTreeMa
         };
         listeners.iter().filter_map(problem).collect()
     };
-    primer::internal::system::spawn_blocking(renew).await.unwrap_or_default()
+    primer::frontend::system::spawn_blocking(renew).await.unwrap_or_default()
 }
 
 /// Replaces the problems recorded for the listeners in `reported` with `current`, and logs the new ones.
@@ -83,7 +83,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in present() {
             let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
-            let outcome = primer::internal::system::spawn_blocking(move || tls.reload()).await;
+            let outcome = primer::frontend::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
                 Ok(Ok(true)) => {
                     tracing::info!(listener = listener.name(), "reloaded TLS certificates");
@@ -120,7 +120,7 @@ where
     let acceptor = Arc::clone(acceptor);
     let heard = ActivityFlag::default();
     let stream = ActivityStream::new(stream, heard.clone());
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         let arrival = Arc::clone(&origin.arrival);
         let entering = arrival.record_arrivals_during(async {
             tokio::select! {

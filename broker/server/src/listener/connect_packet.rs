@@ -186,7 +186,7 @@ fn malformed_connect_response(violation: &Violation, buffer: &[u8]) -> Vec<u8> {
 pub(super) fn assigned_id() -> Result<Arc<str>, ReasonCode> {
     let mut random = [0_u8; ASSIGNED_ID_BYTES];
     // Without random bytes, the ID could collide with another client's and take over its session.
-    primer::internal::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
+    primer::frontend::system::fill_secret(&mut random).map_err(|_| ReasonCode::SERVER_UNAVAILABLE)?;
     let mut id = String::from("auto-");
     for byte in random {
         id.push_str(&format!("{byte:02x}"));

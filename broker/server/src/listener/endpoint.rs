@@ -62,7 +62,7 @@ impl Endpoint {
     ) -> Arc<Self> {
         let state = Mutex::new(socket.map_or(SocketState::Awaited, SocketState::Open));
         let endpoint = Arc::new(Self { listener: Mutex::new(listener), state, closed: Notify::new() });
-        primer::internal::system::spawn(Arc::clone(&endpoint).run(Arc::clone(acceptor)));
+        primer::frontend::system::spawn(Arc::clone(&endpoint).run(Arc::clone(acceptor)));
         endpoint
     }
 

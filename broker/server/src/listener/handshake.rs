@@ -4,7 +4,7 @@
 
 use std::{hash::BuildHasher, sync::Arc};
 
-use primer::internal::frontend::Charge;
+use primer::frontend::memory::Charge;
 use primer_access::HashedCredentials;
 use primer_mqtt::{
     ReasonCode, Version,

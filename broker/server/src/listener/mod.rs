@@ -15,7 +15,7 @@ pub(crate) mod set;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use primer::internal::frontend::{Budget, BudgetGuard};
+use primer::frontend::memory::{Budget, BudgetGuard};
 use primer_dial::deflate::INFLATING_BYTES;
 
 use self::{overflow::OverflowHandshakes, set::Listeners};

@@ -11,9 +11,9 @@ use std::{
 
 use primer::{
     error::Refused,
-    internal::{
+    frontend::{
         cluster::{Cluster, Peer},
-        frontend::{CommandError, Router},
+        command::{CommandError, Router},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,12 @@ const LASTING_LOOKS: u32 = 5;
 const NO_LOGINS: &str = "no users are configured, so clients cannot log in (hint: run `primer user create NAME`, \
     or join a cluster with `primer cluster join SECRET@HOST`)";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler "health";
     Reads "check": CheckHealth => Health;
 }
 
-primer::internal::requests! {
+primer::frontend::command::requests! {
     /// Checks whether this node is ready to serve clients.
     CheckHealth {}
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use primer::internal::system::host_name;
+use primer::frontend::system::host_name;
 
 /// Returns a string that distinguishes this broker from a clone of its data. It combines the host name, the first
 /// network adapter's address and the data directory path.

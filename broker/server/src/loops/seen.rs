@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use hashbrown::HashSet;
-use primer::{Node, internal::storage::Draft};
+use primer::{Node, frontend::storage::Draft};
 use primer_core::recent_map::RecentMap;
 
 const TABLE: &str = "$seen";

@@ -5,9 +5,9 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::{
-    cluster::{CopySync, LOST_MS, UnderReplicated},
-    tls::{CLUSTER_PORT, Secret},
+use primer::{
+    CopySync, Secret, UnderReplicated,
+    frontend::cluster::{LOST_MS, tls::CLUSTER_PORT},
 };
 use primer_core::topic;
 
@@ -21,7 +21,7 @@ pub struct ClusterOptions {
     /// Address to listen on for connections from other nodes.
     pub bind: SocketAddr,
     /// The node's name, replication settings, addresses and seeds. The name defaults to the host name.
-    pub node: primer::internal::cluster::ClusterOptions,
+    pub node: primer::ClusterOptions,
     /// How to handle under-replicated session messages, by topic filter. The strictest matching entry applies.
     pub short_by_topic: Vec<(String, UnderReplicated)>,
     /// Topic filters for which session replicas only count once they are on disk.

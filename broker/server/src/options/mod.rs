@@ -7,12 +7,12 @@ pub(crate) mod quota;
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use primer::{
-    LogDefinition,
-    internal::{cluster::Transport, storage},
+    LogDefinition, StoreSync,
+    frontend::{cluster::Transport, storage},
 };
 
 pub use ipnet::IpNet;
-pub use primer::{Definition, StoreOptions, internal::frontend::NodeOptions};
+pub use primer::{Definition, StoreOptions, frontend::NodeOptions};
 pub use primer_core::backlog::{BacklogBounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 
@@ -73,9 +73,9 @@ pub struct Options {
     /// Replacements for the real disk and network.
     pub ports: Ports,
     /// When publishes are acknowledged, by topic filter. If several filters match, the strictest value applies; if none
-    /// matches, the store's [`Sync`](storage::Sync) setting does. Queues have their own setting, [`Definition::sync`].
+    /// matches, the store's [`StoreSync`] setting does. Queues have their own setting, [`Definition::sync`].
     /// Has no effect without a store.
-    pub durability: Vec<(String, storage::Sync)>,
+    pub durability: Vec<(String, StoreSync)>,
     /// If true, a denied publish from a pre-5.0 client is acknowledged and dropped, as in other brokers. If false, the
     /// connection is closed, because those versions have no reason code for a rejection. MQTT 5.0 clients get a reason
     /// code either way.

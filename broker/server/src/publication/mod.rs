@@ -4,7 +4,7 @@ pub(crate) mod targets;
 
 use std::sync::Arc;
 
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::QoS;
 

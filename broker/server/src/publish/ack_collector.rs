@@ -1,7 +1,7 @@
 //! Collects the destinations' results for the publishes in a burst. Each result reaches the notifier either
 //! immediately, or from the store after the commit.
 
-use primer::internal::storage::{CommitId, Sync};
+use primer::{StoreSync, frontend::storage::CommitId};
 use primer_core::commit::{Accepted, CommitNotifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
@@ -159,7 +159,7 @@ impl<'v> AckCollector<'v> {
         } else {
             settings.sync_of(targets::strip_delay_prefix(burst.first().topic))
         };
-        if sync != Some(Sync::Background) {
+        if sync != Some(StoreSync::Background) {
             batch.draft.request_sync(sync);
             self.of_queues.append(&mut self.stored);
         }

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use primer::{
     drops::reason_of,
-    internal::storage::{Change, QueueId},
+    frontend::storage::{Change, QueueId},
 };
 use primer_core::{
     address::{Address, Target},

@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, sync::Arc};
 
-use primer::internal::storage::QueueId;
+use primer::frontend::storage::QueueId;
 use primer_mqtt::session::{Incoming, PublishToken};
 
 use crate::{access::Identity, loops::BrokerName, session::SharedSession};

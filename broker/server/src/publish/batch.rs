@@ -9,10 +9,13 @@ mod frames;
 use std::{sync::Arc, task::Waker};
 
 use arc_swap::Guard;
-use primer::internal::{
-    cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, LinkShare, Receivers, UnderReplicated},
-    frontend::JointCommit,
-    storage::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
+use primer::{
+    UnderReplicated,
+    frontend::{
+        cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, LinkShare, Receivers},
+        publish::JointCommit,
+        storage::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
+    },
 };
 use primer_core::{
     commit::PendingAck,

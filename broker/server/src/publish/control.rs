@@ -16,7 +16,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{self, Caller, CommandError, Commands};
+use primer::frontend::command::{self, Caller, CommandError, Commands};
 use primer_core::{
     address::{CONTROL, rule_topic},
     commit::Refused,
@@ -71,12 +71,12 @@ pub(crate) fn take_in(
     let max = commands.request_bytes_max();
     if len > max {
         let why = format!("request too large: {len} bytes (limit {max})");
-        answering.send(&[frontend::refuse(why)]);
+        answering.send(&[command::refuse(why)]);
         return Ok(());
     }
     let Ok(permit) = Arc::clone(&hub.access.control_tasks).try_acquire_owned() else {
         let why = CommandError::invalid(format!("too many concurrent requests (limit {CONTROL_TASKS_MAX})"));
-        answering.send(&[frontend::refuse(why.with_hint("retry when earlier requests have finished"))]);
+        answering.send(&[command::refuse(why.with_hint("retry when earlier requests have finished"))]);
         return Ok(());
     };
     if tracing::enabled!(tracing::Level::DEBUG) {
@@ -91,9 +91,9 @@ pub(crate) fn take_in(
     if may_end_connection {
         answering.direct.set_awaiting_response(true);
     }
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         let caller = Arc::new(CallerPermissions { hub: Arc::clone(&hub), identity: identity.clone(), topic });
-        let answers = frontend::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
+        let answers = command::execute(&*commands, Some(caller), &body, CONTROL_RESPONSE_BYTES_MAX).await;
         if audit(&hub.diagnostics, &identity, &*commands, &body, &answers) {
             hub.diagnostics.audit.save(&hub.plane.node).await;
         }
@@ -211,7 +211,7 @@ impl ResponseTarget {
                  bytes)"
             );
             let why = CommandError::invalid(why).with_hint("request less data at a time");
-            response = json!({"responses": [frontend::refuse(why)]}).to_string();
+            response = json!({"responses": [command::refuse(why)]}).to_string();
         }
         self.direct.send(&self.topic, &self.properties, response.as_bytes());
     }

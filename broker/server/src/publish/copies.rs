@@ -17,9 +17,10 @@ use std::{
 };
 
 use primer::{
+    NodeId, UnderReplicated,
     drops::{Reason, reason_of},
-    internal::{
-        cluster::{Confirmation, MessageId, NodeId, Receivers, UnderReplicated},
+    frontend::{
+        cluster::{Confirmation, MessageId, Receivers},
         storage::CommitId,
     },
 };

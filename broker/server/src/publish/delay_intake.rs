@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::OfferOptions;
+use primer::frontend::publish::OfferOptions;
 use primer_core::commit::Refused;
 
 use super::{batch::Batch, to_queue};

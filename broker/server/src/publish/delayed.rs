@@ -9,9 +9,9 @@ use primer::{
     ConsumeOptions, Consumer, Delivery, Queue, Transaction,
     drops::{Reason, reason_of},
     error::QueueError,
-    internal::{cluster::Cluster, frontend::name},
+    frontend::cluster::Cluster,
 };
-use primer_core::{commit::Refused, time::SteadyTime};
+use primer_core::{commit::Refused, queue::name, time::SteadyTime};
 use tokio::time::{sleep, timeout};
 
 use super::{

@@ -1,7 +1,7 @@
 //! Delivers an admitted burst to every destination of its topic. [`deliver_to_destinations`] defines their order, and
 //! the `to_*` modules handle one kind each.
 
-use primer::internal::cluster::{Cluster, DeliveryScope, last_values::Recipient};
+use primer::frontend::cluster::{Cluster, DeliveryScope, retained::Recipient};
 use primer_core::{address::Address, commit::Refused};
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 use primer_core::trie::{self, Subscribers};
 use primer_mqtt::codec::packet::QoS;
 use primer_sessions::bundles::AddressedRange;

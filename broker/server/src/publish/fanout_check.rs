@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 use primer_core::trie::Subscribers;
 
 use crate::{

@@ -11,8 +11,8 @@
 use std::sync::Arc;
 
 use primer::{
-    internal::{
-        cluster::{MessageId, last_values::Recipient},
+    frontend::{
+        cluster::{MessageId, retained::Recipient},
         storage::Location,
     },
     limits::COPIES_DISK_PERCENT,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use primer::{
     Message,
     drops::Reason,
-    internal::frontend::{Admission, Arriving, Ingress, IngressOutput},
+    frontend::publish::{Admission, Arriving, Ingress, IngressOutput},
 };
 use primer_core::{address::Target, commit::Refused};
 

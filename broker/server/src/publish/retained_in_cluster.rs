@@ -5,7 +5,10 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, Confirmation, Forwarded, last_values::Recipient, retained::Replacement};
+use primer::frontend::cluster::{
+    Cluster, Confirmation, Forwarded,
+    retained::{Recipient, Replacement},
+};
 use primer_core::{
     commit::Refused,
     message::{Message, NEVER_MS, Parts},

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::reason_of,
-    internal::{cluster::Stamp, frontend::RetainedMessage, storage::StoredMessage},
+    frontend::{cluster::Stamp, routing::RetainedMessage, storage::StoredMessage},
 };
 use primer_core::{address::SYS, commit::Refused};
 use primer_mqtt::codec::packet::QoS;

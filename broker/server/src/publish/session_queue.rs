@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    internal::storage::{Location, Store},
+    frontend::storage::{Location, Store},
 };
 use primer_core::{
     backlog::{BacklogBounds, OverflowPolicy},

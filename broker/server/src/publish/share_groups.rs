@@ -9,7 +9,7 @@ use std::{
 
 use primer::{
     drops::Reason,
-    internal::cluster::{Audience, DeliveryScope},
+    frontend::cluster::{Audience, DeliveryScope},
 };
 
 use super::{

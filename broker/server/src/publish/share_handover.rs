@@ -6,7 +6,7 @@
 
 use primer::{
     drops::Reason,
-    internal::storage::{Change, Draft, Loaded, LoadedMessage, Location, Move, QueueId, want},
+    frontend::storage::{Change, Draft, Loaded, LoadedMessage, Location, Move, QueueId, want},
 };
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use primer::{
     drops::Reason,
-    internal::frontend::{Deferral, TransitOptions},
+    frontend::publish::{Deferral, TransitOptions},
 };
 use primer_core::limits::PRIORITY_DEFAULT;
 use primer_mqtt::codec::packet::QoS;

@@ -1,6 +1,6 @@
 //! Asks the device service how to handle publishes to its topics, such as twin topics.
 
-use primer::{drops::reason_of, internal::cluster::Receivers};
+use primer::{drops::reason_of, frontend::cluster::Receivers};
 use primer_core::commit::Refused;
 
 use super::batch::Batch;

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use primer::{
     Message,
     drops::reason_of,
-    internal::{
+    frontend::{
         cluster::Receivers,
-        log::{Appender, Origin},
+        publish::{Appender, Origin},
     },
 };
 use primer_core::{commit::Refused, message::Parts};

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use primer::{
     DeadLetter, Message, Queue,
     drops::reason_of,
-    internal::{
+    frontend::{
         cluster::Receivers,
-        frontend::{OfferOptions, OfferOutcome, Sent, TransitOptions},
+        publish::{OfferOptions, OfferOutcome, TransitOptions},
     },
+    info::Sent,
 };
 use primer_core::{
     address::{Address, LOG, queue_topic},

@@ -1,6 +1,6 @@
 //! The retained store as a publish destination.
 
-use primer::internal::cluster::Receivers;
+use primer::frontend::cluster::Receivers;
 use primer_core::{address::DEVICE, commit::Refused};
 
 use super::{

@@ -3,9 +3,9 @@
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Duration};
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Audience, Confirmation},
-    frontend::SubscriberKey,
+    routing::SubscriberKey,
 };
 
 use super::{
@@ -124,7 +124,7 @@ fn hold_output(loops: &LoopDetector, session: &SharedSession, now_ms: u64) {
     let left = Duration::from_millis(loops.held_until_ms.load(Ordering::Relaxed).saturating_sub(now_ms));
     let gate = Confirmation::of(1);
     session.lock().attachment.add_gate([gate.clone()]);
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         tokio::time::sleep(left).await;
         gate.confirm(Ok(()));
     });

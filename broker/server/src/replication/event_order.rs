@@ -1,6 +1,6 @@
 //! Orders the `disconnected` and `connected` events of a client that moves between nodes.
 
-use primer::internal::cluster::Confirmation;
+use primer::frontend::cluster::Confirmation;
 use primer_sessions::wire::Notice;
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@
 //!
 //! *Orphans* are PUBRELs owed to a client whose current leader never received the PUBREC.
 
-use primer::internal::{cluster::MessageId, storage::Change};
+use primer::frontend::{cluster::MessageId, storage::Change};
 use primer_core::{backlog::Position, time::SteadyTime};
 use primer_mqtt::{
     codec::packet::{PacketId, QoS},

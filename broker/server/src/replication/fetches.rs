@@ -3,9 +3,10 @@
 use std::{sync::Arc, task::Waker};
 
 use primer::{
+    NodeId,
     drops::Reason,
-    internal::{
-        cluster::{MessageId, MessageIdSet, NodeId},
+    frontend::{
+        cluster::{MessageId, MessageIdSet},
         storage::{Loaded, QueueId, RangeSet},
     },
 };
@@ -128,7 +129,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
 /// Returns a page's messages with their notes. Drops messages whose records are corrupt.
 async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, FetchSource)>) -> Vec<FetchedMessage> {
     let want = |(_, source): &(MessageId, FetchSource)| match source {
-        FetchSource::Store(queue, stub) => Some(primer::internal::storage::want(*queue, stub)),
+        FetchSource::Store(queue, stub) => Some(primer::frontend::storage::want(*queue, stub)),
         FetchSource::Memory(..) => None,
     };
     let wants = page.iter().filter_map(want).collect::<Vec<_>>();

@@ -13,7 +13,10 @@ pub(crate) mod rows;
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Cluster, Confirmation, NodeId};
+use primer::{
+    NodeId,
+    frontend::cluster::{Cluster, Confirmation},
+};
 use primer_sessions::wire::Notice;
 
 /// Sends a notice from this node. The receiver responds once it has applied the notice.

@@ -7,8 +7,9 @@
 use std::sync::Arc;
 
 use primer::{
-    internal::{
-        cluster::{Confirmation, MessageId, MessageIdSet, NodeId, new_writer},
+    NodeId,
+    frontend::{
+        cluster::{Confirmation, MessageId, MessageIdSet, new_writer},
         storage::Change,
     },
     limits::COPIES_DISK_PERCENT,
@@ -53,7 +54,7 @@ pub(crate) fn replicate(
     message_id_of: impl Fn(u64) -> Option<MessageId>,
 ) {
     let Some(cluster) = plane.node.cluster() else { return };
-    let writer = || new_writer(cluster.rows().stamp().time, cluster.node(), primer::internal::system::random());
+    let writer = || new_writer(cluster.rows().stamp().time, cluster.node(), primer::frontend::system::random());
     let is_new = note.is_none();
     let note = note.unwrap_or_else(|| ReplicaNote {
         epoch: 0,

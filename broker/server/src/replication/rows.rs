@@ -10,7 +10,10 @@
 use std::sync::Arc;
 
 use parking_lot::ReentrantMutexGuard;
-use primer::internal::cluster::{Cluster, Confirmation, NodeId, Stamp};
+use primer::{
+    NodeId,
+    frontend::cluster::{Cluster, Confirmation, Stamp},
+};
 use primer_sessions::{
     claim,
     ownership::{self, subscription_row},

@@ -5,7 +5,7 @@
 //!
 //! Entries with several fields are encoded as Protocol Buffers, so readers skip unknown fields. Notes are packed by
 //! hand, because every message has one. Their numbers are little-endian, and strings are prefixed with a u32 length,
-//! except in the last field. Steady milliseconds are measured by `primer::internal::frontend::Clock`.
+//! except in the last field. Steady milliseconds are measured by `primer::frontend::system::Clock`.
 //!
 //! ```text
 //! queue name   "s" client identifier    a session
@@ -36,7 +36,7 @@
 //!
 //! key in the queue `$delayed`: flags; identity of the publisher, if its rights are checked when the message is due
 //!
-//! content          as `primer::internal::storage::content`
+//! content          as `primer_core::message_bytes`
 //! flags            QoS in the two lowest bits, 4 retain
 //! ```
 
@@ -46,10 +46,9 @@ mod will;
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{MessageId, Stamp},
-    frontend::NodeStorage,
-    storage::LoadedMessage,
+    storage::{LoadedMessage, NodeStorage},
 };
 use primer_core::{
     address::SHARE,
@@ -68,7 +67,7 @@ pub use self::{
     subscription::{LogPosition, SubscriptionRecord},
     will::WillRecord,
 };
-pub use primer::internal::storage::content::{head as content_head, message, parts};
+pub use primer_core::message_bytes::{head as content_head, message, parts};
 /// First byte of a session queue's name.
 pub const SESSION: u8 = b's';
 /// First byte of the name of a queue that holds a will whose session ends with the connection.
@@ -426,7 +425,7 @@ pub(crate) fn retained_origin(note: &[u8]) -> Option<(u32, Option<Arc<str>>)> {
 /// is due.
 #[must_use]
 pub fn delayed_note(qos: QoS, retain: bool, identity: Option<&Identity>) -> Vec<u8> {
-    let mut note = primer::internal::frontend::delayed_note(qos as u8, retain);
+    let mut note = primer::frontend::publish::delayed_note(qos as u8, retain);
     if let Some(identity) = identity {
         note.extend_from_slice(&self::identity(identity));
     }

@@ -2,7 +2,7 @@
 
 use primer::{
     Start,
-    internal::log::{Anchor, Bookmark},
+    frontend::delivery::{Anchor, Bookmark},
 };
 use primer_mqtt::codec::packet::{RetainHandling, SubscribeOptions};
 use prost::{Message, Oneof};

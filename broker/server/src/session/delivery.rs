@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::MessageId,
     storage::{Location, Ticket},
 };

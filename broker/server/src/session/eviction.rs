@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::storage::{EvictionRequest, Holder, queue_positions};
+use primer::frontend::storage::{EvictionRequest, Holder, queue_positions};
 use tokio::time::Instant;
 
 use super::{

@@ -11,7 +11,7 @@ use std::{
 
 use primer::{
     ConsumeOptions, Consumer, Delivery, Node, Start,
-    internal::frontend::{self, Budget, Clock},
+    frontend::{delivery, memory::Budget, system::Clock},
     log::LogError,
 };
 use primer_core::{
@@ -358,7 +358,7 @@ impl From<LogError> for FeedError {
     }
 }
 
-fn group_lease(number: u64, lease: frontend::Lease, is_explicit: bool) -> Lease {
+fn group_lease(number: u64, lease: delivery::Lease, is_explicit: bool) -> Lease {
     Lease { number, kind: if is_explicit { LeaseKind::Explicit(Some(lease)) } else { LeaseKind::Implicit(lease) } }
 }
 

@@ -9,11 +9,12 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::{
-    frontend::{DataPlane, NodeStorage, name},
-    storage::CommitId,
-    tls::Tokens,
+use primer::frontend::{
+    DataPlane,
+    cluster::tls::Tokens,
+    storage::{CommitId, NodeStorage},
 };
+use primer_core::queue::name;
 
 use super::{
     recent_packets::RecentPackets, registry::SessionRegistry, replication_state::Replication,
@@ -64,7 +65,7 @@ pub(crate) struct Hub {
     pub(crate) invitations: Arc<Tokens>,
     /// Hasher with a per-process seed. The fast variant is unsuitable: with one seed in fifty, neighboring keys get the
     /// same bits, which made a sticky share group send every publisher's messages to one member.
-    pub(crate) hasher: primer::internal::system::HashState,
+    pub(crate) hasher: primer::frontend::system::HashState,
     me: OnceLock<Weak<Self>>,
 }
 
@@ -96,7 +97,7 @@ impl Hub {
             outlets: Outlets::default(),
             pulls: OpenPulls::default(),
             invitations: Arc::default(),
-            hasher: primer::internal::system::hash_state(),
+            hasher: primer::frontend::system::hash_state(),
             me: OnceLock::new(),
         }
     }

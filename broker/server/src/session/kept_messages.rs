@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::{Budget, BudgetGuard};
+use primer::frontend::memory::{Budget, BudgetGuard};
 use primer_core::commit::Refused;
 
 use super::{

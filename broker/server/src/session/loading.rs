@@ -1,6 +1,6 @@
 //! Loads queued messages whose content is only in the store, and handles those that cannot be read.
 
-use primer::internal::storage::{Loaded, LoadedMessage, Location, Positions, want};
+use primer::frontend::storage::{Loaded, LoadedMessage, Location, Positions, want};
 use primer_core::{
     backlog::{Left, Position, Stub},
     message::NEVER_MS,

@@ -11,7 +11,7 @@ use std::{
 
 use hashbrown::HashTable;
 use parking_lot::Mutex;
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 use primer_core::backlog::{Backlog, BacklogBounds};
 
 use super::shared::SharedSession;
@@ -23,7 +23,7 @@ type Shard = Mutex<HashTable<Arc<SharedSession>>>;
 #[derive(Debug)]
 pub(crate) struct SessionRegistry {
     shards: Box<[Shard]>,
-    hasher: primer::internal::system::HashState,
+    hasher: primer::frontend::system::HashState,
     next_key: AtomicU64,
     len: AtomicUsize,
 }
@@ -33,7 +33,7 @@ impl Default for SessionRegistry {
         let shards = (0..REGISTRY_SHARDS).map(|_| Shard::default()).collect();
         Self {
             shards,
-            hasher: primer::internal::system::hash_state(),
+            hasher: primer::frontend::system::hash_state(),
             next_key: AtomicU64::new(0),
             len: AtomicUsize::new(0),
         }

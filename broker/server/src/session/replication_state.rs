@@ -12,15 +12,14 @@ use std::{
 
 use parking_lot::{Mutex, ReentrantMutex, RwLock};
 use primer::{
-    Node,
-    internal::{
+    Node, NodeId,
+    frontend::{
         cluster::{
-            Cluster, Confirmation, LOST_MS, LinkShare, Membership, NodeId, View,
-            last_values::{LastValues, Recipient, UNKNOWN_PAYLOAD},
-            retained::RetainedWills,
+            Cluster, Confirmation, LOST_MS, LinkShare, Membership, View,
+            retained::{LastValues, Recipient, RetainedWills, UNKNOWN_PAYLOAD},
         },
-        frontend::Clock,
         storage::CommitId,
+        system::Clock,
     },
 };
 use primer_core::message::Message;
@@ -145,7 +144,7 @@ impl Replication {
     }
 
     /// Returns true once the broker has joined a broker cluster. In a cluster that the host application formed with
-    /// [`Backend::join`](primer::internal::frontend::Backend::join), other nodes may not support sessions, so sessions
+    /// [`Backend::join`](primer::frontend::Backend::join), other nodes may not support sessions, so sessions
     /// stay on their own nodes.
     pub(crate) fn is_on(&self) -> bool {
         self.cluster.get().is_some()

@@ -2,8 +2,8 @@
 
 use primer::{
     drops::Reason,
-    internal::{
-        cluster::last_values::Recipient,
+    frontend::{
+        cluster::retained::Recipient,
         storage::{Change, CommitId},
     },
 };

@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 use primer_core::backlog::Backlog;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 use tokio::sync::Notify;
@@ -171,7 +171,7 @@ pub(crate) struct Subscription {
 
 #[cfg(test)]
 mod tests {
-    use primer::internal::storage::QueueId;
+    use primer::frontend::storage::QueueId;
     use primer_core::backlog::Position;
     use primer_mqtt::codec::packet::PacketId;
 

@@ -28,7 +28,7 @@ mod will_slot;
 
 use std::sync::Arc;
 
-use primer::internal::{cluster::Stamp, storage::Location};
+use primer::frontend::{cluster::Stamp, storage::Location};
 use primer_core::backlog::{Backlog, Position, Stubs};
 use primer_mqtt::{ReasonCode, session::Session};
 

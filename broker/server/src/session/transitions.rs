@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::storage::{self, Location};
+use primer::frontend::storage::{self, Location};
 use primer_core::{
     backlog::{DrainedBacklog, Item},
     message::Message,

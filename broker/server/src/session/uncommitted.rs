@@ -7,8 +7,10 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::internal::{
-    frontend::{Budget, RetainedMessage, RetainedStore, Undo},
+use primer::frontend::{
+    memory::Budget,
+    publish::Undo,
+    routing::{RetainedMessage, RetainedStore},
     storage::{Change, CommitId, Draft, Location, NodeStorage, QueueId},
 };
 use primer_core::{

@@ -11,9 +11,9 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Node, Queue,
-    internal::{
+    frontend::{
         cluster::LinkShare,
-        frontend::{Budget, BudgetGuard, Charge},
+        memory::{Budget, BudgetGuard, Charge},
     },
 };
 use primer_core::shares::TenantId;

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
-use primer::internal::{cluster::Stamp, frontend::SubscriberKey, storage::QueueId};
+use primer::frontend::{cluster::Stamp, routing::SubscriberKey, storage::QueueId};
 use primer_core::message::{Message, NEVER_MS, Parts};
 use primer_mqtt::codec::packet::{self, QoS};
 use primer_sessions::{claim, wire::SessionRow};

@@ -8,7 +8,7 @@ use std::{
 
 use documented::DocumentedFields;
 use parking_lot::Mutex;
-use primer::internal::frontend::QueueReplicationStats;
+use primer::frontend::cluster::QueueReplicationStats;
 use serde::Serialize;
 
 /// Counters without labels, since the start.

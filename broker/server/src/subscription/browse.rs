@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use primer::{
     Browse, BrowseFrom, Envelope,
+    frontend::system::time_of,
     info::{DeliveryState, Page, Position, Seen},
-    internal::frontend::time_of,
 };
 use primer_core::{
     address::{BROWSE, BrowseStart, DeliveryForm, FilterAddress},
@@ -32,7 +32,7 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
         BrowseStart::Position(position) => (position, None),
         BrowseStart::Time(unix_ms) => (0, Some(time_of(unix_ms))),
     };
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         let Some(FilterAddress::Browse { name, form, .. }) = hub.settings.address_of(&whole) else { return };
         let _turn = turn.lock().await;
         let mut next = Some(BrowseFrom::Position(Position(at)));

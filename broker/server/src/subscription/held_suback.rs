@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::{cluster::Confirmation, storage::CommitId};
+use primer::frontend::{cluster::Confirmation, storage::CommitId};
 
 use crate::session::{SessionState, state::retained_lookups::RetainedLookup};
 

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    internal::{
+    frontend::{
         cluster::MessageId,
-        frontend::{RetainedMessage, RetainedPage},
+        routing::{RetainedMessage, RetainedPage},
         storage::{Destinations, Draft, Location, Ticket},
     },
 };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::Confirmation;
+use primer::frontend::cluster::Confirmation;
 use primer_core::{
     address::{FilterAddress, PROVISION_RESPONSE, Start},
     queue::name::DEAD,

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use primer::{drops::Reason, info::QueueInfo, internal::storage::StoreStats};
+use primer::{drops::Reason, frontend::storage::StoreStats, info::QueueInfo};
 
 use super::store;
 use crate::{

@@ -2,7 +2,7 @@
 
 use primer::{
     drops::Reason,
-    internal::storage::{Cause, StoreStats, Wear},
+    frontend::storage::{Cause, StoreStats, Wear},
 };
 use primer_core::commit::Refused;
 use primer_diagnostic::{Diagnostic, with_inline_hint};

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use primer::internal::cluster::Cluster;
+use primer::frontend::cluster::Cluster;
 use tokio::time::Instant;
 
 use super::{queues, snapshot::Snapshot, store};

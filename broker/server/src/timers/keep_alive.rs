@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::frontend::SubscriberKey;
+use primer::frontend::routing::SubscriberKey;
 
 /// Resolution of the schedule. A silent client is disconnected up to one tick late.
 const TICK_MS: u64 = 256;

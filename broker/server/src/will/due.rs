@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::storage::Move;
+use primer::frontend::storage::Move;
 use primer_sessions::claim;
 
 use super::in_cluster;

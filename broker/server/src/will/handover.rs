@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::{Candidate, Cluster, NodeId};
+use primer::{
+    NodeId,
+    frontend::cluster::{Candidate, Cluster},
+};
 use prost::Message;
 
 use super::{due, in_cluster};
@@ -38,7 +41,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     let view = hub.replication.view();
     let sound: Vec<&Candidate> = view.staying().filter(|candidate| !candidate.is_unwritable).collect();
     // Choose at random, so a retry can get past a node that doesn't accept the will.
-    let chosen = sound.get(primer::internal::system::random() as usize % sound.len().max(1));
+    let chosen = sound.get(primer::frontend::system::random() as usize % sound.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|candidate| candidate.node), hub.me()) else { return };
     let Some(rows) = SessionRows::lock(&hub) else { return };
     let waiting: Vec<DueWill> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();
@@ -51,7 +54,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
         let will = due.will.take().filter(|_| !due::is_outdated(&due, &hub));
         if let Some(will) = will {
             due.row.into_iter().for_each(|stamp| in_cluster::release(&rows, &due.client_id, stamp));
-            primer::internal::system::spawn(send(
+            primer::frontend::system::spawn(send(
                 Arc::clone(&hub),
                 cluster.clone(),
                 node,

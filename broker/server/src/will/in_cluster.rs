@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Confirmation, Stamp},
-    frontend::NodeStorage,
-    storage::CommitId,
+    storage::{CommitId, NodeStorage},
 };
 use primer_core::commit::Durable as _;
 use primer_sessions::{

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::{cluster::Call, frontend::CommandError};
+use primer::frontend::{cluster::Call, command::CommandError};
 use serde::{Deserialize, Serialize};
 
 use crate::service::Service;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::CommandError;
+use primer::frontend::command::CommandError;
 use primer_core::text::truncated;
 use primer_devices::{
     claim::Claim,

@@ -7,9 +7,10 @@ use std::{
 
 use primer::{
     Message,
-    internal::{
+    frontend::{
         cluster::Call,
-        frontend::{CommandError, DefinitionFiles, DefinitionKind},
+        command::CommandError,
+        definitions::{DefinitionFiles, DefinitionKind},
     },
 };
 use primer_access::device_secret::looks_like_secret;

@@ -2,9 +2,10 @@
 
 use std::{cmp::Ordering, ops::Bound, sync::Arc};
 
-use primer::internal::{
+use primer::frontend::{
     cluster::{Cluster, Peer},
-    frontend::{CommandContext, CommandError, KeyedTable, within},
+    command::{CommandContext, CommandError, within},
+    storage::KeyedTable,
 };
 use primer_broker::bans::{self, BanKind};
 use primer_devices::{

@@ -7,7 +7,7 @@ mod list;
 
 use std::sync::{Arc, Weak};
 
-use primer::internal::frontend::{CommandError, Router, stored, within};
+use primer::frontend::command::{CommandError, Router, stored, within};
 use primer_broker::{
     bans::{self, Ban, BanKind},
     commands::ban::CreateBan,

@@ -1,6 +1,6 @@
 //! Per-device counters, local to this node and this process.
 
-use primer::internal::storage::PackedMap;
+use primer::frontend::storage::PackedMap;
 use primer_broker::devices::Totals;
 use primer_core::row::{Reader, Writer};
 

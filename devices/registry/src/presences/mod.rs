@@ -20,9 +20,10 @@ use hashbrown::HashMap;
 use parking_lot::Mutex;
 use primer::{
     Transaction,
-    internal::{
+    frontend::{
         cluster::{Cluster, Peer},
-        frontend::{KeyedTable, PendingSave, RetainedPage},
+        routing::RetainedPage,
+        storage::{KeyedTable, PendingSave},
     },
 };
 use primer_broker::devices::{Departure, DeviceHost, RetainedVisitor, Totals};

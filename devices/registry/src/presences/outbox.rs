@@ -25,7 +25,7 @@ use primer::{
     Message, Node, Transaction,
     drops::{Reason, reason_of},
     error::PublishError,
-    internal::frontend::KeyedTable,
+    frontend::storage::KeyedTable,
 };
 use primer_devices::presence::{self, Presence};
 

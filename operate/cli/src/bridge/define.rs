@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::bail;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use primer::internal::frontend::{Setting, Settings};
+use primer::frontend::definitions::{Setting, Settings};
 use primer_bridge::BridgeDefinition;
 use primer_config::bridges::check_key;
 use primer_diagnostic::{Context, Diagnostic};

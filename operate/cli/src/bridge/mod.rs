@@ -8,7 +8,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use primer::internal::frontend::Command;
+use primer::frontend::command::Command;
 use primer_bridge::{
     commands::{
         BridgeDetails, CreateBridge, DeleteBridge, GetBridge, ListBridges, PauseBridge, ResumeBridge, RetryBridge,

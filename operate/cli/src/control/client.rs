@@ -78,7 +78,7 @@ impl Client {
             connect_properties.push(&Property::UserProperty("primer-prefetch", &receive_max.to_string()));
         }
         let session = Session::new(Options {
-            client_id: Some(format!("{COMMAND_LINE_PREFIX}{:016x}", primer::internal::system::random())),
+            client_id: Some(format!("{COMMAND_LINE_PREFIX}{:016x}", primer::frontend::system::random())),
             keep_alive: 0, // `put` may read its standard input for hours
             username: connection.username.filter(|_| needs_login),
             password: connection.password.filter(|_| needs_login).map(String::into_bytes),

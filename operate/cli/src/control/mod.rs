@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args};
-use primer::internal::frontend::Command;
+use primer::frontend::command::Command;
 use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::{
     ReasonCode,

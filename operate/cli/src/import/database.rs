@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::Context;
-use primer_broker::storage;
+use primer::StoreOptions;
 use primer_config::mosquitto::{BridgeSession, bridge_sessions};
 use primer_diagnostic::Diagnostic;
 use primer_dump::{ConvertedDatabase, ExistingData, Restore, Source};
@@ -43,7 +43,7 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     });
     let warnings: Vec<_> = omissions.into_iter().map(Diagnostic::new).chain(doubts).collect();
 
-    let store = storage::Options { budget_bytes: budget_bytes(directory), ..storage::Options::default() };
+    let store = StoreOptions { budget_bytes: budget_bytes(directory), ..StoreOptions::default() };
     let existing = if merge { ExistingData::Merge } else { ExistingData::Refuse };
     let what = Restore { directory: directory.to_owned(), store, existing, holds: false, redact: |_, _, _| None };
     let restored = primer_dump::restore(what, Source::Stream(Box::new(Cursor::new(dump))), &mut |_| {});

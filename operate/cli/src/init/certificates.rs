@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use anyhow::Context;
 use ipnet::{IpNet, Ipv4Net};
-use primer::internal::tls::own_networks;
+use primer::frontend::cluster::tls::own_networks;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CidrSubnet, CustomExtension, DnType, ExtendedKeyUsagePurpose,
     GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SubjectPublicKeyInfo,
@@ -148,7 +148,7 @@ impl SiteCa {
         let issuer = Issuer::from_ca_cert_pem(&self.own.certificate, KeyPair::from_pem(&self.own.key)?)?;
         let mut parameters = parameters(name, hosts)?;
         // The default serial number is derived from the key, and Firefox rejects two certificates with the same one.
-        parameters.serial_number = Some(primer::internal::system::random().into());
+        parameters.serial_number = Some(primer::frontend::system::random().into());
         parameters.is_ca = IsCa::ExplicitNoCa;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         parameters.use_authority_key_identifier_extension = true; // strict clients demand it (RFC 5280, 4.2.1.1)

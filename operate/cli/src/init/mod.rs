@@ -13,9 +13,9 @@ use std::{
 
 use anyhow::{Context, bail, ensure};
 use clap::Args;
-use primer::internal::{
+use primer::frontend::{
+    cluster::tls::{CLUSTER_PORT, Invitation, own_ips},
     system::host_name,
-    tls::{CLUSTER_PORT, Invitation, own_ips},
 };
 use primer_config::{Flags, Origin, Settings, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
@@ -110,7 +110,7 @@ impl<'i> NodeSetup<'i> {
         let name = init.node.clone().unwrap_or_else(|| match init.join {
             // Machines built from the same image share a hostname, and a new node with a lost node's name would replace
             // it.
-            Some(_) => format!("{}-{:04x}", host_name(), primer::internal::system::random() as u16),
+            Some(_) => format!("{}-{:04x}", host_name(), primer::frontend::system::random() as u16),
             None => host_name(),
         });
         if init.install {

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use primer::internal::{
-    frontend::{self, Command},
-    tls,
+use primer::frontend::{
+    cluster::tls,
+    command::{self, Command},
 };
 use primer_broker::{
     Broker, Options,
@@ -110,7 +110,7 @@ impl Site {
     pub(super) async fn set_authority(&self, authority: &SiteCa) -> anyhow::Result<()> {
         let node = self.0.node();
         node.shared_table(AUTHORITY_TABLE).set(AUTHORITY_KEY, Some(&serde_json::to_vec(authority)?))?;
-        Ok(frontend::stored(&node).await?)
+        Ok(command::stored(&node).await?)
     }
 
     pub(super) async fn stop(self) {
@@ -132,7 +132,7 @@ impl Site {
     }
 
     async fn call<C: Command>(&self, request: C) -> anyhow::Result<C::Answer> {
-        Ok(frontend::call(&self.0.node(), request, usize::MAX).await?)
+        Ok(command::call(&self.0.node(), request, usize::MAX).await?)
     }
 }
 

@@ -6,7 +6,7 @@ mod show;
 use clap::{Args, Subcommand};
 use primer::{
     LogDefinition,
-    internal::log::commands::{
+    frontend::command::logs::{
         self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveGroup, ResetGroup, TrimLog, UpdateLog,
     },
 };
@@ -182,7 +182,7 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
             })
         }
         LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {
-            control::show(&target, &commands::ForceClose { name, accept_loss }, show::log)
+            control::show(&target, &logs::ForceClose { name, accept_loss }, show::log)
         }
     }
 }

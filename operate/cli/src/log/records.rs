@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, stdin};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
-use primer::internal::log::commands::{
+use primer::frontend::command::logs::{
     AppendRecords, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords,
 };
 use primer_diagnostic::Diagnostic;

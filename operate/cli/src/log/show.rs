@@ -1,7 +1,7 @@
 //! Human-readable output for logs.
 
 use primer::{
-    internal::log::commands::ListLogs,
+    frontend::command::logs::ListLogs,
     log::{LogInfo, ReplicaInfo},
 };
 use serde::Serialize;

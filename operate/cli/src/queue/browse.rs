@@ -6,8 +6,8 @@ use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::{Args, builder::RangedU64ValueParser};
 use primer::{
     BrowseFrom,
+    frontend::command::queues::{BrowseQueue, BrowsedMessages, DeadLetterOrigin, HeaderFilter, QueuedMessage},
     info::Position,
-    internal::queue_commands::{BrowseQueue, BrowsedMessages, DeadLetterOrigin, HeaderFilter, QueuedMessage},
 };
 
 use super::Named;

@@ -9,10 +9,12 @@ mod show;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, builder::RangedU64ValueParser};
-use primer::Definition;
-use primer::internal::queue_commands::{
-    CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
-    UpdateQueue,
+use primer::{
+    Definition,
+    frontend::command::queues::{
+        CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
+        UpdateQueue,
+    },
 };
 
 use crate::{

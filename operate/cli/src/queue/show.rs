@@ -3,10 +3,10 @@
 use std::fmt::Write as _;
 
 use primer::{
-    info::Moved,
-    internal::queue_commands::{
+    frontend::command::queues::{
         ConsumerGroup, GetQueue, ListQueues, MovedMessages, QueueDetails, QueueSummary, QueueTotals,
     },
+    info::Moved,
 };
 use serde::Serialize;
 

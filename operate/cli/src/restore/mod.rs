@@ -14,7 +14,8 @@ use std::{
 
 use anyhow::Context;
 use clap::Args;
-use primer_broker::{DataOptions, storage};
+use primer::StoreOptions;
+use primer_broker::DataOptions;
 use primer_config::{Flags, mosquitto::Service};
 use primer_diagnostic::Diagnostic;
 use primer_dump::{BackupReader, Configuration, ExistingData, RestoreSummary, Source, StagedRestore};
@@ -162,7 +163,7 @@ impl Restore {
         let budget_bytes = self.disk_limit.or(configured_limit).unwrap_or_else(|| budget_bytes(data));
         let what = primer_dump::Restore {
             directory: data.to_owned(),
-            store: storage::Options { budget_bytes, ..storage::Options::default() },
+            store: StoreOptions { budget_bytes, ..StoreOptions::default() },
             existing,
             holds: !self.connect,
             redact: primer_bridge::entry_without_secrets,

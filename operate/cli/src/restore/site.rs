@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use primer::internal::system::host_name;
+use primer::frontend::system::host_name;
 use primer_config::{Flags, Settings};
 use primer_diagnostic::Diagnostic;
 use primer_dump::{Configuration, StagedRestore};

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::{
     Node,
-    internal::{
+    frontend::{
         cluster::{Call, Replies},
-        frontend::{CommandError, Router, within},
+        command::{CommandError, Router, within},
     },
 };
 use primer_broker::commands::logging::{self, GetLevel, LogLevels, SetLevel};
@@ -107,7 +107,7 @@ impl LogLevel {
         }
         let mut levels = self.0.lock();
         let shared = Arc::clone(&self.0);
-        let timer = primer::internal::system::spawn(async move {
+        let timer = primer::frontend::system::spawn(async move {
             sleep_until(end).await;
             let mut levels = shared.lock();
             levels.passing.take_if(|(_, known, _)| *known == end);

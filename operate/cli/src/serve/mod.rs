@@ -22,7 +22,7 @@ use anyhow::Context;
 use clap::Args;
 use primer::{
     Node,
-    internal::frontend::{Catalog, DefinitionKey, DefinitionKind},
+    frontend::definitions::{Catalog, DefinitionKey, DefinitionKind},
 };
 use primer_bridge::Bridges;
 use primer_broker::{Broker, bridging::Bridging, commands::site::Action};
@@ -152,7 +152,7 @@ fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefin
     }
     plan.report.warnings.iter().for_each(|warning| tracing::warn!(%warning, "configuration warning"));
     // Clients don't need to wait for this, because the configuration is applied again on the next start.
-    primer::internal::system::spawn(async move {
+    primer::frontend::system::spawn(async move {
         if let Err(error) = plan.flush().await {
             tracing::warn!(%error, hint = error.hint, "failed to confirm that definitions were applied");
         }
@@ -227,7 +227,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::R
         }
     };
     startup_log::notify_ready(&broker);
-    let watchdog = primer::internal::system::spawn(systemd::feed_watchdog(broker.console()));
+    let watchdog = primer::frontend::system::spawn(systemd::feed_watchdog(broker.console()));
     let mut lost_lines = pin!(log.report_dropped_lines());
     let running =
         ReloadContext { broker: &broker, guard: &guard, memory, services: &services, log, process: &process, flags };

@@ -6,7 +6,10 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::bail;
-use primer::internal::frontend::{CommandError, DefinitionKind, Router};
+use primer::frontend::{
+    command::{CommandError, Router},
+    definitions::DefinitionKind,
+};
 use primer_broker::{
     Broker,
     access::{AccessFiles, AccessGuard},

@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::{Context, bail};
 use clap::Args;
-use primer::internal::frontend::{DefinitionKey, DefinitionKind};
+use primer::frontend::definitions::{DefinitionKey, DefinitionKind};
 use primer_broker::commands::{
     access::GetAccess,
     site::{self, Action, Change, Changes, ExportedDefinition, FieldChange, GetVariables},

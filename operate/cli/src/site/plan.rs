@@ -8,13 +8,17 @@ use std::{
 
 use primer::{
     Node,
-    internal::frontend::{
-        Catalog, CatalogChanges, CommandError, DefinitionAuthor, DefinitionFile, DefinitionKey, DefinitionKind,
-        Definitions, FileSource, name,
+    frontend::{
+        command::CommandError,
+        definitions::{
+            Catalog, CatalogChanges, DefinitionAuthor, DefinitionFile, DefinitionKey, DefinitionKind, Definitions,
+            FileSource,
+        },
     },
 };
 use primer_broker::commands::site::{Action, Change, Changes, FieldChange, SiteDefinition};
 use primer_config::{Origin, site::SiteDefinitions};
+use primer_core::queue::name;
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use serde_json::{Map, Value};
 
@@ -229,7 +233,7 @@ impl Plan {
             result = result.and(batch.catalog.flush(&batch.changes).await);
         }
         if !self.report.changes.is_empty() {
-            primer::internal::frontend::stored(&self.node).await?;
+            primer::frontend::command::stored(&self.node).await?;
         }
         result
     }

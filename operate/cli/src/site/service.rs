@@ -4,11 +4,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use primer::{
     Node,
-    internal::{
+    frontend::{
         cluster::Call,
-        frontend::{Catalog, CommandContext, CommandError, DefinitionKey, DefinitionKind, Router, call},
-        log::commands::{DeleteLog, GetLog},
-        queue_commands::{DeleteQueue, GetQueue},
+        command::{
+            CommandContext, CommandError, Router, call,
+            logs::{DeleteLog, GetLog},
+            queues::{DeleteQueue, GetQueue},
+        },
+        definitions::{Catalog, DefinitionKey, DefinitionKind},
         system::spawn_blocking,
     },
 };

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use primer::internal::frontend::CommandError;
+use primer::frontend::command::CommandError;
 use primer_broker::admin::console::Replies;
 use primer_diagnostic::Diagnostic;
 use tokio::time::{Instant, sleep};
@@ -43,7 +43,7 @@ impl Download {
         for _ in 0..PAUSE_ATTEMPTS {
             let mut download = Self {
                 parts: Arc::clone(parts),
-                backup: format!("{:016x}", primer::internal::system::random()),
+                backup: format!("{:016x}", primer::frontend::system::random()),
                 with_secrets,
                 configuration: None,
                 nodes: Vec::new(),
@@ -182,7 +182,7 @@ impl Download {
         let parts = Arc::clone(&self.parts);
         let call = self.call(step);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            primer::internal::system::spawn_on(&runtime, async move { drop(call_all_nodes(&parts, call).await) });
+            primer::frontend::system::spawn_on(&runtime, async move { drop(call_all_nodes(&parts, call).await) });
         }
     }
 

@@ -11,7 +11,7 @@ mod slots;
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
-use primer::internal::frontend::{CommandError, Router};
+use primer::frontend::command::{CommandError, Router};
 use primer_broker::admin::console::Console;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
@@ -24,7 +24,7 @@ use self::{
 };
 use super::{Configuration, Redact, format::Base64};
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Changes "startBackup": StartBackup => BackupStarted;
     Reads "readBackup": ReadBackup => Chunk;

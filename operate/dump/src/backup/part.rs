@@ -6,9 +6,9 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use primer::internal::{
-    cluster::Call,
-    storage::{Image, ImageHandle},
+use primer::{
+    frontend::cluster::Call,
+    offline::{Image, ImageHandle},
 };
 use primer_broker::admin::console::Console;
 use primer_diagnostic::Diagnostic;

@@ -31,7 +31,7 @@ impl<T: Send + Sync + 'static> BackupSlots<T> {
                 .with_hint("wait for a running backup to finish, then try again"));
         }
         map.insert(id.to_owned(), (Arc::new(value), Instant::now() + READER_TIMEOUT));
-        primer::internal::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
+        primer::frontend::system::spawn(expire(Arc::downgrade(&self.0), id.to_owned()));
         Ok(())
     }
 

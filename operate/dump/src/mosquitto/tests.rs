@@ -35,7 +35,7 @@ fn import(more: &[Vec<u8>]) -> ConvertedDatabase {
     let file = [&b"\x00\xB5\x00mosquitto db\0\0\0\0\0\0\0\x06"[..], &usual.concat(), &more.concat()].concat();
     let converted = convert_mosquitto(&file, |_, _| None, "test", SystemTime::now()).unwrap();
     let directory = primer_scratch::ScratchDir::new("mosquitto");
-    let store = primer_broker::storage::Options::default();
+    let store = primer::StoreOptions::default();
     let restore = crate::Restore {
         directory: directory.join("d"),
         store,

@@ -8,7 +8,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
-use primer::internal::cluster::Call;
+use primer::frontend::cluster::Call;
 use primer_broker::{admin::console::Replies, commands::listing::Listing};
 use serde::{Deserialize, Serialize};
 

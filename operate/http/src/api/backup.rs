@@ -9,7 +9,7 @@ use axum::{
     http::header::{CONTENT_DISPOSITION, CONTENT_TYPE},
     response::IntoResponse,
 };
-use primer::internal::frontend::{self, CommandError};
+use primer::frontend::command::{self, CommandError};
 use primer_dump::backup::{EndBackup, ReadBackup, StartBackup};
 use serde::Deserialize;
 
@@ -76,7 +76,7 @@ impl Download {
     async fn next_chunk(download: Option<Self>) -> Result<Option<(Vec<u8>, Option<Self>)>, CommandError> {
         let Some(download) = download else { return Ok(None) };
         let request = ReadBackup { backup: download.backup.clone() };
-        let chunk = frontend::call(download.app.console.node(), request, BODY_BYTES_MAX).await?;
+        let chunk = command::call(download.app.console.node(), request, BODY_BYTES_MAX).await?;
         let rest = (!chunk.is_last).then_some(download);
         Ok(Some((chunk.into_data(), rest)))
     }
@@ -87,7 +87,7 @@ impl Drop for Download {
         let app = Arc::clone(&self.app);
         let request = EndBackup { backup: std::mem::take(&mut self.backup) };
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            primer::internal::system::spawn_on(&runtime, async move { drop(app.run(request).await) });
+            primer::frontend::system::spawn_on(&runtime, async move { drop(app.run(request).await) });
         }
     }
 }

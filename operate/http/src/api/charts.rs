@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use axum::extract::{Path, Query};
-use primer::internal::cluster::Call;
+use primer::frontend::cluster::Call;
 use primer_broker::admin::console::Replies;
 use serde::{Deserialize, Serialize};
 

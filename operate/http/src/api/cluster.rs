@@ -4,7 +4,7 @@ use axum::{
     Extension, Json,
     extract::{Path, Query},
 };
-use primer::internal::cluster::Cluster;
+use primer::frontend::cluster::Cluster;
 use primer_broker::commands::cluster::{Forget, GetStatus, Heals, ListHeals, Members, Readiness, Ready};
 
 use super::{

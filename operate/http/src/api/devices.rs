@@ -6,7 +6,7 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::internal::frontend::Command;
+use primer::frontend::command::Command;
 use primer_registry::{
     commands::AddedDevices,
     status::{ClaimRow, DeviceSecret},

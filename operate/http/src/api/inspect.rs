@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::{Extension, extract::Query};
-use primer::internal::{
+use primer::frontend::{
     cluster::Call,
     storage::{Cause, StoreStats, Wear},
 };

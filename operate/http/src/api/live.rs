@@ -96,7 +96,7 @@ impl LastFrame {
             // Viewers order frames by uptime, so always use this node's.
             let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
             *last =
-                primer::internal::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
+                primer::frontend::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
         }
         Arc::clone(&last)
     }

@@ -11,12 +11,13 @@ use axum::{
 };
 use primer::{
     Start,
-    internal::{
-        frontend::{DefinitionChanges, unix_ms_of},
-        log::commands::{
+    frontend::{
+        command::logs::{
             CreateLog, DeleteLog, GetLog, LastRecords, LogPosition, LogRecords, ReadLastRecords, ReadRecords,
             RemoveGroup, ResetGroup, TrimLog, UpdateLog,
         },
+        definitions::DefinitionChanges,
+        system::unix_ms_of,
     },
     log::{LogError, LogInfo, Reader, Record},
 };

@@ -222,7 +222,7 @@ async fn send(
         let publish = |message: &Outgoing| console.publish(&actor, &credential, message);
         decode(&bytes).map(|all| (all.iter().map(publish).collect::<Vec<_>>(), permits))
     };
-    let (begun, _permits) = primer::internal::system::spawn_blocking(begin).await??;
+    let (begun, _permits) = primer::frontend::system::spawn_blocking(begin).await??;
     Ok(join_all(begun.into_iter().map(|pending| async { pending?.await })).await)
 }
 

@@ -6,13 +6,13 @@ use axum::{
     http::StatusCode,
     response::IntoResponse,
 };
-use primer::internal::{
-    frontend::DefinitionChanges,
-    queue_commands::{
+use primer::frontend::{
+    command::queues::{
         BrowseQueue, BrowsedMessages, ConsumerGroup, CreateQueue, DeleteQueue, GetQueue, MoveMessages, MovedMessages,
         PauseQueue, PurgeQueue, QueueDetails, QueuedMessage, RemoveGroup, RemovedMessages, ResumeQueue, UpdateQueue,
         gather_counts,
     },
+    definitions::DefinitionChanges,
 };
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@ use axum::{
     extract::{Path, Query},
     response::{IntoResponse, Response},
 };
-use primer::internal::{cluster::Call, frontend};
+use primer::frontend::{cluster::Call, command};
 use primer_broker::commands::{
     config::{Reload, Reloaded},
     logging::{GetLevel, LogLevel, LogLevels, SetLevel},
@@ -85,7 +85,7 @@ impl Call for ReloadNode {
     type Reply = Result<Reloaded, Diagnostic>;
 
     async fn answer(self, app: &Arc<App>) -> Option<Self::Reply> {
-        Some(frontend::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(Diagnostic::from))
+        Some(command::call(app.console.node(), Reload {}, BODY_BYTES_MAX).await.map_err(Diagnostic::from))
     }
 }
 

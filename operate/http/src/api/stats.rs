@@ -6,7 +6,7 @@ use axum::{
     Json,
     extract::{Path, Query},
 };
-use primer::internal::cluster::{Call, Cluster};
+use primer::frontend::cluster::{Call, Cluster};
 use primer_broker::{
     admin::console::Replies,
     diagnostics::model::{Finding, ListenerRow},

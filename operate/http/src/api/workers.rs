@@ -6,17 +6,19 @@ use axum::{Extension, Json, body::Bytes, extract::Path, http::StatusCode};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::{
     ConsumeOptions, DEFAULT_GROUP, Delivery,
-    internal::frontend::{
-        Lease, WorkerAnswer,
-        name::{GROUP_OF_RULE, is_for_operators},
-        unix_ms_of,
+    frontend::{
+        delivery::{Lease, WorkerAnswer},
+        system::unix_ms_of,
     },
     log::LogDelivery,
 };
 use primer_core::{
     message::Message,
     properties::{Properties, Property},
-    queue::Verdict,
+    queue::{
+        Verdict,
+        name::{GROUP_OF_RULE, is_for_operators},
+    },
     shares::TenantId,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use primer::internal::frontend::{self, CommandError, Router};
+use primer::frontend::command::{self, CommandContext, CommandError, Router};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, KeyRow};
@@ -10,7 +10,7 @@ use crate::{app::App, options::Role};
 
 pub(crate) const HANDLER: &str = "http";
 
-primer::internal::commands! {
+primer::frontend::command::commands! {
     handler HANDLER;
     Changes "createLink": CreateLink => Link;
     Changes "createKey": CreateKey => CreatedKey;
@@ -88,18 +88,14 @@ pub(crate) fn router(app: Weak<App>) -> Router<Arc<App>> {
     Router::new(move || app.upgrade()).on_with_context(create_link).on(create_key).on(delete_key).on(list_keys)
 }
 
-async fn create_link(
-    app: Arc<App>,
-    request: CreateLink,
-    context: frontend::CommandContext,
-) -> Result<Link, CommandError> {
+async fn create_link(app: Arc<App>, request: CreateLink, context: CommandContext) -> Result<Link, CommandError> {
     Ok(Link { link: app.sign_in_link(request.role, context.caller) })
 }
 
 async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Result<CreatedKey, CommandError> {
     let node = app.console.node();
     let secret = keys::add(node, &app.policy.read().keys, &name, role)?;
-    frontend::stored(node).await?;
+    command::stored(node).await?;
     let key = KeyRow { name, role, is_from_file: false };
     Ok(CreatedKey { key, secret, is_kept: node.backend().storage().is_some() })
 }
@@ -107,7 +103,7 @@ async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Resul
 async fn delete_key(app: Arc<App>, DeleteKey { name }: DeleteKey) -> Result<DeletedKey, CommandError> {
     let node = app.console.node();
     keys::remove(node, &app.policy.read().keys, &name)?;
-    frontend::stored(node).await?;
+    command::stored(node).await?;
     Ok(DeletedKey { name, is_kept: node.backend().storage().is_some() })
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::{Node, internal::frontend::CommandError};
+use primer::{Node, frontend::command::CommandError};
 use primer_broker::access::SecretRef;
 use serde::{Deserialize, Serialize};
 

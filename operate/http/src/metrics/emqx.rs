@@ -11,7 +11,7 @@ pub(crate) type Named = BTreeMap<&'static str, u64>;
 
 /// Returns the number of running and stopped nodes.
 pub(crate) fn nodes(console: &Console) -> [u64; 2] {
-    let peers = console.node().cluster().map(primer::internal::cluster::Cluster::peers).unwrap_or_default();
+    let peers = console.node().cluster().map(primer::frontend::cluster::Cluster::peers).unwrap_or_default();
     let stopped = peers.iter().filter(|peer| !peer.is_steady()).count();
     [(peers.len() - stopped).max(1) as u64, stopped as u64]
 }

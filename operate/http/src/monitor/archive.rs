@@ -81,7 +81,7 @@ impl HistoryArchive {
         loop {
             sleep(Duration::from_secs(cost * 86_400 / HISTORY_DAILY_BYTES_MAX + 1)).await;
             let file = Arc::clone(&self.0);
-            cost = primer::internal::system::spawn_blocking(move || file.lock().save_changes())
+            cost = primer::frontend::system::spawn_blocking(move || file.lock().save_changes())
                 .await
                 .unwrap_or(0)
                 .max(APPEND_BYTES);
@@ -92,7 +92,7 @@ impl HistoryArchive {
     pub(crate) async fn save_all(&self) {
         let file = Arc::clone(&self.0);
         // `rewrite` logs its own failures.
-        let _ = primer::internal::system::spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
+        let _ = primer::frontend::system::spawn_blocking(move || file.lock().rewrite(usize::MAX)).await;
     }
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod series;
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use primer::internal::frontend;
+use primer::frontend::command;
 use primer_bridge::commands::{BridgeList, ListBridges};
 use primer_broker::{Snapshot, admin::console::Console};
 use primer_inspect::Inspector;
@@ -93,12 +93,12 @@ impl Monitor {
             let walker = console.clone();
             let node = console.node();
             let rules =
-                frontend::call(node, GetStats { rule: None, node: this_node(node) }, 0).await.unwrap_or_default().rules;
+                command::call(node, GetStats { rule: None, node: this_node(node) }, 0).await.unwrap_or_default().rules;
             let by_rule = last.rules.next(rules.iter().map(|(id, rule)| (&**id, series::rule_row(&rule.stats))));
             let log_infos = node.log_infos();
             let logs = last.logs.next(log_infos.iter().map(|log| (&*log.name, series::log_row(log))));
-            let bridges = frontend::call(node, ListBridges { node: this_node(node) }, 0).await.unwrap_or_default();
-            let devices = frontend::call(node, StatDevices {}, 0).await.ok();
+            let bridges = command::call(node, ListBridges { node: this_node(node) }, 0).await.unwrap_or_default();
+            let devices = command::call(node, StatDevices {}, 0).await.ok();
             let walk = move || {
                 let now = walker.snapshot();
                 (
@@ -108,7 +108,7 @@ impl Monitor {
                     Process::read(),
                 )
             };
-            let Ok((queues, mut now, process)) = primer::internal::system::spawn_blocking(walk).await else { return };
+            let Ok((queues, mut now, process)) = primer::frontend::system::spawn_blocking(walk).await else { return };
             let alarms = inspector.alarms(&now, &older).await;
             let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);

@@ -1,6 +1,6 @@
 //! The values that are charted for the node and for each queue, log, bridge and rule.
 
-use primer::{info::QueueInfo, internal::frontend::unix_ms_of, log::LogInfo};
+use primer::{frontend::system::unix_ms_of, info::QueueInfo, log::LogInfo};
 use primer_bridge::status::BridgeStatus;
 use primer_broker::{Snapshot, admin::console::Console};
 use serde::{Deserialize, Serialize};

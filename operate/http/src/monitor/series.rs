@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use primer::{
+    frontend::system::unix_ms_of,
     info::{Counts, QueueInfo},
-    internal::frontend::unix_ms_of,
     log::LogInfo,
 };
 use primer_mapping::RuleStats;

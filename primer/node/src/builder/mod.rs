@@ -108,7 +108,7 @@ impl Builder {
 
     /// Stores queues on a custom [`Disk`] implementation, such as a simulated disk for tests.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn disk(mut self, disk: Arc<dyn Disk>) -> Self {

@@ -36,13 +36,15 @@ use std::{
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use primer_core::message::Message;
 use primer_mesh::{
-    channel::{CallReply, CallRequest, internal_parcel},
+    channel::{CallReply, CallRequest, Request, internal_parcel},
     id::Origin,
     link::{
         endpoint::{self, DriverWork, Endpoint, Publisher, Signal},
-        forwards::Parcel,
+        forwards::{Parcel, Reply},
     },
     log::wire::Bytes,
+    membership::Membership,
+    routes::Audience,
 };
 use tokio::sync::{Notify, oneshot};
 
@@ -64,28 +66,19 @@ use self::{
     view::SharedView,
 };
 use crate::{clock::Clock, system::random, watched::Watched};
-pub(crate) use primer_mesh::channel::Encoded;
-pub use primer_mesh::{
-    channel::Request,
-    copies::placement::{Candidate, View},
-    copies::redundancy::UnderReplicated,
-    delivery,
+pub(crate) use primer_mesh::{
+    channel::Encoded,
     id::Stamp,
-    limits::{CLOCKS_APART_MS, HEAL_TIMEOUT_MS, LOST_MS, MESH_TICK_MS, QUIET_MS, SILENT_MS},
-    link::{
-        endpoint::{
-            CopySync, InboundMessage, Peer, Redundancy, ReplyTo, blocked_pairs,
-            content::{Forwarded, Member},
-        },
-        forwards::Reply,
-        mesh::{PeerInfo, Presence},
+    limits::MESH_TICK_MS,
+    link::endpoint::{
+        InboundMessage, Peer, ReplyTo,
+        content::{Forwarded, Member},
     },
-    log::LogMember,
-    membership::Membership,
-    message_id::{MessageId, MessageIdSet, Runs, new_writer},
-    retained::{self, last_values},
-    routes::{Audience, DeliveryScope, RouteInterest},
-    wall_clock::Skew,
+    routes::DeliveryScope,
+};
+pub use primer_mesh::{
+    copies::redundancy::UnderReplicated,
+    link::endpoint::{CopySync, Redundancy},
 };
 
 /// The nodes that receive a message.

@@ -3,8 +3,9 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use primer_core::scope::Scope;
+use primer_mesh::routes::RouteInterest;
 
-use super::{Confirmation, RouteInterest, Shared};
+use super::{Confirmation, Shared};
 
 /// Advertises this node's subscribers, and looks up those of other nodes. Returned by
 /// [`Cluster::routes`](super::Cluster::routes).

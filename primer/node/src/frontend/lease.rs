@@ -30,7 +30,7 @@ enum LeaseSource {
 ///
 /// ```
 /// use std::time::Duration;
-/// use primer::internal::frontend::WorkerAnswer;
+/// use primer::frontend::delivery::WorkerAnswer;
 /// assert_eq!("ack".parse(), Ok(WorkerAnswer::Ack));
 /// assert_eq!("nack 30s".parse(), Ok(WorkerAnswer::Nack(Some(Duration::from_secs(30)))));
 /// assert_eq!("reject no such printer".parse(), Ok(WorkerAnswer::Reject("no such printer".to_owned())));

@@ -169,7 +169,7 @@ impl LogGroup {
     /// Returns true if the group delivers at least once and treats PUBACK as the acknowledgment. The group does not
     /// have to exist yet. A node without a replica of the log answers based on the definition. For use by frontends.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn relies_on_puback(&self) -> bool {
@@ -442,7 +442,7 @@ impl LogConsumer {
     /// Returns true if the log's definition requires explicit acknowledgments for this group. For use by frontends; an
     /// application always acknowledges explicitly.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn needs_explicit_ack(&self) -> bool {
@@ -459,7 +459,7 @@ impl LogConsumer {
 
     /// Returns a confirmation that completes once the group is guaranteed not to miss any later record.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn opened(&self) -> Arc<Confirmation> {

@@ -217,7 +217,7 @@ impl Log {
 
     /// Follows the log from a stored position.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn resume(&self, bookmark: Bookmark) -> Reader {
@@ -227,7 +227,7 @@ impl Log {
     /// Follows the log from a stored position, skipping the provisional records that an earlier reader has
     /// [seen](Reader::seen).
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn resume_after(&self, bookmark: Bookmark, seen: Option<SeenRecords>) -> Reader {
@@ -267,7 +267,7 @@ impl Log {
 
     /// Returns a bookmark for `start` whose meaning does not change over time. Does not contact other nodes.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn bookmark(&self, start: Start) -> Bookmark {
@@ -338,7 +338,7 @@ impl Log {
 
     /// Returns `true` while the log is unavailable and [provisional](Self::provisional) readers on this node continue.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn serves_provisional_records(&self) -> bool {

@@ -198,7 +198,7 @@ impl Reader {
 
     /// Returns the provisional records that have been returned or skipped.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub const fn seen(&self) -> Option<&SeenRecords> {
@@ -215,7 +215,7 @@ impl Reader {
     /// Returns a bookmark from which a new reader resumes at `offset`, or at this reader's next record if no offset is
     /// given. Returns `None` until the reader has found its log, and for a provisional record.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn bookmark(&self, offset: Option<u64>) -> Option<Bookmark> {
@@ -228,7 +228,7 @@ impl Reader {
 
     /// Returns a confirmation that completes once the reader is guaranteed to see all subsequent records.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn opened(&self) -> Arc<Confirmation> {

@@ -100,7 +100,7 @@ impl Record {
 
     /// Returns the publisher and the key.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn origin(&self) -> Origin<'_> {
@@ -109,7 +109,7 @@ impl Record {
 
     /// Returns the message with its encoded properties.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub const fn message(&self) -> &Message {

@@ -328,7 +328,7 @@ impl Message {
     }
 }
 
-/// Not public API: see [`internal`](crate::internal).
+/// Not public API: see [`frontend`](crate::frontend).
 #[doc(hidden)]
 impl Message {
     /// Sets the client ID and username on whose behalf the message is sent.
@@ -403,9 +403,6 @@ impl From<&[u8]> for Message {
         Self::new(payload)
     }
 }
-
-/// Names of the user properties that let an MQTT publisher set the priority, key, ID and delay.
-pub const QUEUE_PROPERTIES: [&str; 4] = [item::PRIORITY, item::KEY, item::ID, item::DELAY_MS];
 
 /// Metadata that accompanies a log record's message.
 #[derive(Debug, Clone, Copy, Default)]

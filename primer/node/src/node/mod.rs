@@ -219,7 +219,7 @@ impl Node {
 
     /// Returns the interface for servers that expose the node over a network protocol.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub const fn backend(&self) -> Backend<'_> {
@@ -313,7 +313,7 @@ impl Node {
 impl Node {
     /// Returns the cluster that the node has joined.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn cluster(&self) -> Option<&Cluster> {

@@ -18,7 +18,7 @@ pub struct ScannedMessages {
 
 impl ScannedMessages {
     /// Returns a queue message's metadata, unless it is delayed. This is the store's
-    /// [`MetaReader`](crate::store::MetaReader).
+    /// [`MetaReader`](primer_storage::MetaReader).
     #[must_use]
     pub fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
         FoundMessages::meta(name, stored)

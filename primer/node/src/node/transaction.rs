@@ -159,7 +159,7 @@ impl Transaction {
     /// in a crash. With [`commit_lazily`](Self::commit_lazily), results that leave promptly through an outbox then need
     /// no disk write, and the messages are not redelivered if the commit fails. Call this before adding anything.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub const fn relax_atomicity(&mut self) {
         self.joint.is_from_qos_0 = true;
@@ -188,7 +188,7 @@ impl Transaction {
     /// Fails if a message is invalid or a queue rejects it. All of this call's messages are then removed from their
     /// queues.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub fn produce(&mut self, products: &[IngressOutput]) -> Result<(), PublishError> {
         self.take(products, None, false)
@@ -201,7 +201,7 @@ impl Transaction {
     /// Fails if a queue rejects a message. All of this call's messages are then removed from their queues, and the
     /// delivery is handed back.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
     pub fn finish(
@@ -275,7 +275,7 @@ impl Transaction {
 
     /// Returns the frontend changes that are included in the commit.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub const fn joint(&mut self) -> &mut JointCommit {
         &mut self.joint

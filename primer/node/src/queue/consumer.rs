@@ -194,7 +194,7 @@ impl Consumer {
     /// Returns true if the queue's definition requires explicit acknowledgements in this group. Only relevant to
     /// frontends, since applications always acknowledge explicitly.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn needs_explicit_ack(&self) -> bool {
@@ -479,7 +479,7 @@ impl Delivery {
 
     /// Returns the cluster member on which the message entered the queue, if it can be determined.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn origin_node(&self) -> Option<NodeId> {
@@ -508,7 +508,7 @@ impl Delivery {
     /// Returns true if the message is only in memory, and no publisher has received or is awaiting an acknowledgement
     /// for it. This applies to QoS 0 messages in a rule's or bridge's queue.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn is_unpromised(&self) -> bool {

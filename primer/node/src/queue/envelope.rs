@@ -148,7 +148,7 @@ impl Envelope {
 
     /// Returns the time at which a delayed message is due.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn due_at(&self) -> Option<SteadyTime> {
@@ -157,7 +157,7 @@ impl Envelope {
 
     /// Returns true if the [message](Self::message)'s expiry was set by its queue rather than by its publisher.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn expires_by_queue(&self) -> bool {
@@ -215,7 +215,7 @@ impl Envelope {
 
     /// Returns the core's message type, for use by frontends.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn message(&self) -> &primer_core::message::Message {

@@ -30,7 +30,7 @@ pub struct ConsumeOptions {
     /// can't be predicted from earlier messages, so it holds one message at a time unless the definition sets a
     /// prefetch. For frontends.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub is_explicit: bool,
     /// How long the consumer may work on a message before it is redelivered to another consumer. The timer starts once
@@ -46,7 +46,7 @@ pub struct ConsumeOptions {
     pub is_exclusive: bool,
     /// The user whose share is charged if a group is created for this consumer. For frontends.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     pub tenant: TenantId,
 }

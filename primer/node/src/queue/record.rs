@@ -42,7 +42,7 @@ use crate::{
 /// Prefix byte of a queue's name.
 pub const QUEUE: u8 = b'q';
 /// Prefix byte of a group's name.
-pub const GROUP: u8 = b'Q';
+const GROUP: u8 = b'Q';
 /// Key of a queue's definition.
 pub const DEFINITION: &[u8] = b"d";
 /// Key of the empty entry that marks a queue as paused.

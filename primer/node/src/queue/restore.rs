@@ -293,11 +293,9 @@ mod tests {
     use std::time::Duration;
 
     use primer_scratch::ScratchDir;
+    use primer_storage::offline::OfflineStore;
 
-    use crate::{
-        node::Node,
-        store::{Folder, OfflineStore},
-    };
+    use crate::{node::Node, store::Folder};
 
     /// Regression: delivery counts stayed in the store and its memory unless the group itself had settled the messages.
     /// Draining a backlog on another node leaked one count per message.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-pub use primer_core::message_bytes::{head, message, parts};
+pub(crate) use primer_core::message_bytes::{head, message, parts};
 use primer_core::{message::Message, time::SteadyTime};
 
 use super::{Destinations, Draft, NodeStorage, QueueId, Ticket};

@@ -1,6 +1,6 @@
 //! A node's durable store. Wraps the `primer-storage` store, and translates its times and rejections.
 
-pub mod content;
+pub(crate) mod content;
 pub(crate) mod table_name;
 
 use std::sync::{
@@ -16,25 +16,23 @@ use primer_core::{
     time::SteadyTime,
 };
 use primer_mesh::{disk_stall::StallDetector, message_id::MessageId};
-use primer_storage::{EvictionTerms, Refusal};
+use primer_sets::{Lane, RangeSet};
+use primer_storage::{EvictionTerms, LoadRequest, MetaReader, Refusal, Report};
 
 use crate::{
     budget::Budget,
-    clock::{Clock, millis},
+    clock::{Clock, ClockStamp, millis},
     watched::Watched,
 };
 
 pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
-pub use crate::clock::ClockStamp;
-pub use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
-pub use primer_storage::{
-    Cause, Change, CommitId, Destinations, Disk, DiskError, Draft, EvictionRequest, Folder, FolderError, Holder, Image,
-    ImageHandle, LatencyProbe, LoadRequest, Loaded, LoadedMessage, Location, MessageMeta, MetaReader, Move, OpenError,
-    Options, PackedMap, Patience, Positions, QueueId, QueueState, Report, Run, ScanItem, Store, StoreState, StoreStats,
-    Stored, Sync, Ticket, Victims, Wear,
-    limits::BUDGET_BYTES_MIN,
-    offline::{Checked, FileCheck, FileStats, OfflineStore, StagedStore, check},
+pub(crate) use primer_sets::Bitmap;
+pub(crate) use primer_storage::{
+    Change, CommitId, Destinations, Disk, DiskError, Draft, EvictionRequest, Folder, FolderError, Holder, LatencyProbe,
+    Loaded, LoadedMessage, Location, MessageMeta, Move, OpenError, Patience, Positions, QueueId, QueueState, Run,
+    ScanItem, Store, StoreState, Stored, Ticket, Victims,
 };
+pub use primer_storage::{Options, Sync};
 
 /// The node's internal queue for retained messages.
 #[derive(Debug)]
@@ -94,7 +92,7 @@ impl StoredMessage {
 
 /// Releases a message that may not have been written yet. Returns the location to record in the change that removes it.
 #[must_use]
-pub fn release_location(at: Location) -> Location {
+pub(crate) fn release_location(at: Location) -> Location {
     match at {
         Location::With(ticket) => Store::release(&ticket),
         other => other,

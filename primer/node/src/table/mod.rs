@@ -348,7 +348,7 @@ impl Stream for TableWatcher {
     }
 }
 
-/// Not public API: see [`internal`](crate::internal).
+/// Not public API: see [`frontend`](crate::frontend).
 #[doc(hidden)]
 impl Table {
     /// Checks that an entry could be set now.
@@ -404,7 +404,7 @@ impl Table {
 impl Table {
     /// Returns a counter that increases whenever another node changes an entry.
     ///
-    /// Not public API: see [`internal`](crate::internal).
+    /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
     pub fn foreign_changes(&self) -> u64 {

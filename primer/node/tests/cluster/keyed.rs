@@ -3,11 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{
-    Definition, Node,
-    internal::{
-        frontend::{KeyedTable, PendingSave},
-        storage::{BUDGET_BYTES_MIN, Options, Sync},
-    },
+    Definition, Node, StoreOptions, StoreSync,
+    frontend::storage::{BUDGET_BYTES_MIN, KeyedTable, PendingSave},
 };
 use tokio::time::{sleep, timeout};
 
@@ -25,11 +22,11 @@ struct Process {
 
 impl Process {
     async fn on(disk: SimDisk) -> Self {
-        Self::with(disk, Sync::Batch).await
+        Self::with(disk, StoreSync::Batch).await
     }
 
-    async fn with(disk: SimDisk, sync: Sync) -> Self {
-        let options = Options { budget_bytes: BUDGET_BYTES_MIN, sync, ..Options::default() };
+    async fn with(disk: SimDisk, sync: StoreSync) -> Self {
+        let options = StoreOptions { budget_bytes: BUDGET_BYTES_MIN, sync, ..StoreOptions::default() };
         let node = Node::builder().disk(Arc::new(disk.clone())).store(options).start().await.unwrap();
         Self { table: node.backend().keyed_table("t"), node, disk }
     }
@@ -116,12 +113,12 @@ async fn saved_rows_and_deletions_survive_restart() {
     assert_eq!(second.stored().await, rows(&[("a", "3"), ("b", "5"), ("empty", "")]));
 }
 
-/// With `Sync::Each`, the store would commit each new row separately. With `Sync::Background`, a save would count as
-/// durable immediately.
+/// With `StoreSync::Each`, the store would commit each new row separately. With `StoreSync::Background`, a save would
+/// count as durable immediately.
 #[tokio::test]
 #[ignore = "slow"]
 async fn save_is_atomic_at_every_crash_point() {
-    for sync in [Sync::Background, Sync::Batch, Sync::Each] {
+    for sync in [StoreSync::Background, StoreSync::Batch, StoreSync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
         let mut random = Random::new(seed(1));
         let mut states = vec![Rows::new()];
@@ -150,7 +147,9 @@ async fn save_is_atomic_at_every_crash_point() {
 /// A commit whose sync failed is still in the file. Its records must not outlive a later deletion.
 #[tokio::test]
 async fn failed_save_keeps_old_rows_and_can_be_retried() {
-    for (what, sync) in [(What::Write, Sync::Batch), (What::Write, Sync::Background), (What::Sync, Sync::Batch)] {
+    for (what, sync) in
+        [(What::Write, StoreSync::Batch), (What::Write, StoreSync::Background), (What::Sync, StoreSync::Batch)]
+    {
         let process = Process::with(SimDisk::new(), sync).await;
         process.set("a", "old");
         process.set("b", "old");

@@ -12,8 +12,8 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use primer::{
-    Message, Node,
-    internal::cluster::{Cluster, ClusterOptions, NodeId, Opening, Peer, PeerStream, Transport},
+    ClusterOptions, Message, Node, NodeId,
+    frontend::cluster::{Cluster, Opening, Peer, PeerStream, Transport},
 };
 use tokio::{io::duplex, sync::mpsc, time::timeout};
 

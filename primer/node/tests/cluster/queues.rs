@@ -18,7 +18,7 @@ async fn pair(definition: Definition) -> [Queue; 2] {
     .await;
     let mut queues = [0, 1].map(|at| nodes[at].0.queue("jobs").unwrap());
     queues.sort_by_key(|queue| {
-        queue.info().leader != queue.node().cluster().map(primer::internal::cluster::Cluster::node)
+        queue.info().leader != queue.node().cluster().map(primer::frontend::cluster::Cluster::node)
     });
     queues
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer::internal::log::PROVISIONAL_OFFSETS_FROM;
+use primer::frontend::delivery::PROVISIONAL_OFFSETS_FROM;
 
 use super::{Evidence, Verdict};
 

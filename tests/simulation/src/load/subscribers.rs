@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ops::RangeInclusive};
 
-use primer::internal::cluster::LOST_MS;
+use primer::frontend::cluster::LOST_MS;
 use primer_harness::wire::{self, Connect, Version};
 
 use super::{

@@ -2,7 +2,7 @@
 
 use std::time::UNIX_EPOCH;
 
-use primer::{LogDefinition, Start, internal::cluster::UnderReplicated};
+use primer::{LogDefinition, Start, UnderReplicated};
 use primer_harness::wire::{self, Packet, Publish, Version};
 use serde_json::json;
 

@@ -3,10 +3,9 @@
 use std::{ops::Range, time::Duration};
 
 use primer::{
-    Browse, Copies, Definition, GroupOptions, Message, Node, Queue,
+    Browse, Copies, Definition, GroupOptions, Message, Node, Queue, UnderReplicated,
     error::{PushError, QueueError, Refused},
     info::QueueInfo,
-    internal::cluster::UnderReplicated,
 };
 use serde_json::json;
 

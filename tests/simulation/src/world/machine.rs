@@ -10,13 +10,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{
-    Node,
-    internal::{
-        cluster::{NodeId, UnderReplicated},
-        system,
-    },
-};
+use primer::{Node, NodeId, UnderReplicated, simulation};
 use primer_broker::{Broker, StartError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -101,7 +95,7 @@ impl Machine {
         let dice = Dice::new(self.dice.next(), "process");
         self.disk.set_salt(self.dice.next());
         let system = Rc::new(SimulatedSystem::new(self.clock.clone(), dice, Arc::clone(&self.does_disk_hang)));
-        let _system = system::enter(system.clone());
+        let _system = simulation::enter(system.clone());
         let span = tracing::error_span!("", at = %self.name);
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         let (broker, parts) = span.in_scope(|| runtime.block_on(async { start() }))?;
@@ -135,7 +129,7 @@ impl Machine {
 
     pub(crate) fn end_process(&mut self) {
         let Some(process) = self.process.take() else { return };
-        let _system = system::enter(process.system.clone());
+        let _system = simulation::enter(process.system.clone());
         drop(process);
     }
 }
@@ -164,7 +158,7 @@ impl Process {
 
     /// Runs broker code with this process's clocks and random numbers.
     pub(crate) fn enter<T>(&self, action: impl FnOnce() -> T) -> T {
-        let _system = system::enter(self.system.clone());
+        let _system = simulation::enter(self.system.clone());
         let _runtime = self.runtime.enter();
         self.span.in_scope(action)
     }
@@ -175,7 +169,7 @@ impl Process {
     }
 
     fn block_on(&self, future: impl Future<Output = ()>) {
-        let _system = system::enter(self.system.clone());
+        let _system = simulation::enter(self.system.clone());
         self.span.in_scope(|| self.runtime.block_on(future));
     }
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::{Node, internal::cluster};
+use primer::{ClusterOptions, Node, Redundancy};
 use primer_broker::access::COMMAND_LINE_PREFIX;
 use primer_harness::wire::{self, Connect, Packet, Version};
 use serde_json::{Value, json};
@@ -203,13 +203,13 @@ impl World {
             machine.clock.skew_ms = Dice::new(self.seed, &format!("skew{at}")).below(2001).cast_signed() - 1000;
         }
         let configuration = Configuration {
-            node: cluster::ClusterOptions {
+            node: ClusterOptions {
                 name: format!("node{at}"),
                 zone: format!("zone{}", at % self.zones),
                 is_wan: self.workloads.contains(&Workload::Wan),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
-                redundancy: cluster::Redundancy { under_replicated: machine.short, ..Default::default() },
+                redundancy: Redundancy { under_replicated: machine.short, ..Default::default() },
                 ..Default::default()
             },
             workloads: &self.workloads,

@@ -9,7 +9,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::internal::cluster::{NodeId, Opening, PeerStream, Transport};
+use primer::{
+    NodeId,
+    frontend::cluster::{Opening, PeerStream, Transport},
+};
 use primer_bridge::Dialer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex},

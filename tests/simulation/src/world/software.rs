@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use primer::{
     Definition, LogDefinition,
-    internal::{
-        cluster::{self, Transport},
-        storage::Disk,
-    },
+    frontend::{cluster::Transport, storage::Disk},
 };
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
@@ -44,7 +41,7 @@ pub(crate) const LOG: &str = "history";
 pub(crate) const INBOUND: [(&str, &str); 2] = [("down3", "3.1.1"), ("down5", "5.0")];
 
 pub(crate) struct Configuration<'w> {
-    pub(crate) node: cluster::ClusterOptions,
+    pub(crate) node: primer::ClusterOptions,
     pub(crate) workloads: &'w Workloads,
     pub(crate) log_copies: u32,
     pub(crate) disk: Arc<dyn Disk>,
@@ -185,7 +182,7 @@ impl Parts {
         }
         if !definitions.is_empty() {
             let bridges =
-                parts.bridges.insert(Bridges::with_dialer(bridging, dialer, primer::internal::system::random()));
+                parts.bridges.insert(Bridges::with_dialer(bridging, dialer, primer::frontend::system::random()));
             for (name, definition) in definitions {
                 bridges.define(name, Some(&serde_json::from_value(definition).unwrap())).unwrap();
             }

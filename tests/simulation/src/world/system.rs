@@ -12,7 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::internal::system::System;
+use primer::simulation::System;
 use primer_storage::{Loader, Step, Writer};
 use tokio::{
     sync::Notify,

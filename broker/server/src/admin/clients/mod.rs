@@ -7,9 +7,9 @@ mod owner;
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::future::join_all;
-use primer::internal::{
+use primer::frontend::{
     cluster::{Call, Replies},
-    frontend::{CommandContext, CommandError, Empty, Router},
+    command::{CommandContext, CommandError, Empty, Router},
 };
 use serde::{Deserialize, Serialize};
 

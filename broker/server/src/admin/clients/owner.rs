@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer::internal::{
+use primer::frontend::{
     cluster::Call,
-    frontend::{CommandError, Empty, stored},
+    command::{CommandError, Empty, stored},
 };
 use primer_mqtt::codec::packet::{QoS, RetainHandling, SubscribeOptions};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};

@@ -2,7 +2,7 @@
 //! authorization.
 //!
 //! Clients, subscriptions, retained messages, bans, queues, rules, the cluster, incidents and traces use commands
-//! instead; see [`primer::internal::frontend::Backend::commands`].
+//! instead; see [`primer::frontend::Backend::commands`].
 
 mod publish;
 mod retained;
@@ -12,10 +12,11 @@ mod web_listener;
 use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, ops::Range, sync::Arc, time::Duration};
 
 use primer::{
-    Node,
-    internal::{
-        cluster::{Cluster, NodeId},
-        frontend::{Lease, RetainedMessage, SubscriberKey, WorkerAnswer},
+    Node, NodeId,
+    frontend::{
+        cluster::Cluster,
+        delivery::{Lease, WorkerAnswer},
+        routing::{RetainedMessage, SubscriberKey},
         storage::LoadRequest,
         system::spawn_blocking,
     },
@@ -80,7 +81,7 @@ use crate::{
     subscription::{stored, subscribe},
     sys::snapshot::Snapshot,
 };
-pub use primer::internal::cluster::Replies;
+pub use primer::frontend::cluster::Replies;
 
 /// Client ID used for the console's publishes and changes, as in EMQX.
 const CLIENT_ID: &str = "http_api";
@@ -757,7 +758,7 @@ fn peek(
             }
         };
         let stored = state.active.stub_at(Position(position)).zip(state.durable.as_ref());
-        wants.extend(stored.map(|(stub, durable)| primer::internal::storage::want(durable.queue, &stub)));
+        wants.extend(stored.map(|(stub, durable)| primer::frontend::storage::want(durable.queue, &stub)));
         bytes += cost as usize;
         if page.len() + wants.len() >= limit || bytes >= PAGE_BYTES_MAX {
             break;

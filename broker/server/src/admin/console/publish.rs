@@ -1,6 +1,6 @@
 //! A message published by a frontend, and the error if it is rejected.
 
-use primer::internal::frontend::CommandError;
+use primer::frontend::command::CommandError;
 use primer_mqtt::{
     ReasonCode,
     codec::{packet::QoS, properties::PropertiesBuf},

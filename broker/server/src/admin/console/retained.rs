@@ -1,6 +1,6 @@
 //! Retained messages as a tree.
 
-use primer::internal::frontend::RetainedMessage;
+use primer::frontend::routing::RetainedMessage;
 
 /// An entry at one level of the retained topic tree. A name can appear once as each kind.
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::frontend::CommandError;
+use primer::frontend::command::CommandError;
 use primer_core::message::Message;
 use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};

@@ -108,7 +108,7 @@ impl WebListener {
         };
         let turn = self.turn(actor, password).await;
         let permit = turn.core().await;
-        let is_right = primer::internal::system::spawn_blocking(move || {
+        let is_right = primer::frontend::system::spawn_blocking(move || {
             let _permit = permit;
             check()
         })

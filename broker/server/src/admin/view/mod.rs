@@ -8,7 +8,7 @@ mod sessions;
 
 use std::sync::Arc;
 
-use primer::{Node, internal::frontend::Clock};
+use primer::{Node, frontend::system::Clock};
 
 pub use self::{
     health::{BridgeLoop, MemoryUsage, TenantUsage},

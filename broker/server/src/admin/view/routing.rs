@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{Queue, internal::frontend::RetainedMessage};
+use primer::{Queue, frontend::routing::RetainedMessage};
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 
 use super::{BrokerView, SessionView, TopicList};

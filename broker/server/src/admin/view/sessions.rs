@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::{NodeId, internal::frontend::SubscriberKey};
+use primer::{NodeId, frontend::routing::SubscriberKey};
 
 use super::BrokerView;
 use crate::{access::Identity, session::SharedSession};

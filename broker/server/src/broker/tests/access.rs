@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::{drops::Reason, internal::storage};
+use primer::{StoreOptions, drops::Reason, frontend::storage};
 use primer_harness::ScratchDir;
 use primer_mqtt::{
     Version,
@@ -68,7 +68,7 @@ impl Fixture {
         };
         let guard = AccessGuard::load(access).unwrap();
         let data = directory.map(|directory| {
-            let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
+            let store = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
             DataOptions { directory: directory.to_owned(), store }
         });
         let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };

@@ -1,6 +1,6 @@
 //! Per-topic durability: a publish is acknowledged immediately, after a group commit, or after its own commit.
 
-use primer::internal::storage::{self, Sync};
+use primer::{StoreOptions, StoreSync, frontend::storage};
 use primer_harness::ScratchDir;
 
 use super::*;
@@ -12,9 +12,9 @@ pub(super) struct DurableBroker {
 }
 
 impl DurableBroker {
-    pub(super) fn start(name: &str, gather: Duration, durability: &[(&str, Sync)]) -> Self {
+    pub(super) fn start(name: &str, gather: Duration, durability: &[(&str, StoreSync)]) -> Self {
         let directory = ScratchDir::new(name);
-        let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, gather, ..storage::Options::default() };
+        let store = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, gather, ..StoreOptions::default() };
         let options = Options {
             listeners: Vec::new(),
             sys_interval: Duration::ZERO,
@@ -63,7 +63,7 @@ async fn keep(client: &mut Client, topics: &[String]) {
 #[tokio::test]
 async fn background_sync_topic_is_acked_before_commit() {
     const HOUR: Duration = Duration::from_secs(3600);
-    let rules = [("fast/slow", Sync::Batch), ("fast/#", Sync::Background)];
+    let rules = [("fast/slow", StoreSync::Batch), ("fast/#", StoreSync::Background)];
     let kept = DurableBroker::start("never", HOUR, &rules);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["fast/1".to_owned(), "fast/slow".to_owned()]).await;
@@ -79,7 +79,7 @@ async fn background_sync_topic_is_acked_before_commit() {
 
 #[tokio::test]
 async fn sync_each_topic_commits_every_message() {
-    let kept = DurableBroker::start("each", Duration::ZERO, &[("each/+", Sync::Each)]);
+    let kept = DurableBroker::start("each", Duration::ZERO, &[("each/+", StoreSync::Each)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     for (prefix, at_least) in [("group", 1), ("each", 20)] {
         let before = kept.syncs();
@@ -99,7 +99,8 @@ async fn sync_each_topic_commits_every_message() {
 #[tokio::test]
 async fn topic_rules_do_not_override_queue_durability() {
     let hour = Duration::from_secs(3600);
-    let kept = DurableBroker::start("queue", hour, &[("#", Sync::Background), ("$queue/#", Sync::Background)]);
+    let kept =
+        DurableBroker::start("queue", hour, &[("#", StoreSync::Background), ("$queue/#", StoreSync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$queue/jobs".to_owned()]).await;
     assert_eq!(client.read().await, "PingResp");
@@ -110,7 +111,7 @@ async fn topic_rules_do_not_override_queue_durability() {
 /// A delayed publish uses the durability of the topic after the delay prefix.
 #[tokio::test]
 async fn delayed_publish_uses_target_topic_durability() {
-    let kept = DurableBroker::start("delayed", Duration::from_secs(3600), &[("fast/#", Sync::Background)]);
+    let kept = DurableBroker::start("delayed", Duration::from_secs(3600), &[("fast/#", StoreSync::Background)]);
     let mut client = Client::connected(&kept.broker, "writer").await;
     keep(&mut client, &["$delayed/60/fast/1".to_owned(), "$delayed/60/slow/1".to_owned()]).await;
     assert_eq!(client.read().await, "PubAck 1");

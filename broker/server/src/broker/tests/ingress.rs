@@ -1,9 +1,9 @@
 //! Tests for the ingress hook, which inspects publishes before they are routed.
 
 use primer::{
-    Message,
-    internal::{
-        frontend::{Admission, Arriving, Ingress, IngressOutput, Undo},
+    Message, StoreOptions,
+    frontend::{
+        publish::{Admission, Arriving, Ingress, IngressOutput, Undo},
         storage,
     },
 };
@@ -207,7 +207,7 @@ impl Ingress for CountingIngress {
 #[tokio::test]
 async fn ingress_rolls_back_before_publisher_sees_rejection() {
     let directory = ScratchDir::new("ingress");
-    let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
+    let store = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
     let data = Some(DataOptions { directory: directory.path().to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();

@@ -4,9 +4,12 @@
 
 use std::{path::Path, time::Instant};
 
-use primer::internal::{
-    frontend::OfferOptions,
-    storage::{self, Change, Destinations, Draft, LoadRequest, QueueId, Ticket},
+use primer::{
+    StoreOptions,
+    frontend::{
+        publish::OfferOptions,
+        storage::{self, Change, Destinations, Draft, LoadRequest, QueueId, Ticket},
+    },
 };
 use primer_core::{
     message::{Message, NEVER_MS, Parts},
@@ -32,7 +35,7 @@ use crate::{
 };
 
 fn start(directory: &Path) -> Broker {
-    let store = storage::Options { budget_bytes: storage::BUDGET_BYTES_MIN, ..storage::Options::default() };
+    let store = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
     let data = Some(DataOptions { directory: directory.to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     Broker::start(options, Anonymous, Open).unwrap()

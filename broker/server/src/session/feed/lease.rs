@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer::internal::frontend::{self, WorkerAnswer};
+use primer::frontend::delivery::{self, Acknowledgements, WorkerAnswer};
 use primer_core::{
     commit::Refused,
     queue::{Attempts, Verdict},
@@ -35,9 +35,9 @@ pub(crate) struct Lease {
 #[derive(Debug)]
 pub(crate) enum LeaseKind {
     /// The acknowledgement settles the message in its group.
-    Implicit(frontend::Lease),
+    Implicit(delivery::Lease),
     /// The acknowledgement only means "received". The lease is `None` once the message has been sent.
-    Explicit(Option<frontend::Lease>),
+    Explicit(Option<delivery::Lease>),
     /// The acknowledgement advances a log reader's position.
     Position(UnackedOffsets, u64),
 }
@@ -57,7 +57,7 @@ pub(crate) enum DisconnectCause {
 #[derive(Debug, Default)]
 pub(crate) struct OpenLeases {
     /// Leases awaiting an explicit acknowledgement, by number.
-    explicit: BTreeMap<u64, frontend::Lease>,
+    explicit: BTreeMap<u64, delivery::Lease>,
     /// Leases of QoS 2 messages between PUBREC and PUBCOMP.
     received: BTreeMap<PacketId, Lease>,
     /// Number of the last delivery; `None` before the first.
@@ -68,7 +68,7 @@ pub(crate) struct OpenLeases {
     renewed: Option<(u64, u64)>,
     pause: Option<DeliveryPause>,
     /// Acknowledgements from the current read.
-    acknowledged: frontend::Acknowledgements,
+    acknowledged: Acknowledgements,
 }
 
 /// A period during which a connection receives no messages from any queue.
@@ -97,7 +97,7 @@ impl Lease {
         }
     }
 
-    fn into_group_lease(self) -> Option<frontend::Lease> {
+    fn into_group_lease(self) -> Option<delivery::Lease> {
         match self.kind {
             LeaseKind::Implicit(lease) | LeaseKind::Explicit(Some(lease)) => Some(lease),
             LeaseKind::Explicit(None) | LeaseKind::Position(..) => None,
@@ -109,7 +109,7 @@ impl OpenLeases {
     /// Returns the next delivery number. Each connection starts at a random number, because a client may resend an
     /// acknowledgement from its previous connection, and that must not settle a different message.
     pub(crate) fn next_number(&mut self) -> u64 {
-        let random = || primer::internal::system::random() >> 1;
+        let random = || primer::frontend::system::random() >> 1;
         *self.last_number.insert(self.last_number.unwrap_or_else(random) + 1)
     }
 
@@ -239,7 +239,7 @@ impl OpenLeases {
             LeaseKind::Implicit(of_group) if lease.number > answered => Some(of_group),
             _ => None,
         });
-        frontend::Lease::renew_first(self.explicit.range(answered + 1..).map(|(_, lease)| lease).chain(implicit));
+        delivery::Lease::renew_first(self.explicit.range(answered + 1..).map(|(_, lease)| lease).chain(implicit));
     }
 
     /// Returns all messages sent to the client to their groups, counting a failure where one is to blame.

@@ -8,9 +8,9 @@ use std::{
 
 use primer::{
     ConsumeOptions, Log, Node, Start,
-    internal::{
+    frontend::{
         cluster::Confirmation,
-        log::{Bookmark, PROVISIONAL_OFFSETS_FROM, SeenRecords},
+        delivery::{Bookmark, PROVISIONAL_OFFSETS_FROM, SeenRecords},
     },
     log::{LogConsumer, LogDelivery, LogError, Reader, Record},
 };

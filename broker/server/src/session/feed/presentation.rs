@@ -1,7 +1,7 @@
 //! Prepares queue and log messages for a subscription, with a topic that matches its filter and user properties that
 //! describe the delivery.
 
-use primer::{DeadLetter, internal::frontend::unix_ms_of, log::Record};
+use primer::{DeadLetter, frontend::system::unix_ms_of, log::Record};
 use primer_core::{
     address::{ACK, DeliveryForm},
     message::{Message, Parts},

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, task::Waker};
 
-use primer::internal::{cluster::Confirmation, frontend::Clock};
+use primer::frontend::{cluster::Confirmation, system::Clock};
 use primer_mqtt::ReasonCode;
 
 use crate::{

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::cluster::RouteInterest;
+use primer::frontend::cluster::RouteInterest;
 
 use crate::{
     access::Scope,

@@ -6,7 +6,7 @@ use std::{sync::Arc, task::Context};
 
 use primer::{
     Node, Start,
-    internal::{cluster::Confirmation, frontend::Clock},
+    frontend::{cluster::Confirmation, system::Clock},
 };
 use primer_core::{
     address::DeliveryForm,

@@ -3,10 +3,7 @@
 
 use std::sync::Weak;
 
-use primer::internal::{
-    frontend::NodeStorage,
-    storage::{Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId, Store},
-};
+use primer::frontend::storage::{Bitmap, Change, CommitId, Draft, LatencyProbe, Location, NodeStorage, QueueId, Store};
 use primer_core::{
     backlog::{Left, Position},
     commit::Refused,

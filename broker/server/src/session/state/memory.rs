@@ -1,6 +1,6 @@
 //! A session's memory use, charged against the node's and the tenant's budgets.
 
-use primer::internal::frontend::{Budget, Charge};
+use primer::frontend::memory::{Budget, Charge};
 
 use super::filters::FilterSet;
 use crate::{

@@ -9,10 +9,12 @@
 
 use std::{mem::take, sync::Arc};
 
-use primer::internal::{
-    cluster::{MessageId, MessageIdSet, NodeId, Runs},
-    frontend::NodeStorage,
-    storage::Change,
+use primer::{
+    NodeId,
+    frontend::{
+        cluster::{MessageId, MessageIdSet, Runs},
+        storage::{Change, NodeStorage},
+    },
 };
 use primer_core::{
     backlog::{Backlog, Position},

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::internal::storage::QueueId;
+use primer::frontend::storage::QueueId;
 
 use crate::{
     access::Identity,

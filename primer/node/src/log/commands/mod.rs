@@ -1,4 +1,4 @@
-//! Log commands: `$CONTROL/log/v1`. Execute them with [`frontend::call`](crate::frontend::call).
+//! Log commands: `$CONTROL/log/v1`. Execute them with [`call`](crate::frontend::command::call).
 
 mod answers;
 mod requests;

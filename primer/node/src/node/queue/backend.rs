@@ -70,7 +70,7 @@ impl QueueBackend<'_> {
     }
 
     /// Accepts a message from a frontend, which writes it to the store together with its other destinations. The
-    /// priority, key, ID and delay come from the message's properties ([`crate::frontend::QUEUE_PROPERTIES`]).
+    /// priority, key, ID and delay come from the message's user properties.
     ///
     /// # Errors
     /// Fails if the queue rejects the message, in which case nothing is added.

@@ -804,7 +804,7 @@ impl Queue {
     }
 }
 
-/// Not public API: see [`internal`](crate::internal).
+/// Not public API: see [`frontend`](crate::frontend).
 #[doc(hidden)]
 impl Queue {
     /// Returns the interface for frontends.

@@ -8,7 +8,7 @@ mod traffic;
 
 use std::collections::BTreeSet;
 
-use primer::{Definition, internal::storage::Options as StoreOptions};
+use primer::{Definition, StoreOptions};
 use primer_broker::access::{AccessGuard, AccessOptions};
 use primer_harness::wire::{self, Ack, Connect, Packet, Version, prop};
 

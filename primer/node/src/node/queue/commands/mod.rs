@@ -1,4 +1,4 @@
-//! Queue commands (`$CONTROL/queue/v1`), executed by [`frontend::call`](crate::frontend::call). All changes are durable
+//! Queue commands (`$CONTROL/queue/v1`), executed by [`call`](crate::frontend::command::call). All changes are durable
 //! on return.
 
 mod answers;

@@ -9,7 +9,7 @@
 ///     name: String,
 /// }
 ///
-/// primer::internal::commands! {
+/// primer::frontend::command::commands! {
 ///     handler "lamps";
 ///     Reads "getLamp": GetLamp => bool;
 /// }
@@ -18,10 +18,10 @@
 #[macro_export]
 macro_rules! commands {
     (handler $handler:expr; $($effect:ident $name:literal: $request:ty => $answer:ty;)+) => {
-        $(impl $crate::internal::frontend::Command for $request {
+        $(impl $crate::frontend::command::Command for $request {
             const HANDLER: &'static str = $handler;
             const NAME: &'static str = $name;
-            const EFFECT: $crate::internal::frontend::CommandEffect = $crate::internal::frontend::CommandEffect::$effect;
+            const EFFECT: $crate::frontend::command::CommandEffect = $crate::frontend::command::CommandEffect::$effect;
             type Answer = $answer;
         })+
     };
@@ -30,7 +30,7 @@ macro_rules! commands {
 /// Declares requests whose comment explains their few fields. Other requests are ordinary structs.
 ///
 /// ```
-/// primer::internal::requests! {
+/// primer::frontend::command::requests! {
 ///     /// Switches the lamp `name` on.
 ///     SwitchOn { name: String }
 /// }
