@@ -1,10 +1,13 @@
-//! `cargo xtask api`: compares the `primer` crate's public API with its listing, so that it never changes by accident.
+//! `cargo xtask api`: compares the `primer` crate's APIs with their listings, so that they never change by accident.
 //!
-//! The signatures are scraped from rustdoc's HTML, because its JSON output requires an unstable compiler. `cargo doc`
-//! would recompile all dependencies, so rustdoc instead runs on a crate that re-exports the library built for the
-//! tests.
+//! The public API is what the documentation shows. The unstable API is everything that `#[doc(hidden)]` removes from
+//! it: the modules `frontend`, `offline` and `simulation`, and the hidden members of public types.
+//!
+//! The signatures are scraped from rustdoc's HTML, because the format of its JSON output is unstable. `cargo doc` would
+//! recompile all dependencies, so rustdoc instead runs on a crate that re-exports the library built for the tests.
 
 use std::{
+    collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -15,11 +18,15 @@ use serde::Deserialize;
 
 use crate::{build, workspace::Workspace};
 
-const LISTING: &str = "primer/node/public-api.txt";
+const PUBLIC_LISTING: &str = "primer/node/public-api.txt";
+const UNSTABLE_LISTING: &str = "primer/node/unstable-api.txt";
 
-/// Traits that the compiler implements, and that no program names. Their list changes with the compiler.
-const UNLISTED_TRAITS: [&str; 6] =
-    ["Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
+/// The hidden modules in the crate's root. Rustdoc only shows them if they are re-exported by name.
+const HIDDEN_MODULES: [&str; 3] = ["frontend", "offline", "simulation"];
+
+/// Traits that the compiler or a derive macro implements, and that no program names. They change with the tools.
+const UNLISTED_TRAITS: [&str; 7] =
+    ["ComposeSchema", "Freeze", "RefUnwindSafe", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin", "UnwindSafe"];
 
 /// Line in the output of `cargo --message-format=json`.
 #[derive(Deserialize)]
@@ -40,55 +47,107 @@ struct Target {
     name: String,
 }
 
-/// Fails if the API differs from the listing.
+/// Fails if either API differs from its listing.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
+    let Listings { public, unstable } = list(workspace)?;
     workspace
-        .compare(LISTING, &list(workspace)?)
-        .context("the public API has changed; if that is meant, run `cargo xtask api --record`")
+        .compare(PUBLIC_LISTING, &public)
+        .context("the public API has changed; if that is intended, run `cargo xtask api --record`")?;
+    workspace
+        .compare(UNSTABLE_LISTING, &unstable)
+        .context("the unstable API has changed; if that is intended, run `cargo xtask api --record`")
 }
 
-/// Writes the listing.
+/// Writes both listings.
 pub(crate) fn record(workspace: &Workspace) -> Result<()> {
-    fs::write(workspace.root().join(LISTING), list(workspace)?).context(LISTING)
+    let Listings { public, unstable } = list(workspace)?;
+    fs::write(workspace.root().join(PUBLIC_LISTING), public).context(PUBLIC_LISTING)?;
+    fs::write(workspace.root().join(UNSTABLE_LISTING), unstable).context(UNSTABLE_LISTING)
 }
 
-/// Returns the listing. Fails if a function lacks a section of its documentation.
-fn list(workspace: &Workspace) -> Result<String> {
-    let pages = document(workspace)?;
-    let index = fs::read_to_string(pages.join("all.html"))?;
-    let (_, items) = index.split_once("class=\"all-items\"").context("rustdoc has written no list of items")?;
-    let mut links: Vec<(&str, &str)> =
-        between(items, "<li><a href=\"", "</a>").filter_map(|link| link.split_once("\">")).collect();
-    links.sort_by_key(|(_, path)| (path.rsplit_once("::").map(|(module, _)| module), *path));
+struct Listings {
+    public: String,
+    unstable: String,
+}
 
-    let mut listing =
-        String::from("// Public API of the crate `primer`. `cargo xtask api --record` writes this file.\n");
-    let mut gaps = Vec::new();
-    for (file, path) in links {
+/// Fails if a public method lacks a section of its documentation.
+fn list(workspace: &Workspace) -> Result<Listings> {
+    let artifacts = build_library(workspace)?;
+    let folder = workspace.target_directory()?.join("api");
+    let public = read_items(&document(&artifacts, &folder.join("public"), Hidden::Omit)?)?;
+    let all = read_items(&document(&artifacts, &folder.join("all"), Hidden::Include)?)?;
+    for module in HIDDEN_MODULES {
+        ensure!(all.keys().any(|path| path.starts_with(module)), "rustdoc has omitted primer::{module}");
+    }
+
+    let gaps: Vec<String> =
+        public.iter().flat_map(|(path, item)| item.gaps.iter().map(move |gap| format!("{path}: {gap}"))).collect();
+    ensure!(gaps.is_empty(), "the documentation has gaps:\n{}", gaps.join("\n"));
+    Ok(Listings { public: render("Public", &public), unstable: render("Unstable", &subtract(all, &public)) })
+}
+
+/// Items by their path in the crate.
+type Items = BTreeMap<String, Item>;
+
+/// Removes everything that is in `public` from `all`. Of a public type, only the hidden members remain.
+fn subtract(mut all: Items, public: &Items) -> Items {
+    all.retain(|path, item| {
+        if let Some(public) = public.get(path) {
+            item.lines.retain(|line| !public.lines.contains(line));
+        }
+        !item.lines.is_empty()
+    });
+    all
+}
+
+fn render(title: &str, items: &Items) -> String {
+    let mut items: Vec<_> = items.iter().collect();
+    items.sort_by_key(|(path, _)| path.rsplit_once("::").map(|(module, _)| module));
+    let mut listing = format!("// {title} API of the crate `primer`. `cargo xtask api --record` writes this file.\n");
+    for (path, item) in items {
+        listing.push_str(&format!("\n// primer::{path}\n{}\n", item.lines.join("\n")));
+    }
+    listing
+}
+
+fn read_items(pages: &Path) -> Result<Items> {
+    let index = fs::read_to_string(pages.join("all.html"))?;
+    let (_, links) = index.split_once("class=\"all-items\"").context("rustdoc has written no list of items")?;
+    let mut items = Items::new();
+    for (file, path) in between(links, "<li><a href=\"", "</a>").filter_map(|link| link.split_once("\">")) {
         let page = fs::read_to_string(pages.join(file)).with_context(|| file.to_owned())?;
         let item = Item::read(&page).with_context(|| format!("rustdoc's page {file} has no declaration"))?;
-        listing.push_str(&format!("\n// primer::{path}\n{}\n", item.lines.join("\n")));
-        gaps.extend(item.gaps.iter().map(|gap| format!("{path}: {gap}")));
+        ensure!(items.insert(path.to_owned(), item).is_none(), "two items are named primer::{path}");
     }
-    ensure!(gaps.is_empty(), "the documentation has gaps:\n{}", gaps.join("\n"));
-    Ok(listing)
+    Ok(items)
 }
 
-/// Runs rustdoc, and returns the folder of the pages.
-fn document(workspace: &Workspace) -> Result<PathBuf> {
-    let artifacts = build_library(workspace)?;
+/// What rustdoc does with items that are marked `#[doc(hidden)]`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Hidden {
+    Omit,
+    Include,
+}
+
+/// Runs rustdoc in `folder`, and returns the folder of the pages.
+fn document(artifacts: &[Artifact], folder: &Path, hidden: Hidden) -> Result<PathBuf> {
     let mut own = artifacts.iter().filter(|artifact| artifact.target.name == "primer");
     let library = own.find_map(Artifact::metadata).context("cargo did not build the library")?;
-    let folder = workspace.target_directory()?.join("api");
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join("lib.rs"), "#[doc(inline)]\npub use library::*;\n")?;
+    let mut source = String::from("#[doc(inline)]\npub use library::*;\n");
     let mut rustdoc = Command::new("rustdoc");
-    rustdoc.args(["--edition=2024", "--crate-name=api", "--out-dir=doc", "lib.rs"]).current_dir(&folder);
+    rustdoc.args(["--edition=2024", "--crate-name=api", "--out-dir=doc", "lib.rs"]).current_dir(folder);
     rustdoc.arg(format!("--extern=library={}", library.display()));
     // Cargo builds each crate in its own directory.
     for directory in artifacts.iter().filter_map(|artifact| artifact.filenames.first()?.parent()) {
         rustdoc.arg(format!("-Ldependency={}", directory.display()));
     }
+    if hidden == Hidden::Include {
+        source.push_str(&format!("#[doc(inline)]\npub use library::{{{}}};\n", HIDDEN_MODULES.join(", ")));
+        // No stable option shows hidden items. The variable unlocks this one, and only affects this run of rustdoc.
+        rustdoc.env("RUSTC_BOOTSTRAP", "1").args(["-Zunstable-options", "--document-hidden-items"]);
+    }
+    fs::create_dir_all(folder)?;
+    fs::write(folder.join("lib.rs"), source)?;
     build::run(&mut rustdoc)?;
     Ok(folder.join("doc/api"))
 }
@@ -147,11 +206,22 @@ impl Item {
 fn parse_trait_name(header: &str, declaration: &str) -> Option<String> {
     let header = one_line(header);
     let (front, target) = header.split_once(" for ")?;
-    let (_, name) = front.split_once(' ')?;
+    let name = skip_generics(front.strip_prefix("impl")?).trim_start();
     let (_, own) = declaration.split_once("pub struct ").or(declaration.split_once("pub enum "))?;
     let is_of_other = name.starts_with("From<") && first_word(target) != first_word(own);
     let is_unlisted = UNLISTED_TRAITS.contains(&name.trim_start_matches('!'));
     (!is_of_other && !is_unlisted).then(|| name.to_owned())
+}
+
+/// Returns the text that follows a leading list of generic parameters, if there is one.
+fn skip_generics(text: &str) -> &str {
+    let mut depth = 0;
+    let is_after_list = |char| {
+        let is_outside = depth == 0 && char != '<';
+        depth += i32::from(char == '<') - i32::from(char == '>');
+        is_outside
+    };
+    &text[text.find(is_after_list).unwrap_or(0)..]
 }
 
 fn first_word(text: &str) -> &str {
@@ -168,8 +238,10 @@ fn between<'t>(text: &'t str, start: &'t str, end: &'t str) -> impl Iterator<Ite
     text.split(start).skip(1).filter_map(move |rest| Some(rest.split_once(end)?.0))
 }
 
-/// Returns the text of HTML, without the labels of its buttons.
+/// Returns the text of HTML, without the labels of its buttons and without `#[doc(hidden)]`.
 fn text(html: &str) -> String {
+    let html = html.replace("    #[doc(hidden)]", "#[doc(hidden)]"); // indented on a field
+    let html = html.replace("<div class=\"code-attribute\">#[doc(hidden)]</div>", "");
     let html = html.replace("</div>pub", "\npub").replace("<div class=\"where\">", " ");
     let mut text = String::new();
     let mut is_label = false;
@@ -215,6 +287,28 @@ mod tests {
             "    impl !Sync, From<&'a str>",
         ];
         assert_eq!(Item::read(PAGE).unwrap().lines, expected);
+    }
+
+    #[test]
+    fn trait_name_excludes_generic_parameters() {
+        let name = parse_trait_name("impl<'a, S: Into<u8>> Debug for Routes<'a, S>", "pub struct Routes<'a, S>");
+        assert_eq!(name.as_deref(), Some("Debug"));
+    }
+
+    #[test]
+    fn unstable_listing_contains_only_hidden_items_and_members() {
+        let items = |pages: &[(&str, &str)]| -> Items {
+            pages.iter().map(|(path, page)| ((*path).to_owned(), Item::read(page).unwrap())).collect()
+        };
+        let hidden = r#"<h4 class="code-header"><div class="code-attribute">#[doc(hidden)]</div>pub fn key()</h4>"#;
+        let with_hidden = PAGE.replace("Errors</h5>", &format!("Errors</h5>{hidden}"));
+        let function = r#"<pre class="rust item-decl"><code>pub fn call()</code></pre>"#;
+        let public = items(&[("Log", PAGE), ("Queue", PAGE)]);
+        let all = items(&[("Log", PAGE), ("Queue", &with_hidden), ("frontend::call", function)]);
+
+        let listing = render("Unstable", &subtract(all, &public));
+        let (_header, listed) = listing.split_once("\n\n").unwrap();
+        assert_eq!(listed, "// primer::Queue\n    pub fn key()\n\n// primer::frontend::call\npub fn call()\n");
     }
 
     #[test]

@@ -34,7 +34,7 @@ cargo xtask check                the gate: formatting, tidy, records, conformanc
 cargo xtask tidy                 edges between crates, layers of modules, sizes of files, replay of seeds, links
 cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
 cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
-cargo xtask api [--record]       the public API of the crate primer is as listed; --record writes the listing
+cargo xtask api [--record]       the public and unstable APIs of primer match their listings; --record writes them
 cargo xtask records [--record]   the records of the store and the wire are as listed; --record writes the listing
 cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
 cargo xtask slow [NAME...]       the tests that `cargo test` ignores; needs root, and the tools of .ci/install
