@@ -2,6 +2,9 @@
 
 use rhai::{EvalAltResult, Position};
 
+/// The result of a native function. An error is thrown in the calling script.
+pub(crate) type NativeResult<T> = Result<T, Box<EvalAltResult>>;
+
 /// The kind of failure. Each kind has its own counter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 #[non_exhaustive]

@@ -13,11 +13,10 @@ use super::message::{bytes_of, checked_topic, cut, payload_of, priority_of, qos_
 use crate::{
     call::with_call,
     duration::{self, shown},
+    failure::NativeResult,
     message::{MessageContent, Msg, Stage},
     output::{Target, Verdict},
 };
-
-type Fallible<T> = Result<T, Box<EvalAltResult>>;
 
 /// Verdict as a script value.
 #[derive(Debug, Clone)]
@@ -46,7 +45,7 @@ const REASON_BYTES_MAX: usize = 512;
 
 /// Returns the message to send: the given message, or a new message with this payload and the origin of
 /// the call's message.
-fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, value: &Dynamic) -> Fallible<Msg> {
+fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, value: &Dynamic) -> NativeResult<Msg> {
     if let Some(message) = value.read_lock::<Msg>() {
         let mut message = message.clone();
         if let Some(topic) = topic
@@ -64,7 +63,7 @@ fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, valu
 }
 
 /// Returns the target of a publish to this topic.
-fn target_of(topic: &ImmutableString) -> Fallible<Target> {
+fn target_of(topic: &ImmutableString) -> NativeResult<Target> {
     checked_topic(topic)?;
     // The topic may be a client-supplied response topic.
     if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
@@ -77,16 +76,16 @@ fn target_of(topic: &ImmutableString) -> Fallible<Target> {
     Ok(Target::Topic)
 }
 
-fn checked_queue(queue: &str) -> Fallible<()> {
+fn checked_queue(queue: &str) -> NativeResult<()> {
     name::check(queue).map_err(|error| format!("invalid queue name {:?}: {error}", cut(queue)).into())
 }
 
-fn put_publish(ctx: &NativeCallContext<'_>, message: Msg) -> Fallible<()> {
+fn put_publish(ctx: &NativeCallContext<'_>, message: Msg) -> NativeResult<()> {
     let target = target_of(&message.content().topic)?;
     with_call(ctx, |call| call.output(target, message, ctx.call_position()).map(|_| ()))?
 }
 
-fn put_enqueue(ctx: &NativeCallContext<'_>, queue: &str, message: Msg, delay: Option<Duration>) -> Fallible<()> {
+fn put_enqueue(ctx: &NativeCallContext<'_>, queue: &str, message: Msg, delay: Option<Duration>) -> NativeResult<()> {
     checked_queue(queue)?;
     with_call(ctx, |call| {
         call.output(Target::Queue(queue.into()), message, ctx.call_position())?.delay = delay;
@@ -95,7 +94,7 @@ fn put_enqueue(ctx: &NativeCallContext<'_>, queue: &str, message: Msg, delay: Op
 }
 
 /// Returns the message to put into a queue. A plain payload gets the topic `$queue/NAME`.
-fn queue_message(ctx: &NativeCallContext<'_>, queue: &str, value: &Dynamic) -> Fallible<Msg> {
+fn queue_message(ctx: &NativeCallContext<'_>, queue: &str, value: &Dynamic) -> NativeResult<Msg> {
     let mut message = message_of(ctx, None, value)?;
     if message.content().topic.is_empty() {
         message.content_mut().topic = queue_topic(queue).into();
@@ -107,7 +106,7 @@ fn unknown_option(name: &str, allowed: &str) -> Box<EvalAltResult> {
     format!("unknown option {:?}, expected one of: {allowed}", cut(name)).into()
 }
 
-fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> Fallible<ScriptVerdict> {
+fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> NativeResult<ScriptVerdict> {
     if with_call(ctx, |call| call.stage)? == stage {
         return Ok(ScriptVerdict(outcome));
     }
@@ -129,13 +128,13 @@ pub(crate) mod output_functions {
 
     /// Publishes a message to its topic. Publishing to `$queue/NAME` adds the message to that queue.
     #[rhai_fn(name = "publish", return_raw)]
-    pub fn publish_message(ctx: NativeCallContext, message: Msg) -> Fallible<()> {
+    pub fn publish_message(ctx: NativeCallContext, message: Msg) -> NativeResult<()> {
         put_publish(&ctx, message)
     }
 
     /// Publishes a payload (QoS 1, not retained) or a message to the given topic.
     #[rhai_fn(name = "publish", return_raw)]
-    pub fn publish_payload(ctx: NativeCallContext, topic: ImmutableString, payload: Dynamic) -> Fallible<()> {
+    pub fn publish_payload(ctx: NativeCallContext, topic: ImmutableString, payload: Dynamic) -> NativeResult<()> {
         let message = message_of(&ctx, Some(&topic), &payload)?;
         put_publish(&ctx, message)
     }
@@ -147,7 +146,7 @@ pub(crate) mod output_functions {
         topic: ImmutableString,
         payload: Dynamic,
         options: Map,
-    ) -> Fallible<()> {
+    ) -> NativeResult<()> {
         let mut message = message_of(&ctx, Some(&topic), &payload)?;
         for (name, value) in &options {
             match name.as_str() {
@@ -174,7 +173,7 @@ pub(crate) mod output_functions {
 
     /// Adds a message or a payload to a queue. A bare payload gets the topic `$queue/NAME`.
     #[rhai_fn(name = "enqueue", return_raw)]
-    pub fn enqueue_value(ctx: NativeCallContext, queue: ImmutableString, message: Dynamic) -> Fallible<()> {
+    pub fn enqueue_value(ctx: NativeCallContext, queue: ImmutableString, message: Dynamic) -> NativeResult<()> {
         let message = queue_message(&ctx, &queue, &message)?;
         put_enqueue(&ctx, &queue, message, None)
     }
@@ -187,7 +186,7 @@ pub(crate) mod output_functions {
         queue: ImmutableString,
         message: Dynamic,
         options: Map,
-    ) -> Fallible<()> {
+    ) -> NativeResult<()> {
         let mut message = queue_message(&ctx, &queue, &message)?;
         let mut delay = None;
         for (name, value) in &options {
@@ -205,7 +204,7 @@ pub(crate) mod output_functions {
 
     /// Appends a message to a log. To append a bare payload, wrap it in `message(topic, payload)`.
     #[rhai_fn(return_raw)]
-    pub fn append(ctx: NativeCallContext, log: ImmutableString, message: Dynamic) -> Fallible<()> {
+    pub fn append(ctx: NativeCallContext, log: ImmutableString, message: Dynamic) -> NativeResult<()> {
         name::check(&log).map_err(|error| format!("invalid log name {:?}: {error}", cut(&log)))?;
         let message = message.try_cast::<Msg>().ok_or(
             "`append` writes to a log and requires a message (hint: create one with `message(topic, \
@@ -218,7 +217,7 @@ pub(crate) mod output_functions {
 
     // Without this overload, Rhai's built-in `append` would silently append the bytes to the log name.
     #[rhai_fn(name = "append", return_raw)]
-    pub fn append_blob(ctx: NativeCallContext, log: ImmutableString, bytes: rhai::Blob) -> Fallible<()> {
+    pub fn append_blob(ctx: NativeCallContext, log: ImmutableString, bytes: rhai::Blob) -> NativeResult<()> {
         append(ctx, log, bytes.into())
     }
 }
@@ -230,34 +229,34 @@ pub(crate) mod verdict_functions {
 
     /// Redelivers the message after one second. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
-    pub fn retry_soon(ctx: NativeCallContext) -> Fallible<ScriptVerdict> {
+    pub fn retry_soon(ctx: NativeCallContext) -> NativeResult<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(RETRY_DEFAULT))
     }
 
     /// Redelivers the message after a delay. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
-    pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> Fallible<ScriptVerdict> {
+    pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> NativeResult<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::Retry(duration::of(&delay)?))
     }
 
     /// Moves the message to the dead-letter queue and stores the reason in the `primer-reason` header. `queued` rules
     /// only.
     #[rhai_fn(return_raw)]
-    pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<ScriptVerdict> {
+    pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> NativeResult<ScriptVerdict> {
         only_at(&ctx, Stage::Queued, Verdict::DeadLetter(short(&reason)))
     }
 
     /// Rejects the publish with reason code 0x83. MQTT 3.1.1 has no negative acknowledgment, so those clients are
     /// disconnected. `ingress` rules only.
     #[rhai_fn(name = "refuse", return_raw)]
-    pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> Fallible<ScriptVerdict> {
+    pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> NativeResult<ScriptVerdict> {
         only_at(&ctx, Stage::Ingress, Verdict::Refuse(REFUSAL_DEFAULT, short(&reason)))
     }
 
     /// Rejects the publish with the given reason code: 0x80 (unspecified), 0x83 (implementation specific), 0x87 (not
     /// authorized), 0x90 (topic name), 0x97 (quota) or 0x99 (payload format).
     #[rhai_fn(name = "refuse", return_raw)]
-    pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> Fallible<ScriptVerdict> {
+    pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> NativeResult<ScriptVerdict> {
         match u8::try_from(code).ok().filter(|code| REFUSALS.contains(code)) {
             Some(code) => only_at(&ctx, Stage::Ingress, Verdict::Refuse(code, short(&reason))),
             None => Err(format!("reason code must be 0x80, 0x83, 0x87, 0x90, 0x97 or 0x99, got {code:#04x}").into()),

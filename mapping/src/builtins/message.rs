@@ -11,17 +11,16 @@ use rhai::{Array, Blob, Dynamic, EvalAltResult, ImmutableString, Map, plugin::*}
 use crate::{
     call::{charge, observe_payload},
     duration::{self, shown},
+    failure::NativeResult,
     message::{MessageContent, Msg, Origin},
     values,
 };
-
-type Fallible<T> = Result<T, Box<EvalAltResult>>;
 
 /// Converts a script value to the bytes of a payload.
 ///
 /// # Errors
 /// The value cannot be a payload.
-pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
+pub(super) fn payload_of(value: &Dynamic) -> NativeResult<Arc<[u8]>> {
     if let Some(text) = value.read_lock::<ImmutableString>() {
         return Ok(text.as_bytes().into());
     }
@@ -46,7 +45,7 @@ pub(super) fn payload_of(value: &Dynamic) -> Fallible<Arc<[u8]>> {
 ///
 /// # Errors
 /// The topic is invalid or reserved for the node. The message contains the topic.
-pub(super) fn checked_topic(name: &ImmutableString) -> Fallible<()> {
+pub(super) fn checked_topic(name: &ImmutableString) -> NativeResult<()> {
     topic::check_topic(name).map_err(|error| format!("invalid topic {:?}: {error}", cut(name)))?;
     // This also applies to the target topic of a delayed publish.
     let own = |topic: &str| {
@@ -69,7 +68,7 @@ pub(super) fn cut(text: &str) -> &str {
 ///
 /// # Errors
 /// The value is neither a text, a blob nor a number.
-pub(super) fn bytes_of(what: &str, value: &Dynamic) -> Fallible<Option<Arc<[u8]>>> {
+pub(super) fn bytes_of(what: &str, value: &Dynamic) -> NativeResult<Option<Arc<[u8]>>> {
     if value.is_unit() {
         return Ok(None);
     }
@@ -96,7 +95,7 @@ fn text_value(text: &str) -> Dynamic {
     text.into()
 }
 
-pub(super) fn priority_of(value: &Dynamic) -> Fallible<Option<u8>> {
+pub(super) fn priority_of(value: &Dynamic) -> NativeResult<Option<u8>> {
     if value.is_unit() {
         return Ok(None);
     }
@@ -106,14 +105,14 @@ pub(super) fn priority_of(value: &Dynamic) -> Fallible<Option<u8>> {
     }
 }
 
-pub(super) fn qos_of(value: &Dynamic) -> Fallible<u8> {
+pub(super) fn qos_of(value: &Dynamic) -> NativeResult<u8> {
     match values::as_int(value) {
         Some(qos @ 0..=2) => Ok(qos as u8),
         _ => Err(format!("QoS must be 0, 1 or 2, got {}", shown(value)).into()),
     }
 }
 
-pub(super) fn ttl_of(value: &Dynamic) -> Fallible<Option<Duration>> {
+pub(super) fn ttl_of(value: &Dynamic) -> NativeResult<Option<Duration>> {
     if value.is_unit() { Ok(None) } else { Ok(Some(duration::of(value)?)) }
 }
 
@@ -176,7 +175,7 @@ pub(crate) mod message_functions {
     /// Creates a message with QoS 1, no retain flag and no properties. It inherits the client, user and time of the
     /// current message.
     #[rhai_fn(return_raw)]
-    pub fn message(ctx: NativeCallContext, topic: ImmutableString, payload: Dynamic) -> Fallible<Msg> {
+    pub fn message(ctx: NativeCallContext, topic: ImmutableString, payload: Dynamic) -> NativeResult<Msg> {
         checked_topic(&topic)?;
         let payload = payload_of(&payload)?;
         charge(&ctx, payload.len())?;
@@ -194,7 +193,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "topic", return_raw)]
-    pub fn set_topic(msg: &mut Msg, topic: ImmutableString) -> Fallible<()> {
+    pub fn set_topic(msg: &mut Msg, topic: ImmutableString) -> NativeResult<()> {
         checked_topic(&topic)?;
         msg.content_mut().topic = topic;
         Ok(())
@@ -207,7 +206,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "levels", return_raw)]
-    pub fn set_levels(msg: &mut Msg, levels: Array) -> Fallible<()> {
+    pub fn set_levels(msg: &mut Msg, levels: Array) -> NativeResult<()> {
         let mut topic = String::new();
         for (at, level) in levels.iter().enumerate() {
             if at > 0 {
@@ -233,7 +232,7 @@ pub(crate) mod message_functions {
 
     /// Replaces one topic level. The replacement can be empty or contain several levels.
     #[rhai_fn(return_raw)]
-    pub fn set_level(msg: &mut Msg, index: i64, text: ImmutableString) -> Fallible<()> {
+    pub fn set_level(msg: &mut Msg, index: i64, text: ImmutableString) -> NativeResult<()> {
         let topic = &msg.content().topic;
         let Some(range) = level_range(topic, index) else {
             return Err(format!("topic {:?} has no level {index}", cut(topic)).into());
@@ -247,13 +246,13 @@ pub(crate) mod message_functions {
 
     /// The payload as a blob. Writable; also accepts a string.
     #[rhai_fn(get = "payload", pure, return_raw)]
-    pub fn payload(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Blob> {
+    pub fn payload(ctx: NativeCallContext, msg: &mut Msg) -> NativeResult<Blob> {
         charge(&ctx, msg.content().payload.len())?;
         Ok(msg.content().payload.to_vec())
     }
 
     #[rhai_fn(set = "payload", return_raw)]
-    pub fn set_payload(ctx: NativeCallContext, msg: &mut Msg, payload: Dynamic) -> Fallible<()> {
+    pub fn set_payload(ctx: NativeCallContext, msg: &mut Msg, payload: Dynamic) -> NativeResult<()> {
         let payload = payload_of(&payload)?;
         charge(&ctx, payload.len())?;
         msg.content_mut().payload = payload;
@@ -262,7 +261,7 @@ pub(crate) mod message_functions {
 
     /// The payload as a string, without trailing NUL bytes. Fails if it is not valid UTF-8. Writable.
     #[rhai_fn(get = "text", pure, return_raw)]
-    pub fn text(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<ImmutableString> {
+    pub fn text(ctx: NativeCallContext, msg: &mut Msg) -> NativeResult<ImmutableString> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         match std::str::from_utf8(payload) {
@@ -279,7 +278,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "text", return_raw)]
-    pub fn set_text(ctx: NativeCallContext, msg: &mut Msg, text: ImmutableString) -> Fallible<()> {
+    pub fn set_text(ctx: NativeCallContext, msg: &mut Msg, text: ImmutableString) -> NativeResult<()> {
         charge(&ctx, text.len())?;
         msg.content_mut().payload = text.as_bytes().into();
         Ok(())
@@ -288,7 +287,7 @@ pub(crate) mod message_functions {
     /// The payload parsed as JSON. Fails if it is not valid JSON. Every access parses it again, so store the result in
     /// a variable. Writable, including single fields: `msg.json.unit = "C"`.
     #[rhai_fn(get = "json", pure, return_raw)]
-    pub fn json(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
+    pub fn json(ctx: NativeCallContext, msg: &mut Msg) -> NativeResult<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         values::from_json(payload)
@@ -298,14 +297,14 @@ pub(crate) mod message_functions {
 
     /// Returns the payload parsed as JSON, or `default` if it is not valid JSON.
     #[rhai_fn(pure, return_raw)]
-    pub fn json_or(ctx: NativeCallContext, msg: &mut Msg, default: Dynamic) -> Fallible<Dynamic> {
+    pub fn json_or(ctx: NativeCallContext, msg: &mut Msg, default: Dynamic) -> NativeResult<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         Ok(values::from_json(payload).inspect(|value| observe_payload(&ctx, value)).unwrap_or(default))
     }
 
     #[rhai_fn(set = "json", return_raw)]
-    pub fn set_json(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
+    pub fn set_json(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let json = values::to_json(&value).map_err(|error| format!("failed to encode payload as JSON: {error}"))?;
         set_encoded(&ctx, msg, json, |payload| {
             let again = values::to_json(&values::from_json(payload).ok()?).ok()?;
@@ -315,7 +314,7 @@ pub(crate) mod message_functions {
 
     /// The payload decoded as CBOR. Fails if it is not valid CBOR. Writable, including single fields.
     #[rhai_fn(get = "cbor", pure, return_raw)]
-    pub fn cbor(ctx: NativeCallContext, msg: &mut Msg) -> Fallible<Dynamic> {
+    pub fn cbor(ctx: NativeCallContext, msg: &mut Msg) -> NativeResult<Dynamic> {
         let payload = &msg.content().payload;
         charge(&ctx, payload.len())?;
         values::from_cbor(payload)
@@ -324,7 +323,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "cbor", return_raw)]
-    pub fn set_cbor(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> Fallible<()> {
+    pub fn set_cbor(ctx: NativeCallContext, msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let cbor = values::to_cbor(&value).map_err(|error| format!("failed to encode payload as CBOR: {error}"))?;
         set_encoded(&ctx, msg, cbor, |payload| values::to_cbor(&values::from_cbor(payload).ok()?).ok())
     }
@@ -342,7 +341,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "qos", return_raw)]
-    pub fn set_qos(msg: &mut Msg, qos: Dynamic) -> Fallible<()> {
+    pub fn set_qos(msg: &mut Msg, qos: Dynamic) -> NativeResult<()> {
         msg.content_mut().qos = qos_of(&qos)?;
         Ok(())
     }
@@ -435,7 +434,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "priority", return_raw)]
-    pub fn set_priority(msg: &mut Msg, priority: Dynamic) -> Fallible<()> {
+    pub fn set_priority(msg: &mut Msg, priority: Dynamic) -> NativeResult<()> {
         msg.content_mut().priority = priority_of(&priority)?;
         Ok(())
     }
@@ -447,7 +446,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "key", return_raw)]
-    pub fn set_key(msg: &mut Msg, key: Dynamic) -> Fallible<()> {
+    pub fn set_key(msg: &mut Msg, key: Dynamic) -> NativeResult<()> {
         msg.content_mut().key = bytes_of("`key`", &key)?;
         Ok(())
     }
@@ -459,7 +458,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "id", return_raw)]
-    pub fn set_id(msg: &mut Msg, id: Dynamic) -> Fallible<()> {
+    pub fn set_id(msg: &mut Msg, id: Dynamic) -> NativeResult<()> {
         msg.content_mut().id = bytes_of("`id`", &id)?;
         Ok(())
     }
@@ -471,7 +470,7 @@ pub(crate) mod message_functions {
     }
 
     #[rhai_fn(set = "ttl", return_raw)]
-    pub fn set_ttl(msg: &mut Msg, ttl: Dynamic) -> Fallible<()> {
+    pub fn set_ttl(msg: &mut Msg, ttl: Dynamic) -> NativeResult<()> {
         msg.content_mut().ttl = ttl_of(&ttl)?;
         Ok(())
     }

@@ -7,12 +7,10 @@ use primer_core::{
     properties::{self, Properties, Property},
     topic,
 };
-use rhai::{Array, Blob, Dynamic, EvalAltResult, ImmutableString, Map, plugin::*};
+use rhai::{Array, Blob, Dynamic, ImmutableString, Map, plugin::*};
 
 use super::message::cut;
-use crate::{duration::shown, message::Msg};
-
-type Fallible<T> = Result<T, Box<EvalAltResult>>;
+use crate::{duration::shown, failure::NativeResult, message::Msg};
 
 fn find<'m>(msg: &'m Msg, wanted: impl Fn(&Property<'m>) -> bool) -> Option<Property<'m>> {
     Properties::of(&msg.content().properties).find(wanted)
@@ -23,10 +21,10 @@ fn rewrite<'a>(
     msg: &mut Msg,
     stays: impl Fn(&Property<'_>) -> bool,
     more: impl IntoIterator<Item = Property<'a>>,
-) -> Fallible<()> {
+) -> NativeResult<()> {
     let mut encoded = Vec::with_capacity(msg.content().properties.len() + 32);
     let old = Arc::clone(&msg.content().properties);
-    let mut append = |property: Property<'_>| -> Fallible<()> {
+    let mut append = |property: Property<'_>| -> NativeResult<()> {
         if properties::put(&mut encoded, property) {
             return Ok(());
         }
@@ -39,7 +37,7 @@ fn rewrite<'a>(
 }
 
 /// Returns the text of a header value.
-fn header_text(name: &str, value: &Dynamic) -> Fallible<ImmutableString> {
+fn header_text(name: &str, value: &Dynamic) -> NativeResult<ImmutableString> {
     match value.read_lock::<ImmutableString>() {
         Some(text) if text.contains('\0') => {
             Err(format!("header {:?} must not contain null characters (U+0000)", cut(name)).into())
@@ -53,7 +51,7 @@ fn header_text(name: &str, value: &Dynamic) -> Fallible<ImmutableString> {
 }
 
 /// Returns the values for a header: a single value, or the elements of an array. `()` gives no values.
-fn header_values(name: &str, value: &Dynamic) -> Fallible<Vec<ImmutableString>> {
+fn header_values(name: &str, value: &Dynamic) -> NativeResult<Vec<ImmutableString>> {
     if name.is_empty() || name.contains('\0') {
         return Err(format!("invalid header name {:?}: must not be empty or contain null characters", cut(name)).into());
     }
@@ -66,7 +64,7 @@ fn header_values(name: &str, value: &Dynamic) -> Fallible<Vec<ImmutableString>> 
     }
 }
 
-fn optional_text(what: &str, value: &Dynamic) -> Fallible<Option<ImmutableString>> {
+fn optional_text(what: &str, value: &Dynamic) -> NativeResult<Option<ImmutableString>> {
     match value.read_lock::<ImmutableString>() {
         Some(text) => Ok(Some(text.clone())),
         None if value.is_unit() => Ok(None),
@@ -104,7 +102,7 @@ pub(crate) mod property_functions {
     }
 
     #[rhai_fn(set = "headers", return_raw)]
-    pub fn set_headers(msg: &mut Msg, headers: Map) -> Fallible<()> {
+    pub fn set_headers(msg: &mut Msg, headers: Map) -> NativeResult<()> {
         let mut all = Vec::with_capacity(headers.len());
         for (name, value) in &headers {
             all.extend(header_values(name, value)?.into_iter().map(|value| (name.as_str(), value)));
@@ -121,7 +119,7 @@ pub(crate) mod property_functions {
 
     /// Sets a user property to a string, number or boolean, or an array of them. Replaces any existing values.
     #[rhai_fn(return_raw)]
-    pub fn set_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> Fallible<()> {
+    pub fn set_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> NativeResult<()> {
         let values = header_values(&name, &value)?;
         let more = values.iter().map(|value| Property::User(&name, value));
         rewrite(msg, |property| !matches!(property, Property::User(other, _) if *other == name), more)
@@ -129,14 +127,14 @@ pub(crate) mod property_functions {
 
     /// Adds a user property, keeping any others with the same name.
     #[rhai_fn(return_raw)]
-    pub fn add_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> Fallible<()> {
+    pub fn add_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> NativeResult<()> {
         let values = header_values(&name, &value)?;
         rewrite(msg, |_| true, values.iter().map(|value| Property::User(&name, value)))
     }
 
     /// Removes all user properties with this name. Returns `true` if there were any.
     #[rhai_fn(return_raw)]
-    pub fn remove_header(msg: &mut Msg, name: ImmutableString) -> Fallible<bool> {
+    pub fn remove_header(msg: &mut Msg, name: ImmutableString) -> NativeResult<bool> {
         if Properties::of(&msg.content().properties).user(&name).is_none() {
             return Ok(false);
         }
@@ -154,7 +152,7 @@ pub(crate) mod property_functions {
     }
 
     #[rhai_fn(set = "content_type", return_raw)]
-    pub fn set_content_type(msg: &mut Msg, value: Dynamic) -> Fallible<()> {
+    pub fn set_content_type(msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let text = optional_text("content_type", &value)?;
         rewrite(msg, |p| !matches!(p, Property::ContentType(_)), text.as_deref().map(Property::ContentType))
     }
@@ -166,7 +164,7 @@ pub(crate) mod property_functions {
     }
 
     #[rhai_fn(set = "is_text", return_raw)]
-    pub fn set_is_text(msg: &mut Msg, is_text: bool) -> Fallible<()> {
+    pub fn set_is_text(msg: &mut Msg, is_text: bool) -> NativeResult<()> {
         rewrite(msg, |p| !matches!(p, Property::IsText(_)), is_text.then_some(Property::IsText(true)))
     }
 
@@ -177,7 +175,7 @@ pub(crate) mod property_functions {
     }
 
     #[rhai_fn(set = "response_topic", return_raw)]
-    pub fn set_response_topic(msg: &mut Msg, value: Dynamic) -> Fallible<()> {
+    pub fn set_response_topic(msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let text = optional_text("response_topic", &value)?;
         if let Some(text) = &text {
             topic::check_topic(text).map_err(|error| format!("invalid response topic {:?}: {error}", cut(text)))?;
@@ -193,7 +191,7 @@ pub(crate) mod property_functions {
     }
 
     #[rhai_fn(set = "correlation_data", return_raw)]
-    pub fn set_correlation_data(msg: &mut Msg, value: Dynamic) -> Fallible<()> {
+    pub fn set_correlation_data(msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let data: Option<Blob> = match value.read_lock::<ImmutableString>() {
             Some(text) => Some(text.as_bytes().to_vec()),
             None if value.is_unit() => None,

@@ -25,13 +25,10 @@ use std::fmt;
 use rhai::{Dynamic, EvalAltResult, FLOAT, Module, NativeCallContext, Position};
 
 pub(crate) use self::hash::fnv;
-use crate::{meter, values};
+use crate::{failure::NativeResult, meter, values};
 
 /// An input or result of at least this size (in bytes, elements or entries) triggers a deadline check.
 const SIZE_A_LOOK: usize = 16 << 10;
-
-/// Result of a native function.
-type NativeResult<T> = Result<T, Box<EvalAltResult>>;
 
 /// Returns all function modules with their titles, in the order they appear in the reference.
 pub(crate) fn modules() -> [(&'static str, Module); 12] {

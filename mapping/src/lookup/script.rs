@@ -7,8 +7,7 @@ use rhai::{Blob, Dynamic, EvalAltResult, FuncRegistration, Map, Module, NativeCa
 #[cfg(feature = "protobuf")]
 use super::protobuf::decode;
 use super::{LookupTable, LookupTables, read::key_of};
-
-type Outcome<T> = Result<T, Box<EvalAltResult>>;
+use crate::failure::NativeResult;
 
 /// Returns the functions for reading these tables.
 pub(crate) fn module(lookups: &Arc<LookupTables>) -> Module {
@@ -17,7 +16,7 @@ pub(crate) fn module(lookups: &Arc<LookupTables>) -> Module {
     declared(&["table: &str", "key: string or INT", "map, value or ()"], &[
         "/// Returns the row for a key as a map, or `()` if the key is not found. Fails if the table does not exist.",
     ])
-    .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str, key: Dynamic| -> Outcome<Dynamic> {
+    .set_into_module(&mut module, move |ctx: NativeCallContext, table: &str, key: Dynamic| -> NativeResult<Dynamic> {
         Ok(row(&ctx, &tables, table, &key)?.unwrap_or_default())
     });
     let tables = Arc::clone(lookups);
@@ -57,7 +56,7 @@ pub(crate) fn module(lookups: &Arc<LookupTables>) -> Module {
              values become strings. An absent field is `()` if it tracks presence, and otherwise has its default \
              value.",
         ])
-        .set_into_module(&mut module, move |name: &str, bytes: Blob| -> Outcome<Dynamic> {
+        .set_into_module(&mut module, move |name: &str, bytes: Blob| -> NativeResult<Dynamic> {
             decode(&tables, name, &bytes).map_err(|why| format!("protobuf: {why}").into())
         });
     module
@@ -75,7 +74,7 @@ fn declared(params: &[&str], comments: &[&str]) -> FuncRegistration {
     FuncRegistration::new("lookup").in_global_namespace().with_params_info(params).with_comments(comments)
 }
 
-fn table(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> Outcome<Arc<LookupTable>> {
+fn table(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> NativeResult<Arc<LookupTable>> {
     lookups.table(name).ok_or_else(|| {
         let what = match lookups.names().as_slice() {
             [] => "no tables are loaded".to_owned(),
@@ -90,8 +89,8 @@ fn with_row<R>(
     lookups: &LookupTables,
     name: &str,
     key: &Dynamic,
-    act: impl FnOnce(&LookupTable, &Dynamic) -> Outcome<R>,
-) -> Outcome<Option<R>> {
+    act: impl FnOnce(&LookupTable, &Dynamic) -> NativeResult<R>,
+) -> NativeResult<Option<R>> {
     let table = table(ctx, lookups, name)?;
     let row = match key.as_immutable_string_ref() {
         Ok(text) => table.rows.get(text.as_str()),
@@ -104,7 +103,7 @@ fn with_row<R>(
     row.map(|row| act(&table, row)).transpose()
 }
 
-fn row(ctx: &NativeCallContext, lookups: &LookupTables, name: &str, key: &Dynamic) -> Outcome<Option<Dynamic>> {
+fn row(ctx: &NativeCallContext, lookups: &LookupTables, name: &str, key: &Dynamic) -> NativeResult<Option<Dynamic>> {
     with_row(ctx, lookups, name, key, |_, row| Ok(row.clone()))
 }
 
@@ -114,7 +113,7 @@ fn cell(
     name: &str,
     key: &Dynamic,
     column: &str,
-) -> Outcome<Option<Dynamic>> {
+) -> NativeResult<Option<Dynamic>> {
     let cell = with_row(ctx, lookups, name, key, |table, row| {
         if !table.columns.is_empty() && !table.columns.iter().any(|known| known == column) {
             let known = table.columns.join(", ");
@@ -129,7 +128,7 @@ fn cell(
     Ok(cell.flatten().filter(|value| !value.is_unit()))
 }
 
-fn all(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> Outcome<Map> {
+fn all(ctx: &NativeCallContext, lookups: &LookupTables, name: &str) -> NativeResult<Map> {
     let table = table(ctx, lookups, name)?;
     let limit = ctx.engine().max_map_size();
     if limit != 0 && table.rows.len() > limit {

@@ -4,7 +4,7 @@
 //! under `~FUNCTION/KEY`, so each has separate data for the same key. Script keys cannot start with `~`.
 
 use minicbor::{Decoder, Encoder};
-use rhai::{Array, Dynamic, EvalAltResult, FLOAT, INT, Module, NativeCallContext, plugin::*};
+use rhai::{Array, Dynamic, FLOAT, INT, Module, NativeCallContext, plugin::*};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -14,6 +14,7 @@ use super::{
 use crate::{
     call::{CallState, with_call},
     duration,
+    failure::NativeResult,
     values::{self, ValueError, as_float},
 };
 
@@ -53,14 +54,12 @@ pub(crate) fn module() -> Module {
     rhai::exported_module!(state_functions)
 }
 
-pub(super) type Outcome<T> = Result<T, Box<EvalAltResult>>;
-
 /// Runs a function on the state of the call. Errors contain the name of the function.
 pub(super) fn within<R>(
     ctx: &NativeCallContext,
     key: &str,
     act: impl FnOnce(&mut RuleState, u64) -> Result<R, StateError>,
-) -> Outcome<R> {
+) -> NativeResult<R> {
     let name = ctx.fn_name();
     if key.is_empty() || key.len() > KEY_BYTES_MAX || key.starts_with('~') {
         return Err(format!("state.{name}: {}", StateError::Key(key.chars().take(64).collect())).into());
@@ -146,7 +145,7 @@ fn span(window: &Dynamic) -> Result<WindowSize, StateError> {
 }
 
 /// Adds a value to the window of the current function under the key.
-fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> Outcome<SlidingWindow> {
+fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> NativeResult<SlidingWindow> {
     within(ctx, key, |state, now| {
         let span = span(window)?;
         let kept_under = kept_under(ctx.fn_name(), key);
@@ -244,25 +243,30 @@ pub(super) fn int(value: u64) -> INT {
 mod state_functions {
     /// Returns the value for a key, or `()` if it is not set.
     #[rhai_fn(return_raw, pure)]
-    pub fn get(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
+    pub fn get(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<Dynamic> {
         get_or(ctx, _state, key, Dynamic::UNIT)
     }
 
     /// Returns the value for a key, or `default` if it is not set.
     #[rhai_fn(name = "get", return_raw, pure)]
-    pub fn get_or(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, default: Dynamic) -> Outcome<Dynamic> {
+    pub fn get_or(
+        ctx: NativeCallContext,
+        _state: &mut StateHandle,
+        key: &str,
+        default: Dynamic,
+    ) -> NativeResult<Dynamic> {
         within(&ctx, key, |state, _| Ok(super::get(state, key)?.map_or(default, |(_, value)| value)))
     }
 
     /// Sets the value for a key.
     #[rhai_fn(return_raw, pure)]
-    pub fn set(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<()> {
+    pub fn set(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> NativeResult<()> {
         within(&ctx, key, |state, now| super::set(state, now, key, &value))
     }
 
     /// Removes a key's value, sliding windows, timestamps and seen IDs. Returns `true` if anything was removed.
     #[rhai_fn(return_raw, pure)]
-    pub fn remove(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<bool> {
+    pub fn remove(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<bool> {
         within(&ctx, key, |state, _| {
             let mut any = state.remove(key);
             for keeper in KEEPERS {
@@ -279,13 +283,13 @@ mod state_functions {
 
     /// Returns `true` if the key has a value.
     #[rhai_fn(return_raw, pure)]
-    pub fn has(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<bool> {
+    pub fn has(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<bool> {
         within(&ctx, key, |state, _| Ok(state.get(key).is_some()))
     }
 
     /// Returns all keys that have a value, sorted.
     #[rhai_fn(return_raw, pure)]
-    pub fn keys(ctx: NativeCallContext, _state: &mut StateHandle) -> Outcome<Array> {
+    pub fn keys(ctx: NativeCallContext, _state: &mut StateHandle) -> NativeResult<Array> {
         with_call(&ctx, |call| {
             let keys = call.state.entries().filter(|(key, _)| !key.starts_with('~'));
             keys.map(|(key, _)| Dynamic::from(key.to_owned())).collect()
@@ -294,13 +298,13 @@ mod state_functions {
 
     /// Increments a counter and returns the new value. Counters start at 0.
     #[rhai_fn(return_raw, pure)]
-    pub fn incr(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<INT> {
+    pub fn incr(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<INT> {
         incr_by(ctx, _state, key, 1)
     }
 
     /// Adds `by` to a counter and returns the new value.
     #[rhai_fn(name = "incr", return_raw, pure)]
-    pub fn incr_by(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, by: INT) -> Outcome<INT> {
+    pub fn incr_by(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, by: INT) -> NativeResult<INT> {
         within(&ctx, key, |state, now| {
             let value = super::get(state, key)?.map_or(Dynamic::from_int(0), |(_, value)| value);
             let counter = values::as_int(&value).ok_or_else(|| {
@@ -322,7 +326,7 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         window: Dynamic,
-    ) -> Outcome<FLOAT> {
+    ) -> NativeResult<FLOAT> {
         take(&ctx, key, &value, &window).map(|window| window.average())
     }
 
@@ -334,7 +338,7 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         window: Dynamic,
-    ) -> Outcome<FLOAT> {
+    ) -> NativeResult<FLOAT> {
         take(&ctx, key, &value, &window).map(|window| window.sum())
     }
 
@@ -346,7 +350,7 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         window: Dynamic,
-    ) -> Outcome<FLOAT> {
+    ) -> NativeResult<FLOAT> {
         take(&ctx, key, &value, &window).map(|window| window.least())
     }
 
@@ -358,7 +362,7 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         window: Dynamic,
-    ) -> Outcome<FLOAT> {
+    ) -> NativeResult<FLOAT> {
         take(&ctx, key, &value, &window).map(|window| window.greatest())
     }
 
@@ -370,19 +374,24 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         window: Dynamic,
-    ) -> Outcome<INT> {
+    ) -> NativeResult<INT> {
         take(&ctx, key, &value, &window).map(|window| int(window.count()))
     }
 
     /// Counts an event, and returns the number of events in the window.
     #[rhai_fn(name = "count", return_raw, pure)]
-    pub fn count_events(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, window: Dynamic) -> Outcome<INT> {
+    pub fn count_events(
+        ctx: NativeCallContext,
+        _state: &mut StateHandle,
+        key: &str,
+        window: Dynamic,
+    ) -> NativeResult<INT> {
         take(&ctx, key, &Dynamic::ONE, &window).map(|window| int(window.count()))
     }
 
     /// Counts an event, and returns the average number of events per second in the window.
     #[rhai_fn(return_raw, pure)]
-    pub fn rate(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, window: &str) -> Outcome<FLOAT> {
+    pub fn rate(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, window: &str) -> NativeResult<FLOAT> {
         let seconds = within(&ctx, key, |_, _| length_ms(window))? as FLOAT / 1000.0;
         Ok(take(&ctx, key, &Dynamic::ONE, &window.into())?.sum() / seconds)
     }
@@ -390,7 +399,12 @@ mod state_functions {
     /// Returns the rate of change per second since the previous value, based on the publish times of the two messages.
     /// Returns `()` for the first value, or if the message was not published after the previous one.
     #[rhai_fn(return_raw, pure)]
-    pub fn rate_of(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<Dynamic> {
+    pub fn rate_of(
+        ctx: NativeCallContext,
+        _state: &mut StateHandle,
+        key: &str,
+        value: Dynamic,
+    ) -> NativeResult<Dynamic> {
         // A backlog is processed much faster than it was published, so the time of the call would inflate the rate.
         let published = with_call(&ctx, |call| call.origin.time_unix_ms)?;
         within(&ctx, key, |state, _| {
@@ -411,7 +425,7 @@ mod state_functions {
     /// Returns the value last stored by `set`, `incr`, `changed` or `changed_by`. Falls back to the last value passed
     /// to `rate_of`, then to `()`.
     #[rhai_fn(return_raw, pure)]
-    pub fn last(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
+    pub fn last(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<Dynamic> {
         within(&ctx, key, |state, _| {
             let value = super::get(state, key)?;
             let value = if value.is_none() { super::get(state, &kept_under("rate_of", key))? } else { value };
@@ -421,7 +435,7 @@ mod state_functions {
 
     /// Stores the value and returns `true` if it differs from the stored value or the key is not set.
     #[rhai_fn(return_raw, pure)]
-    pub fn changed(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> Outcome<bool> {
+    pub fn changed(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, value: Dynamic) -> NativeResult<bool> {
         within(&ctx, key, |state, now| {
             let last = super::get(state, key)?;
             if let Some((_, last)) = last
@@ -443,7 +457,7 @@ mod state_functions {
         key: &str,
         value: Dynamic,
         threshold: Dynamic,
-    ) -> Outcome<bool> {
+    ) -> NativeResult<bool> {
         within(&ctx, key, |state, now| {
             let new = number(&value)?;
             let threshold = number(&threshold)?;
@@ -458,7 +472,7 @@ mod state_functions {
 
     /// Returns the number of milliseconds since the key was last set, or `()` if it is not set.
     #[rhai_fn(return_raw, pure)]
-    pub fn since(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> Outcome<Dynamic> {
+    pub fn since(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<Dynamic> {
         within(&ctx, key, |state, now| {
             let time = super::get(state, key)?.map(|(time, _)| int(now.saturating_sub(time)));
             Ok(time.map_or(Dynamic::UNIT, Dynamic::from_int))
@@ -467,7 +481,7 @@ mod state_functions {
 
     /// Returns `true` at most once per duration `length`. Use it for rate limiting.
     #[rhai_fn(return_raw, pure)]
-    pub fn once(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, length: &str) -> Outcome<bool> {
+    pub fn once(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, length: &str) -> NativeResult<bool> {
         within(&ctx, key, |state, now| {
             let length = length_ms(length)?;
             let kept_under = kept_under("once", key);
@@ -488,7 +502,7 @@ mod state_functions {
         key: &str,
         id: Dynamic,
         length: &str,
-    ) -> Outcome<bool> {
+    ) -> NativeResult<bool> {
         within(&ctx, key, |state, now| super::seen(state, now, key, &id, length_ms(length)?))
     }
 }

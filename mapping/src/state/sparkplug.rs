@@ -9,9 +9,9 @@ use rhai::{Array, Dynamic, INT, Map, Module, NativeCallContext, plugin::*};
 
 use super::{
     RuleState,
-    script::{Outcome, StateError, StateHandle, broken},
+    script::{StateError, StateHandle, broken},
 };
-use crate::{call::with_call, message::Msg, meter, values};
+use crate::{call::with_call, failure::NativeResult, message::Msg, meter, values};
 
 /// Maximum size of a payload. Decoding takes up to twelve times as much memory.
 const PAYLOAD_BYTES_MAX: usize = 2 << 20;
@@ -226,7 +226,7 @@ mod sparkplug_functions {
     /// `is_historical` if set. Template members are named `TEMPLATE/MEMBER`, arrays are blobs, and data sets are `()`.
     /// The rule must also receive birth messages to resolve aliases; until it does, `name` and `path` are `()`.
     #[rhai_fn(return_raw, pure)]
-    pub fn sparkplug(ctx: NativeCallContext, _state: &mut StateHandle, msg: Msg) -> Outcome<Array> {
+    pub fn sparkplug(ctx: NativeCallContext, _state: &mut StateHandle, msg: Msg) -> NativeResult<Array> {
         meter::schedule_deadline_check();
         with_call(&ctx, |call| read(&mut call.state, &msg))?.map_err(|error| format!("state.sparkplug: {error}").into())
     }

@@ -8,9 +8,12 @@ use rhai::{Array, Dynamic, Map, Module, NativeCallContext, plugin::*};
 
 use super::{
     RuleState,
-    script::{Outcome, StateHandle, broken, int, length_ms, number, within},
+    script::{StateHandle, broken, int, length_ms, number, within},
 };
-use crate::call::{CallState, with_call};
+use crate::{
+    call::{CallState, with_call},
+    failure::NativeResult,
+};
 
 pub(crate) const PREFIX: &str = "~window/";
 
@@ -105,7 +108,7 @@ mod tumbling_functions {
         key: &str,
         value: Dynamic,
         length: &str,
-    ) -> Outcome<()> {
+    ) -> NativeResult<()> {
         let time_unix_ms = with_call(&ctx, |call| event_time_unix_ms(call))?;
         within(&ctx, key, |state, now_unix_ms| {
             let length_ms = length_ms(length)?;
@@ -124,7 +127,7 @@ mod tumbling_functions {
     /// start of the window), `count`, `late`, `sum`, `average`, `min` and `max`. Each window is returned once. Returns up
     /// to 100 windows per call; the timer fires again if there are more.
     #[rhai_fn(return_raw, pure)]
-    pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> Outcome<Array> {
+    pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> NativeResult<Array> {
         with_call(&ctx, |call| {
             let time_unix_ms = event_time_unix_ms(call);
             let has_ended = |kept_under: &&str| split(kept_under).is_some_and(|(end, _)| end <= time_unix_ms);

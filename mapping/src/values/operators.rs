@@ -8,12 +8,10 @@ use std::{
 };
 
 use primer_payload::Decimal;
-use rhai::{Array, Dynamic, Engine, EvalAltResult, FLOAT, INT, ImmutableString, Map, NativeCallContext};
+use rhai::{Array, Dynamic, Engine, FLOAT, INT, ImmutableString, Map, NativeCallContext};
 
 use super::{Number, as_float, from_float, number_text, overloads::number_types};
-use crate::duration::shown;
-
-type Outcome<T> = Result<T, Box<EvalAltResult>>;
+use crate::{duration::shown, failure::NativeResult};
 
 /// A comparison operator and the orderings for which it is true.
 type Comparison = (&'static str, fn(Ordering) -> bool);
@@ -56,7 +54,7 @@ const ROUNDINGS: [Rounding; 4] =
     [("round", FLOAT::round), ("floor", FLOAT::floor), ("ceiling", FLOAT::ceil), ("int", FLOAT::trunc)];
 
 impl ArithmeticOperator {
-    fn apply(self, left: &Dynamic, right: &Dynamic) -> Outcome<Dynamic> {
+    fn apply(self, left: &Dynamic, right: &Dynamic) -> NativeResult<Dynamic> {
         let integers = left.as_int().ok().zip(right.as_int().ok());
         if let Some(exact) = integers.and_then(|(left, right)| (self.exact)(left, right)) {
             return Ok(Dynamic::from_int(exact));
@@ -82,7 +80,11 @@ pub(crate) fn compare(one: &Dynamic, other: &Dynamic) -> Option<Ordering> {
 }
 
 /// Compares a number with the numeric string at `operands[index]`.
-fn compare_with_string(ctx: &NativeCallContext<'_>, operands: &mut [&mut Dynamic], index: usize) -> Outcome<Dynamic> {
+fn compare_with_string(
+    ctx: &NativeCallContext<'_>,
+    operands: &mut [&mut Dynamic],
+    index: usize,
+) -> NativeResult<Dynamic> {
     let name = ctx.fn_name();
     let number = operands[index].as_immutable_string_ref().ok().and_then(|text| Number::parse(&text));
     let Some(number) = number else {
@@ -108,7 +110,7 @@ fn compare_strings(one: &str, other: &str) -> Ordering {
 
 /// Concatenates a string and a number, unless the string is numeric too, in which case a sum may have been intended.
 /// `"0" + 5` is still allowed for padding a number, and `"1." + 5` for building a version.
-fn join(operands: &[&mut Dynamic]) -> Outcome<String> {
+fn join(operands: &[&mut Dynamic]) -> NativeResult<String> {
     let is_reading =
         |text: &str| text.ends_with(|last: char| last.is_ascii_digit()) && text.contains(|digit| digit != '0');
     let mut joined = String::new();
@@ -181,7 +183,7 @@ fn register_comparisons(engine: &mut Engine, own: TypeId) {
     for other in [TypeId::of::<Array>(), TypeId::of::<Map>(), TypeId::of::<bool>()] {
         for (name, _) in ORDERINGS {
             for types in [[own, other], [other, own]] {
-                engine.register_raw_fn(*name, types, move |_, operands| -> Outcome<bool> {
+                engine.register_raw_fn(*name, types, move |_, operands| -> NativeResult<bool> {
                     Err(format!(
                         "operator `{name}` requires numbers, got {} and {}",
                         shown(operands[0]),
