@@ -17,7 +17,7 @@ use primer::{
 };
 use primer_broker::{
     access::Identity,
-    bridging::{Bridging, OutletState},
+    bridging::{BridgeHandle, OutletState},
     cluster::host_name,
 };
 use primer_core::recent_map::RecentMap;
@@ -50,7 +50,7 @@ const LOST: &str = "lost";
 /// Function that opens a byte stream to a server.
 pub type Dialer = Arc<dyn Fn(Server) -> DialFuture + Send + Sync>;
 /// Future returned by a [`Dialer`]. Its error is shown to the operator.
-pub type DialFuture = Pin<Box<dyn Future<Output = Result<primer_dial::Link, Diagnostic>> + Send>>;
+pub type DialFuture = Pin<Box<dyn Future<Output = Result<primer_dial::DialedStream, Diagnostic>> + Send>>;
 
 /// What a bridge's connections should be doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub(crate) struct LinkDirectives {
 
 /// State of one connection, as reported to the operator.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LinkState {
+pub(crate) struct BridgeLinkState {
     pub(crate) phase: Phase,
     pub(crate) address: String,
     pub(crate) error: Option<String>,
@@ -97,7 +97,7 @@ pub(crate) struct LinkState {
 
 pub(crate) struct Bridge {
     pub(crate) name: String,
-    pub(crate) broker: Bridging,
+    pub(crate) broker: BridgeHandle,
     pub(crate) identity: Arc<Identity>,
     pub(crate) outlet: Arc<OutletState>,
     pub(crate) dialer: Dialer,
@@ -106,7 +106,7 @@ pub(crate) struct Bridge {
     /// Number of messages the remote accepted on the first attempt, across all connections.
     pub(crate) accepted: AtomicU64,
     /// State of each connection, keyed by its index.
-    pub(crate) links: Mutex<BTreeMap<usize, LinkState>>,
+    pub(crate) links: Mutex<BTreeMap<usize, BridgeLinkState>>,
     /// Number of echoes still expected from the remote, keyed by a hash of the topic and payload.
     pub(crate) echoes: Mutex<RecentMap<u32>>,
     /// True if an operator has requested the remote's retained messages.
@@ -128,7 +128,7 @@ pub(crate) struct Bridge {
 /// Services shared by all of a broker's bridges.
 #[derive(Clone)]
 pub(crate) struct BridgeServices {
-    pub(crate) broker: Bridging,
+    pub(crate) broker: BridgeHandle,
     pub(crate) dialer: Dialer,
     /// Seed for the delays between connection attempts.
     pub(crate) seed: u64,
@@ -157,7 +157,7 @@ impl Bridge {
         Self {
             name: name.to_owned(),
             broker,
-            identity: Bridging::identity(name),
+            identity: BridgeHandle::identity(name),
             outlet: Arc::default(),
             dialer,
             orders: watch::Sender::new(orders),
@@ -235,7 +235,7 @@ impl Bridge {
     }
 
     /// Updates a connection's state and wakes the supervisor if the phase changed.
-    pub(crate) fn show(&self, index: usize, change: impl FnOnce(&mut LinkState)) {
+    pub(crate) fn show(&self, index: usize, change: impl FnOnce(&mut BridgeLinkState)) {
         let mut links = self.links.lock();
         let state = links.entry(index).or_default();
         let before = state.phase;

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use primer::frontend::definitions::{Catalog, DefinitionAuthor};
-use primer_broker::bridging::Bridging;
+use primer_broker::bridging::BridgeHandle;
 use primer_diagnostic::Diagnostic;
 
 use crate::{
@@ -26,7 +26,7 @@ impl Bridges {
     /// Do all this in the `prepare` function of [`Broker::start_bridging`](primer_broker::Broker::start_bridging), so
     /// that no publish is missed.
     #[must_use]
-    pub fn new(broker: &Bridging) -> Self {
+    pub fn new(broker: &BridgeHandle) -> Self {
         let dialer: Dialer = Arc::new(|server| Box::pin(handshake::dial(server)));
         Self::with_dialer(broker, dialer, primer::frontend::system::random())
     }
@@ -34,7 +34,7 @@ impl Bridges {
     /// Like [`new`](Self::new), but the host program opens the connections, for example simulated ones. `seed`
     /// determines the delays between connection attempts.
     #[must_use]
-    pub fn with_dialer(broker: &Bridging, dialer: Dialer, seed: u64) -> Self {
+    pub fn with_dialer(broker: &BridgeHandle, dialer: Dialer, seed: u64) -> Self {
         let registry =
             BridgeRegistry::new(BridgeServices { broker: broker.clone(), dialer, seed, changed: Arc::default() });
         broker.node().backend().set_commands("bridge", Arc::new(handler::router(Arc::downgrade(&registry))));

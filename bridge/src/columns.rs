@@ -3,7 +3,7 @@
 
 use primer_diagnostic::Diagnostic;
 
-use crate::definition::{BridgeDefinition, DefinitionError, require, wrong};
+use crate::definition::{BridgeDefinition, BridgeDefinitionError, require, wrong};
 
 const DEFAULT_TABLE: &str = "messages";
 const DEFAULT_COLUMNS: [(&str, &str); 4] =
@@ -13,17 +13,17 @@ const DEFAULT_COLUMNS: [(&str, &str); 4] =
 const NAME_BYTES_MAX: usize = 63;
 
 #[derive(Debug)]
-pub(crate) struct Table {
+pub(crate) struct SqlTable {
     /// Quoted name, ready for use in SQL.
     pub(crate) sql_name: String,
     /// Without an upsert key, the first column holds the message ID.
-    pub(crate) columns: Vec<Column>,
+    pub(crate) columns: Vec<SqlColumn>,
     /// Indexes of the columns that identify the row to replace; empty if every message inserts a row.
     pub(crate) upsert_key: Vec<usize>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Column {
+pub(crate) struct SqlColumn {
     pub(crate) name: String,
     pub(crate) source: ColumnSource,
     /// Lowercase SQL type to use when creating the table.
@@ -53,8 +53,8 @@ pub(crate) enum ColumnSource {
     Property(String),
 }
 
-impl Table {
-    pub(crate) fn new(definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
+impl SqlTable {
+    pub(crate) fn new(definition: &BridgeDefinition) -> Result<Self, BridgeDefinitionError> {
         let parts: Vec<&str> = definition.table.as_deref().unwrap_or(DEFAULT_TABLE).split('.').collect();
         let is_valid = parts.len() <= 2 && parts.iter().all(|part| is_name(part));
         require(
@@ -66,12 +66,12 @@ impl Table {
 
         let given = definition.columns.iter().map(|(name, text)| (name.as_str(), text.as_str()));
         let usual = DEFAULT_COLUMNS.into_iter().filter(|_| definition.columns.is_empty());
-        let mut columns = given.chain(usual).map(Column::new).collect::<Result<Vec<_>, _>>()?;
+        let mut columns = given.chain(usual).map(SqlColumn::new).collect::<Result<Vec<_>, _>>()?;
         if definition.upsert_key.is_empty() && columns.iter().all(|column| column.source != ColumnSource::Id) {
             let why = Diagnostic::new("column \"id\" is reserved for the message ID")
                 .with_hint("store the message ID in another column, such as `message_id = \"id\"`");
             require(!definition.columns.contains_key("id"), "columns", why)?;
-            columns.push(Column::new(("id", "id"))?);
+            columns.push(SqlColumn::new(("id", "id"))?);
         }
         columns.sort_by_key(|column| (column.source != ColumnSource::Id, column.source != ColumnSource::Time));
 
@@ -84,14 +84,14 @@ impl Table {
     }
 
     /// Returns the column that TimescaleDB is most likely to partition the table by.
-    pub(crate) fn time_column(&self) -> Option<&Column> {
+    pub(crate) fn time_column(&self) -> Option<&SqlColumn> {
         let mut times = self.columns.iter().filter(|column| column.sql_type.starts_with("timestamp"));
         times.clone().find(|column| column.name == "time").or_else(|| times.next())
     }
 }
 
-impl Column {
-    fn new((name, text): (&str, &str)) -> Result<Self, DefinitionError> {
+impl SqlColumn {
+    fn new((name, text): (&str, &str)) -> Result<Self, BridgeDefinitionError> {
         let fault = |why: Diagnostic| wrong("columns", why.context(format!("{name} = {text:?}")));
         if !is_name(name) {
             return Err(fault(format!("column name must be 1 to {NAME_BYTES_MAX} bytes long").into()));

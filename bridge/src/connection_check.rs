@@ -48,7 +48,11 @@ async fn try_address(
         steps.push("password loaded".to_owned());
     }
     let whole = &endpoint.server;
-    let tcp = Server { websocket: false, tls: primer_dial::Tls { is_off: true, ..whole.tls.clone() }, ..whole.clone() };
+    let tcp = Server {
+        websocket: false,
+        tls: primer_dial::ClientTlsOptions { is_off: true, ..whole.tls.clone() },
+        ..whole.clone()
+    };
     let layers = [
         Some((tcp, if whole.proxy.is_some() { "connected through the proxy" } else { "TCP connection established" })),
         // PostgreSQL negotiates TLS within its own protocol.

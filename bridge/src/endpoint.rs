@@ -6,20 +6,20 @@ use percent_encoding::percent_decode_str;
 use primer_broker::cluster::is_host;
 use primer_diagnostic::Diagnostic;
 use primer_dial::{
-    Server, Tls,
+    ClientTlsOptions, Server,
     url::{self, Url},
 };
 
 use crate::{
     cloud::CloudLimits,
-    definition::{BridgeDefinition, DefinitionError, redacted_url, require, wrong},
+    definition::{BridgeDefinition, BridgeDefinitionError, redacted_url, require, wrong},
 };
 
 /// Maximum length of a Kafka topic name.
 pub(crate) const KAFKA_TOPIC_CHARS_MAX: usize = 249;
 
 #[derive(Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct RemoteEndpoint {
     /// The URL with secrets redacted.
     pub(crate) shown: String,
     pub(crate) server: Server,
@@ -36,7 +36,7 @@ pub(crate) enum RemoteKind {
         target: String,
     },
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
-    Postgres(Database),
+    Postgres(PostgresUrl),
     Kafka {
         /// Default topic for mappings without `to`.
         #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the address is checked in every build"))]
@@ -46,7 +46,7 @@ pub(crate) enum RemoteKind {
 
 /// Parts of a PostgreSQL URL (libpq, "Connection URIs").
 #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
-pub(crate) struct Database {
+pub(crate) struct PostgresUrl {
     pub(crate) name: String,
     pub(crate) username: String,
     pub(crate) password: Option<String>,
@@ -54,9 +54,9 @@ pub(crate) struct Database {
     pub(crate) requires_tls: bool,
 }
 
-impl std::fmt::Debug for Database {
+impl std::fmt::Debug for PostgresUrl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Database").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("PostgresUrl").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -72,8 +72,8 @@ impl RemoteKind {
     }
 }
 
-impl Endpoint {
-    pub(crate) fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, DefinitionError> {
+impl RemoteEndpoint {
+    pub(crate) fn new(address: &str, definition: &BridgeDefinition) -> Result<Self, BridgeDefinitionError> {
         let shown = redacted_url(address);
         let mut server = Server {
             bind: definition.bind,
@@ -152,7 +152,7 @@ fn parse_remote_address(
     Ok(RemoteKind::Broker)
 }
 
-const fn has_certificates(tls: &Tls) -> bool {
+const fn has_certificates(tls: &ClientTlsOptions) -> bool {
     tls.cafile.is_some() || tls.capath.is_some() || tls.cert.is_some()
 }
 
@@ -171,7 +171,12 @@ fn kafka_topic(path: Option<String>) -> Result<Option<String>, Diagnostic> {
 
 /// Parses the credentials and database name, and applies `sslmode` as libpq does. One default is stricter: if trusted
 /// CAs are configured, the server is fully verified.
-fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls) -> Result<Database, Diagnostic> {
+fn database(
+    url: &Url,
+    query: &str,
+    definition: &BridgeDefinition,
+    tls: &mut ClientTlsOptions,
+) -> Result<PostgresUrl, Diagnostic> {
     let has_authorities = definition.cafile.is_some() || definition.capath.is_some() || definition.tls_use_os_certs;
     let mut mode = if has_authorities { "verify-full" } else { "prefer" };
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -195,7 +200,7 @@ fn database(url: &Url, query: &str, definition: &BridgeDefinition, tls: &mut Tls
     let username = username.ok_or_else(|| {
         Diagnostic::new("missing username").with_hint("use postgres://USER@HOST/DATABASE, or set `username`")
     })?;
-    Ok(Database {
+    Ok(PostgresUrl {
         name: url.path.as_ref().filter(|name| !name.is_empty()).map_or_else(|| username.clone(), decoded),
         username,
         password: url.password.as_ref().map(decoded),
@@ -211,19 +216,19 @@ fn parse_url(text: &str) -> Result<Url, Diagnostic> {
     })
 }
 
-fn proxy(text: &str) -> Result<Url, DefinitionError> {
+fn proxy(text: &str) -> Result<Url, BridgeDefinitionError> {
     let url = parse_url(text).map_err(|why| wrong("proxy", why))?;
     require(matches!(&*url.scheme, "http" | "socks5" | "socks5h"), "proxy", "scheme must be http or socks5h")?;
     Ok(url)
 }
 
-fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
+fn tls(definition: &BridgeDefinition) -> Result<ClientTlsOptions, BridgeDefinitionError> {
     let version = match definition.tls_version.as_deref().map(|text| text.trim_start_matches("tlsv")) {
         None | Some("1.2") => None,
         Some("1.3") => Some(13),
         Some(_) => return Err(wrong("tls_version", "must be \"1.2\" or \"1.3\"")),
     };
-    Ok(Tls {
+    Ok(ClientTlsOptions {
         cafile: definition.cafile.clone(),
         capath: definition.capath.clone(),
         os_certs: definition.tls_use_os_certs || definition.cafile.is_none() && definition.capath.is_none(),
@@ -233,6 +238,6 @@ fn tls(definition: &BridgeDefinition) -> Result<Tls, DefinitionError> {
         version,
         ciphers: definition.ciphers.clone(),
         alpn: definition.alpn.clone(),
-        ..Tls::default()
+        ..ClientTlsOptions::default()
     })
 }

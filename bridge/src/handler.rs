@@ -6,7 +6,7 @@ use std::{
 };
 
 use primer::frontend::{
-    command::{CommandError, Router, stored},
+    command::{CommandError, CommandRouter, stored},
     definitions::{DefinitionAuthor, DefinitionKind},
     system::spawn_blocking,
 };
@@ -31,8 +31,8 @@ use crate::{
     supervisor::{self, PAUSED},
 };
 
-pub(crate) fn router(registry: Weak<BridgeRegistry>) -> Router<Arc<BridgeRegistry>> {
-    Router::new(move || registry.upgrade())
+pub(crate) fn router(registry: Weak<BridgeRegistry>) -> CommandRouter<Arc<BridgeRegistry>> {
+    CommandRouter::new(move || registry.upgrade())
         .on(list)
         .on(list_alarms)
         .on(list_pinned)

@@ -4,11 +4,11 @@ use std::{fs, io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use primer_broker::bridging::{BrokerName, VIA};
 use primer_diagnostic::{Context, Diagnostic};
-use primer_dial::{Link, Server, deflate, tls};
+use primer_dial::{DialedStream, Server, deflate, tls};
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        self, Decoded, Role, Rules,
+        self, DecodeOptions, Decoded, EndpointRole,
         packet::{ConnAck, Connect, Packet, QoS, Will},
         properties::{Properties, PropertiesBuf, Property},
     },
@@ -22,7 +22,7 @@ use crate::{
     bridge::Bridge,
     cloud::{self, CloudLimits},
     definition::MqttVersion,
-    endpoint::Endpoint,
+    endpoint::RemoteEndpoint,
     limits::{WINDOW_MAX, WINDOW_V3, WINDOW_V5},
     plan::{BridgePlan, qos_of},
 };
@@ -38,7 +38,7 @@ static MACHINE: LazyLock<String> = LazyLock::new(|| {
 
 /// An MQTT version and whether to set mosquitto's bridge bit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Dialect {
+pub(crate) struct ProtocolVariant {
     pub(crate) version: Version,
     pub(crate) is_bridge: bool,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Dialect {
 /// Parameters negotiated for an open connection.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RemoteTerms {
-    pub(crate) dialect: Dialect,
+    pub(crate) dialect: ProtocolVariant,
     pub(crate) name: BrokerName,
     pub(crate) cloud: CloudLimits,
     pub(crate) is_resumed: bool,
@@ -64,7 +64,7 @@ pub(crate) struct RemoteTerms {
 
 /// A connection that the remote has accepted.
 pub(crate) struct OpenedConnection {
-    pub(crate) stream: Link,
+    pub(crate) stream: DialedStream,
     /// Bytes received after CONNACK.
     pub(crate) rest: Vec<u8>,
     pub(crate) terms: RemoteTerms,
@@ -75,7 +75,7 @@ pub(crate) struct OpenedConnection {
 pub(crate) struct ConnectAttempt<'c> {
     pub(crate) bridge: &'c Bridge,
     pub(crate) plan: &'c BridgePlan,
-    pub(crate) endpoint: &'c Endpoint,
+    pub(crate) endpoint: &'c RemoteEndpoint,
     pub(crate) client_id: &'c str,
     pub(crate) keeps_session: bool,
     pub(crate) has_will: bool,
@@ -89,14 +89,14 @@ enum HandshakeError {
     Other(Diagnostic),
 }
 
-pub(crate) async fn dial(server: Server) -> Result<Link, Diagnostic> {
+pub(crate) async fn dial(server: Server) -> Result<DialedStream, Diagnostic> {
     let config = tls_config(&server).await?;
     primer_dial::open(&server, config.as_ref()).await.map_err(with_bridge_key_names)
 }
 
 /// Loads the certificates. They are reread for every connection so that renewals take effect. Returns `None` if TLS is
 /// off.
-pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::Config>, Diagnostic> {
+pub(crate) async fn tls_config(server: &Server) -> Result<Option<tls::ClientTlsConfig>, Diagnostic> {
     let server = server.clone();
     let read = primer::frontend::system::spawn_blocking(move || tls::config(&server));
     read.await.map_err(|error| error.to_string())?.map_err(with_bridge_key_names)
@@ -146,7 +146,7 @@ pub(crate) fn window(plan: &BridgePlan, version: Version) -> u16 {
 
 impl ConnectAttempt<'_> {
     /// Connects using the first dialect the remote accepts, starting with `known`, which has worked before.
-    pub(crate) async fn connect(self, known: Option<Dialect>) -> Result<OpenedConnection, Diagnostic> {
+    pub(crate) async fn connect(self, known: Option<ProtocolVariant>) -> Result<OpenedConnection, Diagnostic> {
         let mut dialects = self.dialects();
         dialects.sort_by_key(|dialect| Some(*dialect) != known);
         let (opened, was_closed) = self.try_dialects(&dialects, known).await?;
@@ -159,9 +159,9 @@ impl ConnectAttempt<'_> {
         Ok(self.try_dialects(&dialects, known).await?.0)
     }
 
-    fn dialects(self) -> Vec<Dialect> {
-        let both = |version| [true, false].map(|is_bridge| Dialect { version, is_bridge });
-        let v5 = Dialect { version: Version::V5, is_bridge: false };
+    fn dialects(self) -> Vec<ProtocolVariant> {
+        let both = |version| [true, false].map(|is_bridge| ProtocolVariant { version, is_bridge });
+        let v5 = ProtocolVariant { version: Version::V5, is_bridge: false };
         match self.plan.definition.version {
             _ if self.endpoint.cloud == CloudLimits::IOT_HUB => vec![both(Version::V311)[1]],
             Some(MqttVersion(Version::V5)) => vec![v5],
@@ -174,8 +174,8 @@ impl ConnectAttempt<'_> {
     /// connection.
     async fn try_dialects(
         self,
-        dialects: &[Dialect],
-        known: Option<Dialect>,
+        dialects: &[ProtocolVariant],
+        known: Option<ProtocolVariant>,
     ) -> Result<(OpenedConnection, bool), Diagnostic> {
         let mut last = Diagnostic::new("no MQTT version to try");
         let mut was_closed = false;
@@ -193,7 +193,7 @@ impl ConnectAttempt<'_> {
         Err(last)
     }
 
-    async fn try_handshake(self, dialect: Dialect) -> Result<OpenedConnection, HandshakeError> {
+    async fn try_handshake(self, dialect: ProtocolVariant) -> Result<OpenedConnection, HandshakeError> {
         let connect = self.connect_packet(dialect).await.map_err(HandshakeError::Other)?;
         let mut stream = (self.bridge.dialer)(self.endpoint.server.clone()).await.map_err(HandshakeError::Other)?;
         let closed = |error: std::io::Error| {
@@ -239,8 +239,12 @@ impl ConnectAttempt<'_> {
         u16::try_from(self.plan.definition.keep_alive.ms().div_ceil(1000)).unwrap_or(most).clamp(least, most)
     }
 
-    async fn connect_packet(self, Dialect { version, is_bridge }: Dialect) -> Result<Vec<u8>, Diagnostic> {
-        let Self { bridge, plan, endpoint: Endpoint { server, cloud, .. }, client_id, keeps_session, has_will } = self;
+    async fn connect_packet(
+        self,
+        ProtocolVariant { version, is_bridge }: ProtocolVariant,
+    ) -> Result<Vec<u8>, Diagnostic> {
+        let Self { bridge, plan, endpoint: RemoteEndpoint { server, cloud, .. }, client_id, keeps_session, has_will } =
+            self;
         let definition = &plan.definition;
         let unix_s = bridge.broker.node().backend().clock().unix_ms() / 1000;
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
@@ -287,7 +291,11 @@ impl ConnectAttempt<'_> {
     }
 
     /// Returns the negotiated parameters and the length of the CONNACK, or `None` if the packet is incomplete.
-    fn read_connack(self, input: &[u8], dialect: Dialect) -> Result<Option<(RemoteTerms, usize)>, HandshakeError> {
+    fn read_connack(
+        self,
+        input: &[u8],
+        dialect: ProtocolVariant,
+    ) -> Result<Option<(RemoteTerms, usize)>, HandshakeError> {
         // A broker that doesn't support MQTT 5.0 replies in its own version.
         let version = if matches!(input, [0x20, 2, _, 1..=5, ..]) { Version::V311 } else { dialect.version };
         let refused_version = || {
@@ -299,7 +307,8 @@ impl ConnectAttempt<'_> {
         if matches!(input, [0x20, 2, _, 0x84, ..]) {
             return Err(refused_version());
         }
-        let rules = Rules { role: Role::Client, version: Some(version), max_packet_size: GREETING_BYTES_MAX };
+        let rules =
+            DecodeOptions { role: EndpointRole::Client, version: Some(version), max_packet_size: GREETING_BYTES_MAX };
         let (ack, len) = match codec::decode(input, &rules) {
             Ok(Decoded::Incomplete { .. }) => return Ok(None),
             Ok(Decoded::Packet { packet: Packet::ConnAck(ack), len }) => (ack, len),
@@ -334,7 +343,7 @@ impl ConnectAttempt<'_> {
         })
     }
 
-    fn terms(self, ack: &ConnAck<'_>, dialect: Dialect) -> Result<RemoteTerms, HandshakeError> {
+    fn terms(self, ack: &ConnAck<'_>, dialect: ProtocolVariant) -> Result<RemoteTerms, HandshakeError> {
         let definition = &self.plan.definition;
         let told = ack.properties;
         let cloud = self.endpoint.cloud;
@@ -389,7 +398,7 @@ impl OpenedConnection {
 
 impl std::fmt::Display for RemoteTerms {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { dialect: Dialect { version, is_bridge }, window, qos_max, packet_bytes_max, .. } = *self;
+        let Self { dialect: ProtocolVariant { version, is_bridge }, window, qos_max, packet_bytes_max, .. } = *self;
         write!(f, "MQTT {}{}", String::from(MqttVersion(version)), if is_bridge { " (bridge mode)" } else { "" })?;
         write!(f, ", window {window}, max QoS {}, keep alive {}s", qos_max as u8, self.keep_alive.as_secs())?;
         let all = [

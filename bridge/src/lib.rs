@@ -49,7 +49,8 @@ pub use self::{
     bridge::{DialFuture, Dialer},
     bridges::Bridges,
     definition::{
-        Addresses, Body, BridgeDefinition, DefinitionError, Lazy, Mapping, MqttVersion, Overflow, Sasl, Size, Time,
+        BodyFormat, BridgeDefinition, BridgeDefinitionError, ByteSize, LaneOverflow, Lazy, Mapping, MqttVersion, Sasl,
+        TimeSpan, UrlList,
     },
     registry::entry_without_secrets,
 };

@@ -9,12 +9,12 @@ use std::{
 use primer::{
     ConsumeOptions, Consumer, Definition, Delivery, Durability, Full, Group, KeyOf, Node, Queue, error::QueueError,
 };
-use primer_broker::bridging::{Bridging, OutletRoute};
+use primer_broker::bridging::{BridgeHandle, OutletRoute};
 use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 use tokio::time::Instant;
 
 use crate::{
-    definition::{Overflow, Time},
+    definition::{LaneOverflow, TimeSpan},
     limits::{LIVE_BYTES, PARTS_MAX, REFUSAL_PAUSE},
     plan::{BridgePlan, LIVE, RETAINED},
 };
@@ -52,7 +52,7 @@ pub(crate) fn backlog(lanes: &[LaneSpec]) -> usize {
 
 /// Creates or updates a bridge's queues. Returns the lanes, main lane first, and the routes into them.
 pub(crate) fn prepare(
-    broker: &Bridging,
+    broker: &BridgeHandle,
     bridge: &str,
     plan: &BridgePlan,
 ) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
@@ -80,7 +80,7 @@ pub(crate) fn prepare(
             filter: mapping.topic.clone(),
             except: mapping.except.clone(),
             queue: lane.queue,
-            ttl_ms: mapping.ttl.map(Time::ms),
+            ttl_ms: mapping.ttl.map(TimeSpan::ms),
             is_live_only: lane.is_live,
             retained_queue: retained.map(|lane| lane.queue),
             is_live_first: mapping.live_first.unwrap_or(plan.definition.live_first),
@@ -98,7 +98,7 @@ pub(crate) fn prepare(
     Ok((lanes, routes))
 }
 
-fn definition(broker: &Bridging, name: &str, plan: &BridgePlan, lane: Option<&str>) -> Definition {
+fn definition(broker: &BridgeHandle, name: &str, plan: &BridgePlan, lane: Option<&str>) -> Definition {
     let bridge = &plan.definition;
     let options = broker.options();
     let has_disk = options.data.is_some() && lane != Some(LIVE);
@@ -110,7 +110,7 @@ fn definition(broker: &Bridging, name: &str, plan: &BridgePlan, lane: Option<&st
         max_bytes: bytes.map_or(room, |bytes| bytes.0.min(room)),
         max_messages: messages.unwrap_or(usize::MAX),
         retry_delay: Some(Duration::ZERO), // the connection has a back-off of its own
-        overflow: if overflow == Overflow::Reject { Full::Reject } else { Full::DropOldest },
+        overflow: if overflow == LaneOverflow::Reject { Full::Reject } else { Full::DropOldest },
         ttl: bridge.ttl.map(|ttl| ttl.0).filter(|ttl| *ttl != Duration::MAX),
         max_deliveries: 0,
         group_expiry: None,
@@ -118,14 +118,14 @@ fn definition(broker: &Bridging, name: &str, plan: &BridgePlan, lane: Option<&st
         by_key: bridge.connections > 1,
         ..Definition::default()
     };
-    let Definition { sync, copies, under_replicated: short, copy_sync, .. } =
+    let Definition { sync, copies, under_replicated, copy_sync, .. } =
         broker.node().backend().default_definition_for(name);
     if lane == Some(LIVE) {
         let bytes_max = queued.max_bytes.min(LIVE_BYTES);
         return Definition { max_bytes: bytes_max, overflow: Full::DropOldest, sync: Durability::Memory, ..queued };
     }
     let overflow = if lane == Some(RETAINED) { Full::DropOldest } else { queued.overflow };
-    Definition { overflow, sync, copies, under_replicated: short, copy_sync, ..queued }
+    Definition { overflow, sync, copies, under_replicated, copy_sync, ..queued }
 }
 
 fn define(node: &Node, name: &str, definition: Definition) -> Result<Queue, QueueError> {

@@ -4,7 +4,7 @@ use std::{borrow::Cow, ops::RangeInclusive, sync::OnceLock, time::Duration};
 
 use hyper::header::{HeaderName, HeaderValue};
 use primer_core::{
-    address::{CONTROL, LOG, QUEUE, STREAM, Target},
+    address::{CONTROL, LOG, QUEUE, STREAM, TopicTarget},
     limits::{PRIORITY_DEFAULT, PRIORITY_MAX},
     quantity::time_text,
     text, topic,
@@ -14,9 +14,9 @@ use primer_mqtt::codec::packet::QoS;
 
 use crate::{
     cloud::{self, CloudLimits},
-    columns::Table,
-    definition::{BridgeDefinition, DefinitionError, Mapping, Time, require, wrong},
-    endpoint::{Endpoint, RemoteKind},
+    columns::SqlTable,
+    definition::{BridgeDefinition, BridgeDefinitionError, Mapping, TimeSpan, require, wrong},
+    endpoint::{RemoteEndpoint, RemoteKind},
     limits::{BATCH_MAX, MAPPINGS_MAX, PARTS_MAX, WINDOW_MAX},
     topic_map::TopicMap,
 };
@@ -32,19 +32,19 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 #[derive(Debug)]
 pub(crate) struct BridgePlan {
     pub(crate) definition: BridgeDefinition,
-    pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) out: Vec<Route>,
-    pub(crate) inward: Vec<Route>,
+    pub(crate) endpoints: Vec<RemoteEndpoint>,
+    pub(crate) out: Vec<MappingRoute>,
+    pub(crate) inward: Vec<MappingRoute>,
     /// Target table of a PostgreSQL bridge.
     #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
-    pub(crate) table: Table,
+    pub(crate) table: SqlTable,
     /// Routes from earlier definitions, for messages that were queued under them.
-    former: OnceLock<Vec<Route>>,
+    former: OnceLock<Vec<MappingRoute>>,
 }
 
 /// A validated mapping.
 #[derive(Debug)]
-pub(crate) struct Route {
+pub(crate) struct MappingRoute {
     pub(crate) mapping: Mapping,
     pub(crate) qos: QoS,
     map: TopicMap,
@@ -55,7 +55,11 @@ pub(crate) struct Route {
     is_queue: bool,
 }
 
-fn within(key: &'static str, time: Option<Time>, range: RangeInclusive<Duration>) -> Result<(), DefinitionError> {
+fn within(
+    key: &'static str,
+    time: Option<TimeSpan>,
+    range: RangeInclusive<Duration>,
+) -> Result<(), BridgeDefinitionError> {
     let Some(time) = time.filter(|time| !range.contains(&time.0)) else { return Ok(()) };
     let [min, max] = [*range.start(), *range.end()].map(time_text);
     Err(wrong(key, format!("must be between {min} and {max}, got {}", String::from(time))))
@@ -70,13 +74,13 @@ impl BridgeDefinition {
     ///
     /// # Errors
     /// Returns the first problem found.
-    pub fn check(&self, name: &str) -> Result<(), DefinitionError> {
+    pub fn check(&self, name: &str) -> Result<(), BridgeDefinitionError> {
         BridgePlan::new(name, self.clone()).map(drop)
     }
 }
 
 impl BridgePlan {
-    pub(crate) fn new(name: &str, definition: BridgeDefinition) -> Result<Self, DefinitionError> {
+    pub(crate) fn new(name: &str, definition: BridgeDefinition) -> Result<Self, BridgeDefinitionError> {
         require(is_name(name), "name", "bridge name must be 1 to 64 letters, digits, `-`, `_` or `.`")?;
         let addresses = &definition.address.0;
         let why = Diagnostic::new(format!("must have 1 to {PARTS_MAX} addresses, got {}", addresses.len()))
@@ -85,10 +89,10 @@ impl BridgePlan {
         check_numbers(&definition)?;
         check_strings(&definition)?;
         let endpoints =
-            addresses.iter().map(|address| Endpoint::new(address, &definition)).collect::<Result<_, _>>()?;
+            addresses.iter().map(|address| RemoteEndpoint::new(address, &definition)).collect::<Result<_, _>>()?;
         let out = routes("out", &definition.out)?;
         let inward = routes("in", &definition.inward)?;
-        let table = Table::new(&definition)?;
+        let table = SqlTable::new(&definition)?;
         let plan = Self { definition, endpoints, out, inward, table, former: OnceLock::new() };
         plan.check_lanes()?;
         plan.check_kind()?;
@@ -100,7 +104,8 @@ impl BridgePlan {
     /// to inherit.
     pub(crate) fn inherit(&self, earlier: Vec<Mapping>) -> Vec<Mapping> {
         let gone = earlier.into_iter().filter(|mapping| !self.definition.out.contains(mapping)).take(MAPPINGS_MAX);
-        let former = self.former.get_or_init(|| gone.filter_map(|mapping| Route::new(&mapping, true).ok()).collect());
+        let former =
+            self.former.get_or_init(|| gone.filter_map(|mapping| MappingRoute::new(&mapping, true).ok()).collect());
         self.out.iter().chain(former).map(|route| route.mapping.clone()).collect()
     }
 
@@ -159,7 +164,7 @@ impl BridgePlan {
         remote.starts_with('$') && self.route_out(name).is_some_and(|route| route.map.is_escape(remote))
     }
 
-    pub(crate) fn route_out(&self, name: &str) -> Option<&Route> {
+    pub(crate) fn route_out(&self, name: &str) -> Option<&MappingRoute> {
         self.out.iter().chain(self.former.get().into_iter().flatten()).find(|route| route.takes(name))
     }
 
@@ -177,7 +182,7 @@ impl BridgePlan {
     }
 
     /// Returns a mapping's lane and priority. `None` means the main lane.
-    pub(crate) fn lane_of<'r>(&self, route: &'r Route) -> (Option<&'r str>, u8) {
+    pub(crate) fn lane_of<'r>(&self, route: &'r MappingRoute) -> (Option<&'r str>, u8) {
         let lane = if route.qos == QoS::AtMostOnce { Some(LIVE) } else { route.mapping.lane.as_deref() };
         let given = self.lane_mappings(lane).find_map(|mapping| mapping.priority);
         (lane, given.unwrap_or(PRIORITY_DEFAULT + u8::from(lane.is_some_and(|lane| lane != LIVE))))
@@ -191,7 +196,7 @@ impl BridgePlan {
         )
     }
 
-    fn check_lanes(&self) -> Result<(), DefinitionError> {
+    fn check_lanes(&self) -> Result<(), BridgeDefinitionError> {
         let mut lanes: Vec<_> = self.out.iter().map(|route| self.lane_of(route).0).collect();
         lanes.sort_unstable();
         lanes.dedup();
@@ -213,7 +218,7 @@ impl BridgePlan {
     }
 
     /// Rejects settings that don't apply to this kind of remote.
-    fn check_kind(&self) -> Result<(), DefinitionError> {
+    fn check_kind(&self) -> Result<(), BridgeDefinitionError> {
         let definition = &self.definition;
         let kind = self.remote().kind();
         let is_uniform = self.endpoints.iter().all(|endpoint| endpoint.remote.kind() == kind);
@@ -234,7 +239,7 @@ impl BridgePlan {
         require(!has_keys || definition.connections == 1, "connections", why)
     }
 
-    fn check_remote(&self, Endpoint { cloud, .. }: &Endpoint) -> Result<(), DefinitionError> {
+    fn check_remote(&self, RemoteEndpoint { cloud, .. }: &RemoteEndpoint) -> Result<(), BridgeDefinitionError> {
         let definition = &self.definition;
         let name = cloud.name;
         let why = format!("{name} allows at most {} topic filters, got {}", cloud.filters_max.1, self.inward.len());
@@ -258,11 +263,11 @@ impl BridgePlan {
             .out
             .iter()
             .position(|mapping| !is_own(mapping))
-            .map_or(Ok(()), |at| Err(DefinitionError { mapping: Some(at), ..wrong("out", why) }))
+            .map_or(Ok(()), |at| Err(BridgeDefinitionError { mapping: Some(at), ..wrong("out", why) }))
     }
 }
 
-fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
+fn check_numbers(definition: &BridgeDefinition) -> Result<(), BridgeDefinitionError> {
     let zero = Duration::ZERO;
     let ms = Duration::from_millis(1);
     let second = Duration::from_secs(1);
@@ -292,7 +297,7 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
         ("max_packet_size", definition.max_packet_size.map(|size| size.0)),
         ("max_bytes", definition.max_bytes.map(|size| size.0)),
         ("max_messages", definition.max_messages.map(|count| count as u64)),
-        ("ttl", definition.ttl.map(Time::ms)),
+        ("ttl", definition.ttl.map(TimeSpan::ms)),
         ("lazy", definition.lazy.map(|lazy| lazy.messages as u64)),
     ] {
         let why = Diagnostic::new("must be greater than 0").with_hint("omit the setting to use the default");
@@ -301,7 +306,7 @@ fn check_numbers(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-fn check_strings(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
+fn check_strings(definition: &BridgeDefinition) -> Result<(), BridgeDefinitionError> {
     let BridgeDefinition { client_id, username, password, password_file, sas_key, certfile, keyfile, .. } = definition;
     let is_text = |text: &String| (1..=60_000).contains(&text.len()) && text::is_clean(text);
     let why = "must be 1 to 60,000 bytes long and must not contain control characters";
@@ -322,19 +327,20 @@ fn check_strings(definition: &BridgeDefinition) -> Result<(), DefinitionError> {
     Ok(())
 }
 
-fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<Route>, DefinitionError> {
+fn routes(key: &'static str, mappings: &[Mapping]) -> Result<Vec<MappingRoute>, BridgeDefinitionError> {
     require(
         mappings.len() <= MAPPINGS_MAX,
         key,
         format!("must have at most {MAPPINGS_MAX} mappings, got {}", mappings.len()),
     )?;
     let route = |(at, entry)| {
-        Route::new(entry, key == "out").map_err(|why| DefinitionError { mapping: Some(at), ..wrong(key, why) })
+        MappingRoute::new(entry, key == "out")
+            .map_err(|why| BridgeDefinitionError { mapping: Some(at), ..wrong(key, why) })
     };
     mappings.iter().enumerate().map(route).collect()
 }
 
-impl Route {
+impl MappingRoute {
     fn new(mapping: &Mapping, is_out: bool) -> Result<Self, Diagnostic> {
         let Mapping {
             topic: whole,
@@ -364,7 +370,7 @@ impl Route {
                 "lane settings are only valid in `out` mappings",
             ),
             (
-                !is_out && (local.starts_with(CONTROL) || Target::parse(local, u32::MAX).is_err()),
+                !is_out && (local.starts_with(CONTROL) || TopicTarget::parse(local, u32::MAX).is_err()),
                 "bridges cannot publish to this local topic",
             ),
             (!is_out && mapping.key.is_some(), "`key` is only valid in `out` mappings"),
@@ -376,7 +382,9 @@ impl Route {
             ),
             (*priority > Some(PRIORITY_MAX), "`priority` must be between 0 and 9"),
             (
-                ttl.map(Time::ms) == Some(0) || bytes_max.is_some_and(|size| size.0 == 0) || *messages_max == Some(0),
+                ttl.map(TimeSpan::ms) == Some(0)
+                    || bytes_max.is_some_and(|size| size.0 == 0)
+                    || *messages_max == Some(0),
                 "`ttl`, `max_bytes` and `max_messages` must be greater than 0",
             ),
         ];

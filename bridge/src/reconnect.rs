@@ -84,11 +84,11 @@ impl ReconnectPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::definition::Addresses;
+    use crate::definition::UrlList;
 
     #[test]
     fn long_outage_retries_all_addresses_with_bounded_backoff() {
-        let definition = BridgeDefinition { address: Addresses(vec![String::new(); 3]), ..BridgeDefinition::default() };
+        let definition = BridgeDefinition { address: UrlList(vec![String::new(); 3]), ..BridgeDefinition::default() };
         for seed in 0..100 {
             let mut redial = ReconnectPolicy::new(seed);
             let mut passed = Duration::ZERO;
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn short_lived_connection_fails_over_to_next_address() {
-        let definition = BridgeDefinition { address: Addresses(vec![String::new(); 2]), ..BridgeDefinition::default() };
+        let definition = BridgeDefinition { address: UrlList(vec![String::new(); 2]), ..BridgeDefinition::default() };
         let mut redial = ReconnectPolicy::new(1);
         assert_eq!(
             (redial.handle(LinkFailure::Lost(Duration::from_secs(1)), &definition), redial.address),

@@ -10,11 +10,11 @@ use tokio::{
 };
 
 use crate::{
-    bridge::{Bridge, LinkDirectives, LinkState, RunRequest},
+    bridge::{Bridge, BridgeLinkState, LinkDirectives, RunRequest},
     definition::BridgeDefinition,
-    handshake::{ConnectAttempt, Dialect, OpenedConnection},
+    handshake::{ConnectAttempt, OpenedConnection, ProtocolVariant},
     limits::{DRAIN, FAILBACK},
-    link::{GracefulClose, Link, Memory},
+    link::{BridgeLink, GracefulClose, Memory},
     outbox,
     plan::BridgePlan,
     reconnect::{LinkFailure, ReconnectPolicy},
@@ -35,7 +35,7 @@ pub(crate) struct ConnectionRunner {
     memory: Memory,
     triage: Triage,
     /// The dialect that last worked for each address.
-    dialects: Vec<Option<Dialect>>,
+    dialects: Vec<Option<ProtocolVariant>>,
     /// Interval between probes of the first address.
     failback: Duration,
     /// What has been learned about a sink's remote.
@@ -85,7 +85,8 @@ impl ConnectionRunner {
             match self.orders.request {
                 RunRequest::Stop { .. } | RunRequest::Remove => break,
                 RunRequest::Rest(phase) => {
-                    self.bridge.show(self.index, |state| *state = LinkState { phase, ..LinkState::default() });
+                    self.bridge
+                        .show(self.index, |state| *state = BridgeLinkState { phase, ..BridgeLinkState::default() });
                     self.memory = Memory::default(); // another node may use the session
                     self.triage.reset();
                     self.redial.reset();
@@ -155,13 +156,13 @@ impl ConnectionRunner {
             let address = shown.clone();
             let version = Some(terms.dialect.version);
             let window = terms.window.into();
-            *state = LinkState {
+            *state = BridgeLinkState {
                 phase: state.phase,
                 address,
                 version,
                 window,
                 terms: terms.to_string(),
-                ..LinkState::default()
+                ..BridgeLinkState::default()
             };
             if terms.qos_max == QoS::AtMostOnce && plan.out.iter().any(|route| route.qos != QoS::AtMostOnce) {
                 let why = "remote only supports QoS 0, so in-flight messages are lost if the connection drops";
@@ -176,7 +177,7 @@ impl ConnectionRunner {
         let mut is_closing = false;
         let session = format!("{shown} {client_id}");
         let mut link =
-            Link::new(&bridge, self.index, &self.orders, opened, session, &mut self.memory, &mut self.triage);
+            BridgeLink::new(&bridge, self.index, &self.orders, opened, session, &mut self.memory, &mut self.triage);
         let ending = loop {
             tokio::select! {
                 biased;
@@ -357,7 +358,7 @@ async fn next_change(
 /// to the fallback address keeps running in the meantime.
 async fn await_primary_address(
     caller: ConnectAttempt<'_>,
-    dialect: Option<Dialect>,
+    dialect: Option<ProtocolVariant>,
     interval: Duration,
 ) -> OpenedConnection {
     let mut has_answered = false;

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use primer::{Durability, Full, frontend::storage::NodeStorage, info::QueueInfo};
 use primer_broker::{
-    access::Action,
-    bridging::Bridging,
+    access::TopicAction,
+    bridging::BridgeHandle,
     diagnostics::model::{Finding, Severity},
 };
 use primer_core::{humanize::span, queue::name::DEAD};
@@ -164,7 +164,7 @@ impl BridgeReporter {
     }
 
     /// Publishes the `$SYS` topics that changed. If `status` is `None`, deletes them all.
-    pub(crate) fn publish(&mut self, broker: &Bridging, status: Option<&BridgeStatus>) {
+    pub(crate) fn publish(&mut self, broker: &BridgeHandle, status: Option<&BridgeStatus>) {
         let all = status.into_iter().flat_map(|status| {
             // As in mosquitto, a bridge has no state until its first attempt completes.
             let is_known = status.is_connected
@@ -224,15 +224,16 @@ fn state_topic(name: &str, key: &str) -> String {
 fn denials(supervisor: &BridgeSupervisor) -> Vec<Diagnostic> {
     let bridge = &supervisor.bridge;
     let plan = supervisor.orders().plan;
-    let reads = plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), Action::Read, "read"));
+    let reads =
+        plan.out.iter().map(|route| (&route.mapping.topic, route.mapping.topic.clone(), TopicAction::Read, "read"));
     let locals = plan.inward.iter().filter(|route| route.mapping.to.is_some() || !route.mapping.topic.starts_with('$'));
     let locals = locals
         .map(|route| route.mapping.to.as_ref().unwrap_or(&route.mapping.topic))
         .filter(|local| !local.contains('{'));
-    let writes = locals.map(|local| (local, local.replace(['+', '#'], "x"), Action::Write, "write"));
-    let denial = |(pattern, topic, action, word): (&String, String, Action, &str)| {
+    let writes = locals.map(|local| (local, local.replace(['+', '#'], "x"), TopicAction::Write, "write"));
+    let denial = |(pattern, topic, action, word): (&String, String, TopicAction, &str)| {
         let why = bridge.broker.denial(&bridge.identity, &topic, action)?;
-        let hint = if action == Action::Write && topic.starts_with(primer_core::address::SYS) {
+        let hint = if action == TopicAction::Write && topic.starts_with(primer_core::address::SYS) {
             "set `to` to a topic outside $SYS".to_owned()
         } else {
             format!("add `user bridge/{}` and `topic {word} {pattern}` to the ACL file", bridge.name)

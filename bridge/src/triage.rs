@@ -43,7 +43,7 @@ const CAPACITY: u64 = 1 << 40;
 
 /// A remote's rejection of a message.
 #[derive(Debug, Clone)]
-pub(crate) struct Rejection {
+pub(crate) struct RemoteRejection {
     pub(crate) kind: RejectionKind,
     /// Label for the counters.
     pub(crate) reason: String,
@@ -80,7 +80,7 @@ impl RejectionKind {
     }
 }
 
-impl fmt::Display for Rejection {
+impl fmt::Display for RemoteRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.detail.is_empty() { f.write_str(&self.summary) } else { write!(f, "{}: {}", self.summary, self.detail) }
     }
@@ -88,7 +88,7 @@ impl fmt::Display for Rejection {
 
 /// A message being sent to the remote. It must be returned to the [`Triage`] that handed it out.
 #[derive(Debug)]
-pub(crate) struct Attempt {
+pub(crate) struct SendAttempt {
     delivery: Delivery,
     origin: AttemptOrigin,
     /// True if the remote has accepted a later message since it rejected this one.
@@ -104,7 +104,7 @@ enum AttemptOrigin {
     Suspect(u64, RejectionKind),
 }
 
-impl Attempt {
+impl SendAttempt {
     pub(crate) fn is_live(&self) -> bool {
         self.origin == AttemptOrigin::LiveLane
     }
@@ -115,7 +115,7 @@ impl Attempt {
     }
 }
 
-impl Deref for Attempt {
+impl Deref for SendAttempt {
     type Target = Delivery;
 
     fn deref(&self) -> &Delivery {
@@ -254,7 +254,7 @@ impl Triage {
         now: Instant,
         lanes: &mut LaneConsumers,
         is_busy: impl Fn(&str) -> bool,
-    ) -> Option<Attempt> {
+    ) -> Option<SendAttempt> {
         self.update_pipelining(lanes);
         if std::mem::take(&mut self.is_turn_of_lanes)
             && self.round.is_over()
@@ -296,9 +296,9 @@ impl Triage {
         lanes.next(cx, now, is_busy)
     }
 
-    fn first_attempt(&mut self, delivery: Delivery, is_live: bool) -> Attempt {
+    fn first_attempt(&mut self, delivery: Delivery, is_live: bool) -> SendAttempt {
         self.probes_left = self.probes_left.map(|left| left - usize::from(!is_live));
-        Attempt {
+        SendAttempt {
             delivery,
             origin: if is_live { AttemptOrigin::LiveLane } else { AttemptOrigin::Lane },
             is_overtaken: false,
@@ -320,13 +320,13 @@ impl Triage {
         lanes.set_pipelined(self.pipelined_since.is_some());
     }
 
-    fn next_retry(&mut self) -> Option<Attempt> {
+    fn next_retry(&mut self) -> Option<SendAttempt> {
         while let Some(number) = self.round.due.pop_front() {
             let Some(suspect) = self.suspects.get_mut(&number) else { continue };
             let Some(delivery) = suspect.delivery.take() else { continue };
             self.round.in_flight += 1;
             let is_overtaken = suspect.overtaken_by(&self.bridge.accepted) > 0;
-            return Some(Attempt { delivery, origin: AttemptOrigin::Suspect(number, suspect.kind), is_overtaken });
+            return Some(SendAttempt { delivery, origin: AttemptOrigin::Suspect(number, suspect.kind), is_overtaken });
         }
         None
     }
@@ -351,26 +351,26 @@ impl Triage {
     }
 
     /// Takes back a message that was not sent, so that it is next in line again.
-    pub(crate) fn put_back(&mut self, lanes: &mut LaneConsumers, attempt: Attempt) {
+    pub(crate) fn put_back(&mut self, lanes: &mut LaneConsumers, attempt: SendAttempt) {
         if let Some(delivery) = self.restore(attempt, true) {
             lanes.put_back(delivery);
         }
     }
 
     /// Takes back a message that was still unacknowledged when its connection ended.
-    pub(crate) fn handle_unanswered(&mut self, attempt: Attempt) {
+    pub(crate) fn handle_unanswered(&mut self, attempt: SendAttempt) {
         // Outbox leases never expire, so the release cannot fail.
         let _ = self.restore(attempt, false).map(Delivery::release);
     }
 
     /// Stops tracking a message whose outcome says nothing about the remote, such as one that has expired.
-    pub(crate) fn withdraw(&mut self, attempt: Attempt) -> Delivery {
+    pub(crate) fn withdraw(&mut self, attempt: SendAttempt) -> Delivery {
         self.remove(attempt.origin);
         attempt.delivery
     }
 
     /// Records that the remote accepted a message, and returns the delivery so that it can be acknowledged.
-    pub(crate) fn handle_acceptance(&mut self, now: Instant, attempt: Attempt) -> Delivery {
+    pub(crate) fn handle_acceptance(&mut self, now: Instant, attempt: SendAttempt) -> Delivery {
         if let AttemptOrigin::Suspect(number, _) = attempt.origin {
             self.suspects.range_mut(..number).for_each(|(_, earlier)| earlier.later_acquittals += 1);
             self.acquittals += 1;
@@ -391,12 +391,12 @@ impl Triage {
         &mut self,
         now: Instant,
         lanes: &mut LaneConsumers,
-        attempt: Attempt,
-        rejection: &Rejection,
+        attempt: SendAttempt,
+        rejection: &RemoteRejection,
     ) -> bool {
         self.last_error.clone_from(&rejection.summary);
         self.rejected_at = now;
-        let Attempt { delivery, origin, .. } = attempt;
+        let SendAttempt { delivery, origin, .. } = attempt;
         let suspect =
             if let AttemptOrigin::Suspect(number, _) = origin { self.suspects.get_mut(&number) } else { None };
         let Some(suspect) = suspect else { return self.handle_first_rejection(now, lanes, delivery, rejection) };
@@ -444,7 +444,7 @@ impl Triage {
         now: Instant,
         lanes: &mut LaneConsumers,
         delivery: Delivery,
-        rejection: &Rejection,
+        rejection: &RemoteRejection,
     ) -> bool {
         self.bridge.count_refusal(&rejection.reason);
         if rejection.kind.strikes_max() == 0 {
@@ -522,7 +522,7 @@ impl Triage {
 
     /// Puts a retried message back among the suspects, at the front of the round if `is_due`. Any other message is
     /// returned to the caller.
-    fn restore(&mut self, Attempt { delivery, origin, .. }: Attempt, is_due: bool) -> Option<Delivery> {
+    fn restore(&mut self, SendAttempt { delivery, origin, .. }: SendAttempt, is_due: bool) -> Option<Delivery> {
         let AttemptOrigin::Suspect(number, _) = origin else {
             self.probes_left = self.probes_left.map(|left| left + usize::from(origin == AttemptOrigin::Lane));
             return Some(delivery);
@@ -568,7 +568,7 @@ fn suspect_weight(lanes: &LaneConsumers, delivery: &Delivery) -> u64 {
     (CAPACITY / messages).max((CAPACITY / bytes).saturating_mul(cost).min(CAPACITY))
 }
 
-fn dead_letter(delivery: Delivery, rejection: &Rejection) {
+fn dead_letter(delivery: Delivery, rejection: &RemoteRejection) {
     // If the lease has expired, the message is redelivered.
     let _ = delivery.reject(rejection.to_string());
 }

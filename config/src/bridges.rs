@@ -11,7 +11,7 @@ use toml::{Spanned, de::DeValue};
 
 use crate::{
     definitions::toml_to_json,
-    problem::{Origin, Problems, did_you_mean, hinted, line_of},
+    problem::{Problems, ValueOrigin, did_you_mean, hinted, line_of},
     queues::table_key,
     site,
     suggestion::nearest,
@@ -40,9 +40,9 @@ const TYPES: [(&str, &str); 9] = [
 #[derive(Debug, Clone)]
 pub(crate) struct BridgeRule {
     pub(crate) definition: BridgeDefinition,
-    pub(crate) origin: Origin,
+    pub(crate) origin: ValueOrigin,
     /// Locations of the keys that were set, and of mappings such as `out[0]`.
-    pub(crate) places: BTreeMap<String, Origin>,
+    pub(crate) places: BTreeMap<String, ValueOrigin>,
 }
 
 struct BridgeReader<'r> {
@@ -50,7 +50,7 @@ struct BridgeReader<'r> {
     text: &'r str,
     /// Full name of the table.
     table: String,
-    places: BTreeMap<String, Origin>,
+    places: BTreeMap<String, ValueOrigin>,
     problems: &'r mut Problems,
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn read(
     table: &Spanned<DeValue<'_>>,
     problems: &mut Problems,
 ) -> Vec<(String, BridgeRule)> {
-    let origin = |at: usize| Origin::file(file, line_of(text, at));
+    let origin = |at: usize| ValueOrigin::file(file, line_of(text, at));
     let Some(bridges) = table.get_ref().as_table().filter(|all| all.values().all(|bridge| bridge.get_ref().is_table()))
     else {
         problems.fault(&origin(table.span().start), "bridges", "each bridge must be a table, such as [bridges.NAME]");
@@ -78,7 +78,7 @@ pub(crate) fn read(
 }
 
 impl BridgeReader<'_> {
-    fn read(mut self, name: &str, fields: &DeValue<'_>, origin: Origin) -> Option<BridgeRule> {
+    fn read(mut self, name: &str, fields: &DeValue<'_>, origin: ValueOrigin) -> Option<BridgeRule> {
         let faults = self.problems.faults.len();
         let mut all = Map::new();
         for (key, value) in fields.as_table()? {
@@ -148,8 +148,8 @@ impl BridgeReader<'_> {
         Ok(all.into())
     }
 
-    fn origin(&self, at: usize) -> Origin {
-        Origin::file(self.file, line_of(self.text, at))
+    fn origin(&self, at: usize) -> ValueOrigin {
+        ValueOrigin::file(self.file, line_of(self.text, at))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use primer::frontend::definitions::Settings;
+use primer::frontend::definitions::DefinitionSettings;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, de::IntoDeserializer};
 use serde_json::{Map, Value};
@@ -11,7 +11,7 @@ use toml::{
     de::{DeTable, DeValue},
 };
 
-use crate::problem::{Origin, Problems, line_of};
+use crate::problem::{Problems, ValueOrigin, line_of};
 
 /// A table in a configuration file, such as `[queues.jobs]`.
 pub(crate) struct DefinitionTable<'t> {
@@ -27,7 +27,7 @@ pub(crate) struct DefinitionTable<'t> {
 
 impl DefinitionTable<'_> {
     /// Builds the definition from the valid settings, and reports each invalid one.
-    pub(crate) fn read<D: Settings>(&self, problems: &mut Problems) -> D {
+    pub(crate) fn read<D: DefinitionSettings>(&self, problems: &mut Problems) -> D {
         let mut sound = Map::new();
         for (name, value) in self.settings {
             let name = name.get_ref().as_ref();
@@ -43,7 +43,7 @@ impl DefinitionTable<'_> {
     pub(crate) fn report(&self, setting: &str, why: impl Into<Diagnostic>, problems: &mut Problems) {
         let given = self.settings.keys().find(|key| **key.get_ref() == *setting);
         let at = given.map_or(self.at, |key| key.span().start);
-        problems.fault(&Origin::file(self.file, line_of(self.text, at)), format!("{}.{setting}", self.name), why);
+        problems.fault(&ValueOrigin::file(self.file, line_of(self.text, at)), format!("{}.{setting}", self.name), why);
     }
 }
 
@@ -52,7 +52,7 @@ pub(crate) fn toml_to_json(value: &Spanned<DeValue<'_>>) -> Result<Value, Diagno
 }
 
 /// Formats a definition's settings as TOML lines.
-pub(crate) fn lines(definition: &impl Settings) -> Vec<String> {
+pub(crate) fn lines(definition: &impl DefinitionSettings) -> Vec<String> {
     let settings = serde_json::json!(definition);
     let as_toml = |(name, value): (&String, &Value)| Some(format!("{name} = {}", toml::Value::try_from(value).ok()?));
     settings.as_object().into_iter().flatten().filter_map(as_toml).collect()

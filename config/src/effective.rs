@@ -12,26 +12,26 @@ use crate::{
     layers::{Layers, Shortcuts},
     limits::LISTENERS_MAX,
     logs::LogRule,
-    problem::{Origin, Problems},
+    problem::{Problems, ValueOrigin},
     queues::QueueRule,
-    schema::{self, Checked, Key, Transport, listeners, named_keys, tables::Tables},
+    schema::{self, CheckedValue, ConfigKey, ListenerTransport, listeners, named_keys, tables::ConfigTables},
     site::{self, SiteDefinitions},
 };
 
 /// The listener that `-p` and `--bind` configure.
-const DEFAULT_LISTENER: (Transport, &str) = (Transport::Tcp, "default");
+const DEFAULT_LISTENER: (ListenerTransport, &str) = (ListenerTransport::Tcp, "default");
 
 /// A key's effective value.
 #[derive(Debug, Clone)]
-pub struct Entry {
+pub struct EffectiveEntry {
     /// The key's schema definition.
-    pub key: &'static Key,
+    pub key: &'static ConfigKey,
     /// Where the value came from.
-    pub origin: Origin,
-    pub(crate) value: Option<Checked>,
+    pub origin: ValueOrigin,
+    pub(crate) value: Option<CheckedValue>,
 }
 
-impl Entry {
+impl EffectiveEntry {
     /// Returns the value as TOML with secrets redacted, or `None` if the key has no value.
     #[must_use]
     pub fn to_toml(&self) -> Option<String> {
@@ -39,7 +39,7 @@ impl Entry {
     }
 
     /// Returns true if both values are equivalent, however they are spelled.
-    pub(crate) fn has_value(&self, other: Option<&Checked>) -> bool {
+    pub(crate) fn has_value(&self, other: Option<&CheckedValue>) -> bool {
         let [one, other] = [self.value.as_ref(), other]
             .map(|value| value.map(|value| if self.key.is_secret() { &value.exact } else { &value.shown }));
         one == other
@@ -47,15 +47,15 @@ impl Entry {
 }
 
 /// An enabled listener.
-pub(crate) struct Listener {
-    pub(crate) transport: Transport,
+pub(crate) struct EffectiveListener {
+    pub(crate) transport: ListenerTransport,
     pub(crate) name: String,
     /// Where the listener is first mentioned.
-    pub(crate) origin: Origin,
-    pub(crate) keys: listeners::Listener,
+    pub(crate) origin: ValueOrigin,
+    pub(crate) keys: listeners::ListenerTable,
 }
 
-impl Listener {
+impl EffectiveListener {
     /// Returns the full name of one of the listener's keys.
     pub(crate) fn key(&self, name: &str) -> String {
         format!("{}.{name}", table_of(self.transport, &self.name))
@@ -70,9 +70,9 @@ impl Listener {
 /// The effective values of all keys, including those of every listener and queue.
 #[derive(Debug, Clone)]
 pub struct EffectiveConfig {
-    entries: BTreeMap<String, Entry>,
+    entries: BTreeMap<String, EffectiveEntry>,
     /// The listeners, each with the location where it is first mentioned.
-    listeners: BTreeMap<(Transport, String), Origin>,
+    listeners: BTreeMap<(ListenerTransport, String), ValueOrigin>,
     queues: BTreeMap<String, QueueRule>,
     pub(crate) logs: BTreeMap<String, LogRule>,
     pub(crate) bridges: BTreeMap<String, BridgeRule>,
@@ -103,12 +103,12 @@ impl EffectiveConfig {
             if let Some((transport, name)) = listener_for_key(&setting.name) {
                 effective.add_listener(transport, name, &setting.origin);
             }
-            let entry = Entry { key: setting.key, value: Some(setting.value), origin: setting.origin };
+            let entry = EffectiveEntry { key: setting.key, value: Some(setting.value), origin: setting.origin };
             effective.entries.insert(setting.name, entry);
         }
         if effective.listeners.len() > LISTENERS_MAX {
             let says = format!("at most {LISTENERS_MAX} listeners are allowed, got {}", effective.listeners.len());
-            problems.fault(&Origin::Default, "listeners", says);
+            problems.fault(&ValueOrigin::Default, "listeners", says);
         }
         effective.default_listener(&layers.shortcuts);
         effective.queues.extend(layers.queues.into_iter().map(|rule| (rule.pattern.clone(), rule)));
@@ -117,19 +117,19 @@ impl EffectiveConfig {
 
     /// Looks up a key's entry by its full name.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<&Entry> {
+    pub fn get(&self, name: &str) -> Option<&EffectiveEntry> {
         self.entries.get(name)
     }
 
     /// Returns all entries with their full names, in table order and followed by the listeners' keys.
-    pub fn entries(&self) -> impl Iterator<Item = (String, &Entry)> {
+    pub fn entries(&self) -> impl Iterator<Item = (String, &EffectiveEntry)> {
         let of_listeners = self.listeners().flat_map(|(transport, name)| listener_keys(transport, name));
         let named = named_keys().map(|(name, _)| name);
         named.chain(of_listeners).filter_map(|name| self.entries.get(&name).map(|entry| (name, entry)))
     }
 
     /// Returns all listeners, including disabled ones.
-    pub fn listeners(&self) -> impl Iterator<Item = (Transport, &str)> {
+    pub fn listeners(&self) -> impl Iterator<Item = (ListenerTransport, &str)> {
         self.listeners.keys().map(|(transport, name)| (*transport, name.as_str()))
     }
 
@@ -140,28 +140,28 @@ impl EffectiveConfig {
 
     /// Returns the location of a bridge's key, or of the bridge itself if the key is not set.
     #[must_use]
-    pub fn bridge_origin(&self, bridge: &str, key: &str) -> Origin {
+    pub fn bridge_origin(&self, bridge: &str, key: &str) -> ValueOrigin {
         self.bridges.get(bridge).map(|rule| rule.places.get(key).unwrap_or(&rule.origin).clone()).unwrap_or_default()
     }
 
     /// Returns the origin of a key's value, for use in error messages.
-    pub(crate) fn origin(&self, name: &str) -> Origin {
+    pub(crate) fn origin(&self, name: &str) -> ValueOrigin {
         debug_assert!(schema::find(name).is_some(), "there is no key {name}");
-        self.get(name).map_or(Origin::Default, |entry| entry.origin.clone())
+        self.get(name).map_or(ValueOrigin::Default, |entry| entry.origin.clone())
     }
 
-    pub(crate) fn tables(&self) -> Tables {
+    pub(crate) fn tables(&self) -> ConfigTables {
         self.load(named_keys().map(|(name, _)| name))
     }
 
-    pub(crate) fn enabled_listeners(&self) -> Vec<Listener> {
+    pub(crate) fn enabled_listeners(&self) -> Vec<EffectiveListener> {
         let all = self.listeners().map(|(transport, name)| self.listener(transport, name));
         all.filter(|listener| listener.keys.common.enabled).collect()
     }
 
-    fn listener(&self, transport: Transport, name: &str) -> Listener {
+    fn listener(&self, transport: ListenerTransport, name: &str) -> EffectiveListener {
         let origin = self.listeners.get(&(transport, name.to_owned())).cloned().unwrap_or_default();
-        Listener { transport, name: name.to_owned(), origin, keys: self.load(listener_keys(transport, name)) }
+        EffectiveListener { transport, name: name.to_owned(), origin, keys: self.load(listener_keys(transport, name)) }
     }
 
     /// Fills a struct with the values of its keys.
@@ -175,12 +175,12 @@ impl EffectiveConfig {
         C::from_layer(merged).expect("each key is optional or has a default")
     }
 
-    fn add(&mut self, name: String, key: &'static Key) {
-        let default = || Entry { key, value: key.default_value(), origin: Origin::Default };
+    fn add(&mut self, name: String, key: &'static ConfigKey) {
+        let default = || EffectiveEntry { key, value: key.default_value(), origin: ValueOrigin::Default };
         self.entries.entry(name).or_insert_with(default);
     }
 
-    fn add_listener(&mut self, transport: Transport, name: &str, origin: &Origin) {
+    fn add_listener(&mut self, transport: ListenerTransport, name: &str, origin: &ValueOrigin) {
         let listener = (transport, name.to_owned());
         if self.listeners.contains_key(&listener) {
             return;
@@ -197,7 +197,7 @@ impl EffectiveConfig {
         let told = shortcuts.bind.as_ref().map(|(_, origin)| origin);
         let told = told.or(shortcuts.port.as_ref().map(|(_, origin)| origin));
         if told.is_some() || self.listeners.is_empty() {
-            self.add_listener(transport, name, told.unwrap_or(&Origin::Default));
+            self.add_listener(transport, name, told.unwrap_or(&ValueOrigin::Default));
         }
         let Some(origin) = told else { return };
         let listener = self.listener(transport, name);
@@ -213,7 +213,7 @@ impl EffectiveConfig {
     }
 
     /// Sets a key, unless it already has that value.
-    fn change(&mut self, name: &str, value: Value, origin: &Origin) {
+    fn change(&mut self, name: &str, value: Value, origin: &ValueOrigin) {
         let Some(entry) = self.entries.get_mut(name) else { return };
         let value = entry.key.check(value).ok();
         if !entry.has_value(value.as_ref()) {
@@ -224,19 +224,19 @@ impl EffectiveConfig {
 }
 
 /// Returns the name of a listener's table.
-pub(crate) fn table_of(transport: Transport, name: &str) -> String {
+pub(crate) fn table_of(transport: ListenerTransport, name: &str) -> String {
     format!("listeners.{}.{name}", transport.name())
 }
 
 /// Returns the full names of a listener's keys.
-pub(crate) fn listener_keys(transport: Transport, name: &str) -> impl Iterator<Item = String> + use<> {
+pub(crate) fn listener_keys(transport: ListenerTransport, name: &str) -> impl Iterator<Item = String> + use<> {
     let table = table_of(transport, name);
     transport.keys().map(move |key| format!("{table}.{}", key.name))
 }
 
 /// Returns the listener that a key belongs to.
-fn listener_for_key(name: &str) -> Option<(Transport, &str)> {
+fn listener_for_key(name: &str) -> Option<(ListenerTransport, &str)> {
     let mut parts = name.strip_prefix("listeners.")?.split('.');
     schema::find(name)?;
-    Some((Transport::named(parts.next()?)?, parts.next()?))
+    Some((ListenerTransport::named(parts.next()?)?, parts.next()?))
 }

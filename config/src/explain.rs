@@ -9,12 +9,12 @@ use primer_broker::options::MEMORY_PER_BUDGET_BYTE;
 
 use crate::{
     Settings, bridges, definitions,
-    effective::Entry,
+    effective::EffectiveEntry,
     layers::variables::escape,
     mosquitto,
-    problem::{Origin, did_you_mean, hinted},
+    problem::{ValueOrigin, did_you_mean, hinted},
     queues::{key_of, table_key},
-    schema::{Default, FlagArgument, Transport, env_var_name},
+    schema::{FlagArgument, KeyDefault, ListenerTransport, env_var_name},
     site,
     suggestion::nearest,
 };
@@ -62,7 +62,7 @@ pub fn unknown(settings: &Settings, name: &str) -> Diagnostic {
     if let Some(why) = mosquitto::unsupported_reason(name) {
         return hinted("this mosquitto option has no equivalent setting", why);
     }
-    let having = Transport::ALL.iter().filter(|transport| transport.keys().any(|key| key.name == name));
+    let having = ListenerTransport::ALL.iter().filter(|transport| transport.keys().any(|key| key.name == name));
     let kinds = Vec::from_iter(having.map(|transport| format!("listeners.{}.NAME.{name}", transport.name())));
     if !kinds.is_empty() {
         return hinted("no configured listener has this setting", format!("it is available as {}", kinds.join(", ")));
@@ -79,7 +79,7 @@ pub fn unknown(settings: &Settings, name: &str) -> Diagnostic {
 /// were configured.
 #[must_use]
 pub fn overview(settings: &Settings, is_all: bool) -> String {
-    lines(settings, |_, origin| is_all || *origin != Origin::Default)
+    lines(settings, |_, origin| is_all || *origin != ValueOrigin::Default)
 }
 
 /// Returns the effective configuration as a TOML file, complete except for passwords.
@@ -96,8 +96,8 @@ pub fn show(settings: &Settings) -> String {
         }
         let _ = match (entry.to_toml(), &entry.key.default) {
             (Some(value), _) => writeln!(text, "{key} = {value}"),
-            (None, Default::Nothing { means, .. }) => writeln!(text, "# {key} is not set: {means}"),
-            (None, Default::Value(_)) => Ok(()),
+            (None, KeyDefault::Nothing { means, .. }) => writeln!(text, "# {key} is not set: {means}"),
+            (None, KeyDefault::Value(_)) => Ok(()),
         };
     }
     let redacted = settings.effective.definitions.iter().map(|(key, defined)| {
@@ -110,7 +110,7 @@ pub fn show(settings: &Settings) -> String {
 }
 
 /// Returns the full name, value and origin of every bridge key.
-fn bridge_keys(settings: &Settings) -> Vec<(String, String, Origin)> {
+fn bridge_keys(settings: &Settings) -> Vec<(String, String, ValueOrigin)> {
     let mut all = Vec::new();
     for (name, rule) in &settings.effective.bridges {
         let shown = rule.definition.without_secrets();
@@ -125,7 +125,7 @@ fn bridge_keys(settings: &Settings) -> Vec<(String, String, Origin)> {
     all
 }
 
-fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> String {
+fn lines(settings: &Settings, is_wanted: impl Fn(&str, &ValueOrigin) -> bool) -> String {
     let keys = settings.effective.entries().map(|(name, entry)| {
         let value = entry.to_toml().unwrap_or_else(|| "-".to_owned());
         (name, value, entry.origin.clone())
@@ -152,7 +152,7 @@ fn lines(settings: &Settings, is_wanted: impl Fn(&str, &Origin) -> bool) -> Stri
     text
 }
 
-fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
+fn about(settings: &Settings, name: &str, entry: &EffectiveEntry) -> String {
     let key = entry.key;
     let mut text = String::new();
     let _ = match entry.to_toml() {
@@ -166,8 +166,8 @@ fn about(settings: &Settings, name: &str, entry: &Entry) -> String {
     line(
         "default",
         &match &key.default {
-            Default::Nothing { means, .. } => (*means).to_owned(),
-            Default::Value(value) => value.to_string(),
+            KeyDefault::Nothing { means, .. } => (*means).to_owned(),
+            KeyDefault::Value(value) => value.to_string(),
         },
     );
     line("allowed", &key.allowed);

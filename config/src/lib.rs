@@ -32,11 +32,14 @@ use std::{
 };
 
 pub use self::{
-    effective::{EffectiveConfig, Entry},
+    effective::{EffectiveConfig, EffectiveEntry},
     layers::{Flags, ip_address, is_service_link},
-    problem::{Faults, Origin, Problem},
+    problem::{Faults, Problem, ValueOrigin},
     queues::QueueRule,
-    settings::{Access, Log, RuleLimits, SettingChange, Settings, devices::Devices, disk_bytes, http::Http, load},
+    settings::{
+        AccessSettings, LoggingSettings, RuleLimits, SettingChange, Settings, devices::DeviceSettings, disk_bytes,
+        http::HttpSettings, load,
+    },
 };
 
 /// The kind of file at a path.

@@ -7,7 +7,7 @@ use toml::{Spanned, de::DeValue};
 
 use crate::{
     definitions::DefinitionTable,
-    problem::{Origin, Problems, hinted, line_of},
+    problem::{Problems, ValueOrigin, hinted, line_of},
     queues::table_key,
 };
 
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LogRule {
     pub(crate) definition: LogDefinition,
-    pub(crate) origin: Origin,
+    pub(crate) origin: ValueOrigin,
 }
 
 pub(crate) fn read(
@@ -24,7 +24,7 @@ pub(crate) fn read(
     table: &Spanned<DeValue<'_>>,
     problems: &mut Problems,
 ) -> Vec<(String, LogRule)> {
-    let origin = |at: usize| Origin::file(file, line_of(text, at));
+    let origin = |at: usize| ValueOrigin::file(file, line_of(text, at));
     let Some(logs) = table.get_ref().as_table().filter(|logs| logs.values().all(|log| log.get_ref().is_table())) else {
         problems.fault(
             &origin(table.span().start),

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::{FileCopy, Service, import, import_for};
+use super::{FileCopy, ServicePaths, import, import_for};
 use crate::{
     Flags,
     testing::{FakeMachine, problem_lines},
@@ -349,7 +349,7 @@ fn service_import_copies_mosquitto_owned_files() {
                 certfile /etc/mosquitto/certs/server.pem\nkeyfile /etc/mosquitto/private/server.pem\n\
                 listener 0 /run/mosquitto/m.sock\n";
     let machine = FakeMachine::default().file("m.conf", text);
-    let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
+    let imported = import_for(Path::new("m.conf"), &machine, Some(&ServicePaths::default())).unwrap();
     let copies = [
         ("/etc/mosquitto/passwd", "/etc/primer/passwd"),
         ("/etc/mosquitto/acl", "/etc/primer/acl"),
@@ -373,6 +373,6 @@ fn service_import_copies_mosquitto_owned_files() {
 #[test]
 fn service_import_keeps_default_localhost_listener() {
     let machine = FakeMachine::default().file("m.conf", "");
-    let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
+    let imported = import_for(Path::new("m.conf"), &machine, Some(&ServicePaths::default())).unwrap();
     assert!(imported.toml.contains("[listeners.tcp.default]\nbind = \"localhost:1883\""), "{}", imported.toml);
 }

@@ -11,7 +11,7 @@ use crate::limits::FAULTS_SHOWN_MAX;
 
 /// Where a value was set.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub enum Origin {
+pub enum ValueOrigin {
     /// The key's default.
     #[default]
     Default,
@@ -28,13 +28,13 @@ pub enum Origin {
     Flag(String),
 }
 
-impl Origin {
+impl ValueOrigin {
     pub(crate) fn file(file: &Path, line: usize) -> Self {
         Self::File { file: file.to_owned(), line }
     }
 }
 
-impl fmt::Display for Origin {
+impl fmt::Display for ValueOrigin {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Default => out.write_str("default"),
@@ -49,7 +49,7 @@ impl fmt::Display for Origin {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Where the problem was found.
-    pub origin: Origin,
+    pub origin: ValueOrigin,
     /// The affected key, or empty if the problem is not about a single key.
     pub key: String,
     /// Describes the problem and the allowed values.
@@ -60,7 +60,7 @@ pub struct Problem {
 
 impl Problem {
     /// Creates a problem from a message, or from a [`Diagnostic`] with a hint.
-    pub fn new(origin: Origin, key: impl Into<String>, says: impl Into<Diagnostic>) -> Self {
+    pub fn new(origin: ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) -> Self {
         let Diagnostic { message, hint } = says.into();
         Self { origin, key: key.into(), says: message, hint }
     }
@@ -73,7 +73,7 @@ impl From<&Problem> for Diagnostic {
         if !problem.key.is_empty() {
             diagnostic = diagnostic.context(&problem.key);
         }
-        if problem.origin != Origin::Default {
+        if problem.origin != ValueOrigin::Default {
             diagnostic = diagnostic.context(&problem.origin);
         }
         diagnostic
@@ -117,11 +117,11 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    pub(crate) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+    pub(crate) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.faults.push(Problem::new(origin.clone(), key, says));
     }
 
-    pub(crate) fn warn(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+    pub(crate) fn warn(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.warnings.push(Problem::new(origin.clone(), key, says));
     }
 
@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn errors_print_one_per_line_and_are_truncated() {
-        let origin = Origin::file(Path::new("primer.toml"), 12);
+        let origin = ValueOrigin::file(Path::new("primer.toml"), 12);
         let problem = Problem::new(origin, "mqtt.max_qos", "must be at most 2");
         assert_eq!(problem.to_string(), "primer.toml:12: mqtt.max_qos: must be at most 2");
         let with_hint = Problem { hint: Some("use 2".to_owned()), ..problem.clone() };

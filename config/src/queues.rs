@@ -8,7 +8,7 @@ use toml::{Spanned, de::DeValue};
 
 use crate::{
     definitions::DefinitionTable,
-    problem::{Origin, Problems, line_of},
+    problem::{Problems, ValueOrigin, line_of},
     values::quoted,
 };
 
@@ -20,12 +20,12 @@ pub struct QueueRule {
     /// Definition applied to matching queues.
     pub definition: Definition,
     /// Where the rule is defined.
-    pub origin: Origin,
+    pub origin: ValueOrigin,
 }
 
 /// Reads a file's `queues` table, skipping invalid definitions.
 pub(crate) fn read(file: &Path, text: &str, table: &Spanned<DeValue<'_>>, problems: &mut Problems) -> Vec<QueueRule> {
-    let origin = |at: usize| Origin::file(file, line_of(text, at));
+    let origin = |at: usize| ValueOrigin::file(file, line_of(text, at));
     let Some(values) = table.get_ref().as_table() else {
         problems.fault(&origin(table.span().start), "queues", "must be a table, such as [queues.NAME]");
         return Vec::new();

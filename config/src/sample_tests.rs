@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, fmt::Write, fs, path::Path};
 
 use crate::{
-    Flags, Origin, explain,
-    schema::{Default, Form, Key, Transport, sections},
+    Flags, ValueOrigin, explain,
+    schema::{ConfigKey, Form, KeyDefault, ListenerTransport, sections},
     testing::FakeMachine,
     values::split_example,
 };
@@ -68,20 +68,20 @@ fn text() -> String {
     }
     text.push_str(LISTENERS);
     let mut said = BTreeSet::new();
-    for transport in Transport::ALL {
+    for transport in ListenerTransport::ALL {
         let what = match transport {
-            Transport::Tcp => "MQTT over TCP.",
-            Transport::Ssl => "MQTT over TLS.",
-            Transport::Ws => "MQTT over WebSocket.",
-            Transport::Wss => "MQTT over WebSocket with TLS.",
-            Transport::Unix => "MQTT over a Unix socket.",
+            ListenerTransport::Tcp => "MQTT over TCP.",
+            ListenerTransport::Ssl => "MQTT over TLS.",
+            ListenerTransport::Ws => "MQTT over WebSocket.",
+            ListenerTransport::Wss => "MQTT over WebSocket with TLS.",
+            ListenerTransport::Unix => "MQTT over a Unix socket.",
         };
         let name = transport.name();
         let _ = writeln!(text, "\n# {what}\n#[listeners.{name}.default]");
         for key in transport.keys() {
             // Each key is described once for all listener types, except `bind`, which has a different meaning for Unix
             // sockets.
-            let is_said = !said.insert((key.name, *transport == Transport::Unix && key.name == "bind"));
+            let is_said = !said.insert((key.name, *transport == ListenerTransport::Unix && key.name == "bind"));
             if is_said { write_line(&mut text, key) } else { write_key(&mut text, key) }
         }
     }
@@ -89,12 +89,12 @@ fn text() -> String {
     text
 }
 
-fn write_key(text: &mut String, key: &Key) {
+fn write_key(text: &mut String, key: &ConfigKey) {
     let mark = if key.is_live { "" } else { " (restart)" };
     let bounds = bounds(key).map_or_else(String::new, |bounds| format!(" Must be {bounds}."));
     let absent = match key.default {
-        Default::Nothing { means, .. } => format!(" Default: {means}."),
-        Default::Value(_) => String::new(),
+        KeyDefault::Nothing { means, .. } => format!(" Default: {means}."),
+        KeyDefault::Value(_) => String::new(),
     };
     for line in wrapped(&format!("{}{bounds}{absent}{mark}", key.doc)) {
         let _ = writeln!(text, "# {line}");
@@ -102,10 +102,10 @@ fn write_key(text: &mut String, key: &Key) {
     write_line(text, key);
 }
 
-fn write_line(text: &mut String, key: &Key) {
+fn write_line(text: &mut String, key: &ConfigKey) {
     let value = match &key.default {
-        Default::Nothing { example, .. } => (*example).to_owned(),
-        Default::Value(value) => value.to_string(),
+        KeyDefault::Nothing { example, .. } => (*example).to_owned(),
+        KeyDefault::Value(value) => value.to_string(),
     };
     let _ = writeln!(text, "#{} = {value}", key.name);
 }
@@ -125,7 +125,7 @@ fn wrapped(text: &str) -> Vec<String> {
 }
 
 /// Returns the keywords or range that a key allows. Examples are omitted because the file has its own.
-fn bounds(key: &Key) -> Option<&str> {
+fn bounds(key: &ConfigKey) -> Option<&str> {
     let allowed = split_example(&key.allowed).0;
     let is_range = allowed.contains(" from ") || allowed.contains(" at least ");
     (matches!(key.form, Form::Word | Form::Integer) || is_range).then_some(allowed)
@@ -173,8 +173,8 @@ fn sample_keeps_defaults_and_lists_every_key() {
     // The broker rejects the sample's placeholder secret.
     let machine = machine.file("primer.toml", &uncommented.replace("a-long-random-secret", "a-secret-of-our-own"));
     let settings = machine.load(&Flags::default()).unwrap();
-    assert_eq!(settings.effective.listeners().count(), Transport::ALL.len());
+    assert_eq!(settings.effective.listeners().count(), ListenerTransport::ALL.len());
     for (name, entry) in settings.effective.entries() {
-        assert!(entry.value.is_some() && entry.origin != Origin::Default, "the sample does not show {name}");
+        assert!(entry.value.is_some() && entry.origin != ValueOrigin::Default, "the sample does not show {name}");
     }
 }

@@ -151,7 +151,7 @@ disconnect_slow_consumers = true\nshare_strategy = 'sticky'
     let broker = &settings.broker;
     assert_eq!((broker.node_name.as_str(), broker.node.memory_bytes_max), ("n", 1 << 20));
     assert_eq!(settings.drain_timeout, Duration::from_secs(7));
-    assert_eq!(settings.log, Log { level: "warn".to_owned(), is_json: true });
+    assert_eq!(settings.log, LoggingSettings { level: "warn".to_owned(), is_json: true });
     assert_eq!(settings.access.users, [("ann".to_owned(), "swordfish".to_owned())]);
     assert!(settings.access.allow_anonymous);
     let protocol = &broker.protocol;
@@ -702,7 +702,7 @@ fn explain_accepts_mosquitto_options_and_short_keys() {
         ("certfile", "listener has this setting\nhint: it is available as listeners.ssl.NAME.certfile, "),
     ] {
         assert!(explain::key(&settings, word).is_none(), "{word}");
-        let text = Problem::new(Origin::Default, "", explain::unknown(&settings, word)).to_string();
+        let text = Problem::new(ValueOrigin::Default, "", explain::unknown(&settings, word)).to_string();
         assert!(text.contains(says), "{word}: {text}");
     }
 }

@@ -16,7 +16,7 @@ pub use crate::layers::variables::{HOSTNAME, NODE_NAME};
 use crate::{
     Machine, bridges,
     layers::{self, Layers, variables},
-    problem::{Faults, Origin, Problem, Problems, hinted},
+    problem::{Faults, Problem, Problems, ValueOrigin, hinted},
 };
 
 /// Fields of user and device definitions that hold a secret or its hash.
@@ -28,7 +28,7 @@ pub struct FileDefinition {
     /// Settings, with all variables expanded and all paths absolute. May contain secrets.
     pub value: Value,
     /// The file and line where it is defined.
-    pub origin: Origin,
+    pub origin: ValueOrigin,
 }
 
 impl FileDefinition {
@@ -66,7 +66,7 @@ pub struct SiteFile {
     /// All definitions in the file and its includes.
     pub definitions: SiteDefinitions,
     /// The key and location of each node setting, which only takes effect in a node's own configuration.
-    pub node_settings: Vec<(String, Origin)>,
+    pub node_settings: Vec<(String, ValueOrigin)>,
     /// Problems that do not make the file invalid.
     pub warnings: Vec<Problem>,
 }
@@ -78,8 +78,8 @@ pub struct SiteFile {
 pub fn load(file: &Path, variables: &BTreeMap<String, String>, machine: &dyn Machine) -> Result<SiteFile, Faults> {
     let mut problems = Problems::default();
     let mut layers = Layers::default();
-    let scope = variables::Scope { variables, machine, used: &std::cell::RefCell::default() };
-    layers::read_file(file, &Origin::Default, scope, &mut problems, &mut layers);
+    let scope = variables::VariableScope { variables, machine, used: &std::cell::RefCell::default() };
+    layers::read_file(file, &ValueOrigin::Default, scope, &mut problems, &mut layers);
     if !problems.faults.is_empty() {
         return Err(Faults(problems.faults));
     }
@@ -95,7 +95,8 @@ pub fn load(file: &Path, variables: &BTreeMap<String, String>, machine: &dyn Mac
 /// `[require]` overrides it.
 pub(crate) fn definitions(layers: &Layers, passwords_require_login: bool) -> SiteDefinitions {
     let mut all = SiteDefinitions::from_iter(layers.definitions.iter().cloned());
-    let mut add = |key, value, origin: &Origin| drop(all.insert(key, FileDefinition { value, origin: origin.clone() }));
+    let mut add =
+        |key, value, origin: &ValueOrigin| drop(all.insert(key, FileDefinition { value, origin: origin.clone() }));
     for rule in &layers.queues {
         add(DefinitionKind::Queue.key(&rule.pattern), non_default_settings(&rule.definition), &rule.origin);
     }

@@ -16,44 +16,44 @@ use toml::Value;
 use crate::{address::ListenAddress, schema::Form};
 
 /// An integer within a range.
-pub(crate) type Count<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<CountSyntax<MIN, MAX>>;
+pub(crate) type CountValue<const MIN: u64, const MAX: u64 = { u64::MAX }> = ValidatedValue<CountSyntax<MIN, MAX>>;
 /// A size in bytes within a range.
-pub(crate) type Size<const MIN: u64, const MAX: u64 = { u64::MAX }> = Valid<SizeSyntax<MIN, MAX>>;
+pub(crate) type SizeValue<const MIN: u64, const MAX: u64 = { u64::MAX }> = ValidatedValue<SizeSyntax<MIN, MAX>>;
 /// A duration, with bounds in milliseconds.
-pub(crate) type Time<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1>>;
+pub(crate) type TimeValue<const MIN: u64, const MAX: u64> = ValidatedValue<TimeSyntax<MIN, MAX, 1>>;
 /// A duration in whole seconds, with bounds in milliseconds.
-pub(crate) type Seconds<const MIN: u64, const MAX: u64> = Valid<TimeSyntax<MIN, MAX, 1000>>;
+pub(crate) type Seconds<const MIN: u64, const MAX: u64> = ValidatedValue<TimeSyntax<MIN, MAX, 1000>>;
 /// Number of log voters: 3 or 5.
-pub(crate) type Voters = Valid<VotersSyntax>;
-pub(crate) type Text = Valid<TextSyntax>;
-pub(crate) type TopicLevel = Valid<TopicLevelSyntax>;
-pub(crate) type UrlPath = Valid<UrlPathSyntax>;
+pub(crate) type Voters = ValidatedValue<VotersSyntax>;
+pub(crate) type TextValue = ValidatedValue<TextSyntax>;
+pub(crate) type TopicLevel = ValidatedValue<TopicLevelSyntax>;
+pub(crate) type UrlPath = ValidatedValue<UrlPathSyntax>;
 /// Path of an existing file.
-pub(crate) type File = Valid<FileSyntax>;
+pub(crate) type FileValue = ValidatedValue<FileSyntax>;
 /// Path of an existing directory.
-pub(crate) type Folder = Valid<FolderSyntax>;
+pub(crate) type FolderValue = ValidatedValue<FolderSyntax>;
 /// Path of a file or directory that the broker creates.
-pub(crate) type NewPath = Valid<NewPathSyntax>;
-pub(crate) type Addresses = Valid<AddressesSyntax>;
-pub(crate) type Networks = Valid<NetworksSyntax>;
-pub(crate) type Origins = Valid<OriginsSyntax>;
-pub(crate) type Filters = Valid<FiltersSyntax>;
-pub(crate) type Names = Valid<NamesSyntax>;
-pub(crate) type Hosts = Valid<HostsSyntax>;
-pub(crate) type Claims = Valid<ClaimsSyntax>;
-pub(crate) type Quotas = Valid<QuotasSyntax>;
-pub(crate) type Url = Valid<UrlSyntax>;
-pub(crate) type Password = Valid<PasswordSyntax>;
-pub(crate) type ClusterSecret = Valid<ClusterSecretSyntax>;
-pub(crate) type Join = Valid<JoinSyntax>;
-pub(crate) type Users = Valid<UsersSyntax>;
-pub(crate) type Certificates = Valid<CertificatesSyntax>;
-pub(crate) type Mode = Valid<ModeSyntax>;
+pub(crate) type NewPath = ValidatedValue<NewPathSyntax>;
+pub(crate) type AddressesValue = ValidatedValue<AddressesSyntax>;
+pub(crate) type Networks = ValidatedValue<NetworksSyntax>;
+pub(crate) type Origins = ValidatedValue<OriginsSyntax>;
+pub(crate) type FiltersValue = ValidatedValue<FiltersSyntax>;
+pub(crate) type NamesValue = ValidatedValue<NamesSyntax>;
+pub(crate) type Hosts = ValidatedValue<HostsSyntax>;
+pub(crate) type ClaimsValue = ValidatedValue<ClaimsSyntax>;
+pub(crate) type QuotasValue = ValidatedValue<QuotasSyntax>;
+pub(crate) type UrlValue = ValidatedValue<UrlSyntax>;
+pub(crate) type Password = ValidatedValue<PasswordSyntax>;
+pub(crate) type ClusterSecret = ValidatedValue<ClusterSecretSyntax>;
+pub(crate) type JoinValue = ValidatedValue<JoinSyntax>;
+pub(crate) type UsersValue = ValidatedValue<UsersSyntax>;
+pub(crate) type Certificates = ValidatedValue<CertificatesSyntax>;
+pub(crate) type ModeValue = ValidatedValue<ModeSyntax>;
 
 const HIDDEN: &str = "***";
 
 /// A value validated by its syntax. It serializes in display form: canonically spelled and with secrets hidden.
-pub(crate) struct Valid<S: Syntax> {
+pub(crate) struct ValidatedValue<S: Syntax> {
     pub(crate) value: S::Parsed,
     shown: Value,
 }
@@ -67,7 +67,7 @@ pub(crate) trait Syntax {
     /// Describes the allowed values, phrased to complete the sentence "must be ...".
     fn allowed() -> String;
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal>;
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection>;
 
     /// Returns the value in display form.
     fn show(_parsed: &Self::Parsed, given: Value) -> Value {
@@ -76,13 +76,13 @@ pub(crate) trait Syntax {
 }
 
 /// Why a value was rejected.
-pub(crate) enum Refusal {
+pub(crate) enum ValueRejection {
     Malformed,
     OutOfRange,
     Because(String),
 }
 
-impl<S: Syntax> Deref for Valid<S> {
+impl<S: Syntax> Deref for ValidatedValue<S> {
     type Target = S::Parsed;
 
     fn deref(&self) -> &S::Parsed {
@@ -90,13 +90,13 @@ impl<S: Syntax> Deref for Valid<S> {
     }
 }
 
-impl<S: Syntax> Serialize for Valid<S> {
+impl<S: Syntax> Serialize for ValidatedValue<S> {
     fn serialize<T: Serializer>(&self, serializer: T) -> Result<T::Ok, T::Error> {
         self.shown.serialize(serializer)
     }
 }
 
-impl<'de, S: Syntax> Deserialize<'de> for Valid<S> {
+impl<'de, S: Syntax> Deserialize<'de> for ValidatedValue<S> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_newtype_struct(S::FORM.name(), ValidVisitor(PhantomData))
     }
@@ -105,37 +105,37 @@ impl<'de, S: Syntax> Deserialize<'de> for Valid<S> {
 struct ValidVisitor<S>(PhantomData<S>);
 
 impl<'de, S: Syntax> de::Visitor<'de> for ValidVisitor<S> {
-    type Value = Valid<S>;
+    type Value = ValidatedValue<S>;
 
     fn expecting(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(&S::allowed())
     }
 
     // confique passes defaults as bare values.
-    fn visit_str<E: de::Error>(self, text: &str) -> Result<Valid<S>, E> {
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<ValidatedValue<S>, E> {
         self.visit_newtype_struct(text.into_deserializer())
     }
 
-    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Valid<S>, E> {
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<ValidatedValue<S>, E> {
         self.visit_newtype_struct(number.into_deserializer())
     }
 
-    fn visit_seq<A: de::SeqAccess<'de>>(self, items: A) -> Result<Valid<S>, A::Error> {
+    fn visit_seq<A: de::SeqAccess<'de>>(self, items: A) -> Result<ValidatedValue<S>, A::Error> {
         self.visit_newtype_struct(de::value::SeqAccessDeserializer::new(items))
     }
 
     /// Errors state only the requirement. The caller appends the value unless it is a secret.
-    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<Valid<S>, D::Error> {
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, deserializer: D) -> Result<ValidatedValue<S>, D::Error> {
         let given = Value::deserialize(deserializer)?;
         let value = S::parse(&given).map_err(|refusal| {
             de::Error::custom(match refusal {
-                Refusal::Malformed => format!("must be {}", S::allowed()),
-                Refusal::OutOfRange => format!("must be {}", split_example(&S::allowed()).0),
-                Refusal::Because(why) => why,
+                ValueRejection::Malformed => format!("must be {}", S::allowed()),
+                ValueRejection::OutOfRange => format!("must be {}", split_example(&S::allowed()).0),
+                ValueRejection::Because(why) => why,
             })
         })?;
         let shown = S::show(&value, given);
-        Ok(Valid { value, shown })
+        Ok(ValidatedValue { value, shown })
     }
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn split_example(allowed: &str) -> (&str, Option<&str>) {
 }
 
 /// Clones the value of an optional key.
-pub(crate) fn optional<S: Syntax<Parsed: Clone>>(key: &Option<Valid<S>>) -> Option<S::Parsed> {
+pub(crate) fn optional<S: Syntax<Parsed: Clone>>(key: &Option<ValidatedValue<S>>) -> Option<S::Parsed> {
     key.as_deref().cloned()
 }
 
@@ -162,7 +162,7 @@ impl<const MIN: u64, const MAX: u64> Syntax for CountSyntax<MIN, MAX> {
         }
     }
 
-    fn parse(given: &Value) -> Result<u64, Refusal> {
+    fn parse(given: &Value) -> Result<u64, ValueRejection> {
         within(given.as_integer().map(i128::from), MIN, MAX)
     }
 }
@@ -177,9 +177,9 @@ impl Syntax for VotersSyntax {
         "3 or 5".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<u64, Refusal> {
+    fn parse(given: &Value) -> Result<u64, ValueRejection> {
         match within(given.as_integer().map(i128::from), 3, 5)? {
-            4 => Err(Refusal::OutOfRange),
+            4 => Err(ValueRejection::OutOfRange),
             voters => Ok(voters),
         }
     }
@@ -200,7 +200,7 @@ impl<const MIN: u64, const MAX: u64> Syntax for SizeSyntax<MIN, MAX> {
         format!("a size{range}, such as {example:?} (units: K, M, G)")
     }
 
-    fn parse(given: &Value) -> Result<u64, Refusal> {
+    fn parse(given: &Value) -> Result<u64, ValueRejection> {
         let bytes = match given {
             Value::Integer(bytes) => Some(i128::from(*bytes)),
             _ => size(text(given)?).ok().map(i128::from),
@@ -225,7 +225,7 @@ impl<const MIN: u64, const MAX: u64, const STEP: u64> Syntax for TimeSyntax<MIN,
         format!(r#"a duration from {min} to {max}{whole}, such as "5s" (units: {smallest}s, m, h, d)"#)
     }
 
-    fn parse(given: &Value) -> Result<Duration, Refusal> {
+    fn parse(given: &Value) -> Result<Duration, ValueRejection> {
         let of_text = |text: &str| i128::try_from(time(text).ok()?.as_millis()).ok();
         let ms = match given {
             Value::Integer(seconds) => Some(i128::from(*seconds) * 1000),
@@ -249,7 +249,7 @@ impl Syntax for TextSyntax {
         "a non-empty string".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<String, Refusal> {
+    fn parse(given: &Value) -> Result<String, ValueRejection> {
         validated_string(given, |_| true)
     }
 }
@@ -263,7 +263,7 @@ impl Syntax for TopicLevelSyntax {
         "a name without `/`, `+` or `#`".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<String, Refusal> {
+    fn parse(given: &Value) -> Result<String, ValueRejection> {
         validated_string(given, |name| !name.contains(['/', '+', '#']))
     }
 }
@@ -277,7 +277,7 @@ impl Syntax for UrlPathSyntax {
         r#"a path starting with `/`, or "*" for any path"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<String, Refusal> {
+    fn parse(given: &Value) -> Result<String, ValueRejection> {
         validated_string(given, |path| path.starts_with('/') || path == "*")
     }
 }
@@ -292,7 +292,7 @@ impl Syntax for FileSyntax {
         "a file path".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+    fn parse(given: &Value) -> Result<PathBuf, ValueRejection> {
         text(given).map(PathBuf::from)
     }
 }
@@ -307,7 +307,7 @@ impl Syntax for FolderSyntax {
         "a directory path".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+    fn parse(given: &Value) -> Result<PathBuf, ValueRejection> {
         text(given).map(PathBuf::from)
     }
 }
@@ -322,7 +322,7 @@ impl Syntax for NewPathSyntax {
         "a path".to_owned()
     }
 
-    fn parse(given: &Value) -> Result<PathBuf, Refusal> {
+    fn parse(given: &Value) -> Result<PathBuf, ValueRejection> {
         text(given).map(PathBuf::from)
     }
 }
@@ -337,13 +337,13 @@ impl Syntax for AddressesSyntax {
         r#"an address with a port, or a list of them, such as "127.0.0.1:1883", "[::1]:1883" or ":1883""#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<ListenAddress>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<ListenAddress>, ValueRejection> {
         let addresses = match given {
             Value::Integer(port) => Vec::from_iter(ListenAddress::parse(&port.to_string())),
             Value::String(text) => Vec::from_iter(ListenAddress::parse(text)),
             _ => list(given, ListenAddress::parse)?,
         };
-        if addresses.is_empty() { Err(Refusal::Malformed) } else { Ok(addresses) }
+        if addresses.is_empty() { Err(ValueRejection::Malformed) } else { Ok(addresses) }
     }
 
     fn show(addresses: &Vec<ListenAddress>, _: Value) -> Value {
@@ -364,7 +364,7 @@ impl Syntax for NetworksSyntax {
         r#"a list of IP addresses or networks, such as ["192.0.2.1", "10.0.0.0/8"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<IpNet>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<IpNet>, ValueRejection> {
         list(given, |text| text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpNet::from)))
     }
 }
@@ -379,7 +379,7 @@ impl Syntax for OriginsSyntax {
         r#"a list of origins, such as ["https://example.org"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<String>, ValueRejection> {
         let is_origin =
             |(scheme, host): (&str, &str)| !scheme.is_empty() && !host.is_empty() && !host.contains(['/', ' ']);
         validated_strings(given, |text| text.split_once("://").is_some_and(is_origin))
@@ -396,7 +396,7 @@ impl Syntax for FiltersSyntax {
         r#"a list of topic filters, such as ["telemetry/#"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<String>, ValueRejection> {
         validated_strings(given, |filter| primer_core::topic::check_filter(filter).is_ok())
     }
 }
@@ -411,7 +411,7 @@ impl Syntax for NamesSyntax {
         r#"a list of usernames, such as ["alice"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<String>, ValueRejection> {
         validated_strings(given, |_| true)
     }
 }
@@ -426,9 +426,9 @@ impl Syntax for HostsSyntax {
         r#"a list of hosts with optional ports, such as ["10.0.0.5", "gate-2:7883"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<String>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<String>, ValueRejection> {
         if given.to_string().contains('@') {
-            return Err(Refusal::Because(
+            return Err(ValueRejection::Because(
                 "must not contain `@` (SECRET@HOST is only valid in `cluster.join`)".to_owned(),
             ));
         }
@@ -446,7 +446,7 @@ impl Syntax for ClaimsSyntax {
         r#"a list of CLAIM=VALUE strings, such as ["aud=mqtt"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
         list(given, |text| {
             let (claim, value) = text.split_once('=')?;
             pair(claim.trim(), value.trim())
@@ -464,7 +464,7 @@ impl Syntax for QuotasSyntax {
         r#"a list of quotas, such as ["user NAME=5", "group *=100", "address 10.0.0.0/8=50"]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Vec<Quota>, Refusal> {
+    fn parse(given: &Value) -> Result<Vec<Quota>, ValueRejection> {
         list(given, |text| text.parse().ok())
     }
 }
@@ -479,8 +479,8 @@ impl Syntax for UrlSyntax {
         r#"a URL, such as "https://example.org/path""#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<ServiceUrl, Refusal> {
-        text(given)?.parse::<ServiceUrl>().map_err(|why| Refusal::Because(why.to_string()))
+    fn parse(given: &Value) -> Result<ServiceUrl, ValueRejection> {
+        text(given)?.parse::<ServiceUrl>().map_err(|why| ValueRejection::Because(why.to_string()))
     }
 
     /// Hides URLs that have a query string, which may contain a key.
@@ -492,15 +492,15 @@ impl Syntax for UrlSyntax {
 pub(crate) struct PasswordSyntax;
 
 impl Syntax for PasswordSyntax {
-    type Parsed = primer_login::Secret;
+    type Parsed = primer_login::SecretString;
     const FORM: Form = Form::Secret;
 
     fn allowed() -> String {
         TextSyntax::allowed()
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
-        TextSyntax::parse(given).map(primer_login::Secret)
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
+        TextSyntax::parse(given).map(primer_login::SecretString)
     }
 }
 
@@ -514,8 +514,8 @@ impl Syntax for ClusterSecretSyntax {
         format!("a string of at least {} characters", cluster::SECRET_CHARS_MIN)
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
-        let secret = cluster::Secret::new(text(given)?).map_err(|_| Refusal::Malformed)?;
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
+        let secret = cluster::Secret::new(text(given)?).map_err(|_| ValueRejection::Malformed)?;
         check_unpublished(&secret)?;
         Ok(secret)
     }
@@ -535,8 +535,8 @@ impl Syntax for JoinSyntax {
         )
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
-        let invitation: cluster::Invitation = text(given)?.parse().map_err(|_| Refusal::Malformed)?;
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
+        let invitation: cluster::Invitation = text(given)?.parse().map_err(|_| ValueRejection::Malformed)?;
         check_unpublished(&invitation.secret)?;
         Ok(invitation)
     }
@@ -553,7 +553,7 @@ impl Syntax for UsersSyntax {
         r#"a list of "NAME:PASSWORD" strings"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
         list(given, |text| {
             let (name, password) = text.split_once(':')?;
             pair(name, password)
@@ -576,13 +576,13 @@ impl Syntax for CertificatesSyntax {
         r#"a list of certificate and key pairs, such as [{ certfile = "FILE", keyfile = "FILE" }]"#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<Self::Parsed, Refusal> {
+    fn parse(given: &Value) -> Result<Self::Parsed, ValueRejection> {
         let files = |item: &Value| {
-            let table = item.as_table().filter(|table| table.len() == 2).ok_or(Refusal::Malformed)?;
-            let path = |key| FileSyntax::parse(table.get(key).ok_or(Refusal::Malformed)?);
+            let table = item.as_table().filter(|table| table.len() == 2).ok_or(ValueRejection::Malformed)?;
+            let path = |key| FileSyntax::parse(table.get(key).ok_or(ValueRejection::Malformed)?);
             Ok((path("certfile")?, path("keyfile")?))
         };
-        given.as_array().ok_or(Refusal::Malformed)?.iter().map(files).collect()
+        given.as_array().ok_or(ValueRejection::Malformed)?.iter().map(files).collect()
     }
 }
 
@@ -596,9 +596,9 @@ impl Syntax for ModeSyntax {
         r#"an octal file mode, such as "0660""#.to_owned()
     }
 
-    fn parse(given: &Value) -> Result<u32, Refusal> {
+    fn parse(given: &Value) -> Result<u32, ValueRejection> {
         let digits = validated_string(given, |digits| digits.len() >= 3)?;
-        u32::from_str_radix(&digits, 8).ok().filter(|mode| *mode <= 0o777).ok_or(Refusal::Malformed)
+        u32::from_str_radix(&digits, 8).ok().filter(|mode| *mode <= 0o777).ok_or(ValueRejection::Malformed)
     }
 
     fn show(mode: &u32, _: Value) -> Value {
@@ -611,28 +611,28 @@ pub(crate) fn quoted(text: &str) -> String {
     Value::from(text).to_string()
 }
 
-fn within(number: Option<i128>, min: u64, max: u64) -> Result<u64, Refusal> {
-    let number = number.ok_or(Refusal::Malformed)?;
-    u64::try_from(number).ok().filter(|number| (min..=max).contains(number)).ok_or(Refusal::OutOfRange)
+fn within(number: Option<i128>, min: u64, max: u64) -> Result<u64, ValueRejection> {
+    let number = number.ok_or(ValueRejection::Malformed)?;
+    u64::try_from(number).ok().filter(|number| (min..=max).contains(number)).ok_or(ValueRejection::OutOfRange)
 }
 
 /// Accepts a non-empty string without control characters.
-fn text(given: &Value) -> Result<&str, Refusal> {
-    given.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control)).ok_or(Refusal::Malformed)
+fn text(given: &Value) -> Result<&str, ValueRejection> {
+    given.as_str().filter(|text| !text.is_empty() && !text.contains(char::is_control)).ok_or(ValueRejection::Malformed)
 }
 
-fn validated_string(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<String, Refusal> {
+fn validated_string(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<String, ValueRejection> {
     let text = text(given)?;
-    if is_allowed(text) { Ok(text.to_owned()) } else { Err(Refusal::Malformed) }
+    if is_allowed(text) { Ok(text.to_owned()) } else { Err(ValueRejection::Malformed) }
 }
 
 /// Parses each string in a list.
-fn list<T>(given: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, Refusal> {
-    let items = given.as_array().ok_or(Refusal::Malformed)?;
-    items.iter().map(|item| item.as_str().and_then(&parse).ok_or(Refusal::Malformed)).collect()
+fn list<T>(given: &Value, parse: impl Fn(&str) -> Option<T>) -> Result<Vec<T>, ValueRejection> {
+    let items = given.as_array().ok_or(ValueRejection::Malformed)?;
+    items.iter().map(|item| item.as_str().and_then(&parse).ok_or(ValueRejection::Malformed)).collect()
 }
 
-fn validated_strings(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<Vec<String>, Refusal> {
+fn validated_strings(given: &Value, is_allowed: impl Fn(&str) -> bool) -> Result<Vec<String>, ValueRejection> {
     list(given, |text| is_allowed(text).then(|| text.to_owned()))
 }
 
@@ -641,8 +641,8 @@ fn pair(first: &str, second: &str) -> Option<(String, String)> {
     (!first.is_empty() && !second.is_empty()).then(|| (first.to_owned(), second.to_owned()))
 }
 
-fn check_unpublished(secret: &cluster::Secret) -> Result<(), Refusal> {
-    secret.check_unpublished().map_err(|error| Refusal::Because(with_inline_hint(&error.into())))
+fn check_unpublished(secret: &cluster::Secret) -> Result<(), ValueRejection> {
+    secret.check_unpublished().map_err(|error| ValueRejection::Because(with_inline_hint(&error.into())))
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use primer_diagnostic::Diagnostic;
 use toml::de::DeValue;
 
-use crate::schema::{Checked, Given, find};
+use crate::schema::{CheckedValue, RawKeyValue, find};
 
 const ANY: &str = "mqtt.max_inflight";
 const BYTES: &str = "sessions.max_outbox";
@@ -14,13 +14,13 @@ const SECONDS: &str = "devices.grace_period";
 const WORDS: &str = "sessions.overflow";
 
 /// Parses a TOML value as it would appear in a file.
-fn read(key: &str, toml: &str) -> Result<Checked, Diagnostic> {
+fn read(key: &str, toml: &str) -> Result<CheckedValue, Diagnostic> {
     let value = DeValue::parse(toml).unwrap_or_else(|error| panic!("{toml}: {error}"));
-    find(key).unwrap().read(Given::Toml(value.get_ref()), Path::new("etc"))
+    find(key).unwrap().read(RawKeyValue::Toml(value.get_ref()), Path::new("etc"))
 }
 
-fn word(key: &str, text: &str) -> Result<Checked, Diagnostic> {
-    find(key).unwrap().read(Given::Word(text), Path::new(""))
+fn word(key: &str, text: &str) -> Result<CheckedValue, Diagnostic> {
+    find(key).unwrap().read(RawKeyValue::Word(text), Path::new(""))
 }
 
 #[test]

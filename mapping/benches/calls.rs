@@ -1,7 +1,7 @@
 //! Benchmarks for rule invocation: `cargo bench -p primer-mapping`. The target is 400,000 calls per second on one core.
 
 use divan::{Bencher, counter::ItemsCount};
-use primer_mapping::{CallOptions, Host, MessageContent, Msg, Origin, Rule, RuleState, Ruleset};
+use primer_mapping::{CallOptions, Host, MessageContent, MessageOrigin, Msg, Rule, RuleState, Ruleset};
 
 fn main() {
     divan::main();
@@ -12,7 +12,7 @@ fn load(script: &str) -> Ruleset {
 }
 
 fn message(topic: &str, payload: &str) -> Msg {
-    let origin = Origin { client: Some("pump-7".into()), attempt: 1, ..Origin::default() };
+    let origin = MessageOrigin { client: Some("pump-7".into()), attempt: 1, ..MessageOrigin::default() };
     Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.as_bytes().into(),

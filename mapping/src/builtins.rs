@@ -13,7 +13,7 @@ pub(crate) use self::actions::ScriptVerdict;
 use crate::{functions, state};
 
 /// A section of the reference and its functions.
-pub(crate) struct Section {
+pub(crate) struct ReferenceSection {
     pub(crate) title: &'static str,
     /// Introduction to the section, in Markdown.
     pub(crate) text: &'static str,
@@ -21,8 +21,8 @@ pub(crate) struct Section {
 }
 
 /// All sections, in the order they appear in the reference.
-pub(crate) static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(|| {
-    let section = |title, text, module: rhai::Module| Section { title, text, module: Shared::new(module) };
+pub(crate) static SECTIONS: LazyLock<Vec<ReferenceSection>> = LazyLock::new(|| {
+    let section = |title, text, module: rhai::Module| ReferenceSection { title, text, module: Shared::new(module) };
     let mut sections = vec![
         section(
             "The message",

@@ -10,9 +10,9 @@ use crate::{
     fields::FieldTracker,
     limits::{Limits, OUTPUT_BYTES},
     memory_usage::{self, Footprint, UsageCheck},
-    message::{Msg, Origin, Stage},
+    message::{MessageOrigin, Msg, RuleStage},
     meter,
-    output::{Output, Target},
+    output::{EmittedMessage, OutputTarget},
     state::RuleState,
     unused_results::UnusedResults,
 };
@@ -40,9 +40,9 @@ pub(crate) struct CallState {
     pub(crate) now_unix_ms: u64,
     /// The rule's key-value state.
     pub(crate) state: RuleState,
-    pub(crate) stage: Stage,
-    pub(crate) origin: Arc<Origin>,
-    pub(crate) outputs: Vec<Output>,
+    pub(crate) stage: RuleStage,
+    pub(crate) origin: Arc<MessageOrigin>,
+    pub(crate) outputs: Vec<EmittedMessage>,
     pub(crate) failed: Option<(NativeFailure, Position)>,
     /// True if the state rejected a value. The script may catch that error and continue.
     pub(crate) found_state_full: bool,
@@ -70,7 +70,7 @@ impl CallState {
         Self {
             now_unix_ms: 0,
             state: RuleState::new(0, 0),
-            stage: Stage::Queued,
+            stage: RuleStage::Queued,
             origin: Arc::default(),
             outputs: Vec::new(),
             failed: None,
@@ -88,7 +88,7 @@ impl CallState {
     }
 
     /// Resets the call for a new message.
-    pub(crate) fn begin(&mut self, now_unix_ms: u64, stage: Stage, origin: &Arc<Origin>, limits: &Limits) {
+    pub(crate) fn begin(&mut self, now_unix_ms: u64, stage: RuleStage, origin: &Arc<MessageOrigin>, limits: &Limits) {
         self.now_unix_ms = now_unix_ms;
         self.stage = stage;
         self.origin = Arc::clone(origin);
@@ -198,10 +198,10 @@ impl CallState {
     /// Adds an output, with a hop count one higher than the input message's.
     pub(crate) fn output(
         &mut self,
-        target: Target,
+        target: OutputTarget,
         mut message: Msg,
         at: Position,
-    ) -> Result<&mut Output, Box<EvalAltResult>> {
+    ) -> Result<&mut EmittedMessage, Box<EvalAltResult>> {
         self.charge(OUTPUT_BYTES + message.bytes(), at)?;
         let hops = self.origin.hops.saturating_add(1);
         let origin = &mut message.content_mut().origin;
@@ -209,11 +209,11 @@ impl CallState {
             let next = self.outputs.last().map(|last| &last.message.content().origin);
             *origin = match next {
                 Some(next) if Arc::ptr_eq(origin, &self.origin) && next.hops == hops => Arc::clone(next),
-                _ => Arc::new(Origin { hops, ..Origin::clone(origin) }),
+                _ => Arc::new(MessageOrigin { hops, ..MessageOrigin::clone(origin) }),
             };
         }
         let index = self.outputs.len();
-        self.outputs.push(Output { target, message, delay: None });
+        self.outputs.push(EmittedMessage { target, message, delay: None });
         Ok(&mut self.outputs[index])
     }
 }

@@ -13,7 +13,7 @@ primer::frontend::command::commands! {
     Reads "listRules": ListRules => RuleList;
     Reads "getScript": GetScript => ScriptText;
     Changes "applyScript": ApplyScript => Applied;
-    Changes "rollbackScript": RollbackScript => RolledBack;
+    Changes "rollbackScript": RollbackScript => RollbackResult;
     Changes "removeScript": RemoveScript => Empty;
     Reads "dryRun": TryScript => Difference;
     Reads "listFunctions": ListFunctions => FunctionList;
@@ -225,7 +225,7 @@ pub struct Applied {
 
 /// Result of a rollback.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct RolledBack {
+pub struct RollbackResult {
     /// Version number.
     pub version: u32,
 }

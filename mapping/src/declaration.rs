@@ -11,7 +11,7 @@ use crate::{
     duration::{self, shown},
     limits::RULES_PER_FILE_MAX,
     silence::Silence,
-    source::Source,
+    source::RuleSource,
     timer::EVERY,
 };
 
@@ -22,7 +22,7 @@ const ID_BYTES_MAX: usize = 64;
 #[derive(Debug, Clone)]
 pub(crate) struct DeclaredRule {
     pub(crate) id: String,
-    pub(crate) source: Source,
+    pub(crate) source: RuleSource,
     pub(crate) options: Option<Map>,
     pub(crate) silence: Option<Silence>,
     pub(crate) function: FnPtr,
@@ -148,7 +148,7 @@ fn declare(
         )
         .into());
     }
-    let source = Source::read(source).map_err(|error| format!("rule {id:?}: {error}"))?;
+    let source = RuleSource::read(source).map_err(|error| format!("rule {id:?}: {error}"))?;
     let mut rules = collector.0.lock();
     if rules.len() >= RULES_PER_FILE_MAX {
         return Err(format!("too many rules in one script (maximum {RULES_PER_FILE_MAX})").into());

@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_core::address::{LOG, QUEUE};
 use rhai::{AST, ASTNode, Array, Dynamic, Expr, FnCallExpr, FnPtr, Map, Stmt};
 
-use crate::source::Source;
+use crate::source::RuleSource;
 
 /// A topic or queue that a rule sends messages to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Destination {
+pub(crate) enum RuleDestination {
     Topic(String),
     Queue(String),
 }
 
-impl Destination {
+impl RuleDestination {
     /// Returns true if a rule with this source receives messages sent to this destination.
-    pub(crate) fn reaches(&self, source: &Source) -> bool {
+    pub(crate) fn reaches(&self, source: &RuleSource) -> bool {
         match (self, source) {
             (Self::Topic(topic), _) => source.filters().iter().any(|filter| primer_core::topic::matches(filter, topic)),
-            (Self::Queue(queue), Source::Queue(name)) => queue == name,
+            (Self::Queue(queue), RuleSource::Queue(name)) => queue == name,
             _ => false,
         }
     }
@@ -36,7 +36,7 @@ impl Destination {
 /// The destinations and calls found in one script function.
 #[derive(Debug, Default)]
 struct FunctionEffects {
-    places: BTreeSet<Destination>,
+    places: BTreeSet<RuleDestination>,
     /// Topics assigned to messages. They count as destinations if the function publishes a message.
     given: BTreeSet<String>,
     publishes_message: bool,
@@ -63,7 +63,7 @@ impl CallGraph {
     }
 
     /// Returns a function's destinations, including those of all the functions it calls.
-    pub(crate) fn places(&self, function: &str) -> BTreeSet<Destination> {
+    pub(crate) fn places(&self, function: &str) -> BTreeSet<RuleDestination> {
         let mut seen = BTreeSet::new();
         let mut open = vec![function];
         let mut places = BTreeSet::new();
@@ -72,7 +72,7 @@ impl CallGraph {
         while let Some(name) = open.pop() {
             let Some(doing) = self.0.get(name).filter(|_| seen.insert(name)) else { continue };
             places.extend(doing.places.iter().cloned());
-            given.extend(doing.given.iter().map(|topic| Destination::of_topic(topic)));
+            given.extend(doing.given.iter().map(|topic| RuleDestination::of_topic(topic)));
             publishes |= doing.publishes_message;
             open.extend(doing.calls.iter().map(String::as_str));
         }
@@ -136,13 +136,13 @@ impl FunctionEffects {
         };
         match (call.name.as_str(), first, call.args.len()) {
             ("enqueue", Some(queue), _) => {
-                self.places.insert(Destination::Queue(queue.to_owned()));
+                self.places.insert(RuleDestination::Queue(queue.to_owned()));
             }
             ("append", Some(log), 2) => {
-                self.places.insert(Destination::Queue(format!("{LOG}{log}")));
+                self.places.insert(RuleDestination::Queue(format!("{LOG}{log}")));
             }
             ("publish", Some(topic), 2..) => {
-                self.places.insert(Destination::of_topic(topic));
+                self.places.insert(RuleDestination::of_topic(topic));
             }
             ("publish", _, 0 | 1) => self.publishes_message = true,
             ("message", Some(topic), _) => {

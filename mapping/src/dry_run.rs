@@ -12,12 +12,12 @@ use primer_core::{address::QUEUE, queue::name};
 pub use self::stats::DryRunStats;
 use crate::{
     executor::{CallOptions, CallResult},
-    message::{Msg, Stage},
+    message::{Msg, RuleStage},
     options::OnError,
-    output::Verdict,
+    output::RuleVerdict,
     rule::Rule,
     ruleset::Ruleset,
-    source::Source,
+    source::RuleSource,
     state::{RuleState, StateChange},
 };
 
@@ -39,7 +39,7 @@ pub enum DryRunTarget<'g> {
 
 /// An input to a dry run.
 #[derive(Debug)]
-pub struct Given<'g> {
+pub struct DryRunInput<'g> {
     /// The message. Its origin holds the publish time.
     pub message: Msg,
     /// The rules that receive the message.
@@ -47,7 +47,7 @@ pub struct Given<'g> {
 }
 
 /// Callback invoked after each call with the rule, its input message and the result.
-pub type Observe<'o> = &'o mut dyn FnMut(&Rule, &Msg, &CallResult);
+pub type CallObserver<'o> = &'o mut dyn FnMut(&Rule, &Msg, &CallResult);
 
 #[derive(Debug)]
 struct RuleRun<'s> {
@@ -102,7 +102,7 @@ impl<'s> DryRun<'s> {
     }
 
     /// Advances the clock, calling rules for topics that have gone silent and for timer ticks.
-    pub fn pass_time(&mut self, now_unix_ms: u64, observe: Observe<'_>) {
+    pub fn pass_time(&mut self, now_unix_ms: u64, observe: CallObserver<'_>) {
         let before_unix_ms = if self.seen == 0 && self.now_unix_ms == 0 { now_unix_ms } else { self.now_unix_ms };
         self.now_unix_ms = self.now_unix_ms.max(now_unix_ms); // messages of a dump are not in the order of their times
         for index in 0..self.runs.len() {
@@ -116,7 +116,7 @@ impl<'s> DryRun<'s> {
 
     /// Calls a rule for each tick after `last_unix_ms`. If there are very many, only the first ones and the last are
     /// run.
-    fn tick(&mut self, index: usize, mut last_unix_ms: u64, observe: Observe<'_>) {
+    fn tick(&mut self, index: usize, mut last_unix_ms: u64, observe: CallObserver<'_>) {
         let rule = self.runs[index].rule;
         for call in 0..2 * TICK_CALLS_MAX {
             let next_unix_ms = rule.next_tick_unix_ms(last_unix_ms).filter(|_| call < TICK_CALLS_MAX);
@@ -129,7 +129,7 @@ impl<'s> DryRun<'s> {
     }
 
     /// Processes one message by calling the rules that receive it.
-    pub fn take(&mut self, given: &Given<'_>, observe: Observe<'_>) {
+    pub fn take(&mut self, given: &DryRunInput<'_>, observe: CallObserver<'_>) {
         self.pass_time(given.message.content().origin.time_unix_ms, observe);
         let message = match given.to {
             DryRunTarget::Rule(id) => return self.process_for_rule(id, &given.message, observe),
@@ -149,8 +149,8 @@ impl<'s> DryRun<'s> {
         };
         for index in 0..self.runs.len() {
             let Some(RuleRun { rule, .. }) = self.runs.get(index) else { break };
-            let is_of_queue = matches!(rule.source(), Source::Queue(_));
-            if rule.stage() == Stage::Queued
+            let is_of_queue = matches!(rule.source(), RuleSource::Queue(_));
+            if rule.stage() == RuleStage::Queued
                 && rule.is_match(&message)
                 && (given.to != DryRunTarget::Queue || is_of_queue)
             {
@@ -159,7 +159,7 @@ impl<'s> DryRun<'s> {
         }
     }
 
-    fn process_for_rule(&mut self, id: &str, message: &Msg, observe: Observe<'_>) {
+    fn process_for_rule(&mut self, id: &str, message: &Msg, observe: CallObserver<'_>) {
         self.seen += 1;
         let Some(index) = self.runs.iter().position(|run| run.rule.id() == id) else { return };
         if let Some(run) = self.runs.get_mut(index) {
@@ -174,7 +174,7 @@ impl<'s> DryRun<'s> {
     }
 
     /// Calls the `ingress` rules. Returns the resulting message, unless it was dropped or rejected.
-    fn pass(&mut self, message: &Msg, observe: Observe<'_>) -> Option<Msg> {
+    fn pass(&mut self, message: &Msg, observe: CallObserver<'_>) -> Option<Msg> {
         let mut message = message.clone();
         let mut done: Vec<(usize, Vec<StateChange>)> = Vec::new();
         let rules: Vec<Arc<Rule>> = self.set.ingress(&message.content().topic).into_iter().cloned().collect();
@@ -182,7 +182,7 @@ impl<'s> DryRun<'s> {
             let Some(index) = self.runs.iter().position(|run| Arc::ptr_eq(run.rule, &rule)) else { continue };
             let Some(called) = self.call(index, &message, observe) else { continue };
             let is_refused = match called.result {
-                Ok(Verdict::Refuse(..)) => true,
+                Ok(RuleVerdict::Refuse(..)) => true,
                 Err(_) => rule.options().on_error == OnError::Refuse,
                 Ok(_) => false,
             };
@@ -197,7 +197,7 @@ impl<'s> DryRun<'s> {
                 return None;
             }
             match called.result {
-                Ok(Verdict::Drop) => return None,
+                Ok(RuleVerdict::Drop) => return None,
                 Err(_) if rule.options().on_error == OnError::Drop => return None,
                 Err(_) => {}
                 Ok(_) => message = called.message,
@@ -207,7 +207,7 @@ impl<'s> DryRun<'s> {
     }
 
     /// Calls a rule and updates its statistics. Returns `None` if the rule is excluded from the run.
-    fn call(&mut self, index: usize, message: &Msg, observe: Observe<'_>) -> Option<CallResult> {
+    fn call(&mut self, index: usize, message: &Msg, observe: CallObserver<'_>) -> Option<CallResult> {
         let run = self.runs.get_mut(index)?;
         if self.only.is_some_and(|only| only != run.rule.id()) {
             return None;
@@ -275,7 +275,7 @@ mod tests {
         let mut run = DryRun::new(&set, None);
         let mut rules = Vec::new();
         let mut take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
-            let given = Given { message: message(topic, text), to: DryRunTarget::Publish };
+            let given = DryRunInput { message: message(topic, text), to: DryRunTarget::Publish };
             run.take(&given, &mut |rule, _, _| rules.push(rule.id().to_owned()));
         };
         for text in ["a", "no", "gone", "b"] {
@@ -293,13 +293,16 @@ mod tests {
     fn routed_message_reaches_rules_unmodified() {
         let set = Ruleset::load(&Host::new(), &[("f", RULES)]).expect("the rules compile");
         let mut run = DryRun::new(&set, None);
-        let nobody: Observe<'_> = &mut |_, _, _| ();
-        run.take(&Given { message: message("in/1", "no"), to: DryRunTarget::All }, nobody);
-        run.take(&Given { message: assign_queue_from_topic(message("$queue/q", "")), to: DryRunTarget::Queue }, nobody);
-        run.take(&Given { message: message("any", ""), to: DryRunTarget::Rule("count") }, nobody);
+        let nobody: CallObserver<'_> = &mut |_, _, _| ();
+        run.take(&DryRunInput { message: message("in/1", "no"), to: DryRunTarget::All }, nobody);
+        run.take(
+            &DryRunInput { message: assign_queue_from_topic(message("$queue/q", "")), to: DryRunTarget::Queue },
+            nobody,
+        );
+        run.take(&DryRunInput { message: message("any", ""), to: DryRunTarget::Rule("count") }, nobody);
         assert_eq!(counts(&run), [case("gate", 1, 0), case("count", 1, 0), case("raw", 1, 0), case("work", 1, 1)]);
         let mut run = DryRun::new(&set, Some("raw"));
-        run.take(&Given { message: message("in/1", "no"), to: DryRunTarget::Publish }, nobody);
+        run.take(&DryRunInput { message: message("in/1", "no"), to: DryRunTarget::Publish }, nobody);
         assert_eq!(counts(&run), [case("raw", 1, 0)]);
     }
 }

@@ -18,9 +18,9 @@ use crate::{
     host::Host,
     limits::{FUNCTIONS_PER_FILE_MAX, Limits},
     lookup,
-    message::{Msg, Stage},
+    message::{Msg, RuleStage},
     meter,
-    output::Verdict,
+    output::RuleVerdict,
     state::StateHandle,
     values::{self, Number},
 };
@@ -50,15 +50,15 @@ pub(crate) struct FunctionCatalog {
 
 impl Engines {
     pub(crate) fn new(host: &Host) -> Self {
-        let group = build_engine(host, Stage::Queued);
-        let ingress = build_engine(host, Stage::Ingress);
+        let group = build_engine(host, RuleStage::Queued);
+        let ingress = build_engine(host, RuleStage::Ingress);
         Self { catalogue: FunctionCatalog::of(&group), group: Arc::new(group), ingress: Arc::new(ingress) }
     }
 
-    pub(crate) fn of(&self, stage: Stage) -> &Arc<Engine> {
+    pub(crate) fn of(&self, stage: RuleStage) -> &Arc<Engine> {
         match stage {
-            Stage::Queued => &self.group,
-            Stage::Ingress => &self.ingress,
+            RuleStage::Queued => &self.group,
+            RuleStage::Ingress => &self.ingress,
         }
     }
 }
@@ -97,7 +97,7 @@ pub(crate) fn with_types(mut engine: Engine) -> Engine {
     engine
 }
 
-fn build_engine(host: &Host, stage: Stage) -> Engine {
+fn build_engine(host: &Host, stage: RuleStage) -> Engine {
     let mut engine = with_types(Engine::new());
     engine.set_module_resolver(DummyModuleResolver::new());
     for symbol in ["eval", "import", "export"] {
@@ -176,8 +176,8 @@ fn on_read(
 /// too.
 fn constant(name: &str) -> Option<Dynamic> {
     match name {
-        "ok" => Some(Dynamic::from(ScriptVerdict(Verdict::Ok))),
-        "drop" => Some(Dynamic::from(ScriptVerdict(Verdict::Drop))),
+        "ok" => Some(Dynamic::from(ScriptVerdict(RuleVerdict::Ok))),
+        "drop" => Some(Dynamic::from(ScriptVerdict(RuleVerdict::Drop))),
         "state" => Some(Dynamic::from(StateHandle)),
         _ => None,
     }

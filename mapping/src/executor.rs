@@ -14,12 +14,12 @@ use tokio::time::Instant;
 use crate::{
     builtins::ScriptVerdict,
     call::{CallHandle, CallState},
-    failure::{Failure, FailureReason, NativeFailure},
+    failure::{CallFailure, FailureReason, NativeFailure},
     fields::{FieldTracker, MissingField},
     limits::Limits,
-    message::{Msg, Stage},
+    message::{Msg, RuleStage},
     meter,
-    output::{Output, Verdict},
+    output::{EmittedMessage, RuleVerdict},
     shard::{SHARDS, shard},
     state::{RuleState, StateChange},
     unused_results::UnusedResults,
@@ -36,13 +36,13 @@ pub struct CallOptions {
     /// The rule's total running time in milliseconds, accumulated across node restarts. Silence is measured against
     /// this clock, which never goes backward.
     pub running_ms: u64,
-    /// True if the result should include a [`Trace`].
+    /// True if the result should include a [`CallTrace`].
     pub is_traced: bool,
 }
 
 /// Details of a traced call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Trace {
+pub struct CallTrace {
     /// The variables of the rule's function when it ended, with their values formatted as strings.
     pub variables: Vec<(String, String)>,
     /// Lines written by `print` and `debug`.
@@ -53,11 +53,11 @@ pub struct Trace {
 #[derive(Debug)]
 pub struct CallResult {
     /// The verdict, or why the call failed.
-    pub result: Result<Verdict, Failure>,
+    pub result: Result<RuleVerdict, CallFailure>,
     /// The message as modified by the rule. Unchanged if the call failed.
     pub message: Msg,
     /// The messages that the rule produced. Empty if the call failed.
-    pub outputs: Vec<Output>,
+    pub outputs: Vec<EmittedMessage>,
     /// Changes to the rule's state. Empty if the call failed.
     pub changes: Vec<StateChange>,
     /// How long the call took.
@@ -65,14 +65,14 @@ pub struct CallResult {
     /// Number of Rhai operations executed.
     pub operations: u64,
     /// The call's trace, if requested.
-    pub trace: Option<Trace>,
+    pub trace: Option<CallTrace>,
 }
 
 impl CallResult {
     /// Returns the result for a message that didn't require calling the function.
     pub(crate) fn nothing(message: &Msg) -> Self {
         Self {
-            result: Ok(Verdict::Ok),
+            result: Ok(RuleVerdict::Ok),
             message: message.clone(),
             outputs: Vec::new(),
             changes: Vec::new(),
@@ -124,23 +124,23 @@ impl CallContext {
 }
 
 struct RawCallResult {
-    result: Result<(Verdict, Msg), Failure>,
+    result: Result<(RuleVerdict, Msg), CallFailure>,
     took: Duration,
     operations: u64,
-    trace: Option<Trace>,
+    trace: Option<CallTrace>,
 }
 
 /// A rule's function and everything needed to call it.
 pub(crate) struct Executor {
     function: RuleFunction,
     engine: Arc<Engine>,
-    stage: Stage,
+    stage: RuleStage,
     limits: Limits,
     contexts: [Mutex<Vec<CallContext>>; SHARDS],
 }
 
 impl Executor {
-    pub(crate) fn new(function: RuleFunction, engine: Arc<Engine>, stage: Stage, limits: Limits) -> Self {
+    pub(crate) fn new(function: RuleFunction, engine: Arc<Engine>, stage: RuleStage, limits: Limits) -> Self {
         Self { function, engine, stage, limits, contexts: Default::default() }
     }
 
@@ -164,7 +164,7 @@ impl Executor {
         let origin = &message.content().origin;
         if origin.hops >= self.limits.hops {
             let text = format!("hop limit reached: message has already passed through {} rules", origin.hops);
-            return failed(Failure::new(FailureReason::Hops, Position::NONE, text), None);
+            return failed(CallFailure::new(FailureReason::Hops, Position::NONE, text), None);
         }
         let mut context = self.contexts[shard()].lock().pop().unwrap_or_else(|| CallContext::new(&self.function));
         state.begin_for(origin.user.as_deref());
@@ -178,8 +178,8 @@ impl Executor {
         call.release_captured();
         std::mem::swap(&mut call.state, state);
         let result = match call.failed.take() {
-            Some((NativeFailure(reason, text), at)) => Err(Failure::new(reason, at, text)),
-            None => std::mem::replace(&mut ran.result, Ok((Verdict::Ok, message.clone()))),
+            Some((NativeFailure(reason, text), at)) => Err(CallFailure::new(reason, at, text)),
+            None => std::mem::replace(&mut ran.result, Ok((RuleVerdict::Ok, message.clone()))),
         };
         let (verdict, changed) = match result {
             Ok(ended) => ended,
@@ -226,12 +226,12 @@ impl Executor {
         let is_late = guard.is_late();
         drop(guard);
         context.tag = std::mem::take(&mut global.tag);
-        let trace = how.is_traced.then(|| Trace { variables: variables(function, &context.scope), prints });
+        let trace = how.is_traced.then(|| CallTrace { variables: variables(function, &context.scope), prints });
         let result = match ended {
-            Ok(Ok(_)) if is_late => Err(Failure::of(&NativeFailure::timeout().terminate())),
+            Ok(Ok(_)) if is_late => Err(CallFailure::of(&NativeFailure::timeout().terminate())),
             Ok(Ok(value)) => verdict(function, &context.scope, value),
-            Ok(Err(error)) => Err(Failure::of(&error)),
-            Err(panic) => Err(Failure::new(FailureReason::Panic, Position::NONE, panic_message(panic.as_ref()))),
+            Ok(Err(error)) => Err(CallFailure::of(&error)),
+            Err(panic) => Err(CallFailure::new(FailureReason::Panic, Position::NONE, panic_message(panic.as_ref()))),
         };
         context.scope.clear();
         RawCallResult { result, took: begun.elapsed(), operations, trace }
@@ -248,15 +248,15 @@ impl Executor {
 }
 
 /// Returns the verdict and the resulting message: the parameter, or the message returned by the function.
-fn verdict(function: &RuleFunction, scope: &Scope<'_>, value: Dynamic) -> Result<(Verdict, Msg), Failure> {
-    let wrong = |text: String| Failure::new(FailureReason::Result, Position::NONE, text);
+fn verdict(function: &RuleFunction, scope: &Scope<'_>, value: Dynamic) -> Result<(RuleVerdict, Msg), CallFailure> {
+    let wrong = |text: String| CallFailure::new(FailureReason::Result, Position::NONE, text);
     let verdict = if value.is::<ScriptVerdict>() {
         value.cast::<ScriptVerdict>().0
     } else if value.is::<Msg>() {
-        return Ok((Verdict::Ok, value.cast::<Msg>()));
+        return Ok((RuleVerdict::Ok, value.cast::<Msg>()));
     } else {
         // In Rhai, the last statement yields a value even with a trailing semicolon, as in `state.incr("n");`.
-        Verdict::Ok
+        RuleVerdict::Ok
     };
     // Look it up by position, because the function may have shadowed the parameter.
     let parameter = scope.iter_raw().nth(function.captured.len());

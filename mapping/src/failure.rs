@@ -68,7 +68,7 @@ const MESSAGE_BYTES_MAX: usize = 1_024;
 
 /// A failed call. Its outputs and state changes are discarded.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Failure {
+pub struct CallFailure {
     /// The kind of failure.
     pub reason: FailureReason,
     /// 1-based line in the rule's file, or 0 if unknown.
@@ -79,7 +79,7 @@ pub struct Failure {
     pub message: String,
 }
 
-impl Failure {
+impl CallFailure {
     pub(crate) fn new(reason: FailureReason, at: Position, message: impl Into<String>) -> Self {
         let mut message = message.into();
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
@@ -101,7 +101,7 @@ impl Failure {
     }
 }
 
-impl std::fmt::Display for Failure {
+impl std::fmt::Display for CallFailure {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.line, self.column) {
             (0, _) => write!(f, "{}: {}", self.reason, self.message),

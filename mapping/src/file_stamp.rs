@@ -4,13 +4,13 @@ use std::{fs::Metadata, time::SystemTime};
 
 /// File metadata that changes when the file does. A replaced file has a different inode.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stamp {
+pub(crate) struct ModificationStamp {
     modified: Option<SystemTime>,
     bytes: u64,
     inode: u64,
 }
 
-impl Stamp {
+impl ModificationStamp {
     pub(crate) fn of(status: &Metadata) -> Self {
         Self { modified: status.modified().ok(), bytes: status.len(), inode: inode(status) }
     }

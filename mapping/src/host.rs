@@ -8,9 +8,9 @@ use std::{
 
 use rhai::Engine;
 
-use crate::{engine::Engines, limits::Limits, lookup::LookupTables, message::Stage};
+use crate::{engine::Engines, limits::Limits, lookup::LookupTables, message::RuleStage};
 
-pub(crate) type Registration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
+pub(crate) type EngineRegistration = Arc<dyn Fn(&mut Engine) + Send + Sync>;
 
 /// The environment that a host application provides to its rules.
 ///
@@ -73,7 +73,7 @@ pub struct Host {
     group: Limits,
     ingress: Limits,
     tables: Arc<LookupTables>,
-    registrations: Vec<Registration>,
+    registrations: Vec<EngineRegistration>,
     /// Built on first use and then shared by all loads, because building the engines takes milliseconds.
     engines: OnceLock<Arc<Engines>>,
 }
@@ -99,10 +99,10 @@ impl Host {
 
     /// Sets the limits for a stage's rules.
     #[must_use]
-    pub fn limits(mut self, stage: Stage, limits: Limits) -> Self {
+    pub fn limits(mut self, stage: RuleStage, limits: Limits) -> Self {
         match stage {
-            Stage::Queued => self.group = limits,
-            Stage::Ingress => self.ingress = limits,
+            RuleStage::Queued => self.group = limits,
+            RuleStage::Ingress => self.ingress = limits,
         }
         self.engines = OnceLock::new();
         self
@@ -128,10 +128,10 @@ impl Host {
 
     /// Returns the limits for a stage.
     #[must_use]
-    pub fn limits_of(&self, stage: Stage) -> &Limits {
+    pub fn limits_of(&self, stage: RuleStage) -> &Limits {
         match stage {
-            Stage::Queued => &self.group,
-            Stage::Ingress => &self.ingress,
+            RuleStage::Queued => &self.group,
+            RuleStage::Ingress => &self.ingress,
         }
     }
 
@@ -143,7 +143,7 @@ impl Host {
         &self.tables
     }
 
-    pub(crate) fn registrations(&self) -> &[Registration] {
+    pub(crate) fn registrations(&self) -> &[EngineRegistration] {
         &self.registrations
     }
 }

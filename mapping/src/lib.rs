@@ -50,21 +50,21 @@ pub use primer_diagnostic::Diagnostic;
 pub use rhai;
 
 pub use self::{
-    executor::{CallOptions, CallResult, Trace},
-    failure::{Failure, FailureReason},
+    executor::{CallOptions, CallResult, CallTrace},
+    failure::{CallFailure, FailureReason},
     fields::MissingField,
     host::Host,
     limits::{Limits, RULES_PER_FILE_MAX, SCRIPT_BYTES_MAX},
     load_error::{LoadError, LoadErrors},
     lookup::{LookupError, LookupFormat, LookupReload, LookupTables},
-    message::{MessageContent, Msg, Origin, Stage},
-    options::{Delivery, KeyBy, OnError, QueueStart, RuleOptions},
-    output::{Output, Target, Verdict},
+    message::{MessageContent, MessageOrigin, Msg, RuleStage},
+    options::{DeliveryGuarantee, KeyBy, OnError, QueueStart, RuleOptions},
+    output::{EmittedMessage, OutputTarget, RuleVerdict},
     reference::reference,
     rule::Rule,
     ruleset::Ruleset,
     run::{COMMANDS, Mapping, OWN_QUEUES, ReloadOutcome, RuleStats, view},
     silence::Silence,
-    source::Source,
+    source::RuleSource,
     state::{RuleState, StateChange},
 };

@@ -9,7 +9,7 @@ const SHOWN_BYTES_MAX: usize = 200;
 
 /// The stage of message processing in which a rule runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub enum Stage {
+pub enum RuleStage {
     /// After routing, as a consumer group.
     #[default]
     Queued,
@@ -19,7 +19,7 @@ pub enum Stage {
 
 /// Read-only message metadata.
 #[derive(Debug, Clone, Default)]
-pub struct Origin {
+pub struct MessageOrigin {
     /// The publisher's client identifier.
     pub client: Option<Arc<str>>,
     /// The publisher's username.
@@ -70,7 +70,7 @@ pub struct MessageContent {
     /// The deduplication ID used by queues.
     pub id: Option<Arc<[u8]>>,
     /// Read-only metadata.
-    pub origin: Arc<Origin>,
+    pub origin: Arc<MessageOrigin>,
 }
 
 impl Msg {

@@ -8,14 +8,14 @@ use rhai::{Dynamic, ImmutableString, Map};
 
 use crate::{
     duration::{self, shown},
-    message::Stage,
-    source::Source,
+    message::RuleStage,
+    source::RuleSource,
     timer,
 };
 
 /// A rule's delivery guarantee.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Delivery {
+pub enum DeliveryGuarantee {
     /// Redelivers a message until the rule has processed it.
     #[default]
     AtLeastOnce,
@@ -66,9 +66,9 @@ pub enum QueueStart {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleOptions {
     /// The stage in which the rule runs.
-    pub stage: Stage,
+    pub stage: RuleStage,
     /// Delivery guarantee.
-    pub mode: Delivery,
+    pub mode: DeliveryGuarantee,
     /// What to do with a message when its call fails.
     pub on_error: OnError,
     /// Number of retries before a failed message is dead-lettered.
@@ -155,11 +155,11 @@ const INGRESS: &[&str] = &["stage", "on_error", "may_loop", "timeout"];
 impl RuleOptions {
     /// Returns the default options for a stage.
     #[must_use]
-    pub fn defaults_for_stage(stage: Stage) -> Self {
+    pub fn defaults_for_stage(stage: RuleStage) -> Self {
         Self {
             stage,
-            mode: Delivery::default(),
-            on_error: if stage == Stage::Queued { OnError::DeadLetter } else { OnError::Pass },
+            mode: DeliveryGuarantee::default(),
+            on_error: if stage == RuleStage::Queued { OnError::DeadLetter } else { OnError::Pass },
             retries: 3,
             retry_delay: Duration::from_secs(1),
             key: KeyBy::default(),
@@ -177,18 +177,22 @@ impl RuleOptions {
     ///
     /// # Errors
     /// Fails if an option is unknown or invalid. The message names the option and the allowed values.
-    pub(crate) fn read(map: &Map, source: &Source, timeout_of: impl Fn(Stage) -> Duration) -> Result<Self, String> {
+    pub(crate) fn read(
+        map: &Map,
+        source: &RuleSource,
+        timeout_of: impl Fn(RuleStage) -> Duration,
+    ) -> Result<Self, String> {
         let stage = match map.get("stage") {
-            None => Stage::Queued,
-            Some(value) => one_of("stage", value, &[("queued", Stage::Queued), ("ingress", Stage::Ingress)])?,
+            None => RuleStage::Queued,
+            Some(value) => one_of("stage", value, &[("queued", RuleStage::Queued), ("ingress", RuleStage::Ingress)])?,
         };
         let allowed = match (stage, source) {
-            (Stage::Ingress, Source::Topics(_)) => INGRESS,
-            (Stage::Ingress, Source::Queue(_)) => {
+            (RuleStage::Ingress, RuleSource::Topics(_)) => INGRESS,
+            (RuleStage::Ingress, RuleSource::Queue(_)) => {
                 return Err("the source of an ingress rule must be a topic filter, not a queue or log".into());
             }
-            (Stage::Queued, Source::Topics(_)) => GROUP_TOPIC,
-            (Stage::Queued, Source::Queue(_)) => GROUP_QUEUE,
+            (RuleStage::Queued, RuleSource::Topics(_)) => GROUP_TOPIC,
+            (RuleStage::Queued, RuleSource::Queue(_)) => GROUP_QUEUE,
         };
         let mut options = Self::defaults_for_stage(stage);
         for (name, value) in map {
@@ -197,7 +201,7 @@ impl RuleOptions {
             }
             options.set(name, value, timeout_of(stage))?;
         }
-        if options.mode == Delivery::AtMostOnce && options.on_error == OnError::Retry {
+        if options.mode == DeliveryGuarantee::AtMostOnce && options.on_error == OnError::Retry {
             return Err("`on_error` must be \"dead_letter\" or \"pass\" when `mode` is \"at_most_once\"".into());
         }
         Ok(options)
@@ -206,7 +210,10 @@ impl RuleOptions {
     fn set(&mut self, name: &str, value: &Dynamic, timeout_max: Duration) -> Result<(), String> {
         match name {
             "mode" => {
-                let modes = [("at_least_once", Delivery::AtLeastOnce), ("at_most_once", Delivery::AtMostOnce)];
+                let modes = [
+                    ("at_least_once", DeliveryGuarantee::AtLeastOnce),
+                    ("at_most_once", DeliveryGuarantee::AtMostOnce),
+                ];
                 self.mode = one_of(name, value, &modes)?;
             }
             "on_error" => self.on_error = on_error(self.stage, value)?,
@@ -240,23 +247,23 @@ impl RuleOptions {
     }
 }
 
-fn unknown(name: &str, stage: Stage, source: &Source, allowed: &[&str]) -> String {
+fn unknown(name: &str, stage: RuleStage, source: &RuleSource, allowed: &[&str]) -> String {
     let rule = match (stage, source) {
-        (Stage::Ingress, _) => "an ingress rule",
-        (Stage::Queued, Source::Topics(_)) => "a rule on a topic",
-        (Stage::Queued, Source::Queue(_)) => "a rule on a queue",
+        (RuleStage::Ingress, _) => "an ingress rule",
+        (RuleStage::Queued, RuleSource::Topics(_)) => "a rule on a topic",
+        (RuleStage::Queued, RuleSource::Queue(_)) => "a rule on a queue",
     };
     format!("unknown option {name:?} for {rule}, expected one of: {}", allowed.join(", "))
 }
 
-fn on_error(stage: Stage, value: &Dynamic) -> Result<OnError, String> {
+fn on_error(stage: RuleStage, value: &Dynamic) -> Result<OnError, String> {
     match stage {
-        Stage::Queued => one_of(
+        RuleStage::Queued => one_of(
             "on_error",
             value,
             &[("dead_letter", OnError::DeadLetter), ("retry", OnError::Retry), ("pass", OnError::Pass)],
         ),
-        Stage::Ingress => {
+        RuleStage::Ingress => {
             one_of("on_error", value, &[("pass", OnError::Pass), ("refuse", OnError::Refuse), ("drop", OnError::Drop)])
         }
     }

@@ -6,7 +6,7 @@ use crate::message::Msg;
 
 /// The destination of an output.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Target {
+pub enum OutputTarget {
     /// The subscribers to the message's topic, and the queues bound to it.
     Topic,
     /// The queue with this name.
@@ -15,9 +15,9 @@ pub enum Target {
 
 /// A message produced by a rule.
 #[derive(Debug, Clone)]
-pub struct Output {
+pub struct EmittedMessage {
     /// Where to send the message.
-    pub target: Target,
+    pub target: OutputTarget,
     /// The message to send. Queues use its priority, key, identifier and time to live.
     pub message: Msg,
     /// Delay before the message is sent.
@@ -26,7 +26,7 @@ pub struct Output {
 
 /// A rule's decision about its message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Verdict {
+pub enum RuleVerdict {
     /// Passes the message on with any changes (`ingress`), or acknowledges it (`queued`).
     Ok,
     /// Acknowledges the message and stops processing it.

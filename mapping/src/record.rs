@@ -15,14 +15,14 @@ use std::{sync::Arc, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_core::{
-    properties::{Properties, Property, put},
+    properties::{MessageProperty, PropertyIter, put},
     topic::check_topic,
 };
 use serde_json::{Map, Value, json};
 
 pub use self::members::RecordError;
 use self::members::{RecordFields, bad};
-use crate::message::{MessageContent, Msg, Origin};
+use crate::message::{MessageContent, MessageOrigin, Msg};
 
 /// All record fields. Also listed in the error for an unknown field.
 const MEMBERS: [&str; 24] = [
@@ -63,7 +63,7 @@ pub const REASONS: [&str; 4] = ["rejected", "max_deliveries", "overflow", "rule"
 pub fn to_json(message: &Msg) -> Value {
     let MessageContent { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = message.content();
     // Only incoming messages are recorded, not the replayed last messages of silent topics.
-    let Origin { client, user, time_unix_ms, queue, position, attempt, hops, dead, .. } = &**origin;
+    let MessageOrigin { client, user, time_unix_ms, queue, position, attempt, hops, dead, .. } = &**origin;
     let mut all = Map::new();
     let mut add = |name: &str, value: Value| drop(all.insert(name.to_owned(), value));
     add("topic", json!(topic.as_str()));
@@ -126,7 +126,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
         }
         _ => all.bytes("payload", "payload_base64")?,
     };
-    let origin = Origin {
+    let origin = MessageOrigin {
         client: all.text("client")?.map(Into::into),
         user: all.text("user")?.map(Into::into),
         time_unix_ms: all.number("time", 0, u64::MAX)?.unwrap_or(0),
@@ -135,7 +135,7 @@ pub fn from_json(value: &Value) -> Result<Msg, RecordError> {
         attempt: all.number("attempt", 0, u64::from(u32::MAX))?.map_or(1, |attempt| attempt as u32),
         hops: all.number("hops", 0, 255)?.map_or(0, |hops| hops as u8),
         dead: all.get("dead").map(dead).transpose()?,
-        ..Origin::default()
+        ..MessageOrigin::default()
     };
     Ok(Msg::new(MessageContent {
         topic: topic.into(),
@@ -173,7 +173,7 @@ fn dead(value: &Value) -> Result<(Arc<str>, &'static str, u32), RecordError> {
 fn properties(all: &RecordFields<'_>) -> Result<Vec<u8>, RecordError> {
     let mut encoded = Vec::new();
     if let Some(whole) = all.base64("properties_base64")? {
-        let is_whole = Properties::of(&whole).all(|property| put(&mut encoded, property));
+        let is_whole = PropertyIter::of(&whole).all(|property| put(&mut encoded, property));
         let named = ["headers", "content_type", "response_topic", "correlation_base64"];
         if let Some(other) = named.iter().find(|name| all.get(name).is_some()) {
             return Err(RecordError::Conflict(other, "properties_base64"));
@@ -183,18 +183,18 @@ fn properties(all: &RecordFields<'_>) -> Result<Vec<u8>, RecordError> {
         }
         return Ok(whole);
     }
-    let mut add = |member: &'static str, property: Property<'_>| {
+    let mut add = |member: &'static str, property: MessageProperty<'_>| {
         let long = || RecordError::TooLong(member);
         if put(&mut encoded, property) { Ok(()) } else { Err(long()) }
     };
     if let Some(text) = all.text("content_type")? {
-        add("content_type", Property::ContentType(text))?;
+        add("content_type", MessageProperty::ContentType(text))?;
     }
     if let Some(text) = all.text("response_topic")? {
-        add("response_topic", Property::ResponseTopic(text))?;
+        add("response_topic", MessageProperty::ResponseTopic(text))?;
     }
     if let Some(bytes) = all.base64("correlation_base64")? {
-        add("correlation_base64", Property::CorrelationData(&bytes))?;
+        add("correlation_base64", MessageProperty::CorrelationData(&bytes))?;
     }
     let wrong = |value: &Value| bad("headers", value, "an object whose values are strings or arrays of strings");
     match all.get("headers") {
@@ -204,7 +204,7 @@ fn properties(all: &RecordFields<'_>) -> Result<Vec<u8>, RecordError> {
                 let values = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
                 for item in values {
                     let text = item.as_str().ok_or_else(|| wrong(&json!({name.as_str(): item})))?;
-                    add("headers", Property::User(name, text))?;
+                    add("headers", MessageProperty::User(name, text))?;
                 }
             }
         }

@@ -10,10 +10,10 @@ use crate::{
     commands::ScriptFunction,
     declaration,
     engine::{CONSTANTS, with_types},
-    host::{Host, Registration},
+    host::{EngineRegistration, Host},
     limits::Limits,
     lookup,
-    message::Stage,
+    message::RuleStage,
     options::OPTIONS,
 };
 
@@ -121,8 +121,8 @@ fn write_limits_table(page: &mut String, host: &Host) {
          bypass the rule.\n\n\
          | Limit | Reason | `queued` | `ingress` |\n|---|---|---|---|\n",
     );
-    let group = host.limits_of(Stage::Queued);
-    let ingress = host.limits_of(Stage::Ingress);
+    let group = host.limits_of(RuleStage::Queued);
+    let ingress = host.limits_of(RuleStage::Ingress);
     let mut row = |name: &str, reason: &str, of: &dyn Fn(&Limits) -> String| {
         put(page, format_args!("| {name} | `{reason}` | {} | {} |\n", of(group), of(ingress)));
     };
@@ -151,7 +151,7 @@ fn module_functions(module: &Shared<Module>) -> Functions {
     engine_functions(&engine)
 }
 
-fn host_functions(registrations: &[Registration]) -> Functions {
+fn host_functions(registrations: &[EngineRegistration]) -> Functions {
     let mut engine = with_types(Engine::new_raw());
     for registration in registrations {
         registration(&mut engine);

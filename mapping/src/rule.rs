@@ -8,10 +8,10 @@ use crate::{
     executor::{CallOptions, CallResult, Executor},
     fields::MissingField,
     limits::Limits,
-    message::{MessageContent, Msg, Origin, Stage},
-    options::{Delivery, RuleOptions},
+    message::{MessageContent, MessageOrigin, Msg, RuleStage},
+    options::{DeliveryGuarantee, RuleOptions},
     silence::{self, Silence, last_message, unpaused_topics},
-    source::Source,
+    source::RuleSource,
     state::{LastHeard, RuleState},
     timer::EVERY,
 };
@@ -19,7 +19,7 @@ use crate::{
 /// A compiled rule. Calls from different threads do not block each other.
 pub struct Rule {
     pub(crate) id: Arc<str>,
-    pub(crate) source: Source,
+    pub(crate) source: RuleSource,
     pub(crate) options: RuleOptions,
     pub(crate) silence: Option<Silence>,
     pub(crate) file: Arc<str>,
@@ -39,13 +39,13 @@ impl Rule {
 
     /// Returns the source of the rule's messages.
     #[must_use]
-    pub fn source(&self) -> &Source {
+    pub fn source(&self) -> &RuleSource {
         &self.source
     }
 
     /// Returns the stage in which the rule runs.
     #[must_use]
-    pub fn stage(&self) -> Stage {
+    pub fn stage(&self) -> RuleStage {
         self.options.stage
     }
 
@@ -76,7 +76,7 @@ impl Rule {
     /// Returns true if each message is delivered to the rule at most once.
     #[must_use]
     pub fn is_at_most_once(&self) -> bool {
-        self.options.mode == Delivery::AtMostOnce
+        self.options.mode == DeliveryGuarantee::AtMostOnce
     }
 
     /// Returns true if `state` is used anywhere in the rule's file.
@@ -95,8 +95,10 @@ impl Rule {
     #[must_use]
     pub fn is_match(&self, message: &Msg) -> bool {
         match &self.source {
-            Source::Topics(filters) => filters.iter().any(|filter| topic::matches(filter, &message.content().topic)),
-            Source::Queue(queue) => message.content().origin.queue.as_deref() == Some(queue),
+            RuleSource::Topics(filters) => {
+                filters.iter().any(|filter| topic::matches(filter, &message.content().topic))
+            }
+            RuleSource::Queue(queue) => message.content().origin.queue.as_deref() == Some(queue),
         }
     }
 
@@ -165,7 +167,7 @@ impl Rule {
             return None;
         }
         let time_unix_ms = now_unix_ms - now_unix_ms % period_ms;
-        let origin = Arc::new(Origin { time_unix_ms, attempt: 1, is_tick: true, ..Origin::default() });
+        let origin = Arc::new(MessageOrigin { time_unix_ms, attempt: 1, is_tick: true, ..MessageOrigin::default() });
         Some(Msg::new(MessageContent {
             topic: format!("{EVERY}{}", self.id).into(),
             qos: 1,

@@ -11,10 +11,10 @@ use primer_diagnostic::Diagnostic;
 use rhai::Position;
 
 use crate::{
-    destinations::Destination,
+    destinations::RuleDestination,
     host::Host,
     load_error::{LoadError, LoadErrors},
-    message::Stage,
+    message::RuleStage,
     rule::Rule,
     script::{self, CompiledRule},
 };
@@ -26,7 +26,7 @@ pub struct Ruleset {
     /// The topic filters of `ingress` rules, with their indexes in `rules`.
     ingress: Trie<u32, ()>,
     /// Literal destinations by rule.
-    pub(crate) destinations: BTreeMap<String, BTreeSet<Destination>>,
+    pub(crate) destinations: BTreeMap<String, BTreeSet<RuleDestination>>,
     warnings: Vec<LoadError>,
 }
 
@@ -58,7 +58,7 @@ impl Ruleset {
             compiled.iter().map(|(_, entry)| (entry.rule.id().to_owned(), entry.places.clone())).collect();
         let rules: Vec<Arc<Rule>> = compiled.into_iter().map(|(_, compiled)| Arc::new(compiled.rule)).collect();
         let mut ingress = Trie::new();
-        for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.stage() == Stage::Ingress) {
+        for (index, rule) in rules.iter().enumerate().filter(|(_, rule)| rule.stage() == RuleStage::Ingress) {
             for filter in rule.source().filters() {
                 ingress.insert(filter, None, index as u32, ()).map_err(|error| {
                     let at = Position::new(u16::try_from(rule.line()).unwrap_or(u16::MAX), 0);
@@ -141,7 +141,7 @@ fn duplicates(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
 fn loops(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
     let is_in = |index: usize| {
         let options = compiled[index].1.rule.options();
-        options.stage == Stage::Queued && !options.may_loop
+        options.stage == RuleStage::Queued && !options.may_loop
     };
     let next: Vec<Vec<usize>> = (0..compiled.len())
         .map(|from| {
@@ -199,7 +199,7 @@ fn cycle_from(start: usize, next: &[Vec<usize>]) -> Option<Vec<usize>> {
 fn overlaps(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
     let mut warnings = Vec::new();
     let ingress: Vec<&(&str, CompiledRule)> =
-        compiled.iter().filter(|(_, entry)| entry.rule.stage() == Stage::Ingress).collect();
+        compiled.iter().filter(|(_, entry)| entry.rule.stage() == RuleStage::Ingress).collect();
     for (at, (text, later)) in ingress.iter().enumerate() {
         for (_, first) in &ingress[..at] {
             let meets_later = |one: &String| later.rule.source().filters().iter().any(|other| overlap(one, other));

@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use crate::{
     call::LoadContext,
     declaration::{DeclaredRule, RuleCollector},
-    destinations::{self, CallGraph, Destination},
+    destinations::{self, CallGraph, RuleDestination},
     executor::{Constants, Executor, RuleFunction},
-    failure::Failure,
+    failure::CallFailure,
     fields::FieldTracker,
     host::Host,
     limits::{ERRORS_PER_FILE_MAX, LOAD_TIMEOUT, Limits, SCRIPT_BYTES_MAX},
     load_error::LoadError,
-    message::Stage,
+    message::RuleStage,
     meter, name_check,
     options::{OnError, RuleOptions},
     rule::Rule,
@@ -34,12 +34,12 @@ const SEAL_DEPTH_MAX: usize = 64;
 /// A compiled rule and the destinations found in its source.
 pub(crate) struct CompiledRule {
     pub(crate) rule: Rule,
-    pub(crate) places: BTreeSet<Destination>,
+    pub(crate) places: BTreeSet<RuleDestination>,
     pub(crate) at: Position,
 }
 
 /// Parts of a loaded file that all its rules share.
-struct Script<'a> {
+struct CompiledScript<'a> {
     ast: &'a AST,
     file: Arc<str>,
     constants: Option<Constants>,
@@ -69,7 +69,7 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let (declared, constants) =
         evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message.into())])?;
     let edges = CallGraph::of(&ast);
-    let script = Script { ast: &ast, file: file.into(), constants };
+    let script = CompiledScript { ast: &ast, file: file.into(), constants };
     let mut compiled = Vec::new();
     let mut errors = Vec::new();
     for declaration in declared {
@@ -83,11 +83,15 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     if errors.is_empty() { Ok(compiled) } else { Err(errors) }
 }
 
-type Evaluated = (Vec<DeclaredRule>, Option<Constants>);
+type EvaluatedScript = (Vec<DeclaredRule>, Option<Constants>);
 
 /// Evaluates a file and returns its declared rules and constants.
 #[expect(deprecated, reason = "it is the way that leaves the constants of the file at hand")]
-fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> Result<Evaluated, (Position, String)> {
+fn evaluate(
+    engine: &Engine,
+    ast: &AST,
+    unused_results: &Arc<UnusedResults>,
+) -> Result<EvaluatedScript, (Position, String)> {
     let collector = RuleCollector::default();
     let mut global = engine.new_global_runtime_state();
     global.lib.push(ast.shared_lib().clone());
@@ -104,7 +108,7 @@ fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> 
     drop(guard);
     match ended {
         Ok(Ok(_)) => {}
-        Ok(Err(error)) => return Err((place(&error), Failure::of(&error).message)),
+        Ok(Err(error)) => return Err((place(&error), CallFailure::of(&error).message)),
         Err(_) => return Err((Position::NONE, "native function panicked".into())),
     }
     let declared = std::mem::take(&mut *collector.0.lock());
@@ -112,9 +116,9 @@ fn evaluate(engine: &Engine, ast: &AST, unused_results: &Arc<UnusedResults>) -> 
 }
 
 fn place(error: &EvalAltResult) -> Position {
-    match Failure::of(error) {
-        Failure { line: 0, .. } => Position::NONE,
-        Failure { line, column, .. } => {
+    match CallFailure::of(error) {
+        CallFailure { line: 0, .. } => Position::NONE,
+        CallFailure { line, column, .. } => {
             Position::new(u16::try_from(line).unwrap_or(u16::MAX), u16::try_from(column).unwrap_or(0))
         }
     }
@@ -134,15 +138,15 @@ fn describe_parse_error(error: &ParseError) -> Diagnostic {
 }
 
 /// Creates a rule from its declaration. Returns the rule and its function's name.
-fn rule(host: &Host, script: &Script<'_>, declared: DeclaredRule) -> Result<(Rule, String), Diagnostic> {
-    let Script { ast, file, .. } = script;
+fn rule(host: &Host, script: &CompiledScript<'_>, declared: DeclaredRule) -> Result<(Rule, String), Diagnostic> {
+    let CompiledScript { ast, file, .. } = script;
     let DeclaredRule { id, source, options, silence, function, at } = declared;
     let options = match options {
-        None => Ok(RuleOptions::defaults_for_stage(Stage::Queued)),
+        None => Ok(RuleOptions::defaults_for_stage(RuleStage::Queued)),
         Some(map) => RuleOptions::read(&map, &source, |stage| host.limits_of(stage).timeout),
     };
     let options = options.map_err(|error| format!("rule {id:?}: {error}"))?;
-    if silence.is_some() && options.stage == Stage::Ingress {
+    if silence.is_some() && options.stage == RuleStage::Ingress {
         return Err(Diagnostic::new(format!("silence rule {id:?} cannot run at the ingress stage"))
             .with_hint("remove the `stage` option"));
     }
@@ -175,8 +179,8 @@ fn rule(host: &Host, script: &Script<'_>, declared: DeclaredRule) -> Result<(Rul
 }
 
 /// Extracts the function for rule `id` from the script.
-fn extract_function(script: &Script<'_>, id: &str, pointer: &FnPtr) -> Result<RuleFunction, Diagnostic> {
-    let Script { ast, file, constants } = script;
+fn extract_function(script: &CompiledScript<'_>, id: &str, pointer: &FnPtr) -> Result<RuleFunction, Diagnostic> {
+    let CompiledScript { ast, file, constants } = script;
     let captured = pointer.curry();
     let wanted = captured.len() + 1;
     let counts: Vec<usize> =

@@ -18,9 +18,9 @@ use rhai::Position;
 
 use crate::{
     executor::{CallOptions, CallResult, Executor},
-    failure::{Failure, FailureReason},
-    message::{MessageContent, Msg, Origin},
-    output::Verdict,
+    failure::{CallFailure, FailureReason},
+    message::{MessageContent, MessageOrigin, Msg},
+    output::RuleVerdict,
     state::{HEARD, LastHeard, RuleState, StateChange, heard},
 };
 
@@ -70,7 +70,7 @@ pub(crate) fn call(
     if message.content().origin.is_silent {
         let mut called = executor.call(message, state, how);
         // After a failure or a retry, the silence has not been reported, so the topic stays due.
-        if matches!(&called.result, Ok(verdict) if !matches!(verdict, Verdict::Retry(_))) {
+        if matches!(&called.result, Ok(verdict) if !matches!(verdict, RuleVerdict::Retry(_))) {
             state.begin();
             state.remove(&heard);
             if silence.tells_return && !Outage::all(state).is_empty() {
@@ -93,7 +93,7 @@ pub(crate) fn call(
         state.revert(&std::mem::take(&mut called.changes));
         called.outputs.clear();
         let text = format!("failed to track topic {topic:?} for silence: {why}");
-        called.result = Err(Failure::new(FailureReason::State, Position::NONE, text));
+        called.result = Err(CallFailure::new(FailureReason::State, Position::NONE, text));
         return called;
     }
     called.changes.append(&mut state.changes());
@@ -221,7 +221,8 @@ pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
         minicbor::decode::<StoredLastMessage<'_>>(kept).ok()?;
     let client = client.map(Arc::from);
     let user = user.map(Arc::from);
-    let origin = Origin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..Origin::default() };
+    let origin =
+        MessageOrigin { client, user, time_unix_ms, hops, attempt: 1, is_silent: true, ..MessageOrigin::default() };
     Some(Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload[..].into(),

@@ -11,14 +11,14 @@ use crate::duration::shown;
 
 /// Where a rule's messages come from.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum Source {
+pub enum RuleSource {
     /// Messages published to topics that match any of these filters.
     Topics(Vec<String>),
     /// The queue with this name. `$dead/NAME` refers to a queue's dead letters, and `$log/NAME` to a log.
     Queue(String),
 }
 
-impl Source {
+impl RuleSource {
     /// Returns the log's name if the source is a log.
     pub(crate) fn log(&self) -> Option<&str> {
         if let Self::Queue(name) = self { name.strip_prefix(LOG) } else { None }
@@ -82,7 +82,7 @@ impl Source {
     }
 }
 
-impl std::fmt::Display for Source {
+impl std::fmt::Display for RuleSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Topics(filters) => f.write_str(&filters.join(", ")),

@@ -10,19 +10,19 @@ use crate::{
     functions,
     limits::Limits,
     lookup::{self, LookupTables},
-    message::Stage,
+    message::RuleStage,
     state::{self, RuleState, StateHandle},
     values,
 };
 
 /// The environment that a rule runs in during a test.
-pub(crate) struct Bench {
+pub(crate) struct TestBench {
     pub(crate) engine: Engine,
     pub(crate) lookups: Arc<LookupTables>,
     call: Arc<Mutex<CallState>>,
 }
 
-impl Bench {
+impl TestBench {
     pub(crate) fn new() -> Self {
         Self::with_state(RuleState::new(1_000, 1 << 20))
     }
@@ -39,7 +39,7 @@ impl Bench {
         engine.register_global_module(lookup::module(&lookups).into());
         values::overloads::register(&mut engine);
         let mut call = CallState::idle();
-        call.begin(1_000_000, Stage::Queued, &Arc::default(), &Limits::QUEUED);
+        call.begin(1_000_000, RuleStage::Queued, &Arc::default(), &Limits::QUEUED);
         call.state = state;
         let call = Arc::new(Mutex::new(call));
         engine.set_default_tag(Dynamic::from(CallHandle(Arc::clone(&call))));

@@ -13,7 +13,8 @@ mod threads;
 mod time;
 
 use crate::{
-    CallOptions, CallResult, Failure, Host, LoadErrors, MessageContent, Msg, Origin, Rule, RuleState, Ruleset, Verdict,
+    CallFailure, CallOptions, CallResult, Host, LoadErrors, MessageContent, MessageOrigin, Msg, Rule, RuleState,
+    RuleVerdict, Ruleset,
 };
 
 const NOW: u64 = 1_760_000_000_000;
@@ -27,12 +28,12 @@ fn load_errors(script: &str) -> LoadErrors {
 }
 
 fn message(topic: &str, payload: &str) -> Msg {
-    let origin = Origin {
+    let origin = MessageOrigin {
         client: Some("pump-7".into()),
         user: Some("plant".into()),
         time_unix_ms: NOW - 5,
         attempt: 1,
-        ..Origin::default()
+        ..MessageOrigin::default()
     };
     Msg::new(MessageContent {
         topic: topic.into(),
@@ -61,7 +62,7 @@ fn run(body: &str) -> CallResult {
     run_on(body, &message("sensors/7/temp", r#"{"celsius":81.5,"unit":"C"}"#))
 }
 
-fn failure(body: &str) -> Failure {
+fn failure(body: &str) -> CallFailure {
     run(body).result.expect_err("fails")
 }
 
@@ -80,13 +81,13 @@ fn overheat_rule_enqueues_only_hot_readings() {
     let rule = rules.rule("overheat").expect("is there");
     let hot = message("sensors/7/temp", r#"{"celsius":81.5}"#);
     let called = call(rule, &hot);
-    assert_eq!(called.result, Ok(Verdict::Ok));
+    assert_eq!(called.result, Ok(RuleVerdict::Ok));
     assert_eq!(called.outputs.len(), 1);
-    assert_eq!(called.outputs[0].target, crate::Target::Queue("alarms".into()));
+    assert_eq!(called.outputs[0].target, crate::OutputTarget::Queue("alarms".into()));
     assert_eq!(called.outputs[0].message.content().origin.hops, 1);
     assert_eq!(called.outputs[0].message.content().origin.client.as_deref(), Some("pump-7"));
     assert!(called.operations > 0);
     let cold = call(rule, &message("sensors/7/temp", r#"{"celsius":20.5}"#));
-    assert_eq!((cold.result, cold.outputs.len()), (Ok(Verdict::Ok), 0));
+    assert_eq!((cold.result, cold.outputs.len()), (Ok(RuleVerdict::Ok), 0));
     assert!(rule.is_match(&hot) && !rule.is_match(&message("sensors/7/hum", "")));
 }

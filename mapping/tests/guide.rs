@@ -1,8 +1,8 @@
 //! Tests that the guide's scripts load and behave as described.
 
 use primer_mapping::{
-    CallOptions, Failure, Host, LookupFormat, LookupTables, MessageContent, Msg, Origin, Output, RuleState, Ruleset,
-    Target, Verdict,
+    CallFailure, CallOptions, EmittedMessage, Host, LookupFormat, LookupTables, MessageContent, MessageOrigin, Msg,
+    OutputTarget, RuleState, RuleVerdict, Ruleset,
     rhai::{Blob, EvalAltResult},
 };
 
@@ -50,7 +50,8 @@ fn rules_with(id: &str) -> Ruleset {
 }
 
 fn message(topic: &str, payload: &str) -> Msg {
-    let origin = Origin { user: Some("plant".into()), time_unix_ms: NOW_MS, attempt: 1, ..Origin::default() };
+    let origin =
+        MessageOrigin { user: Some("plant".into()), time_unix_ms: NOW_MS, attempt: 1, ..MessageOrigin::default() };
     let topic = topic.into();
     let payload = payload.as_bytes().into();
     Msg::new(MessageContent { topic, payload, qos: 1, origin: origin.into(), ..MessageContent::default() })
@@ -65,7 +66,7 @@ impl Player {
     }
 
     /// Returns the verdict, the resulting message and the outputs, one line each.
-    fn play(&mut self, topic: &str, payload: &str) -> Result<(Verdict, String, Vec<String>), Failure> {
+    fn play(&mut self, topic: &str, payload: &str) -> Result<(RuleVerdict, String, Vec<String>), CallFailure> {
         let Self(rules, id, state, now_unix_ms) = self;
         let rule = rules.rule(id).expect("is there");
         let called = rule.call(
@@ -86,10 +87,10 @@ fn line(message: &Msg) -> String {
     format!("{} {}", message.content().topic, String::from_utf8_lossy(&message.content().payload))
 }
 
-fn output(output: &Output) -> String {
+fn output(output: &EmittedMessage) -> String {
     match &output.target {
-        Target::Topic => line(&output.message),
-        Target::Queue(queue) => format!("queue {queue}: {}", line(&output.message)),
+        OutputTarget::Topic => line(&output.message),
+        OutputTarget::Queue(queue) => format!("queue {queue}: {}", line(&output.message)),
     }
 }
 
@@ -162,7 +163,7 @@ fn documented_language_behavior_holds() {
     });"#;
     let rules = Ruleset::load(&Host::new(), &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     let called = rules.rules()[0].call(&message("a", "x"), &mut RuleState::new(0, 0), CallOptions::default());
-    assert_eq!(called.result, Ok(Verdict::Ok));
+    assert_eq!(called.result, Ok(RuleVerdict::Ok));
     for reserved in ["is", "match", "new", "case", "with"] {
         let script = format!("let {reserved} = 1; rule(\"r\", \"a\", |msg| {{ ok }});");
         assert!(Ruleset::load(&Host::new(), &[("a", script)]).is_err(), "{reserved}");
@@ -174,12 +175,12 @@ fn ingress_example_rewrites_and_rejects() {
     let mut player = Player::of("normalise");
     let (verdict, left, outputs) = player.play("raw/0017/temp", r#"{"alarm": true}"#).expect("ends well");
     let wanted = r#"clean/0017/temp {"alarm":true,"received":"2026-11-28T20:15:00Z","site":"Ulm"}"#;
-    assert_eq!((verdict, left.as_str()), (Verdict::Ok, wanted));
+    assert_eq!((verdict, left.as_str()), (RuleVerdict::Ok, wanted));
     assert_eq!(outputs, [format!("queue alarms: {wanted}")]);
     let (_, left, outputs) = player.play("raw/99/temp", "{}").expect("ends well");
     assert!(left.contains(r#""site":"unknown""#) && outputs.is_empty(), "{left}");
     let (verdict, ..) = player.play("raw/99/temp", "hello").expect("ends well");
-    assert!(matches!(verdict, Verdict::Refuse(0x99, _)), "{verdict:?}");
+    assert!(matches!(verdict, RuleVerdict::Refuse(0x99, _)), "{verdict:?}");
 }
 
 #[test]
@@ -191,8 +192,8 @@ fn output_and_verdict_examples_work() {
     );
     let mut player = Player::of("orders");
     let mut verdict = |payload: &str| player.play("orders", payload).expect("ends well");
-    assert!(matches!(verdict("{}").0, Verdict::DeadLetter(_)));
-    assert!(matches!(verdict(r#"{"id":1,"paid":false}"#).0, Verdict::Retry(_)));
+    assert!(matches!(verdict("{}").0, RuleVerdict::DeadLetter(_)));
+    assert!(matches!(verdict(r#"{"id":1,"paid":false}"#).0, RuleVerdict::Retry(_)));
     assert_eq!(verdict(r#"{"id":1,"paid":true,"customer":"x","express":true}"#).2.len(), 1);
     let outputs = verdict(r#"{"id":1,"paid":true,"customer":7}"#).2;
     assert!(outputs[0].starts_with("queue parcels: "), "{outputs:?}");

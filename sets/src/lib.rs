@@ -12,7 +12,7 @@ mod run_map;
 pub use self::{
     bitmap::Bitmap,
     range_set::RangeSet,
-    run_map::{Lane, Run, RunMap},
+    run_map::{KeyRun, RunLane, RunMap},
 };
 
 /// A number within a scope, such as a message's sequence number for its writer. Values must be ordered by scope first,

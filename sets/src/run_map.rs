@@ -11,7 +11,7 @@ use crate::{Bitmap, Numbered};
 #[derive(Debug, Clone)]
 pub struct RunMap<K, V> {
     /// Lanes, keyed by their first key. Their ranges may overlap.
-    lanes: BTreeMap<K, Lane<V>>,
+    lanes: BTreeMap<K, RunLane<V>>,
     len: usize,
     heap_bytes: usize,
 }
@@ -19,7 +19,7 @@ pub struct RunMap<K, V> {
 /// A set of keys whose values increase with them. Both bitmaps have the same number of members, at least 1, and neither
 /// is wider than [`Bitmap::WIDTH_MAX`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lane<V> {
+pub struct RunLane<V> {
     keys: Bitmap,
     /// Any value in the scope of `values`.
     scope: V,
@@ -28,14 +28,14 @@ pub struct Lane<V> {
 
 /// A run of consecutive keys that map to consecutive values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Run<V> {
+pub struct KeyRun<V> {
     /// Value of the first key.
     pub first_value: V,
     /// Number of keys, at least 1.
     pub len: u64,
 }
 
-impl<V: Numbered> Run<V> {
+impl<V: Numbered> KeyRun<V> {
     /// Returns the value of the last key.
     #[must_use]
     pub fn last_value(self) -> V {
@@ -43,7 +43,7 @@ impl<V: Numbered> Run<V> {
     }
 }
 
-impl<V: Numbered> Lane<V> {
+impl<V: Numbered> RunLane<V> {
     /// Creates a lane whose values are in the scope of `scope`. Returns `None` if the bitmaps are incompatible.
     #[must_use]
     pub fn new(keys: Bitmap, scope: V, values: Bitmap) -> Option<Self> {
@@ -79,14 +79,14 @@ impl<V: Numbered> Lane<V> {
 
     /// Returns a copy of the lane with its values moved to the scope of `scope`.
     #[must_use]
-    pub fn with_scope<S>(&self, scope: S) -> Lane<S> {
-        Lane { keys: self.keys.clone(), scope, values: self.values.clone() }
+    pub fn with_scope<S>(&self, scope: S) -> RunLane<S> {
+        RunLane { keys: self.keys.clone(), scope, values: self.values.clone() }
     }
 
     /// Returns the inverse lane, which maps the values to the keys. The keys are placed in the scope of `scope`.
     #[must_use]
-    pub fn inverse<K>(&self, scope: K) -> Lane<K> {
-        Lane { keys: self.values.clone(), scope, values: self.keys.clone() }
+    pub fn inverse<K>(&self, scope: K) -> RunLane<K> {
+        RunLane { keys: self.values.clone(), scope, values: self.keys.clone() }
     }
 
     /// Returns the entries whose keys are not in `keys`, or `None` if there are none.
@@ -97,9 +97,9 @@ impl<V: Numbered> Lane<V> {
     }
 
     /// Returns the run that starts at `key`, which must be in the lane.
-    fn run_at(&self, key: u64) -> Run<V> {
+    fn run_at(&self, key: u64) -> KeyRun<V> {
         let value = self.values.nth(self.keys.rank(key)).expect("each key has a value");
-        Run {
+        KeyRun {
             first_value: self.scope.with(value),
             len: self.keys.run_len_from(key).min(self.values.run_len_from(value)),
         }
@@ -139,7 +139,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
         let mut done = 0;
         while done < len {
             let (key, value) = (forward(first_key, done), forward(first_value, done));
-            let capacity = |lane: &Lane<V>| lane.capacity_for(key.number(), value).min(len - done);
+            let capacity = |lane: &RunLane<V>| lane.capacity_for(key.number(), value).min(len - done);
             let mut near = self.lanes.range_mut(window_before(key)).rev().map(|(_, lane)| lane);
             if let Some(lane) = near.find(|lane| capacity(lane) > 0) {
                 let count = capacity(lane);
@@ -151,7 +151,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
             } else {
                 let count = Bitmap::WIDTH_MAX.min(len - done);
                 let (keys, values) = (Bitmap::run(key.number(), count), Bitmap::run(value.number(), count));
-                let replaced = self.lanes.insert(key, Lane { keys, scope: value, values });
+                let replaced = self.lanes.insert(key, RunLane { keys, scope: value, values });
                 assert!(replaced.is_none(), "a key must have only one value");
                 done += count;
             }
@@ -160,7 +160,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
     }
 
     /// Inserts a lane's entries, with keys in the scope of `scope`. Existing keys keep their values.
-    pub fn insert_lane(&mut self, scope: K, lane: &Lane<V>) {
+    pub fn insert_lane(&mut self, scope: K, lane: &RunLane<V>) {
         let new = self.near(scope, &lane.keys).try_fold(lane.clone(), |new, (_, known)| new.without(&known.keys));
         new.into_iter().for_each(|new| self.put_lane(scope, new));
     }
@@ -178,9 +178,9 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
     }
 
     /// Removes and returns the entries whose keys are in `keys`, within the scope of `scope`.
-    pub fn remove_all(&mut self, scope: K, keys: &Bitmap) -> Vec<Lane<V>> {
-        let select = |(first, lane): (&K, &Lane<V>)| Some((*first, lane.with_keys(keys)?));
-        let (firsts, removed): (Vec<K>, Vec<Lane<V>>) = self.near(scope, keys).filter_map(select).unzip();
+    pub fn remove_all(&mut self, scope: K, keys: &Bitmap) -> Vec<RunLane<V>> {
+        let select = |(first, lane): (&K, &RunLane<V>)| Some((*first, lane.with_keys(keys)?));
+        let (firsts, removed): (Vec<K>, Vec<RunLane<V>>) = self.near(scope, keys).filter_map(select).unzip();
         for first in firsts {
             self.take_lane(first).without(keys).into_iter().for_each(|rest| self.put_lane(scope, rest));
         }
@@ -188,7 +188,7 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
     }
 
     /// Returns the entries whose keys are in `keys`, within the scope of `scope`.
-    pub fn select(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = Lane<V>> {
+    pub fn select(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = RunLane<V>> {
         self.near(scope, keys).filter_map(|(_, lane)| lane.with_keys(keys))
     }
 
@@ -213,34 +213,34 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
     /// Estimates the heap memory used, in bytes. Assumes half-full B-tree nodes, as results from appending.
     #[must_use]
     pub fn heap_bytes(&self) -> usize {
-        self.heap_bytes + 2 * self.lanes.len() * size_of::<(K, Lane<V>)>()
+        self.heap_bytes + 2 * self.lanes.len() * size_of::<(K, RunLane<V>)>()
     }
 
     /// Returns the runs within a range in ascending order, each with its first key. Adjacent runs are not necessarily
     /// merged.
-    pub fn runs(&self, within: RangeInclusive<K>) -> impl Iterator<Item = (K, Run<V>)> {
+    pub fn runs(&self, within: RangeInclusive<K>) -> impl Iterator<Item = (K, KeyRun<V>)> {
         let (first, last) = within.into_inner();
         self.runs_from(first).take_while(move |(key, _)| *key <= last).map(move |(key, run)| {
             let len_max =
                 if key.shares_scope(last) { (last.number() - key.number()).saturating_add(1) } else { run.len };
-            (key, Run { len: run.len.min(len_max), ..run })
+            (key, KeyRun { len: run.len.min(len_max), ..run })
         })
     }
 
     /// Returns the entries starting at `first`, in ascending order.
     pub fn iter_from(&self, first: K) -> impl Iterator<Item = (K, V)> {
-        let entries = |(key, run): (K, Run<V>)| {
+        let entries = |(key, run): (K, KeyRun<V>)| {
             (0..run.len).map(move |steps| (forward(key, steps), forward(run.first_value, steps)))
         };
         self.runs_from(first).flat_map(entries)
     }
 
     /// Returns all lanes, each with its first key. Together they cover every entry.
-    pub fn lanes(&self) -> impl Iterator<Item = (K, &Lane<V>)> {
+    pub fn lanes(&self) -> impl Iterator<Item = (K, &RunLane<V>)> {
         self.lanes.iter().map(|(first, lane)| (*first, lane))
     }
 
-    fn runs_from(&self, first: K) -> impl Iterator<Item = (K, Run<V>)> {
+    fn runs_from(&self, first: K) -> impl Iterator<Item = (K, KeyRun<V>)> {
         let run_at = |(first_key, key): (K, K)| (key, self.lanes[&first_key].run_at(key.number()));
         // Lazy, unlike `successors`, because most callers take only the first run.
         let mut last: Option<K> = None;
@@ -258,29 +258,30 @@ impl<K: Numbered, V: Numbered> RunMap<K, V> {
 
     /// Returns the lowest key at or after `from`, as a pair of its lane's first key and the key itself.
     fn next_key(&self, from: K) -> Option<(K, K)> {
-        let in_lane = |(first, lane): (&K, &Lane<V>)| Some((*first, from.with(lane.keys.first_from(from.number())?)));
+        let in_lane =
+            |(first, lane): (&K, &RunLane<V>)| Some((*first, from.with(lane.keys.first_from(from.number())?)));
         let begun = self.lanes.range(window_before(from)).filter_map(in_lane);
         let later = self.lanes.range(from..).next().map(|(first, _)| (*first, *first));
         begun.chain(later).min_by_key(|(_, key)| *key)
     }
 
-    fn lane_containing(&self, key: K) -> Option<(&K, &Lane<V>)> {
+    fn lane_containing(&self, key: K) -> Option<(&K, &RunLane<V>)> {
         self.lanes.range(window_before(key)).rfind(|(_, lane)| lane.keys.contains(key.number()))
     }
 
     /// Returns the lanes that may contain any of the keys.
-    fn near(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = (&K, &Lane<V>)> {
+    fn near(&self, scope: K, keys: &Bitmap) -> impl Iterator<Item = (&K, &RunLane<V>)> {
         self.lanes.range(*window_before(scope.with(keys.first())).start()..=scope.with(keys.last()))
     }
 
-    fn take_lane(&mut self, first_key: K) -> Lane<V> {
+    fn take_lane(&mut self, first_key: K) -> RunLane<V> {
         let lane = self.lanes.remove(&first_key).expect("the lane was just found");
         self.len -= lane.keys.len() as usize;
         self.heap_bytes -= lane.heap_bytes();
         lane
     }
 
-    fn put_lane(&mut self, scope: K, lane: Lane<V>) {
+    fn put_lane(&mut self, scope: K, lane: RunLane<V>) {
         self.len += lane.keys.len() as usize;
         self.heap_bytes += lane.heap_bytes();
         self.lanes.insert(scope.with(lane.keys.first()), lane);

@@ -18,7 +18,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_storage::{Change, CommitId, Destinations, Draft, Folder, Options, QueueId, Store, Ticket};
+use primer_storage::{CommitId, Draft, DraftDestinations, Folder, Options, QueueId, Store, StoreChange, Ticket};
 
 const CONTENT_BYTES: usize = 200;
 
@@ -74,7 +74,7 @@ impl std::task::Wake for Unpark {
 fn message(draft: &mut Draft, queue: QueueId, position: u64) -> Arc<Ticket> {
     let ticket = Arc::new(Ticket::new());
     ticket.add();
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     destinations.push(queue, position, b"");
     draft.message(Arc::clone(&ticket), &destinations, None, &[&[position as u8; CONTENT_BYTES]]);
     ticket
@@ -86,7 +86,7 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
     let (store, _) = open(path);
     let mut draft = Draft::default();
     let queue = store.new_queue();
-    draft.change(Change::Define { queue, name: b"q".as_slice().into() });
+    draft.change(StoreChange::Define { queue, name: b"q".as_slice().into() });
     wait(&store, store.submit(draft));
     let before = store.stats();
     let cpu = cpu_us();
@@ -101,7 +101,7 @@ fn commit(path: &Path, in_flight: usize, duration: Duration) {
             let ticket = message(&mut draft, queue, position);
             if let Some((position, ticket)) = done.pop() {
                 let at = Store::release(&ticket);
-                draft.change(Change::Gone { queue, position, floor: position.saturating_sub(4_000), at });
+                draft.change(StoreChange::Gone { queue, position, floor: position.saturating_sub(4_000), at });
             }
             flying.push_back((store.submit(draft), Instant::now(), position, ticket));
             position += 1;
@@ -135,7 +135,7 @@ fn fill(path: &Path, messages: u64) {
     let (store, _) = open(path);
     let mut draft = Draft::default();
     let queue = store.new_queue();
-    draft.change(Change::Define { queue, name: b"q".as_slice().into() });
+    draft.change(StoreChange::Define { queue, name: b"q".as_slice().into() });
     for position in 0..messages {
         message(&mut draft, queue, position);
         if position % 1_000 == 999 {

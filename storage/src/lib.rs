@@ -42,32 +42,32 @@ mod store;
 
 pub use self::{
     commit::{
-        draft::{Destinations, Draft, Patience},
+        draft::{Draft, DraftDestinations, Patience},
         latency_probe::LatencyProbe,
     },
     disk::Disk,
     files::{
         folder::{Folder, FolderError},
-        run::{MessageMeta, MetaReader, Run, ScanItem},
+        run::{MessageMeta, MessageRun, MetaReader, ScanItem},
     },
     format::{
-        change::{Change, Location, Move, QueueId},
+        change::{Location, Move, QueueId, StoreChange},
         cost::record_cost,
-        message::Stored,
+        message::StoredMessageView,
         ticket::Ticket,
     },
     options::{Options, Sync},
-    recover::{OpenError, Report},
-    state::{QueueState, StoreState, ledger::Positions, packed_map::PackedMap},
-    stats::{Cause, StoreStats, Trimmed, wear::Wear},
+    recover::{OpenError, RecoveryReport},
+    state::{StoreState, StoredQueueState, ledger::Positions, packed_map::PackedMap},
+    stats::{Cause, DiscardReason, StoreStats, wear::Wear},
     store::{
         CommitId, OpenedStore, Store,
         error::DiskError,
         eviction::{EvictionRequest, EvictionTerms, Holder, Victims},
         image::{Image, ImageHandle},
-        loader::{LoadRequest, Loaded, LoadedMessage, Loader},
-        shared::Refusal,
-        steps::Step,
+        loader::{LoadRequest, LoadResult, LoadedMessage, Loader},
+        shared::StoreRefusal,
+        steps::StepOutcome,
         writer::Writer,
     },
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_storage::{Change, Destinations, Draft, OpenError, QueueId, Store, Ticket, offline::OfflineStore};
+use primer_storage::{Draft, DraftDestinations, OpenError, QueueId, Store, StoreChange, Ticket, offline::OfflineStore};
 use redb::BackendError;
 
 use crate::sim::{
@@ -376,12 +376,12 @@ fn salvage_ignores_forged_rows_in_payload() {
     let victim = store.new_queue();
     let own = store.new_queue();
     let mut draft = Draft::default();
-    draft.change(Change::Define { queue: victim, name: b"victim".as_slice().into() });
-    draft.change(Change::Define { queue: own, name: b"own".as_slice().into() });
+    draft.change(StoreChange::Define { queue: victim, name: b"victim".as_slice().into() });
+    draft.change(StoreChange::Define { queue: own, name: b"own".as_slice().into() });
     let message = |draft: &mut Draft, queue: QueueId, position: u64, content: &[u8]| {
         let ticket = std::sync::Arc::new(Ticket::new());
         ticket.add();
-        let mut destinations = Destinations::default();
+        let mut destinations = DraftDestinations::default();
         destinations.push(queue, position, b"note");
         draft.message(ticket, &destinations, None, &[content]);
     };

@@ -11,7 +11,7 @@ use crate::sim::{
     Error, Fault, SimDisk, What,
     drive::{Driver, Found, Model, identify, open, small, whole},
 };
-use primer_storage::{Change, Draft, LoadRequest, Location, OpenedStore, Step, Store};
+use primer_storage::{Draft, LoadRequest, Location, OpenedStore, StepOutcome, Store, StoreChange};
 
 const PAGE: u64 = 4096;
 const MESSAGE_BYTES: usize = 400;
@@ -110,7 +110,7 @@ impl SteppedStore {
             let OpenedStore { writer, loader, .. } = &mut self.opened;
             let mut is_busy = || {
                 let steps = [writer.step(self.now, Waker::noop()), loader.step(self.now, Waker::noop())];
-                steps.iter().any(|step| matches!(step, Step::Again))
+                steps.iter().any(|step| matches!(step, StepOutcome::Again))
             };
             assert!((0..10_000).any(|_| !is_busy()), "the store never waits");
             self.now += Duration::from_millis(100);
@@ -122,8 +122,8 @@ impl SteppedStore {
     fn checkpoint(&mut self) -> bool {
         let mut draft = Draft::default();
         let queue = self.opened.store.new_queue();
-        draft.change(Change::Define { queue, name: vec![1; 30_000].into() });
-        draft.change(Change::Drop(queue));
+        draft.change(StoreChange::Define { queue, name: vec![1; 30_000].into() });
+        draft.change(StoreChange::Drop(queue));
         let commit = self.opened.store.submit(draft);
         self.pass(Duration::from_secs(2));
         self.opened.store.outcome(commit) == Some(true)
@@ -153,7 +153,7 @@ impl SteppedStore {
     fn release(&mut self, messages: &[(LoadRequest, u32)]) {
         let mut draft = Draft::default();
         for (LoadRequest { sequence, queue, position, .. }, len) in messages.iter().copied() {
-            draft.change(Change::Gone { queue, position, floor: 0, at: Location::At { sequence, len } });
+            draft.change(StoreChange::Gone { queue, position, floor: 0, at: Location::At { sequence, len } });
         }
         self.opened.store.submit(draft);
         self.pass(Duration::from_secs(3));

@@ -12,7 +12,8 @@ use crate::sim::{
     drive::{content, identify, small, whole},
 };
 use primer_storage::{
-    Change, Destinations, Draft, Location, Options, QueueId, ScanItem, Store, StoreState, Stored, Ticket,
+    Draft, DraftDestinations, Location, Options, QueueId, ScanItem, Store, StoreChange, StoreState, StoredMessageView,
+    Ticket,
 };
 
 /// Number of schedules to run concurrently. They spend most of their time waiting out the store's pauses.
@@ -40,7 +41,7 @@ impl Owner {
             Store::open(Arc::new(disk.clone()), options.clone(), None, &mut |_, _| {}).expect("an empty disk");
         let queue = store.new_queue();
         let mut draft = Draft::default();
-        draft.change(Change::Define { queue, name: b"queue".as_slice().into() });
+        draft.change(StoreChange::Define { queue, name: b"queue".as_slice().into() });
         let (held, pinned) = Default::default();
         let owner = Self { disk, pages, options, store, queue, held, pinned, next_position: 0, seed };
         assert!(owner.wait(owner.store.submit(draft)));
@@ -67,7 +68,7 @@ impl Owner {
         let mut tickets = Vec::new();
         for position in self.next_position..self.next_position + messages {
             let ticket = Arc::new(Ticket::new());
-            let mut destinations = Destinations::default();
+            let mut destinations = DraftDestinations::default();
             ticket.add();
             destinations.push(self.queue, position, b"");
             draft.message(Arc::clone(&ticket), &destinations, None, &[&content(position, len)]);
@@ -111,7 +112,7 @@ impl Owner {
     fn churn(&self) {
         for round in 0..100 {
             let mut draft = Draft::default();
-            draft.change(Change::Put { queue: self.queue, key: [0].into(), value: [round; 3_000].into() });
+            draft.change(StoreChange::Put { queue: self.queue, key: [0].into(), value: [round; 3_000].into() });
             self.wait(self.store.submit(draft));
         }
     }
@@ -125,7 +126,7 @@ impl Owner {
             for position in some {
                 let at = self.held.remove(position).expect("it is held");
                 let floor = self.held.keys().next().copied().unwrap_or(self.next_position);
-                draft.change(Change::Gone { queue: self.queue, position: *position, floor, at });
+                draft.change(StoreChange::Gone { queue: self.queue, position: *position, floor, at });
             }
             self.wait(self.store.submit(draft));
         }
@@ -139,7 +140,7 @@ impl Owner {
         self.disk = SimDisk::of(self.disk.snapshot()).with_capacity(self.pages);
         let mut found = BTreeMap::new();
         let mut visit = |_: &StoreState, scan_item: ScanItem<'_>| {
-            let Stored { position, sequence, len, content, .. } = whole(scan_item);
+            let StoredMessageView { position, sequence, len, content, .. } = whole(scan_item);
             assert_eq!(identify(content).map(|(identity, _)| identity), Ok(position));
             found.insert(position, Location::At { sequence, len });
         };

@@ -10,7 +10,7 @@ use crate::sim::{
     Error, Fault, Folder, SimDisk, What,
     drive::{Driver, Found, open, small, wait},
 };
-use primer_storage::{Change, Draft, QueueId, offline::OfflineStore};
+use primer_storage::{Draft, QueueId, StoreChange, offline::OfflineStore};
 
 const PAGE: usize = 4096;
 
@@ -102,7 +102,7 @@ fn golden_store_opens_and_accepts_writes() {
     assert_content(&found);
     for tag in [70, 1] {
         let mut draft = Draft::default();
-        draft.change(Change::Lease { queue: QueueId(0), position: 1, tag, ticket: None });
+        draft.change(StoreChange::Lease { queue: QueueId(0), position: 1, tag, ticket: None });
         assert!(wait(&store, store.submit(draft)));
     }
     let killed = disk.snapshot();

@@ -9,9 +9,9 @@ use crate::sim::{
     seed,
 };
 use primer_storage::{
-    LoadRequest, OpenedStore, QueueId, Refusal, Step, Store,
+    LoadRequest, OpenedStore, QueueId, StepOutcome, Store, StoreRefusal,
     limits::JOURNAL_BYTES,
-    offline::{View, check},
+    offline::{DiskView, check},
 };
 
 const PAGE: u64 = 4096;
@@ -224,7 +224,7 @@ fn full_disk_with_full_journal_accepts_checkpoint_and_acks() {
     });
     assert!(accepted.count() < 100);
     driver.advance_clock_ms(1_000);
-    assert_eq!((driver.store.admits(), driver.store.is_read_only()), (Err(Refusal::DiskFull), false));
+    assert_eq!((driver.store.admits(), driver.store.is_read_only()), (Err(StoreRefusal::DiskFull), false));
     driver.gone(queue, 0);
     assert!(driver.submit());
     let killed = SimDisk::of(driver.disk.snapshot()).with_capacity(used);
@@ -263,7 +263,7 @@ fn read_only_rejection_is_still_reported_after_recovery() {
 #[test]
 fn read_only_disk_serves_journal_only_messages() {
     let (driver, queue) = with_messages(SimDisk::new(), 5);
-    let view = View::for_serving(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
+    let view = DiskView::for_serving(Arc::new(SimDisk::of(driver.disk.snapshot()))).expect("a view");
     let now = Instant::now();
     let mut wants = Vec::new();
     let opened = Store::open_without_threads(Arc::new(view), small(), now, None, &mut |_, scan_item| {
@@ -278,7 +278,7 @@ fn read_only_disk_serves_journal_only_messages() {
     let OpenedStore { store, mut loader, .. } = opened.expect("it opens");
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
     store.load(wants, move |loaded| sender.send(loaded).expect("the test listens"));
-    assert_eq!([(); 2].map(|()| loader.step(now, Waker::noop())), [Step::Again, Step::Wait(None)]);
+    assert_eq!([(); 2].map(|()| loader.step(now, Waker::noop())), [StepOutcome::Again, StepOutcome::Wait(None)]);
     let loaded = receiver.try_recv().expect("an answer").into_iter();
     let loaded: Vec<_> = loaded.map(|result| identify(&result.message.expect("a message").content)).collect();
     assert_eq!(loaded, (1..=5).map(|identity| Ok((identity, 600))).collect::<Vec<_>>());

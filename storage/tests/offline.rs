@@ -11,14 +11,15 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, CommitId, Destinations, Draft, Folder, Options, QueueId, Report, Store, StoreState, Ticket,
+    CommitId, Draft, DraftDestinations, Folder, Options, QueueId, RecoveryReport, Store, StoreChange, StoreState,
+    Ticket,
     offline::{OfflineStore, StagedStore, check},
 };
 
 /// Contents of a store's messages, by queue and position.
 type Found = BTreeMap<(u32, u64), Vec<u8>>;
 
-fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Found) {
+fn open(path: &Path, options: &Options) -> (Store, StoreState, RecoveryReport, Found) {
     let folder = Folder::take(path).unwrap();
     let mut found = Found::new();
     let (store, state, report) = Store::open(Arc::new(folder), options.clone(), None, &mut |_, scan_item| {
@@ -35,7 +36,7 @@ fn wait(store: &Store, commit: CommitId) {
 
 fn put(draft: &mut Draft, to: &[(QueueId, u64)], content: &[u8]) -> Arc<Ticket> {
     let ticket = Arc::new(Ticket::new());
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     for (queue, position) in to {
         ticket.add();
         destinations.push(*queue, *position, b"note");
@@ -46,7 +47,7 @@ fn put(draft: &mut Draft, to: &[(QueueId, u64)], content: &[u8]) -> Arc<Ticket> 
 
 fn define(store: &Store, draft: &mut Draft, name: &[u8]) -> QueueId {
     let queue = store.new_queue();
-    draft.change(Change::Define { queue, name: name.into() });
+    draft.change(StoreChange::Define { queue, name: name.into() });
     queue
 }
 
@@ -63,7 +64,7 @@ fn fill(path: &Path, messages: u64) -> Found {
     let mut draft = Draft::default();
     let a = define(&store, &mut draft, b"a");
     let b = define(&store, &mut draft, b"b");
-    draft.change(Change::Put { queue: a, key: b"k".as_slice().into(), value: vec![3; 1000].into() });
+    draft.change(StoreChange::Put { queue: a, key: b"k".as_slice().into(), value: vec![3; 1000].into() });
     let mut kept = Found::new();
     for position in 0..messages {
         let len = if position % 70 == 0 { 150_000 } else { 3_000 + (position % 500) as usize };
@@ -84,13 +85,13 @@ fn fill(path: &Path, messages: u64) -> Found {
                 wait(&store, group); // written now, removed later
             }
             let at = Store::release(&ticket);
-            draft.change(Change::Gone { queue: a, position, floor: 0, at });
+            draft.change(StoreChange::Gone { queue: a, position, floor: 0, at });
         }
         if position % 50 == 0 {
             wait(&store, group);
         }
     }
-    draft.change(Change::Lease { queue: a, position: 30, tag: 77, ticket: None });
+    draft.change(StoreChange::Lease { queue: a, position: 30, tag: 77, ticket: None });
     wait(&store, store.submit(draft));
     store.close();
     kept

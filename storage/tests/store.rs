@@ -11,8 +11,8 @@ use std::{
 
 use primer_scratch::ScratchDir;
 use primer_storage::{
-    Change, Destinations, Draft, Folder, LoadRequest, Location, Move, Options, QueueId, Report, Store, StoreState,
-    Sync, Ticket,
+    Draft, DraftDestinations, Folder, LoadRequest, Location, Move, Options, QueueId, RecoveryReport, Store,
+    StoreChange, StoreState, Sync, Ticket,
     limits::{BUDGET_BYTES_MIN, IDLE_COMMIT},
 };
 
@@ -21,7 +21,7 @@ use crate::sim::drive::wait;
 /// A message in the store: queue, position, sequence number, length, content.
 type Found = (u32, u64, u64, u32, Vec<u8>);
 
-fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found>) {
+fn open(path: &Path, options: &Options) -> (Store, StoreState, RecoveryReport, Vec<Found>) {
     let folder = Folder::take(path).unwrap();
     let mut found = Vec::new();
     let mut visit = |_: &StoreState, scan_item: primer_storage::ScanItem<'_>| {
@@ -34,13 +34,13 @@ fn open(path: &Path, options: &Options) -> (Store, StoreState, Report, Vec<Found
 
 fn define(store: &Store, draft: &mut Draft, name: &[u8]) -> QueueId {
     let queue = store.new_queue();
-    draft.change(Change::Define { queue, name: name.into() });
+    draft.change(StoreChange::Define { queue, name: name.into() });
     queue
 }
 
 fn put(draft: &mut Draft, to: &[(QueueId, u64)], content: &[u8]) -> Arc<Ticket> {
     let ticket = Arc::new(Ticket::new());
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     for (queue, position) in to {
         ticket.add();
         destinations.push(*queue, *position, b"note");
@@ -49,8 +49,8 @@ fn put(draft: &mut Draft, to: &[(QueueId, u64)], content: &[u8]) -> Arc<Ticket> 
     ticket
 }
 
-fn gone(queue: QueueId, position: u64, floor: u64, ticket: &Arc<Ticket>) -> Change {
-    Change::Gone { queue, position, floor, at: Store::release(ticket) }
+fn gone(queue: QueueId, position: u64, floor: u64, ticket: &Arc<Ticket>) -> StoreChange {
+    StoreChange::Gone { queue, position, floor, at: Store::release(ticket) }
 }
 
 #[test]
@@ -65,8 +65,8 @@ fn submitted_data_survives_restart() {
     let first = put(&mut draft, &[(a, 0), (b, 0)], b"both");
     let _second = put(&mut draft, &[(a, 1)], &large);
     let _third = put(&mut draft, &[(b, 1)], b"only b");
-    draft.change(Change::Put { queue: a, key: b"k".as_slice().into(), value: b"v".as_slice().into() });
-    draft.change(Change::Lease { queue: a, position: 1, tag: 9, ticket: None });
+    draft.change(StoreChange::Put { queue: a, key: b"k".as_slice().into(), value: b"v".as_slice().into() });
+    draft.change(StoreChange::Lease { queue: a, position: 1, tag: 9, ticket: None });
     assert!(wait(&store, store.submit(draft)));
     assert!(first.written().is_some());
     let mut draft = Draft::default();
@@ -218,7 +218,7 @@ fn full_store_rejects_messages_but_accepts_changes() {
     for (position, ticket) in (0..half).zip(&tickets) {
         let (sequence, len) = ticket.written().unwrap();
         let at = Location::At { sequence, len };
-        draft.change(Change::Gone { queue, position, floor: position + 1, at });
+        draft.change(StoreChange::Gone { queue, position, floor: position + 1, at });
     }
     assert!(wait(&store, store.submit(draft)), "room cannot be made when there is none");
     let end = Instant::now() + Duration::from_secs(20);

@@ -7,7 +7,7 @@ use crate::sim::{
     drive::{Driver, Found, Profile, check_crash, meta, open, open_from_summaries, small},
     seed,
 };
-use primer_storage::{LoadRequest, MessageMeta, OpenedStore, Options, Run, ScanItem, Step, Store};
+use primer_storage::{LoadRequest, MessageMeta, MessageRun, OpenedStore, Options, ScanItem, StepOutcome, Store};
 
 const MESSAGES: u64 = 3_000;
 const FIRST_SUMMARY: &str = "0000000001.summary";
@@ -68,7 +68,7 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
     let mut wants = Vec::new();
     let mut visit = |_: &_, item: ScanItem<'_>| {
         let ScanItem::Run(run) = item else { return };
-        let Run { queue, slack, .. } = *run;
+        let MessageRun { queue, slack, .. } = *run;
         let want = |position| LoadRequest { sequence: run.sequence_at(position), slack, queue, position };
         wants.extend(run.positions.iter().map(want).filter(|_| queue.0 == queues[7]));
     };
@@ -85,7 +85,7 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
     let mut bytes_to_load = || {
         let before = store.stats().read_bytes;
         store.load(wants.clone(), |loaded| assert!(loaded.iter().all(|result| result.message.is_some())));
-        assert_eq!(loader.step(Instant::now(), Waker::noop()), Step::Again);
+        assert_eq!(loader.step(Instant::now(), Waker::noop()), StepOutcome::Again);
         store.stats().read_bytes - before
     };
     bytes_to_load(); // the first read verifies each file
@@ -133,7 +133,7 @@ fn scrub_finds_damage_skipped_at_startup() {
     let OpenedStore { store, mut writer, report, .. } = opened.expect("it opens");
     assert_eq!(report.files_damaged(), 0);
     for _ in 0..90 {
-        assert!((0..10_000).any(|_| writer.step(now, Waker::noop()) != Step::Again), "the writer never waits");
+        assert!((0..10_000).any(|_| writer.step(now, Waker::noop()) != StepOutcome::Again), "the writer never waits");
         now += Duration::from_secs(1);
     }
     let lost = store.take_lost().expect("the damage is found");

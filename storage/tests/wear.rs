@@ -4,7 +4,7 @@ use crate::sim::{
     CrashSimulator, Op, SimDisk,
     drive::{Driver, check_crash, open, open_from_summaries, small},
 };
-use primer_storage::{Change, LatencyProbe, Options, Patience, QueueId, Store, Ticket, Wear};
+use primer_storage::{LatencyProbe, Options, Patience, QueueId, Store, StoreChange, Ticket, Wear};
 
 /// An idle store with one queue, on a recording disk.
 struct IdleStore {
@@ -114,7 +114,7 @@ fn prompt_delivery_avoids_disk_write() {
         let ticket = quiet.driver.message(&[quiet.queue], 50);
         expect_release(&ticket);
         let commit = quiet.driver.hand_over(Store::submit_messages);
-        quiet.driver.draft.change(Change::Lease {
+        quiet.driver.draft.change(StoreChange::Lease {
             queue: QueueId(quiet.queue),
             position,
             tag: 1,

@@ -15,7 +15,7 @@ use primer_diagnostic::{Diagnostic, Hint};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-pub use self::values::{Addresses, MqttVersion, Size, Time};
+pub use self::values::{ByteSize, MqttVersion, TimeSpan, UrlList};
 
 /// Stands for a secret in output.
 pub(crate) const HIDDEN: &str = "***";
@@ -26,7 +26,7 @@ pub(crate) const HIDDEN: &str = "***";
 pub struct BridgeDefinition {
     /// URLs of the remote: `mqtt`, `mqtts`, `ws`, `wss`, `http`, `https`, `postgres`, `kafka` or `kafkas`. The first is
     /// the primary, and the others are fallbacks.
-    pub address: Addresses,
+    pub address: UrlList,
     /// Enable the bridge. A disabled bridge does not connect or queue messages. Default: true.
     pub enabled: bool,
     /// Run the bridge only on this cluster node. Default: any node.
@@ -44,9 +44,9 @@ pub struct BridgeDefinition {
     /// MQTT version. Default: 5.0, falling back to 3.1.1.
     pub version: Option<MqttVersion>,
     /// Keep alive interval. Default: 60s.
-    pub keep_alive: Time,
+    pub keep_alive: TimeSpan,
     /// How long the remote keeps the bridge's session after a disconnect. Default: forever.
-    pub session_expiry: Time,
+    pub session_expiry: TimeSpan,
     /// File of trusted CA certificates. Default: the system's CA certificates.
     pub cafile: Option<PathBuf>,
     /// Directory of trusted CA certificates.
@@ -70,12 +70,12 @@ pub struct BridgeDefinition {
     /// Local IP address to connect from.
     pub bind: Option<IpAddr>,
     /// How long the operating system waits before closing an unresponsive TCP connection.
-    pub tcp_user_timeout: Option<Time>,
+    pub tcp_user_timeout: Option<TimeSpan>,
     /// How long to wait for a response from the remote before reconnecting. Default: 30s.
-    pub ack_timeout: Time,
+    pub ack_timeout: TimeSpan,
     /// Reconnect backoff: the initial delay, the maximum delay, and how long a connection must last to reset the delay.
     /// Default: 1s, 60s, 30s.
-    pub retry: Vec<Time>,
+    pub retry: Vec<TimeSpan>,
     /// Switch back to the first address when it becomes reachable again. Default: true.
     pub prefer_first: bool,
     /// Connect only when there are messages to send, using these thresholds.
@@ -93,11 +93,11 @@ pub struct BridgeDefinition {
     /// Maximum number of messages per second on each connection.
     pub rate: Option<f64>,
     /// Maximum number of bytes per second on each connection.
-    pub rate_bytes: Option<Size>,
+    pub rate_bytes: Option<ByteSize>,
     /// Maximum number of unacknowledged messages in each direction. Default: 1,000 for MQTT 5.0, otherwise 100.
     pub receive_maximum: Option<u16>,
     /// Maximum size of an outgoing MQTT packet or HTTP request body.
-    pub max_packet_size: Option<Size>,
+    pub max_packet_size: Option<ByteSize>,
     /// Maximum number of topic aliases in each direction. Default: 32.
     pub topic_alias_maximum: u16,
     /// Number of parallel connections. Messages are distributed by topic. Default: 1.
@@ -108,22 +108,22 @@ pub struct BridgeDefinition {
     pub timestamp: bool,
     /// How long a QoS 1 publish waits for the remote's PUBACK before the message is written to disk instead. Default:
     /// 0s.
-    pub wait_for_remote: Time,
+    pub wait_for_remote: TimeSpan,
     /// Maximum size of each lane. Default: unlimited with a data directory, and otherwise a quarter of the memory
     /// budget.
-    pub max_bytes: Option<Size>,
+    pub max_bytes: Option<ByteSize>,
     /// Maximum number of messages in each lane.
     pub max_messages: Option<usize>,
     /// What to do when a lane is full: `drop_oldest` or `reject`. Default: `drop_oldest`.
-    pub overflow: Overflow,
+    pub overflow: LaneOverflow,
     /// How long to keep messages in the outbox if they have no expiry of their own.
-    pub ttl: Option<Time>,
+    pub ttl: Option<TimeSpan>,
     /// After an outage, send new messages before the backlog.
     pub live_first: bool,
     /// Maximum number of messages per batch. Default: 100 for HTTP, 5,000 for PostgreSQL and Kafka.
     pub batch: Option<usize>,
     /// Format of the HTTP request body: `json`, `lines` or `payload`. Default: `json`.
-    pub body: Body,
+    pub body: BodyFormat,
     /// HTTP headers to send with each request.
     pub headers: BTreeMap<String, String>,
     /// PostgreSQL table, as `TABLE` or `SCHEMA.TABLE`. Default: `messages`.
@@ -161,13 +161,13 @@ pub struct Mapping {
     /// Priority of the lane, 0 to 9. Default: 5, and 4 for messages without a lane.
     pub priority: Option<u8>,
     /// Time to live, in place of that of the bridge.
-    pub ttl: Option<Time>,
+    pub ttl: Option<TimeSpan>,
     /// Size of the lane, in place of that of the bridge.
-    pub max_bytes: Option<Size>,
+    pub max_bytes: Option<ByteSize>,
     /// Number of messages of the lane, in place of that of the bridge.
     pub max_messages: Option<usize>,
     /// Policy of the full lane, in place of that of the bridge.
-    pub overflow: Option<Overflow>,
+    pub overflow: Option<LaneOverflow>,
     /// Order after an outage, in place of that of the bridge.
     pub live_first: Option<bool>,
 }
@@ -179,15 +179,15 @@ pub struct Lazy {
     /// Number of waiting messages at which the bridge connects. Default: 10.
     pub messages: usize,
     /// Age of a waiting message at which the bridge connects. Default: 5 minutes.
-    pub age: Time,
+    pub age: TimeSpan,
     /// Time without a message after which the bridge disconnects. Default: 60 s.
-    pub idle: Time,
+    pub idle: TimeSpan,
 }
 
 /// Policy of a full lane.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Overflow {
+pub enum LaneOverflow {
     /// Drops and counts the oldest messages.
     #[default]
     DropOldest,
@@ -198,7 +198,7 @@ pub enum Overflow {
 /// Form of the body of a POST.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Body {
+pub enum BodyFormat {
     /// An array with an object for each message.
     #[default]
     Json,
@@ -226,7 +226,7 @@ pub enum Sasl {
 /// Error of an invalid definition.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {why}")]
-pub struct DefinitionError {
+pub struct BridgeDefinitionError {
     /// Key with the fault.
     pub key: &'static str,
     /// Index of the mapping, if the key is `out` or `in`.
@@ -237,31 +237,31 @@ pub struct DefinitionError {
     pub hint: Option<String>,
 }
 
-impl Hint for DefinitionError {
+impl Hint for BridgeDefinitionError {
     fn hint(&self) -> Option<String> {
         self.hint.clone()
     }
 }
 
-pub(crate) fn wrong(key: &'static str, why: impl Into<Diagnostic>) -> DefinitionError {
+pub(crate) fn wrong(key: &'static str, why: impl Into<Diagnostic>) -> BridgeDefinitionError {
     let Diagnostic { message, hint } = why.into();
-    DefinitionError { key, mapping: None, why: message, hint }
+    BridgeDefinitionError { key, mapping: None, why: message, hint }
 }
 
-pub(crate) fn require(holds: bool, key: &'static str, why: impl Into<Diagnostic>) -> Result<(), DefinitionError> {
+pub(crate) fn require(holds: bool, key: &'static str, why: impl Into<Diagnostic>) -> Result<(), BridgeDefinitionError> {
     if holds { Ok(()) } else { Err(wrong(key, why)) }
 }
 
 impl Default for Lazy {
     fn default() -> Self {
-        Self { messages: 10, age: Time::seconds(300), idle: Time::seconds(60) }
+        Self { messages: 10, age: TimeSpan::seconds(300), idle: TimeSpan::seconds(60) }
     }
 }
 
 impl Default for BridgeDefinition {
     fn default() -> Self {
         Self {
-            address: Addresses::default(),
+            address: UrlList::default(),
             enabled: true,
             node: None,
             client_id: None,
@@ -270,8 +270,8 @@ impl Default for BridgeDefinition {
             password_file: None,
             sas_key: None,
             version: None,
-            keep_alive: Time::seconds(60),
-            session_expiry: Time(Duration::MAX),
+            keep_alive: TimeSpan::seconds(60),
+            session_expiry: TimeSpan(Duration::MAX),
             cafile: None,
             capath: None,
             tls_use_os_certs: false,
@@ -284,7 +284,7 @@ impl Default for BridgeDefinition {
             proxy: None,
             bind: None,
             tcp_user_timeout: None,
-            ack_timeout: Time::seconds(30),
+            ack_timeout: TimeSpan::seconds(30),
             retry: Vec::new(),
             prefer_first: true,
             lazy: None,
@@ -300,14 +300,14 @@ impl Default for BridgeDefinition {
             connections: 1,
             retain: true,
             timestamp: false,
-            wait_for_remote: Time::seconds(0),
+            wait_for_remote: TimeSpan::seconds(0),
             max_bytes: None,
             max_messages: None,
-            overflow: Overflow::default(),
+            overflow: LaneOverflow::default(),
             ttl: None,
             live_first: false,
             batch: None,
-            body: Body::default(),
+            body: BodyFormat::default(),
             headers: BTreeMap::new(),
             table: None,
             columns: BTreeMap::new(),

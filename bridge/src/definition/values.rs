@@ -28,9 +28,9 @@ impl RawSetting {
 /// A duration: a number of seconds, a string such as `"500ms"` or `"7d"`, or `"never"` for [`Duration::MAX`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RawSetting", into = "String")]
-pub struct Time(pub Duration);
+pub struct TimeSpan(pub Duration);
 
-impl Time {
+impl TimeSpan {
     pub(crate) const fn seconds(seconds: u64) -> Self {
         Self(Duration::from_secs(seconds))
     }
@@ -41,7 +41,7 @@ impl Time {
     }
 }
 
-impl TryFrom<RawSetting> for Time {
+impl TryFrom<RawSetting> for TimeSpan {
     type Error = String;
 
     fn try_from(written: RawSetting) -> Result<Self, String> {
@@ -50,8 +50,8 @@ impl TryFrom<RawSetting> for Time {
     }
 }
 
-impl From<Time> for String {
-    fn from(Time(time): Time) -> Self {
+impl From<TimeSpan> for String {
+    fn from(TimeSpan(time): TimeSpan) -> Self {
         if time == Duration::MAX { "never".to_owned() } else { quantity::time_text(time) }
     }
 }
@@ -59,15 +59,15 @@ impl From<Time> for String {
 /// A size: a number of bytes, or a string such as `"400K"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "RawSetting", into = "String")]
-pub struct Size(pub u64);
+pub struct ByteSize(pub u64);
 
-impl Size {
+impl ByteSize {
     pub(crate) fn bytes(self) -> usize {
         self.0.try_into().unwrap_or(usize::MAX)
     }
 }
 
-impl TryFrom<RawSetting> for Size {
+impl TryFrom<RawSetting> for ByteSize {
     type Error = String;
 
     fn try_from(written: RawSetting) -> Result<Self, String> {
@@ -75,8 +75,8 @@ impl TryFrom<RawSetting> for Size {
     }
 }
 
-impl From<Size> for String {
-    fn from(size: Size) -> Self {
+impl From<ByteSize> for String {
+    fn from(size: ByteSize) -> Self {
         quantity::size_text(size.0)
     }
 }
@@ -114,7 +114,7 @@ impl From<MqttVersion> for String {
 /// One URL, or a list of URLs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "OneOrMore")]
-pub struct Addresses(pub Vec<String>);
+pub struct UrlList(pub Vec<String>);
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "must be a URL such as \"mqtts://broker.example\", or a list of URLs")]
@@ -123,7 +123,7 @@ enum OneOrMore {
     More(Vec<String>),
 }
 
-impl From<OneOrMore> for Addresses {
+impl From<OneOrMore> for UrlList {
     fn from(written: OneOrMore) -> Self {
         match written {
             OneOrMore::One(one) => Self(vec![one]),

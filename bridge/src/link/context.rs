@@ -9,7 +9,7 @@ use primer::Delivery;
 use primer_broker::bridging::{BrokerName, LoopMark};
 use primer_core::{
     limits::LOAD_WINDOW,
-    properties::{self, Property},
+    properties::{self, MessageProperty},
 };
 use primer_mqtt::{
     Version,
@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use super::{hash, poison::PoisonTracker, retained_replay::RetainedReplay};
 use crate::{
-    bridge::{Bridge, LinkState},
+    bridge::{Bridge, BridgeLinkState},
     cloud::CloudLimits,
     handshake::{self, RemoteTerms},
     limits::{REPLAY_SMALL_MAX, REPLAY_TOPICS_MAX, REPLAY_UNQUEUED_MAX},
@@ -70,7 +70,7 @@ impl LinkContext<'_> {
     }
 
     /// Updates the state that the bridge reports for this connection.
-    pub(super) fn show(&self, change: impl FnOnce(&mut LinkState)) {
+    pub(super) fn show(&self, change: impl FnOnce(&mut BridgeLinkState)) {
         self.bridge.show(self.index, change);
     }
 
@@ -161,7 +161,7 @@ impl LinkContext<'_> {
 
     /// Returns true if a message should be sent with the retain flag. A stale value must not overwrite a newer one on
     /// the remote.
-    pub(super) fn keeps_retain_flag(&self, attempt: &crate::triage::Attempt, is_marked: bool) -> bool {
+    pub(super) fn keeps_retain_flag(&self, attempt: &crate::triage::SendAttempt, is_marked: bool) -> bool {
         // A rule can enqueue a retained message for a topic that has none here, which doesn't make it stale.
         let has_retained = || self.bridge.broker.retained(attempt.topic()).is_some();
         let may_be_stale = || is_marked || attempt.is_overtaken || attempt.last_rejection().is_some() && has_retained();
@@ -202,7 +202,7 @@ impl LinkContext<'_> {
         }
         if stamps {
             // A number is never too long for a property.
-            let _ = properties::put(own, Property::User(TIME, &delivery.time_unix_ms().to_string()));
+            let _ = properties::put(own, MessageProperty::User(TIME, &delivery.time_unix_ms().to_string()));
         }
         own
     }

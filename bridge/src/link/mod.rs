@@ -35,12 +35,12 @@ use primer_core::{
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
-        self, AckKind, Decoded, Role, Rules, encode_ack,
-        packet::{Ack, Outcome, Packet, PacketId, QoS},
+        self, AckKind, DecodeOptions, Decoded, EndpointRole, encode_ack,
+        packet::{Ack, Packet, PacketId, QoS, ReasonPacket},
         properties::{PropertiesBuf, Property},
         publish::PublishFrame,
     },
-    session::{AliasUse, AliasesOut, Incoming, PublishToken, SessionStep, TopicRef},
+    session::{AliasUse, AliasesOut, InboundPublish, PublishToken, SessionStep, TopicRef},
 };
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
@@ -55,7 +55,7 @@ use self::{
     refill::WindowRefill,
     retained_replay::RetainedReplay,
     socket::LinkSocket,
-    subscriptions::Subscriptions,
+    subscriptions::RemoteSubscriptions,
     window::{ExpectedAck, FailureHistory, InFlightPacket, SendWindow},
 };
 pub(crate) use self::{ending::GracefulClose, qos2_store::EXCHANGES};
@@ -72,7 +72,7 @@ use crate::{
     rate_limit::Throttle,
     reconnect::LinkFailure,
     status::Phase,
-    triage::{Attempt, Rejection, RejectionKind, Triage},
+    triage::{RejectionKind, RemoteRejection, SendAttempt, Triage},
 };
 
 /// How long to wait for the remote to close the connection after DISCONNECT. Closing first could lose the final
@@ -91,7 +91,7 @@ fn hash(value: impl std::hash::Hash) -> u64 {
 pub(crate) struct Memory {
     /// Address and client ID of the session that `window` and `received` belong to.
     session: Option<String>,
-    window: SendWindow<Attempt>,
+    window: SendWindow<SendAttempt>,
     /// Packet IDs and fingerprints of incoming exchanges that are still awaiting PUBREL.
     received: Vec<(PacketId, Option<u32>)>,
     unstored: PendingAcks,
@@ -119,7 +119,7 @@ fn is_split(bridge: &Bridge) -> bool {
         .is_some_and(|cluster| !cluster.brokers().iter().all(primer::frontend::cluster::Peer::is_steady))
 }
 
-pub(crate) struct Link<'l> {
+pub(crate) struct BridgeLink<'l> {
     context: LinkContext<'l>,
     memory: &'l mut Memory,
     triage: &'l mut Triage,
@@ -129,7 +129,7 @@ pub(crate) struct Link<'l> {
     aliases: AliasesOut,
     exchanges: Qos2Store,
     receiver: LinkReceiver,
-    subscriptions: Subscriptions,
+    subscriptions: RemoteSubscriptions,
     /// Messages that the remote acknowledged during this iteration.
     acknowledged: Vec<Delivery>,
     /// Number of messages completed on this connection.
@@ -170,7 +170,7 @@ impl LinkTimestamps {
     }
 }
 
-impl<'l> Link<'l> {
+impl<'l> BridgeLink<'l> {
     pub(crate) fn new(
         bridge: &'l Bridge,
         index: usize,
@@ -212,7 +212,7 @@ impl<'l> Link<'l> {
             aliases: AliasesOut::new(terms.aliases_max),
             exchanges,
             receiver: LinkReceiver::new(bridge, plan, &terms, received),
-            subscriptions: Subscriptions::new(bridge, index, &session, plan, &terms, lanes.backlog()),
+            subscriptions: RemoteSubscriptions::new(bridge, index, &session, plan, &terms, lanes.backlog()),
             lanes,
             acknowledged: Vec::new(),
             finished: 0,
@@ -446,7 +446,7 @@ impl<'l> Link<'l> {
             if closing.ends_session {
                 self.unsubscribe_all(now);
             }
-            self.send(&Packet::Disconnect(Outcome {
+            self.send(&Packet::Disconnect(ReasonPacket {
                 reason: ReasonCode::SUCCESS,
                 properties: properties.as_properties(),
             }));
@@ -481,7 +481,7 @@ impl<'l> Link<'l> {
 }
 
 /// Sending messages from the outbox and handling the remote's responses.
-impl Link<'_> {
+impl BridgeLink<'_> {
     /// Sends as many messages as the window, rate limit and output buffer allow. Returns true if any message was
     /// dequeued.
     fn send_messages(&mut self, cx: &Context<'_>, now: Instant) -> bool {
@@ -555,7 +555,7 @@ impl Link<'_> {
         &mut self,
         now: Instant,
         now_ms: u64,
-        delivery: &Attempt,
+        delivery: &SendAttempt,
     ) -> Result<Option<(PacketId, ExpectedAck, FailureHistory)>, SendBlocker> {
         let message = delivery.message();
         let version = self.context.version();
@@ -626,7 +626,7 @@ impl Link<'_> {
     }
 
     /// Returns the QoS to send a message with. A stored message needs an acknowledgment, so it gets at least QoS 1.
-    fn qos_for(&self, delivery: &Attempt, qos_max: QoS) -> QoS {
+    fn qos_for(&self, delivery: &SendAttempt, qos_max: QoS) -> QoS {
         if delivery.is_live() {
             return QoS::AtMostOnce;
         }
@@ -666,7 +666,7 @@ impl Link<'_> {
         now: Instant,
         id: PacketId,
         awaits: ExpectedAck,
-        message: Option<(Attempt, FailureHistory)>,
+        message: Option<(SendAttempt, FailureHistory)>,
     ) {
         if self.memory.window.flights().is_empty() {
             self.times.waiting = now;
@@ -683,7 +683,12 @@ impl Link<'_> {
     }
 
     /// Removes the packet that a response belongs to from the window.
-    fn take_answered(&mut self, now: Instant, id: PacketId, awaits: ExpectedAck) -> Option<InFlightPacket<Attempt>> {
+    fn take_answered(
+        &mut self,
+        now: Instant,
+        id: PacketId,
+        awaits: ExpectedAck,
+    ) -> Option<InFlightPacket<SendAttempt>> {
         let (flight, is_oldest) = self.memory.window.answer(id, awaits)?;
         if is_oldest {
             self.times.waiting = now;
@@ -732,12 +737,12 @@ impl Link<'_> {
             _ => RejectionKind::Vague,
         };
         self.recover(&attempt);
-        let rejection = Rejection { kind, reason: ack.reason.name().to_owned(), summary, detail: String::new() };
+        let rejection = RemoteRejection { kind, reason: ack.reason.name().to_owned(), summary, detail: String::new() };
         self.triage.handle_rejection(now, &mut self.lanes, attempt, &rejection);
     }
 
     /// Pauses the lane of a message that the remote cannot accept right now. Such a message is never blamed.
-    fn postpone(&mut self, now: Instant, attempt: Attempt, reason: ReasonCode, summary: &str) {
+    fn postpone(&mut self, now: Instant, attempt: SendAttempt, reason: ReasonCode, summary: &str) {
         self.context.bridge.count_refusal(reason.name());
         self.context.bridge.counters.lock().again += 1;
         self.context.show(|state| {
@@ -747,7 +752,7 @@ impl Link<'_> {
     }
 
     /// Removes a message from the outbox without sending it.
-    fn skip_message(&mut self, attempt: Attempt) {
+    fn skip_message(&mut self, attempt: SendAttempt) {
         self.finished += 1;
         self.acknowledged.push(self.triage.withdraw(attempt));
     }
@@ -778,10 +783,10 @@ impl Link<'_> {
     }
 
     /// Treats a disconnect on an isolated message as a rejection.
-    fn handle_hang_up(&mut self, attempt: Attempt) {
+    fn handle_hang_up(&mut self, attempt: SendAttempt) {
         let local_topic = attempt.topic().to_owned();
         let topic = self.context.plan.map_out(&local_topic).0;
-        let rejection = Rejection {
+        let rejection = RemoteRejection {
             kind: RejectionKind::HangUp,
             reason: "hang_up".to_owned(),
             summary: format!(
@@ -809,7 +814,7 @@ impl Link<'_> {
 }
 
 /// Incoming packets.
-impl Link<'_> {
+impl BridgeLink<'_> {
     /// Reads once and handles all complete packets. Returns true if there was any input.
     pub(super) fn read(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, LinkEnd> {
         let inlet = &self.receiver.inlet;
@@ -827,8 +832,11 @@ impl Link<'_> {
             read.map_err(|error| lost(&error))?;
         }
         self.times.heard = now;
-        let rules =
-            Rules { role: Role::Client, version: Some(self.context.version()), max_packet_size: packet_bytes_max };
+        let rules = DecodeOptions {
+            role: EndpointRole::Client,
+            version: Some(self.context.version()),
+            max_packet_size: packet_bytes_max,
+        };
         let mut input = std::mem::take(&mut self.socket.input);
         let mut used = 0;
         let mut publishes = Vec::new();
@@ -908,7 +916,7 @@ impl Link<'_> {
     fn handle_publish<'a>(
         &mut self,
         now: Instant,
-        incoming: Incoming<'a>,
+        incoming: InboundPublish<'a>,
         token: Option<PublishToken>,
     ) -> Option<IncomingPublish<'a>> {
         self.receiver.received_at = Some(now);
@@ -926,7 +934,7 @@ impl Link<'_> {
 
     /// Converts a message to its local form, or returns `None` to drop it. The flag is true if the message came from a
     /// queue.
-    fn localize<'a>(&mut self, now: Instant, mut incoming: Incoming<'a>) -> Option<(Incoming<'a>, bool)> {
+    fn localize<'a>(&mut self, now: Instant, mut incoming: InboundPublish<'a>) -> Option<(InboundPublish<'a>, bool)> {
         let broker = &self.context.bridge.broker;
         let mut counters = self.context.bridge.counters.lock();
         counters.received += 1;
@@ -976,14 +984,14 @@ impl Link<'_> {
         while let Poll::Ready(outcome) = self.receiver.inlet.poll_outcome(cx) {
             has_some = true;
             match outcome {
-                commit::Outcome::Committed(proof) if self.receiver.stall.is_some() => {
+                commit::CommitOutcome::Committed(proof) if self.receiver.stall.is_some() => {
                     self.receiver.session.acknowledge(proof, &mut Vec::new());
                 }
-                commit::Outcome::Committed(proof) => {
+                commit::CommitOutcome::Committed(proof) => {
                     self.memory.stall = Duration::ZERO;
                     self.receiver.session.acknowledge(proof, &mut self.socket.output);
                 }
-                commit::Outcome::Refused { token, why } => self.refuse(now, token, why),
+                commit::CommitOutcome::Refused { token, why } => self.refuse(now, token, why),
             }
         }
         has_some
@@ -1032,7 +1040,7 @@ impl Link<'_> {
 }
 
 /// Replay of the remote's retained messages.
-impl Link<'_> {
+impl BridgeLink<'_> {
     /// Ends the replay once the remote has answered a ping sent after the last retained message.
     fn poll_replay(&mut self, now: Instant) {
         let Some(&RetainedReplay { until, is_closing, ref topics, .. }) = self.subscriptions.replay.as_ref() else {

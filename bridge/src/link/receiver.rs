@@ -4,7 +4,7 @@
 use primer_broker::bridging::{DuplicateReason, IncomingPublish, Inlet};
 use primer_mqtt::{
     Violation,
-    codec::{self, Decoded, Rules, packet::PacketId},
+    codec::{self, DecodeOptions, Decoded, packet::PacketId},
     session::{PublishToken, ServerOptions, Session, SessionStep},
 };
 use tokio::time::Instant;
@@ -63,7 +63,7 @@ impl LinkReceiver {
         &mut self,
         context: &LinkContext<'_>,
         OversizedPublish { topic, len, stand_in }: &OversizedPublish,
-        rules: &Rules,
+        rules: &DecodeOptions,
         out: &mut Vec<u8>,
     ) -> Result<Option<PublishToken>, Violation> {
         self.skipping = *len;

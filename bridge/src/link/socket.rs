@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use crate::limits::READ_BYTES;
 
 pub(super) struct LinkSocket {
-    stream: primer_dial::Link,
+    stream: primer_dial::DialedStream,
     /// Read buffer. The first `filled` bytes have been received but not yet processed.
     pub(super) input: Vec<u8>,
     pub(super) filled: usize,
@@ -29,7 +29,7 @@ pub(super) struct LinkSocket {
 }
 
 impl LinkSocket {
-    pub(super) fn new(stream: primer_dial::Link, input: Vec<u8>) -> Self {
+    pub(super) fn new(stream: primer_dial::DialedStream, input: Vec<u8>) -> Self {
         let filled = input.len();
         let output = Vec::new();
         let writing = Vec::new();

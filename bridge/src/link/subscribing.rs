@@ -4,13 +4,13 @@ use primer_mqtt::codec::packet::{QoS, SubAck};
 use tokio::time::Instant;
 
 use super::{
-    Link,
-    subscriptions::{Changes, Subscriptions},
+    BridgeLink,
+    subscriptions::{RemoteSubscriptions, SubscriptionChanges},
     window::ExpectedAck,
 };
 use crate::limits::PRECEDENCE;
 
-impl Link<'_> {
+impl BridgeLink<'_> {
     /// Subscribes to filters that are missing on the remote, then unsubscribes from those no longer in the plan.
     pub(crate) fn subscribe(&mut self, now: Instant) {
         self.poll_replay(now);
@@ -31,7 +31,7 @@ impl Link<'_> {
         if !wanted.is_empty() {
             self.receiver.enable_echo_detection();
         }
-        let Changes { missing, unwanted } = self.subscriptions.changes(&self.context, wanted);
+        let SubscriptionChanges { missing, unwanted } = self.subscriptions.changes(&self.context, wanted);
         let suspect = missing.iter().find(|(filter, _)| self.memory.suspects.is_suspect(filter));
         self.subscriptions.is_probing = suspect.is_some();
         if let Some(suspect) = suspect {
@@ -61,7 +61,7 @@ impl Link<'_> {
     /// then the remote's retained messages, and finally this broker's if the remote is missing them. In any other
     /// order, an old value could overwrite a newer one.
     fn reconcile(&mut self, now: Instant) {
-        let Subscriptions { is_reconciled, is_due, replay, stale, refreshing, .. } = &self.subscriptions;
+        let RemoteSubscriptions { is_reconciled, is_due, replay, stale, refreshing, .. } = &self.subscriptions;
         if *is_reconciled || *is_due {
             return;
         }

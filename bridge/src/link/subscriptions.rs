@@ -25,18 +25,18 @@ use crate::{bridge::Bridge, handshake::RemoteTerms, limits::PARTS_MAX, plan::Bri
 const FILTERS: &str = "filters";
 
 /// Filters that may exist on the remote, each with its confirmed QoS.
-type Filters = BTreeMap<String, Option<u8>>;
+type RemoteFilters = BTreeMap<String, Option<u8>>;
 
 /// Filters to subscribe to (with a QoS) and to unsubscribe from (without one).
-pub(super) struct Changes {
+pub(super) struct SubscriptionChanges {
     pub(super) missing: Vec<(String, Option<QoS>)>,
     pub(super) unwanted: Vec<(String, Option<QoS>)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Subscriptions {
+pub(super) struct RemoteSubscriptions {
     session: String,
-    pub(super) known: Filters,
+    pub(super) known: RemoteFilters,
     /// Retained replay in progress. If it is interrupted, the next connection requests it again.
     pub(super) replay: Option<RetainedReplay>,
     /// Filters of a resumed session whose retained messages may have changed while the bridge was offline.
@@ -64,7 +64,7 @@ pub(super) struct Subscriptions {
     pub(super) has_precedence: bool,
 }
 
-impl Subscriptions {
+impl RemoteSubscriptions {
     pub(super) fn new(
         bridge: &Bridge,
         index: usize,
@@ -73,8 +73,8 @@ impl Subscriptions {
         terms: &RemoteTerms,
         backlog: usize,
     ) -> Self {
-        let mut all: BTreeMap<String, Filters> = bridge.recall(FILTERS);
-        let is_two_way = |route: &crate::plan::Route| {
+        let mut all: BTreeMap<String, RemoteFilters> = bridge.recall(FILTERS);
+        let is_two_way = |route: &crate::plan::MappingRoute| {
             let sample = route.mapping.topic.replace(['+', '#'], "x");
             plan.map_in(&plan.map_out(&sample).0, None).is_some()
         };
@@ -126,7 +126,7 @@ impl Subscriptions {
     }
 
     /// Compares the wanted filters with those on the remote, and lifts the hold on subscribing.
-    pub(super) fn changes(&mut self, context: &LinkContext<'_>, wanted: BTreeMap<String, QoS>) -> Changes {
+    pub(super) fn changes(&mut self, context: &LinkContext<'_>, wanted: BTreeMap<String, QoS>) -> SubscriptionChanges {
         let Self { known, is_checking, is_held, refreshing, .. } = self;
         *is_held = false;
         if context.index == 0 && context.bridge.wants_replay.swap(false, Ordering::Relaxed) {
@@ -141,7 +141,7 @@ impl Subscriptions {
             .filter(|(filter, qos)| is_asked_again(filter) || known.get(filter) != Some(&Some(*qos as u8)))
             .map(|(filter, qos)| (filter, Some(qos)))
             .collect();
-        Changes { missing, unwanted }
+        SubscriptionChanges { missing, unwanted }
     }
 
     /// Writes SUBSCRIBE for filters with a QoS, or UNSUBSCRIBE for filters without.
@@ -221,7 +221,7 @@ impl Subscriptions {
             !stale.contains(filter) && replay.as_ref().is_some_and(|replay| replay.filters.contains(filter))
         };
         if context.index == 0 && !has_said_goodbye {
-            let mut all: BTreeMap<String, Filters> = context.bridge.recall(FILTERS);
+            let mut all: BTreeMap<String, RemoteFilters> = context.bridge.recall(FILTERS);
             all.remove(session);
             all = all.into_iter().take(PARTS_MAX).collect();
             let sure = known.iter().map(|(filter, qos)| (filter.clone(), qos.filter(|_| !is_replaying(filter))));

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::{BatchVerdict, BatchWrite, Sink, SinkTarget};
 use crate::{
     bridge::{Bridge, LinkDirectives},
-    definition::Body,
+    definition::BodyFormat,
     endpoint::RemoteKind,
     limits::{BATCH_BULK, BATCH_HTTP, BODY_BYTES, RECORD_BYTES, REFUSAL_PAUSE, SLOWNESS_MAX, STRIKES_MAX},
     link::GracefulClose,
@@ -23,11 +23,11 @@ use crate::{
     plan::BridgePlan,
     rate_limit::Throttle,
     status::Phase,
-    triage::{Attempt, Rejection, RejectionKind, Triage},
+    triage::{RejectionKind, RemoteRejection, SendAttempt, Triage},
 };
 
 /// Why sending cannot continue, and the minimum delay that the remote requested.
-type Failure = (Diagnostic, Duration);
+type SinkFailure = (Diagnostic, Duration);
 
 /// What has been learned about a remote, kept across connections.
 #[derive(Debug, Clone, Copy, Default)]
@@ -50,7 +50,7 @@ pub(crate) struct Batcher<'b> {
     /// The sink, if it is open and not owned by a write in progress.
     sink: Option<Box<dyn Sink>>,
     /// Batches to send, oldest first. A rejected batch is split until the offending messages are isolated.
-    batches: VecDeque<Vec<Attempt>>,
+    batches: VecDeque<Vec<SendAttempt>>,
     /// The write in progress for the first batch, and when it started.
     writing: Option<(BatchWrite, Instant)>,
     has_progress: bool,
@@ -69,7 +69,7 @@ pub(crate) struct Batcher<'b> {
 /// Returns the maximum number of messages in a batch.
 fn batch_max(plan: &BridgePlan) -> usize {
     match plan.remote() {
-        RemoteKind::Http { .. } if plan.definition.body == Body::Payload => 1,
+        RemoteKind::Http { .. } if plan.definition.body == BodyFormat::Payload => 1,
         RemoteKind::Http { .. } => plan.definition.batch.unwrap_or(BATCH_HTTP),
         _ => plan.definition.batch.unwrap_or(BATCH_BULK),
     }
@@ -84,7 +84,7 @@ fn prefetch(plan: &BridgePlan) -> usize {
 fn estimated_batch_bytes(plan: &BridgePlan, delivery: &Delivery) -> usize {
     let len = delivery.message().len();
     match plan.remote() {
-        RemoteKind::Http { .. } if plan.definition.body == Body::Json => 2 * len,
+        RemoteKind::Http { .. } if plan.definition.body == BodyFormat::Json => 2 * len,
         RemoteKind::Kafka { .. } => len + RECORD_BYTES,
         _ => len,
     }
@@ -134,7 +134,7 @@ impl<'b> Batcher<'b> {
     }
 
     /// Sends until a write fails. Cancel safe.
-    pub(crate) async fn run(&mut self) -> Failure {
+    pub(crate) async fn run(&mut self) -> SinkFailure {
         loop {
             if let Err(failure) = self.step().await {
                 return failure;
@@ -143,7 +143,7 @@ impl<'b> Batcher<'b> {
     }
 
     /// Waits for the write in progress, and sends the backlog if `closing` requests it.
-    pub(crate) async fn finish(&mut self, closing: GracefulClose) -> Result<(), Failure> {
+    pub(crate) async fn finish(&mut self, closing: GracefulClose) -> Result<(), SinkFailure> {
         let rest = async {
             while self.writing.is_some() || closing.sends_backlog && self.lanes.backlog() > 0 {
                 self.step().await?;
@@ -162,7 +162,7 @@ impl<'b> Batcher<'b> {
         }
     }
 
-    async fn step(&mut self) -> Result<(), Failure> {
+    async fn step(&mut self) -> Result<(), SinkFailure> {
         let Some((write, begun)) = &mut self.writing else {
             if self.sink.is_none() {
                 return self.open().await;
@@ -196,7 +196,7 @@ impl<'b> Batcher<'b> {
         Ok(())
     }
 
-    async fn open(&mut self) -> Result<(), Failure> {
+    async fn open(&mut self) -> Result<(), SinkFailure> {
         self.sink = Some(self.target().open().await.map_err(|why| (why, Duration::ZERO))?);
         self.bridge.counters.lock().connects += 1;
         // A remote that fails every write doesn't count as connected.
@@ -242,7 +242,7 @@ impl<'b> Batcher<'b> {
     }
 
     /// Dequeues the next batch. It is empty if all of its messages have expired.
-    fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<Attempt>> {
+    fn poll_batch(&mut self, cx: &std::task::Context<'_>) -> Poll<Vec<SendAttempt>> {
         let definition = &self.plan.definition;
         let now = Instant::now();
         let now_ms = self.bridge.broker.node().backend().clock().now_ms();
@@ -274,7 +274,7 @@ impl<'b> Batcher<'b> {
         if batch.is_empty() && !has_expired { Poll::Pending } else { Poll::Ready(batch) }
     }
 
-    fn handle_acceptance(&mut self, except: Vec<(usize, Rejection)>) {
+    fn handle_acceptance(&mut self, except: Vec<(usize, RemoteRejection)>) {
         let now = Instant::now();
         let rejections = BTreeMap::from_iter(except);
         let mut accepted = Vec::new();
@@ -300,7 +300,7 @@ impl<'b> Batcher<'b> {
     ///
     /// A vague error usually means that the remote is briefly down, so the whole batch is retried a few times first.
     /// This preserves order and reduces the load on the remote.
-    fn handle_rejection(&mut self, rejection: Rejection) -> Result<(), Failure> {
+    fn handle_rejection(&mut self, rejection: RemoteRejection) -> Result<(), SinkFailure> {
         if rejection.kind == RejectionKind::Vague {
             self.history.failures = self.history.failures.saturating_add(1);
             if self.history.failures <= STRIKES_MAX {
@@ -321,7 +321,7 @@ impl<'b> Batcher<'b> {
     }
 
     /// Counts a rejection that ends the connection, and logs it unless the reason is the same as last time.
-    fn report(&self, refusal: &Rejection) {
+    fn report(&self, refusal: &RemoteRejection) {
         self.bridge.count_refusal(&refusal.reason);
         self.bridge.show(self.index, |state| {
             if state.logged.insert(String::new(), refusal.reason.clone()).as_ref() != Some(&refusal.reason) {

@@ -11,19 +11,19 @@ use hyper::{
 use primer::Delivery;
 use primer_broker::bridging::VIA;
 use primer_diagnostic::Diagnostic;
-use primer_dial::http::{Connection, read_body};
+use primer_dial::http::{HttpConnection, read_body};
 use serde_json::{Map, Value, json};
 use tokio::time::timeout;
 
 use super::{BatchVerdict, BatchWrite, Sink, SinkTarget};
 use crate::{
     cloud::percent_encoded,
-    definition::Body,
-    endpoint::{Endpoint, RemoteKind},
+    definition::BodyFormat,
+    endpoint::{RemoteEndpoint, RemoteKind},
     handshake,
     limits::{RESPONSE_BYTES, RESPONSE_TIMEOUT, RETRY_AFTER_MAX},
     plan::BridgePlan,
-    triage::{Attempt, Rejection, RejectionKind},
+    triage::{RejectionKind, RemoteRejection, SendAttempt},
 };
 
 #[derive(Debug)]
@@ -33,7 +33,7 @@ struct HttpReply {
     /// Start of the response body.
     text: String,
     /// Connection to reuse for the next request, or `None` if the body was not read to the end.
-    connection: Option<Connection>,
+    connection: Option<HttpConnection>,
 }
 
 /// Why a request got no response.
@@ -43,11 +43,11 @@ enum NoResponse {
     TimedOut,
 }
 
-pub(super) struct Http {
-    connection: Option<Connection>,
+pub(super) struct HttpSink {
+    connection: Option<HttpConnection>,
 }
 
-impl Http {
+impl HttpSink {
     pub(super) async fn open(target: &SinkTarget) -> Result<Self, Diagnostic> {
         Ok(Self { connection: Some(connect(target).await?) })
     }
@@ -72,7 +72,7 @@ impl Http {
                 Ok(verdict)
             }
             // The service may have crashed on one of the messages.
-            Err(NoResponse::Closed(error)) => Ok(BatchVerdict::Rejected(Rejection {
+            Err(NoResponse::Closed(error)) => Ok(BatchVerdict::Rejected(RemoteRejection {
                 kind: RejectionKind::Vague,
                 reason: "hang_up".to_owned(),
                 summary: format!("HTTP request failed: {error}"),
@@ -83,8 +83,8 @@ impl Http {
     }
 }
 
-impl Sink for Http {
-    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
+impl Sink for HttpSink {
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[SendAttempt]) -> BatchWrite {
         let (body, content_type) = body(&target.plan, batch);
         let body = Bytes::from(body);
         let topic = batch.first().map(|first| percent_encoded(&target.plan.map_out(first.topic()).0, "/"));
@@ -105,7 +105,7 @@ impl HttpReply {
         if status.is_success() {
             return BatchVerdict::Accepted { except: Vec::new() };
         }
-        let rejection = Rejection {
+        let rejection = RemoteRejection {
             kind: if status.is_client_error() { RejectionKind::Specific } else { RejectionKind::Vague },
             reason: format!("http_{}", status.as_u16()),
             summary: format!("remote returned HTTP {status}"),
@@ -121,13 +121,13 @@ impl HttpReply {
     }
 }
 
-async fn connect(target: &SinkTarget) -> Result<Connection, Diagnostic> {
-    Connection::open((target.dialer)(target.endpoint().server.clone()).await?).await
+async fn connect(target: &SinkTarget) -> Result<HttpConnection, Diagnostic> {
+    HttpConnection::open((target.dialer)(target.endpoint().server.clone()).await?).await
 }
 
 async fn exchange(
     patience: Duration,
-    mut connection: Connection,
+    mut connection: HttpConnection,
     request: Request<Bytes>,
 ) -> Result<HttpReply, NoResponse> {
     let (head, body) = match timeout(patience, connection.send(request)).await {
@@ -156,7 +156,7 @@ fn retry_after(value: &str) -> Option<Duration> {
 
 fn request(
     plan: &BridgePlan,
-    Endpoint { server, remote, .. }: &Endpoint,
+    RemoteEndpoint { server, remote, .. }: &RemoteEndpoint,
     topic: &str,
     password: Option<&str>,
     content_type: &str,
@@ -177,7 +177,7 @@ fn request(
         (HOST, Some(host)),
         (CONTENT_TYPE, Some(content_type)),
         (AUTHORIZATION, login.as_deref()),
-        (HeaderName::from_static("primer-topic"), (definition.body == Body::Payload).then_some(topic)),
+        (HeaderName::from_static("primer-topic"), (definition.body == BodyFormat::Payload).then_some(topic)),
     ];
     let given = definition.headers.iter().filter_map(|(name, value)| Some((name.parse().ok()?, Some(value.as_str()))));
     for (name, value) in own.into_iter().chain(given) {
@@ -189,18 +189,18 @@ fn request(
 }
 
 /// Returns the body and the content type for a batch.
-fn body(plan: &BridgePlan, batch: &[Attempt]) -> (Vec<u8>, String) {
+fn body(plan: &BridgePlan, batch: &[SendAttempt]) -> (Vec<u8>, String) {
     match (plan.definition.body, batch) {
-        (Body::Payload, [one]) => {
+        (BodyFormat::Payload, [one]) => {
             (one.payload().to_vec(), one.content_type().unwrap_or("application/octet-stream").to_owned())
         }
-        (Body::Lines | Body::Payload, _) => {
+        (BodyFormat::Lines | BodyFormat::Payload, _) => {
             let lines = batch
                 .iter()
                 .flat_map(|attempt| [attempt.payload().strip_suffix(b"\n").unwrap_or(attempt.payload()), b"\n"]);
             (lines.collect::<Vec<_>>().concat(), "text/plain; charset=utf-8".to_owned())
         }
-        (Body::Json, _) => {
+        (BodyFormat::Json, _) => {
             let all: Value = batch.iter().map(|attempt| object(plan, attempt)).collect();
             (all.to_string().into_bytes(), "application/json".to_owned())
         }

@@ -27,7 +27,7 @@ use crate::{
     endpoint::{KAFKA_TOPIC_CHARS_MAX, RemoteKind, is_kafka_char},
     handshake,
     limits::{METADATA_AGE, TOPICS_MAX},
-    triage::{Attempt, Rejection, RejectionKind},
+    triage::{RejectionKind, RemoteRejection, SendAttempt},
 };
 
 pub(super) struct Kafka {
@@ -126,7 +126,7 @@ impl Kafka {
 }
 
 impl Sink for Kafka {
-    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[SendAttempt]) -> BatchWrite {
         let mut parts = BTreeMap::<String, TopicBatch>::new();
         for (index, delivery) in batch.iter().enumerate() {
             let part = parts.entry(kafka_topic_for(&target, delivery)).or_default();
@@ -215,10 +215,10 @@ fn partition_for_key(key: &[u8], partitions: usize) -> usize {
     ((hash ^ hash >> 15) & 0x7FFF_FFFF) as usize % partitions
 }
 
-fn unknown_topic(topic: &str) -> Rejection {
+fn unknown_topic(topic: &str) -> RemoteRejection {
     let summary = format!("Kafka topic {topic:?} does not exist, or this user is not authorized to write to it");
     // Kafka may still be creating the topic.
-    Rejection { kind: RejectionKind::Vague, reason: "unknown_topic".to_owned(), summary, detail: String::new() }
+    RemoteRejection { kind: RejectionKind::Vague, reason: "unknown_topic".to_owned(), summary, detail: String::new() }
 }
 
 /// Converts an error caused by a record into a rejection. Other errors are returned unchanged.
@@ -230,7 +230,7 @@ fn classify_produce_error(error: Error) -> Result<BatchVerdict, Error> {
         _ => return Err(error),
     };
     let summary = format!("Kafka rejected a record ({protocol_error})");
-    Ok(BatchVerdict::Rejected(Rejection {
+    Ok(BatchVerdict::Rejected(RemoteRejection {
         kind: RejectionKind::Specific,
         reason: reason.to_owned(),
         summary,

@@ -23,30 +23,30 @@ use primer_diagnostic::Diagnostic;
 
 use crate::{
     bridge::Dialer,
-    endpoint::{Endpoint, RemoteKind},
+    endpoint::{RemoteEndpoint, RemoteKind},
     plan::BridgePlan,
-    triage::{Attempt, Rejection},
+    triage::{RemoteRejection, SendAttempt},
 };
 
 /// An open connection to a remote.
 pub(crate) trait Sink: Send {
     /// Encodes a batch and returns the write operation. The operation owns the sink, so it survives if a wait for it is
     /// canceled.
-    fn write(self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite;
+    fn write(self: Box<Self>, target: SinkTarget, batch: &[SendAttempt]) -> BatchWrite;
 }
 
 /// The sink and the remote's response, or the reason why there was no response.
-type Outcome = Result<(Box<dyn Sink>, BatchVerdict), Diagnostic>;
+type SinkResult = Result<(Box<dyn Sink>, BatchVerdict), Diagnostic>;
 
 /// A write in progress for one batch.
 pub(crate) struct BatchWrite {
     /// Size of the batch, for the rate limit.
     bytes: usize,
-    outcome: Pin<Box<dyn Future<Output = Outcome> + Send>>,
+    outcome: Pin<Box<dyn Future<Output = SinkResult> + Send>>,
 }
 
 impl BatchWrite {
-    fn new(bytes: usize, outcome: impl Future<Output = Outcome> + Send + 'static) -> Self {
+    fn new(bytes: usize, outcome: impl Future<Output = SinkResult> + Send + 'static) -> Self {
         Self { bytes, outcome: Box::pin(outcome) }
     }
 }
@@ -55,11 +55,11 @@ impl BatchWrite {
 #[derive(Debug)]
 enum BatchVerdict {
     /// The remote accepted all messages except those at these indexes.
-    Accepted { except: Vec<(usize, Rejection)> },
+    Accepted { except: Vec<(usize, RemoteRejection)> },
     /// The remote rejected the batch without saying whether one of the messages was the cause.
-    Rejected(Rejection),
+    Rejected(RemoteRejection),
     /// The remote is not accepting anything right now and asks for at least this delay. No message is blamed.
-    Postponed(Rejection, Duration),
+    Postponed(RemoteRejection, Duration),
 }
 
 /// One of a bridge's addresses, with everything a sink needs to reach it.
@@ -74,14 +74,14 @@ pub(crate) struct SinkTarget {
 }
 
 impl SinkTarget {
-    fn endpoint(&self) -> &Endpoint {
+    fn endpoint(&self) -> &RemoteEndpoint {
         &self.plan.endpoints[self.address]
     }
 
     /// Connects, logs in and checks that the remote can accept messages, as far as is possible without sending any.
     pub(crate) async fn open(&self) -> Result<Box<dyn Sink>, Diagnostic> {
         Ok(match &self.endpoint().remote {
-            RemoteKind::Http { .. } => Box::new(http::Http::open(self).await?),
+            RemoteKind::Http { .. } => Box::new(http::HttpSink::open(self).await?),
             #[cfg(feature = "postgres")]
             RemoteKind::Postgres(database) => Box::new(self.in_time(postgres::Postgres::open(self, database)).await?),
             #[cfg(feature = "kafka")]

@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, error::Error as _, pin::pin, time::Duration};
 use bytes::Bytes;
 use futures_util::{SinkExt, future::join_all};
 use primer_diagnostic::Diagnostic;
-use primer_dial::{Link, Server, Tls};
+use primer_dial::{ClientTlsOptions, DialedStream, Server};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     task::AbortHandle,
@@ -26,14 +26,14 @@ use tokio_postgres::{
 
 use super::{
     BatchVerdict, BatchWrite, Sink, SinkTarget,
-    rows::{self, ColumnKind, Row},
+    rows::{self, ColumnKind, SqlRow},
     unverified_tls::UnverifiedStream,
 };
 use crate::{
-    columns::{ColumnSource, Table, quoted},
-    endpoint::{Database, RemoteKind},
+    columns::{ColumnSource, SqlTable, quoted},
+    endpoint::{PostgresUrl, RemoteKind},
     handshake,
-    triage::{Attempt, Rejection, RejectionKind},
+    triage::{RejectionKind, RemoteRejection, SendAttempt},
 };
 
 /// The SSLRequest message (PostgreSQL manual, "Message Formats").
@@ -96,10 +96,10 @@ pub(super) struct Postgres {
 }
 
 /// The rows of a batch, each with its message's index.
-type Rows = [(usize, Row)];
+type IndexedRows = [(usize, SqlRow)];
 
 impl Postgres {
-    pub(super) async fn open(target: &SinkTarget, database: &Database) -> Result<Self, Diagnostic> {
+    pub(super) async fn open(target: &SinkTarget, database: &PostgresUrl) -> Result<Self, Diagnostic> {
         let mut config = Config::new();
         // If TLS is wanted, the stream is already encrypted.
         config.user(&database.username).dbname(&database.name).application_name("primer").ssl_mode(SslMode::Disable);
@@ -129,7 +129,7 @@ impl Postgres {
     }
 
     /// Creates the table if it doesn't exist. Returns the key that prevents a message from being stored twice.
-    async fn prepare(&mut self, table: &Table) -> Result<Option<String>, Error> {
+    async fn prepare(&mut self, table: &SqlTable) -> Result<Option<String>, Error> {
         // IF NOT EXISTS alone would require permission to create tables.
         let name = (&table.sql_name as _, Type::TEXT);
         let found = self.client.query_typed_one(HAS_TABLE, std::slice::from_ref(&name)).await?;
@@ -163,7 +163,7 @@ impl Postgres {
     }
 
     /// Stores every row that the database accepts, and returns rejections for the rest.
-    async fn store(&self, table: &Table, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
+    async fn store(&self, table: &SqlTable, rows: &IndexedRows) -> Result<Vec<(usize, RemoteRejection)>, Error> {
         match self.in_transaction(self.store_in_bulk(table, rows)).await {
             Ok(()) => Ok(Vec::new()),
             Err(error) if error.as_db_error().is_none_or(is_server_error) => Err(error),
@@ -181,7 +181,7 @@ impl Postgres {
         result
     }
 
-    async fn store_in_bulk(&self, table: &Table, rows: &Rows) -> Result<(), Error> {
+    async fn store_in_bulk(&self, table: &SqlTable, rows: &IndexedRows) -> Result<(), Error> {
         if !self.can_copy {
             let values = Vec::from_iter(last_row_per_key(table, rows).map(rows::literals)).join(",");
             return self.client.batch_execute(&self.insert(&format!("VALUES {values}"))).await;
@@ -194,9 +194,9 @@ impl Postgres {
     }
 
     /// Inserts the rows one at a time. Returns the rejections, or an error if the failure was not caused by a row.
-    async fn store_each(&self, rows: &Rows) -> Result<Vec<(usize, Rejection)>, Error> {
+    async fn store_each(&self, rows: &IndexedRows) -> Result<Vec<(usize, RemoteRejection)>, Error> {
         // Each statement first rolls back the previous one if it failed, so none has to wait for a response.
-        let insert = |(_, row): &(usize, Row)| {
+        let insert = |(_, row): &(usize, SqlRow)| {
             let insert = self.insert(&format!("VALUES {}", rows::literals(row)));
             let statements = format!("ROLLBACK TO one_row; {insert}; RELEASE one_row; SAVEPOINT one_row");
             async move { self.client.batch_execute(&statements).await }
@@ -216,7 +216,7 @@ impl Postgres {
     }
 
     /// Stores rows, reconnecting first if the database has closed the idle connection.
-    async fn write_rows(&mut self, target: &SinkTarget, rows: &Rows) -> Result<BatchVerdict, Diagnostic> {
+    async fn write_rows(&mut self, target: &SinkTarget, rows: &IndexedRows) -> Result<BatchVerdict, Diagnostic> {
         if rows.is_empty() {
             return Ok(BatchVerdict::Accepted { except: Vec::new() });
         }
@@ -233,7 +233,7 @@ impl Postgres {
 }
 
 impl Sink for Postgres {
-    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[Attempt]) -> BatchWrite {
+    fn write(mut self: Box<Self>, target: SinkTarget, batch: &[SendAttempt]) -> BatchWrite {
         let mut rows = Vec::with_capacity(batch.len());
         let mut unfit = Vec::new();
         for (index, delivery) in batch.iter().enumerate() {
@@ -264,9 +264,9 @@ impl Drop for Postgres {
 }
 
 /// Opens a stream and requests TLS unless it is disabled.
-async fn dial(target: &SinkTarget, database: &Database) -> Result<Link, Diagnostic> {
+async fn dial(target: &SinkTarget, database: &PostgresUrl) -> Result<DialedStream, Diagnostic> {
     let server = &target.endpoint().server;
-    let plain = Server { tls: Tls { is_off: true, ..Tls::default() }, ..server.clone() };
+    let plain = Server { tls: ClientTlsOptions { is_off: true, ..ClientTlsOptions::default() }, ..server.clone() };
     let mut stream = (target.dialer)(plain).await?;
     let Some(config) = handshake::tls_config(server).await? else { return Ok(UnverifiedStream::wrap(stream)) };
     let answer = async {
@@ -287,7 +287,7 @@ async fn dial(target: &SinkTarget, database: &Database) -> Result<Link, Diagnost
 }
 
 /// Returns the names of the ID and time columns.
-fn id_and_time(table: &Table) -> impl Iterator<Item = &str> {
+fn id_and_time(table: &SqlTable) -> impl Iterator<Item = &str> {
     let columns = table.columns.iter().filter(|column| matches!(column.source, ColumnSource::Id | ColumnSource::Time));
     columns.map(|column| column.name.as_str())
 }
@@ -297,13 +297,13 @@ fn list<'n>(names: impl Iterator<Item = &'n str>) -> String {
     Vec::from_iter(names.map(quoted)).join(", ")
 }
 
-fn upsert_key(table: &Table) -> String {
+fn upsert_key(table: &SqlTable) -> String {
     list(table.upsert_key.iter().map(|index| table.columns[*index].name.as_str()))
 }
 
 /// A key on the ID alone also catches a message that reached this broker twice at different times. However, a table can
 /// only become a hypertable if its key includes the time.
-fn create_table(table: &Table, has_timescale: bool) -> String {
+fn create_table(table: &SqlTable, has_timescale: bool) -> String {
     let columns = table.columns.iter().map(|column| format!("{} {}", quoted(&column.name), column.sql_type));
     let columns = columns.collect::<Vec<_>>().join(", ");
     let id_key = table.columns.iter().take(1).chain(table.time_column().filter(|_| has_timescale));
@@ -316,7 +316,7 @@ fn create_table(table: &Table, has_timescale: bool) -> String {
 ///
 /// A message can arrive late, from the dead letters or behind live messages. If the table stores the publish time, a
 /// newer row is therefore kept, unless a bad clock dated it in the future.
-fn upsert_clause(table: &Table) -> String {
+fn upsert_clause(table: &SqlTable) -> String {
     let names = table.columns.iter().map(|column| quoted(&column.name));
     let changes = Vec::from_iter(names.map(|name| format!("{name} = excluded.{name}"))).join(", ");
     let time = table
@@ -331,14 +331,14 @@ fn upsert_clause(table: &Table) -> String {
 }
 
 /// Returns only the last row for each key, because one statement cannot update a row twice.
-fn last_row_per_key<'r>(table: &Table, rows: &'r Rows) -> impl Iterator<Item = &'r Row> {
-    let key_of = |row: &'r Row| Vec::from_iter(table.upsert_key.iter().map(|index| &row[*index]));
+fn last_row_per_key<'r>(table: &SqlTable, rows: &'r IndexedRows) -> impl Iterator<Item = &'r SqlRow> {
+    let key_of = |row: &'r SqlRow| Vec::from_iter(table.upsert_key.iter().map(|index| &row[*index]));
     let last: BTreeMap<_, _> = rows.iter().map(|(index, row)| (key_of(row), *index)).collect();
-    let is_last = move |(index, row): &&'r (usize, Row)| table.upsert_key.is_empty() || last[&key_of(row)] == *index;
+    let is_last = move |(index, row): &&'r (usize, SqlRow)| table.upsert_key.is_empty() || last[&key_of(row)] == *index;
     rows.iter().filter(is_last).map(|(_, row)| row)
 }
 
-fn missing_key_error(table: &Table) -> Diagnostic {
+fn missing_key_error(table: &SqlTable) -> Diagnostic {
     let name = &table.sql_name;
     let id = quoted(&table.columns[0].name);
     let message = format!("table {name} must have a uuid column {id} with a unique index to prevent duplicate rows");
@@ -369,18 +369,23 @@ fn is_row_error(error: &DbError) -> bool {
     points_at_value || is_from_row_routine(error) || has_sqlstate_class(&CLASSES_OF_ROWS, error)
 }
 
-fn row_rejection(error: &DbError) -> Rejection {
+fn row_rejection(error: &DbError) -> RemoteRejection {
     let code = error.code().code();
     let detail = [Some(error.message()), error.detail()].into_iter().flatten().collect::<Vec<_>>().join("; ");
     let kind = if is_row_error(error) { RejectionKind::Specific } else { RejectionKind::Vague };
-    Rejection { kind, reason: format!("sql_{code}"), summary: format!("database rejected a row ({code})"), detail }
+    RemoteRejection {
+        kind,
+        reason: format!("sql_{code}"),
+        summary: format!("database rejected a row ({code})"),
+        detail,
+    }
 }
 
 fn postponement(error: &DbError) -> BatchVerdict {
     let code = error.code().code();
     let summary = format!("database error: {} ({code})", error.message());
     let detail = error.detail().unwrap_or_default().to_owned();
-    let rejection = Rejection { kind: RejectionKind::Vague, reason: format!("sql_{code}"), summary, detail };
+    let rejection = RemoteRejection { kind: RejectionKind::Vague, reason: format!("sql_{code}"), summary, detail };
     BatchVerdict::Postponed(rejection, Duration::ZERO)
 }
 

@@ -11,14 +11,14 @@ use super::id::MessageUuid;
 use crate::{
     columns::ColumnSource,
     plan::BridgePlan,
-    triage::{Rejection, RejectionKind},
+    triage::{RejectionKind, RemoteRejection},
 };
 
 /// Memory limit for one parsed payload.
 const TREE_BYTES_MAX: usize = 16 << 20;
 
 /// Column values as text; `None` for null.
-pub(super) type Row = Vec<Option<String>>;
+pub(super) type SqlRow = Vec<Option<String>>;
 
 /// Category of a column, based on its database type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl std::fmt::Display for Json {
 ///
 /// # Errors
 /// Returns an error if a column's value cannot be derived from the message.
-pub(super) fn row(plan: &BridgePlan, kinds: &[ColumnKind], delivery: &Delivery) -> Result<Row, Rejection> {
+pub(super) fn row(plan: &BridgePlan, kinds: &[ColumnKind], delivery: &Delivery) -> Result<SqlRow, RemoteRejection> {
     let columns = &plan.table.columns;
     let payload = delivery.payload();
     let has_fields = columns.iter().any(|column| matches!(column.source, ColumnSource::Field(_)));
@@ -154,7 +154,7 @@ pub(super) fn row(plan: &BridgePlan, kinds: &[ColumnKind], delivery: &Delivery) 
     let keeps_bytes =
         columns.iter().any(|column| matches!(column.source, ColumnSource::Binary | ColumnSource::Payload));
 
-    let mut row = Row::with_capacity(columns.len());
+    let mut row = SqlRow::with_capacity(columns.len());
     for (column, kind) in columns.iter().zip(kinds.iter().copied()) {
         let no_text =
             || refusal("no_text", "invalid UTF-8 or a null character in the value for a text column", &column.name);
@@ -195,8 +195,8 @@ pub(super) fn row(plan: &BridgePlan, kinds: &[ColumnKind], delivery: &Delivery) 
     Ok(row)
 }
 
-fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> Rejection {
-    Rejection {
+fn refusal(reason: &str, summary: &str, detail: impl std::fmt::Display) -> RemoteRejection {
+    RemoteRejection {
         kind: RejectionKind::Invalid,
         reason: reason.to_owned(),
         summary: summary.to_owned(),
@@ -260,7 +260,7 @@ fn hexadecimal(bytes: &[u8]) -> String {
 }
 
 /// Formats rows in COPY's text format (PostgreSQL manual, "COPY", "File Formats").
-pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r Row>) -> String {
+pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r SqlRow>) -> String {
     let mut out = String::new();
     for row in rows {
         for value in row {
@@ -277,7 +277,7 @@ pub(super) fn copy_text<'r>(rows: impl Iterator<Item = &'r Row>) -> String {
 }
 
 /// Formats a row for VALUES. The literals are untyped, so the database parses them the same way as COPY input.
-pub(super) fn literals(row: &Row) -> String {
+pub(super) fn literals(row: &SqlRow) -> String {
     let literal = |text: &String| {
         let mut escaped = String::new();
         put_escaped(&mut escaped, text);

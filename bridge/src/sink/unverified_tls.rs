@@ -9,7 +9,7 @@ use std::{
     task::{Context, Poll, ready},
 };
 
-use primer_dial::Link;
+use primer_dial::DialedStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The AuthenticationCleartextPassword message (PostgreSQL manual, "Message Formats"). The client only responds to it
@@ -26,8 +26,8 @@ pub(super) struct UnverifiedStream<S> {
     first_bytes: Vec<u8>,
 }
 
-impl UnverifiedStream<Link> {
-    pub(super) fn wrap(stream: Link) -> Link {
+impl UnverifiedStream<DialedStream> {
+    pub(super) fn wrap(stream: DialedStream) -> DialedStream {
         Box::new(Self { stream, first_bytes: Vec::new() })
     }
 }

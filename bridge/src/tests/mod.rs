@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
 
 use primer_broker::{
     Broker, Options,
-    access::{Anonymous, Open},
+    access::{AnonymousAuthenticator, OpenAuthorizer},
 };
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
@@ -73,7 +73,7 @@ impl Site {
     fn start_with(network: &Network, host: &str, configured: Value, options: Options) -> Self {
         let options = Options { listeners: Vec::new(), ..options };
         let mut bridges = None;
-        let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
+        let broker = Broker::start_bridging(options, AnonymousAuthenticator, OpenAuthorizer, |bridging| {
             let started = bridges.insert(Bridges::with_dialer(bridging, network.dialer(), network.below(1 << 60)));
             define(started, configured);
             started.run();

@@ -36,7 +36,7 @@ pub const PRESENT: &str = "1";
 
 /// Users, rules and switches of the accounts.
 #[derive(Debug, Default)]
-pub struct Accounts {
+pub struct AccountSet {
     /// Users with their hashes.
     pub users: Arc<Passwords>,
     /// Rules, in the order of their keys.
@@ -47,7 +47,7 @@ pub struct Accounts {
     pub requires_rule: bool,
 }
 
-impl Accounts {
+impl AccountSet {
     /// Reads the entries of the table. Leaves out entries that this version does not know.
     #[must_use]
     pub fn read(entries: &[(String, Vec<u8>)]) -> Self {
@@ -87,7 +87,7 @@ impl Accounts {
             AclSubject::Group | AclSubject::Everybody => Some("%u"),
         };
         let groups = Vec::from_iter((rule.who == AclSubject::Group).then(|| name.to_owned()));
-        let client = acl::Client { client_id: "%c", username, groups: &groups };
+        let client = acl::AclClient { client_id: "%c", username, groups: &groups };
         let covering = |access| self.acl.covering_line(client, access, &rule.topic);
         covering(Access::Deny).or_else(|| covering(rule.access)).map(|line| &line.rule)
     }
@@ -221,7 +221,7 @@ mod tests {
     fn rule_is_overridden_by_broader_rule_or_deny() {
         let home = rule(Some("ann"), Access::Both, "home/#");
         let till = rule(None, Access::Deny, "shop/%u/till");
-        let accounts = Accounts::read(&[&home, &till].map(|rule| (rule.key(), PRESENT.into())));
+        let accounts = AccountSet::read(&[&home, &till].map(|rule| (rule.key(), PRESENT.into())));
         for (new, expected) in [
             (rule(Some("ann"), Access::Read, "home/+/lamp"), Some(&home)),
             (rule(Some("ann"), Access::Deny, "home/safe"), None),

@@ -45,7 +45,7 @@ use primer_core::{
 use primer_diagnostic::Hint;
 use serde::{Deserialize, Serialize};
 
-use self::filters::Filters;
+use self::filters::AclFilters;
 use crate::{
     accounts::{AclRule, AclSubject},
     limits::{FILE_BYTES_MAX, RULE_LEVELS_MAX},
@@ -116,7 +116,7 @@ impl Hint for AclError {
 
 /// The client whose rights are checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Client<'a> {
+pub struct AclClient<'a> {
     /// Client identifier.
     pub client_id: &'a str,
     /// User name, if any.
@@ -195,13 +195,13 @@ enum Right {
 
 /// Rules of one user, or rules for all clients that do not contain a name.
 #[derive(Debug, Clone, Default)]
-struct Rules {
-    read: Filters,
-    write: Filters,
-    deny: Filters,
+struct AclRules {
+    read: AclFilters,
+    write: AclFilters,
+    deny: AclFilters,
 }
 
-impl Rules {
+impl AclRules {
     fn insert(&mut self, access: Access, filter: &str) {
         if access == Access::Deny {
             return self.deny.insert(filter);
@@ -214,7 +214,7 @@ impl Rules {
         }
     }
 
-    const fn of(&self, right: Right) -> &Filters {
+    const fn of(&self, right: Right) -> &AclFilters {
         match right {
             Right::Read => &self.read,
             Right::Write => &self.write,
@@ -231,7 +231,7 @@ struct Pattern {
 
 impl Pattern {
     /// Returns the rule as a filter for this client, or `None` if the rule does not apply to the client.
-    fn of(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
+    fn of(&self, client: AclClient<'_>) -> Option<Cow<'_, str>> {
         let is_grant = self.access != Access::Deny;
         let mut text = Cow::Borrowed(&*self.text);
         let has_id = text.contains("%c");
@@ -248,12 +248,12 @@ impl Pattern {
 
     /// Returns the filter for this client if the rule grants `right`. Rules without a leading `$` grant nothing
     /// if `asked` begins with `$`.
-    fn grant(&self, client: Client<'_>, right: Right, asked: &str) -> Option<Cow<'_, str>> {
+    fn grant(&self, client: AclClient<'_>, right: Right, asked: &str) -> Option<Cow<'_, str>> {
         let is_apart = asked.starts_with('$') && !self.text.starts_with('$');
         if !self.access.allows(right) || is_apart { None } else { self.of(client) }
     }
 
-    fn deny(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
+    fn deny(&self, client: AclClient<'_>) -> Option<Cow<'_, str>> {
         if self.access == Access::Deny { self.of(client) } else { None }
     }
 }
@@ -285,10 +285,10 @@ pub(crate) fn substitute(text: &str, client_id: &str, username: &str) -> String 
 #[derive(Debug, Clone, Default)]
 pub struct Acl {
     /// Rules for clients without a user name.
-    nameless: Rules,
-    users: BTreeMap<Box<str>, Rules>,
+    nameless: AclRules,
+    users: BTreeMap<Box<str>, AclRules>,
     /// Rules for all clients without `%c` and `%u`.
-    everybody: Rules,
+    everybody: AclRules,
     patterns: Vec<Pattern>,
     groups: BTreeMap<Box<str>, GroupRules>,
     lines: Vec<AclLine>,
@@ -297,7 +297,7 @@ pub struct Acl {
 /// Rules for the members of a group.
 #[derive(Debug, Clone, Default)]
 struct GroupRules {
-    rules: Rules,
+    rules: AclRules,
     patterns: Vec<Pattern>,
 }
 
@@ -328,7 +328,7 @@ impl AclLine {
     }
 
     /// Returns the topics of the rule for a client; `None` if the rule is not for the client.
-    fn filter_for(&self, client: Client<'_>) -> Option<String> {
+    fn filter_for(&self, client: AclClient<'_>) -> Option<String> {
         let AclRule { who, name, access, topic } = &self.rule;
         let is_for_client = match who {
             AclSubject::User => client.username == name.as_deref(),
@@ -430,7 +430,7 @@ impl Acl {
     /// Returns the extent to which this client may read the topics that match `filter`, which must not have the prefix
     /// of a shared subscription. Returns [`ReadCoverage::Some`] in case of doubt.
     #[must_use]
-    pub fn reading(&self, client: Client<'_>, filter: &str) -> ReadCoverage {
+    pub fn reading(&self, client: AclClient<'_>, filter: &str) -> ReadCoverage {
         let grants =
             || self.applicable_patterns(client).filter_map(|pattern| pattern.grant(client, Right::Read, filter));
         let rules = || self.applicable_rules(client);
@@ -444,7 +444,7 @@ impl Acl {
 
     /// Returns the topics of `filter` that this client may read. The scope says nothing about other topics.
     #[must_use]
-    pub fn scope(&self, client: Client<'_>, filter: &str) -> Scope {
+    pub fn scope(&self, client: AclClient<'_>, filter: &str) -> Scope {
         let mut scope = Scope::default();
         self.push_denials(client, filter, &mut scope);
         self.push_grants(client, filter, &mut scope);
@@ -453,13 +453,13 @@ impl Acl {
 
     /// Returns true if this client may receive messages with this topic.
     #[must_use]
-    pub fn may_read(&self, client: Client<'_>, topic: &str) -> bool {
+    pub fn may_read(&self, client: AclClient<'_>, topic: &str) -> bool {
         self.may(client, Right::Read, topic)
     }
 
     /// Returns true if this client may publish to this topic.
     #[must_use]
-    pub fn may_write(&self, client: Client<'_>, topic: &str) -> bool {
+    pub fn may_write(&self, client: AclClient<'_>, topic: &str) -> bool {
         self.may(client, Right::Write, topic)
     }
 
@@ -470,14 +470,14 @@ impl Acl {
     }
 
     /// Returns the rules that apply to a client.
-    pub fn lines_for(&self, client: Client<'_>) -> impl Iterator<Item = &AclLine> {
+    pub fn lines_for(&self, client: AclClient<'_>) -> impl Iterator<Item = &AclLine> {
         self.lines.iter().filter(move |line| line.filter_for(client).is_some())
     }
 
     /// Returns the first rule that gives a client `access` to a topic, or to all topics of a filter. With
     /// [`Access::Deny`], that is the first rule that denies them.
     #[must_use]
-    pub fn covering_line(&self, client: Client<'_>, access: Access, topic: &str) -> Option<&AclLine> {
+    pub fn covering_line(&self, client: AclClient<'_>, access: Access, topic: &str) -> Option<&AclLine> {
         let mut candidates = self.lines.iter().filter(|line| line.rule.access.includes(access));
         candidates.find(|line| line.filter_for(client).is_some_and(|own| filter::covers(&own, topic)))
     }
@@ -489,7 +489,7 @@ impl Acl {
     }
 
     /// Returns the extent of the topics of `filter` that no `deny` matches.
-    pub(crate) fn readable_after_denials(&self, client: Client<'_>, filter: &str) -> ReadCoverage {
+    pub(crate) fn readable_after_denials(&self, client: AclClient<'_>, filter: &str) -> ReadCoverage {
         let denies = || self.applicable_patterns(client).filter_map(|pattern| pattern.deny(client));
         let rules = || self.applicable_rules(client);
         if rules().any(|rules| rules.deny.cover(filter)) || denies().any(|it| filter::covers(&it, filter)) {
@@ -501,14 +501,14 @@ impl Acl {
     }
 
     /// Appends the rules that deny topics of `filter`.
-    pub(crate) fn push_denials(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
+    pub(crate) fn push_denials(&self, client: AclClient<'_>, filter: &str, scope: &mut Scope) {
         let plain = self.applicable_rules(client).flat_map(|rules| rules.deny.all());
         let of_patterns = self.applicable_patterns(client).filter_map(|it| it.deny(client)).map(Cow::into_owned);
         plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(false, it));
     }
 
     /// Appends the rules that let the client read topics of `filter`.
-    pub(crate) fn push_grants(&self, client: Client<'_>, filter: &str, scope: &mut Scope) {
+    pub(crate) fn push_grants(&self, client: AclClient<'_>, filter: &str, scope: &mut Scope) {
         let plain = self.applicable_rules(client).flat_map(|rules| rules.read.all());
         let patterns = self.applicable_patterns(client);
         let of_patterns = patterns.filter_map(|it| it.grant(client, Right::Read, filter)).map(Cow::into_owned);
@@ -516,19 +516,19 @@ impl Acl {
     }
 
     /// Returns true if a `deny` matches the topic.
-    pub(crate) fn denies(&self, client: Client<'_>, topic: &str) -> bool {
+    pub(crate) fn denies(&self, client: AclClient<'_>, topic: &str) -> bool {
         self.applicable_rules(client).any(|rules| rules.deny.match_topic(topic))
             || self.applicable_patterns(client).filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic))
     }
 
-    fn may(&self, client: Client<'_>, right: Right, topic: &str) -> bool {
+    fn may(&self, client: AclClient<'_>, right: Right, topic: &str) -> bool {
         let grants = || self.applicable_patterns(client).filter_map(|it| it.grant(client, right, topic));
         !self.denies(client, topic)
             && (self.applicable_rules(client).any(|rules| rules.of(right).match_topic(topic))
                 || grants().any(|it| topic::matches(&it, topic)))
     }
 
-    fn applicable_rules(&self, client: Client<'_>) -> impl Iterator<Item = &Rules> {
+    fn applicable_rules(&self, client: AclClient<'_>) -> impl Iterator<Item = &AclRules> {
         let own = match client.username {
             Some(name) => self.users.get(name),
             None => Some(&self.nameless),
@@ -536,11 +536,11 @@ impl Acl {
         own.into_iter().chain([&self.everybody]).chain(self.applicable_groups(client).map(|group| &group.rules))
     }
 
-    fn applicable_patterns(&self, client: Client<'_>) -> impl Iterator<Item = &Pattern> {
+    fn applicable_patterns(&self, client: AclClient<'_>) -> impl Iterator<Item = &Pattern> {
         self.patterns.iter().chain(self.applicable_groups(client).flat_map(|group| &group.patterns))
     }
 
-    fn applicable_groups(&self, client: Client<'_>) -> impl Iterator<Item = &GroupRules> {
+    fn applicable_groups(&self, client: AclClient<'_>) -> impl Iterator<Item = &GroupRules> {
         client.groups.iter().filter_map(|name| self.groups.get(name.as_str()))
     }
 }

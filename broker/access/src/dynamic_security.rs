@@ -15,7 +15,7 @@ use primer_diagnostic::Hint;
 use serde::Deserialize;
 
 use crate::{
-    acl::{Client, ReadCoverage, WIDE, filter, substitute},
+    acl::{AclClient, ReadCoverage, WIDE, filter, substitute},
     limits::FILE_BYTES_MAX,
     passwords::{Hash, HashError, Passwords},
 };
@@ -58,29 +58,29 @@ impl Hint for DynamicSecurityError {
 #[derive(Debug)]
 pub struct DynamicSecurity {
     passwords: Passwords,
-    users: BTreeMap<String, User>,
+    users: BTreeMap<String, DynsecUser>,
     /// Roles of anonymous clients.
-    anonymous: Vec<Arc<Role>>,
+    anonymous: Vec<Arc<DynsecRole>>,
     defaults: Defaults,
 }
 
 #[derive(Debug)]
-struct User {
+struct DynsecUser {
     /// If set, the only client ID that the user may log in with.
     client_id: Option<String>,
     is_disabled: bool,
-    roles: Vec<Arc<Role>>,
+    roles: Vec<Arc<DynsecRole>>,
 }
 
 #[derive(Debug, Deserialize)]
-struct File {
+struct DynsecFile {
     #[serde(default, rename = "defaultACLAccess")]
     defaults: Defaults,
     clients: Vec<ListedClient>,
     #[serde(default)]
-    groups: Vec<Group>,
+    groups: Vec<DynsecGroup>,
     #[serde(default)]
-    roles: Vec<Role>,
+    roles: Vec<DynsecRole>,
     #[serde(rename = "anonymousGroup")]
     anonymous_group: Option<String>,
 }
@@ -110,7 +110,7 @@ struct ListedClient {
 }
 
 #[derive(Debug, Deserialize)]
-struct Group {
+struct DynsecGroup {
     groupname: String,
     #[serde(default)]
     roles: Vec<Reference>,
@@ -127,15 +127,15 @@ struct Reference {
 }
 
 #[derive(Debug, Deserialize)]
-struct Role {
+struct DynsecRole {
     rolename: String,
     allowwildcardsubs: Option<bool>,
     #[serde(default)]
-    acls: Vec<Rule>,
+    acls: Vec<DynsecRule>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Rule {
+struct DynsecRule {
     acltype: HashKind,
     topic: String,
     #[serde(default)]
@@ -165,10 +165,10 @@ impl DynamicSecurity {
         if bytes.len() > FILE_BYTES_MAX {
             return Err(DynamicSecurityError::TooLong);
         }
-        let File { defaults, clients, groups, roles, anonymous_group } = serde_json::from_slice(bytes)?;
-        let roles: BTreeMap<String, Arc<Role>> =
+        let DynsecFile { defaults, clients, groups, roles, anonymous_group } = serde_json::from_slice(bytes)?;
+        let roles: BTreeMap<String, Arc<DynsecRole>> =
             roles.into_iter().map(|role| (role.rolename.clone(), Arc::new(role.ordered()))).collect();
-        let resolve = |references: &[Reference]| -> Vec<Arc<Role>> {
+        let resolve = |references: &[Reference]| -> Vec<Arc<DynsecRole>> {
             let mut references: Vec<&Reference> = references.iter().collect();
             references.sort_by_key(|reference| (reference.rank(), &reference.name));
             references.into_iter().filter_map(|reference| roles.get(&reference.name).cloned()).collect()
@@ -177,10 +177,11 @@ impl DynamicSecurity {
         let mut users = BTreeMap::new();
         for client in clients {
             hashes.extend(client.hash()?.map(|hash| (client.username.as_str().into(), hash)));
-            let user = User { client_id: client.clientid, is_disabled: client.disabled, roles: resolve(&client.roles) };
+            let user =
+                DynsecUser { client_id: client.clientid, is_disabled: client.disabled, roles: resolve(&client.roles) };
             users.insert(client.username, user);
         }
-        let mut memberships: Vec<(&Reference, &Group)> =
+        let mut memberships: Vec<(&Reference, &DynsecGroup)> =
             groups.iter().flat_map(|group| group.clients.iter().map(move |member| (member, group))).collect();
         memberships.sort_by_key(|(member, group)| (member.rank(), &group.groupname));
         for (member, group) in memberships {
@@ -214,7 +215,7 @@ impl DynamicSecurity {
     /// Returns true if the user is enabled and may use this client ID.
     #[must_use]
     pub fn admits(&self, user: &str, client_id: &str) -> bool {
-        let fits = |user: &User| user.client_id.as_deref().is_none_or(|only| only == client_id);
+        let fits = |user: &DynsecUser| user.client_id.as_deref().is_none_or(|only| only == client_id);
         self.users.get(user).is_some_and(|user| !user.is_disabled && fits(user))
     }
 
@@ -226,19 +227,19 @@ impl DynamicSecurity {
 
     /// Decides whether the client may publish to a topic.
     #[must_use]
-    pub fn may_write(&self, client: Client<'_>, topic: &str) -> Option<bool> {
+    pub fn may_write(&self, client: AclClient<'_>, topic: &str) -> Option<bool> {
         self.decide(client, HashKind::PublishClientSend, topic, self.defaults.publish_client_send)
     }
 
     /// Decides whether the client may receive a message that matches one of its subscriptions.
     #[must_use]
-    pub fn may_read(&self, client: Client<'_>, topic: &str) -> Option<bool> {
+    pub fn may_read(&self, client: AclClient<'_>, topic: &str) -> Option<bool> {
         self.decide(client, HashKind::PublishClientReceive, topic, self.defaults.publish_client_receive)
     }
 
     /// Authorizes a subscription, like [`Acl::reading`](crate::Acl::reading).
     #[must_use]
-    pub fn reading(&self, client: Client<'_>, filter: &str) -> Option<ReadCoverage> {
+    pub fn reading(&self, client: AclClient<'_>, filter: &str) -> Option<ReadCoverage> {
         let roles = self.roles_of(client)?;
         let ruled = roles.iter().find_map(|role| role.may_subscribe(client, filter));
         if !ruled.or(default_access(self.defaults.subscribe, filter))? {
@@ -254,16 +255,16 @@ impl DynamicSecurity {
         Some(if self.defaults.publish_client_receive { ReadCoverage::All } else { ReadCoverage::Some })
     }
 
-    fn decide(&self, client: Client<'_>, kind: HashKind, name: &str, default: bool) -> Option<bool> {
+    fn decide(&self, client: AclClient<'_>, kind: HashKind, name: &str, default: bool) -> Option<bool> {
         let mut rules = self.roles_of(client)?.iter().flat_map(|role| role.rules(kind));
-        let matches = |rule: &&Rule| rule.filter_for(client).is_some_and(|filter| topic::matches(&filter, name));
+        let matches = |rule: &&DynsecRule| rule.filter_for(client).is_some_and(|filter| topic::matches(&filter, name));
         // Subscribing to a `$` topic already required a rule.
         let is_subscribed = kind == HashKind::PublishClientReceive && default;
         rules.find(matches).map(|rule| rule.allow).or(is_subscribed.then_some(true)).or(default_access(default, name))
     }
 
     /// Returns `None` for a user that is not in the file.
-    fn roles_of(&self, client: Client<'_>) -> Option<&[Arc<Role>]> {
+    fn roles_of(&self, client: AclClient<'_>) -> Option<&[Arc<DynsecRole>]> {
         match client.username {
             Some(name) => self.users.get(name).map(|user| &user.roles[..]),
             None => Some(&self.anonymous),
@@ -294,7 +295,7 @@ impl Reference {
     }
 }
 
-impl Role {
+impl DynsecRole {
     fn ordered(mut self) -> Self {
         for rule in &mut self.acls {
             // The broker strips the prefix from a shared subscription before checking its filter.
@@ -306,23 +307,23 @@ impl Role {
         self
     }
 
-    fn rules(&self, kind: HashKind) -> impl Iterator<Item = &Rule> {
+    fn rules(&self, kind: HashKind) -> impl Iterator<Item = &DynsecRule> {
         self.acls.iter().filter(move |rule| rule.acltype == kind)
     }
 
-    fn may_subscribe(&self, client: Client<'_>, wanted: &str) -> Option<bool> {
+    fn may_subscribe(&self, client: AclClient<'_>, wanted: &str) -> Option<bool> {
         if self.allowwildcardsubs == Some(false) && wanted.contains(['+', '#']) {
             return Some(false);
         }
-        let covers = |rule: &&Rule| rule.filter_for(client).is_some_and(|ruled| filter::covers(&ruled, wanted));
+        let covers = |rule: &&DynsecRule| rule.filter_for(client).is_some_and(|ruled| filter::covers(&ruled, wanted));
         let literal = self.rules(HashKind::SubscribeLiteral).find(|rule| rule.topic == wanted);
         literal.or_else(|| self.rules(HashKind::SubscribePattern).find(covers)).map(|rule| rule.allow)
     }
 }
 
-impl Rule {
+impl DynsecRule {
     /// Returns the filter with `%c` and `%u` expanded for this client. A name that would widen the rule grants nothing.
-    fn filter_for(&self, client: Client<'_>) -> Option<Cow<'_, str>> {
+    fn filter_for(&self, client: AclClient<'_>) -> Option<Cow<'_, str>> {
         if !self.topic.contains('%') {
             return Some(Cow::Borrowed(&self.topic));
         }
@@ -368,7 +369,7 @@ mod tests {
         DynamicSecurity::parse(all.to_string().as_bytes()).unwrap()
     }
 
-    const PUMP: Client<'_> = Client { client_id: "p1", username: Some("pump"), groups: &[] };
+    const PUMP: AclClient<'_> = AclClient { client_id: "p1", username: Some("pump"), groups: &[] };
 
     #[test]
     fn own_roles_precede_groups_and_rules_follow_priority() {
@@ -378,7 +379,7 @@ mod tests {
         assert_eq!(topics.map(|topic| file.may_write(PUMP, topic)), expected);
         let expected = [Some(ReadCoverage::None), Some(ReadCoverage::Some), Some(ReadCoverage::All), None];
         assert_eq!(["of/#", "of/+/+", "of/+/a", "#"].map(|filter| file.reading(PUMP, filter)), expected);
-        assert_eq!(file.may_write(Client { username: Some("stranger"), ..PUMP }, "other"), None);
+        assert_eq!(file.may_write(AclClient { username: Some("stranger"), ..PUMP }, "other"), None);
     }
 
     #[test]

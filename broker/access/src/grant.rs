@@ -80,7 +80,7 @@ pub struct Grant {
 /// Operations to which a rule applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Operation {
+pub(crate) enum GrantOperation {
     Publish,
     Subscribe,
     All,
@@ -91,7 +91,7 @@ pub(crate) enum Operation {
 #[serde(deny_unknown_fields)]
 pub(crate) struct GrantRule {
     pub(crate) allows: bool,
-    pub(crate) action: Operation,
+    pub(crate) action: GrantOperation,
     pub(crate) topic: String,
     /// True if a subscription must equal `topic` exactly (`eq`). Such a topic has no placeholders.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -141,7 +141,10 @@ impl Grant {
             qos_bits: None,
             retain: None,
         };
-        let rules = vec![allow(Operation::Publish, PROVISION_REQUEST), allow(Operation::Subscribe, PROVISION_RESPONSE)];
+        let rules = vec![
+            allow(GrantOperation::Publish, PROVISION_REQUEST),
+            allow(GrantOperation::Subscribe, PROVISION_RESPONSE),
+        ];
         Self {
             expires_unix_s: Some(expires_unix_s),
             rules: Some(rules),
@@ -274,9 +277,9 @@ impl fmt::Display for Issuer {
 impl fmt::Display for GrantRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let action = match self.action {
-            Operation::Publish => "publish",
-            Operation::Subscribe => "subscribe",
-            Operation::All => "all",
+            GrantOperation::Publish => "publish",
+            GrantOperation::Subscribe => "subscribe",
+            GrantOperation::All => "all",
         };
         let permission = if self.allows { "allow" } else { "deny" };
         let eq = if self.is_literal { "eq " } else { "" };

@@ -31,13 +31,13 @@ mod preset;
 pub mod rights;
 
 pub use self::{
-    accounts::{Accounts, AclRule, AclSubject},
-    acl::{Acl, AclError, AclLine, Client, ReadCoverage},
+    accounts::{AccountSet, AclRule, AclSubject},
+    acl::{Acl, AclClient, AclError, AclLine, ReadCoverage},
     dynamic_security::{DynamicSecurity, DynamicSecurityError},
     fingerprint::fingerprint,
     grant::{Grant, GrantError, Issuer},
-    login_backoff::{HashedCredentials, LoginLane, LoginLimiter, Source},
-    passwords::{Hash, Kind, PasswordFileError, Passwords},
+    login_backoff::{HashedCredentials, LoginLane, LoginLimiter, SourceAddress},
+    passwords::{Hash, HashAlgorithm, PasswordFileError, Passwords},
     permissions::{Permissions, PermissionsError},
     preset::{Preset, PresetError},
     rights::ClientPermissions,

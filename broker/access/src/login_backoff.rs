@@ -23,14 +23,14 @@ use crate::limits::{CHANGES_FREE, FAILURES_FREE, LANES_MAX, QUIET_MS, USERS_MAX,
 
 /// The network address that an attempt came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Source {
+pub enum SourceAddress {
     /// IPv4 address.
     V4([u8; 4]),
     /// First 64 bits of an IPv6 address.
     V6(u64),
 }
 
-impl Source {
+impl SourceAddress {
     fn of(ip: IpAddr) -> Self {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::V4(ip.octets()),
@@ -64,7 +64,7 @@ pub enum LoginLane {
     /// Attempts with a user name and password that were previously correct.
     Known(u64),
     /// All other attempts for one user name from one address.
-    Unknown(Source, u64),
+    Unknown(SourceAddress, u64),
 }
 
 impl LoginLane {
@@ -87,13 +87,13 @@ struct AttemptRecord {
 /// Rate limiter state. Times are in milliseconds on a monotonic clock.
 #[derive(Debug, Default)]
 pub struct LoginLimiter {
-    failing: Table<LoginLane>,
+    failing: BoundedMap<LoginLane>,
     /// Successful logins, by [`HashedCredentials::mark`], with the time of the last login.
-    welcome: Table<u64>,
+    welcome: BoundedMap<u64>,
     /// Addresses of successful logins, paired with the login's mark.
-    homes: Table<(Source, u64)>,
+    homes: BoundedMap<(SourceAddress, u64)>,
     /// Number of password switches, by address and user.
-    changes: Table<(Source, u64)>,
+    changes: BoundedMap<(SourceAddress, u64)>,
 }
 
 impl LoginLimiter {
@@ -101,7 +101,7 @@ impl LoginLimiter {
     pub fn begin(&mut self, ip: IpAddr, guess: HashedCredentials, now_ms: u64) -> LoginLane {
         self.changes.forget_before((now_ms + 1).saturating_sub(QUIET_MS));
         let lane = self.lane(ip, guess);
-        let key = (Source::of(ip), guess.user);
+        let key = (SourceAddress::of(ip), guess.user);
         let password = guess.password as u16;
         let last = self.changes.entries.get(&key);
         if !lane.is_known() && last.is_none_or(|last| last.password != password) {
@@ -113,14 +113,17 @@ impl LoginLimiter {
 
     fn lane(&self, ip: IpAddr, guess: HashedCredentials) -> LoginLane {
         let mark = guess.mark();
-        let is_guessing =
-            self.changes.entries.get(&(Source::of(ip), guess.user)).is_some_and(|all| all.failures >= CHANGES_FREE);
+        let is_guessing = self
+            .changes
+            .entries
+            .get(&(SourceAddress::of(ip), guess.user))
+            .is_some_and(|all| all.failures >= CHANGES_FREE);
         if self.welcome.entries.contains_key(&mark)
-            && (!is_guessing || self.homes.entries.contains_key(&(Source::of(ip), mark)))
+            && (!is_guessing || self.homes.entries.contains_key(&(SourceAddress::of(ip), mark)))
         {
             LoginLane::Known(mark)
         } else {
-            LoginLane::Unknown(Source::of(ip), guess.user)
+            LoginLane::Unknown(SourceAddress::of(ip), guess.user)
         }
     }
 
@@ -151,7 +154,11 @@ impl LoginLimiter {
     pub fn succeeded(&mut self, ip: IpAddr, guess: HashedCredentials, now_ms: u64) {
         let mark = guess.mark();
         self.failing.take(LoginLane::Known(mark));
-        self.homes.put((Source::of(ip), mark), AttemptRecord { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
+        self.homes.put(
+            (SourceAddress::of(ip), mark),
+            AttemptRecord { failures: 0, last_ms: now_ms, password: 0 },
+            USERS_MAX,
+        );
         self.welcome.put(mark, AttemptRecord { failures: 0, last_ms: now_ms, password: 0 }, USERS_MAX);
     }
 
@@ -163,19 +170,19 @@ impl LoginLimiter {
 
 /// A bounded map that evicts its oldest entry.
 #[derive(Debug)]
-struct Table<K> {
+struct BoundedMap<K> {
     entries: BTreeMap<K, AttemptRecord>,
     /// Keys of `entries`, oldest first.
     by_age: BTreeSet<(u64, K)>,
 }
 
-impl<K> Default for Table<K> {
+impl<K> Default for BoundedMap<K> {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), by_age: BTreeSet::new() }
     }
 }
 
-impl<K: Copy + Ord> Table<K> {
+impl<K: Copy + Ord> BoundedMap<K> {
     fn put(&mut self, key: K, known: AttemptRecord, entries_max: usize) {
         self.take(key);
         if self.entries.len() >= entries_max

@@ -20,7 +20,7 @@ use sha2::{Digest, Sha512};
 
 pub use self::{
     edit::{hash_plain, remove, set},
-    hash::{Hash, HashError, Kind},
+    hash::{Hash, HashAlgorithm, HashError},
 };
 use crate::limits::FILE_BYTES_MAX;
 
@@ -37,14 +37,14 @@ pub enum PasswordFileError {
         /// Line number, starting at 1.
         line: usize,
         /// What is wrong with the line.
-        why: LineError,
+        why: PasswordLineError,
     },
 }
 
 /// An error in one line of a password file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum LineError {
+pub enum PasswordLineError {
     /// The line is not valid UTF-8.
     #[error("invalid UTF-8")]
     NotUtf8,
@@ -79,13 +79,15 @@ impl Hint for PasswordFileError {
     fn hint(&self) -> Option<String> {
         let Self::Line { why, .. } = self else { return None };
         Some(match why {
-            LineError::NotUtf8 => return None,
-            LineError::NoColon | LineError::Name(_) => {
+            PasswordLineError::NotUtf8 => return None,
+            PasswordLineError::NoColon | PasswordLineError::Name(_) => {
                 "remove the line, then add the user with `primer user create USER --file FILE`".to_owned()
             }
-            LineError::Duplicate { .. } => "remove one of the two lines".to_owned(),
-            LineError::Plain(_) => "run `primer user hash --file FILE` to hash plaintext passwords".to_owned(),
-            LineError::Hash { name, .. } => format!("reset the password with `primer user passwd {name} --file FILE`"),
+            PasswordLineError::Duplicate { .. } => "remove one of the two lines".to_owned(),
+            PasswordLineError::Plain(_) => "run `primer user hash --file FILE` to hash plaintext passwords".to_owned(),
+            PasswordLineError::Hash { name, .. } => {
+                format!("reset the password with `primer user passwd {name} --file FILE`")
+            }
         })
     }
 }
@@ -117,15 +119,15 @@ impl Passwords {
         for (index, bytes) in file.split(|byte| *byte == b'\n').enumerate() {
             let line = index + 1;
             let wrong = |why| PasswordFileError::Line { line, why };
-            let text = std::str::from_utf8(bytes).map_err(|_| wrong(LineError::NotUtf8))?;
+            let text = std::str::from_utf8(bytes).map_err(|_| wrong(PasswordLineError::NotUtf8))?;
             let Some(text) = entry(text, index) else { continue };
             let (name, hash) = split(text).map_err(wrong)?;
             let hash = Hash::parse(hash).map_err(|why| match why {
-                HashError::Plain => wrong(LineError::Plain(name.to_owned())),
-                why => wrong(LineError::Hash { name: name.to_owned(), why }),
+                HashError::Plain => wrong(PasswordLineError::Plain(name.to_owned())),
+                why => wrong(PasswordLineError::Hash { name: name.to_owned(), why }),
             })?;
             if let Some(before) = lines_of.insert(name, line) {
-                return Err(wrong(LineError::Duplicate { name: name.to_owned(), before }));
+                return Err(wrong(PasswordLineError::Duplicate { name: name.to_owned(), before }));
             }
             users.insert(name.into(), hash);
         }
@@ -195,11 +197,11 @@ fn entry(line: &str, index: usize) -> Option<&str> {
 }
 
 /// Returns the user name and the text after the first colon.
-fn split(text: &str) -> Result<(&str, &str), LineError> {
-    let (name, rest) = text.split_once(':').ok_or(LineError::NoColon)?;
+fn split(text: &str) -> Result<(&str, &str), PasswordLineError> {
+    let (name, rest) = text.split_once(':').ok_or(PasswordLineError::NoColon)?;
     let name = name.trim();
     if name.is_empty() || !is_printable(name) {
-        return Err(LineError::Name(name.escape_default().to_string()));
+        return Err(PasswordLineError::Name(name.escape_default().to_string()));
     }
     Ok((name, rest.trim()))
 }
@@ -212,7 +214,7 @@ mod tests {
                           RyUO+N4ePvo7w==";
 
     fn pbkdf2(iterations: u32) -> String {
-        Hash::new(Kind::Pbkdf2 { iterations }, b"secret", b"0123456789ab").unwrap().to_string()
+        Hash::new(HashAlgorithm::Pbkdf2 { iterations }, b"secret", b"0123456789ab").unwrap().to_string()
     }
 
     fn refused(file: &[u8]) -> String {
@@ -283,9 +285,9 @@ mod tests {
     fn decoys_mirror_hash_kinds_of_real_users() {
         let file = format!("a:{SHA512}\nb:{}\nc:{}\nd:{}\n", pbkdf2(2), pbkdf2(3), pbkdf2(3));
         let passwords = Passwords::parse(file.as_bytes()).unwrap();
-        let kinds: Vec<Kind> = passwords.decoys.iter().map(Hash::kind).collect();
-        let of = |iterations| Kind::Pbkdf2 { iterations };
-        assert_eq!(kinds, [Kind::Sha512, of(2), of(3), of(3)]);
+        let kinds: Vec<HashAlgorithm> = passwords.decoys.iter().map(Hash::kind).collect();
+        let of = |iterations| HashAlgorithm::Pbkdf2 { iterations };
+        assert_eq!(kinds, [HashAlgorithm::Sha512, of(2), of(3), of(3)]);
         assert!(passwords.decoys.iter().all(|decoy| !decoy.verify(b"secret")));
         assert!(!passwords.verify("e", b"secret") && !Passwords::default().verify("e", b"secret"));
         let many: String = (0..1_000).map(|n| format!("u{n}:{}\n", pbkdf2(2))).collect();
@@ -296,7 +298,7 @@ mod tests {
     #[test]
     fn decoy_choice_depends_on_file_secrets() {
         let file = |first: &str| Passwords::parse(format!("a:{first}\nb:{}\n", pbkdf2(2)).as_bytes()).unwrap();
-        let kinds = |passwords: &Passwords| -> Vec<Kind> {
+        let kinds = |passwords: &Passwords| -> Vec<HashAlgorithm> {
             (0..64).filter_map(|n| passwords.decoy(&format!("nobody{n}")).map(Hash::kind)).collect()
         };
         let one = file(SHA512);

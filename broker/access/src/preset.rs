@@ -10,13 +10,13 @@ use crate::{
 };
 
 /// Rules, in which `%t` stands for the topic of the device.
-type Rules = &'static [(Access, &'static str)];
+type PresetRules = &'static [(Access, &'static str)];
 
-const OWN_TOPICS: Rules = &[(Access::Both, "devices/%t/#"), (Access::Both, "$aws/things/%t/#")];
-const READ_TOPICS: Rules = &[(Access::Read, "#")];
-const ALL_TOPICS: Rules = &[(Access::Both, "#")];
-const STATUS: Rules = &[(Access::Read, "$SYS/#"), (Access::Read, "$device/#"), (Access::Read, "$sparkplug/#")];
-const SERVICES: Rules = &[
+const OWN_TOPICS: PresetRules = &[(Access::Both, "devices/%t/#"), (Access::Both, "$aws/things/%t/#")];
+const READ_TOPICS: PresetRules = &[(Access::Read, "#")];
+const ALL_TOPICS: PresetRules = &[(Access::Both, "#")];
+const STATUS: PresetRules = &[(Access::Read, "$SYS/#"), (Access::Read, "$device/#"), (Access::Read, "$sparkplug/#")];
+const SERVICES: PresetRules = &[
     (Access::Both, "$queue/#"),
     (Access::Both, "$dead/#"),
     (Access::Read, "$browse/#"),
@@ -28,11 +28,11 @@ const SERVICES: Rules = &[
     (Access::Write, "$SYS/broker/connection/+/state"),
     (Access::Write, "$CONTROL/bridge"),
 ];
-const COMMANDS: Rules = &[(Access::Both, "$CONTROL/#")];
+const COMMANDS: PresetRules = &[(Access::Both, "$CONTROL/#")];
 
 // Each firmware's default topics, taken from its MQTT documentation. An MQTT 3.1.1 client that publishes to a topic
 // missing from this list is disconnected.
-const TASMOTA: Rules = &[
+const TASMOTA: PresetRules = &[
     (Access::Write, "tele/%t/#"),
     (Access::Write, "stat/%t/#"),
     // Tasmota clears its own retained commands by publishing to them.
@@ -41,7 +41,7 @@ const TASMOTA: Rules = &[
     // The third level is the MAC address.
     (Access::Write, "tasmota/discovery/+/+"),
 ];
-const SHELLY: Rules = &[
+const SHELLY: PresetRules = &[
     (Access::Both, "%t/#"),
     // The caller of an RPC chooses the first level of the response topic.
     (Access::Write, "+/rpc"),
@@ -50,7 +50,7 @@ const SHELLY: Rules = &[
     (Access::Write, "shellies/announce"),
     (Access::Read, "shellies/command"),
 ];
-const ESPHOME: Rules = &[
+const ESPHOME: PresetRules = &[
     (Access::Both, "%t/#"),
     (Access::Write, "homeassistant/+/%t/#"),
     (Access::Write, "esphome/discover/%t"),
@@ -58,7 +58,8 @@ const ESPHOME: Rules = &[
     (Access::Read, "esphome/ping/%t"),
 ];
 // Zigbee2MQTT also reads the discovery topics, to remove outdated entities. Before 2.0, it watched `hass/status`.
-const ZIGBEE2MQTT: Rules = &[(Access::Both, "%t/#"), (Access::Both, "homeassistant/#"), (Access::Read, "hass/status")];
+const ZIGBEE2MQTT: PresetRules =
+    &[(Access::Both, "%t/#"), (Access::Both, "homeassistant/#"), (Access::Read, "hass/status")];
 
 /// Named set of permissions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -128,7 +129,7 @@ impl Preset {
             (Some(name), None) if is_literal(name) && !name.contains(acl::WIDE) => name,
             (Some(name), None) => return Err(PresetError::InvalidName(name.to_owned())),
         };
-        let parts: &[Rules] = match self {
+        let parts: &[PresetRules] = match self {
             Self::Sensor => &[OWN_TOPICS],
             Self::Tasmota => &[TASMOTA],
             Self::Shelly => &[SHELLY],

@@ -9,8 +9,8 @@
 use primer_core::{scope::Scope, topic};
 
 use crate::{
-    acl::{Acl, Client, ReadCoverage, filter},
-    grant::{Grant, GrantRule, Operation},
+    acl::{Acl, AclClient, ReadCoverage, filter},
+    grant::{Grant, GrantOperation, GrantRule},
 };
 
 /// Permissions of a client with a grant. The methods return `None` if there are no rules at all.
@@ -19,7 +19,7 @@ pub struct ClientPermissions<'a> {
     /// The ACL file, if there is one.
     pub acl: Option<&'a Acl>,
     /// The client's names and groups.
-    pub client: Client<'a>,
+    pub client: AclClient<'a>,
     /// The client's bound grant.
     pub grant: &'a Grant,
 }
@@ -48,7 +48,7 @@ impl ClientPermissions<'_> {
         let mut is_any_allowed = false;
         let mut is_any_denied = false;
         let mut rest = None;
-        for rule in rules.iter().filter(|rule| rule.action != Operation::Publish) {
+        for rule in rules.iter().filter(|rule| rule.action != GrantOperation::Publish) {
             if covers_subscription(rule, filter) {
                 rest = Some(if rule.allows { ReadCoverage::All } else { ReadCoverage::None });
                 break;
@@ -97,7 +97,7 @@ impl ClientPermissions<'_> {
         let verb = if is_write { "write" } else { "read" };
         let decides = |rule: &&GrantRule| match is_write {
             true => matches_publish(rule, topic, 0, false),
-            false => rule.action != Operation::Publish && covers_subscription(rule, topic),
+            false => rule.action != GrantOperation::Publish && covers_subscription(rule, topic),
         };
         match self.grant.rules.as_ref()?.iter().find(decides).filter(|rule| !rule.allows) {
             Some(rule) => Some(format!("rule from {issuer}: {rule}")),
@@ -133,7 +133,7 @@ fn covers_subscription(rule: &GrantRule, filter: &str) -> bool {
 }
 
 fn matches_publish(rule: &GrantRule, topic: &str, qos: u8, retain: bool) -> bool {
-    rule.action != Operation::Subscribe
+    rule.action != GrantOperation::Subscribe
         && rule.qos_bits.is_none_or(|bits| bits.checked_shr(qos.into()).is_some_and(|bits| bits & 1 == 1))
         && rule.retain.is_none_or(|wanted| wanted == retain)
         && !is_exact_filter_rule(rule)
@@ -146,7 +146,7 @@ fn matches_delivery(rule: &GrantRule, topic: &str) -> bool {
 
 /// `allow eq a/#` also allows delivery of the subscription's messages. `deny eq #` only forbids the subscription.
 fn applies_to_deliveries(rule: &GrantRule) -> bool {
-    rule.action != Operation::Publish && (rule.allows || !is_exact_filter_rule(rule))
+    rule.action != GrantOperation::Publish && (rule.allows || !is_exact_filter_rule(rule))
 }
 
 #[cfg(test)]

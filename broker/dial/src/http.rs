@@ -1,5 +1,5 @@
-//! An HTTP/1.1 client over an open [`Link`]. It does not follow redirects. Timeouts and retries are up to the caller,
-//! which knows whether a request is safe to send twice.
+//! An HTTP/1.1 client over an open [`DialedStream`]. It does not follow redirects. Timeouts and retries are up to the
+//! caller, which knows whether a request is safe to send twice.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
@@ -12,18 +12,18 @@ use hyper::{
 use hyper_util::rt::TokioIo;
 use primer_diagnostic::{Context, Diagnostic};
 
-use crate::Link;
+use crate::DialedStream;
 
 /// A connection to an HTTP server that handles one request at a time.
 #[derive(Debug)]
-pub struct Connection(SendRequest<Full<Bytes>>);
+pub struct HttpConnection(SendRequest<Full<Bytes>>);
 
-impl Connection {
+impl HttpConnection {
     /// Spawns the task that drives the connection. The task exits when the connection closes.
     ///
     /// # Errors
     /// Returns a user-facing error if the handshake fails.
-    pub async fn open(link: Link) -> Result<Self, Diagnostic> {
+    pub async fn open(link: DialedStream) -> Result<Self, Diagnostic> {
         let (sender, driver) = http1::handshake(TokioIo::new(link)).await.context("HTTP handshake failed")?;
         tokio::spawn(driver);
         Ok(Self(sender))

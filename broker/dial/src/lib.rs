@@ -54,7 +54,7 @@ pub struct Server {
     /// Proxy URL: SOCKS5, or HTTP CONNECT if the scheme is `http`.
     pub proxy: Option<Url>,
     /// TLS options.
-    pub tls: Tls,
+    pub tls: ClientTlsOptions,
     /// Timeout for each step of opening a connection. Defaults to [`CONNECT_TIMEOUT`].
     pub patience: Option<Duration>,
     /// How long the operating system waits before closing an unresponsive TCP connection.
@@ -63,7 +63,7 @@ pub struct Server {
 
 /// TLS options.
 #[derive(Debug, Clone, Default)]
-pub struct Tls {
+pub struct ClientTlsOptions {
     /// File containing trusted CA certificates.
     pub cafile: Option<PathBuf>,
     /// Directory containing trusted CA certificates.
@@ -89,12 +89,12 @@ pub struct Tls {
 }
 
 /// A bidirectional byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub trait AsyncStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> AsyncStream for S {}
 
 /// An open connection.
-pub type Link = Box<dyn Stream>;
+pub type DialedStream = Box<dyn AsyncStream>;
 
 /// An error that occurred while opening a connection.
 #[derive(Debug, thiserror::Error)]
@@ -211,9 +211,9 @@ impl Server {
 ///
 /// # Errors
 /// Returns an error with the reason and a hint.
-pub async fn open(server: &Server, tls: Option<&tls::Config>) -> Result<Link, LinkError> {
+pub async fn open(server: &Server, tls: Option<&tls::ClientTlsConfig>) -> Result<DialedStream, LinkError> {
     let patience = server.patience.unwrap_or(CONNECT_TIMEOUT);
-    let link: Link = match (&server.unix, &server.proxy) {
+    let link: DialedStream = match (&server.unix, &server.proxy) {
         (Some(path), _) => {
             let stream = UnixStream::connect(path).await;
             Box::new(stream.map_err(|why| LinkError::Unix { path: path.clone(), why })?)

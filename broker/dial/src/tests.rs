@@ -28,7 +28,7 @@ async fn echo(stream: impl AsyncRead + AsyncWrite) {
     let _ = tokio::io::copy(&mut read, &mut write).await;
 }
 
-async fn say(link: &mut Link, text: &[u8]) -> Vec<u8> {
+async fn say(link: &mut DialedStream, text: &[u8]) -> Vec<u8> {
     link.write_all(text).await.unwrap();
     link.flush().await.unwrap();
     let mut back = vec![0; text.len()];

@@ -17,7 +17,7 @@ use rustls::{
 };
 use tokio_rustls::TlsConnector;
 
-use super::{Link, LinkError, Server, Tls};
+use super::{ClientTlsOptions, DialedStream, LinkError, Server};
 
 mod error_text;
 #[cfg(test)]
@@ -29,7 +29,7 @@ pub(super) use error_text::describe;
 pub use version1::X509V1Verifier;
 
 /// TLS configuration, with all files loaded.
-pub type Config = Arc<ClientConfig>;
+pub type ClientTlsConfig = Arc<ClientConfig>;
 
 /// TLS 1.2 cipher suites, by OpenSSL name and standard name.
 const CIPHERS: &[(&str, rustls::CipherSuite)] = &[
@@ -45,14 +45,14 @@ const CIPHERS: &[(&str, rustls::CipherSuite)] = &[
 ///
 /// # Errors
 /// Returns an error for the first invalid file or option.
-pub fn config(server: &Server) -> Result<Option<Config>, LinkError> {
+pub fn config(server: &Server) -> Result<Option<ClientTlsConfig>, LinkError> {
     if !server.is_tls() {
         return Ok(None);
     }
     make(&server.tls).map(|config| Some(Arc::new(config))).map_err(LinkError::TlsOptions)
 }
 
-fn make(tls: &Tls) -> Result<ClientConfig, Diagnostic> {
+fn make(tls: &ClientTlsOptions) -> Result<ClientConfig, Diagnostic> {
     let provider = Arc::new(provider(tls.ciphers.as_deref())?);
     let versions: &[_] = match tls.version {
         Some(12) => &[&TLS12],
@@ -74,10 +74,10 @@ fn make(tls: &Tls) -> Result<ClientConfig, Diagnostic> {
     Ok(config)
 }
 
-fn verifier(tls: &Tls, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, Diagnostic> {
+fn verifier(tls: &ClientTlsOptions, provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCertVerifier>, Diagnostic> {
     let algorithms = provider.signature_verification_algorithms;
     if tls.is_unverified {
-        return Ok(Arc::new(verify::Unverified(algorithms.supported_schemes())));
+        return Ok(Arc::new(verify::InsecureVerifier(algorithms.supported_schemes())));
     }
     let mut roots = RootCertStore::empty();
     let mut authorities = Vec::new();
@@ -187,7 +187,7 @@ fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, Diagnostic> {
 ///
 /// # Errors
 /// Returns an error with the reason and a hint.
-pub async fn wrap(config: &Config, server: &Server, link: Link) -> Result<Link, LinkError> {
+pub async fn wrap(config: &ClientTlsConfig, server: &Server, link: DialedStream) -> Result<DialedStream, LinkError> {
     let failed = |why: Diagnostic| LinkError::Tls { place: server.place(), why };
     let name = ServerName::try_from(server.host().to_owned());
     let name = name.map_err(|_| failed(format!("invalid TLS server name {:?}", server.host()).into()))?;

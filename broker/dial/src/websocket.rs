@@ -16,7 +16,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{Link, LinkError, Server};
+use super::{DialedStream, LinkError, Server};
 
 /// Maximum size of a message in bytes.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
@@ -25,7 +25,7 @@ const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const PATH_DEFAULT: &str = "/mqtt";
 
 /// Upgrades the connection to WebSocket with the MQTT subprotocol.
-pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError> {
+pub(super) async fn wrap(server: &Server, link: DialedStream) -> Result<DialedStream, LinkError> {
     const CHECK_PORT: &str = "check that the broker accepts WebSocket connections on this port";
     let failed = |why: Diagnostic| LinkError::WebSocket { place: server.place(), why };
     // TLS runs beneath WebSocket, so the scheme is always ws.
@@ -53,7 +53,7 @@ pub(super) async fn wrap(server: &Server, link: Link) -> Result<Link, LinkError>
 
 /// Adapts WebSocket messages to a byte stream.
 struct WebSocketByteStream {
-    socket: WebSocketStream<Link>,
+    socket: WebSocketStream<DialedStream>,
     /// Unread bytes from the last message.
     rest: Bytes,
 }

@@ -15,12 +15,12 @@ use std::{
 use bytes::Bytes;
 use hyper::header::HeaderValue;
 use primer::Node;
-use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
+use primer_broker::access::{AuthDecision, AuthRequest, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 
 pub use self::memory::LoginCache;
-use self::{answer::Answer, memory::CachedLoginKey};
+use self::{answer::HookAnswer, memory::CachedLoginKey};
 use crate::{
     options::{HookOptions, HookStyle, OptionError},
     service::ServiceClient,
@@ -76,7 +76,7 @@ impl AuthHook {
         })
     }
 
-    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
+    async fn judge(&self, node: &Node, attempt: &AuthRequest<'_>) -> AuthDecision {
         // The login throttle counts attempts by user name, and JSON can only carry UTF-8.
         let (Some(user), Ok(password)) = (attempt.username, std::str::from_utf8(attempt.password.unwrap_or_default()))
         else {
@@ -86,17 +86,17 @@ impl AuthHook {
         let yes = |grant| AuthDecision::Yes { user: Some(Arc::from(user)), grant };
         let is_expired = |grant: &Grant| grant.is_expired(node.backend().clock().unix_ms());
         let refusal = match self.request(attempt, password).await {
-            Some(Answer::Allow(grant)) if !is_expired(&grant) => {
+            Some(HookAnswer::Allow(grant)) if !is_expired(&grant) => {
                 self.memory.remember(node, login, grant.clone());
                 return yes(grant);
             }
-            Some(Answer::Allow(_)) => AuthDecision::No(EXPIRED),
-            Some(Answer::Invalid(why)) => AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)),
-            Some(Answer::Deny) => AuthDecision::No(DENIED),
-            Some(Answer::Ignore) => AuthDecision::NotMine(Some(IGNORED)),
+            Some(HookAnswer::Allow(_)) => AuthDecision::No(EXPIRED),
+            Some(HookAnswer::Invalid(why)) => AuthDecision::No((ReasonCode::NOT_AUTHORIZED, why)),
+            Some(HookAnswer::Deny) => AuthDecision::No(DENIED),
+            Some(HookAnswer::Ignore) => AuthDecision::NotMine(Some(IGNORED)),
             // Otherwise, a flood of logins could admit a user whom the service now denies.
             None if !self.is_away.load(Relaxed) => return AuthDecision::No(BUSY),
-            Some(Answer::Unusable(_)) | None => {
+            Some(HookAnswer::Unusable(_)) | None => {
                 return match self.memory.recall(node, login).await {
                     Some((true, grant)) if !is_expired(&grant) => yes(grant),
                     Some((false, _)) => AuthDecision::No(CHANGED),
@@ -109,7 +109,7 @@ impl AuthHook {
     }
 
     /// Queries the service. Returns `None` if no request slot becomes free in time.
-    async fn request(&self, attempt: &Attempt<'_>, password: &str) -> Option<Answer> {
+    async fn request(&self, attempt: &AuthRequest<'_>, password: &str) -> Option<HookAnswer> {
         let _permit = timeout(self.timeout, self.requests.acquire()).await.ok()?.ok()?;
         let mut body = json!({"clientid": attempt.client_id, "username": attempt.username, "password": password});
         if self.style == HookStyle::Emqx {
@@ -118,12 +118,12 @@ impl AuthHook {
         }
         let body = Some(Bytes::from(body.to_string()));
         let answer = match self.service.call(body, self.authorization.as_ref(), self.timeout).await {
-            Ok((status, body)) => Answer::read(self.style, status, &body),
-            Err(why) => Answer::Unusable(why),
+            Ok((status, body)) => HookAnswer::read(self.style, status, &body),
+            Err(why) => HookAnswer::Unusable(why),
         };
         let url = &self.service.url;
-        match (&answer, self.is_away.swap(matches!(answer, Answer::Unusable(_)), Relaxed)) {
-            (Answer::Unusable(error), false) => {
+        match (&answer, self.is_away.swap(matches!(answer, HookAnswer::Unusable(_)), Relaxed)) {
+            (HookAnswer::Unusable(error), false) => {
                 tracing::warn!(
                     %url,
                     error = error.message.as_str(),
@@ -131,7 +131,7 @@ impl AuthHook {
                     "authentication hook failed; accepting only cached logins"
                 );
             }
-            (Answer::Unusable(_), true) | (_, false) => {}
+            (HookAnswer::Unusable(_), true) | (_, false) => {}
             (_, true) => tracing::info!(%url, "authentication hook recovered"),
         }
         Some(answer)
@@ -143,7 +143,7 @@ impl Authority for AuthHook {
         Issuer::Hook
     }
 
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a> {
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a AuthRequest<'a>) -> PendingDecision<'a> {
         Box::pin(self.judge(node, attempt))
     }
 }

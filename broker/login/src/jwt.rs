@@ -13,14 +13,14 @@ use std::{fs::File, io::Read, path::Path, sync::Arc};
 use base64::{Engine, prelude::BASE64_STANDARD_NO_PAD};
 use primer::Node;
 use primer_access::GrantError;
-use primer_broker::access::{Attempt, AuthDecision, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
+use primer_broker::access::{AuthDecision, AuthRequest, Authority, Denial, Grant, Issuer, PendingDecision, ReasonCode};
 use primer_diagnostic::{Context, Diagnostic};
 use serde_json::{Map, Value};
 
-use self::{key::Key, remote_keys::RemoteKeys, token::Token};
+use self::{key::VerificationKey, remote_keys::RemoteKeys, token::Token};
 use crate::{
     limits::DOCUMENT_BYTES_MAX,
-    options::{JwtOptions, OptionError, Secret},
+    options::{JwtOptions, OptionError, SecretString},
 };
 
 const UNSIGNED: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "token is not signed by a trusted key");
@@ -29,7 +29,7 @@ const NO_KEYS: Denial = (ReasonCode::SERVER_UNAVAILABLE, "failed to fetch the to
 /// An authority that admits clients with a valid token.
 #[derive(Debug)]
 pub struct JwtAuthority {
-    keys: Vec<Key>,
+    keys: Vec<VerificationKey>,
     remote: Option<RemoteKeys>,
     /// Required claims. Placeholders in the values are normalized to `%c` and `%u`.
     checks: Vec<(String, String)>,
@@ -68,7 +68,7 @@ impl JwtAuthority {
         Ok(Self { keys, remote, checks, user_claim: options.user_claim.clone(), leeway_s: options.leeway.as_secs() })
     }
 
-    async fn judge(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
+    async fn judge(&self, node: &Node, attempt: &AuthRequest<'_>) -> AuthDecision {
         let Some(token) = attempt.password.and_then(Token::parse) else { return AuthDecision::NotMine(None) };
         let mut claims = token.verified_claims(&self.keys);
         if let Some(remote) = self.remote.as_ref().filter(|_| claims.is_none() && token.needs_public_key()) {
@@ -88,7 +88,7 @@ impl JwtAuthority {
     fn admit(
         &self,
         claims: &Map<String, Value>,
-        attempt: &Attempt<'_>,
+        attempt: &AuthRequest<'_>,
         unix_ms: u64,
     ) -> Result<AuthDecision, &'static str> {
         let mut grant = Grant::from_claims(Issuer::Token, claims).map_err(|error| match error {
@@ -126,7 +126,7 @@ impl Authority for JwtAuthority {
         Issuer::Token
     }
 
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a> {
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a AuthRequest<'a>) -> PendingDecision<'a> {
         Box::pin(self.judge(node, attempt))
     }
 
@@ -148,7 +148,7 @@ fn seconds(claims: &Map<String, Value>, name: &str) -> Result<Option<u64>, &'sta
 }
 
 /// Substitutes the client's names in a single pass. Returns `None` if a required user name is missing.
-fn expand(template: &str, attempt: &Attempt<'_>) -> Option<String> {
+fn expand(template: &str, attempt: &AuthRequest<'_>) -> Option<String> {
     let username = if template.contains("%u") { attempt.username? } else { "" };
     Some(template.split("%c").map(|part| part.replace("%u", username)).collect::<Vec<_>>().join(attempt.client_id))
 }
@@ -163,7 +163,7 @@ fn claim_contains(claim: &Value, wanted: &str) -> bool {
     })
 }
 
-fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, Diagnostic> {
+fn secret_key(SecretString(text): &SecretString, is_base64: bool) -> Result<VerificationKey, Diagnostic> {
     if text.contains("-----BEGIN") {
         return Err(Diagnostic::new("expected a shared secret, got a PEM key")
             .with_hint("set `jwt.public_key` to the path of the key file instead"));
@@ -175,10 +175,13 @@ fn secret_key(Secret(text): &Secret, is_base64: bool) -> Result<Key, Diagnostic>
     let decoded = || BASE64_STANDARD_NO_PAD.decode(text.trim_end_matches('=').replace('-', "+").replace('_', "/")).ok();
     let bytes = if is_base64 { decoded() } else { Some(text.clone().into_bytes()) };
     let why = "secret must not be empty, and must be valid base64 if `jwt.secret_base64` is set";
-    bytes.as_deref().and_then(Key::secret).ok_or_else(|| why.into())
+    bytes.as_deref().and_then(VerificationKey::secret).ok_or_else(|| why.into())
 }
 
-fn read_keys(path: &Path, parse: impl Fn(&[u8]) -> Result<Vec<Key>, Diagnostic>) -> Result<Vec<Key>, Diagnostic> {
+fn read_keys(
+    path: &Path,
+    parse: impl Fn(&[u8]) -> Result<Vec<VerificationKey>, Diagnostic>,
+) -> Result<Vec<VerificationKey>, Diagnostic> {
     let failed = || format!("failed to read {}", path.display());
     if !path.metadata().with_context(failed)?.is_file() {
         return Err(format!("{} is not a regular file", path.display()).into()); // reading a pipe would block

@@ -15,6 +15,6 @@ mod service;
 pub use self::{
     hook::{AuthHook, LoginCache},
     jwt::JwtAuthority,
-    options::{HookOptions, HookStyle, JwtOptions, OptionError, Secret},
+    options::{HookOptions, HookStyle, JwtOptions, OptionError, SecretString},
     service::ServiceUrl,
 };

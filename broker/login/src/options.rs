@@ -8,9 +8,9 @@ use crate::service::ServiceUrl;
 
 /// A string that is redacted in `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(pub String);
+pub struct SecretString(pub String);
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SecretString {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("***")
     }
@@ -36,7 +36,7 @@ impl Hint for OptionError {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
     /// Secret for HS256, HS384 and HS512.
-    pub secret: Option<Secret>,
+    pub secret: Option<SecretString>,
     /// True if `secret` is Base64-encoded.
     pub is_secret_base64: bool,
     /// PEM file containing public keys or certificates.
@@ -66,7 +66,7 @@ pub struct HookOptions {
     /// Response format that the service uses.
     pub style: HookStyle,
     /// Value of the `Authorization` header.
-    pub authorization: Option<Secret>,
+    pub authorization: Option<SecretString>,
     /// CA certificates for `url`, used instead of the system's.
     pub service_cafile: Option<PathBuf>,
     /// Timeout for a request, and separately for the wait for a free request slot.

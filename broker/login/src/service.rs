@@ -17,8 +17,8 @@ use hyper::{
 use parking_lot::Mutex;
 use primer_diagnostic::{Context, Diagnostic};
 use primer_dial::{
-    LinkError, Server, Tls,
-    http::{Connection, read_body},
+    ClientTlsOptions, LinkError, Server,
+    http::{HttpConnection, read_body},
     tls,
 };
 use tokio::time::timeout;
@@ -99,19 +99,19 @@ pub(crate) struct ServiceClient {
     /// Configuration key of the CA file, for error messages.
     cafile_key: &'static str,
     server: Server,
-    tls: Option<tls::Config>,
+    tls: Option<tls::ClientTlsConfig>,
     /// Idle connections, each with the time of its last response.
-    idle: Mutex<Vec<(Connection, Instant)>>,
+    idle: Mutex<Vec<(HttpConnection, Instant)>>,
 }
 
 impl ServiceClient {
     /// Loads the CA certificates. Does not open a connection.
     pub(crate) fn new(url: &ServiceUrl, cafile: Option<&Path>, cafile_key: &'static str) -> Result<Self, OptionError> {
-        let tls = Tls {
+        let tls = ClientTlsOptions {
             cafile: cafile.map(Path::to_owned),
             os_certs: cafile.is_none(),
             is_off: !url.is_tls(),
-            ..Tls::default()
+            ..ClientTlsOptions::default()
         };
         let port = url.0.port_u16().unwrap_or(if url.is_tls() { 443 } else { 80 });
         let server = Server { host: Some(url.host().to_owned()), port: Some(port), tls, ..Server::default() };
@@ -150,25 +150,25 @@ impl ServiceClient {
         timeout(time_limit, answer).await.map_err(late)?
     }
 
-    fn take_idle(&self) -> Option<Connection> {
+    fn take_idle(&self) -> Option<HttpConnection> {
         let mut idle = self.idle.lock();
         idle.retain(|(connection, since)| !connection.is_closed() && since.elapsed() < IDLE_MAX);
         idle.pop().map(|(connection, _)| connection)
     }
 
-    async fn connect(&self) -> Result<Connection, Diagnostic> {
+    async fn connect(&self) -> Result<HttpConnection, Diagnostic> {
         let link = primer_dial::open(&self.server, self.tls.as_ref()).await.map_err(|error| match error {
             // The full messages talk about brokers and `primer pub` options, so keep only the reason.
             LinkError::Refused { why, .. } | LinkError::Name { why, .. } => why.into(),
             LinkError::Tls { why, .. } => rename_cafile(why, self.cafile_key),
             other => other.into(),
         })?;
-        Connection::open(link).await
+        HttpConnection::open(link).await
     }
 
     async fn exchange(
         &self,
-        mut connection: Connection,
+        mut connection: HttpConnection,
         request: Request<Bytes>,
     ) -> Result<(StatusCode, Bytes), Diagnostic> {
         let (head, body) = connection.send(request).await?.into_parts();

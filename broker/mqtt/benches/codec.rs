@@ -6,7 +6,7 @@ use divan::{Bencher, black_box, counter::BytesCount};
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        self, AckKind, Decoded, PublishFrame, Role, Rules, encode_ack,
+        self, AckKind, DecodeOptions, Decoded, EndpointRole, PublishFrame, encode_ack,
         packet::{PacketId, QoS},
     },
 };
@@ -43,11 +43,11 @@ fn frame(qos: QoS, payload: &[u8]) -> PublishFrame<'_> {
     }
 }
 
-const fn rules(version: Version) -> Rules {
-    Rules { role: Role::Server, version: Some(version), max_packet_size: 1 << 20 }
+const fn rules(version: Version) -> DecodeOptions {
+    DecodeOptions { role: EndpointRole::Server, version: Some(version), max_packet_size: 1 << 20 }
 }
 
-fn is_packet(bytes: &[u8], rules: &Rules) -> bool {
+fn is_packet(bytes: &[u8], rules: &DecodeOptions) -> bool {
     matches!(codec::decode(black_box(bytes), rules), Ok(Decoded::Packet { .. }))
 }
 

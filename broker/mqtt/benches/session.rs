@@ -6,7 +6,7 @@
 use divan::{Bencher, black_box};
 use primer_core::{
     backlog::Position,
-    commit::{CommitNotifier, Committed, Outcome},
+    commit::{CommitNotifier, CommitOutcome, Committed},
 };
 use primer_mqtt::{
     ReasonCode, Version,
@@ -14,7 +14,10 @@ use primer_mqtt::{
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
-    session::{ConnAckOptions, Delivery, Opening, Sent, ServerOptions, Session, SessionStep, Terms, WriteOrder},
+    session::{
+        ConnAckOptions, ConnectionTerms, OpenToken, OutboundMessage, SendOutcome, ServerOptions, Session, SessionStep,
+        WriteOrder,
+    },
 };
 
 const TOPIC: &str = "bench/topic";
@@ -27,8 +30,8 @@ fn main() {
     divan::Divan::default().sample_size(1000).config_with_args().main();
 }
 
-fn delivery(qos: QoS) -> Delivery<'static> {
-    Delivery {
+fn delivery(qos: QoS) -> OutboundMessage<'static> {
+    OutboundMessage {
         topic: TOPIC,
         forward: &[],
         payload: &PAYLOAD,
@@ -43,7 +46,7 @@ fn proof<T>(notifier: &mut CommitNotifier<T>, token: T) -> Committed<T> {
     let ack = notifier.open(token);
     notifier.close(ack);
     match notifier.release() {
-        Some(Outcome::Committed(proof)) => proof,
+        Some(CommitOutcome::Committed(proof)) => proof,
         _ => unreachable!("a closed acknowledgement without a refusal is committed"),
     }
 }
@@ -61,9 +64,9 @@ fn connected(version: Version) -> Session {
         properties: Properties::EMPTY,
     };
     let options = ServerOptions::default();
-    let terms = Terms::negotiate(&connect, &options).expect("nothing special is asked for");
+    let terms = ConnectionTerms::negotiate(&connect, &options).expect("nothing special is asked for");
     let mut session = Session::default();
-    let opening = proof(&mut CommitNotifier::default(), Opening { session_present: false });
+    let opening = proof(&mut CommitNotifier::default(), OpenToken { session_present: false });
     assert!(session.accept(opening, &terms, &options, ConnAckOptions::default(), &mut Vec::new()));
     session
 }
@@ -100,7 +103,7 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
             WriteOrder::Immediate,
             &mut out,
         );
-        assert_eq!(sent, Sent::Written);
+        assert_eq!(sent, SendOutcome::Written);
     };
     (0..in_flight).for_each(|_| send(&mut session));
     let mut oldest = 0_u16;

@@ -15,7 +15,7 @@ use primer::{
         Frontend,
         cluster::InboundMessage,
         publish::JointCommit,
-        storage::{Folder, NodeStorage, Report, ScanItem, ScannedMessages, read_keyed_name},
+        storage::{Folder, NodeStorage, RecoveryReport, ScanItem, ScannedMessages, read_keyed_name},
     },
     info::Sent,
 };
@@ -32,7 +32,7 @@ use crate::{
     access::{Authenticator, Authorizer},
     accounts,
     admin::{self, console::Console},
-    bridging::Bridging,
+    bridging::BridgeHandle,
     cluster::{self, leaving, reconcile},
     housekeeper,
     listener::{
@@ -42,7 +42,7 @@ use crate::{
     loops::BridgeOrigin,
     options::{DataOptions, ListenerOptions, Options},
     publication::{Provenance, Publication, qos_of},
-    publish::{batch::Batch, pipeline, retained_in_cluster},
+    publish::{batch::PublishBatch, pipeline, retained_in_cluster},
     reload::{self, LimitsError},
     replication::rows::SessionRows,
     restore::RecoveredData,
@@ -51,10 +51,10 @@ use crate::{
         hub::{Hub, alarm},
         will::DueWill,
     },
-    sys::snapshot::Snapshot,
+    sys::snapshot::SysSnapshot,
     transport::{
         TlsError,
-        origin::{Listener, Origin},
+        origin::{ConnectionOrigin, ListenerContext},
     },
     will::{delay, due, in_cluster},
 };
@@ -62,7 +62,7 @@ use crate::{
 /// An error starting the broker. Nothing is left running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StartError {
+pub enum BrokerStartError {
     /// A log definition is invalid.
     #[error(transparent)]
     Log(#[from] primer::log::LogError),
@@ -102,7 +102,7 @@ pub enum StartError {
     Random,
 }
 
-impl Hint for StartError {
+impl Hint for BrokerStartError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Log(error) => error.hint(),
@@ -123,7 +123,7 @@ pub struct Broker {
     hub: Arc<Hub>,
     acceptor: Arc<Acceptor>,
     /// The listener that host-provided streams are attributed to.
-    program_listener: Arc<Listener>,
+    program_listener: Arc<ListenerContext>,
     tasks: Vec<JoinHandle<()>>,
     /// Commands hold this weakly, so they fail once the broker is dropped.
     console: Arc<Console>,
@@ -133,12 +133,12 @@ impl Broker {
     /// Starts a broker on the caller's tokio runtime.
     ///
     /// # Errors
-    /// Fails if a listener, the data directory or a queue definition cannot be used; see [`StartError`].
+    /// Fails if a listener, the data directory or a queue definition cannot be used; see [`BrokerStartError`].
     pub fn start(
         options: Options,
         authenticator: impl Authenticator,
         decider: impl Authorizer,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, BrokerStartError> {
         Self::start_with(options, authenticator, decider, |_| {})
     }
 
@@ -152,7 +152,7 @@ impl Broker {
         authenticator: impl Authenticator,
         decider: impl Authorizer,
         prepare: impl FnOnce(&Node),
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, BrokerStartError> {
         Self::start_bridging(options, authenticator, decider, |bridging| {
             prepare(bridging.node());
             Ok(())
@@ -168,10 +168,10 @@ impl Broker {
         options: Options,
         authenticator: impl Authenticator,
         decider: impl Authorizer,
-        prepare: impl FnOnce(&Bridging) -> Result<(), Diagnostic>,
-    ) -> Result<Self, StartError> {
+        prepare: impl FnOnce(&BridgeHandle) -> Result<(), Diagnostic>,
+    ) -> Result<Self, BrokerStartError> {
         let mut secret = [0; 32];
-        primer::frontend::system::fill_secret(&mut secret).map_err(|_| StartError::Random)?;
+        primer::frontend::system::fill_secret(&mut secret).map_err(|_| BrokerStartError::Random)?;
         let hub = Arc::new(Hub::new(options, Arc::new(authenticator), Box::new(decider), secret));
         hub.set_me(Arc::downgrade(&hub));
         for (pattern, definition) in &hub.settings.options().queues {
@@ -191,7 +191,7 @@ impl Broker {
         admin::accounts::serve(&hub);
         cluster::start(&hub);
         hub.plane.node.backend().run_cluster();
-        prepare(&Bridging(Arc::clone(&hub))).map_err(StartError::Prepare)?;
+        prepare(&BridgeHandle(Arc::clone(&hub))).map_err(BrokerStartError::Prepare)?;
         match hub.plane.node.cluster().cloned() {
             Some(cluster) => {
                 let hub = Arc::clone(&hub);
@@ -219,20 +219,20 @@ impl Broker {
                 watched.listeners.all()
             })),
         ];
-        let program_listener = Arc::new(Listener::for_host_streams());
+        let program_listener = Arc::new(ListenerContext::for_host_streams());
         Ok(Self { hub, acceptor, program_listener, tasks, console })
     }
 
     /// Returns the report from opening the store, or `None` for an in-memory broker.
     #[must_use]
-    pub fn report(&self) -> Option<&Report> {
+    pub fn report(&self) -> Option<&RecoveryReport> {
         self.hub.diagnostics.report()
     }
 
     /// Returns a snapshot of the broker's statistics. Locks each session in turn.
     #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::of(&self.hub)
+    pub fn snapshot(&self) -> SysSnapshot {
+        SysSnapshot::of(&self.hub)
     }
 
     /// Returns the node, which gives the host application access to queues and topics. Messages published to the node
@@ -365,7 +365,7 @@ impl Broker {
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let listener = Arc::clone(&self.program_listener);
-        accept::admit(&self.acceptor, stream, Origin::new(&self.acceptor.order, peer, listener));
+        accept::admit(&self.acceptor, stream, ConnectionOrigin::new(&self.acceptor.order, peer, listener));
     }
 
     /// Applies changes to users or their permissions. Clients that the authenticator no longer accepts are
@@ -471,7 +471,7 @@ impl Broker {
 
     /// Publishes delayed wills now if their sessions end with the process.
     fn publish_wills(&self) {
-        let mut batch = Batch::begin(&self.hub);
+        let mut batch = PublishBatch::begin(&self.hub);
         for session in self.hub.registry.all() {
             let is_lasting = |state: &SessionState| {
                 state.durable.is_some() || state.replica.is_some() && leaving::has_successor(&self.hub.replication)
@@ -486,7 +486,7 @@ impl Broker {
 }
 
 /// Opens the store, if configured, and restores its content. Returns the wills that are due.
-fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, StartError> {
+fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, BrokerStartError> {
     let Some(DataOptions { directory, store }) = &hub.settings.options().data else {
         return join(hub).map(|()| Vec::new());
     };
@@ -504,7 +504,7 @@ fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, StartError> {
             found.take(clock, state, &scan_item);
         }
     });
-    let failed = |source| StartError::Store { directory: directory.clone(), source };
+    let failed = |source| BrokerStartError::Store { directory: directory.clone(), source };
     let (storage, state, mut report) = opened.map_err(failed)?;
     report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
     hub.plane.attach_storage(storage);
@@ -519,7 +519,7 @@ fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, StartError> {
 
 /// Publishes the wills of connections that were lost when the previous process exited.
 fn publish_last_wills(hub: &Hub, wills: Vec<DueWill>) {
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     for mut due in wills {
         if SessionRows::lock(hub).is_some_and(|rows| rows.session(&due.client_id).is_some()) {
             due.will = None; // the row decides which node publishes the will
@@ -530,9 +530,10 @@ fn publish_last_wills(hub: &Hub, wills: Vec<DueWill>) {
 }
 
 /// Prepares the node for its cluster, if it has one.
-fn join(hub: &Hub) -> Result<(), StartError> {
-    cluster::redeem_configured(hub).map_err(StartError::Invitation)?;
-    cluster::join(hub).map_err(|source| StartError::Cluster { address: hub.settings.options().cluster.bind, source })
+fn join(hub: &Hub) -> Result<(), BrokerStartError> {
+    cluster::redeem_configured(hub).map_err(BrokerStartError::Invitation)?;
+    cluster::join(hub)
+        .map_err(|source| BrokerStartError::Cluster { address: hub.settings.options().cluster.bind, source })
 }
 
 /// Delivers messages from the host application and other nodes to MQTT subscribers.
@@ -542,7 +543,7 @@ struct MqttFrontend(Weak<Hub>);
 impl Frontend for MqttFrontend {
     fn publish(&self, messages: &[(Message, Sent)], joint: Option<&mut JointCommit>) -> Result<(), Refused> {
         let Some(hub) = self.0.upgrade() else { return Err(Refused::Stopping) };
-        let mut batch = Batch::begin(&hub);
+        let mut batch = PublishBatch::begin(&hub);
         let is_from_qos_0 = joint.as_ref().is_some_and(|joint| joint.is_from_qos_0);
         for (message, sent) in messages {
             let provenance =

@@ -12,8 +12,8 @@ use primer::frontend::{
 use primer_core::{commit::Refused, message::Message};
 
 use crate::{
-    access::{Attempt, Denial, Grant, Identity},
-    stats::traffic::Totals,
+    access::{AuthRequest, Denial, Grant, Identity},
+    stats::traffic::TrafficTotals,
 };
 
 /// A successful login against the registry.
@@ -28,13 +28,13 @@ pub struct DeviceLogin {
 
 /// Details of a closed connection.
 #[derive(Debug, Clone, Copy)]
-pub struct Departure<'a> {
+pub struct ClosedConnection<'a> {
     /// The reason, as reported in the events under `$SYS/brokers`.
     pub reason: &'a str,
     /// True if the client did not leave of its own accord: another connection took over, or the broker is stopping.
     pub is_interruption: bool,
     /// The session's traffic totals.
-    pub totals: Totals,
+    pub totals: TrafficTotals,
 }
 
 /// The service's decision about a publish.
@@ -52,7 +52,7 @@ pub enum PublishDecision {
 pub trait DeviceService: Debug + Send + Sync + 'static {
     /// Authenticates a login that has no certificate, before the password file is consulted. Returns `None` for other
     /// kinds of client.
-    fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>>;
+    fn log_in(&self, attempt: &AuthRequest<'_>) -> Option<Result<DeviceLogin, Denial>>;
 
     /// Returns true if any device is registered, or may register itself.
     fn has_logins(&self) -> bool;
@@ -77,10 +77,10 @@ pub trait DeviceService: Debug + Send + Sync + 'static {
     fn present_identity(&self, identity: &Identity) -> Option<Identity>;
 
     /// Records that a client has opened its session. Calls for the same client ID are serialized.
-    fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals);
+    fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: TrafficTotals);
 
     /// Records the end of a connection.
-    fn handle_disconnect(&self, identity: &Identity, departure: Departure<'_>);
+    fn handle_disconnect(&self, identity: &Identity, departure: ClosedConnection<'_>);
 
     /// Records a rejected CONNECT.
     fn handle_refusal(&self, client_id: &str);

@@ -16,7 +16,7 @@ use crate::{
     access::Identity,
     accounts::ban_enforcement,
     bans::{Ban, BanKind},
-    bridging::Bridging,
+    bridging::BridgeHandle,
     commands::ban::CreateBan,
     diagnostics::{
         incidents::{CONNECT_REFUSED, IncidentEvent},
@@ -28,16 +28,16 @@ use crate::{
     session::{authorization, hub::Hub},
 };
 pub use crate::{
-    device_service::{Departure, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor},
-    stats::traffic::Totals,
+    device_service::{ClosedConnection, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor},
+    stats::traffic::TrafficTotals,
 };
 
 /// A handle to the broker for use by its [`DeviceService`]. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DeviceHost(Arc<Hub>);
 
-impl From<&Bridging> for DeviceHost {
-    fn from(bridging: &Bridging) -> Self {
+impl From<&BridgeHandle> for DeviceHost {
+    fn from(bridging: &BridgeHandle) -> Self {
         Self(Arc::clone(&bridging.0))
     }
 }
@@ -83,7 +83,7 @@ impl DeviceHost {
 
     /// Returns the traffic totals for a client connected to this node.
     #[must_use]
-    pub fn totals(&self, client_id: &str) -> Option<Totals> {
+    pub fn totals(&self, client_id: &str) -> Option<TrafficTotals> {
         let session = self.0.registry.get(client_id)?;
         let state = session.lock();
         state.is_connected().then(|| state.traffic.totals())

@@ -1,13 +1,13 @@
 //! Recovers from failed commits by restoring retained messages and republishing wills and handed-over messages.
 
 use crate::{
-    publish::{batch::Batch, pipeline::may_publish, retained_in_cluster, share_handover},
-    session::{hub::Hub, uncommitted::Moved},
+    publish::{batch::PublishBatch, pipeline::may_publish, retained_in_cluster, share_handover},
+    session::{hub::Hub, uncommitted::PendingSessionMove},
     will::{due, handover},
 };
 
 /// Processes moves whose commits have finished. If the commit failed, the move is reverted or retried.
-pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn look(hub: &Hub, batch: &mut PublishBatch<'_>) {
     let Some(storage) = hub.plane.storage() else { return };
     let may_publish = may_publish(&hub.plane);
     let mut again = Vec::new();
@@ -17,8 +17,8 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     for id in moves.decided(storage) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
         match moved {
-            Moved::Retained(replaced) if is_durable => replaced.let_go(storage, &mut batch.draft),
-            Moved::Retained(replaced) => {
+            PendingSessionMove::Retained(replaced) if is_durable => replaced.let_go(storage, &mut batch.draft),
+            PendingSessionMove::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {
                     restored.extend(replaced.put_back(
                         &hub.plane.retained,
@@ -28,11 +28,11 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
                     ));
                 }
             }
-            Moved::Leftover(rest) if is_durable => again.push((true, Moved::Leftover(rest))),
+            PendingSessionMove::Leftover(rest) if is_durable => again.push((true, PendingSessionMove::Leftover(rest))),
             _ if is_durable => {}
-            Moved::Remembered(undo) => undo.run(),
+            PendingSessionMove::Remembered(undo) => undo.run(),
             moved if may_publish => again.push((false, moved)),
-            Moved::Will(due) if due.will.is_some() => refused.push(due),
+            PendingSessionMove::Will(due) if due.will.is_some() => refused.push(due),
             moved => moves.postpone(id, moved),
         }
     }
@@ -52,11 +52,11 @@ pub(crate) fn look(hub: &Hub, batch: &mut Batch<'_>) {
     }
 }
 
-fn go_on(moved: Moved, hub: &Hub, batch: &mut Batch<'_>, is_durable: bool) {
+fn go_on(moved: PendingSessionMove, hub: &Hub, batch: &mut PublishBatch<'_>, is_durable: bool) {
     match moved {
-        Moved::Retained(_) | Moved::Remembered(_) => {}
-        Moved::Will(due) => due::republish_will(due, hub, batch),
-        Moved::Shared(handed_on) => share_handover::retry_reassign(hub, batch, handed_on),
-        Moved::Leftover(rest) => share_handover::go_on(rest, hub, is_durable),
+        PendingSessionMove::Retained(_) | PendingSessionMove::Remembered(_) => {}
+        PendingSessionMove::Will(due) => due::republish_will(due, hub, batch),
+        PendingSessionMove::Shared(handed_on) => share_handover::retry_reassign(hub, batch, handed_on),
+        PendingSessionMove::Leftover(rest) => share_handover::go_on(rest, hub, is_durable),
     }
 }

@@ -12,18 +12,18 @@ use crate::{
     failed_commits,
     lifecycle::{end, events, user_removal},
     limits::{RELIEF_INTERVAL, SWEEP_INTERVAL, SWEEP_SLICE},
-    publish::{batch::Batch, retained_in_cluster},
+    publish::{batch::PublishBatch, retained_in_cluster},
     replication::{replicas, rows::SessionRows},
     restore,
     session::{
         eviction,
         hub::{Hub, Plane},
         loading,
-        replication_state::Replication,
-        state::attachment::Connected,
+        replication_state::NodeReplication,
+        state::attachment::ConnectedState,
     },
-    sys::{self, dropped::Dropped, tree::SysPublisher},
-    timers::{Timer, Timers, keep_alive},
+    sys::{self, dropped::DropReporter, tree::SysPublisher},
+    timers::{BrokerTimers, Timer, keep_alive},
     will::delay,
 };
 
@@ -55,7 +55,7 @@ async fn run(hub: Arc<Hub>) {
     let mut counted_ms = 0;
     let mut alarm = None;
     let mut ban_changes = 0;
-    let mut dropped = Dropped::default();
+    let mut dropped = DropReporter::default();
     loop {
         let next = next_turn(&hub.plane, &hub.timers, next_sweep.min(sys.next(&hub.settings)));
         tokio::select! {
@@ -72,7 +72,7 @@ async fn run(hub: Arc<Hub>) {
         }
         accounts::apply_cluster_changes(&hub);
         ban_enforcement::apply_cluster_changes(&hub, &mut ban_changes);
-        let mut batch = Batch::for_task(&hub);
+        let mut batch = PublishBatch::for_task(&hub);
         hub.timers.record_turn(batch.now_ms);
         failed_commits::look(&hub, &mut batch);
         run_timers(&hub, &mut batch);
@@ -123,13 +123,13 @@ fn maintain_accounts(hub: &Hub) {
 }
 
 /// Returns when the next turn should run, which is `latest` unless something is due earlier.
-fn next_turn(plane: &Plane, timers: &Timers, latest: Instant) -> Instant {
+fn next_turn(plane: &Plane, timers: &BrokerTimers, latest: Instant) -> Instant {
     let relief = plane.budget.is_short().then(|| Instant::now() + RELIEF_INTERVAL);
     let deadline = next_deadline(plane, timers).map(|at_ms| plane.clock.instant(at_ms).into());
     relief.into_iter().chain(deadline).fold(latest, Instant::min)
 }
 
-fn next_deadline(plane: &Plane, timers: &Timers) -> Option<u64> {
+fn next_deadline(plane: &Plane, timers: &BrokerTimers) -> Option<u64> {
     let timer = timers.next_ms();
     let retained = plane.retained.next_expiry_ms();
     timer.into_iter().chain(retained).min()
@@ -157,7 +157,7 @@ async fn handle_damage(hub: &Hub) {
     }
 }
 
-fn expire_retained(plane: &Plane, replication: &Replication, batch: &mut Batch) {
+fn expire_retained(plane: &Plane, replication: &NodeReplication, batch: &mut PublishBatch) {
     let mut expired: Vec<Message> = Vec::new();
     plane.retained.expire(&plane.budget, batch.now_ms, TURN_MAX, |RetainedMessage { message, kept, .. }| {
         if let Some((storage, kept)) = plane.storage().zip(kept) {
@@ -170,7 +170,7 @@ fn expire_retained(plane: &Plane, replication: &Replication, batch: &mut Batch) 
     expired.iter().for_each(|message| retained_in_cluster::expire(plane, replication, batch.now_ms, message.topic()));
 }
 
-fn run_timers(hub: &Hub, batch: &mut Batch) {
+fn run_timers(hub: &Hub, batch: &mut PublishBatch) {
     for _ in 0..TURN_MAX {
         let due = hub.timers.pop_due(batch.now_ms);
         match due {
@@ -238,7 +238,7 @@ async fn sweep(hub: &Hub, now_ms: u64) {
             tokio::task::yield_now().await;
         }
         let mut state = session.lock();
-        let was_busy = state.attachment.connected_mut().is_some_and(Connected::reset_traffic);
+        let was_busy = state.attachment.connected_mut().is_some_and(ConnectedState::reset_traffic);
         if was_busy {
             state.attachment.wake(); // the burst may be over, and a connection becomes idle only at the end of a turn
         }

@@ -25,8 +25,8 @@ use primer::{
     limits::TABLE_KEY_BYTES_MAX,
 };
 use primer_core::{
-    message::{Message, NEVER_MS, Parts},
-    properties::{Properties, Property, put, put_clean},
+    message::{Message, MessageParts, NEVER_MS},
+    properties::{MessageProperty, PropertyIter, put, put_clean},
 };
 
 use crate::limits::{INBOUND_CONTENT_BYTES_MAX, INBOUND_DRIFT_MS, INBOUND_SENT_MAX};
@@ -126,7 +126,7 @@ impl InboundStream {
 
     /// Returns the stream and the position of a stamped message.
     fn of(topic: &str, properties: &[u8]) -> Option<(Self, StreamPosition)> {
-        let (connection, rest) = Properties::of(properties).user(ORDER)?.split_once('-')?;
+        let (connection, rest) = PropertyIter::of(properties).user(ORDER)?.split_once('-')?;
         let (number, bridge) = rest.split_once('-')?;
         let position = StreamPosition { connection_cluster_ms: connection.parse().ok()?, number: number.parse().ok()? };
         Some((Self::new(bridge, topic), position))
@@ -166,7 +166,7 @@ impl NewestMessage {
             NEVER_MS => NEVER_MS,
             expires_cluster_ms => expires_cluster_ms.saturating_sub(cluster_offset_ms(node)),
         };
-        Some((with_flag(&Parts { topic, properties, payload, expires_at_ms }, RESENT), *qos))
+        Some((with_flag(&MessageParts { topic, properties, payload, expires_at_ms }, RESENT), *qos))
     }
 }
 
@@ -209,7 +209,7 @@ impl LastSent {
 
 impl InboundOrder {
     /// Records a message received by one of this node's bridges, before it is routed.
-    pub(crate) fn handle_received(&self, node: &Node, message: &Parts<'_>, qos: u8) {
+    pub(crate) fn handle_received(&self, node: &Node, message: &MessageParts<'_>, qos: u8) {
         let Some((stream, position)) = InboundStream::of(message.topic, message.properties) else { return };
         let newest = stream.newest(node);
         // An existing row must stay current, because another node may still resend it. QoS 0 messages are never
@@ -241,7 +241,7 @@ impl InboundOrder {
     pub(crate) fn handle_arrival(&self, node: &Node, message: &Message) -> Option<Message> {
         let (stream, position) = InboundStream::of(message.topic(), message.properties())?;
         let newest = stream.newest(node)?.position;
-        let properties = Properties::of(message.properties());
+        let properties = PropertyIter::of(message.properties());
         // The messages of one connection stay in order, although their row can overtake them. A resent message may come
         // from a different node, and so can be overtaken by any later one.
         let is_stale = position.connection_cluster_ms < newest.connection_cluster_ms
@@ -395,10 +395,11 @@ fn stream_prefix(key: &str) -> &str {
 /// Returns encoded properties without those that only a bridge may set, or `None` if they contain none. A forged stamp
 /// would make consumers skip real commands.
 pub(crate) fn without_stamps(properties: &[u8]) -> Option<Vec<u8>> {
-    let is_stamp = |property: &Property<'_>| matches!(property, Property::User(ORDER | STALE | RESENT, _));
-    Properties::of(properties).any(|property| is_stamp(&property)).then(|| {
+    let is_stamp =
+        |property: &MessageProperty<'_>| matches!(property, MessageProperty::User(ORDER | STALE | RESENT, _));
+    PropertyIter::of(properties).any(|property| is_stamp(&property)).then(|| {
         let mut kept = Vec::with_capacity(properties.len());
-        for property in Properties::of(properties).filter(|property| !is_stamp(property)) {
+        for property in PropertyIter::of(properties).filter(|property| !is_stamp(property)) {
             // A property that was decoded always fits.
             let _ = put(&mut kept, property);
         }
@@ -417,8 +418,8 @@ fn cluster_offset_ms(node: &Node) -> u64 {
     clock.cluster_time().as_ms().saturating_sub(clock.now_ms())
 }
 
-fn with_flag(parts: &Parts<'_>, name: &str) -> Message {
+fn with_flag(parts: &MessageParts<'_>, name: &str) -> Message {
     let mut properties = parts.properties.to_vec();
     put_clean(&mut properties, name, "true");
-    Message::new(&Parts { properties: &properties, ..*parts })
+    Message::new(&MessageParts { properties: &properties, ..*parts })
 }

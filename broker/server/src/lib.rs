@@ -81,7 +81,7 @@ pub use primer;
 
 pub use self::{
     auth::scram::SCRAM_ITERATIONS,
-    broker::{Broker, StartError},
+    broker::{Broker, BrokerStartError},
     certificate_renewal::{CertificateRenewer, RenewalResult},
     listener::{
         readiness,
@@ -89,6 +89,6 @@ pub use self::{
     },
     options::{DataOptions, Options},
     reload::LimitsError,
-    stats::counters::{Count, Histogram, Totals},
-    sys::snapshot::Snapshot,
+    stats::counters::{BrokerTotals, Counter, Histogram},
+    sys::snapshot::SysSnapshot,
 };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer_diagnostic::Hint;
 
 use crate::{
-    cluster::ClusterOptions,
+    cluster::BrokerClusterOptions,
     listener::Acceptor,
     options::MEMORY_PER_BUDGET_BYTE,
     options::{NodeOptions, Options},
@@ -74,8 +74,8 @@ fn merge_reloadable_options(present: &Options, wanted: Options) -> Options {
         dialect: present.dialect,
         node_name: present.node_name.clone(),
         node: NodeOptions { retained_topics_max: present.node.retained_topics_max, ..wanted.node },
-        cluster: ClusterOptions {
-            short_by_topic: wanted.cluster.short_by_topic,
+        cluster: BrokerClusterOptions {
+            under_replicated_by_topic: wanted.cluster.under_replicated_by_topic,
             synced_topics: wanted.cluster.synced_topics,
             ..present.cluster.clone()
         },

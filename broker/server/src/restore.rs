@@ -9,11 +9,11 @@ use std::{
 use primer::{
     drops::Reason,
     frontend::{
-        cluster::{MessageId, MessageIdSet, Runs},
+        cluster::{MessageId, MessageIdSet, WireMessageIds},
         routing::RetainedMessage,
         storage::{
-            self, Change, Draft, Location, MessageMeta, NodeStorage, QueueId, QueueState, RETAINED, Run, RunMap,
-            ScanItem, ScannedMessages, StoreState, Stored,
+            self, Draft, Location, MessageMeta, MessageRun, NodeStorage, QueueId, RETAINED, RunMap, ScanItem,
+            ScannedMessages, StoreChange, StoreState, StoredMessageView, StoredQueueState,
         },
         system::Clock,
     },
@@ -39,10 +39,10 @@ use crate::{
     schema::{self, ReplicaNote, SubscriptionIds},
     session::{
         SharedSession, StoredRemnant, authorization,
-        delivery::{self, Queued},
+        delivery::{self, SessionItem},
         hub::{Hub, Plane},
         state::durable::DurableSession,
-        will::{DueWill, StoredWill, Will},
+        will::{DueWill, SessionWill, StoredWill},
     },
     subscription::stored,
     timers::Timer,
@@ -58,7 +58,7 @@ struct FoundRetained {
 
 /// The messages found for one session.
 #[derive(Default)]
-struct FoundMessages {
+struct FoundSessionMessages {
     waiting: Stubs,
     publishers: PublisherIndex,
     /// Messages that were in flight, by position.
@@ -67,14 +67,14 @@ struct FoundMessages {
     message_ids: RunMap<u64, MessageId>,
 }
 
-impl FoundMessages {
+impl FoundSessionMessages {
     fn has(&self, position: u64) -> bool {
         let is_waiting = self.waiting.first_from(Position(position)).is_some_and(|stub| stub.position.0 == position);
         is_waiting || self.leased.contains_key(&position)
     }
 
     /// Adds messages at unoccupied positions. `leased` is the QoS if this is a single message that was in flight.
-    fn add(&mut self, clock: &Clock, run: &Run, leased: Option<QoS>) {
+    fn add(&mut self, clock: &Clock, run: &MessageRun, leased: Option<QoS>) {
         let span = storage::span(clock, run, delivery::cost(0, &SubscriptionIds::None));
         match leased {
             Some(qos) => drop(self.leased.insert(span.positions.first(), (span.stub(span.positions.first()), qos))),
@@ -94,7 +94,7 @@ impl FoundMessages {
 /// Data found in the store, collected until the hub is ready for it.
 #[derive(Default)]
 pub(crate) struct RecoveredData {
-    sessions: HashMap<QueueId, FoundMessages>,
+    sessions: HashMap<QueueId, FoundSessionMessages>,
     retained: Vec<FoundRetained>,
     /// Number of messages that this broker cannot decode or has no space for.
     left_out: u64,
@@ -102,7 +102,7 @@ pub(crate) struct RecoveredData {
 
 impl RecoveredData {
     /// Returns the metadata for a session or queue message. This is the store's [`storage::MetaReader`].
-    pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+    pub(crate) fn meta(name: &[u8], stored: &StoredMessageView<'_>) -> Option<MessageMeta> {
         if name.first() == Some(&schema::SESSION) {
             Some(session_message_meta(stored))
         } else {
@@ -121,7 +121,7 @@ impl RecoveredData {
         }
     }
 
-    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
+    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &StoredMessageView<'_>) {
         let Some(queue) = state.queue(stored.queue) else { return };
         let expires_at_ms = clock.from_steady(stored.expires_steady_ms.map(SteadyTime::from_ms));
         let own = || {
@@ -144,7 +144,7 @@ impl RecoveredData {
         // A tag of 0 cancels a lease.
         let is_leased = queue.leases.get(&position).is_some_and(|tag| *tag != 0);
         let leased = stored.note.first().and_then(|flags| schema::qos_of(*flags)).filter(|_| is_leased);
-        found.add(clock, &Run::of(stored, session_message_meta(stored)), leased);
+        found.add(clock, &MessageRun::of(stored, session_message_meta(stored)), leased);
         if let Some(message_id) =
             schema::message_id_of(stored.note).filter(|_| found.message_ids.get(position).is_none())
         {
@@ -166,7 +166,7 @@ impl RecoveredData {
                 let is_newest = newest.get(&known.name) == Some(&queue);
                 match is_newest.then(|| recover_connection_will(hub, queue, known)).flatten() {
                     Some(due) => wills.push(due),
-                    None => draft.change(Change::Drop(queue)),
+                    None => draft.change(StoreChange::Drop(queue)),
                 }
             }
             let Some(client_id) = known.name.strip_prefix(&[schema::SESSION]) else { continue };
@@ -252,8 +252,8 @@ impl RecoveredData {
         storage: &NodeStorage,
         session: &Arc<SharedSession>,
         queue: QueueId,
-        known: &QueueState,
-        mut messages: FoundMessages,
+        known: &StoredQueueState,
+        mut messages: FoundSessionMessages,
     ) -> bool {
         let now_ms = hub.plane.clock.now_ms();
         let mut guard = session.lock();
@@ -299,7 +299,7 @@ impl RecoveredData {
         };
         for position in &lost_leases {
             let at = Location::Nowhere;
-            durable.change(Change::Gone { queue, position: *position, floor, at });
+            durable.change(StoreChange::Gone { queue, position: *position, floor, at });
         }
         state.active.queue.storage().skip_to(Position(known.next_free()));
         durable.note(storage);
@@ -330,18 +330,18 @@ impl RecoveredData {
     fn restore_replica(
         plane: &Plane,
         state: &mut crate::session::SessionState,
-        messages: &FoundMessages,
-        known: &QueueState,
+        messages: &FoundSessionMessages,
+        known: &StoredQueueState,
         gone_at: SteadyTime,
     ) {
         let mut done = MessageIdSet::default();
         for (_, value) in known.entries.iter().filter(|(key, _)| key.first() == Some(&schema::DONE)) {
-            done.add(&MessageIdSet::from(&Runs::decode(value).unwrap_or_default()));
+            done.add(&MessageIdSet::from(&WireMessageIds::decode(value).unwrap_or_default()));
         }
         let note = known.entries.get(schema::REPLICA).and_then(ReplicaNote::read);
         replicas::replicate(plane, state, note, done, |position| messages.message_ids.get(position));
         let Some(replica) = &mut state.replica else { return };
-        let gaps = Runs::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
+        let gaps = WireMessageIds::decode(known.entries.get(schema::GAPS).unwrap_or_default()).unwrap_or_default();
         replica.messages.storage().restore_gaps(MessageIdSet::from(&gaps));
         replica
             .messages
@@ -355,10 +355,20 @@ impl RecoveredData {
         replica.exchanges = ExchangeReplica::restore(replica.note.served(), plane.clock.stored_steady_time(), stored);
     }
 
-    fn restore_messages(state: &mut crate::session::SessionState, known: &QueueState, messages: &mut FoundMessages) {
+    fn restore_messages(
+        state: &mut crate::session::SessionState,
+        known: &StoredQueueState,
+        messages: &mut FoundSessionMessages,
+    ) {
         for (stub, qos) in messages.leased.values() {
             let at = Location::At { sequence: stub.reference, len: stub.len };
-            let item = Queued { at, qos: *qos, cost: stub.cost, expires_at_ms: stub.expires_at_ms, ..Queued::blank() };
+            let item = SessionItem {
+                at,
+                qos: *qos,
+                cost: stub.cost,
+                expires_at_ms: stub.expires_at_ms,
+                ..SessionItem::blank()
+            };
             state.active.queue.storage().restore_leased(stub.position, item);
         }
         let in_flight: Vec<u64> = messages.leased.keys().copied().collect();
@@ -377,7 +387,7 @@ impl RecoveredData {
 }
 
 /// Returns the metadata for a session message.
-fn session_message_meta(stored: &Stored<'_>) -> MessageMeta {
+fn session_message_meta(stored: &StoredMessageView<'_>) -> MessageMeta {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
     let tenant = TenantId::of_user(str::from_utf8(stored.user).ok().filter(|user| !user.is_empty())).to_bits();
     MessageMeta { tenant, message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
@@ -407,7 +417,7 @@ pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
 }
 
 /// Returns the will of a client that was connected when the process exited, if its session ended with the connection.
-fn recover_connection_will(hub: &Hub, queue: QueueId, known: &QueueState) -> Option<DueWill> {
+fn recover_connection_will(hub: &Hub, queue: QueueId, known: &StoredQueueState) -> Option<DueWill> {
     let client_id = std::str::from_utf8(known.name.get(1..)?).ok()?;
     let will = stored_will(known)?;
     let identity = known.entries.get(schema::USER).and_then(schema::read_identity);
@@ -418,20 +428,20 @@ fn recover_connection_will(hub: &Hub, queue: QueueId, known: &QueueState) -> Opt
     Some(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Session(queue)))
 }
 
-fn stored_will(known: &QueueState) -> Option<Will> {
-    Will::from_stored_with(known.entries.get(schema::WILL)?, known.entries.get(schema::USER).unwrap_or_default())
+fn stored_will(known: &StoredQueueState) -> Option<SessionWill> {
+    SessionWill::from_stored_with(known.entries.get(schema::WILL)?, known.entries.get(schema::USER).unwrap_or_default())
 }
 
 fn packet_id(tag: u16) -> Option<primer_mqtt::codec::packet::PacketId> {
     primer_mqtt::codec::packet::PacketId::new(tag)
 }
 
-fn entry<const N: usize>(known: &QueueState, key: &[u8]) -> Option<[u8; N]> {
+fn entry<const N: usize>(known: &StoredQueueState, key: &[u8]) -> Option<[u8; N]> {
     schema::ValueReader(known.entries.get(key)?).array()
 }
 
 /// Restores the QoS 2 exchanges in both directions.
-fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueState) {
+fn restore_exchanges(state: &mut crate::session::SessionState, known: &StoredQueueState) {
     let mut released: BTreeMap<u64, primer_mqtt::codec::packet::PacketId> = BTreeMap::new();
     for (key, value) in known.entries.iter() {
         let Some(packet_id) = schema::packet_id_from_key(key) else { continue };
@@ -451,7 +461,7 @@ fn restore_exchanges(state: &mut crate::session::SessionState, known: &QueueStat
     }
 }
 
-fn restore_subscriptions(hub: &Hub, session: &Arc<SharedSession>, known: &QueueState) {
+fn restore_subscriptions(hub: &Hub, session: &Arc<SharedSession>, known: &StoredQueueState) {
     for (key, value) in known.entries.iter() {
         if let Some(whole) = key.strip_prefix(&[schema::FILTER]).and_then(|whole| std::str::from_utf8(whole).ok()) {
             stored::restore(hub, session, whole, value);

@@ -13,7 +13,7 @@ use primer_mqtt::ReasonCode;
 use crate::{access, limits::PUMP_BYTES_MAX, options::Options};
 
 /// The current options, and values derived from them.
-pub(crate) struct Settings {
+pub(crate) struct BrokerSettings {
     options: ArcSwap<Options>,
     /// True if the node only votes. Cached here because every publish checks it.
     pub(crate) is_witness: bool,
@@ -22,7 +22,7 @@ pub(crate) struct Settings {
     unread_bytes_max: AtomicUsize,
 }
 
-impl Settings {
+impl BrokerSettings {
     pub(crate) fn new(options: Options) -> Self {
         Self {
             is_witness: options.cluster.node.is_witness,
@@ -33,7 +33,7 @@ impl Settings {
         }
     }
 
-    /// Returns the options. The publish path uses the snapshot in its `Batch` instead.
+    /// Returns the options. The publish path uses the snapshot in its `PublishBatch` instead.
     #[inline]
     pub(crate) fn options(&self) -> Guard<Arc<Options>> {
         self.options.load()

@@ -7,19 +7,19 @@ use primer_mesh::{
     limits::{HEAL_TIMEOUT_MS, QUIET_MS},
 };
 
-use super::View;
+use super::ClusterView;
 use crate::limits::REPORTED_ABSENCE_MS;
 
 /// The nodes that are absent or have just returned. `S` is a snapshot of the host's counters.
 #[derive(Debug)]
 pub struct Absences<S> {
     /// The other nodes in the view at the last tick, along with that tick's time and counters.
-    last: Option<(Vec<NodeId>, Absence<S>)>,
-    open: BTreeMap<NodeId, Absence<S>>,
+    last: Option<(Vec<NodeId>, AbsencePeriod<S>)>,
+    open: BTreeMap<NodeId, AbsencePeriod<S>>,
 }
 
 #[derive(Debug, Clone)]
-struct Absence<S> {
+struct AbsencePeriod<S> {
     since_ms: u64,
     until_ms: Option<u64>,
     counters: S,
@@ -27,7 +27,7 @@ struct Absence<S> {
 
 /// A partition whose merge has completed.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Heal<S> {
+pub struct HealedPartition<S> {
     /// The nodes that returned.
     pub returned: Vec<NodeId>,
     /// When the last node returned.
@@ -46,9 +46,9 @@ impl<S> Default for Absences<S> {
 
 impl<S: Clone> Absences<S> {
     /// Compares the view with the previous tick's. Returns true if a partition has just begun.
-    pub fn handle_tick(&mut self, now_ms: u64, view: &View, counters: S) -> bool {
+    pub fn handle_tick(&mut self, now_ms: u64, view: &ClusterView, counters: S) -> bool {
         let was_whole = self.open.is_empty();
-        let now = Absence { since_ms: now_ms, until_ms: None, counters };
+        let now = AbsencePeriod { since_ms: now_ms, until_ms: None, counters };
         if let Some((nodes, before)) = self.last.replace((view.others().collect(), now)) {
             for node in nodes.into_iter().filter(|node| view.get(*node).is_none()) {
                 self.open.entry(node).or_insert_with(|| before.clone()).until_ms = None;
@@ -67,7 +67,7 @@ impl<S: Clone> Absences<S> {
     }
 
     /// Removes and returns the nodes that have come back, once all messages are merged or the merge has timed out.
-    pub fn take_healed_partition(&mut self, now_ms: u64, is_merged: bool) -> Option<Heal<S>> {
+    pub fn take_healed_partition(&mut self, now_ms: u64, is_merged: bool) -> Option<HealedPartition<S>> {
         let until_ms = self.open.values().filter_map(|absence| absence.until_ms).max()?;
         if !is_merged && now_ms < until_ms + HEAL_TIMEOUT_MS {
             return None;
@@ -76,7 +76,12 @@ impl<S: Clone> Absences<S> {
         let (returned, absences): (Vec<_>, Vec<_>) = ended.unzip();
         let first = absences.into_iter().min_by_key(|absence| absence.since_ms)?;
         // A node leaves the view only after it has been silent for a while.
-        Some(Heal { returned, until_ms, duration_ms: until_ms - first.since_ms + QUIET_MS, counters: first.counters })
+        Some(HealedPartition {
+            returned,
+            until_ms,
+            duration_ms: until_ms - first.since_ms + QUIET_MS,
+            counters: first.counters,
+        })
     }
 }
 
@@ -87,11 +92,14 @@ mod tests {
 
     #[test]
     fn only_long_absence_is_reported_with_prior_counters() {
-        let whole = View { nodes: vec![Candidate { node: NodeId(2), ..Candidate::default() }], ..View::default() };
+        let whole = ClusterView {
+            nodes: vec![Candidate { node: NodeId(2), ..Candidate::default() }],
+            ..ClusterView::default()
+        };
         for (return_ms, report) in [(300, None), (10_000, Some("before"))] {
             let mut absences = Absences::default();
             assert!(!absences.handle_tick(100, &whole, "before"));
-            assert!(absences.handle_tick(200, &View::default(), "during"));
+            assert!(absences.handle_tick(200, &ClusterView::default(), "during"));
             assert!(!absences.handle_tick(return_ms, &whole, "after"));
             assert_eq!(absences.take_healed_partition(return_ms, false), None, "the merge is not over");
             assert_eq!(absences.take_healed_partition(return_ms, true).map(|heal| heal.counters), report);

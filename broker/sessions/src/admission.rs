@@ -3,7 +3,7 @@
 //!
 //! 1. The publisher's node calls [`SessionReplica::address`](super::SessionReplica::address) and sends the message to
 //!    the holders.
-//! 2. Each holder calls [`Arrival::storage`] and [`SessionReplica::take_in`](super::SessionReplica::take_in), and
+//! 2. Each holder calls [`HolderArrival::storage`] and [`SessionReplica::take_in`](super::SessionReplica::take_in), and
 //!    responds with a [`HoldResult`].
 //! 3. If a holder is silent or responds with [`NOT_HELD`], the publisher's node stands in, unless every copy is
 //!    required. It holds the message as in step 2, and [`HoldResult::awaits_copies`] determines whether the publisher
@@ -28,7 +28,7 @@ pub struct AddressedMessage {
     pub first: Option<NodeId>,
     /// True if the message gets fewer copies than it should have.
     pub is_under_replicated: bool,
-    pub(super) short: UnderReplicated,
+    pub(super) under_replicated: UnderReplicated,
 }
 
 /// The health of a holder's disk.
@@ -44,7 +44,7 @@ pub enum DiskHealth {
 
 /// A message that has reached a holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Arrival {
+pub struct HolderArrival {
     /// The message's cluster-wide ID.
     pub message_id: MessageId,
     /// How the message got here.
@@ -94,7 +94,7 @@ pub struct HoldResult {
 
 /// Why a holder's queue dropped a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Dropped {
+pub enum DropReason {
     /// The session's overflow policy dropped it.
     ByPolicy,
     /// It was evicted by the local disk limit.
@@ -110,11 +110,11 @@ impl AddressedMessage {
     /// Returns true if the message will be acknowledged even though it is missing a copy.
     #[must_use]
     pub fn counts_as_under_replicated(&self) -> bool {
-        self.is_under_replicated && self.short == UnderReplicated::Accept
+        self.is_under_replicated && self.under_replicated == UnderReplicated::Accept
     }
 }
 
-impl Arrival {
+impl HolderArrival {
     /// Returns true if the local node applies the overflow policy, whose drops take effect on all nodes. A repaired
     /// message was already accepted, and must not displace another one.
     #[must_use]
@@ -123,15 +123,20 @@ impl Arrival {
     }
 
     /// Returns where the message can be kept. The under-replication policy is only queried if the disk is unhealthy.
-    pub fn storage(self, disk: DiskHealth, is_connected: bool, short: impl Fn() -> UnderReplicated) -> StorageTarget {
+    pub fn storage(
+        self,
+        disk: DiskHealth,
+        is_connected: bool,
+        under_replicated: impl Fn() -> UnderReplicated,
+    ) -> StorageTarget {
         let why = match disk {
             DiskHealth::Refusing(why) => why,
             // A hung disk is treated as failed if another holder stores the message. Otherwise, the publisher waits.
-            DiskHealth::Hung if !self.is_first && short() == UnderReplicated::Accept => Refused::DiskFailed,
+            DiskHealth::Hung if !self.is_first && under_replicated() == UnderReplicated::Accept => Refused::DiskFailed,
             DiskHealth::Hung | DiskHealth::Sound => return StorageTarget::Disk,
         };
         // Reports list an in-memory message as held, which would release a publisher that is waiting for all copies.
-        if is_connected && !self.decides() && short() == UnderReplicated::Accept {
+        if is_connected && !self.decides() && under_replicated() == UnderReplicated::Accept {
             StorageTarget::Memory(why)
         } else {
             StorageTarget::Nowhere(why)
@@ -168,8 +173,8 @@ impl HoldResult {
 
     /// Returns true if, after a stand-in, the publisher must wait until all holders have their messages.
     #[must_use]
-    pub fn awaits_copies(&self, short: UnderReplicated) -> bool {
-        short == UnderReplicated::Wait && self.missing_copies() > 0 && self.refused.is_none()
+    pub fn awaits_copies(&self, under_replicated: UnderReplicated) -> bool {
+        under_replicated == UnderReplicated::Wait && self.missing_copies() > 0 && self.refused.is_none()
     }
 }
 

@@ -8,8 +8,8 @@ use primer_mesh::{
 };
 
 use super::{
-    View,
-    report::{Report, ReportPurpose},
+    ClusterView,
+    report::{ReplicaReport, ReportPurpose},
 };
 use crate::limits::{ASK_TIMEOUT_MS, EMPTY_PAGES_MAX, FETCH_TIMEOUT_MS, GAP_GRACE_MS, GAP_TIMEOUT_MS};
 
@@ -122,8 +122,8 @@ impl CatchUp {
     }
 
     /// Records the messages that a node holds.
-    pub(super) fn handle(&mut self, from: NodeId, report: &Report, seen: &MessageIdSet) {
-        let Report { purpose, held, .. } = report;
+    pub(super) fn handle(&mut self, from: NodeId, report: &ReplicaReport, seen: &MessageIdSet) {
+        let ReplicaReport { purpose, held, .. } = report;
         match *purpose {
             ReportPurpose::Answer(round) if round == self.round && self.asked.remove(&from) => {
                 self.sources.insert(from, held.without(seen));
@@ -155,7 +155,7 @@ impl CatchUp {
     pub(super) fn step(
         &mut self,
         now_ms: u64,
-        view: &View,
+        view: &ClusterView,
         seen: &MessageIdSet,
         round: u64,
         is_patient: bool,
@@ -253,7 +253,7 @@ impl CatchUp {
         Some(CatchUpStep::Skip(unfound))
     }
 
-    fn give_up_on_absent(&mut self, now_ms: u64, view: &View, is_patient: bool) {
+    fn give_up_on_absent(&mut self, now_ms: u64, view: &ClusterView, is_patient: bool) {
         let patience_ms = if is_patient || self.fetching.is_some() { FETCH_TIMEOUT_MS } else { ASK_TIMEOUT_MS };
         let is_late = now_ms >= self.waiting_since_ms + patience_ms;
         self.asked.retain(|node| !is_late && view.get(*node).is_some());

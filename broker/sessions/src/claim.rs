@@ -1,6 +1,6 @@
 //! A new connection's claim on a session. See [`feed::claim`](primer_mesh::table::claim) for the rules on its stamps.
 
-use primer_mesh::{channel::Request, id::Stamp};
+use primer_mesh::{channel::PeerRequest, id::Stamp};
 
 pub use primer_mesh::table::claim::{is_by, of, presume, revise};
 
@@ -19,7 +19,7 @@ pub struct ConnectNotice {
     pub client_id: String,
 }
 
-impl Request for ConnectNotice {
+impl PeerRequest for ConnectNotice {
     const CHANNEL: &'static str = "$cluster/connected";
 
     fn to_bytes(&self) -> Vec<u8> {

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 use primer_mesh::message_id::{MessageId, MessageIdSet};
 
-use super::View;
+use super::ClusterView;
 use crate::limits::DONE_RUNS_MAX;
 
 /// What is known about missing messages.
@@ -140,7 +140,7 @@ impl Gaps {
     }
 
     /// Decides what to do about the messages that a search did not find.
-    pub(super) fn handle_not_found(&mut self, unfound: &MessageIdSet, view: &View, has_client_waited: bool) {
+    pub(super) fn handle_not_found(&mut self, unfound: &MessageIdSet, view: &ClusterView, has_client_waited: bool) {
         let existing = unfound.intersection(&self.elsewhere);
         // A message that no node has ever reported was most likely never accepted.
         self.given_up.add(&unfound.without(&existing));

@@ -1,10 +1,10 @@
 //! Replication of a session's messages (docs/design/replication.md#sessions).
 //!
-//! The publisher's node assigns each message a [`MessageId`] and sends it to the session's [holders](View::holders). A
-//! replica consists of two sets: the messages that the node *holds* and the messages that are *done*. Replicas merge by
-//! taking the union of each set, with "done" winning (a two-phase set; Shapiro et al., 2011). Merging is therefore safe
-//! at any time and in any order. A move, a takeover, a restart, an empty disk and the end of a network partition are
-//! all handled by the same merge.
+//! The publisher's node assigns each message a [`MessageId`] and sends it to the session's
+//! [holders](ClusterView::holders). A replica consists of two sets: the messages that the node *holds* and the messages
+//! that are *done*. Replicas merge by taking the union of each set, with "done" winning (a two-phase set; Shapiro et
+//! al., 2011). Merging is therefore safe at any time and in any order. A move, a takeover, a restart, an empty disk and
+//! the end of a network partition are all handled by the same merge.
 //!
 //! The host keeps the messages in a queue and only passes in their positions. The replica decides where each message
 //! goes and which one the client receives next (docs/design/replication.md#ordering).
@@ -37,14 +37,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use primer_core::commit::Refused;
 use primer_mesh::{
-    copies::{placement::View, redundancy::UnderReplicated},
+    copies::{placement::ClusterView, redundancy::UnderReplicated},
     id::NodeId,
     limits::LARGE_BACKLOG_MESSAGES,
     message_id::{MessageId, MessageIdSet},
 };
 
 use self::{
-    admission::{AddressedMessage, Arrival, Dropped, IntakeAction},
+    admission::{AddressedMessage, DropReason, HolderArrival, IntakeAction},
     catch_up::{CatchUp, CatchUpStep},
     gaps::Gaps,
     held_messages::HeldMessages,
@@ -52,7 +52,7 @@ use self::{
 };
 pub use self::{
     inspect_view::SessionReplicaView,
-    report::{Report, ReportPurpose},
+    report::{ReplicaReport, ReportPurpose},
     send_order::in_sending_order,
     sending_view::SendingView,
     storage_view::SessionStorageView,
@@ -164,7 +164,7 @@ pub struct SessionReplica {
     placement: u32,
     /// True from when the node becomes a holder until it has caught up.
     is_new_holder: bool,
-    /// True unless the node is among the [`View::backlog_holders`].
+    /// True unless the node is among the [`ClusterView::backlog_holders`].
     defers_backlog: bool,
     /// Messages held by nodes that are not holders. Those nodes receive progress reports until their messages are done.
     leftovers: BTreeMap<NodeId, MessageIdSet>,
@@ -214,7 +214,7 @@ impl SessionReplica {
     }
 
     /// Sets the holders and offers all held messages. The host calls this whenever the view or the leader changes.
-    pub fn place(&mut self, view: &View, name: &str, leader: NodeId) {
+    pub fn place(&mut self, view: &ClusterView, name: &str, leader: NodeId) {
         let was_holder = self.holders.contains(&view.own);
         self.is_new_holder |= !was_holder && !self.holders.is_empty();
         self.holders = view.holders(name, leader);
@@ -396,8 +396,8 @@ impl SessionReplica {
 
     /// Handles a report. Returns the positions of messages that are done elsewhere, which the host must remove. The
     /// host responds to [`ReportPurpose::Fetch`] with [messages](Self::find) and a [report](Self::report).
-    pub fn handle_report(&mut self, view: &View, from: NodeId, report: &Report) -> Vec<u64> {
-        let Report { purpose, done, held, missing } = report;
+    pub fn handle_report(&mut self, view: &ClusterView, from: NodeId, report: &ReplicaReport) -> Vec<u64> {
+        let ReplicaReport { purpose, done, held, missing } = report;
         // A rejected message must also be removed from the followers that accepted it. A message that is held here
         // stays, because one packet can name several sessions and another of them may have caused the rejection.
         if *purpose == ReportPurpose::Withdraw {
@@ -437,7 +437,7 @@ impl SessionReplica {
 
     /// Returns the reports to send now. The host calls this after each incoming report, and every few milliseconds
     /// until the replica [is idle](Self::is_idle).
-    pub fn poll(&mut self, now_ms: u64, view: &View) -> Vec<(NodeId, Report)> {
+    pub fn poll(&mut self, now_ms: u64, view: &ClusterView) -> Vec<(NodeId, ReplicaReport)> {
         let mut out = Vec::new();
         self.poll_offers(now_ms, view);
         self.poll_catch_up(now_ms, view, &mut out);
@@ -457,8 +457,8 @@ impl SessionReplica {
     }
 
     /// Returns a progress report for every node that has messages, even if no more messages are done.
-    pub fn progress(&mut self, view: &View) -> Vec<(NodeId, Report)> {
-        let mut report = Report::empty(ReportPurpose::Progress);
+    pub fn progress(&mut self, view: &ClusterView) -> Vec<(NodeId, ReplicaReport)> {
+        let mut report = ReplicaReport::empty(ReportPurpose::Progress);
         std::mem::take(&mut self.untold)
             .into_iter()
             .for_each(|writer| report.done.add(&self.done.writer_subset(writer, RUNS_PER_WRITER_MAX)));
@@ -470,9 +470,9 @@ impl SessionReplica {
 
     /// Returns the full state as a report.
     #[must_use]
-    pub fn report(&self, purpose: ReportPurpose) -> Report {
+    pub fn report(&self, purpose: ReportPurpose) -> ReplicaReport {
         let missing = self.gaps.elsewhere().without(&self.seen);
-        Report { purpose, done: self.done.clone(), held: self.held.message_ids().clone(), missing }
+        ReplicaReport { purpose, done: self.done.clone(), held: self.held.message_ids().clone(), missing }
     }
 
     /// Returns the held messages among `message_ids`, in queue order.
@@ -486,8 +486,8 @@ impl SessionReplica {
         self.seen.contains(message_id)
     }
 
-    /// Returns the nodes that receive new messages. [One of them](View::first_holder) decides whether to accept each
-    /// message.
+    /// Returns the nodes that receive new messages. [One of them](ClusterView::first_holder) decides whether to accept
+    /// each message.
     #[must_use]
     pub fn holders(&self) -> &[NodeId] {
         &self.holders
@@ -521,7 +521,7 @@ impl SessionReplica {
     ///
     /// Message IDs are never reused, so "done" is final and needs no timestamp. The ID stays in `seen`, so a late copy
     /// does not resurrect the message.
-    fn on_done(&mut self, view: &View, done: &MessageIdSet) -> Vec<u64> {
+    fn on_done(&mut self, view: &ClusterView, done: &MessageIdSet) -> Vec<u64> {
         let new = done.without(&self.done);
         if new.is_empty() {
             return Vec::new();
@@ -554,7 +554,7 @@ impl SessionReplica {
         }
     }
 
-    fn poll_offers(&mut self, now_ms: u64, view: &View) {
+    fn poll_offers(&mut self, now_ms: u64, view: &ClusterView) {
         if self.offer_at_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
             return;
         }
@@ -574,7 +574,7 @@ impl SessionReplica {
         }
     }
 
-    fn poll_catch_up(&mut self, now_ms: u64, view: &View, out: &mut Vec<(NodeId, Report)>) {
+    fn poll_catch_up(&mut self, now_ms: u64, view: &ClusterView, out: &mut Vec<(NodeId, ReplicaReport)>) {
         let Some(catch_up) = self.catch_up.as_mut().filter(|catch_up| !catch_up.is_suspended()) else { return };
         catch_up.is_paused = self.fetch_mode == FetchMode::Paced && self.order.may_send();
         if catch_up.awaits_client() {
@@ -606,7 +606,7 @@ impl SessionReplica {
                 self.order.end_parking();
             }
             CatchUpStep::Fetch(node, held) => {
-                out.push((node, Report { held, ..Report::empty(ReportPurpose::Fetch) }));
+                out.push((node, ReplicaReport { held, ..ReplicaReport::empty(ReportPurpose::Fetch) }));
             }
             CatchUpStep::Skip(unfound) => {
                 self.gaps.handle_not_found(&unfound, view, true);
@@ -647,13 +647,13 @@ impl SessionReplica {
 impl SessionReplica {
     /// Records that the queue dropped a message. Expiry and overflow on the first holder apply to all nodes, but a full
     /// disk does not. Returns true if the message is now missing a copy.
-    pub fn handle_drop(&mut self, now_ms: u64, view: &View, position: u64, dropped: Dropped) -> bool {
+    pub fn handle_drop(&mut self, now_ms: u64, view: &ClusterView, position: u64, dropped: DropReason) -> bool {
         let is_first = view.first_holder(self.holders()) == Some(view.own);
         match dropped {
-            Dropped::ByPolicy | Dropped::Expired { is_in_doubt: false } if is_first => self.finish(position),
+            DropReason::ByPolicy | DropReason::Expired { is_in_doubt: false } if is_first => self.finish(position),
             // The leader may have sent the message already, in which case it does not expire [MQTT-4.3.3-7].
-            Dropped::Expired { .. } => self.remove(position),
-            Dropped::ByPolicy | Dropped::Evicted => {
+            DropReason::Expired { .. } => self.remove(position),
+            DropReason::ByPolicy | DropReason::Evicted => {
                 self.lose(now_ms, position);
                 return true;
             }
@@ -665,16 +665,29 @@ impl SessionReplica {
     ///
     /// # Errors
     /// Fails under [`UnderReplicated::Reject`] if too few nodes are responsive.
-    pub fn address(&mut self, view: &View, short: UnderReplicated) -> Result<AddressedMessage, Refused> {
+    pub fn address(
+        &mut self,
+        view: &ClusterView,
+        under_replicated: UnderReplicated,
+    ) -> Result<AddressedMessage, Refused> {
         let holders = self.holders().to_vec();
         let is_under_replicated = holders.len() < view.copies;
-        if is_under_replicated && short == UnderReplicated::Reject {
+        if is_under_replicated && under_replicated == UnderReplicated::Reject {
             return Err(Refused::TooFewCopies);
         }
         // A message that requires all copies also requires the leader's disk.
-        let first =
-            if short == UnderReplicated::Accept { view.first_holder(&holders) } else { holders.first().copied() };
-        Ok(AddressedMessage { message_id: self.next_message_id(), holders, first, is_under_replicated, short })
+        let first = if under_replicated == UnderReplicated::Accept {
+            view.first_holder(&holders)
+        } else {
+            holders.first().copied()
+        };
+        Ok(AddressedMessage {
+            message_id: self.next_message_id(),
+            holders,
+            first,
+            is_under_replicated,
+            under_replicated,
+        })
     }
 
     /// Handles the publisher's own node rejecting a message. Returns true if the publish is rejected, which happens if
@@ -684,7 +697,7 @@ impl SessionReplica {
     /// Panics if the replica has numbered another message in the meantime.
     pub fn handle_own_refusal(&mut self, own: NodeId, message: &mut AddressedMessage) -> bool {
         assert_eq!(message.message_id, self.last, "no other node has seen the ID, and taking it back leaves no gap");
-        let is_refused = message.first == Some(own) || message.short != UnderReplicated::Accept;
+        let is_refused = message.first == Some(own) || message.under_replicated != UnderReplicated::Accept;
         if is_refused {
             self.revoke_message_id();
         }
@@ -695,8 +708,8 @@ impl SessionReplica {
     /// Drops the spare copy of a fetched message, so that the message can take its place in its source's order. Returns
     /// the position that the host must remove before it [admits the message](Self::take_in). If there is no space, the
     /// spare copy stays where it is and stops waiting.
-    pub fn replace_spare(&mut self, arrival: Arrival, has_room: bool) -> Option<u64> {
-        let Arrival { message_id, path, .. } = arrival;
+    pub fn replace_spare(&mut self, arrival: HolderArrival, has_room: bool) -> Option<u64> {
+        let HolderArrival { message_id, path, .. } = arrival;
         let is_fetched = path == DeliveryPath::Repaired && self.inspect().is_catching_up();
         let is_twin = is_fetched && self.order.take_spare(message_id);
         if !is_twin || !has_room {
@@ -712,8 +725,14 @@ impl SessionReplica {
     /// Decides what a holder does with a message. `room` indicates whether the message fits without dropping another
     /// one. `end` is the position just past the host's queue. If the host stores the message, it must then call
     /// [`insert`](Self::insert).
-    pub fn take_in(&mut self, now_ms: u64, arrival: Arrival, room: Result<(), Refused>, end: u64) -> IntakeAction {
-        let Arrival { message_id, path, .. } = arrival;
+    pub fn take_in(
+        &mut self,
+        now_ms: u64,
+        arrival: HolderArrival,
+        room: Result<(), Refused>,
+        end: u64,
+    ) -> IntakeAction {
+        let HolderArrival { message_id, path, .. } = arrival;
         if self.has_seen(message_id) {
             return IntakeAction::Known;
         }

@@ -12,7 +12,7 @@ use std::cmp::Ordering;
 use primer_core::time::ClusterTime;
 use primer_mesh::id::{NodeId, Stamp};
 
-use super::{View, claim, wire::SessionRow};
+use super::{ClusterView, claim, wire::SessionRow};
 
 /// What one node knows about a persistent session's leader and connection.
 #[derive(Debug, Clone)]
@@ -66,7 +66,7 @@ pub struct LocalConnection {
 
 /// What to do with a local connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum OwnershipDecision {
     /// Nothing, because the row agrees with the connection.
     Keep,
     /// Close the connection, because the client has reconnected.
@@ -240,7 +240,7 @@ impl Ownership {
 
     /// Returns true if the client is connected to a responsive node.
     #[must_use]
-    pub fn is_served_in(&self, view: &View) -> bool {
+    pub fn is_served_in(&self, view: &ClusterView) -> bool {
         self.gone_at_ms.is_none() && view.get(self.leader()).is_some()
     }
 
@@ -262,17 +262,17 @@ impl LocalConnection {
     /// survives. Within a single claim, the local node is authoritative, because it has the connection and other nodes
     /// can only presume that it ended.
     #[must_use]
-    pub fn judge(&self, row: Option<&SessionRow>, stamp: Stamp) -> Verdict {
+    pub fn judge(&self, row: Option<&SessionRow>, stamp: Stamp) -> OwnershipDecision {
         let is_here = row.is_some_and(|row| row.leader == self.node.0);
         match claim::of(stamp).cmp(&self.claim) {
-            Ordering::Greater => Verdict::Yield,
-            Ordering::Less if row.is_some() => Verdict::Replace,
-            Ordering::Less => Verdict::Keep,
-            Ordering::Equal if is_here => Verdict::Keep,
-            Ordering::Equal if self.is_closing => Verdict::CancelWill,
+            Ordering::Greater => OwnershipDecision::Yield,
+            Ordering::Less if row.is_some() => OwnershipDecision::Replace,
+            Ordering::Less => OwnershipDecision::Keep,
+            Ordering::Equal if is_here => OwnershipDecision::Keep,
+            Ordering::Equal if self.is_closing => OwnershipDecision::CancelWill,
             // The connection's close may still be sitting unread in the socket.
-            Ordering::Equal if self.is_waking => Verdict::Wait,
-            Ordering::Equal => Verdict::TakeBack,
+            Ordering::Equal if self.is_waking => OwnershipDecision::Wait,
+            Ordering::Equal => OwnershipDecision::TakeBack,
         }
     }
 }

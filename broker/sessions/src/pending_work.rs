@@ -92,7 +92,7 @@ impl<W> PendingWork<W> {
 /// for every message.
 #[derive(Debug, Default)]
 pub struct UnderReplicationAlarm {
-    short: u64,
+    under_replicated: u64,
     raised_until_ms: u64,
     is_raised: bool,
 }
@@ -100,8 +100,8 @@ pub struct UnderReplicationAlarm {
 impl UnderReplicationAlarm {
     /// Updates the alarm with the total number of under-replicated messages so far. Returns the new state if it
     /// changed.
-    pub fn update(&mut self, now_ms: u64, short: u64, has_all_copies: bool) -> Option<bool> {
-        if std::mem::replace(&mut self.short, short) != short {
+    pub fn update(&mut self, now_ms: u64, under_replicated: u64, has_all_copies: bool) -> Option<bool> {
+        if std::mem::replace(&mut self.under_replicated, under_replicated) != under_replicated {
             self.raised_until_ms = now_ms + UNDER_REPLICATION_ALARM_MS_MIN;
         }
         let is_raised = now_ms < self.raised_until_ms || self.is_raised && !has_all_copies;

@@ -4,7 +4,7 @@ use primer_mesh::message_id::MessageIdSet;
 
 /// A replica's state, as reported to another replica. Late and duplicate reports are harmless.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Report {
+pub struct ReplicaReport {
     /// Why the report was sent.
     pub purpose: ReportPurpose,
     /// Messages that are done.
@@ -16,7 +16,7 @@ pub struct Report {
     pub missing: MessageIdSet,
 }
 
-impl Report {
+impl ReplicaReport {
     /// Creates a report that lists no messages.
     #[must_use]
     pub fn empty(purpose: ReportPurpose) -> Self {
@@ -24,7 +24,7 @@ impl Report {
     }
 }
 
-/// Why a [`Report`] is sent.
+/// Why a [`ReplicaReport`] is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReportPurpose {
     /// More messages are done. No reply is needed.

@@ -2,7 +2,7 @@
 
 use primer_mesh::link::endpoint::Peer;
 
-use super::View;
+use super::ClusterView;
 
 /// A reason not to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub struct StopFindings {
 impl StopFindings {
     /// Returns the first objection to stopping the local node.
     #[must_use]
-    pub fn objection(self, view: &View, peers: &[Peer]) -> Option<StopObjection> {
+    pub fn objection(self, view: &ClusterView, peers: &[Peer]) -> Option<StopObjection> {
         let is_draining = view.get(view.own).is_some_and(|own| own.is_draining);
         StopObjection::ALL.into_iter().find(|objection| match objection {
             StopObjection::NoSuccessor => view.staying().next().is_none(),

@@ -11,7 +11,7 @@
 
 use primer_mesh::{copies::placement::Candidate, id::NodeId};
 
-use super::{View, wire::SessionRow};
+use super::{ClusterView, wire::SessionRow};
 
 /// A session as seen by one node.
 #[derive(Debug, Clone, Copy)]
@@ -54,7 +54,7 @@ pub enum TakeoverAction {
 impl<L: Fn(NodeId) -> u64> TakeoverContext<'_, L> {
     /// Returns the action for the node whose view is `view`.
     #[must_use]
-    pub fn decide(&self, now_ms: u64, view: &View) -> TakeoverAction {
+    pub fn decide(&self, now_ms: u64, view: &ClusterView) -> TakeoverAction {
         let row = self.row;
         if row.leader == view.own.0 {
             return self.decide_as_leader(now_ms);
@@ -89,7 +89,7 @@ impl<L: Fn(NodeId) -> u64> TakeoverContext<'_, L> {
     }
 
     /// Returns the time until which the session stays with a silent leader.
-    fn postponed_until(&self, now_ms: u64, view: &View) -> Option<u64> {
+    fn postponed_until(&self, now_ms: u64, view: &ClusterView) -> Option<u64> {
         // A node that is not lost yet may merely have stalled, and a will cannot be retracted. The leader may still
         // have the client, and a better successor may be publishing the will.
         let responsible = view.silent_successors(self.client_id).chain([NodeId(self.row.leader)]);
@@ -113,12 +113,17 @@ mod tests {
 
     const LOST_AT_MS: u64 = 3_000;
 
-    fn view(own: u64, nodes: &[u64]) -> View {
+    fn view(own: u64, nodes: &[u64]) -> ClusterView {
         let candidate = |node: &u64| Candidate { node: NodeId(*node), ..Candidate::default() };
-        View { own: NodeId(own), nodes: nodes.iter().map(candidate).collect(), copies: 2, ..View::default() }
+        ClusterView {
+            own: NodeId(own),
+            nodes: nodes.iter().map(candidate).collect(),
+            copies: 2,
+            ..ClusterView::default()
+        }
     }
 
-    fn decide(row: &SessionRow, now_ms: u64, view: &View) -> TakeoverAction {
+    fn decide(row: &SessionRow, now_ms: u64, view: &ClusterView) -> TakeoverAction {
         let local =
             row.is_persistent.then_some(LocalSession { is_free: true, absent_ms: Some(now_ms.saturating_sub(500)) });
         TakeoverContext { client_id: "valve", row, local, lost_at_ms: |_| LOST_AT_MS }.decide(now_ms, view)

@@ -1,7 +1,7 @@
 use primer_core::time::ClusterTime;
 use primer_mesh::{
     copies::placement::Candidate,
-    message_id::{Runs, new_writer},
+    message_id::{WireMessageIds, new_writer},
 };
 use proptest::prelude::*;
 
@@ -16,7 +16,7 @@ const MESSAGE_ID: MessageId = MessageId { writer: 3, number: 9 };
 const PUBLISHED: DeliveryPath = DeliveryPath::Published { is_merging: false };
 
 /// Returns a session's leader replica holding `messages` messages, at positions starting from 0.
-fn leader(messages: u64) -> (SessionReplica, View) {
+fn leader(messages: u64) -> (SessionReplica, ClusterView) {
     let candidate = |node| Candidate {
         is_restarting: false,
         node,
@@ -29,8 +29,12 @@ fn leader(messages: u64) -> (SessionReplica, View) {
         is_unsteady: false,
         is_program: false,
     };
-    let view =
-        View { own: NodeId(1), nodes: vec![candidate(NodeId(1)), candidate(OTHER)], copies: 2, ..View::default() };
+    let view = ClusterView {
+        own: NodeId(1),
+        nodes: vec![candidate(NodeId(1)), candidate(OTHER)],
+        copies: 2,
+        ..ClusterView::default()
+    };
     let mut replica = SessionReplica::new(7, MessageIdSet::default());
     replica.place(&view, "a", view.own);
     for position in 0..messages {
@@ -81,7 +85,7 @@ fn copy_lost_after_receipt_is_offered_again() {
     let (mut follower, _) = leader(3);
     let (mut leader, view) = leader(3);
     follower.lose(0, 1);
-    let reports = follower.poll(0, &View { own: OTHER, ..view.clone() });
+    let reports = follower.poll(0, &ClusterView { own: OTHER, ..view.clone() });
     assert!(leader.inspect().is_in_step());
     reports.iter().for_each(|(_, report)| assert!(leader.handle_report(&view, OTHER, report).is_empty()));
     assert!(!leader.inspect().is_in_step());
@@ -92,7 +96,7 @@ fn copy_lost_after_receipt_is_offered_again() {
 #[test]
 fn new_message_restarts_search_for_older_ones() {
     let (mut replica, view) = leader(0);
-    let view = View { nodes: view.nodes[..1].to_vec(), ..view }; // no answer is awaited
+    let view = ClusterView { nodes: view.nodes[..1].to_vec(), ..view }; // no answer is awaited
     let missed = MessageId { writer: 1, number: 1 };
     replica.miss(0, missed);
     replica.poll(OFFER_PAUSE_MS.first, &view);
@@ -111,8 +115,8 @@ fn remote_message_id(number: u64) -> MessageId {
 }
 
 /// Returns the view while `OTHER` is silent.
-fn cut_off(whole: &View) -> View {
-    View { nodes: whole.nodes[..1].to_vec(), awaited: vec![OTHER], ..whole.clone() }
+fn cut_off(whole: &ClusterView) -> ClusterView {
+    ClusterView { nodes: whole.nodes[..1].to_vec(), awaited: vec![OTHER], ..whole.clone() }
 }
 
 fn hold(replica: &mut SessionReplica, now_ms: u64, message_id: MessageId, path: DeliveryPath) {
@@ -133,7 +137,7 @@ fn deliver(replica: &mut SessionReplica, now_ms: u64) -> Vec<u64> {
 }
 
 /// Makes a client wait through one search that no node answers. Returns what it receives afterwards.
-fn search(replica: &mut SessionReplica, now_ms: u64, view: &View) -> Vec<u64> {
+fn search(replica: &mut SessionReplica, now_ms: u64, view: &ClusterView) -> Vec<u64> {
     replica.place(view, "a", view.own);
     assert_eq!(deliver(replica, now_ms), [0; 0]);
     for waited_ms in [GAP_TIMEOUT_MS / 2, FETCH_TIMEOUT_MS + GAP_TIMEOUT_MS] {
@@ -143,7 +147,7 @@ fn search(replica: &mut SessionReplica, now_ms: u64, view: &View) -> Vec<u64> {
 }
 
 /// Returns a replica that received `OTHER`'s sixth message just after a partition healed, but no offer yet.
-fn replica_behind_backlog() -> (SessionReplica, View) {
+fn replica_behind_backlog() -> (SessionReplica, ClusterView) {
     let (mut replica, view) = leader(0);
     hold(&mut replica, 0, remote_message_id(6), DeliveryPath::Published { is_merging: true });
     (replica, view)
@@ -185,14 +189,14 @@ fn spare_copy_is_ordered_among_fetched_messages() {
     let (_, question) =
         replica.poll(0, &view).into_iter().find(|(_, report)| report.purpose != ReportPurpose::Offer).unwrap();
     let ReportPurpose::Ask(round) = question.purpose else { panic!("{question:?}") };
-    let mut answer = Report::empty(ReportPurpose::Answer(round));
+    let mut answer = ReplicaReport::empty(ReportPurpose::Answer(round));
     at_holder.into_iter().for_each(|message_id| answer.held.insert(message_id));
     replica.handle_report(&view, OTHER, &answer);
-    let fetch = Report { purpose: ReportPurpose::Fetch, ..answer };
+    let fetch = ReplicaReport { purpose: ReportPurpose::Fetch, ..answer };
     assert!(replica.poll(0, &view).contains(&(OTHER, fetch)));
 
     for message_id in at_holder {
-        let arrival = Arrival { message_id, path: DeliveryPath::Repaired, is_first: false };
+        let arrival = HolderArrival { message_id, path: DeliveryPath::Repaired, is_first: false };
         assert_eq!(replica.replace_spare(arrival, true), (message_id == spare).then_some(0));
         hold(&mut replica, 0, message_id, DeliveryPath::Repaired);
     }
@@ -200,7 +204,7 @@ fn spare_copy_is_ordered_among_fetched_messages() {
 }
 
 /// Polls a replica that is short of space, and answers its queries with `at_peer`. Returns true if it requests a page.
-fn requests_page(replica: &mut SessionReplica, now_ms: u64, view: &View, at_peer: &[u64]) -> bool {
+fn requests_page(replica: &mut SessionReplica, now_ms: u64, view: &ClusterView, at_peer: &[u64]) -> bool {
     let mut is_requested = false;
     for _ in 0..2 {
         replica.set_fetch_mode(FetchMode::Paced);
@@ -214,8 +218,8 @@ fn requests_page(replica: &mut SessionReplica, now_ms: u64, view: &View, at_peer
     is_requested
 }
 
-fn peer_report(purpose: ReportPurpose, held: &[u64]) -> Report {
-    let mut report = Report::empty(purpose);
+fn peer_report(purpose: ReportPurpose, held: &[u64]) -> ReplicaReport {
+    let mut report = ReplicaReport::empty(purpose);
     held.iter().for_each(|number| report.held.insert(remote_message_id(*number)));
     report
 }
@@ -284,7 +288,7 @@ fn message_waits_for_backlog_while_silent_node_is_awaited() {
     let own = replica.next_message_id();
     hold(&mut replica, 50_000, own, PUBLISHED);
     assert_eq!(deliver(&mut replica, 50_000), [1], "this side of the cut goes on");
-    assert_eq!(search(&mut replica, 60_000, &View { awaited: Vec::new(), ..alone }), [6]);
+    assert_eq!(search(&mut replica, 60_000, &ClusterView { awaited: Vec::new(), ..alone }), [6]);
 }
 
 #[test]
@@ -332,7 +336,7 @@ fn one_search_resolves_all_gaps_for_writer() {
 #[test]
 fn repeated_report_does_not_reopen_gaps() {
     let (mut replica, view) = leader(0);
-    let mut report = Report::empty(ReportPurpose::Offer);
+    let mut report = ReplicaReport::empty(ReportPurpose::Offer);
     (1..1_000).for_each(|number| report.missing.insert(remote_message_id(2 * number)));
     replica.insert(0, remote_message_id(2_000));
     replica.handle_report(&view, OTHER, &report);
@@ -359,7 +363,7 @@ fn message_does_not_wait_for_pruned_done_messages() {
 fn full_queue_releases_held_back_messages() {
     let (mut replica, _) = replica_behind_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
-    let arrival = Arrival { message_id: remote_message_id(7), path: PUBLISHED, is_first: true };
+    let arrival = HolderArrival { message_id: remote_message_id(7), path: PUBLISHED, is_first: true };
     replica.take_in(0, arrival, Err(Refused::QueueFull), PARKING_DISTANCE + 1);
     assert_eq!(deliver(&mut replica, 0), [6]);
 }
@@ -368,7 +372,7 @@ fn full_queue_releases_held_back_messages() {
 #[test]
 fn reachable_publisher_does_not_wait_for_its_backlog() {
     let (mut replica, view) = replica_behind_backlog();
-    assert_eq!(search(&mut replica, 0, &View { awaited: vec![NodeId(3)], ..view }), [6]);
+    assert_eq!(search(&mut replica, 0, &ClusterView { awaited: vec![NodeId(3)], ..view }), [6]);
 }
 
 /// Regression: the messages behind a lost one were only ever delivered to a client that stayed connected for a whole
@@ -384,14 +388,14 @@ fn client_leaving_during_search_gets_messages_on_reconnect() {
 }
 
 /// Returns a replica with a waiting client that has requested the backlog from `OTHER`, along with `OTHER`'s report.
-fn fetching() -> (SessionReplica, View, Report) {
+fn fetching() -> (SessionReplica, ClusterView, ReplicaReport) {
     let (mut replica, view) = replica_behind_backlog();
     assert_eq!(deliver(&mut replica, 0), [0; 0]);
     let mut offer = replica.report(ReportPurpose::Offer);
     offer.held.insert_run(remote_message_id(1), 5);
     replica.handle_report(&view, OTHER, &offer);
     assert!(replica.poll(0, &view).iter().any(|(_, report)| report.purpose == ReportPurpose::Fetch));
-    (replica, view, Report { purpose: ReportPurpose::Fetched, ..offer })
+    (replica, view, ReplicaReport { purpose: ReportPurpose::Fetched, ..offer })
 }
 
 /// Regression: at 10 kB/s, a page took longer than its timeout, and newer messages overtook the backlog.
@@ -423,7 +427,7 @@ fn number() -> impl Strategy<Value = u64> {
 
 fn message_ids() -> impl Strategy<Value = MessageIdSet> {
     prop::collection::vec(number(), 0..13)
-        .prop_map(|numbers| MessageIdSet::from(&Runs { numbers, bitmaps: Vec::new() }))
+        .prop_map(|numbers| MessageIdSet::from(&WireMessageIds { numbers, bitmaps: Vec::new() }))
 }
 
 proptest! {
@@ -436,7 +440,7 @@ proptest! {
         let (mut replica, view) = leader(10);
         for ((kind, done, held, writer, number), position) in steps.into_iter().zip(10..) {
             let purpose = [Progress, Offer, Receipt, Ask(number), Answer(number), Fetch, Fetched, Withdraw, Lost][kind];
-            let report = Report { purpose, missing: held.without(&done), done, held };
+            let report = ReplicaReport { purpose, missing: held.without(&done), done, held };
             let message_id = MessageId { writer, number };
             let bytes = SessionReport::new("a", 0, &report, None).encode_to_vec();
             prop_assert_eq!(&SessionReport::decode(&*bytes).unwrap().report().unwrap(), &report);

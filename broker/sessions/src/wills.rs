@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use primer_mesh::id::{NodeId, Stamp};
 
-use super::{View, claim, ownership::Ownership, wire::SessionRow};
+use super::{ClusterView, claim, ownership::Ownership, wire::SessionRow};
 
 /// A will that has been published but not confirmed. `A` represents the responses that it is waiting for.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ impl WillRelease {
 
 /// Returns true if a row holds the will that the local node is publishing, rather than one from a later connection.
 #[must_use]
-pub fn is_in_row(row: &SessionRow, view: &View) -> bool {
+pub fn is_in_row(row: &SessionRow, view: &ClusterView) -> bool {
     let leader = NodeId(row.leader);
     row.will.is_some() && (leader == view.own || view.get(leader).is_none())
 }
@@ -93,7 +93,13 @@ pub fn is_in_row(row: &SessionRow, view: &View) -> bool {
 /// A will with no delay is the former leader's responsibility. If that node is dead, the client has reconnected in
 /// time. If the delay has elapsed on a live leader, the will has been published, even if the row still holds it.
 #[must_use]
-pub fn moves_with_session(now_ms: u64, row: &SessionRow, delay_s: u32, ownership: &Ownership, view: &View) -> bool {
+pub fn moves_with_session(
+    now_ms: u64,
+    row: &SessionRow,
+    delay_s: u32,
+    ownership: &Ownership,
+    view: &ClusterView,
+) -> bool {
     let is_leader_alive = view.get(NodeId(row.leader)).is_some();
     let is_due = is_leader_alive && ownership.absent_ms(now_ms) >= Some(u64::from(delay_s) * 1000);
     row.expiry_s > 0 && delay_s > 0 && !is_due

@@ -1,14 +1,14 @@
 //! Session data as sent between nodes, encoded as Protocol Buffers. See `docs/protocol.md` for the frames and rows that
 //! carry it.
 
-use primer_core::{row::Reader, time::ClusterTime};
+use primer_core::{row::RowReader, time::ClusterTime};
 use primer_mesh::{
-    channel::Request,
-    message_id::{MessageIdSet, Runs},
+    channel::PeerRequest,
+    message_id::{MessageIdSet, WireMessageIds},
 };
 pub use prost::Message;
 
-use super::report::{Report, ReportPurpose};
+use super::report::{ReplicaReport, ReportPurpose};
 
 /// The row for a persistent session, or for the will of a non-persistent one.
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -71,7 +71,7 @@ impl Addressees {
         if self.more_payloads.len() > bytes_max {
             return None;
         }
-        let mut reader = Reader(&self.more_payloads);
+        let mut reader = RowReader(&self.more_payloads);
         let mut payloads = Vec::new();
         while !reader.0.is_empty() {
             payloads.push(reader.bytes()?);
@@ -143,7 +143,7 @@ pub struct Notice {
 }
 
 /// The response is sent once the notice has been applied.
-impl Request for Notice {
+impl PeerRequest for Notice {
     const CHANNEL: &'static str = "$cluster/sessions";
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -169,7 +169,7 @@ pub struct UrgentRow {
     pub value: Option<Vec<u8>>,
 }
 
-/// A [`Report`] for one session.
+/// A [`ReplicaReport`] for one session.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct SessionReport {
     /// The session's client identifier.
@@ -186,11 +186,11 @@ pub struct SessionReport {
     #[prost(uint64, tag = "5")]
     round: u64,
     #[prost(message, optional, tag = "6")]
-    done: Option<Runs>,
+    done: Option<WireMessageIds>,
     #[prost(message, optional, tag = "7")]
-    held: Option<Runs>,
+    held: Option<WireMessageIds>,
     #[prost(message, optional, tag = "8")]
-    missing: Option<Runs>,
+    missing: Option<WireMessageIds>,
 }
 
 /// The open exchanges between a client and its leader (MQTT 5.0, 4.3). The highest claim and version win.
@@ -254,7 +254,7 @@ pub struct ReceivedPublish {
 impl SessionReport {
     /// Converts a report to its wire form.
     #[must_use]
-    pub fn new(client_id: &str, epoch: u64, report: &Report, exchanges: Option<Exchanges>) -> Self {
+    pub fn new(client_id: &str, epoch: u64, report: &ReplicaReport, exchanges: Option<Exchanges>) -> Self {
         let (purpose, round) = match report.purpose {
             ReportPurpose::Progress => (0, 0),
             ReportPurpose::Offer => (1, 0),
@@ -274,7 +274,7 @@ impl SessionReport {
 
     /// Decodes the report, or returns `None` if this version does not recognize its purpose.
     #[must_use]
-    pub fn report(&self) -> Option<Report> {
+    pub fn report(&self) -> Option<ReplicaReport> {
         let purpose = match self.purpose {
             0 => ReportPurpose::Progress,
             1 => ReportPurpose::Offer,
@@ -287,8 +287,8 @@ impl SessionReport {
             8 => ReportPurpose::Lost,
             _ => return None,
         };
-        let message_ids = |runs: &Option<Runs>| runs.as_ref().map(MessageIdSet::from).unwrap_or_default();
-        Some(Report {
+        let message_ids = |runs: &Option<WireMessageIds>| runs.as_ref().map(MessageIdSet::from).unwrap_or_default();
+        Some(ReplicaReport {
             purpose,
             done: message_ids(&self.done),
             held: message_ids(&self.held),

@@ -6,11 +6,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{Setting, Shortcuts, setting, text_of, unknown_names};
+use super::{LayerSetting, Shortcuts, setting, text_of, unknown_names};
 use crate::{
     Machine,
-    problem::{Origin, Problems, did_you_mean},
-    schema::{self, Given, Key, VARIABLE_PREFIX, env_var_name, named_keys},
+    problem::{Problems, ValueOrigin, did_you_mean},
+    schema::{self, ConfigKey, RawKeyValue, VARIABLE_PREFIX, env_var_name, named_keys},
 };
 
 /// Suffix for variables whose value is the path of a file containing the secret.
@@ -21,7 +21,7 @@ pub(super) fn read(
     variables: &BTreeMap<String, String>,
     machine: &dyn Machine,
     problems: &mut Problems,
-) -> (Vec<Setting>, Shortcuts) {
+) -> (Vec<LayerSetting>, Shortcuts) {
     let mut short = Vec::new();
     let mut long = Vec::new();
     let mut shortcuts = Shortcuts::default();
@@ -29,7 +29,7 @@ pub(super) fn read(
         if is_service_link(name, |name| variables.get(name).cloned()) {
             continue;
         }
-        let origin = Origin::Variable(name.clone());
+        let origin = ValueOrigin::Variable(name.clone());
         if shortcut(name, text, &origin, &mut shortcuts, problems) {
             continue;
         }
@@ -61,7 +61,7 @@ pub(super) fn read(
             (false, _) => text,
         };
         let layer = if name.contains("__") { &mut long } else { &mut short };
-        layer.extend(setting(&key_name, key, Given::Word(text), Path::new(""), origin, problems));
+        layer.extend(setting(&key_name, key, RawKeyValue::Word(text), Path::new(""), origin, problems));
     }
     // A variable with a key's full name overrides its short name.
     short.extend(long);
@@ -83,7 +83,7 @@ pub fn is_service_link(name: &str, value_of: impl Fn(&str) -> Option<String>) ->
 }
 
 /// Returns the key that a variable sets.
-fn find(name: &str) -> Option<(String, &'static Key)> {
+fn find(name: &str) -> Option<(String, &'static ConfigKey)> {
     if let Some(found) = named_keys().find(|(_, key)| key.variable == Some(name)) {
         return Some(found);
     }
@@ -93,7 +93,7 @@ fn find(name: &str) -> Option<(String, &'static Key)> {
 }
 
 /// Reads a shortcut variable, which doesn't correspond to a schema key. Returns true if `name` is one.
-fn shortcut(name: &str, text: &str, origin: &Origin, shortcuts: &mut Shortcuts, problems: &mut Problems) -> bool {
+fn shortcut(name: &str, text: &str, origin: &ValueOrigin, shortcuts: &mut Shortcuts, problems: &mut Problems) -> bool {
     match name {
         "PRIMER_CONFIG" => shortcuts.config = Some((PathBuf::from(text), origin.clone())),
         "PRIMER_QUEUES" => shortcuts.queues = Some((PathBuf::from(text), origin.clone())),
@@ -124,7 +124,7 @@ pub fn ip_address(text: &str) -> Result<IpAddr, String> {
 fn suggest_variable(name: &str) -> Option<String> {
     let bare = |name: &str| name.replace("__", "_");
     let is_secret_file =
-        |key: &Key, variable: &str| key.is_secret() && bare(&format!("{variable}{FILE_SUFFIX}")) == name;
+        |key: &ConfigKey, variable: &str| key.is_secret() && bare(&format!("{variable}{FILE_SUFFIX}")) == name;
     let of_named = named_keys().find_map(|(key_name, key)| {
         let variable = env_var_name(&key_name);
         // Scripts use names such as PRIMER_URL and PRIMER_TIMEOUT for their own purposes.
@@ -149,7 +149,7 @@ fn suggest_variable(name: &str) -> Option<String> {
     let of_listener = || {
         let rest = name.strip_prefix("PRIMER_LISTENERS_")?;
         let (transport, rest) = rest.split_once('_')?;
-        let transport = schema::Transport::named(&transport.to_lowercase())?;
+        let transport = schema::ListenerTransport::named(&transport.to_lowercase())?;
         let key = transport.keys().find(|key| rest.to_lowercase().ends_with(&format!("_{}", key.name)))?;
         let listener = rest.get(..rest.len() - key.name.len() - 1)?.to_lowercase();
         Some(env_var_name(&format!("listeners.{}.{listener}.{}", transport.name(), key.name)))

@@ -13,43 +13,49 @@ use toml::{
 };
 
 use super::{
-    Setting, setting, unknown_names,
-    variables::{Expander, Scope},
+    LayerSetting, setting, unknown_names,
+    variables::{Expander, VariableScope},
 };
 use crate::{
     bridges::{self, BridgeRule},
     definitions::toml_to_json,
     logs::{self, LogRule},
     mosquitto,
-    problem::{Origin, Problems, hinted, line_of},
+    problem::{Problems, ValueOrigin, hinted, line_of},
     queues::{self, QueueRule},
-    schema::{self, Form, Given, Transport},
+    schema::{self, Form, ListenerTransport, RawKeyValue},
     site::{self, FileDefinition},
 };
 
 /// The values from one file.
 #[derive(Debug, Default)]
 pub(super) struct FileLayer {
-    pub(super) settings: Vec<Setting>,
-    pub(super) listeners: Vec<(Transport, String, Origin)>,
+    pub(super) settings: Vec<LayerSetting>,
+    pub(super) listeners: Vec<(ListenerTransport, String, ValueOrigin)>,
     pub(super) queues: Vec<QueueRule>,
     pub(super) logs: Vec<(String, LogRule)>,
     pub(super) bridges: Vec<(String, BridgeRule)>,
     pub(super) definitions: Vec<(DefinitionKey, FileDefinition)>,
-    pub(super) include: Option<(PathBuf, Origin)>,
+    pub(super) include: Option<(PathBuf, ValueOrigin)>,
 }
 
 struct FileReader<'a> {
     file: &'a Path,
     text: &'a str,
     is_first: bool,
-    scope: Scope<'a>,
+    scope: VariableScope<'a>,
     problems: &'a mut Problems,
     layer: FileLayer,
 }
 
 /// Reads a file. Only the first file may include other files.
-pub(super) fn read(file: &Path, text: &str, is_first: bool, scope: Scope<'_>, problems: &mut Problems) -> FileLayer {
+pub(super) fn read(
+    file: &Path,
+    text: &str,
+    is_first: bool,
+    scope: VariableScope<'_>,
+    problems: &mut Problems,
+) -> FileLayer {
     let mut reader = FileReader { file, text, is_first, scope, problems, layer: FileLayer::default() };
     if let Some(table) = reader.parse() {
         reader.root(&table);
@@ -58,7 +64,7 @@ pub(super) fn read(file: &Path, text: &str, is_first: bool, scope: Scope<'_>, pr
 }
 
 /// Reads a file that may contain only queues.
-pub(super) fn queues_of(file: &Path, text: &str, scope: Scope<'_>, problems: &mut Problems) -> Vec<QueueRule> {
+pub(super) fn queues_of(file: &Path, text: &str, scope: VariableScope<'_>, problems: &mut Problems) -> Vec<QueueRule> {
     let mut reader = FileReader { file, text, is_first: false, scope, problems, layer: FileLayer::default() };
     let Some(table) = reader.parse() else { return Vec::new() };
     for (key, value) in &table {
@@ -104,7 +110,7 @@ impl<'a> FileReader<'a> {
                 "this looks like a mosquitto.conf, not a TOML file",
                 format!("convert it with `primer import {file}`"),
             );
-            self.problems.fault(&Origin::file(self.file, line), "", says);
+            self.problems.fault(&ValueOrigin::file(self.file, line), "", says);
             return None;
         }
         for error in errors {
@@ -196,7 +202,7 @@ impl<'a> FileReader<'a> {
         };
         for (key, value) in transports {
             let name = key.get_ref().as_ref();
-            let Some(transport) = Transport::named(name) else {
+            let Some(transport) = ListenerTransport::named(name) else {
                 self.problems.has_unknown_table = true;
                 self.fault(key.span(), &format!("listeners.{name}"), unknown_names::transport(name));
                 continue;
@@ -217,7 +223,7 @@ impl<'a> FileReader<'a> {
 
     fn listener(
         &mut self,
-        transport: Transport,
+        transport: ListenerTransport,
         at: &Spanned<std::borrow::Cow<'_, str>>,
         value: &Spanned<DeValue<'_>>,
     ) {
@@ -251,14 +257,20 @@ impl<'a> FileReader<'a> {
         }
     }
 
-    fn value(&mut self, name: &str, key: &'static schema::Key, at: Range<usize>, value: &Spanned<DeValue<'_>>) {
+    fn value(&mut self, name: &str, key: &'static schema::ConfigKey, at: Range<usize>, value: &Spanned<DeValue<'_>>) {
         let origin = self.origin(at.start);
         let folder = self.file.parent().unwrap_or(Path::new(""));
         // TOML only allows a variable inside a string, even if it stands for a number.
         let is_scalar = matches!(key.form, Form::Boolean | Form::Integer);
         let word = value.get_ref().as_str().filter(|_| is_scalar && self.has_variable(value));
-        let read =
-            setting(name, key, word.map_or(Given::Toml(value.get_ref()), Given::Word), folder, origin, self.problems);
+        let read = setting(
+            name,
+            key,
+            word.map_or(RawKeyValue::Toml(value.get_ref()), RawKeyValue::Word),
+            folder,
+            origin,
+            self.problems,
+        );
         self.layer.settings.extend(read);
     }
 
@@ -282,7 +294,7 @@ impl<'a> FileReader<'a> {
         self.problems.fault(&origin, key, says);
     }
 
-    fn origin(&self, at: usize) -> Origin {
-        Origin::file(self.file, line_of(self.text, at))
+    fn origin(&self, at: usize) -> ValueOrigin {
+        ValueOrigin::file(self.file, line_of(self.text, at))
     }
 }

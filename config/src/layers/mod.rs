@@ -15,15 +15,15 @@ use std::{
 use primer::frontend::definitions::DefinitionKey;
 use primer_diagnostic::Diagnostic;
 
-use self::variables::Scope;
+use self::variables::VariableScope;
 use crate::{
     Machine,
     bridges::BridgeRule,
     limits::{FILE_BYTES_MAX, INCLUDED_FILES_MAX},
     logs::LogRule,
-    problem::{Origin, Problems},
+    problem::{Problems, ValueOrigin},
     queues::QueueRule,
-    schema::{Checked, FlagArgument, Given, Key, Transport},
+    schema::{CheckedValue, ConfigKey, FlagArgument, ListenerTransport, RawKeyValue},
     site::FileDefinition,
 };
 
@@ -48,28 +48,28 @@ pub struct Flags {
 
 /// The value that one layer sets for a key.
 #[derive(Debug)]
-pub(crate) struct Setting {
+pub(crate) struct LayerSetting {
     pub(crate) name: String,
-    pub(crate) key: &'static Key,
-    pub(crate) value: Checked,
-    pub(crate) origin: Origin,
+    pub(crate) key: &'static ConfigKey,
+    pub(crate) value: CheckedValue,
+    pub(crate) origin: ValueOrigin,
 }
 
 /// The address and port of the `tcp.default` listener, and the paths of the configuration and queues files.
 #[derive(Debug, Default)]
 pub(crate) struct Shortcuts {
-    pub(crate) port: Option<(u16, Origin)>,
-    pub(crate) bind: Option<(Vec<IpAddr>, Origin)>,
-    pub(crate) queues: Option<(PathBuf, Origin)>,
-    pub(crate) config: Option<(PathBuf, Origin)>,
+    pub(crate) port: Option<(u16, ValueOrigin)>,
+    pub(crate) bind: Option<(Vec<IpAddr>, ValueOrigin)>,
+    pub(crate) queues: Option<(PathBuf, ValueOrigin)>,
+    pub(crate) config: Option<(PathBuf, ValueOrigin)>,
 }
 
 /// The values from all layers, lowest priority first.
 #[derive(Debug, Default)]
 pub(crate) struct Layers {
-    pub(crate) settings: Vec<Setting>,
+    pub(crate) settings: Vec<LayerSetting>,
     /// Listeners defined in files.
-    pub(crate) listeners: Vec<(Transport, String, Origin)>,
+    pub(crate) listeners: Vec<(ListenerTransport, String, ValueOrigin)>,
     pub(crate) queues: Vec<QueueRule>,
     pub(crate) logs: Vec<(String, LogRule)>,
     pub(crate) bridges: Vec<(String, BridgeRule)>,
@@ -79,10 +79,10 @@ pub(crate) struct Layers {
 }
 
 /// Reads all layers. Invalid values are skipped.
-pub(crate) fn read(flags: &Flags, scope: Scope<'_>, problems: &mut Problems) -> Layers {
+pub(crate) fn read(flags: &Flags, scope: VariableScope<'_>, problems: &mut Problems) -> Layers {
     let mut layers = Layers::default();
     let (of_environment, mut shortcuts) = environment::read(scope.variables, scope.machine, problems);
-    let flag = |name: &str| Origin::Flag(format!("--{name}"));
+    let flag = |name: &str| ValueOrigin::Flag(format!("--{name}"));
     let of_flags = Shortcuts {
         port: flags.port.map(|port| (port, flag("port"))),
         bind: (!flags.bind.is_empty()).then(|| (flags.bind.clone(), flag("bind"))),
@@ -107,7 +107,13 @@ pub(crate) fn read(flags: &Flags, scope: Scope<'_>, problems: &mut Problems) -> 
 }
 
 /// Reads a file and its included files.
-pub(crate) fn read_file(file: &Path, origin: &Origin, scope: Scope<'_>, problems: &mut Problems, layers: &mut Layers) {
+pub(crate) fn read_file(
+    file: &Path,
+    origin: &ValueOrigin,
+    scope: VariableScope<'_>,
+    problems: &mut Problems,
+    layers: &mut Layers,
+) {
     let machine = scope.machine;
     let mut files = vec![(file.to_owned(), origin.clone())];
     let mut is_first = true;
@@ -130,7 +136,7 @@ pub(crate) fn read_file(file: &Path, origin: &Origin, scope: Scope<'_>, problems
 }
 
 /// Returns the files matching `FOLDER/*.toml`, sorted by name.
-fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Vec<PathBuf> {
+fn included(pattern: &Path, origin: &ValueOrigin, machine: &dyn Machine, problems: &mut Problems) -> Vec<PathBuf> {
     let (Some(folder), Some("*.toml")) = (pattern.parent(), pattern.file_name().and_then(|name| name.to_str())) else {
         problems.fault(origin, "include", format!("must have the form DIRECTORY/*.toml, got {}", pattern.display()));
         return Vec::new();
@@ -160,7 +166,7 @@ fn included(pattern: &Path, origin: &Origin, machine: &dyn Machine, problems: &m
     files
 }
 
-fn text_of(file: &Path, origin: &Origin, machine: &dyn Machine, problems: &mut Problems) -> Option<String> {
+fn text_of(file: &Path, origin: &ValueOrigin, machine: &dyn Machine, problems: &mut Problems) -> Option<String> {
     read_text(file, machine).map_err(|error| problems.fault(origin, "", error)).ok()
 }
 
@@ -175,22 +181,22 @@ pub(crate) fn read_text(file: &Path, machine: &dyn Machine) -> Result<String, Di
 }
 
 /// Reads the command-line options that map to keys.
-fn settings_from_flags(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
+fn settings_from_flags(flags: &Flags, problems: &mut Problems) -> Vec<LayerSetting> {
     let mut settings = Vec::new();
     for (name, texts) in &flags.keys {
         let Some(key) = crate::schema::find(name) else { continue };
         let Some(flag) = key.flag else { continue };
-        let origin = Origin::Flag(format!("--{}", flag.long));
+        let origin = ValueOrigin::Flag(format!("--{}", flag.long));
         let text = match flag.argument {
             FlagArgument::Nothing { value, .. } => value.to_owned(),
             FlagArgument::Value(_) => texts.join("\n"),
         };
-        settings.extend(setting(name, key, Given::Word(&text), Path::new(""), origin, problems));
+        settings.extend(setting(name, key, RawKeyValue::Word(&text), Path::new(""), origin, problems));
     }
     for (name, text) in &flags.set {
-        let origin = Origin::Flag("--set".to_owned());
+        let origin = ValueOrigin::Flag("--set".to_owned());
         match crate::schema::find(name) {
-            Some(key) => settings.extend(setting(name, key, Given::Word(text), Path::new(""), origin, problems)),
+            Some(key) => settings.extend(setting(name, key, RawKeyValue::Word(text), Path::new(""), origin, problems)),
             None => problems.fault(&origin, name, unknown_names::full_name(name)),
         }
     }
@@ -200,14 +206,14 @@ fn settings_from_flags(flags: &Flags, problems: &mut Problems) -> Vec<Setting> {
 /// Parses one value, or reports why it is invalid.
 fn setting(
     name: &str,
-    key: &'static Key,
-    given: Given<'_>,
+    key: &'static ConfigKey,
+    given: RawKeyValue<'_>,
     folder: &Path,
-    origin: Origin,
+    origin: ValueOrigin,
     problems: &mut Problems,
-) -> Option<Setting> {
+) -> Option<LayerSetting> {
     match key.read(given, folder) {
-        Ok(value) => Some(Setting { name: name.to_owned(), key, value, origin }),
+        Ok(value) => Some(LayerSetting { name: name.to_owned(), key, value, origin }),
         Err(says) => {
             problems.fault(&origin, name, says);
             None

@@ -5,7 +5,7 @@ use primer_diagnostic::Diagnostic;
 use crate::{
     mosquitto,
     problem::{did_you_mean, hinted},
-    schema::{Transport, env_var_name, named_keys, section, sections},
+    schema::{ListenerTransport, env_var_name, named_keys, section, sections},
     suggestion::nearest,
 };
 
@@ -68,7 +68,7 @@ pub(super) fn key(table: &str, name: &str) -> Diagnostic {
 pub(super) fn full_name(name: &str) -> Diagnostic {
     match name.split('.').collect::<Vec<_>>()[..] {
         ["listeners", kind, listener, last] => {
-            Transport::named(kind).map_or_else(|| transport(kind), |known| listener_key(known, listener, last))
+            ListenerTransport::named(kind).map_or_else(|| transport(kind), |known| listener_key(known, listener, last))
         }
         ["queues" | "logs" | "bridges", ..] => hinted(
             "queues, logs and bridges cannot be configured with `--set`",
@@ -81,20 +81,22 @@ pub(super) fn full_name(name: &str) -> Diagnostic {
 
 /// Returns the error for an unknown listener type.
 pub(super) fn transport(name: &str) -> Diagnostic {
-    match nearest(name, Transport::ALL.iter().map(|transport| transport.name())) {
+    match nearest(name, ListenerTransport::ALL.iter().map(|transport| transport.name())) {
         Some(meant) => did_you_mean("unknown listener type", format!("listeners.{meant}")),
         None => hinted("unknown listener type", "use tcp, ssl (TLS), ws, wss or unix, as in [listeners.tcp.NAME]"),
     }
 }
 
 /// Returns the error for an unknown listener key.
-pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> Diagnostic {
-    let place = |transport: Transport| format!("listeners.{}.{listener}", transport.name());
+pub(super) fn listener_key(transport: ListenerTransport, listener: &str, name: &str) -> Diagnostic {
+    let place = |transport: ListenerTransport| format!("listeners.{}.{listener}", transport.name());
     if let Some(meant) = nearest(name, transport.keys().map(|key| key.name)) {
         return did_you_mean("unknown setting", format!("{}.{meant}", place(transport)));
     }
-    let encrypted = if transport == Transport::Ws { Transport::Wss } else { Transport::Ssl };
-    for (other, what) in [(encrypted, "TLS"), (Transport::Ws, "WebSocket"), (Transport::Unix, "Unix sockets")] {
+    let encrypted = if transport == ListenerTransport::Ws { ListenerTransport::Wss } else { ListenerTransport::Ssl };
+    for (other, what) in
+        [(encrypted, "TLS"), (ListenerTransport::Ws, "WebSocket"), (ListenerTransport::Unix, "Unix sockets")]
+    {
         if other.keys().any(|key| key.name == name) {
             let own = transport.name();
             let other = place(other);
@@ -108,7 +110,7 @@ pub(super) fn listener_key(transport: Transport, listener: &str, name: &str) -> 
 /// Returns the error for an unknown environment variable.
 pub(super) fn variable(name: &str) -> Diagnostic {
     let known: Vec<String> = named_keys().map(|(whole, _)| env_var_name(&whole)).collect();
-    let listeners = Transport::ALL.iter().flat_map(|transport| {
+    let listeners = ListenerTransport::ALL.iter().flat_map(|transport| {
         let between = name.strip_prefix("PRIMER_LISTENERS__").and_then(|rest| rest.split("__").nth(1));
         let of = env_var_name(&format!("listeners.{}.{}", transport.name(), between.unwrap_or("default")));
         transport.keys().map(move |key| format!("{of}__{}", key.name.to_uppercase()))

@@ -16,7 +16,7 @@ use toml::{
 
 use crate::{
     Machine,
-    problem::{Origin, Problems, hinted, line_of},
+    problem::{Problems, ValueOrigin, hinted, line_of},
 };
 
 /// Built-in variable that holds the hostname of the broker's machine.
@@ -30,7 +30,7 @@ const LOGIN_PLACEHOLDERS: [&str; 2] = ["clientid", "username"];
 
 /// Where variables get their values.
 #[derive(Clone, Copy)]
-pub(crate) struct Scope<'a> {
+pub(crate) struct VariableScope<'a> {
     /// Environment variables and built-in variables.
     pub(crate) variables: &'a BTreeMap<String, String>,
     pub(crate) machine: &'a dyn Machine,
@@ -40,7 +40,7 @@ pub(crate) struct Scope<'a> {
 
 /// Expands the variables in one file.
 pub(super) struct Expander<'a> {
-    pub(super) scope: Scope<'a>,
+    pub(super) scope: VariableScope<'a>,
     pub(super) file: &'a Path,
     pub(super) text: &'a str,
     pub(super) problems: &'a mut Problems,
@@ -132,6 +132,6 @@ impl Expander<'_> {
     }
 
     fn fault(&mut self, offset: usize, path: &[&str], error: Diagnostic) {
-        self.problems.fault(&Origin::file(self.file, line_of(self.text, offset)), path.join("."), error);
+        self.problems.fault(&ValueOrigin::file(self.file, line_of(self.text, offset)), path.join("."), error);
     }
 }

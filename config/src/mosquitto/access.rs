@@ -10,10 +10,10 @@ use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use super::{
     convert::{boolean, path},
-    listener::Listener,
+    listener::ListenerSection,
     plugins::Plugin,
-    reader::Line,
-    report::{Advice, Report},
+    reader::OptionLine,
+    report::{Advice, ImportReport},
     writer::ConfigWriter,
 };
 use crate::{Machine, problem::hinted, values::quoted};
@@ -36,7 +36,7 @@ const SHARED_RULES: Advice = Advice(
 #[derive(Debug, Default)]
 pub(super) struct ListenerSecurity {
     /// Lines that name files, indexed by the corresponding Primer key.
-    files: BTreeMap<&'static str, Line>,
+    files: BTreeMap<&'static str, OptionLine>,
     /// The `[hook]` keys and their values.
     pub(super) hook: Vec<(&'static str, String)>,
     allows_anonymous: bool,
@@ -48,13 +48,13 @@ pub(super) struct ListenerSecurity {
 
 /// The lines and plugins that the listeners' settings are derived from.
 pub(super) struct AccessSources<'s> {
-    pub(super) global: &'s [Line],
+    pub(super) global: &'s [OptionLine],
     pub(super) plugins: &'s [Plugin<'s>],
     pub(super) machine: &'s dyn Machine,
 }
 
 impl ListenerSecurity {
-    pub(super) fn add_file(&mut self, key: &'static str, line: &Line, report: &mut Report) {
+    pub(super) fn add_file(&mut self, key: &'static str, line: &OptionLine, report: &mut ImportReport) {
         if let Some(first) = self.files.insert(key, line.clone()).filter(|first| first.value != line.value) {
             let says =
                 format!("listener disabled: only one `{key}` is supported, but {} is also configured", first.value);
@@ -63,7 +63,7 @@ impl ListenerSecurity {
     }
 
     /// Disables the listener because of a line.
-    pub(super) fn block(&mut self, line: &Line, says: impl Into<Diagnostic>, report: &mut Report) {
+    pub(super) fn block(&mut self, line: &OptionLine, says: impl Into<Diagnostic>, report: &mut ImportReport) {
         report.different(&line.origin, line.key(), says);
         self.is_off = true;
     }
@@ -71,10 +71,10 @@ impl ListenerSecurity {
     /// Resolves the settings for the listener at `index`.
     fn of(
         index: usize,
-        listener: &Listener,
+        listener: &ListenerSection,
         from: &AccessSources<'_>,
         written: &mut ConfigWriter,
-        report: &mut Report,
+        report: &mut ImportReport,
     ) -> Self {
         let last = |word: &str| listener.get(word).or(from.global.iter().rev().find(|line| line.word == word));
         let mut security = Self::default();
@@ -93,7 +93,7 @@ impl ListenerSecurity {
             security.is_off = true;
         }
         let has_shares =
-            |line: &&Line| from.machine.read(Path::new(&line.value)).is_ok_and(|text| text.contains("$share/"));
+            |line: &&OptionLine| from.machine.read(Path::new(&line.value)).is_ok_and(|text| text.contains("$share/"));
         if let Some(line) = security.files.get("dynamic_security_file").filter(has_shares).cloned() {
             security.block(&line, SHARED_RULES, report);
         }
@@ -112,21 +112,21 @@ impl ListenerSecurity {
     }
 
     fn has_same_sources(&self, other: &Self) -> bool {
-        let named = |(key, line): (&&'static str, &Line)| (*key, line.value.clone());
+        let named = |(key, line): (&&'static str, &OptionLine)| (*key, line.value.clone());
         self.hook == other.hook && self.files.iter().map(named).eq(other.files.iter().map(named))
     }
 
-    fn file_keys(&self, report: &mut Report) -> Vec<(&'static str, String)> {
+    fn file_keys(&self, report: &mut ImportReport) -> Vec<(&'static str, String)> {
         self.files.iter().filter_map(|(key, line)| Some((*key, path(line, report)?))).collect()
     }
 }
 
 /// Writes the broker-wide settings, and returns each listener's own. Listeners are passed with their index in the file.
 pub(super) fn convert(
-    listeners: &[(usize, &Listener)],
+    listeners: &[(usize, &ListenerSection)],
     from: &AccessSources<'_>,
     written: &mut ConfigWriter,
-    report: &mut Report,
+    report: &mut ImportReport,
 ) -> Vec<ListenerSecurity> {
     let mut all: Vec<ListenerSecurity> = listeners
         .iter()
@@ -175,7 +175,7 @@ pub(super) fn convert(
 }
 
 /// Reports a file that Primer would reject, or would interpret differently from mosquitto.
-fn check_file(key: &str, line: &Line, checks_names: bool, machine: &dyn Machine, report: &mut Report) {
+fn check_file(key: &str, line: &OptionLine, checks_names: bool, machine: &dyn Machine, report: &mut ImportReport) {
     let text = match machine.read(Path::new(&line.value)) {
         Ok(text) if text.len() as u64 > crate::limits::FILE_BYTES_MAX => return, // only its beginning was read
         Ok(text) => text,

@@ -2,7 +2,7 @@
 
 use std::{path::Path, str::FromStr, time::Duration};
 
-use primer_bridge::{BridgeDefinition, Lazy, Mapping, MqttVersion, Size, Time};
+use primer_bridge::{BridgeDefinition, ByteSize, Lazy, Mapping, MqttVersion, TimeSpan};
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::Version;
 use serde::Deserialize;
@@ -10,9 +10,9 @@ use serde_json::json;
 
 use super::{
     options,
-    reader::Line,
+    reader::OptionLine,
     report::{
-        Advice, Report,
+        Advice, ImportReport,
         ReportSection::{self, Different, Needless, Other},
     },
 };
@@ -52,12 +52,12 @@ const NOTED: [(&str, ReportSection, &str); 8] = [
 ];
 
 /// One bridge's lines and the definition being built from them.
-struct Connection<'c> {
-    begun: &'c Line,
-    lines: &'c [&'c Line],
+struct BridgeSection<'c> {
+    begun: &'c OptionLine,
+    lines: &'c [&'c OptionLine],
     name: String,
     definition: BridgeDefinition,
-    report: &'c mut Report,
+    report: &'c mut ImportReport,
 }
 
 /// Identifies the session in which mosquitto queues messages for one of its bridges.
@@ -85,7 +85,7 @@ impl BridgeSession {
 }
 
 /// Returns the bridges' sessions in order of precedence: if several match a client identifier, use the first.
-pub(super) fn sessions(lines: &[Line]) -> Vec<BridgeSession> {
+pub(super) fn sessions(lines: &[OptionLine]) -> Vec<BridgeSession> {
     let lines = Vec::from_iter(lines.iter().filter(|line| options::is_bridge_option(&line.word)));
     let sections = lines.chunk_by(|_, next| next.word != "connection").filter(|lines| lines[0].word == "connection");
     let mut all = Vec::<BridgeSession>::new();
@@ -105,8 +105,8 @@ pub(super) fn sessions(lines: &[Line]) -> Vec<BridgeSession> {
 }
 
 /// Returns the bridges with their names.
-pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, BridgeDefinition)> {
-    let lines: Vec<&Line> = global.iter().filter(|line| options::is_bridge_option(&line.word)).collect();
+pub(super) fn convert(global: &[OptionLine], report: &mut ImportReport) -> Vec<(String, BridgeDefinition)> {
+    let lines: Vec<&OptionLine> = global.iter().filter(|line| options::is_bridge_option(&line.word)).collect();
     let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
     for section in lines.chunk_by(|_, next| next.word != "connection") {
         let [begun, lines @ ..] = section else { continue };
@@ -120,7 +120,7 @@ pub(super) fn convert(global: &[Line], report: &mut Report) -> Vec<(String, Brid
                 format!("bridge renamed to {name:?}; its client ID also changes unless `remote_clientid` is set");
             begun.note(Other, report, says);
         }
-        all.push(Connection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert());
+        all.push(BridgeSection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert());
     }
     all
 }
@@ -134,7 +134,7 @@ fn unique_bridge_name(wanted: &str, taken: &[&str]) -> String {
     std::iter::once(base.clone()).chain(numbered).find(is_free).unwrap_or_default()
 }
 
-impl<'c> Connection<'c> {
+impl<'c> BridgeSection<'c> {
     fn convert(mut self) -> (String, BridgeDefinition) {
         let faults = self.report.faults.len();
         let has_tls = self.get(&TLS_SWITCHES).is_some() || self.switch("bridge_tls_use_os_certs") == Some(true);
@@ -166,7 +166,7 @@ impl<'c> Connection<'c> {
             line.note(Other, self.report, says);
         }
         if self.switch("cleansession") == Some(true) {
-            self.definition.session_expiry = Time(Duration::ZERO);
+            self.definition.session_expiry = TimeSpan(Duration::ZERO);
         }
         if let Some(error) = self.definition.check(&self.name).err().filter(|_| self.report.faults.len() == faults) {
             self.report.fault(&self.begun.origin, self.begun.key(), Diagnostic::from(error).context(&self.name));
@@ -175,7 +175,7 @@ impl<'c> Connection<'c> {
     }
 
     /// Returns the last line that sets any of the given options.
-    fn get(&self, words: &[&str]) -> Option<&'c Line> {
+    fn get(&self, words: &[&str]) -> Option<&'c OptionLine> {
         self.lines.iter().rev().find(|line| words.contains(&line.word.as_str())).copied()
     }
 
@@ -185,7 +185,7 @@ impl<'c> Connection<'c> {
     }
 
     /// Converts a connection, login or session option.
-    fn convert_session_option(&mut self, line: &Line, has_tls: bool) -> Result<(), String> {
+    fn convert_session_option(&mut self, line: &OptionLine, has_tls: bool) -> Result<(), String> {
         let has_user_timeout = self.get(&["bridge_tcp_user_timeout"]).is_some_and(|line| line.value != "0");
         let definition = &mut self.definition;
         let value = line.value.as_str();
@@ -206,7 +206,7 @@ impl<'c> Connection<'c> {
             "cleansession" | "notifications" | "notifications_local_only" => drop(boolean(value)?),
             "bridge_session_expiry_interval" => {
                 let time = number::<u32>(value)?;
-                definition.session_expiry = if time == u32::MAX { Time(Duration::MAX) } else { seconds(time) };
+                definition.session_expiry = if time == u32::MAX { TimeSpan(Duration::MAX) } else { seconds(time) };
             }
             "keepalive_interval" => definition.keep_alive = seconds(number::<u16>(value)?.max(5).into()),
             "restart_timeout" => {
@@ -220,7 +220,7 @@ impl<'c> Connection<'c> {
             "bridge_outgoing_retain" => definition.retain = boolean(value)?,
             "bridge_receive_maximum" => definition.receive_maximum = Some(number(value)?),
             "bridge_max_packet_size" => {
-                definition.max_packet_size = Some(Size(number(value)?)).filter(|size| size.0 > 0);
+                definition.max_packet_size = Some(ByteSize(number(value)?)).filter(|size| size.0 > 0);
             }
             "bridge_max_topic_alias" => definition.topic_alias_maximum = number(value)?,
             "bridge_bind_address" => {
@@ -247,7 +247,7 @@ impl<'c> Connection<'c> {
     }
 
     /// Converts a TLS option.
-    fn convert_tls_option(&mut self, line: &Line) -> Result<(), String> {
+    fn convert_tls_option(&mut self, line: &OptionLine) -> Result<(), String> {
         let definition = &mut self.definition;
         let value = line.value.as_str();
         let mut path = || {
@@ -296,7 +296,7 @@ impl<'c> Connection<'c> {
         Ok(())
     }
 
-    fn topic(&mut self, line: &Line) -> Result<(), Diagnostic> {
+    fn topic(&mut self, line: &OptionLine) -> Result<(), Diagnostic> {
         let (out, inward) = mappings(&line.value)?;
         let mut alone = BridgeDefinition { out: Vec::from_iter(out), ..BridgeDefinition::default() };
         alone.address.0 = vec!["mqtt://remote".to_owned()];
@@ -405,8 +405,8 @@ fn number<N: FromStr>(value: &str) -> Result<N, String> {
     first.parse().map_err(|_| format!("invalid or out-of-range integer {value:?}"))
 }
 
-fn seconds(seconds: u32) -> Time {
-    Time(Duration::from_secs(seconds.into()))
+fn seconds(seconds: u32) -> TimeSpan {
+    TimeSpan(Duration::from_secs(seconds.into()))
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::{
     Flags,
-    mosquitto::{ImportedConfig, ReportSection, Service, import, import_for},
+    mosquitto::{ImportedConfig, ReportSection, ServicePaths, import, import_for},
     testing::{FakeMachine, problem_lines},
 };
 
@@ -195,7 +195,7 @@ fn invalid_bridge_option_is_rejected() {
 fn service_import_copies_certificates_except_system_cas() {
     let text = format!("{HEAD}bridge_cafile /etc/ssl/certs/all.crt\nbridge_certfile /m/a.crt\nbridge_keyfile /m/a.key");
     let machine = FakeMachine::default().file("m.conf", &text);
-    let imported = import_for(Path::new("m.conf"), &machine, Some(&Service::default())).unwrap();
+    let imported = import_for(Path::new("m.conf"), &machine, Some(&ServicePaths::default())).unwrap();
     let copied: Vec<_> = imported.copies.iter().map(|copy| copy.from.to_str().unwrap()).collect();
     assert_eq!(copied, ["/m/a.crt", "/m/a.key"]);
     let keys = "cafile = \"/etc/ssl/certs/all.crt\"\ncertfile = \"/etc/primer/a.crt\"\nkeyfile = \"/etc/primer/a.key\"";

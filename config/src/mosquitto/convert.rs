@@ -5,12 +5,12 @@ use std::path::Path;
 use super::{
     access::{self, AccessSources},
     bridge,
-    listener::{self, Listener},
+    listener::{self, ListenerSection},
     options,
     plugins::{self, Plugin},
-    reader::Line,
+    reader::OptionLine,
     report::{
-        Advice, Report,
+        Advice, ImportReport,
         ReportSection::{Different, Other},
     },
     writer::ConfigWriter,
@@ -72,7 +72,12 @@ const SWITCHES: &[(&str, &str)] =
     &[("queue_qos0_messages", "sessions.queue_qos0"), ("retain_available", "mqtt.retain_available")];
 
 /// Converts the options that have an equivalent, and adds notes about the rest.
-pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report: &mut Report) -> ConfigWriter {
+pub(super) fn convert(
+    file: &Path,
+    lines: &[OptionLine],
+    machine: &dyn Machine,
+    report: &mut ImportReport,
+) -> ConfigWriter {
     let mut written = ConfigWriter::default();
     for line in lines.iter().filter(|line| !options::is_known(&line.word)) {
         report.fault(&line.origin, line.key(), options::unknown(&line.word));
@@ -92,7 +97,7 @@ pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report
     shared(&listeners, "max_topic_alias", "mqtt.topic_alias_maximum", &mut written, report);
     // If no other listener is configured, mosquitto opens the default one on localhost.
     let is_only = listeners.len() == 1;
-    let open: Vec<(usize, &Listener)> = listeners
+    let open: Vec<(usize, &ListenerSection)> = listeners
         .iter()
         .enumerate()
         .filter(|(_, listener)| (is_only || listener.is_explicit()) && !listener.is_merged)
@@ -123,9 +128,13 @@ pub(super) fn convert(file: &Path, lines: &[Line], machine: &dyn Machine, report
 }
 
 /// Splits the lines into global options and per-listener options. The first listener is the default (`port`) listener.
-fn split_by_listener(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<Line>, Vec<Listener>) {
+fn split_by_listener(
+    lines: &[OptionLine],
+    is_own: bool,
+    report: &mut ImportReport,
+) -> (Vec<OptionLine>, Vec<ListenerSection>) {
     let mut global = Vec::new();
-    let mut listeners = vec![Listener::default()];
+    let mut listeners = vec![ListenerSection::default()];
     for line in lines {
         // A listener option after a bridge applies to the listener before the bridge.
         let is_listener_s =
@@ -135,7 +144,7 @@ fn split_by_listener(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<
             "max_qos".clone_into(&mut line.word);
         }
         if line.word == "listener" {
-            listeners.push(Listener { begun: Some(line), ..Listener::default() });
+            listeners.push(ListenerSection { begun: Some(line), ..ListenerSection::default() });
         } else if is_listener_s {
             let owner = owning_listener(&line, &listeners, report);
             listeners[owner].lines.push(line);
@@ -151,11 +160,12 @@ fn split_by_listener(lines: &[Line], is_own: bool, report: &mut Report) -> (Vec<
 
 /// Returns the index of the listener that an option belongs to: the last one in the same file, or else the default
 /// (`port`) listener.
-fn owning_listener(line: &Line, listeners: &[Listener], report: &mut Report) -> usize {
+fn owning_listener(line: &OptionLine, listeners: &[ListenerSection], report: &mut ImportReport) -> usize {
     if matches!(line.word.as_str(), "port" | "bind_address") {
         return 0;
     }
-    let is_in_file = |listener: &Listener| listener.begun.as_ref().is_some_and(|begun| begun.file() == line.file());
+    let is_in_file =
+        |listener: &ListenerSection| listener.begun.as_ref().is_some_and(|begun| begun.file() == line.file());
     let owner = listeners.iter().rposition(is_in_file).unwrap_or(0);
     let follows_port =
         owner == 0 && listeners[0].lines.iter().any(|other| other.word == "port" && other.file() == line.file());
@@ -170,7 +180,7 @@ fn owning_listener(line: &Line, listeners: &[Listener], report: &mut Report) -> 
 }
 
 /// Converts a global option.
-fn whole(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
+fn whole(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportReport) {
     if let Some((_, key)) = PLAIN.iter().find(|(word, _)| *word == line.word) {
         return written.key(key, &line.value, line, report);
     }
@@ -246,7 +256,7 @@ fn whole(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
 }
 
 /// Converts a payload size limit into a packet size limit, unless one is already set.
-fn payloads(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
+fn payloads(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportReport) {
     let Ok(bytes) = line.value.parse::<u64>() else {
         return report.fault(&line.origin, line.key(), format!("must be a number of bytes, got {:?}", line.value));
     };
@@ -257,10 +267,16 @@ fn payloads(line: &Line, written: &mut ConfigWriter, report: &mut Report) {
     }
 }
 
-fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut ConfigWriter, report: &mut Report) {
+fn storage(
+    file: &Path,
+    global: &[OptionLine],
+    plugins: &[Plugin<'_>],
+    written: &mut ConfigWriter,
+    report: &mut ImportReport,
+) {
     let last = |words: &[&str]| global.iter().rev().find(|line| words.contains(&line.word.as_str()));
     let switch = last(&["persistence", "retained_persistence"]);
-    let is_on = |line: &&Line| boolean(line, report).as_deref() == Some("true");
+    let is_on = |line: &&OptionLine| boolean(line, report).as_deref() == Some("true");
     let Some(line) = switch.filter(is_on).or(plugins.iter().find_map(Plugin::persistence_line)) else {
         if let Some(line) = last(&["persistence_location"]).filter(|_| switch.is_none()) {
             report.other(&line.origin, line.key(), "ignored without `persistence true`");
@@ -292,7 +308,7 @@ fn storage(file: &Path, global: &[Line], plugins: &[Plugin<'_>], written: &mut C
     report.other(&line.origin, line.key(), hinted("Primer uses its own data directory", hint));
 }
 
-fn log_level(global: &[Line], written: &mut ConfigWriter, report: &mut Report) {
+fn log_level(global: &[OptionLine], written: &mut ConfigWriter, report: &mut ImportReport) {
     const LEVELS: [&str; 4] = ["error", "warn", "info", "debug"];
     let mut loudest = None;
     for line in global.iter().filter(|line| line.word == "log_type") {
@@ -324,7 +340,7 @@ fn log_level(global: &[Line], written: &mut ConfigWriter, report: &mut Report) {
 }
 
 /// Adds a note about the permissions needed for management commands, which a mosquitto ACL file does not grant.
-pub(super) fn note_command_permissions(lines: &[Line], report: &mut Report) {
+pub(super) fn note_command_permissions(lines: &[OptionLine], report: &mut ImportReport) {
     if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
         let says = Advice(
             "the ACL file must also grant access to Primer's management commands",
@@ -336,12 +352,12 @@ pub(super) fn note_command_permissions(lines: &[Line], report: &mut Report) {
 }
 
 /// Converts an option that is per listener in mosquitto but global in Primer. The lowest value wins.
-fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut ConfigWriter, report: &mut Report) {
-    let lines: Vec<&Line> = listeners.iter().filter_map(|listener| listener.get(word)).collect();
-    let number = |line: &&&Line| line.value.parse::<u64>().unwrap_or(u64::MAX);
+fn shared(listeners: &[ListenerSection], word: &str, key: &str, written: &mut ConfigWriter, report: &mut ImportReport) {
+    let lines: Vec<&OptionLine> = listeners.iter().filter_map(|listener| listener.get(word)).collect();
+    let number = |line: &&&OptionLine| line.value.parse::<u64>().unwrap_or(u64::MAX);
     if let Some(least) = lines.iter().min_by_key(number) {
         written.key(key, &least.value, least, report);
-        let differs = |listener: &Listener| listener.get(word).is_none_or(|line| line.value != least.value);
+        let differs = |listener: &ListenerSection| listener.get(word).is_none_or(|line| line.value != least.value);
         if listeners.iter().filter(|listener| listener.is_explicit()).any(differs) {
             report.different(
                 &least.origin,
@@ -353,7 +369,7 @@ fn shared(listeners: &[Listener], word: &str, key: &str, written: &mut ConfigWri
 }
 
 /// Normalizes a boolean value to `true` or `false`, or reports an error.
-pub(super) fn boolean(line: &Line, report: &mut Report) -> Option<String> {
+pub(super) fn boolean(line: &OptionLine, report: &mut ImportReport) -> Option<String> {
     let value = line.value.to_ascii_lowercase();
     match value.as_str() {
         "true" | "1" => return Some("true".to_owned()),
@@ -366,7 +382,7 @@ pub(super) fn boolean(line: &Line, report: &mut Report) -> Option<String> {
 
 /// Returns the quoted path. mosquitto resolves relative paths against the working directory, whereas Primer uses the
 /// configuration file's directory.
-pub(super) fn path(line: &Line, report: &mut Report) -> Option<String> {
+pub(super) fn path(line: &OptionLine, report: &mut ImportReport) -> Option<String> {
     if Path::new(&line.value).is_relative() {
         report.other(&line.origin, line.key(), "relative paths are resolved against the directory of primer.toml");
     }

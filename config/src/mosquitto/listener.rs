@@ -6,14 +6,14 @@ use super::{
     access::ListenerSecurity,
     convert::{boolean, path},
     options,
-    reader::Line,
+    reader::OptionLine,
     report::{
-        Advice, Report,
+        Advice, ImportReport,
         ReportSection::{Different, Needless, Other},
     },
     writer::ConfigWriter,
 };
-use crate::{Origin, problem::hinted, schema::Transport, values::quoted};
+use crate::{ValueOrigin, problem::hinted, schema::ListenerTransport, values::quoted};
 
 /// Options that make the default (`port`) listener explicit even if neither `port` nor `bind_address` is set.
 const OF_SAFETY: &[&str] = &[
@@ -32,10 +32,10 @@ const OF_SAFETY: &[&str] = &[
 
 /// A listener with its options.
 #[derive(Debug, Default)]
-pub(super) struct Listener {
+pub(super) struct ListenerSection {
     /// The `listener` line, or `None` for the default (`port`) listener.
-    pub(super) begun: Option<Line>,
-    pub(super) lines: Vec<Line>,
+    pub(super) begun: Option<OptionLine>,
+    pub(super) lines: Vec<OptionLine>,
     /// True if another listener with the same port and options has taken over this one's address family.
     pub(super) is_merged: bool,
 }
@@ -47,14 +47,14 @@ enum BindTarget {
 
 /// Merges pairs of listeners that differ only in that one binds all IPv4 addresses and the other all IPv6 addresses. In
 /// Primer, a listener on all IPv6 addresses also accepts IPv4.
-pub(super) fn merge_address_families(listeners: &mut [Listener]) {
-    let options = |listener: &Listener| -> Vec<(String, String)> {
+pub(super) fn merge_address_families(listeners: &mut [ListenerSection]) {
+    let options = |listener: &ListenerSection| -> Vec<(String, String)> {
         let lines = listener.lines.iter().filter(|line| line.word != "socket_domain");
         lines.map(|line| (line.word.clone(), line.value.clone())).collect()
     };
     for six in 0..listeners.len() {
         let Some(port) = listeners[six].wildcard_port("::", "ipv6").map(str::to_owned) else { continue };
-        let is_twin = |one: &Listener| {
+        let is_twin = |one: &ListenerSection| {
             one.wildcard_port("0.0.0.0", "ipv4") == Some(&port) && options(one) == options(&listeners[six])
         };
         let Some(four) = listeners.iter().position(is_twin) else { continue };
@@ -64,9 +64,9 @@ pub(super) fn merge_address_families(listeners: &mut [Listener]) {
     }
 }
 
-impl Listener {
+impl ListenerSection {
     /// Returns the last line that sets an option.
-    pub(super) fn get(&self, word: &str) -> Option<&Line> {
+    pub(super) fn get(&self, word: &str) -> Option<&OptionLine> {
         self.lines.iter().rev().find(|line| line.word == word)
     }
 
@@ -85,7 +85,7 @@ impl Listener {
     }
 
     /// Returns the location of the line that starts the listener.
-    pub(super) fn origin(&self) -> Origin {
+    pub(super) fn origin(&self) -> ValueOrigin {
         self.begun.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default()
     }
 
@@ -98,17 +98,17 @@ impl Listener {
         words.next().map_or(has_domain, |host| host == address).then_some(port)
     }
 
-    pub(super) fn write(&self, security: &ListenerSecurity, written: &mut ConfigWriter, report: &mut Report) {
+    pub(super) fn write(&self, security: &ListenerSecurity, written: &mut ConfigWriter, report: &mut ImportReport) {
         let Some(place) = self.place(report) else { return };
         let protocol = self.get("protocol");
         // A listener that was meant to use TLS must never be converted to plaintext.
         let is_encrypted = ["certfile", "keyfile"].iter().any(|word| self.get(word).is_some()) || self.uses_psk();
         let transport = match (&place, protocol.map(|line| line.value.as_str()), is_encrypted) {
-            (BindTarget::Path(_), None | Some("mqtt"), _) => Transport::Unix,
-            (BindTarget::Socket(_), None | Some("mqtt"), false) => Transport::Tcp,
-            (BindTarget::Socket(_), None | Some("mqtt"), true) => Transport::Ssl,
-            (BindTarget::Socket(_), Some("websockets"), false) => Transport::Ws,
-            (BindTarget::Socket(_), Some("websockets"), true) => Transport::Wss,
+            (BindTarget::Path(_), None | Some("mqtt"), _) => ListenerTransport::Unix,
+            (BindTarget::Socket(_), None | Some("mqtt"), false) => ListenerTransport::Tcp,
+            (BindTarget::Socket(_), None | Some("mqtt"), true) => ListenerTransport::Ssl,
+            (BindTarget::Socket(_), Some("websockets"), false) => ListenerTransport::Ws,
+            (BindTarget::Socket(_), Some("websockets"), true) => ListenerTransport::Wss,
             (_, Some(other), _) => {
                 let says = format!("listener skipped: protocol {other:?} is not supported");
                 let origin = protocol.map(|line| line.origin.clone()).unwrap_or_default();
@@ -129,7 +129,7 @@ impl Listener {
             written.of_listener(transport, &name, "enabled", "false", &origin, report);
         }
         written.of_listener(transport, &name, "bind", &bind, &origin, report);
-        if let Some(line) = protocol.filter(|_| matches!(transport, Transport::Ws | Transport::Wss)) {
+        if let Some(line) = protocol.filter(|_| matches!(transport, ListenerTransport::Ws | ListenerTransport::Wss)) {
             // Mosquitto accepts any path, and its clients request `/`, `/mqtt` and `/ws`.
             written.of_listener(transport, &name, "path", &quoted("*"), &line.origin, report);
         }
@@ -145,7 +145,14 @@ impl Listener {
         }
     }
 
-    fn line(&self, line: &Line, transport: Transport, name: &str, written: &mut ConfigWriter, report: &mut Report) {
+    fn line(
+        &self,
+        line: &OptionLine,
+        transport: ListenerTransport,
+        name: &str,
+        written: &mut ConfigWriter,
+        report: &mut ImportReport,
+    ) {
         let (key, value) = match line.word.as_str() {
             "certfile" | "keyfile" | "cafile" | "crlfile" => {
                 if !transport.is_encrypted() {
@@ -172,7 +179,7 @@ impl Listener {
                 "tlsv1.2" => ("tls_version", Some(quoted("1.2"))),
                 _ => return line.note(Different, report, "TLS 1.2 is the oldest supported version"),
             },
-            "websockets_origin" if matches!(transport, Transport::Ws | Transport::Wss) => {
+            "websockets_origin" if matches!(transport, ListenerTransport::Ws | ListenerTransport::Wss) => {
                 ("origins", Some(format!("[{}]", quoted(&line.value))))
             }
             "websockets_origin" => return line.note(Needless, report, "the listener does not use WebSocket"),
@@ -214,7 +221,7 @@ impl Listener {
     }
 
     /// Returns the listen address from `listener PORT [ADDRESS]`, `listener 0 PATH`, or `port` and `bind_address`.
-    fn place(&self, report: &mut Report) -> Option<BindTarget> {
+    fn place(&self, report: &mut ImportReport) -> Option<BindTarget> {
         let (port, host, line) = match &self.begun {
             Some(line) => {
                 let (port, host) = line.value.split_once(char::is_whitespace).unwrap_or((&line.value, ""));
@@ -231,7 +238,7 @@ impl Listener {
             }
         };
         let origin = line.map(|line| line.origin.clone()).unwrap_or_default();
-        let word = line.map_or("listener", Line::key);
+        let word = line.map_or("listener", OptionLine::key);
         let Ok(number) = port.parse::<u16>() else {
             report.fault(&origin, word, format!("must be a port number from 0 to 65535, got {port:?}"));
             return None;

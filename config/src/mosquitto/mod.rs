@@ -16,11 +16,11 @@ mod writer;
 
 use std::{fmt::Write, path::Path};
 
-use self::report::Report;
+use self::report::ImportReport;
 pub use self::{
     bridge::BridgeSession,
-    report::{Note, ReportSection},
-    service_paths::{FileCopy, Service},
+    report::{ImportNote, ReportSection},
+    service_paths::{FileCopy, ServicePaths},
 };
 use crate::{Machine, problem::Faults};
 
@@ -31,7 +31,7 @@ pub struct ImportedConfig {
     pub toml: String,
     /// Notes about options that could not be converted as is, each with its source line. Behavior differences come
     /// first. The notes also appear as comments in the primer.toml.
-    pub notes: Vec<Note>,
+    pub notes: Vec<ImportNote>,
     /// Files to copy for the service; empty unless the import is [for a service](import_for).
     pub copies: Vec<FileCopy>,
     /// Path of mosquitto's session and message database, if it has one.
@@ -65,8 +65,12 @@ pub fn import(file: &Path, machine: &dyn Machine) -> Result<ImportedConfig, Faul
 ///
 /// # Errors
 /// The same errors as [`import`].
-pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>) -> Result<ImportedConfig, Faults> {
-    let mut report = Report::default();
+pub fn import_for(
+    file: &Path,
+    machine: &dyn Machine,
+    service: Option<&ServicePaths>,
+) -> Result<ImportedConfig, Faults> {
+    let mut report = ImportReport::default();
     let lines = reader::read(file, machine, &mut report);
     let mut written = convert::convert(file, &lines, machine, &mut report);
     let copies = match service {
@@ -98,7 +102,7 @@ pub fn import_for(file: &Path, machine: &dyn Machine, service: Option<&Service>)
 /// # Errors
 /// Fails if a file cannot be read.
 pub fn bridge_sessions(file: &Path, machine: &dyn Machine) -> Result<Vec<BridgeSession>, Faults> {
-    let mut report = Report::default();
+    let mut report = ImportReport::default();
     let lines = reader::read(file, machine, &mut report);
     if report.faults.is_empty() { Ok(bridge::sessions(&lines)) } else { Err(Faults(report.faults)) }
 }
@@ -125,7 +129,7 @@ pub(crate) fn detect_mosquitto_syntax(text: &str) -> Option<usize> {
 
 /// Formats the notes as lines, with a heading for each group.
 #[must_use]
-pub fn told(notes: &[Note]) -> String {
+pub fn told(notes: &[ImportNote]) -> String {
     let mut text = String::new();
     for group in ReportSection::ALL {
         let mut of_group = notes.iter().filter(|note| note.group == group).peekable();

@@ -7,8 +7,8 @@ use primer_diagnostic::Diagnostic;
 use super::{
     access::ListenerSecurity,
     options,
-    reader::Line,
-    report::{Advice, Report},
+    reader::OptionLine,
+    report::{Advice, ImportReport},
     writer::ConfigWriter,
 };
 use crate::{Machine, problem::hinted, values::quoted};
@@ -25,14 +25,14 @@ const ASKS_TOPICS: Advice = Advice(
 /// A plugin and its options.
 #[derive(Debug)]
 pub(super) struct Plugin<'l> {
-    line: &'l Line,
-    options: Vec<&'l Line>,
+    line: &'l OptionLine,
+    options: Vec<&'l OptionLine>,
     /// Indexes of the listeners that use the plugin; `None` for all listeners.
     users: Option<Vec<usize>>,
 }
 
 /// Returns the plugins. With `per_listener`, a `plugin` line belongs to the listener before it.
-pub(super) fn read<'l>(lines: &'l [Line], per_listener: bool, report: &mut Report) -> Vec<Plugin<'l>> {
+pub(super) fn read<'l>(lines: &'l [OptionLine], per_listener: bool, report: &mut ImportReport) -> Vec<Plugin<'l>> {
     let mut plugins = Vec::<Plugin<'_>>::new();
     let mut listener = 0;
     for line in lines {
@@ -66,7 +66,7 @@ impl Plugin<'_> {
         security: &mut ListenerSecurity,
         machine: &dyn Machine,
         written: &mut ConfigWriter,
-        report: &mut Report,
+        report: &mut ImportReport,
     ) {
         let mut take = |option: &str, key| match self.option(option) {
             Some(line) => security.add_file(key, line, report),
@@ -91,7 +91,7 @@ impl Plugin<'_> {
     }
 
     /// Returns the plugin's line if it is a persistence plugin.
-    pub(super) fn persistence_line(&self) -> Option<&Line> {
+    pub(super) fn persistence_line(&self) -> Option<&OptionLine> {
         (self.library() == "mosquitto_persist_sqlite").then_some(self.line)
     }
 
@@ -106,7 +106,7 @@ impl Plugin<'_> {
         file.split('.').next().unwrap_or_default().replace('-', "_")
     }
 
-    fn option(&self, name: &str) -> Option<&Line> {
+    fn option(&self, name: &str) -> Option<&OptionLine> {
         self.options.iter().rev().find(|line| options::plugin_option_name(&line.word) == Some(name)).copied()
     }
 
@@ -115,7 +115,7 @@ impl Plugin<'_> {
     }
 
     /// Converts the `files` and `http` backends of mosquitto-go-auth.
-    fn apply_go_auth(&self, security: &mut ListenerSecurity, machine: &dyn Machine, report: &mut Report) {
+    fn apply_go_auth(&self, security: &mut ListenerSecurity, machine: &dyn Machine, report: &mut ImportReport) {
         let backends: Vec<&str> = self.value("backends").unwrap_or_default().split(',').map(str::trim).collect();
         if let Some(other) = backends.iter().find(|backend| !["files", "http"].contains(backend)) {
             let says =

@@ -4,25 +4,25 @@ use std::path::{Path, PathBuf};
 
 use primer_diagnostic::Diagnostic;
 
-use super::report::{Report, ReportSection};
+use super::report::{ImportReport, ReportSection};
 use crate::{
     Machine,
     limits::{FILE_BYTES_MAX, INCLUDED_FILES_MAX},
-    problem::Origin,
+    problem::ValueOrigin,
 };
 
 /// A line that sets an option.
 #[derive(Debug, Clone)]
-pub(super) struct Line {
+pub(super) struct OptionLine {
     /// The option's name.
     pub(super) word: String,
     pub(super) value: String,
-    pub(super) origin: Origin,
+    pub(super) origin: ValueOrigin,
 }
 
-impl Line {
+impl OptionLine {
     pub(super) fn file(&self) -> Option<&Path> {
-        if let Origin::File { file, .. } = &self.origin { Some(file) } else { None }
+        if let ValueOrigin::File { file, .. } = &self.origin { Some(file) } else { None }
     }
 
     /// Returns the option name for use in diagnostics. The value is omitted because it may be a password.
@@ -31,12 +31,12 @@ impl Line {
     }
 
     /// Adds a note about the line.
-    pub(super) fn note(&self, group: ReportSection, report: &mut Report, says: impl Into<Diagnostic>) {
+    pub(super) fn note(&self, group: ReportSection, report: &mut ImportReport, says: impl Into<Diagnostic>) {
         report.note(group, &self.origin, self.key(), says);
     }
 }
 
-pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line> {
+pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut ImportReport) -> Vec<OptionLine> {
     let mut lines = Vec::new();
     for line in read_file_lines(file, machine, report) {
         if line.word == "include_dir" {
@@ -56,15 +56,15 @@ pub(super) fn read(file: &Path, machine: &dyn Machine, report: &mut Report) -> V
     lines
 }
 
-fn read_file_lines(file: &Path, machine: &dyn Machine, report: &mut Report) -> Vec<Line> {
+fn read_file_lines(file: &Path, machine: &dyn Machine, report: &mut ImportReport) -> Vec<OptionLine> {
     let text = match machine.read(file) {
         Ok(text) if text.len() as u64 <= FILE_BYTES_MAX => text,
         Ok(_) => {
-            report.fault(&Origin::file(file, 0), "", format!("file is larger than {} MiB", FILE_BYTES_MAX >> 20));
+            report.fault(&ValueOrigin::file(file, 0), "", format!("file is larger than {} MiB", FILE_BYTES_MAX >> 20));
             return Vec::new();
         }
         Err(error) => {
-            report.fault(&Origin::file(file, 0), "", format!("failed to read file: {error}"));
+            report.fault(&ValueOrigin::file(file, 0), "", format!("failed to read file: {error}"));
             return Vec::new();
         }
     };
@@ -75,8 +75,8 @@ fn read_file_lines(file: &Path, machine: &dyn Machine, report: &mut Report) -> V
             return None;
         }
         let (word, value) = line.split_once(|c: char| c.is_whitespace()).unwrap_or((line, ""));
-        let origin = Origin::file(file, index + 1);
-        Some(Line { word: word.to_owned(), value: strip_trailing_comment(word, value.trim()).to_owned(), origin })
+        let origin = ValueOrigin::file(file, index + 1);
+        Some(OptionLine { word: word.to_owned(), value: strip_trailing_comment(word, value.trim()).to_owned(), origin })
     };
     text.lines().enumerate().filter_map(line).collect()
 }
@@ -97,7 +97,7 @@ fn strip_trailing_comment<'v>(word: &str, value: &'v str) -> &'v str {
 
 /// Returns a directory's `*.conf` files in mosquitto's order: by name, ignoring case, with uppercase first to break
 /// ties.
-fn included(line: &Line, machine: &dyn Machine, report: &mut Report) -> Vec<PathBuf> {
+fn included(line: &OptionLine, machine: &dyn Machine, report: &mut ImportReport) -> Vec<PathBuf> {
     match machine.list(Path::new(&line.value)) {
         Ok(mut files) => {
             files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));

@@ -4,7 +4,7 @@ use std::fmt;
 
 use primer_diagnostic::Diagnostic;
 
-use crate::problem::{Origin, Problem};
+use crate::problem::{Problem, ValueOrigin};
 
 /// A note's static message and hint.
 #[derive(Debug, Clone, Copy)]
@@ -44,14 +44,14 @@ impl ReportSection {
 
 /// A note about an option that could not be converted as is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Note {
+pub struct ImportNote {
     /// The report section that the note appears in.
     pub group: ReportSection,
     /// The note's location and text.
     pub problem: Problem,
 }
 
-impl fmt::Display for Note {
+impl fmt::Display for ImportNote {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.problem.fmt(out)
     }
@@ -59,46 +59,46 @@ impl fmt::Display for Note {
 
 /// Errors and notes collected while reading.
 #[derive(Debug, Default)]
-pub(super) struct Report {
+pub(super) struct ImportReport {
     pub(super) faults: Vec<Problem>,
-    pub(super) notes: Vec<Note>,
+    pub(super) notes: Vec<ImportNote>,
 }
 
-impl Report {
-    pub(super) fn fault(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+impl ImportReport {
+    pub(super) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.faults.push(Problem::new(origin.clone(), key, says));
     }
 
     pub(super) fn note(
         &mut self,
         group: ReportSection,
-        origin: &Origin,
+        origin: &ValueOrigin,
         key: impl Into<String>,
         says: impl Into<Diagnostic>,
     ) {
         let problem = Problem::new(origin.clone(), key, says);
-        self.notes.push(Note { group, problem });
+        self.notes.push(ImportNote { group, problem });
     }
 
-    pub(super) fn different(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+    pub(super) fn different(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.note(ReportSection::Different, origin, key, says);
     }
 
-    pub(super) fn other(&mut self, origin: &Origin, key: impl Into<String>, says: impl Into<Diagnostic>) {
+    pub(super) fn other(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
         self.note(ReportSection::Other, origin, key, says);
     }
 
     /// Returns the notes, sorted by group and line.
-    pub(super) fn into_notes(mut self) -> Vec<Note> {
+    pub(super) fn into_notes(mut self) -> Vec<ImportNote> {
         self.notes.sort_by_cached_key(|note| (note.group, place(&note.problem.origin)));
         self.notes.dedup(); // a line of the whole broker is looked at for each listener
         self.notes
     }
 }
 
-fn place(origin: &Origin) -> (String, usize) {
+fn place(origin: &ValueOrigin) -> (String, usize) {
     match origin {
-        Origin::File { file, line } => (file.to_string_lossy().into_owned(), *line),
+        ValueOrigin::File { file, line } => (file.to_string_lossy().into_owned(), *line),
         _ => (char::MAX.into(), 0), // the result as a whole, after the lines that are its causes
     }
 }

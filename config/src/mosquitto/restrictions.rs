@@ -1,10 +1,10 @@
 //! Options that restrict clients and have no equivalent. A listener with such an option is converted but disabled.
 
 use super::{
-    listener::Listener,
-    report::{Advice, Report},
+    listener::ListenerSection,
+    report::{Advice, ImportReport},
 };
-use crate::schema::Transport;
+use crate::schema::ListenerTransport;
 
 const KEYS: Advice =
     Advice("listener disabled: TLS-PSK is not supported", "set `certfile` and `keyfile` to use certificates");
@@ -39,7 +39,7 @@ const VERSIONS: Advice =
 /// Options that require TLS.
 const OF_CLIENTS: [&str; 3] = ["require_certificate", "use_identity_as_username", "use_subject_as_username"];
 
-impl Listener {
+impl ListenerSection {
     /// Returns true if the listener uses TLS with pre-shared keys.
     pub(super) fn uses_psk(&self) -> bool {
         self.get("certfile").is_none() && ["psk_hint", "psk_file"].iter().any(|word| self.get(word).is_some())
@@ -47,7 +47,11 @@ impl Listener {
 
     /// Returns the options that cannot be dropped safely, and adds a note for each. Any such option disables the
     /// listener.
-    pub(super) fn unsupported_restrictions(&self, transport: Transport, report: &mut Report) -> Vec<&'static str> {
+    pub(super) fn unsupported_restrictions(
+        &self,
+        transport: ListenerTransport,
+        report: &mut ImportReport,
+    ) -> Vec<&'static str> {
         let is = |word: &str, value: &str| self.get(word).is_some_and(|line| line.value == value);
         let is_on = |word: &str| self.is_on(word);
         let has_address = self.begun.as_ref().is_some_and(|line| line.value.contains(char::is_whitespace))
@@ -56,7 +60,7 @@ impl Listener {
         let needs_authorities = self.get("cafile").is_none() && OF_CLIENTS.iter().any(|word| is_on(word));
         let is_only_ipv6 = self.wildcard_port("::", "ipv6").is_some() || !has_address && is("socket_domain", "ipv6");
         let lacks_version =
-            |line: &super::reader::Line| !['3', '4', '5'].iter().all(|level| line.value.contains(*level));
+            |line: &super::reader::OptionLine| !['3', '4', '5'].iter().all(|level| line.value.contains(*level));
         let is_clear = !transport.is_encrypted();
         let of_clients = OF_CLIENTS.map(|word| (word, is_clear && is_on(word), NO_TLS));
         let others = [

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use super::{
-    report::{Report, ReportSection::Other},
+    report::{ImportReport, ReportSection::Other},
     writer::ConfigWriter,
 };
-use crate::{problem::hinted, schema::Transport, values::quoted};
+use crate::{problem::hinted, schema::ListenerTransport, values::quoted};
 
 /// Listener keys that name a file.
 const OF_LISTENERS: [&str; 7] =
@@ -21,7 +21,7 @@ const OF_SYSTEM: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/t
 
 /// The service's directories, as defined in `packaging/primer.service`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Service {
+pub struct ServicePaths {
     /// Directory for the configuration and the files it refers to.
     pub configuration: PathBuf,
     /// Data directory.
@@ -30,7 +30,7 @@ pub struct Service {
     pub runtime: PathBuf,
 }
 
-impl Default for Service {
+impl Default for ServicePaths {
     fn default() -> Self {
         Self { configuration: "/etc/primer".into(), data: "/var/lib/primer".into(), runtime: "/run/primer".into() }
     }
@@ -45,9 +45,9 @@ pub struct FileCopy {
     pub to: PathBuf,
 }
 
-impl Service {
+impl ServicePaths {
     /// Rewrites all paths to point into the service's directories. Returns the files to copy there.
-    pub(super) fn take_over(&self, written: &mut ConfigWriter, report: &mut Report) -> Vec<FileCopy> {
+    pub(super) fn take_over(&self, written: &mut ConfigWriter, report: &mut ImportReport) -> Vec<FileCopy> {
         let mut copies = Vec::new();
         for key in OF_ACCESS {
             if let Some(value) = written.get_mut(key) {
@@ -65,7 +65,7 @@ impl Service {
             for (_, value) in keys.iter_mut().filter(|(key, _)| OF_LISTENERS.contains(&key.as_str())) {
                 self.copied(value, &mut copies);
             }
-            let socket = keys.iter_mut().find(|(key, _)| transport == Transport::Unix && key == "bind");
+            let socket = keys.iter_mut().find(|(key, _)| transport == ListenerTransport::Unix && key == "bind");
             if let Some((_, value)) = socket {
                 let old = unquoted(value);
                 let new = self.runtime.join(old.file_name().unwrap_or_default());
@@ -74,7 +74,7 @@ impl Service {
                     old.display(),
                     new.display()
                 );
-                report.different(&crate::Origin::Default, "listener", says);
+                report.different(&crate::ValueOrigin::Default, "listener", says);
                 *value = quoted(&new.to_string_lossy());
             }
         }
@@ -86,7 +86,7 @@ impl Service {
                         format!("{} was not copied for bridge {name:?}", file.display()),
                         "make sure that the Primer service can read it",
                     );
-                    report.note(Other, &crate::Origin::Default, "bridge_capath", says);
+                    report.note(Other, &crate::ValueOrigin::Default, "bridge_capath", says);
                 } else {
                     let mut value = quoted(&file.to_string_lossy());
                     self.copied(&mut value, &mut copies);

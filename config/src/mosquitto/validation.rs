@@ -8,9 +8,9 @@ use std::{
 
 use primer_diagnostic::Diagnostic;
 
-use super::report::Report;
+use super::report::ImportReport;
 use crate::{
-    FileKind, Flags, Machine, Origin,
+    FileKind, Flags, Machine, ValueOrigin,
     schema::{self, Form},
 };
 
@@ -24,14 +24,14 @@ struct OverlayMachine<'w> {
 
 /// Adds a note for each configuration error. Missing files are ignored, since the result may be meant for another
 /// machine.
-pub(super) fn report_load_errors(text: &str, machine: &dyn Machine, report: &mut Report) {
+pub(super) fn report_load_errors(text: &str, machine: &dyn Machine, report: &mut ImportReport) {
     let flags = Flags { config: Some(NAME.into()), ..Flags::default() };
     let Err(faults) = crate::load(&flags, &BTreeMap::new(), &OverlayMachine { text, machine }) else { return };
     let is_of_file =
         |key: &str| schema::find(key).is_some_and(|key| matches!(key.form, Form::File | Form::Folder | Form::NewPath));
     for fault in faults.0.into_iter().filter(|fault| !is_of_file(&fault.key)) {
         let says = Diagnostic { message: fault.says, hint: fault.hint };
-        report.different(&Origin::Default, fault.key, says.context("Primer will not start until this is fixed"));
+        report.different(&ValueOrigin::Default, fault.key, says.context("Primer will not start until this is fixed"));
     }
 }
 

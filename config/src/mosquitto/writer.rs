@@ -9,11 +9,11 @@ use std::{
 use primer_bridge::BridgeDefinition;
 use toml::de::DeValue;
 
-use super::{reader::Line, report::Report};
+use super::{reader::OptionLine, report::ImportReport};
 use crate::{
     bridges,
-    problem::Origin,
-    schema::{self, Given, Transport},
+    problem::ValueOrigin,
+    schema::{self, ListenerTransport, RawKeyValue},
     values::quoted,
 };
 
@@ -28,11 +28,11 @@ pub(super) struct ConfigWriter {
 }
 
 /// A listener: transport, name, and keys with their values.
-type WrittenListener = (Transport, String, Vec<(String, String)>);
+type WrittenListener = (ListenerTransport, String, Vec<(String, String)>);
 
 impl ConfigWriter {
     /// Sets a global key, or reports an error if the value is invalid.
-    pub(super) fn key(&mut self, name: &str, value: &str, line: &Line, report: &mut Report) {
+    pub(super) fn key(&mut self, name: &str, value: &str, line: &OptionLine, report: &mut ImportReport) {
         if is_allowed(name, value, line.key(), &line.origin, report) {
             self.keys.insert(name.to_owned(), value.to_owned());
         }
@@ -44,7 +44,7 @@ impl ConfigWriter {
     }
 
     /// Adds a listener and returns its name, which is unique for the transport.
-    pub(super) fn listener(&mut self, transport: Transport, base: &str) -> String {
+    pub(super) fn listener(&mut self, transport: ListenerTransport, base: &str) -> String {
         let is_taken = |name: &str| self.listeners.iter().any(|(other, taken, _)| *other == transport && taken == name);
         let numbered = (2..).map(|number| format!("{base}-{number}"));
         let name = std::iter::once(base.to_owned()).chain(numbered).find(|name| !is_taken(name)).unwrap_or_default();
@@ -55,12 +55,12 @@ impl ConfigWriter {
     /// Sets a listener key, or reports an error if the value is invalid.
     pub(super) fn of_listener(
         &mut self,
-        transport: Transport,
+        transport: ListenerTransport,
         name: &str,
         key: &str,
         value: &str,
-        origin: &Origin,
-        report: &mut Report,
+        origin: &ValueOrigin,
+        report: &mut ImportReport,
     ) {
         let whole = format!("listeners.{}.{name}.{key}", transport.name());
         if !is_allowed(&whole, value, key, origin, report) {
@@ -84,7 +84,7 @@ impl ConfigWriter {
     }
 
     /// Returns each listener's transport and keys.
-    pub(super) fn listeners_mut(&mut self) -> impl Iterator<Item = (Transport, &mut Vec<(String, String)>)> {
+    pub(super) fn listeners_mut(&mut self) -> impl Iterator<Item = (ListenerTransport, &mut Vec<(String, String)>)> {
         self.listeners.iter_mut().map(|(transport, _, keys)| (*transport, keys))
     }
 
@@ -92,13 +92,13 @@ impl ConfigWriter {
     pub(super) fn add_operator_socket(&mut self, path: &str) {
         if self.listeners.is_empty() {
             // The default listener only exists when no others are configured, so adding this socket would remove it.
-            self.add_listener(Transport::Tcp, "default", [("bind", quoted("localhost:1883"))]);
+            self.add_listener(ListenerTransport::Tcp, "default", [("bind", quoted("localhost:1883"))]);
         }
         let keys = [("bind", quoted(path)), ("mode", quoted("0600")), ("operators", "true".to_owned())];
-        self.add_listener(Transport::Unix, "operators", keys);
+        self.add_listener(ListenerTransport::Unix, "operators", keys);
     }
 
-    fn add_listener<const N: usize>(&mut self, transport: Transport, base: &str, keys: [(&str, String); N]) {
+    fn add_listener<const N: usize>(&mut self, transport: ListenerTransport, base: &str, keys: [(&str, String); N]) {
         let _ = self.listener(transport, base);
         if let Some((_, _, written)) = self.listeners.last_mut() {
             written.extend(keys.map(|(key, value)| (key.to_owned(), value)));
@@ -135,10 +135,10 @@ impl ConfigWriter {
 }
 
 /// Returns true if the key accepts the TOML value, and reports an error otherwise.
-fn is_allowed(name: &str, value: &str, word: &str, origin: &Origin, report: &mut Report) -> bool {
+fn is_allowed(name: &str, value: &str, word: &str, origin: &ValueOrigin, report: &mut ImportReport) -> bool {
     let Some(key) = schema::find(name) else { return false };
     let read = match DeValue::parse(value) {
-        Ok(value) => key.read(Given::Toml(value.get_ref()), Path::new("")).map(drop),
+        Ok(value) => key.read(RawKeyValue::Toml(value.get_ref()), Path::new("")).map(drop),
         Err(_) => Err(key.malformed(&quoted(value))),
     };
     read.map_err(|says| report.fault(origin, word, says)).is_ok()

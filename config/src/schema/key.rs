@@ -21,7 +21,7 @@ use crate::{
 
 /// A configuration key.
 #[derive(Debug)]
-pub struct Key {
+pub struct ConfigKey {
     /// Name within the table.
     pub name: &'static str,
     /// Purpose of the key, in one or two sentences.
@@ -29,7 +29,7 @@ pub struct Key {
     /// The allowed values, phrased to complete the sentence "must be ...".
     pub allowed: String,
     /// Default value.
-    pub default: Default,
+    pub default: KeyDefault,
     /// The `primer serve` option that sets the key, if any.
     pub flag: Option<&'static Flag>,
     /// Short alias for the key's environment variable, if any.
@@ -47,7 +47,7 @@ pub struct Key {
 
 /// A key's default.
 #[derive(Debug, Clone)]
-pub enum Default {
+pub enum KeyDefault {
     /// The key defaults to this value.
     Value(Value),
     /// The key is unset by default.
@@ -61,7 +61,7 @@ pub enum Default {
 
 /// The raw value provided for a key.
 #[derive(Debug, Clone, Copy)]
-pub enum Given<'a> {
+pub enum RawKeyValue<'a> {
     /// A string from an environment variable or the command line. The key determines its type.
     Word(&'a str),
     /// A typed value from a TOML file.
@@ -70,7 +70,7 @@ pub enum Given<'a> {
 
 /// A value that has been validated for its key.
 #[derive(Clone, PartialEq)]
-pub struct Checked {
+pub struct CheckedValue {
     /// The value to deserialize into a struct. May be a secret.
     pub(crate) exact: Value,
     /// The value to display, in canonical form and with secrets hidden.
@@ -78,21 +78,21 @@ pub struct Checked {
 }
 
 /// Omits secrets.
-impl fmt::Debug for Checked {
+impl fmt::Debug for CheckedValue {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}", self.shown)
     }
 }
 
-impl Key {
+impl ConfigKey {
     /// Describes a field of the struct stored in `C`'s `parent` field. Returns `None` for a nested struct.
     pub(super) fn of<C: Config<Layer: Serialize>>(parent: &'static str, field: &Field) -> Option<Self> {
         let FieldKind::Leaf { env, kind } = field.kind else { return None };
         let accepted = probe::accepted::<C::Layer>(&[parent, field.name])?;
         let item = |start| field.doc.iter().find_map(|line| line.trim().strip_prefix("- ")?.strip_prefix(start));
         let default = match kind {
-            LeafKind::Required { default } => Default::Value(Value::try_from(default?).ok()?),
-            LeafKind::Optional => Default::Nothing {
+            LeafKind::Required { default } => KeyDefault::Value(Value::try_from(default?).ok()?),
+            LeafKind::Optional => KeyDefault::Nothing {
                 means: item("Not set: ").unwrap_or_default(),
                 example: item("Example: ").unwrap_or_default().trim_matches('`'),
             },
@@ -123,10 +123,10 @@ impl Key {
     ///
     /// # Errors
     /// Fails if the value is invalid for the key. The message shows the value and what is allowed.
-    pub fn read(&self, given: Given<'_>, folder: &Path) -> Result<Checked, Diagnostic> {
+    pub fn read(&self, given: RawKeyValue<'_>, folder: &Path) -> Result<CheckedValue, Diagnostic> {
         let value = match given {
-            Given::Word(word) => self.value_from_str(word)?,
-            Given::Toml(value) => self.value_from_toml(value)?,
+            RawKeyValue::Word(word) => self.value_from_str(word)?,
+            RawKeyValue::Toml(value) => self.value_from_toml(value)?,
         };
         // A cluster invitation or a URL with credentials may have been pasted into the wrong key.
         let is_misplaced_secret = value.to_string().contains('@');
@@ -145,8 +145,8 @@ impl Key {
     }
 
     /// Returns the default value, if the key has one.
-    pub(crate) fn default_value(&self) -> Option<Checked> {
-        let Default::Value(value) = &self.default else { return None };
+    pub(crate) fn default_value(&self) -> Option<CheckedValue> {
+        let KeyDefault::Value(value) = &self.default else { return None };
         self.check(value.clone()).ok()
     }
 
@@ -157,14 +157,14 @@ impl Key {
     }
 
     /// Validates a value. The error states the requirement but omits the value.
-    pub(crate) fn check(&self, exact: Value) -> Result<Checked, String> {
+    pub(crate) fn check(&self, exact: Value) -> Result<CheckedValue, String> {
         let malformed = || format!("must be {}", self.allowed);
         // serde's own messages for these types use Rust terminology.
         let has_own_message = !matches!(self.form, Form::Boolean | Form::Word);
         let layer = (self.round_trip)(self.layer(exact.clone()));
         let layer = layer.map_err(|message| if has_own_message { message } else { malformed() })?;
         let shown = layer.get(self.parent).and_then(|table| table.get(self.name)).ok_or_else(malformed)?;
-        Ok(Checked { exact, shown: shown.clone() })
+        Ok(CheckedValue { exact, shown: shown.clone() })
     }
 
     /// Converts a string to the key's type. If it doesn't parse, it stays a string, which validation then rejects.

@@ -5,11 +5,13 @@
 use confique::Config;
 use serde::{Deserialize, Serialize};
 
-use crate::values::{Addresses, Certificates, Count, File, Mode, Networks, NewPath, Origins, UrlPath};
+use crate::values::{
+    AddressesValue, Certificates, CountValue, FileValue, ModeValue, Networks, NewPath, Origins, UrlPath,
+};
 
 /// Transport of a listener.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Transport {
+pub enum ListenerTransport {
     /// TCP.
     Tcp,
     /// TLS.
@@ -22,7 +24,7 @@ pub enum Transport {
     Unix,
 }
 
-impl Transport {
+impl ListenerTransport {
     /// All transports.
     pub const ALL: &'static [Self] = &[Self::Tcp, Self::Ssl, Self::Ws, Self::Wss, Self::Unix];
 
@@ -63,11 +65,11 @@ impl Transport {
     }
 
     /// Returns the keys of listeners with this transport.
-    pub(crate) fn keys(self) -> impl Iterator<Item = &'static super::Key> {
+    pub(crate) fn keys(self) -> impl Iterator<Item = &'static super::ConfigKey> {
         super::LISTENER_KEYS.get(&self).into_iter().flatten()
     }
 
-    /// Returns true if listeners with this transport have the keys of a field of [`Listener`].
+    /// Returns true if listeners with this transport have the keys of a field of [`ListenerTable`].
     pub(super) fn has(self, part: &str) -> bool {
         match part {
             "network" => self != Self::Unix,
@@ -82,17 +84,17 @@ impl Transport {
 /// Table of a listener. In a file, the keys of all parts stand side by side.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Listener {
+pub(crate) struct ListenerTable {
     #[config(nested)]
     pub(crate) network: Network,
     #[config(nested)]
     pub(crate) unix: Unix,
     #[config(nested)]
-    pub(crate) common: Common,
+    pub(crate) common: CommonListenerKeys,
     #[config(nested)]
-    pub(crate) tls: Tls,
+    pub(crate) tls: TlsKeys,
     #[config(nested)]
-    pub(crate) websocket: WebSocket,
+    pub(crate) websocket: WebSocketKeys,
 }
 
 /// Settings for all listeners except Unix sockets.
@@ -104,7 +106,7 @@ pub(crate) struct Network {
     ///
     /// - Not set: localhost on port 1883 (tcp), 8883 (ssl), 8083 (ws) or 8084 (wss)
     /// - Example: `":1883"`
-    pub(crate) bind: Option<Addresses>,
+    pub(crate) bind: Option<AddressesValue>,
     /// Trusted proxies that send the client's address in a PROXY protocol header (v1 or v2). If set, connections from
     /// other addresses are rejected.
     #[config(default = [])]
@@ -122,7 +124,7 @@ pub(crate) struct Unix {
     pub(crate) bind: Option<NewPath>,
     /// File mode of the socket, in octal. Controls which local users can connect.
     #[config(default = "0660")]
-    pub(crate) mode: Mode,
+    pub(crate) mode: ModeValue,
     /// Grant root and the broker's own user full access without a password, including `primer queue` and `primer rule`,
     /// regardless of `access.acl_file`. Do not enable this on a socket used by a proxy.
     #[config(default = false)]
@@ -132,7 +134,7 @@ pub(crate) struct Unix {
 /// Settings for all listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Common {
+pub(crate) struct CommonListenerKeys {
     /// Enable the listener.
     #[config(default = true)]
     pub(crate) enabled: bool,
@@ -140,7 +142,7 @@ pub(crate) struct Common {
     ///
     /// - Not set: same as `mqtt.max_connections`
     /// - Example: `1000`
-    pub(crate) max_connections: Option<Count<1>>,
+    pub(crate) max_connections: Option<CountValue<1>>,
     /// Allow clients to connect to this listener without a username.
     ///
     /// - Not set: same as `access.allow_anonymous`
@@ -156,17 +158,17 @@ pub(crate) struct Common {
     ///
     /// - Not set: none
     /// - Example: `"passwords"`
-    pub(crate) password_file: Option<File>,
+    pub(crate) password_file: Option<FileValue>,
     /// ACL file for this listener.
     ///
     /// - Not set: none
     /// - Example: `"acl"`
-    pub(crate) acl_file: Option<File>,
+    pub(crate) acl_file: Option<FileValue>,
     /// Dynamic security file for this listener.
     ///
     /// - Not set: none
     /// - Example: `"dynamic-security.json"`
-    pub(crate) dynamic_security_file: Option<File>,
+    pub(crate) dynamic_security_file: Option<FileValue>,
     /// Use the username as the client ID. This limits each user to one connection and prevents users from taking over
     /// each other's sessions. Clients without a username are rejected.
     #[config(default = false)]
@@ -176,27 +178,27 @@ pub(crate) struct Common {
 /// Settings for `ssl` and `wss` listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Tls {
+pub(crate) struct TlsKeys {
     /// Server certificate, followed by any intermediate certificates (PEM).
     ///
     /// - Not set: none (required)
     /// - Example: `"server.crt"`
-    pub(crate) certfile: Option<File>,
+    pub(crate) certfile: Option<FileValue>,
     /// Unencrypted private key for the certificate (PEM).
     ///
     /// - Not set: none (required)
     /// - Example: `"server.key"`
-    pub(crate) keyfile: Option<File>,
+    pub(crate) keyfile: Option<FileValue>,
     /// CA certificates for verifying client certificates (PEM).
     ///
     /// - Not set: client certificates are not requested
     /// - Example: `"ca.crt"`
-    pub(crate) cafile: Option<File>,
+    pub(crate) cafile: Option<FileValue>,
     /// Certificate revocation lists for client certificates (PEM).
     ///
     /// - Not set: none
     /// - Example: `"revoked.crl"`
-    pub(crate) crlfile: Option<File>,
+    pub(crate) crlfile: Option<FileValue>,
     /// Require a client certificate.
     #[config(default = false)]
     pub(crate) require_certificate: bool,
@@ -219,7 +221,7 @@ pub(crate) struct Tls {
 /// Settings for `ws` and `wss` listeners.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct WebSocket {
+pub(crate) struct WebSocketKeys {
     /// Path of the WebSocket endpoint, or "*" to accept any path.
     #[config(default = "/mqtt")]
     pub(crate) path: UrlPath,

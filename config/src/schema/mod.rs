@@ -17,55 +17,55 @@ use serde::Serialize;
 pub(crate) use self::probe::Form;
 pub use self::{
     flags::{Flag, FlagArgument},
-    key::{Checked, Default, Given, Key},
-    listeners::Transport,
+    key::{CheckedValue, ConfigKey, KeyDefault, RawKeyValue},
+    listeners::ListenerTransport,
 };
 use crate::address::ListenAddress;
 
 /// A table in the configuration file.
 #[derive(Debug)]
-pub struct Section {
+pub struct ConfigSection {
     /// The table's name, such as `mqtt`.
     pub name: &'static str,
     /// What the table configures.
     pub doc: String,
     /// The table's keys, in declaration order.
-    pub keys: Vec<Key>,
+    pub keys: Vec<ConfigKey>,
 }
 
-static SECTIONS: LazyLock<Vec<Section>> = LazyLock::new(sections_from_meta::<tables::Tables>);
+static SECTIONS: LazyLock<Vec<ConfigSection>> = LazyLock::new(sections_from_meta::<tables::ConfigTables>);
 
-static LISTENER_KEYS: LazyLock<BTreeMap<Transport, Vec<Key>>> =
-    LazyLock::new(|| Transport::ALL.iter().map(|transport| (*transport, keys_of(*transport))).collect());
+static LISTENER_KEYS: LazyLock<BTreeMap<ListenerTransport, Vec<ConfigKey>>> =
+    LazyLock::new(|| ListenerTransport::ALL.iter().map(|transport| (*transport, keys_of(*transport))).collect());
 
 /// Returns all tables in display order, except those for listeners, queues, logs and bridges.
 #[must_use]
-pub fn sections() -> &'static [Section] {
+pub fn sections() -> &'static [ConfigSection] {
     &SECTIONS
 }
 
 /// Returns the listener keys, grouped by the transports that they apply to.
 #[must_use]
-pub fn listener_sections() -> Vec<Section> {
-    sections_from_meta::<listeners::Listener>()
+pub fn listener_sections() -> Vec<ConfigSection> {
+    sections_from_meta::<listeners::ListenerTable>()
 }
 
-fn sections_from_meta<C: Config<Layer: Serialize>>() -> Vec<Section> {
+fn sections_from_meta<C: Config<Layer: Serialize>>() -> Vec<ConfigSection> {
     let sections = C::META.fields.iter().filter_map(|table| {
         let FieldKind::Nested { meta } = table.kind else { return None };
-        let describe = |field| Key::of::<C>(table.name, field).expect("a key is optional or has a default");
+        let describe = |field| ConfigKey::of::<C>(table.name, field).expect("a key is optional or has a default");
         let keys = meta.fields.iter().map(describe).collect();
-        Some(Section { name: table.name, doc: key::first_paragraph(meta.doc), keys })
+        Some(ConfigSection { name: table.name, doc: key::first_paragraph(meta.doc), keys })
     });
     sections.collect()
 }
 
-fn keys_of(transport: Transport) -> Vec<Key> {
+fn keys_of(transport: ListenerTransport) -> Vec<ConfigKey> {
     let parts = listener_sections().into_iter().filter(|part| transport.has(part.name));
     let mut keys = Vec::from_iter(parts.flat_map(|part| part.keys));
     let bind = keys.iter_mut().find(|key| key.name == "bind");
     if let Some((bind, port)) = bind.zip(transport.default_port()) {
-        bind.default = Default::Value(ListenAddress::Local(port).to_string().into());
+        bind.default = KeyDefault::Value(ListenAddress::Local(port).to_string().into());
     }
     keys
 }
@@ -75,23 +75,23 @@ pub(crate) const VARIABLE_PREFIX: &str = "PRIMER_";
 
 /// Looks up a key by its full name, such as `mqtt.max_qos` or `listeners.ssl.NAME.certfile`.
 #[must_use]
-pub fn find(name: &str) -> Option<&'static Key> {
+pub fn find(name: &str) -> Option<&'static ConfigKey> {
     let (table, last) = name.rsplit_once('.')?;
     if let Some(section) = section(table) {
         return section.keys.iter().find(|key| key.name == last);
     }
     let (transport, listener) = table.strip_prefix("listeners.")?.split_once('.')?;
-    let transport = Transport::named(transport).filter(|_| is_listener_name(listener))?;
+    let transport = ListenerTransport::named(transport).filter(|_| is_listener_name(listener))?;
     transport.keys().find(|key| key.name == last)
 }
 
 /// Returns the table with this name.
-pub(crate) fn section(name: &str) -> Option<&'static Section> {
+pub(crate) fn section(name: &str) -> Option<&'static ConfigSection> {
     SECTIONS.iter().find(|section| section.name == name)
 }
 
 /// Returns the full name and definition of every key except listener keys.
-pub(crate) fn named_keys() -> impl Iterator<Item = (String, &'static Key)> {
+pub(crate) fn named_keys() -> impl Iterator<Item = (String, &'static ConfigKey)> {
     SECTIONS.iter().flat_map(|section| section.keys.iter().map(|key| (format!("{}.{}", section.name, key.name), key)))
 }
 
@@ -118,11 +118,11 @@ mod tests {
         let listeners = LISTENER_KEYS.values().flatten().map(|key| (format!("listeners.x.{}", key.name), key));
         for (name, key) in named_keys().chain(listeners) {
             match key.default {
-                Default::Value(_) => assert!(key.default_value().is_some(), "{name}"),
-                Default::Nothing { example, means } => {
+                KeyDefault::Value(_) => assert!(key.default_value().is_some(), "{name}"),
+                KeyDefault::Nothing { example, means } => {
                     assert!(!means.is_empty(), "the comment of {name} lacks `- Not set: `");
                     let value = toml::de::DeValue::parse(example).unwrap_or_else(|why| panic!("{name}: {why}"));
-                    let read = key.read(Given::Toml(value.get_ref()), "".as_ref());
+                    let read = key.read(RawKeyValue::Toml(value.get_ref()), "".as_ref());
                     if matches!(&*name, "cluster.join" | "cluster.secret") {
                         assert!(read.unwrap_err().message.contains("example from the documentation"), "{name}");
                     } else {

@@ -16,8 +16,9 @@ use primer::{CopySync, UnderReplicated, frontend::storage::BUDGET_BYTES_MIN};
 use serde::{Deserialize, Serialize};
 
 use crate::values::{
-    Addresses, Claims, ClusterSecret, Count, File, Filters, Folder, Hosts, Join, Names, NewPath, Password, Quotas,
-    Seconds, Size, Text, Time, TopicLevel, Url, Users, Voters,
+    AddressesValue, ClaimsValue, ClusterSecret, CountValue, FileValue, FiltersValue, FolderValue, Hosts, JoinValue,
+    NamesValue, NewPath, Password, QuotasValue, Seconds, SizeValue, TextValue, TimeValue, TopicLevel, UrlValue,
+    UsersValue, Voters,
 };
 
 // Bounds on durations are in milliseconds.
@@ -33,13 +34,13 @@ const ROOM_BYTES_MIN: u64 = 1 << 10;
 /// All tables except those of listeners, queues, logs and bridges, in the order in which they are shown.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Tables {
+pub(crate) struct ConfigTables {
     #[config(nested)]
-    pub(crate) node: Node,
+    pub(crate) node: NodeTable,
     #[config(nested)]
-    pub(crate) log: Log,
+    pub(crate) log: LoggingTable,
     #[config(nested)]
-    pub(crate) access: Access,
+    pub(crate) access: AccessTable,
     #[config(nested)]
     pub(crate) mqtt: Mqtt,
     #[config(nested)]
@@ -47,17 +48,17 @@ pub(crate) struct Tables {
     #[config(nested)]
     pub(crate) storage: Storage,
     #[config(nested)]
-    pub(crate) rules: Rules,
+    pub(crate) rules: RulesTable,
     #[config(nested)]
-    pub(crate) cluster: Cluster,
+    pub(crate) cluster: ClusterTable,
     #[config(nested)]
-    pub(crate) http: Http,
+    pub(crate) http: HttpTable,
     #[config(nested)]
     pub(crate) jwt: Jwt,
     #[config(nested)]
     pub(crate) hook: Hook,
     #[config(nested)]
-    pub(crate) devices: Devices,
+    pub(crate) devices: DevicesTable,
     #[config(nested)]
     pub(crate) sys: Sys,
 }
@@ -65,7 +66,7 @@ pub(crate) struct Tables {
 /// General broker settings.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Node {
+pub(crate) struct NodeTable {
     /// Node name, used in `$SYS/brokers/NAME/...` topics and to identify the node in a cluster.
     ///
     /// - Needs a restart.
@@ -77,20 +78,20 @@ pub(crate) struct Node {
     /// - Not set: half of the machine's or container's memory, up to 1G on 32-bit systems
     /// - Example: `"2G"`
     /// - On reload: the number of threads and of concurrent password checks changes after a restart
-    pub(crate) memory_limit: Option<Size<{ 1 << 20 }>>,
+    pub(crate) memory_limit: Option<SizeValue<{ 1 << 20 }>>,
     /// Maximum time to wait for a graceful shutdown.
     #[config(default = "5s")]
-    pub(crate) drain_timeout: Time<0, DAY>,
+    pub(crate) drain_timeout: TimeValue<0, DAY>,
 }
 
 /// Logging. The log is written to stderr.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Log {
+pub(crate) struct LoggingTable {
     /// Log level. To set levels per module, use the PRIMER_LOG environment variable, such as
     /// `info,primer_broker=debug`.
     #[config(default = "info")]
-    pub(crate) level: LogLevel,
+    pub(crate) level: LogLevelSetting,
     /// Log format: plain text, or one JSON object per line.
     ///
     /// - Needs a restart.
@@ -101,7 +102,7 @@ pub(crate) struct Log {
 /// Least severe level that is logged.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum LogLevel {
+pub(crate) enum LogLevelSetting {
     Error,
     Warn,
     Info,
@@ -109,7 +110,7 @@ pub(crate) enum LogLevel {
     Trace,
 }
 
-impl LogLevel {
+impl LogLevelSetting {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Error => "error",
@@ -132,7 +133,7 @@ pub(crate) enum LogFormat {
 /// Client authentication and authorization.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Access {
+pub(crate) struct AccessTable {
     /// Allow clients to connect without a username.
     ///
     /// - Not set: false if a password file, users, JWT or a hook is configured, otherwise true
@@ -142,24 +143,24 @@ pub(crate) struct Access {
     ///
     /// - Not set: none
     /// - Example: `"passwords"`
-    pub(crate) password_file: Option<File>,
+    pub(crate) password_file: Option<FileValue>,
     /// ACL file in mosquitto format, listing the topics that each user may publish and subscribe to.
     ///
     /// - Not set: only the rules added with `primer acl` apply, if enabled
     /// - Example: `"acl"`
-    pub(crate) acl_file: Option<File>,
+    pub(crate) acl_file: Option<FileValue>,
     /// File of users, groups and roles, in the format of mosquitto's dynamic security plugin.
     ///
     /// - Not set: none
     /// - Example: `"dynamic-security.json"`
-    pub(crate) dynamic_security_file: Option<File>,
+    pub(crate) dynamic_security_file: Option<FileValue>,
     /// Apply ACL rules to this broker's bridges, which act as the user bridge/NAME. mosquitto exempts its bridges.
     #[config(default = true)]
     pub(crate) restrict_bridges: bool,
     /// Users with plaintext passwords, as "NAME:PASSWORD", for small installations. They can log in with a password or
     /// with SCRAM-SHA-256.
     #[config(default = [], env = "PRIMER_USER")]
-    pub(crate) users: Users,
+    pub(crate) users: UsersValue,
     /// Allow any user to resume a session by its client ID. If false, a session belongs to its user for as long as that
     /// user exists, and other users are rejected (0x85).
     #[config(default = false)]
@@ -190,22 +191,22 @@ pub(crate) struct Mqtt {
     /// - Not set: 16M, or 1/16 of `node.memory_limit` if that is less
     /// - Example: `"1M"`
     /// - On reload: applies to new connections only
-    pub(crate) max_packet_size: Option<Size<16, 268_435_460>>,
+    pub(crate) max_packet_size: Option<SizeValue<16, 268_435_460>>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages from each client (Receive Maximum).
     ///
     /// - On reload: applies to new connections only
     #[config(default = 65_535)]
-    pub(crate) receive_maximum: Count<1, 65_535>,
+    pub(crate) receive_maximum: CountValue<1, 65_535>,
     /// Maximum number of unacknowledged QoS 1 and 2 messages sent to each client.
     ///
     /// - On reload: applies to new connections only
     #[config(default = 512)]
-    pub(crate) max_inflight: Count<1, 65_535>,
+    pub(crate) max_inflight: CountValue<1, 65_535>,
     /// Maximum number of topic aliases per client (Topic Alias Maximum).
     ///
     /// - On reload: applies to new connections only
     #[config(default = 32)]
-    pub(crate) topic_alias_maximum: Count<0, 65_535>,
+    pub(crate) topic_alias_maximum: CountValue<0, 65_535>,
     /// Maximum keep alive, sent to MQTT 5.0 clients as Server Keep Alive. Clients that ignore it are disconnected. 0
     /// means no limit. Clients with a keep alive of 0 are not affected.
     ///
@@ -223,7 +224,7 @@ pub(crate) struct Mqtt {
     ///
     /// - On reload: applies to new connections only
     #[config(default = 2)]
-    pub(crate) max_qos: Count<0, 2>,
+    pub(crate) max_qos: CountValue<0, 2>,
     /// Support retained messages (Retain Available).
     ///
     /// - On reload: applies to new connections only
@@ -234,10 +235,10 @@ pub(crate) struct Mqtt {
     /// - Not set: none
     /// - Example: `"answers/"`
     /// - On reload: applies to new connections only
-    pub(crate) response_information: Option<Text>,
+    pub(crate) response_information: Option<TextValue>,
     /// Time to wait for the CONNECT packet on a new connection.
     #[config(default = "10s")]
-    pub(crate) connect_timeout: Time<SECOND, DAY>,
+    pub(crate) connect_timeout: TimeValue<SECOND, DAY>,
     /// Deliver one copy of a message per matching subscription instead of one per client.
     #[config(default = false)]
     pub(crate) allow_duplicate_messages: bool,
@@ -251,16 +252,16 @@ pub(crate) struct Mqtt {
     ///
     /// - On reload: existing connections stay open
     #[config(default = 1_000_000)]
-    pub(crate) max_connections: Count<1>,
+    pub(crate) max_connections: CountValue<1>,
     /// Maximum number of new connections per second. 0 means no limit.
     #[config(default = 0)]
-    pub(crate) max_connection_rate: Count<0, U32_MAX>,
+    pub(crate) max_connection_rate: CountValue<0, U32_MAX>,
     /// Maximum number of messages per second from each connection. Faster clients are throttled. 0 means no limit.
     #[config(default = 0)]
-    pub(crate) max_publish_rate: Count<0, U32_MAX>,
+    pub(crate) max_publish_rate: CountValue<0, U32_MAX>,
     /// Maximum number of bytes per second from each connection. Faster clients are throttled. 0 means no limit.
     #[config(default = 0)]
-    pub(crate) max_byte_rate: Size<0, U32_MAX>,
+    pub(crate) max_byte_rate: SizeValue<0, U32_MAX>,
 }
 
 /// Session queues.
@@ -271,40 +272,40 @@ pub(crate) struct Sessions {
     ///
     /// - Not set: limited only by the disk limit, or by the memory limit if there is no data directory
     /// - Example: `100000`
-    pub(crate) max_queued_messages: Option<Count<1>>,
+    pub(crate) max_queued_messages: Option<CountValue<1>>,
     /// Maximum total size of the queued messages per session.
     ///
     /// - Not set: no limit (2G on 32-bit systems)
     /// - Example: `"256M"`
-    pub(crate) max_queued_bytes: Option<Size<ROOM_BYTES_MIN>>,
+    pub(crate) max_queued_bytes: Option<SizeValue<ROOM_BYTES_MIN>>,
     /// What to do when a session queue is full: drop the oldest message, move new messages to the `$dead/sessions`
     /// queue, or reject them (MQTT 5.0 publishers receive 0x97; older ones are disconnected).
     #[config(default = "drop_oldest")]
-    pub(crate) overflow: Overflow,
+    pub(crate) overflow: SessionOverflow,
     /// Queue QoS 0 messages for disconnected sessions.
     #[config(default = false)]
     pub(crate) queue_qos0: bool,
     /// Maximum size of each connection's output buffer.
     #[config(default = "16M")]
-    pub(crate) max_outbox: Size<ROOM_BYTES_MIN>,
+    pub(crate) max_outbox: SizeValue<ROOM_BYTES_MIN>,
     /// Disconnect slow consumers instead of dropping their QoS 0 messages.
     #[config(default = false)]
     pub(crate) disconnect_slow_consumers: bool,
     /// How shared subscriptions distribute messages: round robin, preferring members that have spare capacity, or
     /// sticky, which sends all messages from a publisher to the same member.
     #[config(default = "round_robin")]
-    pub(crate) share_strategy: Share,
+    pub(crate) share_strategy: ShareSetting,
     /// Maximum number of topic filters per user that are shared or have more than three `+` wildcards.
     ///
     /// - On reload: existing subscriptions are kept
     #[config(default = 1000)]
-    pub(crate) max_complex_filters: Count<1>,
+    pub(crate) max_complex_filters: CountValue<1>,
 }
 
 /// Policy for a message that arrives at a full session queue.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Overflow {
+pub(crate) enum SessionOverflow {
     DropOldest,
     DeadLetter,
     Reject,
@@ -313,7 +314,7 @@ pub(crate) enum Overflow {
 /// Choice of the member of a shared subscription.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Share {
+pub(crate) enum ShareSetting {
     RoundRobin,
     Sticky,
 }
@@ -340,33 +341,33 @@ pub(crate) struct Storage {
     /// - Example: `"8G"`
     /// - Needs a restart.
     #[config(env = "PRIMER_DISK_LIMIT")]
-    pub(crate) disk_limit: Option<Size<BUDGET_BYTES_MIN>>,
+    pub(crate) disk_limit: Option<SizeValue<BUDGET_BYTES_MIN>>,
     /// Maximum delay before syncing data that no client is waiting for, such as QoS 0 messages and consumer
     /// acknowledgements. A power failure can lose up to this much of that data.
     #[config(default = "5s")]
-    pub(crate) sync_interval: Time<10, HOUR>,
+    pub(crate) sync_interval: TimeValue<10, HOUR>,
     /// How long to wait for responsive subscribers to acknowledge a message, which avoids writing it to disk. A longer
     /// wait reduces flash wear when subscribers have high latency, but can delay PUBACKs by the same amount.
     #[config(default = "20ms")]
-    pub(crate) delivery_wait: Time<0, { 10 * SECOND }>,
+    pub(crate) delivery_wait: TimeValue<0, { 10 * SECOND }>,
     /// How long to delay an fsync while fewer than 10 messages are pending. Reduces flash wear, but delays
     /// acknowledgements to publishers that do not wait for them.
     #[config(default = "0s")]
-    pub(crate) commit_delay: Time<0, { 10 * SECOND }>,
+    pub(crate) commit_delay: TimeValue<0, { 10 * SECOND }>,
     /// Target for the number of bytes written to disk per day. Above 75% of this rate, the broker batches sensor
     /// messages for 150 ms, and raises an alarm if that is not enough. 0 disables the budget.
     #[config(default = "3G")]
-    pub(crate) daily_write_budget: Size<0>,
+    pub(crate) daily_write_budget: SizeValue<0>,
     /// Topic filters for messages that are acknowledged before they are written to disk, overriding `sync`. If a topic
     /// matches several lists, the strictest applies. Queues have their own `sync` setting.
     #[config(default = [])]
-    pub(crate) topics_background: Filters,
+    pub(crate) topics_background: FiltersValue,
     /// Topic filters for messages that are acknowledged after an fsync shared with other messages, overriding `sync`.
     #[config(default = [])]
-    pub(crate) topics_batch: Filters,
+    pub(crate) topics_batch: FiltersValue,
     /// Topic filters for messages that are acknowledged after their own fsync, overriding `sync`.
     #[config(default = [])]
-    pub(crate) topics_each: Filters,
+    pub(crate) topics_each: FiltersValue,
 }
 
 /// Point at which a stored message is acknowledged.
@@ -381,44 +382,44 @@ pub(crate) enum SyncPoint {
 /// Mapping rules. See docs/guides/rules.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Rules {
+pub(crate) struct RulesTable {
     /// Directory containing mapping rules (*.rhai, reloaded automatically) and `lookup` tables (*.csv and *.json).
     ///
     /// - Not set: no rules
     /// - Example: `"rules"`
     /// - Needs a restart.
     #[config(env = "PRIMER_RULES")]
-    pub(crate) directory: Option<Folder>,
+    pub(crate) directory: Option<FolderValue>,
     /// Maximum CPU time that a rule may use per message.
     ///
     /// - Needs a restart.
     #[config(default = "1s")]
-    pub(crate) timeout: Time<1, { 60 * SECOND }>,
+    pub(crate) timeout: TimeValue<1, { 60 * SECOND }>,
     /// Maximum CPU time that an `ingress` rule may use per message. Other clients may be blocked for this long.
     ///
     /// - Needs a restart.
     #[config(default = "20ms")]
-    pub(crate) ingress_timeout: Time<1, { 60 * SECOND }>,
+    pub(crate) ingress_timeout: TimeValue<1, { 60 * SECOND }>,
     /// Maximum memory that a rule may use per message. The limit applies separately to its variables and to its
     /// payloads and outputs.
     ///
     /// - Needs a restart.
     /// - Not set: 32M, or 1/8 of `node.memory_limit` if that is less
     /// - Example: `"8M"`
-    pub(crate) memory_limit: Option<Size<{ 1 << 20 }, { 1 << 30 }>>,
+    pub(crate) memory_limit: Option<SizeValue<{ 1 << 20 }, { 1 << 30 }>>,
 }
 
 /// Clustering. All nodes can use the same settings. See docs/guides/clusters.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Cluster {
+pub(crate) struct ClusterTable {
     /// Invitation printed by `primer cluster invite`, or the cluster secret and node addresses in a single string.
     ///
     /// - Not set: `secret` and `seeds` are used
     /// - Example: `"a-long-random-secret@10.0.0.5"`
     /// - Needs a restart.
     #[config(env = "PRIMER_JOIN")]
-    pub(crate) join: Option<Join>,
+    pub(crate) join: Option<JoinValue>,
     /// Secret shared by all nodes in the cluster.
     ///
     /// - Not set: the broker runs standalone
@@ -434,7 +435,7 @@ pub(crate) struct Cluster {
     ///
     /// - Needs a restart.
     #[config(default = ":7883")]
-    pub(crate) bind: Addresses,
+    pub(crate) bind: AddressesValue,
     /// Addresses that other nodes use to reach this node, one per network. They are tried in order.
     ///
     /// - Not set: detected from the connections to other nodes
@@ -451,7 +452,7 @@ pub(crate) struct Cluster {
     ///
     /// - Needs a restart.
     #[config(default = 2)]
-    pub(crate) copies: Count<1, 7>,
+    pub(crate) copies: CountValue<1, 7>,
     /// What to do when too few nodes are reachable: acknowledge now and replicate later (accept), wait for the copies,
     /// or reject the message.
     ///
@@ -475,7 +476,7 @@ pub(crate) struct Cluster {
     /// - Not set: 3s on a LAN, 30s on a WAN
     /// - Example: `"10s"`
     /// - Needs a restart.
-    pub(crate) failover_timeout: Option<Time<{ 3 * SECOND }, HOUR>>,
+    pub(crate) failover_timeout: Option<TimeValue<{ 3 * SECOND }, HOUR>>,
     /// Number of voting nodes for logs. Use the same value on all nodes.
     ///
     /// - Needs a restart.
@@ -488,16 +489,16 @@ pub(crate) struct Cluster {
     pub(crate) witness: bool,
     /// Use `under_replicated = "accept"` for session messages that match these topic filters.
     #[config(default = [])]
-    pub(crate) topics_accept: Filters,
+    pub(crate) topics_accept: FiltersValue,
     /// Use `under_replicated = "wait"` for session messages that match these topic filters.
     #[config(default = [])]
-    pub(crate) topics_wait: Filters,
+    pub(crate) topics_wait: FiltersValue,
     /// Use `under_replicated = "reject"` for session messages that match these topic filters.
     #[config(default = [])]
-    pub(crate) topics_reject: Filters,
+    pub(crate) topics_reject: FiltersValue,
     /// Use `copy_sync = "batch"` for session messages that match these topic filters.
     #[config(default = [])]
-    pub(crate) topics_copy_sync: Filters,
+    pub(crate) topics_copy_sync: FiltersValue,
 }
 
 /// Kind of the network between nodes.
@@ -511,7 +512,7 @@ pub(crate) enum NetworkType {
 /// Dashboard, REST API, metrics and health checks. See docs/guides/http.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Http {
+pub(crate) struct HttpTable {
     /// Enable the HTTP server.
     ///
     /// - Needs a restart.
@@ -521,33 +522,33 @@ pub(crate) struct Http {
     ///
     /// - Needs a restart.
     #[config(default = "127.0.0.1:18083")]
-    pub(crate) bind: Addresses,
+    pub(crate) bind: AddressesValue,
     /// Certificate for HTTPS, reloaded when the file changes.
     ///
     /// - Not set: plain HTTP
     /// - Example: `"server.crt"`
     /// - Needs a restart.
-    pub(crate) certfile: Option<File>,
+    pub(crate) certfile: Option<FileValue>,
     /// Private key for the HTTPS certificate.
     ///
     /// - Not set: plain HTTP
     /// - Example: `"server.key"`
     /// - Needs a restart.
-    pub(crate) keyfile: Option<File>,
+    pub(crate) keyfile: Option<FileValue>,
     /// Users with read-only access, excluding message payloads.
     #[config(default = [])]
-    pub(crate) viewers: Names,
+    pub(crate) viewers: NamesValue,
     /// Users who can also view payloads, publish, disconnect clients, run traces, and pause, move and purge queues.
     #[config(default = [])]
-    pub(crate) operators: Names,
+    pub(crate) operators: NamesValue,
     /// Users who can also change queues, rules, bans, API keys and the log level.
     #[config(default = [])]
-    pub(crate) administrators: Names,
+    pub(crate) administrators: NamesValue,
     /// File of API keys with one KEY:SECRET[:ROLE] per line, like EMQX's bootstrap file.
     ///
     /// - Not set: only keys created with `primer key create` are accepted
     /// - Example: `"api-keys"`
-    pub(crate) keys_file: Option<File>,
+    pub(crate) keys_file: Option<FileValue>,
     /// Hostnames to accept in addition to the server's IP addresses, localhost and the machine's hostname. Requests for
     /// other hosts receive status 421.
     #[config(default = [])]
@@ -575,37 +576,37 @@ pub(crate) struct Jwt {
     ///
     /// - Not set: none
     /// - Example: `"issuer.pem"`
-    pub(crate) public_key: Option<File>,
+    pub(crate) public_key: Option<FileValue>,
     /// File containing a JSON Web Key Set (JWKS).
     ///
     /// - Not set: none
     /// - Example: `"jwks.json"`
-    pub(crate) jwks_file: Option<File>,
+    pub(crate) jwks_file: Option<FileValue>,
     /// URL of a JSON Web Key Set. Cached keys remain valid while the server is unreachable.
     ///
     /// - Not set: none
     /// - Example: `"https://id.example.com/.well-known/jwks.json"`
     /// - On reload: existing logins stay valid until they expire
-    pub(crate) jwks_url: Option<Url>,
+    pub(crate) jwks_url: Option<UrlValue>,
     /// CA certificates for verifying the `jwks_url` server.
     ///
     /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
     /// - On reload: existing logins stay valid until they expire
-    pub(crate) jwks_cafile: Option<File>,
+    pub(crate) jwks_cafile: Option<FileValue>,
     /// How long to cache the fetched keys. The first login after this time refreshes them.
     #[config(default = "5m")]
-    pub(crate) jwks_refresh: Time<SECOND, { 30 * DAY }>,
+    pub(crate) jwks_refresh: TimeValue<SECOND, { 30 * DAY }>,
     /// Required claims, such as `["aud=mqtt", "sub=%u"]`. %c expands to the client ID and %u to the username.
     ///
     /// - On reload: applies to new logins only
     #[config(default = [])]
-    pub(crate) verify_claims: Claims,
+    pub(crate) verify_claims: ClaimsValue,
     /// Claim to use as the client's username, unless `verify_claims` already checks the username with %u.
     ///
     /// - On reload: applies to new logins only
     #[config(default = "sub")]
-    pub(crate) user_claim: Text,
+    pub(crate) user_claim: TextValue,
     /// Allowed clock skew when checking a token's `nbf` and `exp` claims.
     ///
     /// - On reload: applies to new logins only
@@ -622,7 +623,7 @@ pub(crate) struct Hook {
     /// - Not set: the hook is disabled
     /// - Example: `"https://auth.example.com/mqtt"`
     /// - On reload: existing logins stay valid until they expire
-    pub(crate) url: Option<Url>,
+    pub(crate) url: Option<UrlValue>,
     /// Protocol that the service implements: EMQX 5 or mosquitto-go-auth.
     ///
     /// - On reload: existing logins stay valid until they expire
@@ -644,13 +645,13 @@ pub(crate) struct Hook {
     /// - Not set: the system's CA certificates
     /// - Example: `"ca.crt"`
     /// - On reload: existing logins stay valid until they expire
-    pub(crate) service_cafile: Option<File>,
+    pub(crate) service_cafile: Option<FileValue>,
     /// Request timeout. A login may also wait up to this long for a free request slot.
     #[config(default = "3s")]
-    pub(crate) timeout: Time<10, { 600 * SECOND }>,
+    pub(crate) timeout: TimeValue<10, { 600 * SECOND }>,
     /// Maximum number of concurrent requests.
     #[config(default = 32)]
-    pub(crate) max_requests: Count<1, 128>,
+    pub(crate) max_requests: CountValue<1, 128>,
     /// How long a successful login is cached for use while the service is unavailable. 0 disables the cache.
     ///
     /// - On reload: existing logins stay valid until they expire
@@ -678,7 +679,7 @@ pub(crate) enum HookResponse {
 /// Device registry. See docs/guides/devices.md.
 #[derive(Config)]
 #[config(layer_attr(derive(Serialize)))]
-pub(crate) struct Devices {
+pub(crate) struct DevicesTable {
     /// Enable the device registry. If disabled, presence is not tracked and device credentials are ignored.
     ///
     /// - Needs a restart.
@@ -687,7 +688,7 @@ pub(crate) struct Devices {
     /// Maximum number of unregistered clients to keep in the registry after they disconnect. The most recently seen are
     /// kept.
     #[config(default = 100_000)]
-    pub(crate) max_unregistered: Count<0, 100_000_000>,
+    pub(crate) max_unregistered: CountValue<0, 100_000_000>,
     /// How long a device has to reconnect after a broker restart or node failure before it is marked offline.
     #[config(default = "30s")]
     pub(crate) grace_period: Seconds<SECOND, DAY>,
@@ -696,23 +697,23 @@ pub(crate) struct Devices {
     ///
     /// - On reload: existing connections stay open
     #[config(default = [])]
-    pub(crate) connection_quotas: Quotas,
+    pub(crate) connection_quotas: QuotasValue,
     /// Limits on the total messages per second from a user, group or network, in the same format as
     /// `connection_quotas`. Connections over the limit are throttled.
     #[config(default = [])]
-    pub(crate) publish_quotas: Quotas,
+    pub(crate) publish_quotas: QuotasValue,
     /// CA certificate for signing the certificate requests that devices submit with a claim.
     ///
     /// - Not set: claims are issued tokens only
     /// - Example: `"devices-ca.crt"`
     /// - Needs a restart.
-    pub(crate) ca_certfile: Option<File>,
+    pub(crate) ca_certfile: Option<FileValue>,
     /// Private key for `ca_certfile`.
     ///
     /// - Not set: none
     /// - Example: `"devices-ca.key"`
     /// - Needs a restart.
-    pub(crate) ca_keyfile: Option<File>,
+    pub(crate) ca_keyfile: Option<FileValue>,
     /// Enable device twins, compatible with AWS device shadows under `$aws/things/`.
     ///
     /// - Needs a restart.
@@ -722,7 +723,7 @@ pub(crate) struct Devices {
     ///
     /// - Needs a restart.
     #[config(default = "8K")]
-    pub(crate) max_twin_size: Size<64, { 128 << 10 }>,
+    pub(crate) max_twin_size: SizeValue<64, { 128 << 10 }>,
     /// Act as a Sparkplug Aware MQTT Server: retain birth messages, timestamp death messages and list edge nodes as
     /// devices.
     ///

@@ -8,9 +8,9 @@ use toml::Value;
 use super::{MergedConfig, allows_anonymous, has_logins, listeners::own_access_files};
 use crate::{
     FileKind, Machine,
-    effective::{Entry, Listener, listener_keys},
-    problem::{Origin, Problems, hinted},
-    schema::{Form, Transport, named_keys},
+    effective::{EffectiveEntry, EffectiveListener, listener_keys},
+    problem::{Problems, ValueOrigin, hinted},
+    schema::{Form, ListenerTransport, named_keys},
     site,
 };
 
@@ -32,7 +32,7 @@ pub(super) fn run_local(loaded: MergedConfig<'_>, machine: &dyn Machine, problem
 pub(super) fn run_global(loaded: MergedConfig<'_>, problems: &mut Problems) {
     if loaded.listeners.is_empty() && !problems.has("listeners") {
         let says = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
-        problems.fault(&Origin::Default, "listeners", says);
+        problems.fault(&ValueOrigin::Default, "listeners", says);
     }
     check_addresses(loaded, problems);
     check_access(loaded, problems);
@@ -46,7 +46,7 @@ pub(super) fn run_global(loaded: MergedConfig<'_>, problems: &mut Problems) {
 }
 
 /// Returns a message for each of a key's paths that does not exist or has the wrong file type.
-fn missing_files(entry: &Entry, machine: &dyn Machine) -> Vec<String> {
+fn missing_files(entry: &EffectiveEntry, machine: &dyn Machine) -> Vec<String> {
     let wanted = match entry.key.form {
         Form::File | Form::Files => FileKind::File,
         Form::Folder => FileKind::Folder,
@@ -84,14 +84,14 @@ fn check_cluster(loaded: MergedConfig<'_>, problems: &mut Problems) {
     }
 }
 
-fn check_listener(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
+fn check_listener(loaded: MergedConfig<'_>, listener: &EffectiveListener, problems: &mut Problems) {
     let tls = &listener.keys.tls;
     let mut require = |key: &str, is_set: bool, hint: &str| {
         if !is_set && !problems.has(&listener.key(key)) {
             problems.fault(&listener.origin, listener.key(key), hinted("missing required setting", hint));
         }
     };
-    if listener.transport == Transport::Unix {
+    if listener.transport == ListenerTransport::Unix {
         require("bind", listener.keys.unix.bind.is_some(), "set `bind` to the path of the socket");
     }
     if !listener.transport.is_encrypted() {
@@ -196,7 +196,7 @@ fn check_access_sources(MergedConfig { tables, effective, .. }: MergedConfig<'_>
 
 fn can_authenticate_users(
     MergedConfig { tables, listeners, effective }: MergedConfig<'_>,
-    listener: &Listener,
+    listener: &EffectiveListener,
 ) -> bool {
     // Users added with `primer user` are stored in the data directory or on other nodes.
     let may_have_accounts = tables.storage.directory.is_some()
@@ -211,7 +211,7 @@ fn can_authenticate_users(
     has_users || may_have_devices || tls.use_identity_as_username || tls.use_subject_as_username
 }
 
-fn report_inaccessible_listener(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
+fn report_inaccessible_listener(loaded: MergedConfig<'_>, listener: &EffectiveListener, problems: &mut Problems) {
     let key = match listener.keys.common.allow_anonymous {
         Some(_) => listener.key("allow_anonymous"),
         None => "access.allow_anonymous".to_owned(),
@@ -226,7 +226,7 @@ fn report_inaccessible_listener(loaded: MergedConfig<'_>, listener: &Listener, p
     }
 }
 
-fn warn_if_open(loaded: MergedConfig<'_>, listener: &Listener, problems: &mut Problems) {
+fn warn_if_open(loaded: MergedConfig<'_>, listener: &EffectiveListener, problems: &mut Problems) {
     let is_reachable = listener.addresses().iter().any(|address| address.is_reachable());
     if is_reachable && !listener.keys.tls.require_certificate {
         let file = if own_access_files(listener).is_some() {

@@ -13,14 +13,14 @@ use crate::{
 
 /// Device registry options.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Devices {
+pub struct DeviceSettings {
     /// Options for the registry itself.
     pub options: RegistryOptions,
     /// Paths of the CA certificate and private key used for device claims.
     pub authority: Option<(PathBuf, PathBuf)>,
 }
 
-pub(super) fn options(devices: &tables::Devices) -> Option<Devices> {
+pub(super) fn options(devices: &tables::DevicesTable) -> Option<DeviceSettings> {
     let options = RegistryOptions {
         remembered_max: to_usize(*devices.max_unregistered),
         grace: *devices.grace_period,
@@ -28,7 +28,7 @@ pub(super) fn options(devices: &tables::Devices) -> Option<Devices> {
         is_sparkplug_aware: devices.sparkplug,
     };
     let authority = optional(&devices.ca_certfile).zip(optional(&devices.ca_keyfile));
-    devices.registry.then_some(Devices { options, authority })
+    devices.registry.then_some(DeviceSettings { options, authority })
 }
 
 pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {

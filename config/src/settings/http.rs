@@ -6,13 +6,13 @@ use primer_broker::options::TlsOptions;
 
 use super::{MergedConfig, access_files};
 use crate::{
-    problem::{Origin, Problems, hinted},
+    problem::{Problems, ValueOrigin, hinted},
     values::optional,
 };
 
 /// HTTP server options.
 #[derive(Debug, Clone)]
-pub struct Http {
+pub struct HttpSettings {
     /// Listen address, or `None` if the server is disabled.
     pub bind: Option<SocketAddr>,
     /// True if the address was not set explicitly.
@@ -29,12 +29,12 @@ pub struct Http {
     pub public_metrics: Option<bool>,
 }
 
-pub(super) fn options(loaded: MergedConfig<'_>) -> Http {
+pub(super) fn options(loaded: MergedConfig<'_>) -> HttpSettings {
     let http = &loaded.tables.http;
     let files = optional(&http.certfile).zip(optional(&http.keyfile));
-    Http {
+    HttpSettings {
         bind: http.bind.iter().flat_map(|address| address.sockets()).next().filter(|_| http.enabled),
-        has_default_address: loaded.effective.origin("http.bind") == Origin::Default,
+        has_default_address: loaded.effective.origin("http.bind") == ValueOrigin::Default,
         tls: files.map(|(certificates, key)| TlsOptions { certificates, key, ..TlsOptions::default() }),
         users: [http.viewers.clone(), http.operators.clone(), http.administrators.clone()],
         keys_file: optional(&http.keys_file),

@@ -8,15 +8,15 @@ use primer_broker::{
 };
 
 use super::to_usize;
-use crate::{address::ListenAddress, effective::Listener, schema::listeners::TlsVersion, values::optional};
+use crate::{address::ListenAddress, effective::EffectiveListener, schema::listeners::TlsVersion, values::optional};
 
 /// Returns the access files of listeners that have their own access settings, keyed by the broker's listener name.
-pub(super) fn realms(listeners: &[Listener]) -> BTreeMap<String, AccessFiles> {
+pub(super) fn realms(listeners: &[EffectiveListener]) -> BTreeMap<String, AccessFiles> {
     listeners.iter().filter_map(|listener| Some((name_of(listener), own_access_files(listener)?))).collect()
 }
 
 /// Returns a listener's own access files, or `None` if it uses the global settings.
-pub(super) fn own_access_files(listener: &Listener) -> Option<AccessFiles> {
+pub(super) fn own_access_files(listener: &EffectiveListener) -> Option<AccessFiles> {
     let common = &listener.keys.common;
     let files = AccessFiles {
         password_file: optional(&common.password_file),
@@ -28,7 +28,7 @@ pub(super) fn own_access_files(listener: &Listener) -> Option<AccessFiles> {
 }
 
 /// Returns the options for each of a listener's addresses.
-pub(super) fn options(listener: &Listener) -> Vec<ListenerOptions> {
+pub(super) fn options(listener: &EffectiveListener) -> Vec<ListenerOptions> {
     let keys = &listener.keys;
     let tls = listener.transport.is_encrypted().then(|| TlsOptions {
         certificates: optional(&keys.tls.certfile).unwrap_or_default(),
@@ -63,7 +63,7 @@ pub(super) fn options(listener: &Listener) -> Vec<ListenerOptions> {
     listener.addresses().iter().flat_map(|address| binds(*address)).chain(socket).map(one).collect()
 }
 
-fn name_of(listener: &Listener) -> String {
+fn name_of(listener: &EffectiveListener) -> String {
     format!("{}:{}", listener.transport.name(), listener.name)
 }
 

@@ -1,6 +1,6 @@
 //! Options for authentication methods other than the password file, and their validation.
 
-use primer_login::{HookOptions, HookStyle, JwtOptions, Secret, ServiceUrl};
+use primer_login::{HookOptions, HookStyle, JwtOptions, SecretString, ServiceUrl};
 
 use super::MergedConfig;
 use crate::{
@@ -85,7 +85,7 @@ fn check_jwt(loaded: MergedConfig<'_>, problems: &mut Problems) {
         return reject_unused_setting(loaded, "jwt", says, problems);
     };
     let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
-    let bytes = |Secret(text): &Secret| if jwt.is_secret_base64 { text.len() * 3 / 4 } else { text.len() };
+    let bytes = |SecretString(text): &SecretString| if jwt.is_secret_base64 { text.len() * 3 / 4 } else { text.len() };
     if jwt.secret.as_ref().is_some_and(|secret| bytes(secret) < SECRET_BYTES_MIN) {
         warn(
             "jwt.secret",

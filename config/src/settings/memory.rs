@@ -5,7 +5,7 @@ use primer_core::quantity::size_text;
 use primer_diagnostic::Diagnostic;
 
 use super::{MergedConfig, to_u32, to_usize};
-use crate::{Machine, problem::Problems, schema::tables::Tables, values::optional};
+use crate::{Machine, problem::Problems, schema::tables::ConfigTables, values::optional};
 
 /// Cap on the default `node.memory_limit`. A 32-bit process has 3 GiB of address space, regardless of installed memory.
 const DEFAULT_BYTES_MAX: u64 = if cfg!(target_pointer_width = "32") { 1 << 30 } else { 1 << 62 };
@@ -31,7 +31,7 @@ pub(super) struct MemoryLimits {
 }
 
 impl MemoryLimits {
-    pub(super) fn of(tables: &Tables, machine: &dyn Machine) -> Self {
+    pub(super) fn of(tables: &ConfigTables, machine: &dyn Machine) -> Self {
         let default = || DEFAULT_BYTES_MAX.min(machine.memory_bytes() / 2);
         let process = optional(&tables.node.memory_limit).unwrap_or_else(default);
         Self {

@@ -19,8 +19,8 @@ use primer_bridge::BridgeDefinition;
 use primer_broker::{
     DataOptions, Options,
     access::AccessFiles,
-    cluster::{ClusterOptions, Invitation},
-    options::{Dialect, MEMORY_PER_BUDGET_BYTE, OverlapPolicy, ShareStrategy},
+    cluster::{BrokerClusterOptions, Invitation},
+    options::{FilterDialect, MEMORY_PER_BUDGET_BYTE, OverlapPolicy, ShareStrategy},
 };
 use primer_core::{backlog::OverflowPolicy, quantity::size_text};
 use primer_diagnostic::Diagnostic;
@@ -30,15 +30,15 @@ use primer_mqtt::codec::packet::QoS;
 use self::memory::MemoryLimits;
 use crate::{
     Machine,
-    effective::{EffectiveConfig, Entry, Listener, table_of},
-    layers::{self, Flags, variables::Scope},
-    problem::{Faults, Origin, Problem, Problems},
+    effective::{EffectiveConfig, EffectiveEntry, EffectiveListener, table_of},
+    layers::{self, Flags, variables::VariableScope},
+    problem::{Faults, Problem, Problems, ValueOrigin},
     schema::{
-        Transport,
-        tables::{DeniedPublish, LogFormat, NetworkType, Overflow, Share, SyncPoint, Tables},
+        ListenerTransport,
+        tables::{ConfigTables, DeniedPublish, LogFormat, NetworkType, SessionOverflow, ShareSetting, SyncPoint},
     },
     site::{HOSTNAME, NODE_NAME},
-    values::{Filters, optional},
+    values::{FiltersValue, optional},
 };
 
 /// Default disk limit in bytes. Half of the free space is used instead if that is less.
@@ -55,7 +55,7 @@ const DEFAULT_NAME: &str = "primer";
 
 /// Access control options.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Access {
+pub struct AccessSettings {
     /// True if clients may connect without a username.
     pub allow_anonymous: bool,
     /// Files that define users and their permissions.
@@ -78,7 +78,7 @@ pub struct Access {
 
 /// Logging options.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Log {
+pub struct LoggingSettings {
     /// Log level: `error`, `warn`, `info`, `debug` or `trace`.
     pub level: String,
     /// True if each line is a JSON object.
@@ -102,11 +102,11 @@ pub struct Settings {
     /// Broker options.
     pub broker: Options,
     /// Access control options.
-    pub access: Access,
+    pub access: AccessSettings,
     /// Bridge names and definitions, sorted by name.
     pub bridges: Vec<(String, BridgeDefinition)>,
     /// Device registry options, or `None` if the registry is disabled.
-    pub devices: Option<devices::Devices>,
+    pub devices: Option<devices::DeviceSettings>,
     /// Directory containing the mapping rules.
     pub rules: Option<PathBuf>,
     /// Limits for each rule invocation.
@@ -114,9 +114,9 @@ pub struct Settings {
     /// Maximum time to wait for a graceful shutdown.
     pub drain_timeout: Duration,
     /// Logging options.
-    pub log: Log,
+    pub log: LoggingSettings,
     /// HTTP server options.
-    pub http: http::Http,
+    pub http: http::HttpSettings,
     /// Values of the built-in variables.
     pub variables: BTreeMap<String, String>,
     /// Names of the variables referenced in the configuration files.
@@ -141,8 +141,8 @@ pub struct SettingChange {
 /// The merged values from all layers, before cross-key validation.
 #[derive(Clone, Copy)]
 struct MergedConfig<'a> {
-    tables: &'a Tables,
-    listeners: &'a [Listener],
+    tables: &'a ConfigTables,
+    listeners: &'a [EffectiveListener],
     /// Value origins for diagnostics, and the queue, log and bridge definitions.
     effective: &'a EffectiveConfig,
 }
@@ -168,7 +168,7 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
         let mut variables = environment.clone();
         variables.insert(NODE_NAME.to_owned(), node_name.to_owned());
         let mut problems = Problems::default();
-        let layers = layers::read(flags, Scope { variables: &variables, machine, used: &used }, &mut problems);
+        let layers = layers::read(flags, VariableScope { variables: &variables, machine, used: &used }, &mut problems);
         (EffectiveConfig::new(layers, &mut problems), problems)
     };
     // Files can refer to the node name, which any layer can set, so a first pass finds that name.
@@ -204,7 +204,10 @@ pub fn load(flags: &Flags, environment: &BTreeMap<String, String>, machine: &dyn
             memory_bytes: memory.rule_bytes(),
         },
         drain_timeout: *tables.node.drain_timeout,
-        log: Log { level: tables.log.level.name().to_owned(), is_json: tables.log.format == LogFormat::Json },
+        log: LoggingSettings {
+            level: tables.log.level.name().to_owned(),
+            is_json: tables.log.format == LogFormat::Json,
+        },
         http: http::options(loaded),
         variables: [(HOSTNAME.to_owned(), host_name), (NODE_NAME.to_owned(), node_name)].into(),
         used_variables: used.take(),
@@ -218,7 +221,7 @@ impl Settings {
     #[must_use]
     pub fn file_listener_count(&self) -> usize {
         let bind = |(transport, name)| self.effective.origin(&format!("{}.bind", table_of(transport, name)));
-        self.effective.listeners().map(bind).filter(|origin| matches!(origin, Origin::File { .. })).count()
+        self.effective.listeners().map(bind).filter(|origin| matches!(origin, ValueOrigin::File { .. })).count()
     }
 
     /// Returns true if a password file, users, JWT or a hook is configured.
@@ -231,14 +234,14 @@ impl Settings {
     /// Returns true if the configuration sets `access.allow_anonymous`.
     #[must_use]
     pub fn sets_allow_anonymous(&self) -> bool {
-        self.effective.origin("access.allow_anonymous") != Origin::Default
+        self.effective.origin("access.allow_anonymous") != ValueOrigin::Default
     }
 
     /// Returns true if `tcp.default` is the only listener and its address was not set explicitly.
     #[must_use]
     pub fn has_default_listener(&self) -> bool {
-        self.effective.listeners().eq([(Transport::Tcp, "default")])
-            && self.effective.origin("listeners.tcp.default.bind") == Origin::Default
+        self.effective.listeners().eq([(ListenerTransport::Tcp, "default")])
+            && self.effective.origin("listeners.tcp.default.bind") == ValueOrigin::Default
     }
 
     /// Returns a key's default if it is derived from the available memory.
@@ -252,14 +255,14 @@ impl Settings {
     }
 
     /// Describes how a key changed, given its `entry` in `new`. A change in its derived default also counts.
-    fn key_difference(&self, new: &Self, name: String, entry: &Entry) -> Option<SettingChange> {
+    fn key_difference(&self, new: &Self, name: String, entry: &EffectiveEntry) -> Option<SettingChange> {
         let before = self.effective.get(&name)?;
         let change = if before.has_value(entry.value.as_ref()) {
             let (from, to) =
                 self.memory_default(&name).zip(new.memory_default(&name)).filter(|(from, to)| from != to)?;
             format!("default changed from {} to {} with the memory limit", size_text(from), size_text(to))
         } else {
-            let shown = |entry: &Entry| entry.to_toml().unwrap_or_else(|| "(not set)".to_owned());
+            let shown = |entry: &EffectiveEntry| entry.to_toml().unwrap_or_else(|| "(not set)".to_owned());
             format!("changed from {} to {}", shown(before), shown(entry))
         };
         let note = entry.key.reload_note.map(|note| format!("; {note}")).unwrap_or_default();
@@ -285,8 +288,8 @@ impl Settings {
     }
 }
 
-fn access(MergedConfig { tables, listeners, .. }: MergedConfig<'_>) -> Access {
-    Access {
+fn access(MergedConfig { tables, listeners, .. }: MergedConfig<'_>) -> AccessSettings {
+    AccessSettings {
         allow_anonymous: allows_anonymous(tables),
         files: access_files(tables),
         realms: listeners::realms(listeners),
@@ -299,7 +302,7 @@ fn access(MergedConfig { tables, listeners, .. }: MergedConfig<'_>) -> Access {
     }
 }
 
-fn access_files(tables: &Tables) -> AccessFiles {
+fn access_files(tables: &ConfigTables) -> AccessFiles {
     AccessFiles {
         password_file: optional(&tables.access.password_file),
         acl_file: optional(&tables.access.acl_file),
@@ -308,23 +311,23 @@ fn access_files(tables: &Tables) -> AccessFiles {
 }
 
 /// Returns true if users or an external authenticator (JWT or a hook) are configured.
-fn has_logins(tables: &Tables) -> bool {
+fn has_logins(tables: &ConfigTables) -> bool {
     let has_users = !tables.access.users.is_empty() || access_files(tables).has_users();
     has_users || login::jwt(&tables.jwt).is_some() || tables.hook.url.is_some()
 }
 
-fn allows_anonymous(tables: &Tables) -> bool {
+fn allows_anonymous(tables: &ConfigTables) -> bool {
     tables.access.allow_anonymous.unwrap_or_else(|| !has_logins(tables))
 }
 
 /// Pairs each filter with the policy of its list.
-fn by_topic<P: Copy>(lists: [(&Filters, P); 3]) -> Vec<(String, P)> {
+fn by_topic<P: Copy>(lists: [(&FiltersValue, P); 3]) -> Vec<(String, P)> {
     let pairs = lists.into_iter().flat_map(|(filters, policy)| filters.iter().map(move |it| (it.clone(), policy)));
     pairs.collect()
 }
 
 fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dyn Machine) -> Options {
-    let Tables { node, access, mqtt, sessions, storage, devices, .. } = tables;
+    let ConfigTables { node, access, mqtt, sessions, storage, devices, .. } = tables;
     let mut options = Options {
         listeners: listeners.iter().flat_map(listeners::options).collect(),
         node_name: node.name.clone(),
@@ -347,13 +350,13 @@ fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dy
         disconnect_slow_consumers: sessions.disconnect_slow_consumers,
         complex_filters_max: to_usize(*sessions.max_complex_filters),
         queue_qos0: sessions.queue_qos0,
-        dialect: if mqtt.emqx_queues { Dialect::Emqx } else { Dialect::Standard },
+        dialect: if mqtt.emqx_queues { FilterDialect::Emqx } else { FilterDialect::Standard },
         overlap: if mqtt.allow_duplicate_messages { OverlapPolicy::CopyEach } else { OverlapPolicy::OneCopy },
         share: match sessions.share_strategy {
-            Share::RoundRobin => ShareStrategy::RoundRobin,
-            Share::Sticky => ShareStrategy::StickyByPublisher,
+            ShareSetting::RoundRobin => ShareStrategy::RoundRobin,
+            ShareSetting::Sticky => ShareStrategy::StickyByPublisher,
         },
-        overflow_to_dead_letters: sessions.overflow == Overflow::DeadLetter,
+        overflow_to_dead_letters: sessions.overflow == SessionOverflow::DeadLetter,
         sys_interval: *tables.sys.interval,
         cluster: cluster(tables),
         ..Options::default()
@@ -363,8 +366,8 @@ fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dy
     options.queue.messages_max = optional(&sessions.max_queued_messages).map_or(usize::MAX, to_usize);
     options.queue.bytes_max = optional(&sessions.max_queued_bytes).map_or(usize::MAX, to_usize).min(COUNTED_BYTES_MAX);
     options.queue.overflow = match sessions.overflow {
-        Overflow::DropOldest => OverflowPolicy::DropOldest,
-        Overflow::DeadLetter | Overflow::Reject => OverflowPolicy::Reject,
+        SessionOverflow::DropOldest => OverflowPolicy::DropOldest,
+        SessionOverflow::DeadLetter | SessionOverflow::Reject => OverflowPolicy::Reject,
     };
     let protocol = &mut options.protocol;
     protocol.packet_bytes_max = memory.packet_bytes();
@@ -383,7 +386,7 @@ fn broker(MergedConfig { tables, listeners, .. }: MergedConfig<'_>, machine: &dy
     options
 }
 
-fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
+fn cluster(ConfigTables { cluster, node, .. }: &ConfigTables) -> BrokerClusterOptions {
     let (secret, seeds) = match optional(&cluster.join) {
         Some(Invitation { secret, seeds }) => (Some(secret), seeds),
         None => (optional(&cluster.secret), cluster.seeds.clone()),
@@ -403,15 +406,15 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
             copy_sync: cluster.copy_sync,
         },
     };
-    let usual = ClusterOptions::default();
+    let usual = BrokerClusterOptions::default();
     let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { usual.failover_timeout };
-    ClusterOptions {
+    BrokerClusterOptions {
         failover_timeout: optional(&cluster.failover_timeout).unwrap_or(usual_take_over),
         secret,
         is_remembered: cluster.join.is_some(),
         bind: cluster.bind.iter().flat_map(|address| address.sockets()).next().unwrap_or(usual.bind),
         node,
-        short_by_topic: by_topic([
+        under_replicated_by_topic: by_topic([
             (&cluster.topics_accept, UnderReplicated::Accept),
             (&cluster.topics_wait, UnderReplicated::Wait),
             (&cluster.topics_reject, UnderReplicated::Reject),
@@ -420,7 +423,7 @@ fn cluster(Tables { cluster, node, .. }: &Tables) -> ClusterOptions {
     }
 }
 
-fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Option<DataOptions> {
+fn data(ConfigTables { storage, sessions, .. }: &ConfigTables, machine: &dyn Machine) -> Option<DataOptions> {
     let directory = optional(&storage.directory)?;
     let store = StoreOptions {
         sync: match storage.sync {
@@ -433,7 +436,7 @@ fn data(Tables { storage, sessions, .. }: &Tables, machine: &dyn Machine) -> Opt
         delivery_wait: *storage.delivery_wait,
         gather: *storage.commit_delay,
         daily_write_budget_bytes: *storage.daily_write_budget,
-        evicts: sessions.overflow == Overflow::DropOldest,
+        evicts: sessions.overflow == SessionOverflow::DropOldest,
         ..StoreOptions::default()
     };
     Some(DataOptions { directory, store })

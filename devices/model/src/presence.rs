@@ -11,7 +11,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use primer_core::address::DEVICE;
-use primer_core::row::{Reader, Writer};
+use primer_core::row::{RowReader, RowWriter};
 use serde_json::json;
 
 const VERSION: u64 = 1;
@@ -21,7 +21,7 @@ const ESCAPES: [(&str, &str); 4] = [("%", "%25"), ("/", "%2F"), ("+", "%2B"), ("
 
 /// Details of a device's connection.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Link {
+pub struct DeviceConnection {
     /// The node that the device is connected to, or 0 outside a cluster.
     pub node: u64,
     /// The device's network address, if it has one.
@@ -46,14 +46,14 @@ pub struct Presence {
     /// When the last connection ended, or when the current one began.
     pub last_seen_unix_ms: u64,
     /// The current or most recent connection.
-    pub link: Link,
+    pub link: DeviceConnection,
     /// Why the last connection ended. Empty while the device is online.
     pub reason: String,
 }
 
 impl Presence {
     /// Records a new connection. Returns true if the device was offline.
-    pub fn connect(&mut self, unix_ms: u64, link: Link) -> bool {
+    pub fn connect(&mut self, unix_ms: u64, link: DeviceConnection) -> bool {
         if self.number == 0 {
             self.first_seen_unix_ms = unix_ms;
         }
@@ -95,8 +95,8 @@ impl Presence {
     /// Encodes the row.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let Link { node, address, level, user } = &self.link;
-        let mut row = Writer::default();
+        let DeviceConnection { node, address, level, user } = &self.link;
+        let mut row = RowWriter::default();
         let port = address.map_or(0, |address| address.port());
         row.number(VERSION).number(self.number).number(self.is_online.into()).number(self.since_unix_ms);
         row.number(self.first_seen_unix_ms).number(self.last_seen_unix_ms).number(*node).number((*level).into());
@@ -113,7 +113,7 @@ impl Presence {
     /// Decodes a row, or returns `None` if it is invalid.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut row = Reader(bytes);
+        let mut row = RowReader(bytes);
         row.number().filter(|version| *version == VERSION)?;
         let number = row.number()?;
         let is_online = row.number()? == 1;
@@ -125,8 +125,12 @@ impl Presence {
         let port = row.number()?.try_into().ok()?;
         let ip = row.bytes()?;
         let ip = <[u8; 4]>::try_from(ip).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(ip).map(IpAddr::from));
-        let link =
-            Link { node, address: ip.ok().map(|ip| SocketAddr::new(ip, port)), level, user: row.optional_text()? };
+        let link = DeviceConnection {
+            node,
+            address: ip.ok().map(|ip| SocketAddr::new(ip, port)),
+            level,
+            user: row.optional_text()?,
+        };
         Some(Self {
             number,
             is_online,
@@ -162,8 +166,8 @@ mod tests {
 
     use super::*;
 
-    fn link(address: &str) -> Link {
-        Link { node: 7, address: address.parse().ok(), level: 5, user: Some("u".to_owned()) }
+    fn link(address: &str) -> DeviceConnection {
+        DeviceConnection { node: 7, address: address.parse().ok(), level: 5, user: Some("u".to_owned()) }
     }
 
     #[test]

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use primer_core::{
-    row::{Reader, Writer},
+    row::{RowReader, RowWriter},
     text::truncated,
 };
 use primer_diagnostic::Diagnostic;
@@ -110,7 +110,7 @@ impl Registration {
     /// Encodes the row.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut row = Writer::default();
+        let mut row = RowWriter::default();
         row.number(VERSION).number(self.revision.into()).number(self.created_s).number(self.stage as u64);
         row.bytes(self.secret.as_ref().map_or(&[], |hash| &hash.0));
         row.text(self.user.as_deref().unwrap_or_default()).text(self.claim.as_deref().unwrap_or_default());
@@ -126,7 +126,7 @@ impl Registration {
     }
 
     fn try_decode(bytes: &[u8]) -> Option<Self> {
-        let mut row = Reader(bytes);
+        let mut row = RowReader(bytes);
         row.number().filter(|version| *version == VERSION)?;
         let revision = row.number()?.try_into().ok()?;
         let created_s = row.number()?;

@@ -11,7 +11,7 @@ use primer::frontend::definitions::{
     parse_definition,
 };
 use primer_access::device_secret::looks_like_secret;
-use primer_broker::bridging::Bridging;
+use primer_broker::bridging::BridgeHandle;
 use primer_devices::registration::{ProvisioningStage, Registration, SecretHash};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use crate::{
     handler::{devices::check_id, saved},
     registry::renew,
-    service::Service,
+    service::RegistryService,
 };
 
 /// A registered device, as it is written in a site file.
@@ -94,7 +94,7 @@ fn parse_hash(hex: &str) -> Option<SecretHash> {
     Vec::from_iter(pairs.iter().map(|[high, low]| high << 4 | low)).try_into().ok().map(SecretHash)
 }
 
-pub(crate) struct DeviceCatalog(pub(crate) Arc<Service>, pub(crate) Bridging);
+pub(crate) struct DeviceCatalog(pub(crate) Arc<RegistryService>, pub(crate) BridgeHandle);
 
 impl Catalog for DeviceCatalog {
     fn kinds(&self) -> &'static [DefinitionKind] {

@@ -14,7 +14,7 @@ use primer_diagnostic::Diagnostic;
 use crate::{
     certificates::CertificateAuthority,
     presences::PresenceTracker,
-    registry::{Registry, random, renew},
+    registry::{RegisteredDevices, random, renew},
     write_requests::SaveQueue,
 };
 
@@ -25,7 +25,7 @@ const ADDRESS_TAG: &str = "claim_address";
 
 /// Claims by key.
 #[derive(Debug)]
-pub(crate) struct Claims {
+pub(crate) struct ClaimStore {
     host: DeviceHost,
     saver: Arc<SaveQueue>,
     pub(crate) table: KeyedTable,
@@ -34,7 +34,7 @@ pub(crate) struct Claims {
     turn: Mutex<()>,
 }
 
-impl Claims {
+impl ClaimStore {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, authority: Option<CertificateAuthority>) -> Self {
         let table = host.node().backend().keyed_table("devices/claims");
         let hurries = Arc::clone(saver);
@@ -56,7 +56,7 @@ impl Claims {
     /// Registers a device in response to a request from `peer`. Returns its name and its token or certificate.
     pub(crate) fn redeem(
         &self,
-        registry: &Registry,
+        registry: &RegisteredDevices,
         presences: &PresenceTracker,
         peer: IpAddr,
         payload: &[u8],

@@ -32,10 +32,10 @@ mod write_requests;
 
 use std::sync::Arc;
 
-use primer_broker::{bridging::Bridging, devices::DeviceService};
+use primer_broker::{bridging::BridgeHandle, devices::DeviceService};
 use tokio::task::JoinHandle;
 
-use self::service::Service;
+use self::service::RegistryService;
 pub use self::{
     catalog::DeviceDefinition,
     certificates::{CaLoadError, CertificateAuthority},
@@ -45,7 +45,7 @@ pub use self::{
 /// Running registry. Dropping the handle ends the registry without a last save.
 #[derive(Debug)]
 pub struct DeviceRegistry {
-    service: Arc<Service>,
+    service: Arc<RegistryService>,
     task: JoinHandle<()>,
 }
 
@@ -56,8 +56,8 @@ impl DeviceRegistry {
     /// # Panics
     /// Panics outside of a tokio runtime.
     #[must_use]
-    pub fn start(bridging: &Bridging, options: &RegistryOptions, authority: Option<CertificateAuthority>) -> Self {
-        let service = Arc::new(Service::new(bridging.into(), options, authority));
+    pub fn start(bridging: &BridgeHandle, options: &RegistryOptions, authority: Option<CertificateAuthority>) -> Self {
+        let service = Arc::new(RegistryService::new(bridging.into(), options, authority));
         let port: Arc<dyn DeviceService> = service.clone();
         service.host.set_service(Arc::downgrade(&port), service.prefixes());
         service.host.node().backend().set_commands("device", Arc::new(handler::router(Arc::downgrade(&service))));
@@ -68,7 +68,7 @@ impl DeviceRegistry {
 
     /// Returns the catalog of registered devices.
     #[must_use]
-    pub fn catalog(&self, bridging: &Bridging) -> Arc<dyn primer::frontend::definitions::Catalog> {
+    pub fn catalog(&self, bridging: &BridgeHandle) -> Arc<dyn primer::frontend::definitions::Catalog> {
         Arc::new(catalog::DeviceCatalog(Arc::clone(&self.service), bridging.clone()))
     }
 

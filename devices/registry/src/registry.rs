@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use primer::frontend::storage::{KeyedTable, PackedMap};
 use primer_access::device_secret::{format_secret, looks_like_secret};
 use primer_broker::{
-    access::{Attempt, Credential, Denial, Grant, Identity, Issuer, ReasonCode},
+    access::{AuthRequest, Credential, Denial, Grant, Identity, Issuer, ReasonCode},
     devices::{DeviceHost, DeviceLogin},
 };
 use primer_devices::registration::{ProvisioningStage, Registration, SecretHash};
@@ -62,13 +62,13 @@ impl RegistryIndex {
 
 /// Registered devices.
 #[derive(Debug)]
-pub(crate) struct Registry {
+pub(crate) struct RegisteredDevices {
     host: DeviceHost,
     pub(crate) table: KeyedTable,
     index: Arc<Mutex<RegistryIndex>>,
 }
 
-impl Registry {
+impl RegisteredDevices {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>) -> Self {
         let table = host.node().backend().keyed_table("devices/registry");
         let index = Arc::<Mutex<RegistryIndex>>::default();
@@ -162,7 +162,7 @@ impl Registry {
     }
 
     /// Authenticates a device by its secret, which is sent as either the password or the username.
-    pub(crate) fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
+    pub(crate) fn log_in(&self, attempt: &AuthRequest<'_>) -> Option<Result<DeviceLogin, Denial>> {
         let token = attempt.username.filter(|name| looks_like_secret(name));
         let secret = token.map(str::as_bytes).or(attempt.password).unwrap_or_default();
         if !std::str::from_utf8(secret).is_ok_and(looks_like_secret) {

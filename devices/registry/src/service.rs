@@ -6,8 +6,10 @@ use parking_lot::Mutex;
 use primer::frontend::{cluster::Confirmation, routing::RetainedPage};
 use primer_access::device_secret::looks_like_secret;
 use primer_broker::{
-    access::{Attempt, Denial, Grant, Identity, ReasonCode, is_assigned},
-    devices::{Departure, DeviceHost, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor, Totals},
+    access::{AuthRequest, Denial, Grant, Identity, ReasonCode, is_assigned},
+    devices::{
+        ClosedConnection, DeviceHost, DeviceLogin, DeviceService, PublishDecision, RetainedVisitor, TrafficTotals,
+    },
 };
 use primer_core::{
     address::{DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE, SHADOW},
@@ -17,39 +19,40 @@ use primer_core::{
 use primer_devices::{
     claim::{self, ClaimError},
     flapping::FlappingDetector,
-    presence::Link,
+    presence::DeviceConnection,
     registration::is_id,
     sparkplug,
 };
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 
 use crate::{
-    certificates::CertificateAuthority, claims::Claims, limits::PROVISION_S, options::RegistryOptions,
-    presences::PresenceTracker, registry::Registry, sparkplug::Sparkplug, twins::Twins, write_requests::SaveQueue,
+    certificates::CertificateAuthority, claims::ClaimStore, limits::PROVISION_S, options::RegistryOptions,
+    presences::PresenceTracker, registry::RegisteredDevices, sparkplug::Sparkplug, twins::Twins,
+    write_requests::SaveQueue,
 };
 
 /// Maximum length in bytes of a username in a presence row.
 const USER_BYTES_MAX: usize = 128;
 
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct RegistryService {
     pub(crate) host: DeviceHost,
     pub(crate) saver: Arc<SaveQueue>,
-    pub(crate) registry: Registry,
+    pub(crate) registry: RegisteredDevices,
     pub(crate) presences: PresenceTracker,
-    pub(crate) claims: Claims,
+    pub(crate) claims: ClaimStore,
     pub(crate) flapping: Mutex<FlappingDetector>,
     pub(crate) twins: Option<Twins>,
     pub(crate) sparkplug: Option<Sparkplug>,
 }
 
-impl Service {
+impl RegistryService {
     pub(crate) fn new(host: DeviceHost, options: &RegistryOptions, authority: Option<CertificateAuthority>) -> Self {
         let saver = Arc::default();
         Self {
-            registry: Registry::new(&host, &saver),
+            registry: RegisteredDevices::new(&host, &saver),
             presences: PresenceTracker::new(&host, &saver, options),
-            claims: Claims::new(&host, &saver, authority),
+            claims: ClaimStore::new(&host, &saver, authority),
             flapping: Mutex::default(),
             twins: options.twin_bytes_max.map(|bytes_max| Twins::new(&host, &saver, bytes_max)),
             sparkplug: options.is_sparkplug_aware.then(|| Sparkplug::new(&host, &saver)),
@@ -110,13 +113,18 @@ impl Service {
     }
 }
 
-fn link(identity: &Identity, level: u8) -> Link {
+fn link(identity: &Identity, level: u8) -> DeviceConnection {
     let user = identity.username.as_deref().map(|name| name[..name.floor_char_boundary(USER_BYTES_MAX)].to_owned());
-    Link { node: 0, address: Some((identity.peer.ip().to_canonical(), identity.peer.port()).into()), level, user }
+    DeviceConnection {
+        node: 0,
+        address: Some((identity.peer.ip().to_canonical(), identity.peer.port()).into()),
+        level,
+        user,
+    }
 }
 
-impl DeviceService for Service {
-    fn log_in(&self, attempt: &Attempt<'_>) -> Option<Result<DeviceLogin, Denial>> {
+impl DeviceService for RegistryService {
+    fn log_in(&self, attempt: &AuthRequest<'_>) -> Option<Result<DeviceLogin, Denial>> {
         let is_stranger = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
         if is_stranger && self.claims.has_unexpired_claim() {
             let grant = Grant::to_provision(self.host.node().backend().clock().unix_ms() / 1_000 + PROVISION_S);
@@ -135,7 +143,7 @@ impl DeviceService for Service {
 
     fn admit(&self, identity: &mut Identity) -> Result<(), Denial> {
         self.registry.admit(identity)?;
-        let Link { address, user, .. } = link(identity, 0);
+        let DeviceConnection { address, user, .. } = link(identity, 0);
         // A client with a different user cannot take over the session, so it must not use up the device's allowed
         // takeovers.
         let holder = self.presences.holder(&identity.client_id).filter(|(_, holder)| *holder == user);
@@ -163,7 +171,7 @@ impl DeviceService for Service {
         self.registry.present_identity(identity)
     }
 
-    fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: Totals) {
+    fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: TrafficTotals) {
         if self.registry.record_credential_use(identity) {
             self.saver.hurry();
         }
@@ -172,7 +180,7 @@ impl DeviceService for Service {
         }
     }
 
-    fn handle_disconnect(&self, identity: &Identity, departure: Departure<'_>) {
+    fn handle_disconnect(&self, identity: &Identity, departure: ClosedConnection<'_>) {
         if let Some(aware) = &self.sparkplug {
             aware.handle_disconnect(&self.presences, identity, &departure);
         }

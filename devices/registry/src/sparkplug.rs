@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use primer::Message;
 use primer_broker::{
     access::Identity,
-    devices::{Departure, DeviceHost, PublishDecision, Totals},
+    devices::{ClosedConnection, DeviceHost, PublishDecision, TrafficTotals},
 };
 use primer_core::shares::TenantId;
 use primer_devices::{
-    presence::Link,
+    presence::DeviceConnection,
     registration::is_id,
     sparkplug::{self, Lifecycle, SparkplugMetadata, SparkplugTopic, TOPIC_PREFIX},
 };
@@ -32,17 +32,17 @@ pub(crate) struct Sparkplug {
     /// The `bdSeq` of each birth whose certificate has not been retained yet.
     born: Arc<Mutex<HashMap<String, Option<u64>>>>,
     /// Edge nodes and devices, keyed by the connection that published their births.
-    by_connection: Mutex<HashMap<Connection, BTreeSet<String>>>,
+    by_connection: Mutex<HashMap<ConnectionKey, BTreeSet<String>>>,
 }
 
 /// Identifies a connection. The address alone is not enough, because all clients on a Unix socket share one.
 #[derive(Debug, PartialEq, Eq, Hash)]
-struct Connection {
+struct ConnectionKey {
     client_id: Arc<str>,
     peer: SocketAddr,
 }
 
-impl Connection {
+impl ConnectionKey {
     fn of(identity: &Identity) -> Self {
         Self { client_id: Arc::clone(&identity.client_id), peer: identity.peer }
     }
@@ -58,7 +58,7 @@ impl Sparkplug {
         &self,
         presences: &PresenceTracker,
         by: Option<&Identity>,
-        link: Link,
+        link: DeviceConnection,
         topic: &str,
         payload: &[u8],
     ) -> PublishDecision {
@@ -73,9 +73,9 @@ impl Sparkplug {
             }
             if is_id(&id) && (presences.has_capacity_for(&link) || presences.get(&id).is_some()) {
                 if let Some(by) = by {
-                    self.by_connection.lock().entry(Connection::of(by)).or_default().insert(id.clone());
+                    self.by_connection.lock().entry(ConnectionKey::of(by)).or_default().insert(id.clone());
                 }
-                presences.connect(&id, link, Totals::default());
+                presences.connect(&id, link, TrafficTotals::default());
             }
             self.retain(tenant, id, bd_seq, Message::new(payload).topic(parsed.certificate_topic()));
             return PublishDecision::Pass(None);
@@ -99,13 +99,13 @@ impl Sparkplug {
         &self,
         presences: &PresenceTracker,
         identity: &Identity,
-        departure: &Departure<'_>,
+        departure: &ClosedConnection<'_>,
     ) {
-        let born = self.by_connection.lock().remove(&Connection::of(identity));
+        let born = self.by_connection.lock().remove(&ConnectionKey::of(identity));
         for id in born.into_iter().flatten() {
             // A later birth may have arrived on another connection.
             if presences.get(&id).is_some_and(|presence| presence.link.address == Some(identity.peer)) {
-                presences.disconnect(&id, Departure { totals: Totals::default(), ..*departure });
+                presences.disconnect(&id, ClosedConnection { totals: TrafficTotals::default(), ..*departure });
             }
         }
     }

@@ -16,7 +16,7 @@ use crate::{
     limits::{ALIVE_INTERVAL_MS, SAVE_BURST, SAVE_INTERVAL_MS, TICK_MS},
     presences::count_refusal,
     registry::check_disk,
-    service::Service,
+    service::RegistryService,
     write_requests::Continuation,
 };
 
@@ -50,7 +50,7 @@ impl SaveLimiter {
     }
 }
 
-pub(crate) async fn run(service: Arc<Service>) {
+pub(crate) async fn run(service: Arc<RegistryService>) {
     let node = service.host.node();
     let presences = &service.presences;
     if let Some(cluster) = node.cluster() {
@@ -94,17 +94,17 @@ pub(crate) async fn run(service: Arc<Service>) {
 }
 
 /// Returns the tables whose changes a caller may be waiting on.
-fn tables(service: &Service) -> impl Iterator<Item = &KeyedTable> {
+fn tables(service: &RegistryService) -> impl Iterator<Item = &KeyedTable> {
     [&service.registry.table, &service.claims.table].into_iter().chain(service.twins.iter().map(|twins| &twins.table))
 }
 
-fn apply_cluster_changes(service: &Service) {
+fn apply_cluster_changes(service: &RegistryService) {
     service.registry.apply_cluster_changes();
     service.presences.handle_remote_changes();
     service.twins.iter().for_each(|twins| twins.apply_cluster_changes());
 }
 
-fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
+fn tidy(service: &RegistryService, now_ms: u64, tidied_ms: &mut u64) {
     if now_ms >= *tidied_ms + TIDY_MS {
         *tidied_ms = now_ms;
         service.twins.iter().for_each(|twins| twins.expire());
@@ -112,7 +112,7 @@ fn tidy(service: &Service, now_ms: u64, tidied_ms: &mut u64) {
 }
 
 /// Writes all pending changes. A `requested` save also syncs them and then runs the continuations.
-async fn save(service: &Service, requested: Option<Vec<Continuation>>) {
+async fn save(service: &RegistryService, requested: Option<Vec<Continuation>>) {
     /// Caps the number of commits when presence rows keep changing during the save.
     const COMMITS_MAX: usize = 100;
     let node = service.host.node();

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// The key and encoded document of a twin that another node overwrote.
-type Replaced = (Box<str>, Vec<u8>);
+type ReplacedTwin = (Box<str>, Vec<u8>);
 
 /// All devices' twins.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Twins {
     saver: Arc<SaveQueue>,
     bytes_max: usize,
     pub(crate) table: KeyedTable,
-    replaced: Arc<Mutex<Vec<Replaced>>>,
+    replaced: Arc<Mutex<Vec<ReplacedTwin>>>,
     /// Held during a request, so that responses are sent in version order.
     turn: Mutex<TwinUsage>,
 }

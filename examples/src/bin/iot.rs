@@ -7,7 +7,7 @@ use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 use primer::{Definition, KeyOf, Message, Node, StoreOptions};
 use primer_broker::{
     Broker, DataOptions, Options,
-    access::{Anonymous, Open},
+    access::{AnonymousAuthenticator, OpenAuthorizer},
     options::ListenerOptions,
 };
 use primer_inspect::Inspector;
@@ -29,7 +29,7 @@ async fn main() -> anyhow::Result<()> {
         data: data.map(|directory| DataOptions { directory, store: StoreOptions::default() }),
         ..Options::default()
     };
-    let broker = Broker::start_bridging(options, Anonymous, Open, |bridging| {
+    let broker = Broker::start_bridging(options, AnonymousAuthenticator, OpenAuthorizer, |bridging| {
         // Optional: serves `primer top` and `primer why`, and publishes the broker's own alarms under `$SYS`.
         Inspector::serve(bridging).start_publishing_alarms();
         Ok(())

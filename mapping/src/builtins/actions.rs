@@ -14,22 +14,22 @@ use crate::{
     call::with_call,
     duration::{self, shown},
     failure::NativeResult,
-    message::{MessageContent, Msg, Stage},
-    output::{Target, Verdict},
+    message::{MessageContent, Msg, RuleStage},
+    output::{OutputTarget, RuleVerdict},
 };
 
 /// Verdict as a script value.
 #[derive(Debug, Clone)]
-pub(crate) struct ScriptVerdict(pub(crate) Verdict);
+pub(crate) struct ScriptVerdict(pub(crate) RuleVerdict);
 
 impl std::fmt::Display for ScriptVerdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.0 {
-            Verdict::Ok => f.write_str("ok"),
-            Verdict::Drop => f.write_str("drop"),
-            Verdict::Retry(delay) => write!(f, "retry({})", delay.as_millis()),
-            Verdict::DeadLetter(reason) => write!(f, "dead_letter({reason:?})"),
-            Verdict::Refuse(code, reason) => write!(f, "refuse({reason:?}, {code:#04x})"),
+            RuleVerdict::Ok => f.write_str("ok"),
+            RuleVerdict::Drop => f.write_str("drop"),
+            RuleVerdict::Retry(delay) => write!(f, "retry({})", delay.as_millis()),
+            RuleVerdict::DeadLetter(reason) => write!(f, "dead_letter({reason:?})"),
+            RuleVerdict::Refuse(code, reason) => write!(f, "refuse({reason:?}, {code:#04x})"),
         }
     }
 }
@@ -63,17 +63,17 @@ fn message_of(ctx: &NativeCallContext<'_>, topic: Option<&ImmutableString>, valu
 }
 
 /// Returns the target of a publish to this topic.
-fn target_of(topic: &ImmutableString) -> NativeResult<Target> {
+fn target_of(topic: &ImmutableString) -> NativeResult<OutputTarget> {
     checked_topic(topic)?;
     // The topic may be a client-supplied response topic.
-    if address::Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
+    if address::TopicTarget::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators()) {
         return Err(format!("cannot publish to internal queue {:?} (hint: use `enqueue` instead)", cut(topic)).into());
     }
     if let Some(queue) = topic.strip_prefix(QUEUE) {
         checked_queue(queue)?;
-        return Ok(Target::Queue(queue.into()));
+        return Ok(OutputTarget::Queue(queue.into()));
     }
-    Ok(Target::Topic)
+    Ok(OutputTarget::Topic)
 }
 
 fn checked_queue(queue: &str) -> NativeResult<()> {
@@ -88,7 +88,7 @@ fn put_publish(ctx: &NativeCallContext<'_>, message: Msg) -> NativeResult<()> {
 fn put_enqueue(ctx: &NativeCallContext<'_>, queue: &str, message: Msg, delay: Option<Duration>) -> NativeResult<()> {
     checked_queue(queue)?;
     with_call(ctx, |call| {
-        call.output(Target::Queue(queue.into()), message, ctx.call_position())?.delay = delay;
+        call.output(OutputTarget::Queue(queue.into()), message, ctx.call_position())?.delay = delay;
         Ok(())
     })?
 }
@@ -106,13 +106,13 @@ fn unknown_option(name: &str, allowed: &str) -> Box<EvalAltResult> {
     format!("unknown option {:?}, expected one of: {allowed}", cut(name)).into()
 }
 
-fn only_at(ctx: &NativeCallContext<'_>, stage: Stage, outcome: Verdict) -> NativeResult<ScriptVerdict> {
+fn only_at(ctx: &NativeCallContext<'_>, stage: RuleStage, outcome: RuleVerdict) -> NativeResult<ScriptVerdict> {
     if with_call(ctx, |call| call.stage)? == stage {
         return Ok(ScriptVerdict(outcome));
     }
     let (is, other) = match stage {
-        Stage::Queued => ("queued", "ingress"),
-        Stage::Ingress => ("ingress", "queued"),
+        RuleStage::Queued => ("queued", "ingress"),
+        RuleStage::Ingress => ("ingress", "queued"),
     };
     Err(format!("`{}` is only available in {is} rules, not in {other} rules", ctx.fn_name()).into())
 }
@@ -211,7 +211,7 @@ pub(crate) mod output_functions {
                 payload)`, or use `+` to concatenate strings)",
         )?;
         with_call(&ctx, |call| {
-            call.output(Target::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
+            call.output(OutputTarget::Queue(format!("{LOG}{log}")), message, ctx.call_position()).map(|_| ())
         })?
     }
 
@@ -230,27 +230,27 @@ pub(crate) mod verdict_functions {
     /// Redelivers the message after one second. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_soon(ctx: NativeCallContext) -> NativeResult<ScriptVerdict> {
-        only_at(&ctx, Stage::Queued, Verdict::Retry(RETRY_DEFAULT))
+        only_at(&ctx, RuleStage::Queued, RuleVerdict::Retry(RETRY_DEFAULT))
     }
 
     /// Redelivers the message after a delay. `queued` rules only.
     #[rhai_fn(name = "retry", return_raw)]
     pub fn retry_after(ctx: NativeCallContext, delay: Dynamic) -> NativeResult<ScriptVerdict> {
-        only_at(&ctx, Stage::Queued, Verdict::Retry(duration::of(&delay)?))
+        only_at(&ctx, RuleStage::Queued, RuleVerdict::Retry(duration::of(&delay)?))
     }
 
     /// Moves the message to the dead-letter queue and stores the reason in the `primer-reason` header. `queued` rules
     /// only.
     #[rhai_fn(return_raw)]
     pub fn dead_letter(ctx: NativeCallContext, reason: ImmutableString) -> NativeResult<ScriptVerdict> {
-        only_at(&ctx, Stage::Queued, Verdict::DeadLetter(short(&reason)))
+        only_at(&ctx, RuleStage::Queued, RuleVerdict::DeadLetter(short(&reason)))
     }
 
     /// Rejects the publish with reason code 0x83. MQTT 3.1.1 has no negative acknowledgment, so those clients are
     /// disconnected. `ingress` rules only.
     #[rhai_fn(name = "refuse", return_raw)]
     pub fn refuse(ctx: NativeCallContext, reason: ImmutableString) -> NativeResult<ScriptVerdict> {
-        only_at(&ctx, Stage::Ingress, Verdict::Refuse(REFUSAL_DEFAULT, short(&reason)))
+        only_at(&ctx, RuleStage::Ingress, RuleVerdict::Refuse(REFUSAL_DEFAULT, short(&reason)))
     }
 
     /// Rejects the publish with the given reason code: 0x80 (unspecified), 0x83 (implementation specific), 0x87 (not
@@ -258,7 +258,7 @@ pub(crate) mod verdict_functions {
     #[rhai_fn(name = "refuse", return_raw)]
     pub fn refuse_with(ctx: NativeCallContext, reason: ImmutableString, code: i64) -> NativeResult<ScriptVerdict> {
         match u8::try_from(code).ok().filter(|code| REFUSALS.contains(code)) {
-            Some(code) => only_at(&ctx, Stage::Ingress, Verdict::Refuse(code, short(&reason))),
+            Some(code) => only_at(&ctx, RuleStage::Ingress, RuleVerdict::Refuse(code, short(&reason))),
             None => Err(format!("reason code must be 0x80, 0x83, 0x87, 0x90, 0x97 or 0x99, got {code:#04x}").into()),
         }
     }

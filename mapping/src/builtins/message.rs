@@ -12,7 +12,7 @@ use crate::{
     call::{charge, observe_payload},
     duration::{self, shown},
     failure::NativeResult,
-    message::{MessageContent, Msg, Origin},
+    message::{MessageContent, MessageOrigin, Msg},
     values,
 };
 
@@ -181,7 +181,7 @@ pub(crate) mod message_functions {
         charge(&ctx, payload.len())?;
         let origin = match ctx.tag().and_then(Dynamic::read_lock::<crate::call::CallHandle>) {
             Some(_) => crate::call::with_call(&ctx, |call| Arc::clone(&call.origin))?,
-            None => Arc::new(Origin::default()),
+            None => Arc::new(MessageOrigin::default()),
         };
         Ok(Msg::new(MessageContent { topic, payload, qos: 1, origin, ..MessageContent::default() }))
     }

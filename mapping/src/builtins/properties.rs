@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use primer_core::{
-    properties::{self, Properties, Property},
+    properties::{self, MessageProperty, PropertyIter},
     topic,
 };
 use rhai::{Array, Blob, Dynamic, ImmutableString, Map, plugin::*};
@@ -12,25 +12,25 @@ use rhai::{Array, Blob, Dynamic, ImmutableString, Map, plugin::*};
 use super::message::cut;
 use crate::{duration::shown, failure::NativeResult, message::Msg};
 
-fn find<'m>(msg: &'m Msg, wanted: impl Fn(&Property<'m>) -> bool) -> Option<Property<'m>> {
-    Properties::of(&msg.content().properties).find(wanted)
+fn find<'m>(msg: &'m Msg, wanted: impl Fn(&MessageProperty<'m>) -> bool) -> Option<MessageProperty<'m>> {
+    PropertyIter::of(&msg.content().properties).find(wanted)
 }
 
 /// Encodes the properties again: those selected by `stays`, followed by `more`.
 fn rewrite<'a>(
     msg: &mut Msg,
-    stays: impl Fn(&Property<'_>) -> bool,
-    more: impl IntoIterator<Item = Property<'a>>,
+    stays: impl Fn(&MessageProperty<'_>) -> bool,
+    more: impl IntoIterator<Item = MessageProperty<'a>>,
 ) -> NativeResult<()> {
     let mut encoded = Vec::with_capacity(msg.content().properties.len() + 32);
     let old = Arc::clone(&msg.content().properties);
-    let mut append = |property: Property<'_>| -> NativeResult<()> {
+    let mut append = |property: MessageProperty<'_>| -> NativeResult<()> {
         if properties::put(&mut encoded, property) {
             return Ok(());
         }
         Err("property names and values must be at most 65,535 bytes long".into())
     };
-    Properties::of(&old).filter(|property| stays(property)).try_for_each(&mut append)?;
+    PropertyIter::of(&old).filter(|property| stays(property)).try_for_each(&mut append)?;
     more.into_iter().try_for_each(append)?;
     msg.content_mut().properties = encoded.into();
     Ok(())
@@ -82,8 +82,8 @@ pub(crate) mod property_functions {
     #[rhai_fn(get = "headers", pure)]
     pub fn headers(msg: &mut Msg) -> Map {
         let mut map = Map::new();
-        for property in Properties::of(&msg.content().properties) {
-            let Property::User(name, value) = property else { continue };
+        for property in PropertyIter::of(&msg.content().properties) {
+            let MessageProperty::User(name, value) = property else { continue };
             match map.get_mut(name) {
                 None => {
                     map.insert(name.into(), value.into());
@@ -107,46 +107,46 @@ pub(crate) mod property_functions {
         for (name, value) in &headers {
             all.extend(header_values(name, value)?.into_iter().map(|value| (name.as_str(), value)));
         }
-        let more = all.iter().map(|(name, value)| Property::User(name, value));
-        rewrite(msg, |property| !matches!(property, Property::User(..)), more)
+        let more = all.iter().map(|(name, value)| MessageProperty::User(name, value));
+        rewrite(msg, |property| !matches!(property, MessageProperty::User(..)), more)
     }
 
     /// Returns the first value of a user property, or `()` if there is none. Faster than `msg.headers`.
     #[rhai_fn(pure)]
     pub fn header(msg: &mut Msg, name: &str) -> Dynamic {
-        Properties::of(&msg.content().properties).user(name).map_or(Dynamic::UNIT, Into::into)
+        PropertyIter::of(&msg.content().properties).user(name).map_or(Dynamic::UNIT, Into::into)
     }
 
     /// Sets a user property to a string, number or boolean, or an array of them. Replaces any existing values.
     #[rhai_fn(return_raw)]
     pub fn set_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> NativeResult<()> {
         let values = header_values(&name, &value)?;
-        let more = values.iter().map(|value| Property::User(&name, value));
-        rewrite(msg, |property| !matches!(property, Property::User(other, _) if *other == name), more)
+        let more = values.iter().map(|value| MessageProperty::User(&name, value));
+        rewrite(msg, |property| !matches!(property, MessageProperty::User(other, _) if *other == name), more)
     }
 
     /// Adds a user property, keeping any others with the same name.
     #[rhai_fn(return_raw)]
     pub fn add_header(msg: &mut Msg, name: ImmutableString, value: Dynamic) -> NativeResult<()> {
         let values = header_values(&name, &value)?;
-        rewrite(msg, |_| true, values.iter().map(|value| Property::User(&name, value)))
+        rewrite(msg, |_| true, values.iter().map(|value| MessageProperty::User(&name, value)))
     }
 
     /// Removes all user properties with this name. Returns `true` if there were any.
     #[rhai_fn(return_raw)]
     pub fn remove_header(msg: &mut Msg, name: ImmutableString) -> NativeResult<bool> {
-        if Properties::of(&msg.content().properties).user(&name).is_none() {
+        if PropertyIter::of(&msg.content().properties).user(&name).is_none() {
             return Ok(false);
         }
-        rewrite(msg, |property| !matches!(property, Property::User(other, _) if *other == name), [])?;
+        rewrite(msg, |property| !matches!(property, MessageProperty::User(other, _) if *other == name), [])?;
         Ok(true)
     }
 
     /// The content type, such as `application/json`, or `()`. Writable.
     #[rhai_fn(get = "content_type", pure)]
     pub fn content_type(msg: &mut Msg) -> Dynamic {
-        match find(msg, |property| matches!(property, Property::ContentType(_))) {
-            Some(Property::ContentType(text)) => text.into(),
+        match find(msg, |property| matches!(property, MessageProperty::ContentType(_))) {
+            Some(MessageProperty::ContentType(text)) => text.into(),
             _ => Dynamic::UNIT,
         }
     }
@@ -154,24 +154,28 @@ pub(crate) mod property_functions {
     #[rhai_fn(set = "content_type", return_raw)]
     pub fn set_content_type(msg: &mut Msg, value: Dynamic) -> NativeResult<()> {
         let text = optional_text("content_type", &value)?;
-        rewrite(msg, |p| !matches!(p, Property::ContentType(_)), text.as_deref().map(Property::ContentType))
+        rewrite(
+            msg,
+            |p| !matches!(p, MessageProperty::ContentType(_)),
+            text.as_deref().map(MessageProperty::ContentType),
+        )
     }
 
     /// The payload format indicator: `true` if the publisher marked the payload as UTF-8. Writable.
     #[rhai_fn(get = "is_text", pure)]
     pub fn is_text(msg: &mut Msg) -> bool {
-        find(msg, |property| matches!(property, Property::IsText(true))).is_some()
+        find(msg, |property| matches!(property, MessageProperty::IsText(true))).is_some()
     }
 
     #[rhai_fn(set = "is_text", return_raw)]
     pub fn set_is_text(msg: &mut Msg, is_text: bool) -> NativeResult<()> {
-        rewrite(msg, |p| !matches!(p, Property::IsText(_)), is_text.then_some(Property::IsText(true)))
+        rewrite(msg, |p| !matches!(p, MessageProperty::IsText(_)), is_text.then_some(MessageProperty::IsText(true)))
     }
 
     /// The response topic, or `()`. Writable.
     #[rhai_fn(get = "response_topic", pure)]
     pub fn response_topic(msg: &mut Msg) -> Dynamic {
-        Properties::of(&msg.content().properties).response_topic().map_or(Dynamic::UNIT, Into::into)
+        PropertyIter::of(&msg.content().properties).response_topic().map_or(Dynamic::UNIT, Into::into)
     }
 
     #[rhai_fn(set = "response_topic", return_raw)]
@@ -180,13 +184,17 @@ pub(crate) mod property_functions {
         if let Some(text) = &text {
             topic::check_topic(text).map_err(|error| format!("invalid response topic {:?}: {error}", cut(text)))?;
         }
-        rewrite(msg, |p| !matches!(p, Property::ResponseTopic(_)), text.as_deref().map(Property::ResponseTopic))
+        rewrite(
+            msg,
+            |p| !matches!(p, MessageProperty::ResponseTopic(_)),
+            text.as_deref().map(MessageProperty::ResponseTopic),
+        )
     }
 
     /// The correlation data as a blob, or `()`. Writable; also accepts a string.
     #[rhai_fn(get = "correlation_data", pure)]
     pub fn correlation_data(msg: &mut Msg) -> Dynamic {
-        let data = Properties::of(&msg.content().properties).correlation_data();
+        let data = PropertyIter::of(&msg.content().properties).correlation_data();
         data.map_or(Dynamic::UNIT, |data| Dynamic::from_blob(data.to_vec()))
     }
 
@@ -202,6 +210,10 @@ pub(crate) mod property_functions {
                 }
             },
         };
-        rewrite(msg, |p| !matches!(p, Property::CorrelationData(_)), data.as_deref().map(Property::CorrelationData))
+        rewrite(
+            msg,
+            |p| !matches!(p, MessageProperty::CorrelationData(_)),
+            data.as_deref().map(MessageProperty::CorrelationData),
+        )
     }
 }

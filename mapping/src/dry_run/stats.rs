@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::{
     executor::CallResult,
     message::Msg,
-    output::{Output, Target, Verdict},
+    output::{EmittedMessage, OutputTarget, RuleVerdict},
 };
 
 /// Maximum number of destinations that are counted individually.
@@ -131,20 +131,20 @@ fn nanos(took: Duration) -> u64 {
 }
 
 /// Returns the topic or queue that an output is sent to.
-fn destination(output: &Output) -> String {
+fn destination(output: &EmittedMessage) -> String {
     match &output.target {
-        Target::Topic => output.message.content().topic.to_string(),
-        Target::Queue(queue) => queue_topic(queue),
+        OutputTarget::Topic => output.message.content().topic.to_string(),
+        OutputTarget::Queue(queue) => queue_topic(queue),
     }
 }
 
-const fn name(verdict: &Verdict) -> &'static str {
+const fn name(verdict: &RuleVerdict) -> &'static str {
     match verdict {
-        Verdict::Ok => "ok",
-        Verdict::Drop => "drop",
-        Verdict::Retry(_) => "retry",
-        Verdict::DeadLetter(_) => "dead_letter",
-        Verdict::Refuse(..) => "refuse",
+        RuleVerdict::Ok => "ok",
+        RuleVerdict::Drop => "drop",
+        RuleVerdict::Retry(_) => "retry",
+        RuleVerdict::DeadLetter(_) => "dead_letter",
+        RuleVerdict::Refuse(..) => "refuse",
     }
 }
 

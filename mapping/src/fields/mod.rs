@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use rhai::{AST, Dynamic, Map, Position};
 use serde::{Deserialize, Serialize};
 
-use self::reads::{Path, PathStep};
+use self::reads::{FieldPath, PathStep};
 
 /// Number of payloads without a field after which it is logged, and may raise an alarm.
 const PAYLOADS_TO_WARN: u64 = 10;
@@ -72,7 +72,7 @@ pub(crate) struct FieldTracker {
 #[derive(Debug)]
 struct Field {
     /// Path of the map that should have the field.
-    parent: Path,
+    parent: FieldPath,
     name: String,
     position: Position,
     /// Other names that the rule reads from the same map. The author knows those, so they are not suggested.
@@ -87,11 +87,11 @@ impl FieldTracker {
     /// Finds the fields that a rule's function reads. The message is the last of its `parameters`.
     pub(crate) fn new(rule: &str, ast: &AST, function: &str, parameters: usize) -> Self {
         let reads = reads::find(ast, function, parameters);
-        let split = |path: &Path| match path.split_last()? {
+        let split = |path: &FieldPath| match path.split_last()? {
             (PathStep::Key(name), parent) => Some((parent.to_vec(), name.clone())),
             (PathStep::Any, _) => None,
         };
-        let field = |(path, position): (&Path, &Position)| {
+        let field = |(path, position): (&FieldPath, &Position)| {
             let (parent, name) = split(path)?;
             let siblings = reads.keys().filter_map(split).filter(|(other, _)| *other == parent).map(|(_, name)| name);
             let (is_seen, misses, nearest) = Default::default();

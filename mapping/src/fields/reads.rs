@@ -27,20 +27,20 @@ pub(super) enum PathStep {
 }
 
 /// The path from the decoded payload to a value.
-pub(super) type Path = Vec<PathStep>;
+pub(super) type FieldPath = Vec<PathStep>;
 
 /// What is statically known about an expression's value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum AbstractValue {
     Message,
-    InPayload(Path),
+    InPayload(FieldPath),
 }
 
 type Variables = BTreeMap<String, AbstractValue>;
 
 /// Returns the fields that a rule's function reads, each with the position of its first read. The message is the last
 /// of the function's `parameters`.
-pub(super) fn find(ast: &AST, function: &str, parameters: usize) -> BTreeMap<Path, Position> {
+pub(super) fn find(ast: &AST, function: &str, parameters: usize) -> BTreeMap<FieldPath, Position> {
     let mut analysis = Analysis { ast, reads: BTreeMap::new(), written: BTreeSet::new(), visited: BTreeSet::new() };
     let mut arguments = vec![None; parameters - 1];
     arguments.push(Some(AbstractValue::Message));
@@ -52,9 +52,9 @@ pub(super) fn find(ast: &AST, function: &str, parameters: usize) -> BTreeMap<Pat
 
 struct Analysis<'a> {
     ast: &'a AST,
-    reads: BTreeMap<Path, Position>,
+    reads: BTreeMap<FieldPath, Position>,
     /// Fields that the script sets itself, which therefore need not come from a device.
-    written: BTreeSet<Path>,
+    written: BTreeSet<FieldPath>,
     visited: BTreeSet<(String, Vec<Option<AbstractValue>>)>,
 }
 
@@ -148,10 +148,10 @@ impl Analysis<'_> {
     fn follow_step(&mut self, object: AbstractValue, step: &Expr, variables: &Variables) -> Option<AbstractValue> {
         match (&object, step) {
             (AbstractValue::Message, Expr::Property(property, _)) if property.2 == "json" || property.2 == "cbor" => {
-                Some(AbstractValue::InPayload(Path::new()))
+                Some(AbstractValue::InPayload(FieldPath::new()))
             }
             (AbstractValue::Message, Expr::MethodCall(call, _)) if call.name == "json_or" => {
-                Some(AbstractValue::InPayload(Path::new()))
+                Some(AbstractValue::InPayload(FieldPath::new()))
             }
             (AbstractValue::Message, _) => None,
             (_, Expr::Property(property, position)) => self.read(object, &property.2, *position),

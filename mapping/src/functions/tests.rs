@@ -1,10 +1,10 @@
 //! Tests that exercise the script functions through scripts.
 
-use crate::testing::Bench;
+use crate::testing::TestBench;
 
 /// Checks each script's result as JSON. An expected value that starts with `!` is instead a substring of the error.
 fn check(cases: &[(&str, &str)]) {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for (script, expected) in cases {
         let found = bench.json(script);
         match expected.strip_prefix('!') {
@@ -148,7 +148,7 @@ fn regex_functions_find_capture_replace_and_split() {
 
 #[test]
 fn patterns_match_after_cache_overflow() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let script = r#"let n = 0; for i in 0..200 { if regex_is_match(`x${i}x`, `x${i}x`) { n += 1; } } n"#;
     assert_eq!(bench.json(script), "200");
 }
@@ -261,7 +261,7 @@ fn every_function_is_documented() {
         functions.into_iter().map(|function| (function["signature"].to_string(), function)).collect::<Vec<_>>()
     };
     let of_rhai = described(&rhai::Engine::new());
-    let ours = described(&Bench::new().engine);
+    let ours = described(&TestBench::new().engine);
     let ours: Vec<_> =
         ours.iter().filter(|(signature, _)| of_rhai.iter().all(|(known, _)| known != signature)).collect();
     assert!(ours.len() > 90, "{}", ours.len());

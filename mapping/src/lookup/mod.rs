@@ -29,7 +29,7 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use rhai::Dynamic;
 
-use crate::file_stamp::Stamp;
+use crate::file_stamp::ModificationStamp;
 
 pub(crate) use self::script::module;
 
@@ -143,7 +143,7 @@ struct ScannedFiles {
 struct TableFile {
     file: PathBuf,
     format: LookupFormat,
-    stamp: Stamp,
+    stamp: ModificationStamp,
     /// A second file that defines the same table. While both exist, neither is read.
     twice: Option<PathBuf>,
 }
@@ -271,7 +271,7 @@ fn stamps(directory: &Path) -> io::Result<BTreeMap<String, TableFile>> {
         match found.get_mut(&table) {
             Some(first) => first.twice = Some(file),
             None => {
-                found.insert(table, TableFile { file, format, stamp: Stamp::of(&status), twice: None });
+                found.insert(table, TableFile { file, format, stamp: ModificationStamp::of(&status), twice: None });
             }
         }
     }

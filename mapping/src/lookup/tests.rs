@@ -5,7 +5,7 @@ use std::fs;
 use primer_scratch::ScratchDir;
 
 use super::{FILE_BYTES_MAX, LookupError, LookupFormat, LookupTables, ROWS_MAX};
-use crate::testing::Bench;
+use crate::testing::TestBench;
 
 /// Reloads the tables and returns the results: `devices 2`, `devices gone`, or the error.
 fn reload(lookups: &LookupTables) -> Vec<String> {
@@ -25,7 +25,7 @@ serial,name,floor,active,offset,note
 
 #[test]
 fn lookup_returns_rows_and_cells() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     bench.lookups.set("devices", LookupFormat::Csv, DEVICES.as_bytes()).expect("a table");
     bench.lookups.set("limits", LookupFormat::Json, br#"{"t1": 80.5, "t2": {"high": 90}}"#).expect("a table");
     bench
@@ -62,7 +62,7 @@ fn lookup_returns_rows_and_cells() {
         let found = bench.json(script);
         assert!(found.contains(part), "{script}: {found}");
     }
-    assert!(Bench::new().json(r#"lookup("x", 1)"#).contains("no tables are loaded"));
+    assert!(TestBench::new().json(r#"lookup("x", 1)"#).contains("no tables are loaded"));
 }
 
 #[test]

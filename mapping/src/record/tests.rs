@@ -15,23 +15,23 @@ fn encoded() -> impl Strategy<Value = Arc<[u8]>> {
     (option::of(any::<bool>()), option::of("\\PC{0,8}"), option::of(vec(any::<u8>(), 0..8)), user).prop_map(
         |(is_text, content_type, correlation, user)| {
             let mut out = Vec::new();
-            let mut add = |property: Property<'_>| assert!(put(&mut out, property));
-            is_text.into_iter().for_each(|is_text| add(Property::IsText(is_text)));
-            content_type.iter().for_each(|text| add(Property::ContentType(text)));
-            correlation.iter().for_each(|bytes| add(Property::CorrelationData(bytes)));
-            user.iter().for_each(|(name, value)| add(Property::User(name, value)));
+            let mut add = |property: MessageProperty<'_>| assert!(put(&mut out, property));
+            is_text.into_iter().for_each(|is_text| add(MessageProperty::IsText(is_text)));
+            content_type.iter().for_each(|text| add(MessageProperty::ContentType(text)));
+            correlation.iter().for_each(|bytes| add(MessageProperty::CorrelationData(bytes)));
+            user.iter().for_each(|(name, value)| add(MessageProperty::User(name, value)));
             out.into()
         },
     )
 }
 
-fn origin() -> impl Strategy<Value = Origin> {
+fn origin() -> impl Strategy<Value = MessageOrigin> {
     let queue = "[a-z]{1,8}(/[a-z]{1,8})?".prop_map(Arc::<str>::from);
     let dead = ("[a-z]{1,8}".prop_map(Arc::<str>::from), 0..REASONS.len(), any::<u32>());
     let dead = option::of(dead.prop_map(|(queue, reason, deliveries)| (queue, REASONS[reason], deliveries)));
     let numbers = (any::<u64>(), any::<u64>(), any::<u32>(), any::<u8>());
     (option::of(text()), option::of(text()), option::of(queue), numbers, dead).prop_map(
-        |(client, user, queue, (time_unix_ms, position, attempt, hops), dead)| Origin {
+        |(client, user, queue, (time_unix_ms, position, attempt, hops), dead)| MessageOrigin {
             client,
             user,
             time_unix_ms,
@@ -40,7 +40,7 @@ fn origin() -> impl Strategy<Value = Origin> {
             attempt,
             hops,
             dead,
-            ..Origin::default()
+            ..MessageOrigin::default()
         },
     )
 }
@@ -88,9 +88,12 @@ fn from_json_accepts_minimal_records_and_json_payloads() {
         "topic": "a", "payload_base64": "AP8=", "headers": headers, "content_type": "t", "response_topic": "r"
     }));
     assert_eq!(&message.content().payload[..], b"\x00\xFF");
-    let read = Properties::of(&message.content().properties).collect::<Vec<_>>();
-    assert_eq!(read[..2], [Property::ContentType("t"), Property::ResponseTopic("r")]);
-    assert_eq!(read[2..], [Property::User("tag", "x"), Property::User("tag", "y"), Property::User("unit", "bar")]);
+    let read = PropertyIter::of(&message.content().properties).collect::<Vec<_>>();
+    assert_eq!(read[..2], [MessageProperty::ContentType("t"), MessageProperty::ResponseTopic("r")]);
+    assert_eq!(
+        read[2..],
+        [MessageProperty::User("tag", "x"), MessageProperty::User("tag", "y"), MessageProperty::User("unit", "bar")]
+    );
 }
 
 #[test]

@@ -10,16 +10,16 @@ use tokio::{sync::watch, task::JoinHandle};
 use tracing::Instrument;
 
 use super::{
-    Shared, common_scripts,
+    MappingState, common_scripts,
     ingress::IngressRules,
     instance::RuleInstance,
-    library::{From, ScriptLibrary},
+    library::{ScriptLibrary, VersionSource},
     queued,
     rule_queue::{self, RuleQueue},
 };
 use crate::{
     load_error::{LoadError, LoadErrors, summarize},
-    message::Stage,
+    message::RuleStage,
     ruleset::Ruleset,
 };
 
@@ -37,7 +37,7 @@ pub(crate) struct ScriptCandidate {
 #[derive(Debug, Clone)]
 pub(crate) enum ScriptRequest {
     /// New source text, and where it came from.
-    Text(String, From),
+    Text(String, VersionSource),
     /// An existing version's number and source text.
     Version(u32, String),
     /// New source text from another cluster node.
@@ -95,7 +95,7 @@ impl ActiveRules {
 
     /// Loads the stored scripts at startup. Scripts that no longer load are skipped, since they may need functions that
     /// the host application no longer registers.
-    pub(crate) fn begin(&mut self, shared: &Arc<Shared>) {
+    pub(crate) fn begin(&mut self, shared: &Arc<MappingState>) {
         let mut texts = self.library.active();
         let mut left_out = BTreeSet::new();
         let ruleset = loop {
@@ -135,12 +135,16 @@ impl ActiveRules {
     ///
     /// # Errors
     /// Returns every error found in any script.
-    pub(crate) fn check(&self, shared: &Shared, candidates: &[ScriptCandidate]) -> Result<Ruleset, LoadErrors> {
+    pub(crate) fn check(&self, shared: &MappingState, candidates: &[ScriptCandidate]) -> Result<Ruleset, LoadErrors> {
         load(shared, &self.sources_with(candidates))
     }
 
     /// Activates all candidates that are valid together, and reports the others as failed.
-    pub(crate) fn switch(&mut self, shared: &Arc<Shared>, mut candidates: Vec<ScriptCandidate>) -> ActivationReport {
+    pub(crate) fn switch(
+        &mut self,
+        shared: &Arc<MappingState>,
+        mut candidates: Vec<ScriptCandidate>,
+    ) -> ActivationReport {
         let mut switched = ActivationReport::default();
         let ruleset = loop {
             let errors = match self.check(shared, &candidates) {
@@ -174,7 +178,7 @@ impl ActiveRules {
     /// Returns the candidates that are valid when added one at a time. Used when no error names a candidate.
     fn accept_individually(
         &mut self,
-        shared: &Shared,
+        shared: &MappingState,
         candidates: Vec<ScriptCandidate>,
         switched: &mut ActivationReport,
     ) -> Vec<ScriptCandidate> {
@@ -202,7 +206,7 @@ impl ActiveRules {
     }
 
     fn fail(&mut self, one: &ScriptCandidate, why: String, switched: &mut ActivationReport) {
-        if let ScriptRequest::Text(text, From::File) = &one.request {
+        if let ScriptRequest::Text(text, VersionSource::File) = &one.request {
             let name = one.name.clone();
             let text = text.clone();
             self.record_file_error(&name, &text, &why);
@@ -210,7 +214,7 @@ impl ActiveRules {
         switched.failed.push((one.name.clone(), why));
     }
 
-    fn accept(&mut self, shared: &Shared, one: ScriptCandidate, switched: &mut ActivationReport) {
+    fn accept(&mut self, shared: &MappingState, one: ScriptCandidate, switched: &mut ActivationReport) {
         // Do this first, so that after a crash the new text is still in the shared table at the next start.
         let sharing = match one.request {
             ScriptRequest::Common(_) | ScriptRequest::CommonGone => Ok(()),
@@ -220,7 +224,7 @@ impl ActiveRules {
         let (number, kept) = match request {
             ScriptRequest::Common(text) => {
                 let (number, kept) =
-                    self.library.add(&name, &text, From::Applied, shared.node.backend().clock().unix_ms());
+                    self.library.add(&name, &text, VersionSource::Applied, shared.node.backend().clock().unix_ms());
                 (Some(number), kept)
             }
             ScriptRequest::Text(text, from) => {
@@ -252,7 +256,7 @@ impl ActiveRules {
     }
 
     /// Replaces the running rules with those of a new set.
-    fn put(&mut self, shared: &Arc<Shared>, ruleset: Ruleset) {
+    fn put(&mut self, shared: &Arc<MappingState>, ruleset: Ruleset) {
         let ruleset = Arc::new(ruleset);
         let mut instances = Vec::with_capacity(ruleset.rules().len());
         for rule in ruleset.rules() {
@@ -303,7 +307,7 @@ impl ActiveRules {
     }
 
     /// Restarts rules whose queue was deleted, giving them a new queue.
-    pub(crate) fn revive(&mut self, shared: &Arc<Shared>) {
+    pub(crate) fn revive(&mut self, shared: &Arc<MappingState>) {
         let ended: Vec<String> = self
             .runners
             .iter()
@@ -328,7 +332,7 @@ impl ActiveRules {
     }
 
     fn record_file_error(&mut self, name: &str, text: &str, why: &str) {
-        let kept = self.library.fail(name, text, From::File, why);
+        let kept = self.library.fail(name, text, VersionSource::File, why);
         self.note(kept);
     }
 
@@ -340,7 +344,7 @@ impl ActiveRules {
 }
 
 impl RuleRunner {
-    fn start(shared: &Arc<Shared>, place: RuleQueue, instance: Arc<RuleInstance>) -> Self {
+    fn start(shared: &Arc<MappingState>, place: RuleQueue, instance: Arc<RuleInstance>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let task = match place.take(&shared.node) {
             Ok(consumer) => {
@@ -379,7 +383,7 @@ impl RuleRunner {
     }
 
     /// Stops the rule. Releases its queue and group, unless the next version uses the same queue and group.
-    fn end(&self, shared: &Shared, next: Option<&RuleQueue>) {
+    fn end(&self, shared: &MappingState, next: Option<&RuleQueue>) {
         self.stop.send_replace(true);
         let goes_on = next.is_some_and(|next| next.queue == self.place.queue && next.group == self.place.group);
         if !goes_on {
@@ -395,11 +399,11 @@ fn told(errors: &LoadErrors, name: &str) -> String {
 }
 
 /// Compiles the scripts and checks that each `queued` rule can use its queue.
-fn load(shared: &Shared, texts: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
+fn load(shared: &MappingState, texts: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
     let files: Vec<(&String, &String)> = texts.iter().collect();
     let ruleset = Ruleset::load(&shared.host, &files)?;
     let mut errors = Vec::new();
-    for rule in ruleset.rules().iter().filter(|rule| rule.stage() == Stage::Queued) {
+    for rule in ruleset.rules().iter().filter(|rule| rule.stage() == RuleStage::Queued) {
         if let Some(Err(why)) = RuleQueue::of(rule).map(|place| place.check(&shared.node)) {
             let text = texts.get(rule.file()).map_or("", String::as_str);
             let message = why.context(format!("rule {:?}", rule.id()));

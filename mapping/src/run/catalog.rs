@@ -9,13 +9,13 @@ use primer_diagnostic::Diagnostic;
 use serde_json::{Value, json};
 
 use super::{
-    Shared,
+    MappingState,
     active::{ScriptCandidate, ScriptRequest, UNKEPT},
     directory::{self, EXTENSION},
-    library::From,
+    library::VersionSource,
 };
 
-pub(crate) struct ScriptCatalog(pub(crate) Arc<Shared>);
+pub(crate) struct ScriptCatalog(pub(crate) Arc<MappingState>);
 
 /// Returns a script's definition key, whose name omits the file extension.
 pub(super) fn key_of(script: &str) -> DefinitionKey {
@@ -25,7 +25,8 @@ pub(super) fn key_of(script: &str) -> DefinitionKey {
 fn candidates(changes: &CatalogChanges) -> Vec<ScriptCandidate> {
     let candidate = |(key, value): (&DefinitionKey, &Option<Value>)| {
         let text = value.as_ref().and_then(|value| value["script"].as_str());
-        let request = text.map_or(ScriptRequest::Gone, |text| ScriptRequest::Text(text.to_owned(), From::Applied));
+        let request =
+            text.map_or(ScriptRequest::Gone, |text| ScriptRequest::Text(text.to_owned(), VersionSource::Applied));
         ScriptCandidate { name: format!("{}.{EXTENSION}", key.name), request }
     };
     changes.iter().map(candidate).collect()

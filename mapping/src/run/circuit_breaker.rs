@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use primer_core::shares::TenantId;
 
-use crate::message::Origin;
+use crate::message::MessageOrigin;
 
 /// Number of consecutive calls that hit a limit or panic before a rule is suspended.
 const STRIKES_MAX: u32 = 5;
@@ -52,7 +52,7 @@ impl Strikes {
 impl CircuitBreaker {
     /// Records the outcome of a call. `is_strike` is true if the call hit a limit or panicked. Returns true if this
     /// suspends the rule for the client.
-    pub(crate) fn note(&self, origin: &Origin, is_strike: bool, now_ms: u64) -> bool {
+    pub(crate) fn note(&self, origin: &MessageOrigin, is_strike: bool, now_ms: u64) -> bool {
         if !is_strike && !self.has_strikes.load(Ordering::Relaxed) {
             return false;
         }
@@ -81,7 +81,7 @@ impl CircuitBreaker {
     }
 
     /// Returns true while the rule is suspended for a client. After a suspension, one more strike starts the next.
-    pub(crate) fn is_suspended_for(&self, origin: &Origin, now_ms: u64) -> bool {
+    pub(crate) fn is_suspended_for(&self, origin: &MessageOrigin, now_ms: u64) -> bool {
         self.has_strikes.load(Ordering::Relaxed)
             && self.by_client.lock().get(&client_key(origin)).is_some_and(|strikes| strikes.is_suspended(now_ms))
     }
@@ -104,7 +104,7 @@ impl CircuitBreaker {
 }
 
 /// The key includes the client identifier, because all devices at a site may share one login.
-fn client_key(origin: &Origin) -> (TenantId, TenantId) {
+fn client_key(origin: &MessageOrigin) -> (TenantId, TenantId) {
     (TenantId::of_user(origin.user.as_deref()), TenantId::named(&origin.client))
 }
 
@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn five_strikes_suspend_rule_for_one_client_for_ten_seconds() {
-        let [pump, door] = ["pump", "door"].map(|id| Origin { client: Some(id.into()), ..Origin::default() });
+        let [pump, door] =
+            ["pump", "door"].map(|id| MessageOrigin { client: Some(id.into()), ..MessageOrigin::default() });
         let breaker = CircuitBreaker::default();
         for is_strike in [true, true, true, true, false, true, true, true, true] {
             assert!(!breaker.note(&pump, is_strike, 0));

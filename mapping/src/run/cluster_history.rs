@@ -7,7 +7,7 @@ use primer::frontend::cluster::Call;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::Shared;
+use super::MappingState;
 use crate::{Msg, record};
 
 /// Maximum total size in bytes of the messages in one node's reply, which shares a link with device traffic.
@@ -22,21 +22,21 @@ struct HistoryRequest {
 
 impl Call for HistoryRequest {
     const CHANNEL: &'static str = "$cluster/rules/history";
-    type State = Shared;
+    type State = MappingState;
     type Reply = Vec<Value>;
 
-    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+    async fn answer(self, shared: &Arc<MappingState>) -> Option<Self::Reply> {
         Some(newest_within(&local_history(shared, &self.rule, self.last), REPLY_BYTES_MAX))
     }
 }
 
 /// Registers the handler for requests from other nodes.
-pub(super) fn serve(shared: &Arc<Shared>) {
+pub(super) fn serve(shared: &Arc<MappingState>) {
     shared.node.backend().channels().serve_call::<HistoryRequest>(shared);
 }
 
 /// Returns a rule's recent messages from all nodes that respond, oldest first.
-pub(super) async fn of_cluster(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
+pub(super) async fn of_cluster(shared: &MappingState, rule: &str, last: usize) -> Vec<Msg> {
     let question = HistoryRequest { rule: rule.to_owned(), last };
     let replies = shared.node.backend().call_others(&question, |_| true).await;
     let records = replies.by_node.iter().flat_map(|(_, records)| records);
@@ -66,6 +66,6 @@ pub(super) fn newest_within(messages: &[Msg], bytes_max: usize) -> Vec<Value> {
     records
 }
 
-fn local_history(shared: &Shared, rule: &str, last: usize) -> Vec<Msg> {
+fn local_history(shared: &MappingState, rule: &str, last: usize) -> Vec<Msg> {
     shared.instance(rule).map(|instance| instance.history.lock().last(last)).unwrap_or_default()
 }

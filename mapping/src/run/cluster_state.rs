@@ -10,7 +10,7 @@ use primer::frontend::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shared,
+    MappingState,
     commands::{SPARE, beside},
     instance::RuleInstance,
     view::queue_of,
@@ -29,10 +29,10 @@ struct StateRequest {
 
 impl Call for StateRequest {
     const CHANNEL: &'static str = "$cluster/rules/state";
-    type State = Shared;
+    type State = MappingState;
     type Reply = StateEntries;
 
-    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+    async fn answer(self, shared: &Arc<MappingState>) -> Option<Self::Reply> {
         Some(read(shared, &self))
     }
 }
@@ -45,22 +45,22 @@ struct ClearState {
 
 impl Call for ClearState {
     const CHANNEL: &'static str = "$cluster/rules/reset";
-    type State = Shared;
+    type State = MappingState;
     type Reply = Result<usize, String>;
 
-    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+    async fn answer(self, shared: &Arc<MappingState>) -> Option<Self::Reply> {
         Some(clear(shared, &self).await)
     }
 }
 
 /// Registers the handlers for requests from other nodes.
-pub(super) fn serve(shared: &Arc<Shared>) {
+pub(super) fn serve(shared: &Arc<MappingState>) {
     shared.node.backend().channels().serve_call::<StateRequest>(shared);
     shared.node.backend().channels().serve_call::<ClearState>(shared);
 }
 
 pub(super) async fn get(
-    shared: Arc<Shared>,
+    shared: Arc<MappingState>,
     request: GetState,
     context: CommandContext,
 ) -> Result<StateEntries, CommandError> {
@@ -79,7 +79,7 @@ pub(super) async fn get(
     Ok(StateEntries { node, missing, ..all })
 }
 
-pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<StateCleared, CommandError> {
+pub(super) async fn reset(shared: Arc<MappingState>, request: ResetState) -> Result<StateCleared, CommandError> {
     let instance = shared.instance(&request.rule)?;
     let only = request.node.or_else(|| state_owner_node(&shared, &instance));
     let call = ClearState { rule: request.rule };
@@ -91,14 +91,14 @@ pub(super) async fn reset(shared: Arc<Shared>, request: ResetState) -> Result<St
 }
 
 /// Returns the node that holds a rule's single state. Falls back to the local copy if the leader is not a broker.
-fn state_owner_node(shared: &Shared, instance: &RuleInstance) -> Option<String> {
+fn state_owner_node(shared: &MappingState, instance: &RuleInstance) -> Option<String> {
     let cluster = shared.node.cluster()?;
     let leader = shared.node.find_queue(&queue_of(&instance.rule())?)?.info().leader?;
     let broker = cluster.brokers().into_iter().find(|peer| peer.id == leader);
     Some(broker.map_or_else(|| cluster.name().to_owned(), |peer| peer.member.name))
 }
 
-fn read(shared: &Shared, question: &StateRequest) -> StateEntries {
+fn read(shared: &MappingState, question: &StateRequest) -> StateEntries {
     let mut answer = StateEntries::default();
     let Ok(instance) = shared.instance(&question.rule) else { return answer };
     let mut shown_bytes = 0;
@@ -115,7 +115,7 @@ fn read(shared: &Shared, question: &StateRequest) -> StateEntries {
     answer
 }
 
-async fn clear(shared: &Arc<Shared>, call: &ClearState) -> Result<usize, String> {
+async fn clear(shared: &Arc<MappingState>, call: &ClearState) -> Result<usize, String> {
     let Ok(instance) = shared.instance(&call.rule) else { return Ok(0) };
     let entries = beside(shared, move |_| instance.forget()).await.map_err(|error| error.message)?;
     stored(&shared.node).await.map_err(|error| error.message)?;

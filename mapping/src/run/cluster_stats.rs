@@ -11,15 +11,15 @@ use primer_core::address::queue_topic;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Shared,
+    MappingState,
     instance::RuleInstance,
     rule_queue::RuleQueue,
     view::{millis, queue_of},
 };
 use crate::{
     commands::{RuleRow, RuleStatus},
-    destinations::Destination,
-    message::Stage,
+    destinations::RuleDestination,
+    message::RuleStage,
 };
 
 /// Requests a node's rules.
@@ -28,22 +28,22 @@ struct RuleListRequest {}
 
 impl Call for RuleListRequest {
     const CHANNEL: &'static str = "$cluster/rules/figures";
-    type State = Shared;
+    type State = MappingState;
     type Reply = Vec<RuleRow>;
 
-    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+    async fn answer(self, shared: &Arc<MappingState>) -> Option<Self::Reply> {
         Some(shared.instances().iter().map(|instance| row(shared, instance)).collect())
     }
 }
 
 /// Registers the handler for requests from other nodes.
-pub(super) fn serve(shared: &Arc<Shared>) {
+pub(super) fn serve(shared: &Arc<MappingState>) {
     shared.node.backend().channels().serve_call::<RuleListRequest>(shared);
 }
 
 /// Returns the rules from all nodes, or just from the node `only`, along with the nodes that did not respond.
 pub(super) async fn of_cluster(
-    shared: &Arc<Shared>,
+    shared: &Arc<MappingState>,
     only: Option<&str>,
 ) -> Result<(Vec<RuleRow>, Vec<String>), CommandError> {
     let Replies { by_node, missing } = shared.node.backend().gather(RuleListRequest {}, shared, only).await?;
@@ -72,13 +72,13 @@ fn absorb(all: &mut RuleStatus, other: RuleStatus) {
     all.last_failure = all.last_failure.take().or(other.last_failure);
 }
 
-fn row(shared: &Shared, instance: &RuleInstance) -> RuleRow {
+fn row(shared: &MappingState, instance: &RuleInstance) -> RuleRow {
     let rule = instance.rule();
     let current = Arc::clone(&shared.ingress_rules.current.read());
     let targets =
         current.ruleset.destinations.get(&*instance.id).into_iter().flatten().map(|destination| match destination {
-            Destination::Topic(topic) => topic.clone(),
-            Destination::Queue(queue) => queue_topic(queue),
+            RuleDestination::Topic(topic) => topic.clone(),
+            RuleDestination::Queue(queue) => queue_topic(queue),
         });
     let waiting = RuleQueue::of(&rule).and_then(|place| {
         let info = shared.node.find_queue(&place.queue)?.info();
@@ -89,7 +89,7 @@ fn row(shared: &Shared, instance: &RuleInstance) -> RuleRow {
         id: rule.id().to_owned(),
         source: rule.source().to_string(),
         silence_ms: rule.silence().map(|silence| millis(silence.after)),
-        stage: if rule.stage() == Stage::Ingress { "ingress" } else { "queued" }.to_owned(),
+        stage: if rule.stage() == RuleStage::Ingress { "ingress" } else { "queued" }.to_owned(),
         script: rule.file().to_owned(),
         line: rule.line(),
         queue: queue_of(&rule),

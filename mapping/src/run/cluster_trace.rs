@@ -9,7 +9,7 @@ use primer::frontend::{cluster::Call, command::CommandError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
-use super::{Shared, trace::TraceFilter};
+use super::{MappingState, trace::TraceFilter};
 use crate::commands::{RuleCall, RuleCalls};
 
 /// Duration of a round.
@@ -24,22 +24,22 @@ struct TraceRoundRequest(TraceFilter);
 
 impl Call for TraceRoundRequest {
     const CHANNEL: &'static str = "$cluster/rules/trace";
-    type State = Shared;
+    type State = MappingState;
     type Reply = Vec<RuleCall>;
 
-    async fn answer(self, shared: &Arc<Shared>) -> Option<Self::Reply> {
+    async fn answer(self, shared: &Arc<MappingState>) -> Option<Self::Reply> {
         shared.tracers.watch(self.0, ROUND).await.ok()
     }
 }
 
 /// Registers the handler for requests from other nodes.
-pub(super) fn serve(shared: &Arc<Shared>) {
+pub(super) fn serve(shared: &Arc<MappingState>) {
     shared.node.backend().channels().serve_call::<TraceRoundRequest>(shared);
 }
 
 /// Records calls on all nodes until the trace is full or times out.
 pub(super) async fn watch(
-    shared: &Shared,
+    shared: &MappingState,
     mut wanted: TraceFilter,
     patience: Duration,
 ) -> Result<RuleCalls, CommandError> {

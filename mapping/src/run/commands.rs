@@ -5,24 +5,24 @@ use std::{
     time::Duration,
 };
 
-use primer::frontend::command::{CommandContext, CommandError, Empty, Router, stored, within};
+use primer::frontend::command::{CommandContext, CommandError, CommandRouter, Empty, stored, within};
 use primer_core::topic;
 
 use super::{
-    Shared,
+    MappingState,
     active::{ActivationReport, ScriptCandidate, ScriptRequest},
     catalog::key_of,
     cluster_history, cluster_state, cluster_stats, cluster_trace,
     diff::ScriptComparison,
     directory, history,
-    library::From,
+    library::VersionSource,
     reload,
     trace::TraceFilter,
 };
 use crate::commands::{
     Applied, ApplyScript, Difference, FailedFile, FunctionList, GetHistory, GetScript, GetStats, ListFunctions,
-    ListProblems, ListRules, Reload, ReloadReport, RemoveScript, RollbackScript, RolledBack, RuleCalls, RuleHistory,
-    RuleList, RuleProblems, ScriptText, StatusByRule, TraceRules, TryScript,
+    ListProblems, ListRules, Reload, ReloadReport, RemoveScript, RollbackResult, RollbackScript, RuleCalls,
+    RuleHistory, RuleList, RuleProblems, ScriptText, StatusByRule, TraceRules, TryScript,
 };
 
 /// Maximum number of calls in one trace.
@@ -32,8 +32,8 @@ const SECONDS_MAX: u64 = 300;
 /// Bytes reserved in a response for everything except its largest part.
 pub(super) const SPARE: usize = 4_096;
 
-pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
-    Router::new(move || shared.upgrade())
+pub(super) fn router(shared: Weak<MappingState>) -> CommandRouter<Arc<MappingState>> {
+    CommandRouter::new(move || shared.upgrade())
         .on(list)
         .on(get_script)
         .on(apply)
@@ -52,8 +52,8 @@ pub(super) fn router(shared: Weak<Shared>) -> Router<Arc<Shared>> {
 
 /// Runs blocking work, such as compiling scripts, on a thread where it won't stall other tasks.
 pub(super) async fn beside<R: Send + 'static>(
-    shared: &Arc<Shared>,
-    act: impl FnOnce(&Arc<Shared>) -> R + Send + 'static,
+    shared: &Arc<MappingState>,
+    act: impl FnOnce(&Arc<MappingState>) -> R + Send + 'static,
 ) -> Result<R, CommandError> {
     let its = Arc::clone(shared);
     let done = primer::frontend::system::spawn_blocking(move || act(&its)).await;
@@ -61,7 +61,7 @@ pub(super) async fn beside<R: Send + 'static>(
 }
 
 /// Activates a single candidate and waits until the change is durable.
-async fn switch(shared: &Arc<Shared>, one: ScriptCandidate) -> Result<ActivationReport, CommandError> {
+async fn switch(shared: &Arc<MappingState>, one: ScriptCandidate) -> Result<ActivationReport, CommandError> {
     shared.node.backend().definition_files().check_unmanaged(&key_of(&one.name))?;
     let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
     if let Some((_, why)) = switched.failed.first() {
@@ -76,9 +76,10 @@ async fn switch(shared: &Arc<Shared>, one: ScriptCandidate) -> Result<Activation
     Ok(switched)
 }
 
-pub(super) async fn apply(shared: Arc<Shared>, request: ApplyScript) -> Result<Applied, CommandError> {
+pub(super) async fn apply(shared: Arc<MappingState>, request: ApplyScript) -> Result<Applied, CommandError> {
     let name = directory::name(&request.name)?;
-    let one = ScriptCandidate { name: name.clone(), request: ScriptRequest::Text(request.text, From::Applied) };
+    let one =
+        ScriptCandidate { name: name.clone(), request: ScriptRequest::Text(request.text, VersionSource::Applied) };
     if request.check == Some(true) {
         let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
         let ruleset = checked.map_err(|errors| errors.to_string())?;
@@ -100,9 +101,9 @@ fn unknown(name: &str) -> CommandError {
     CommandError::not_found(format!("script {name:?} not found")).with_hint("list scripts with `primer rule ls`")
 }
 
-async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptText, CommandError> {
+async fn get_script(shared: Arc<MappingState>, request: GetScript) -> Result<ScriptText, CommandError> {
     let name = directory::name(&request.name)?;
-    let read = move |shared: &Arc<Shared>| {
+    let read = move |shared: &Arc<MappingState>| {
         let active = shared.active.lock();
         let (current, before) = active.library.status(&name).ok_or_else(|| unknown(&name))?;
         let version = request.version.or(current).or(before).ok_or_else(|| unknown(&name))?;
@@ -114,7 +115,7 @@ async fn get_script(shared: Arc<Shared>, request: GetScript) -> Result<ScriptTex
 }
 
 /// Returns the requested version, defaulting to the one before the active version.
-fn rollback_target(shared: &Shared, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
+fn rollback_target(shared: &MappingState, name: &str, version: Option<u32>) -> Result<(u32, String), CommandError> {
     let active = shared.active.lock();
     let (_, before) = active.library.status(name).ok_or_else(|| unknown(name))?;
     let number = version.or(before);
@@ -123,15 +124,15 @@ fn rollback_target(shared: &Shared, name: &str, version: Option<u32>) -> Result<
     Ok((number, text.ok_or_else(|| format!("version {number} of script {name:?} not found"))?))
 }
 
-async fn rollback(shared: Arc<Shared>, request: RollbackScript) -> Result<RolledBack, CommandError> {
+async fn rollback(shared: Arc<MappingState>, request: RollbackScript) -> Result<RollbackResult, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
     let (version, text) = beside(&shared, move |shared| rollback_target(shared, &wanted, request.version)).await??;
     switch(&shared, ScriptCandidate { name, request: ScriptRequest::Version(version, text) }).await?;
-    Ok(RolledBack { version })
+    Ok(RollbackResult { version })
 }
 
-async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, CommandError> {
+async fn remove(shared: Arc<MappingState>, request: RemoveScript) -> Result<Empty, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
     let status = beside(&shared, move |shared| shared.active.lock().library.status(&wanted)).await?;
@@ -142,13 +143,13 @@ async fn remove(shared: Arc<Shared>, request: RemoveScript) -> Result<Empty, Com
     Ok(Empty {})
 }
 
-async fn dry_run(shared: Arc<Shared>, request: TryScript) -> Result<Difference, CommandError> {
+async fn dry_run(shared: Arc<MappingState>, request: TryScript) -> Result<Difference, CommandError> {
     let mut trial = ScriptComparison::new(request)?;
     trial.gather(&shared).await;
     Ok(beside(&shared, move |shared| trial.run(shared)).await??)
 }
 
-async fn reload_now(shared: Arc<Shared>, _: Reload) -> Result<ReloadReport, CommandError> {
+async fn reload_now(shared: Arc<MappingState>, _: Reload) -> Result<ReloadReport, CommandError> {
     if shared.folder.lock().is_none() {
         return Err(CommandError::invalid("no rules directory is configured")
             .with_hint("start the broker with `--rules DIR`, or load a script with `primer rule apply FILE`"));
@@ -160,9 +161,9 @@ async fn reload_now(shared: Arc<Shared>, _: Reload) -> Result<ReloadReport, Comm
     Ok(ReloadReport { loaded: reloaded.loaded, removed: reloaded.removed, failed })
 }
 
-async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, CommandError> {
+async fn list(shared: Arc<MappingState>, request: ListRules) -> Result<RuleList, CommandError> {
     let (rules, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
-    let complete = move |shared: &Arc<Shared>| {
+    let complete = move |shared: &Arc<MappingState>| {
         let directory = shared.folder.lock().as_ref().map(|folder| folder.directory().display().to_string());
         let table_errors = shared.table_errors.lock().iter().map(|(file, why)| format!("{file}: {why}")).collect();
         let active = shared.active.lock();
@@ -174,11 +175,11 @@ async fn list(shared: Arc<Shared>, request: ListRules) -> Result<RuleList, Comma
     beside(&shared, complete).await
 }
 
-async fn list_functions(shared: Arc<Shared>, _: ListFunctions) -> Result<FunctionList, CommandError> {
+async fn list_functions(shared: Arc<MappingState>, _: ListFunctions) -> Result<FunctionList, CommandError> {
     beside(&shared, |shared| FunctionList { functions: crate::reference::functions(&shared.host) }).await
 }
 
-async fn list_problems(shared: Arc<Shared>, _: ListProblems) -> Result<RuleProblems, CommandError> {
+async fn list_problems(shared: Arc<MappingState>, _: ListProblems) -> Result<RuleProblems, CommandError> {
     let now_ms = shared.node.backend().clock().now_ms();
     let mut problems = RuleProblems::default();
     for instance in shared.instances() {
@@ -193,7 +194,7 @@ async fn list_problems(shared: Arc<Shared>, _: ListProblems) -> Result<RuleProbl
     Ok(problems)
 }
 
-async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, CommandError> {
+async fn stats(shared: Arc<MappingState>, request: GetStats) -> Result<StatusByRule, CommandError> {
     let (mut rows, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
     if let Some(rule) = &request.rule {
         rows.retain(|row| row.id == *rule);
@@ -207,7 +208,7 @@ async fn stats(shared: Arc<Shared>, request: GetStats) -> Result<StatusByRule, C
 
 /// Returns as many of a rule's recent messages as fit in the response.
 async fn get_history(
-    shared: Arc<Shared>,
+    shared: Arc<MappingState>,
     request: GetHistory,
     context: CommandContext,
 ) -> Result<RuleHistory, CommandError> {
@@ -217,7 +218,11 @@ async fn get_history(
     Ok(RuleHistory { messages: cluster_history::newest_within(&all, context.room.saturating_sub(SPARE)) })
 }
 
-async fn trace(shared: Arc<Shared>, request: TraceRules, context: CommandContext) -> Result<RuleCalls, CommandError> {
+async fn trace(
+    shared: Arc<MappingState>,
+    request: TraceRules,
+    context: CommandContext,
+) -> Result<RuleCalls, CommandError> {
     let calls_max = within("calls", request.calls, 10, 1..=CALLS_MAX)?;
     let seconds = within("seconds", request.seconds, 30, 1..=SECONDS_MAX)?;
     if let Some(rule) = &request.rule {

@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 use primer::{Node, Table, TableWatcher, error::TableError};
 
 use super::{
-    Shared,
+    MappingState,
     active::{ScriptCandidate, ScriptRequest},
 };
 
@@ -26,7 +26,7 @@ pub(super) fn share(node: &Node, name: &str, text: Option<&str>) -> Result<(), T
 }
 
 /// Applies script changes from other nodes until the rules are shut down.
-pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
+pub(super) async fn follow(shared: Weak<MappingState>, mut changes: TableWatcher) {
     loop {
         let name = changes.next().await.key;
         let Some(shared) = shared.upgrade() else { return };
@@ -37,7 +37,7 @@ pub(super) async fn follow(shared: Weak<Shared>, mut changes: TableWatcher) {
     }
 }
 
-fn take_over(shared: &Arc<Shared>, name: &str) {
+fn take_over(shared: &Arc<MappingState>, name: &str) {
     let mut active = shared.active.lock();
     // Read under the lock, so that a later local change is not undone.
     let value = table(&shared.node).get(name).unwrap_or_default();

@@ -4,23 +4,23 @@ use std::{sync::Arc, time::Duration};
 
 use primer::{
     Delivery, Message, NodeId,
-    frontend::publish::{Arriving, IngressOutput},
+    frontend::publish::{IngressMessage, IngressOutput},
 };
 use primer_core::address::DELAYED;
 
 use crate::{
-    message::{MessageContent, Msg, Origin},
-    output::{Output, Target},
-    source::Source,
+    message::{MessageContent, MessageOrigin, Msg},
+    output::{EmittedMessage, OutputTarget},
+    source::RuleSource,
 };
 
-/// Converts a queue delivery into a rule message. See [`Origin::node`] for `node`.
+/// Converts a queue delivery into a rule message. See [`MessageOrigin::node`] for `node`.
 pub(crate) fn from_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeId>) -> Msg {
     let message = delivery.message();
     let item = delivery.envelope();
     let sent = item.sent();
     let dead = item.dead_letter().map(|dead| (Arc::clone(&dead.queue), dead.reason, dead.deliveries));
-    let origin = Origin {
+    let origin = MessageOrigin {
         client: item.publisher().map(Arc::from),
         user: item.user().map(Arc::from),
         time_unix_ms: item.time_unix_ms(),
@@ -50,14 +50,14 @@ pub(crate) fn from_delivery(delivery: &Delivery, now_ms: u64, node: Option<NodeI
 }
 
 /// Converts an incoming publish into a rule message.
-pub(crate) fn from_incoming_publish(arriving: &Arriving<'_>, unix_ms: u64, position: u64) -> Msg {
-    let origin = Origin {
+pub(crate) fn from_incoming_publish(arriving: &IngressMessage<'_>, unix_ms: u64, position: u64) -> Msg {
+    let origin = MessageOrigin {
         client: arriving.client.cloned(),
         user: arriving.user.cloned(),
         time_unix_ms: unix_ms,
         position,
         attempt: 1,
-        ..Origin::default()
+        ..MessageOrigin::default()
     };
     Msg::new(MessageContent {
         topic: arriving.topic.into(),
@@ -74,17 +74,17 @@ pub(crate) fn from_incoming_publish(arriving: &Arriving<'_>, unix_ms: u64, posit
 }
 
 /// Converts a rule's output for the node.
-pub(crate) fn product(output: &Output) -> IngressOutput {
+pub(crate) fn product(output: &EmittedMessage) -> IngressOutput {
     let mut message = message(&output.message);
     match (&output.target, output.delay) {
-        (Target::Queue(queue), delay) => {
+        (OutputTarget::Queue(queue), delay) => {
             if let Some(delay) = delay {
                 message = message.delay(delay);
             }
             IngressOutput { queue: Some(queue.clone()), message }
         }
-        (Target::Topic, None) => IngressOutput { queue: None, message },
-        (Target::Topic, Some(delay)) => {
+        (OutputTarget::Topic, None) => IngressOutput { queue: None, message },
+        (OutputTarget::Topic, Some(delay)) => {
             let seconds = delay.as_millis().div_ceil(1000);
             let topic = format!("{DELAYED}{seconds}/{}", output.message.content().topic);
             IngressOutput { queue: None, message: message.topic(topic) }
@@ -118,7 +118,7 @@ pub(crate) fn message(made: &Msg) -> Message {
 }
 
 /// If the rule reads from a log, sets the message's position and time to its record's offset and time.
-pub(crate) fn with_record_metadata(source: &Source, mut message: Msg) -> Msg {
+pub(crate) fn with_record_metadata(source: &RuleSource, mut message: Msg) -> Msg {
     if source.log().is_some() {
         let content = message.content_mut();
         if let Some([offset, unix_ms]) = content.id.take().as_deref().map(|id| id.as_chunks().0) {

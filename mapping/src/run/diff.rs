@@ -12,16 +12,16 @@ use primer_diagnostic::Diagnostic;
 use tokio::time::Instant;
 
 use super::{
-    Shared,
+    MappingState,
     active::{ScriptCandidate, ScriptRequest},
     cluster_history, directory, history,
-    library::From,
+    library::VersionSource,
     view,
 };
 use crate::{
     Msg, Rule, Ruleset,
     commands::{Difference, DifferingCase, Outcome, RuleCall, RuleDifference, TryScript},
-    dry_run::{DryRun, DryRunTarget, Given},
+    dry_run::{DryRun, DryRunInput, DryRunTarget},
     record,
 };
 
@@ -62,7 +62,7 @@ impl ScriptComparison {
     }
 
     /// Fetches the recent messages for the script's rules from all nodes.
-    pub(super) async fn gather(&mut self, shared: &Shared) {
+    pub(super) async fn gather(&mut self, shared: &MappingState) {
         let end = Instant::now() + TIMEOUT;
         for instance in shared.instances() {
             if self.typed.is_none() && instance.rule().file() == self.name && Instant::now() < end {
@@ -72,10 +72,12 @@ impl ScriptComparison {
         }
     }
 
-    pub(super) fn run(&self, shared: &Shared) -> Result<Difference, Diagnostic> {
+    pub(super) fn run(&self, shared: &MappingState) -> Result<Difference, Diagnostic> {
         let active = shared.active.lock();
-        let candidate =
-            ScriptCandidate { name: self.name.clone(), request: ScriptRequest::Text(self.text.clone(), From::Applied) };
+        let candidate = ScriptCandidate {
+            name: self.name.clone(),
+            request: ScriptRequest::Text(self.text.clone(), VersionSource::Applied),
+        };
         let old = Arc::clone(&active.ruleset);
         let new = active.check(shared, &[candidate]).map_err(|errors| errors.to_string())?;
         drop(active);
@@ -88,7 +90,7 @@ impl ScriptComparison {
     }
 
     /// Returns a rule's history. A new rule uses whichever other source has the most matching messages.
-    fn messages(&self, shared: &Shared, rule: &Rule) -> Vec<Msg> {
+    fn messages(&self, shared: &MappingState, rule: &Rule) -> Vec<Msg> {
         if let Some(typed) = &self.typed {
             return vec![typed.clone()];
         }
@@ -114,7 +116,7 @@ impl ScriptComparison {
         let mut tried = 0;
         let mut differing = 0;
         for message in messages.into_iter().take_while(|_| Instant::now() < end) {
-            let given = Given { message, to: DryRunTarget::Rule(id) };
+            let given = DryRunInput { message, to: DryRunTarget::Rule(id) };
             let mut calls = [Vec::new(), Vec::new()];
             for side in (0..2).filter(|side| sets[*side].rule(id).is_some_and(|rule| rule.is_match(&given.message))) {
                 runs[side].is_traced = cases.len() < CASES_MAX;

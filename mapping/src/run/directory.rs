@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::{file_stamp::Stamp, limits::SCRIPT_BYTES_MAX, lookup::LookupFormat};
+use crate::{file_stamp::ModificationStamp, limits::SCRIPT_BYTES_MAX, lookup::LookupFormat};
 
 /// The file extension for scripts.
 pub(crate) const EXTENSION: &str = "rhai";
@@ -20,7 +20,7 @@ const RESTLESS_LOOKS: u32 = 10;
 #[derive(Debug)]
 pub(crate) struct RulesDirectory {
     directory: PathBuf,
-    last: BTreeMap<PathBuf, Stamp>,
+    last: BTreeMap<PathBuf, ModificationStamp>,
     /// True if the current content has been read.
     is_taken: bool,
     /// Number of consecutive scans that found a change.
@@ -119,7 +119,7 @@ fn text(name: &str, file: &Path) -> Result<String, String> {
     })
 }
 
-fn stamps(directory: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
+fn stamps(directory: &Path) -> io::Result<BTreeMap<PathBuf, ModificationStamp>> {
     let mut found = BTreeMap::new();
     for entry in directory.read_dir()? {
         let file = entry?.path();
@@ -127,7 +127,7 @@ fn stamps(directory: &Path) -> io::Result<BTreeMap<PathBuf, Stamp>> {
         let is_ours = file.extension().is_some_and(|known| known == EXTENSION) || LookupFormat::of(&file).is_some();
         // The file may have been deleted by now. Directories are ignored, and symlinks are followed.
         if let Some(status) = file.metadata().ok().filter(|status| status.is_file() && is_ours && !is_hidden) {
-            found.insert(file, Stamp::of(&status));
+            found.insert(file, ModificationStamp::of(&status));
         }
     }
     Ok(found)

@@ -8,7 +8,7 @@ use std::sync::{
 
 use parking_lot::RwLock;
 use primer::frontend::{
-    publish::{Admission, Arriving, Ingress, Undo},
+    publish::{Ingress, IngressDecision, IngressMessage, Undo},
     storage::Draft,
     system::Clock,
 };
@@ -20,7 +20,7 @@ use crate::{
     failure::FailureReason,
     message::Msg,
     options::OnError,
-    output::{Output, Verdict},
+    output::{EmittedMessage, RuleVerdict},
     rule::Rule,
     ruleset::Ruleset,
     state::{RuleState, StateChange},
@@ -63,7 +63,7 @@ pub(crate) struct IngressHook {
 struct IngressPass {
     message: Msg,
     is_changed: bool,
-    outputs: Vec<Output>,
+    outputs: Vec<EmittedMessage>,
     draft: Draft,
     /// The state changes made so far, to be reverted if a later rule rejects the publish.
     done: Vec<(Arc<RuleInstance>, Vec<StateChange>)>,
@@ -97,11 +97,11 @@ impl Ingress for IngressHook {
         self.instances(topic).iter().map(sentence).collect()
     }
 
-    fn admit(&self, arriving: &Arriving<'_>) -> Admission {
+    fn admit(&self, arriving: &IngressMessage<'_>) -> IngressDecision {
         let ingress_rules = Arc::clone(&self.ingress_rules.current.read());
         let indexes = ingress_rules.ruleset.ingress_indexes(arriving.topic);
         if indexes.is_empty() {
-            return Admission::Pass;
+            return IngressDecision::Pass;
         }
         let position = self.admitted.fetch_add(1, Ordering::Relaxed);
         let mut passing = IngressPass {
@@ -124,7 +124,7 @@ impl Ingress for IngressHook {
                     for (instance, changes) in passing.done.iter().rev() {
                         instance.state.lock().revert(changes);
                     }
-                    return Admission::Refused(Refused::ByRule(code));
+                    return IngressDecision::Refused(Refused::ByRule(code));
                 }
             }
         }
@@ -133,14 +133,14 @@ impl Ingress for IngressHook {
         }
         let done = passing.done;
         if goes_on && !passing.is_changed && passing.outputs.is_empty() && done.is_empty() {
-            return Admission::Pass;
+            return IngressDecision::Pass;
         }
         let undo = if done.is_empty() {
             Undo::default()
         } else {
             Undo::new(move || done.iter().rev().for_each(|(instance, changes)| instance.revert_recorded(changes)))
         };
-        Admission::Changed {
+        IngressDecision::Changed {
             message: goes_on.then(|| convert::message(&passing.message)),
             products: passing.outputs.iter().map(convert::product).collect(),
             draft: passing.draft,
@@ -181,9 +181,9 @@ impl IngressHook {
                 on_error(&rule, is_resource_failure(failure.reason)) == OnError::Pass,
                 format!("fails on the most recent message: {failure}"),
             ),
-            (Ok(Verdict::Ok), same) if same == topic => (true, "would accept the most recent message".to_owned()),
-            (Ok(Verdict::Ok), other) => (false, format!("would redirect the most recent message to {other:?}")),
-            (Ok(Verdict::Refuse(_, why)), _) => (false, format!("would reject the most recent message: {why}")),
+            (Ok(RuleVerdict::Ok), same) if same == topic => (true, "would accept the most recent message".to_owned()),
+            (Ok(RuleVerdict::Ok), other) => (false, format!("would redirect the most recent message to {other:?}")),
+            (Ok(RuleVerdict::Refuse(_, why)), _) => (false, format!("would reject the most recent message: {why}")),
             (Ok(_), _) => (false, "would drop the most recent message".to_owned()),
         }
     }
@@ -222,7 +222,7 @@ impl IngressHook {
             Err(failure) => return failed(is_resource_failure(failure.reason)), // the call has recorded the error
         };
         stats.said(&verdict);
-        if let Verdict::Refuse(code, why) = verdict {
+        if let RuleVerdict::Refuse(code, why) = verdict {
             let topic = &*passing.message.content().topic;
             tracing::debug!(rule = &*instance.id, topic, reason = why, "publish rejected by rule");
             instance.state.lock().revert(&called.changes);
@@ -237,7 +237,7 @@ impl IngressHook {
             passing.message = called.message;
             passing.is_changed = true;
         }
-        if matches!(verdict, Verdict::Ok) { IngressStep::On } else { IngressStep::End }
+        if matches!(verdict, RuleVerdict::Ok) { IngressStep::On } else { IngressStep::End }
     }
 }
 

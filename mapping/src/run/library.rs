@@ -24,7 +24,7 @@ const ERROR_BYTES_MAX: usize = 4_096;
 
 /// Where a version came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum VersionSource {
     File,
     Applied,
 }
@@ -35,7 +35,7 @@ pub(crate) struct StoredVersion {
     pub(crate) number: u32,
     pub(crate) text: String,
     pub(crate) unix_ms: u64,
-    pub(crate) from: From,
+    pub(crate) from: VersionSource,
 }
 
 /// A script's stored metadata, apart from its versions.
@@ -48,7 +48,7 @@ struct ScriptStatus {
 }
 
 #[derive(Debug, Default)]
-struct Script {
+struct LibraryScript {
     versions: Vec<StoredVersion>,
     status: ScriptStatus,
 }
@@ -57,13 +57,13 @@ struct Script {
 #[derive(Debug)]
 pub(crate) struct ScriptLibrary {
     table: Table,
-    scripts: BTreeMap<String, Script>,
+    scripts: BTreeMap<String, LibraryScript>,
 }
 
 impl ScriptLibrary {
     /// Loads the scripts from the table.
     pub(crate) fn open(table: Table) -> Self {
-        let mut scripts: BTreeMap<String, Script> = BTreeMap::new();
+        let mut scripts: BTreeMap<String, LibraryScript> = BTreeMap::new();
         for (key, value) in table.entries("v/") {
             if let Some((name, version)) = read_version(&key, &value) {
                 scripts.entry(name).or_default().versions.push(version);
@@ -124,14 +124,20 @@ impl ScriptLibrary {
 
     /// Activates `text`, adding it as a new version unless it equals the latest one. Returns the version number, and an
     /// error if the change will be lost on restart.
-    pub(crate) fn add(&mut self, name: &str, text: &str, from: From, unix_ms: u64) -> (u32, Result<(), TableError>) {
+    pub(crate) fn add(
+        &mut self,
+        name: &str,
+        text: &str,
+        from: VersionSource,
+        unix_ms: u64,
+    ) -> (u32, Result<(), TableError>) {
         let script = self.scripts.entry(name.to_owned()).or_default();
         let last = script.versions.last();
         let known = last.filter(|last| last.text == text).map(|last| last.number);
         let number = known.unwrap_or_else(|| last.map_or(1, |last| last.number + 1));
         script.status.active = Some(number);
         script.status.error = None;
-        if from == From::File {
+        if from == VersionSource::File {
             script.status.file = Some(fnv(text.as_bytes()));
         }
         if known.is_none() {
@@ -162,9 +168,9 @@ impl ScriptLibrary {
     }
 
     /// Records a source that failed to load. A file is not retried until it changes or a reload is requested.
-    pub(crate) fn fail(&mut self, name: &str, text: &str, from: From, error: &str) -> Result<(), TableError> {
+    pub(crate) fn fail(&mut self, name: &str, text: &str, from: VersionSource, error: &str) -> Result<(), TableError> {
         let status = &mut self.scripts.entry(name.to_owned()).or_default().status;
-        if from == From::File {
+        if from == VersionSource::File {
             status.file = Some(fnv(text.as_bytes()));
         }
         status.error = Some(error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned());
@@ -211,7 +217,7 @@ impl ScriptLibrary {
     pub(crate) fn view(&self, file_of: impl Fn(&str) -> Option<String>) -> Vec<commands::Script> {
         let version = |version: &StoredVersion| ScriptVersion {
             version: version.number,
-            from: if version.from == From::File { "file" } else { "applied" }.to_owned(),
+            from: if version.from == VersionSource::File { "file" } else { "applied" }.to_owned(),
             time: version.unix_ms,
             bytes: version.text.len(),
         };
@@ -226,7 +232,7 @@ impl ScriptLibrary {
     }
 }
 
-impl Script {
+impl LibraryScript {
     fn version(&self, number: u32) -> Option<&StoredVersion> {
         self.versions.iter().find(|version| version.number == number)
     }
@@ -242,7 +248,7 @@ fn status_key(name: &str) -> String {
 
 fn write_version(version: &StoredVersion) -> Vec<u8> {
     let mut value = version.unix_ms.to_le_bytes().to_vec();
-    value.push(u8::from(version.from == From::Applied));
+    value.push(u8::from(version.from == VersionSource::Applied));
     value.extend_from_slice(version.text.as_bytes());
     value
 }
@@ -255,7 +261,7 @@ fn read_version(key: &str, value: &[u8]) -> Option<(String, StoredVersion)> {
         number: number.parse().ok()?,
         text: String::from_utf8(text.to_vec()).ok()?,
         unix_ms: u64::from_le_bytes(*unix_ms),
-        from: if *from == 1 { From::Applied } else { From::File },
+        from: if *from == 1 { VersionSource::Applied } else { VersionSource::File },
     };
     Some((name.to_owned(), version))
 }
@@ -275,7 +281,7 @@ mod tests {
         assert!((0..).take_while(fits).count() > 10);
         let mut library = ScriptLibrary::open(table);
         let text = "x".repeat(250 << 10);
-        let kept = (0..10).map(|number| library.add(&number.to_string(), &text, From::Applied, number).1);
+        let kept = (0..10).map(|number| library.add(&number.to_string(), &text, VersionSource::Applied, number).1);
         let kept: Vec<Result<(), TableError>> = kept.collect();
         assert!(kept.iter().any(|kept| matches!(kept, Err(TableError::Full { .. }))), "{kept:?}");
         assert_eq!(library.active().len(), 10, "all act, kept or not");

@@ -86,7 +86,7 @@ const LOOK: Duration = Duration::from_millis(500);
 /// ```
 #[derive(Debug)]
 pub struct Mapping {
-    shared: Arc<Shared>,
+    shared: Arc<MappingState>,
     watch: tokio::task::JoinHandle<()>,
     /// The task that applies script changes from other nodes.
     follower: tokio::task::JoinHandle<()>,
@@ -94,7 +94,7 @@ pub struct Mapping {
 
 /// Data shared by all rules on a node.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct MappingState {
     pub(crate) node: Node,
     host: Host,
     lookups: Arc<LookupTables>,
@@ -107,7 +107,7 @@ pub(crate) struct Shared {
     runtime: Handle,
 }
 
-impl Shared {
+impl MappingState {
     /// Returns the instances of all active rules.
     fn instances(&self) -> Vec<Arc<RuleInstance>> {
         self.ingress_rules.current.read().instances.clone()
@@ -145,7 +145,7 @@ impl Mapping {
         let ingress_rules = Arc::new(SharedIngressRules::default());
         let tracers = Arc::new(Tracers::default());
         let library = ScriptLibrary::open(node.table(SCRIPTS));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(MappingState {
             node: node.clone(),
             host: host.lookups(Arc::clone(&lookups)),
             lookups,
@@ -218,7 +218,7 @@ impl Drop for Mapping {
 }
 
 /// Scans the directory periodically until the rules are shut down.
-async fn watch(shared: Weak<Shared>) {
+async fn watch(shared: Weak<MappingState>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };

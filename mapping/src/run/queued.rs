@@ -10,9 +10,9 @@ use primer::{Consumer, Delivery, Transaction, drops::Reason, error::PublishError
 use primer_core::commit::Refused;
 use tokio::{sync::watch, time::Instant};
 
-use super::{Shared, convert, instance::RuleInstance, silence::CheckSchedule, stats::Stats};
+use super::{MappingState, convert, instance::RuleInstance, silence::CheckSchedule, stats::Stats};
 use crate::{
-    executor::CallResult, failure::Failure, options::OnError, output::Verdict, rule::Rule, state::StateChange,
+    executor::CallResult, failure::CallFailure, options::OnError, output::RuleVerdict, rule::Rule, state::StateChange,
 };
 
 /// Maximum number of messages in a transaction.
@@ -29,7 +29,7 @@ pub(crate) const AGAIN: Duration = Duration::from_millis(500);
 
 /// Runs a rule until its queue is deleted or the rule is stopped.
 pub(crate) async fn run(
-    shared: Arc<Shared>,
+    shared: Arc<MappingState>,
     instance: Arc<RuleInstance>,
     mut consumer: Consumer,
     mut stop: watch::Receiver<bool>,
@@ -99,7 +99,7 @@ struct BatchResults {
 /// `calls_max` limits the number of messages per commit. It is doubled after a success and halved after a failure,
 /// since the commit may have been too large for the store.
 async fn step(
-    shared: &Arc<Shared>,
+    shared: &Arc<MappingState>,
     instance: &Arc<RuleInstance>,
     backlog: &mut Vec<Delivery>,
     calls_max: &mut usize,
@@ -175,7 +175,7 @@ async fn step(
 }
 
 /// Begins the transaction for a batch's results. It is atomic unless the whole batch is allowed to be lost in a crash.
-fn begin_transaction(shared: &Shared, done: &[(Delivery, CallResult)]) -> Transaction {
+fn begin_transaction(shared: &MappingState, done: &[(Delivery, CallResult)]) -> Transaction {
     let mut transaction = shared.node.transaction();
     // If state survives a crash, the outputs that go with it must survive too.
     if done.iter().all(|(delivery, called)| delivery.is_unpromised() && called.changes.is_empty()) {
@@ -193,7 +193,7 @@ fn release_deliveries(left: Vec<Delivery>) {
 }
 
 /// Calls the script on each message in a batch until the time slice runs out or the outputs grow too large.
-fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> BatchResults {
+fn work(shared: &MappingState, instance: &RuleInstance, batch: Vec<Delivery>) -> BatchResults {
     let begun = Instant::now();
     let rule = instance.rule();
     let mut state = instance.state.lock();
@@ -210,7 +210,7 @@ fn work(shared: &Shared, instance: &RuleInstance, batch: Vec<Delivery>) -> Batch
         let (unix_ms, now_ms) = (clock.unix_ms(), clock.now_ms());
         let mut called = instance.call(&rule, &message, &mut state, unix_ms, now_ms, &shared.tracers);
         instance.sender_delay.lock().record(&message.content().origin, unix_ms, called.took, now_ms);
-        if matches!(called.result, Ok(Verdict::Retry(_))) {
+        if matches!(called.result, Ok(RuleVerdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects
         }
         made_bytes += called.outputs.iter().map(|output| output.message.bytes()).sum::<usize>();
@@ -241,7 +241,7 @@ fn finish_call(
         Ok(verdict) => verdict,
         Err(failure) => return failed(transaction, instance, rule, delivery, failure),
     };
-    if let Verdict::Retry(delay) = verdict {
+    if let RuleVerdict::Retry(delay) = verdict {
         if rule.is_at_most_once() {
             Stats::add(&stats.dead, 1);
             transaction.dead_letter(delivery, "`retry` is not allowed in an at_most_once rule")?;
@@ -252,7 +252,7 @@ fn finish_call(
     }
     let products: Vec<IngressOutput> = called.outputs.iter().map(convert::product).collect();
     let why_dead = match verdict {
-        Verdict::DeadLetter(why) => Some(why.as_str()),
+        RuleVerdict::DeadLetter(why) => Some(why.as_str()),
         _ => None,
     };
     transaction.finish(delivery, &products, why_dead)?;
@@ -267,7 +267,7 @@ fn failed(
     instance: &RuleInstance,
     rule: &Rule,
     delivery: Delivery,
-    failure: &Failure,
+    failure: &CallFailure,
 ) -> Result<CallDisposition, (Delivery, PublishError)> {
     let options = rule.options();
     let stats = &instance.stats;

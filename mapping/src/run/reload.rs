@@ -6,11 +6,11 @@ use primer::frontend::definitions::{DefinitionFile, DefinitionKind, FileSource};
 use primer_diagnostic::Diagnostic;
 
 use super::{
-    Shared,
+    MappingState,
     active::{ScriptCandidate, ScriptRequest},
     catalog::key_of,
     directory::ScriptSources,
-    library::From,
+    library::VersionSource,
 };
 
 /// The result of reloading the rules directory.
@@ -25,7 +25,7 @@ pub struct ReloadOutcome {
 }
 
 /// Reads the directory if it has changed and no file is being written.
-pub(crate) fn reload_when_changed(shared: &Arc<Shared>) -> ReloadOutcome {
+pub(crate) fn reload_when_changed(shared: &Arc<MappingState>) -> ReloadOutcome {
     let is_ready = {
         let mut folder = shared.folder.lock();
         let Some(folder) = folder.as_mut() else { return ReloadOutcome::default() };
@@ -46,7 +46,7 @@ pub(crate) fn reload_when_changed(shared: &Arc<Shared>) -> ReloadOutcome {
 
 /// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced
 /// it.
-pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> ReloadOutcome {
+pub(crate) fn now(shared: &Arc<MappingState>, again: bool) -> ReloadOutcome {
     let (texts, directory) = {
         let mut folder = shared.folder.lock();
         let Some(folder) = folder.as_mut() else {
@@ -65,7 +65,7 @@ pub(crate) fn now(shared: &Arc<Shared>, again: bool) -> ReloadOutcome {
 }
 
 /// Reloads tables and scripts on a blocking thread, retrying any scripts that had errors.
-pub(crate) async fn beside(shared: &Arc<Shared>) -> ReloadOutcome {
+pub(crate) async fn beside(shared: &Arc<MappingState>) -> ReloadOutcome {
     let its = Arc::clone(shared);
     let reloaded = primer::frontend::system::spawn_blocking(move || {
         tables(&its);
@@ -80,7 +80,7 @@ pub(crate) async fn beside(shared: &Arc<Shared>) -> ReloadOutcome {
 }
 
 /// Records which scripts come from the directory, so that commands cannot change them.
-fn record_files(shared: &Shared, directory: &Path, texts: &ScriptSources) {
+fn record_files(shared: &MappingState, directory: &Path, texts: &ScriptSources) {
     let source = FileSource::RulesDirectory;
     let file = |name: &String| {
         let path = directory.join(name).display().to_string();
@@ -94,7 +94,7 @@ fn record_files(shared: &Shared, directory: &Path, texts: &ScriptSources) {
 }
 
 fn apply_directory_scripts(
-    shared: &Arc<Shared>,
+    shared: &Arc<MappingState>,
     directory: &Path,
     mut texts: ScriptSources,
     again: bool,
@@ -122,7 +122,7 @@ fn apply_directory_scripts(
         let is_replaced = |text: &str| again && active.library.active_text(&name) != Some(text);
         match text {
             Ok(text) if was_wrong || is_replaced(&text) || active.library.is_new(&name, &text) => {
-                candidates.push(ScriptCandidate { name, request: ScriptRequest::Text(text, From::File) });
+                candidates.push(ScriptCandidate { name, request: ScriptRequest::Text(text, VersionSource::File) });
             }
             Ok(_) => {}
             Err(why) => {
@@ -146,7 +146,7 @@ fn apply_directory_scripts(
 }
 
 /// Reloads the tables that have changed.
-pub(crate) fn tables(shared: &Shared) {
+pub(crate) fn tables(shared: &MappingState) {
     // An unreadable directory is reported together with the scripts.
     for reload in shared.lookups.reload_if_changed().into_iter().filter(|reload| !reload.table.is_empty()) {
         let file = reload.file.display().to_string();

@@ -8,9 +8,9 @@ use primer_diagnostic::Diagnostic;
 
 use super::{OWN_QUEUES, log_source::LogSource, queued::BATCH_MAX, view};
 use crate::{
-    options::{Delivery, KeyBy, QueueStart},
+    options::{DeliveryGuarantee, KeyBy, QueueStart},
     rule::Rule,
-    source::Source,
+    source::RuleSource,
 };
 
 /// Name of the consumer group on a rule's own queue.
@@ -36,12 +36,12 @@ impl RuleQueue {
         let options = rule.options();
         let queue = view::queue_of(rule)?;
         let mode = match options.mode {
-            Delivery::AtLeastOnce => Mode::AtLeastOnce,
-            Delivery::AtMostOnce => Mode::AtMostOnce,
+            DeliveryGuarantee::AtLeastOnce => Mode::AtLeastOnce,
+            DeliveryGuarantee::AtMostOnce => Mode::AtMostOnce,
         };
         let from_now = options.from == QueueStart::Now;
         Some(match rule.source() {
-            Source::Topics(_) => {
+            RuleSource::Topics(_) => {
                 let definition = definition(rule);
                 Self { queue, group: OWN_GROUP.to_owned(), mode, from_now, definition: Some(definition), feed: None }
             }
@@ -55,7 +55,7 @@ impl RuleQueue {
                 let definition = Some(Definition { overflow: Full::Reject, by_key: false, ..definition(rule) });
                 Self { queue, group: OWN_GROUP.to_owned(), mode, from_now: false, definition, feed }
             }
-            Source::Queue(_) => Self {
+            RuleSource::Queue(_) => Self {
                 queue,
                 group: format!("{GROUP_OF_RULE}{}", rule.id()),
                 mode,
@@ -158,7 +158,7 @@ fn definition(rule: &Rule) -> Definition {
         },
         max_deliveries: 0, // the rule's `on_error` handles messages that fail
         retry_delay: Some(Duration::ZERO),
-        at_most_once: options.mode == Delivery::AtMostOnce,
+        at_most_once: options.mode == DeliveryGuarantee::AtMostOnce,
         by_key: true,
         key: match &options.key {
             KeyBy::Topic => KeyOf::Topic,

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use crate::{commands::DelayedRule, message::Origin};
+use crate::{commands::DelayedRule, message::MessageOrigin};
 
 /// Shortest delay that is reported.
 const DELAY_MIN: Duration = Duration::from_secs(1);
@@ -59,7 +59,7 @@ impl BusiestSender {
 
 impl SenderDelay {
     /// Records a call that started at `started_unix_ms` and ran for `took`.
-    pub(crate) fn record(&mut self, origin: &Origin, started_unix_ms: u64, took: Duration, now_ms: u64) {
+    pub(crate) fn record(&mut self, origin: &MessageOrigin, started_unix_ms: u64, took: Duration, now_ms: u64) {
         let waited = Duration::from_millis(started_unix_ms.saturating_sub(origin.time_unix_ms));
         let client = self.by_client.record(origin.user.as_ref(), origin.client.as_ref(), waited, took);
         let user = self.by_user.record(origin.user.as_ref(), None, waited, took);
@@ -87,11 +87,11 @@ mod tests {
 
     /// Runs 100 ms calls for messages from `flood`, published `interval_ms` apart, and then one from `sensor`.
     fn delay_after(client_of: fn(u64) -> String, interval_ms: u64) -> SenderDelay {
-        let origin = |user: &str, client: &str, time_unix_ms| Origin {
+        let origin = |user: &str, client: &str, time_unix_ms| MessageOrigin {
             user: Some(user.into()),
             client: Some(client.into()),
             time_unix_ms,
-            ..Origin::default()
+            ..MessageOrigin::default()
         };
         let mut delay = SenderDelay::default();
         for call in 0..30 {

@@ -10,7 +10,7 @@ use primer::{Consumer, frontend::publish::IngressOutput};
 use tokio::time::Instant;
 
 use super::{
-    Shared, convert,
+    MappingState, convert,
     instance::RuleInstance,
     queued::{AGAIN, BATCH_MAX, SLICE},
     rule_queue::RuleQueue,
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     executor::{CallOptions, CallResult},
-    output::Verdict,
+    output::RuleVerdict,
     silence::{Reachability, track_outages},
     state::StateChange,
 };
@@ -60,7 +60,7 @@ impl CheckSchedule {
     }
 
     /// Waits until the next check is due. Returns early if the rule changes, because its silence may now be shorter.
-    pub(crate) async fn is_due(&mut self, shared: &Shared, instance: &RuleInstance) {
+    pub(crate) async fn is_due(&mut self, shared: &MappingState, instance: &RuleInstance) {
         let soon = Instant::now() + COUNT_AGAIN;
         // Another node may run the rule for a while, receive messages on new topics, and then fail.
         let may_move = shared.node.cluster().is_some() && instance.rule().silence().is_some();
@@ -88,7 +88,7 @@ impl CheckSchedule {
     }
 
     /// Calls the rule for all silent topics, if a check is due.
-    pub(crate) async fn look(&mut self, shared: &Arc<Shared>, instance: &Arc<RuleInstance>, consumer: &Consumer) {
+    pub(crate) async fn look(&mut self, shared: &Arc<MappingState>, instance: &Arc<RuleInstance>, consumer: &Consumer) {
         let rule = instance.rule();
         let nodes = rule.silence().map(|_| reachability(shared)).unwrap_or_default();
         if Instant::now() < self.look_at && !instance.is_outdated() && nodes == self.nodes {
@@ -120,7 +120,7 @@ impl CheckSchedule {
     }
 }
 
-fn reachability(shared: &Shared) -> Reachability {
+fn reachability(shared: &MappingState) -> Reachability {
     let Some(cluster) = shared.node.cluster() else { return Reachability::default() };
     let membership = cluster.membership();
     // A merge counts as an outage, because this node may not have recorded the one that preceded it.
@@ -133,7 +133,12 @@ fn reachability(shared: &Shared) -> Reachability {
 }
 
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.
-async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u64, nodes: Reachability) -> Duration {
+async fn look(
+    shared: &Arc<MappingState>,
+    instance: &Arc<RuleInstance>,
+    running_ms: u64,
+    nodes: Reachability,
+) -> Duration {
     let its_shared = Arc::clone(shared);
     let its_member = Arc::clone(instance);
     let Ok(CheckResults { outages, calls, noted, has_more, ticked_unix_ms }) =
@@ -148,12 +153,12 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
     let mut pause = LOOK_MAX;
     // Topics whose calls always fail must not delay the others.
     let goes_on = has_more && calls.iter().any(|called| !called.changes.is_empty());
-    let is_retried = calls.iter().any(|called| matches!(called.result, Ok(Verdict::Retry(_))));
+    let is_retried = calls.iter().any(|called| matches!(called.result, Ok(RuleVerdict::Retry(_))));
     let mut calls = calls.into_iter();
     while let Some(mut called) = calls.next() {
         let made = std::mem::take(&mut called.changes);
         match &called.result {
-            Ok(Verdict::Retry(delay)) => pause = pause.min(*delay),
+            Ok(RuleVerdict::Retry(delay)) => pause = pause.min(*delay),
             Ok(_) => {}
             Err(_) => pause = pause.min(RETRY), // the error is recorded
         }
@@ -197,7 +202,7 @@ async fn look(shared: &Arc<Shared>, instance: &Arc<RuleInstance>, running_ms: u6
 }
 
 /// Returns the time until the next check. Topics that are still due after a call wait for `pause`.
-fn time_until_next_check(shared: &Shared, instance: &RuleInstance, running_ms: u64, pause: Duration) -> Duration {
+fn time_until_next_check(shared: &MappingState, instance: &RuleInstance, running_ms: u64, pause: Duration) -> Duration {
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
     let now_ms = instance.running_ms(clock.now_ms());
@@ -220,7 +225,7 @@ struct CheckResults {
 }
 
 /// Calls the rule for due topics until the time slice runs out.
-fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> CheckResults {
+fn work(shared: &MappingState, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> CheckResults {
     let begun = Instant::now();
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
@@ -244,7 +249,7 @@ fn work(shared: &Shared, instance: &RuleInstance, running_ms: u64, nodes: &Reach
         if let Ok(verdict) = &called.result {
             instance.stats.said(verdict);
         }
-        if matches!(called.result, Ok(Verdict::Retry(_))) {
+        if matches!(called.result, Ok(RuleVerdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects
             called.outputs.clear();
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     failure::FailureReason,
-    output::Verdict,
+    output::RuleVerdict,
     shard::{SHARDS, shard},
 };
 
@@ -89,13 +89,13 @@ impl Stats {
     }
 
     /// Counts a verdict.
-    pub(crate) fn said(&self, verdict: &Verdict) {
+    pub(crate) fn said(&self, verdict: &RuleVerdict) {
         let counter = match verdict {
-            Verdict::Ok => &self.ok,
-            Verdict::Drop => &self.dropped,
-            Verdict::Retry(_) => &self.retried,
-            Verdict::DeadLetter(_) => &self.dead,
-            Verdict::Refuse(..) => &self.refused,
+            RuleVerdict::Ok => &self.ok,
+            RuleVerdict::Drop => &self.dropped,
+            RuleVerdict::Retry(_) => &self.retried,
+            RuleVerdict::DeadLetter(_) => &self.dead,
+            RuleVerdict::Refuse(..) => &self.refused,
         };
         Self::add(counter, 1);
     }

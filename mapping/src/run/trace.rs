@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use super::view;
 use crate::{
     commands::RuleCall,
-    executor::{CallResult, Trace},
+    executor::{CallResult, CallTrace},
     message::Msg,
 };
 
@@ -55,7 +55,7 @@ pub(crate) struct TracedCall<'c> {
     pub(crate) rule: Arc<str>,
     pub(crate) message: &'c Msg,
     pub(crate) called: &'c CallResult,
-    pub(crate) trace: Option<Trace>,
+    pub(crate) trace: Option<CallTrace>,
     pub(crate) took: Duration,
 }
 

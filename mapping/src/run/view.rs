@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use primer_core::{
     address::queue_topic,
-    properties::{Properties, Property},
+    properties::{MessageProperty, PropertyIter},
 };
 use serde_json::{Map, Value, json};
 
 use crate::{
     commands::{RuleCall, RuleOutput},
-    executor::{CallResult, Trace},
-    message::{Msg, Stage},
-    output::{Output, Target, Verdict},
+    executor::{CallResult, CallTrace},
+    message::{Msg, RuleStage},
+    output::{EmittedMessage, OutputTarget, RuleVerdict},
     rule::Rule,
-    source::Source,
+    source::RuleSource,
 };
 
 /// Maximum number of payload bytes shown.
@@ -45,11 +45,11 @@ pub fn message(message: &Msg) -> Value {
         ("retain".to_owned(), json!(content.retain)),
     ]);
     let mut headers = Map::new();
-    for property in Properties::of(&content.properties) {
+    for property in PropertyIter::of(&content.properties) {
         match property {
-            Property::User(name, value) => drop(headers.insert(name.to_owned(), json!(value))),
-            Property::ContentType(text) => drop(all.insert("content_type".to_owned(), json!(text))),
-            Property::ResponseTopic(text) => drop(all.insert("response_topic".to_owned(), json!(text))),
+            MessageProperty::User(name, value) => drop(headers.insert(name.to_owned(), json!(value))),
+            MessageProperty::ContentType(text) => drop(all.insert("content_type".to_owned(), json!(text))),
+            MessageProperty::ResponseTopic(text) => drop(all.insert("response_topic".to_owned(), json!(text))),
             _ => {}
         }
     }
@@ -76,10 +76,10 @@ pub fn message(message: &Msg) -> Value {
     Value::Object(all)
 }
 
-fn output(output: &Output, show: fn(&Msg) -> Value) -> RuleOutput {
+fn output(output: &EmittedMessage, show: fn(&Msg) -> Value) -> RuleOutput {
     let to = match &output.target {
-        Target::Topic => output.message.content().topic.to_string(),
-        Target::Queue(queue) => queue_topic(queue),
+        OutputTarget::Topic => output.message.content().topic.to_string(),
+        OutputTarget::Queue(queue) => queue_topic(queue),
     };
     RuleOutput { to, delay_ms: output.delay.map(millis), message: show(&output.message) }
 }
@@ -87,11 +87,11 @@ fn output(output: &Output, show: fn(&Msg) -> Value) -> RuleOutput {
 /// Formats a call's verdict or failure as a short string.
 fn verdict(called: &CallResult) -> String {
     match &called.result {
-        Ok(Verdict::Ok) => "ok".to_owned(),
-        Ok(Verdict::Drop) => "drop".to_owned(),
-        Ok(Verdict::Retry(delay)) => format!("retry after {delay:?}"),
-        Ok(Verdict::DeadLetter(why)) => format!("dead_letter: {why}"),
-        Ok(Verdict::Refuse(code, why)) => format!("refuse 0x{code:02x}: {why}"),
+        Ok(RuleVerdict::Ok) => "ok".to_owned(),
+        Ok(RuleVerdict::Drop) => "drop".to_owned(),
+        Ok(RuleVerdict::Retry(delay)) => format!("retry after {delay:?}"),
+        Ok(RuleVerdict::DeadLetter(why)) => format!("dead_letter: {why}"),
+        Ok(RuleVerdict::Refuse(code, why)) => format!("refuse 0x{code:02x}: {why}"),
         Err(failure) => format!("failed: {failure}"),
     }
 }
@@ -102,7 +102,7 @@ pub fn call(
     rule: &str,
     given: &Msg,
     called: &CallResult,
-    trace: Option<&Trace>,
+    trace: Option<&CallTrace>,
     took: Duration,
     show: fn(&Msg) -> Value,
 ) -> RuleCall {
@@ -123,9 +123,9 @@ pub fn call(
 /// Returns the queue that a `queued` rule consumes from.
 pub(crate) fn queue_of(rule: &Rule) -> Option<String> {
     match (rule.stage(), rule.source()) {
-        (Stage::Ingress, _) => None,
-        (Stage::Queued, Source::Queue(queue)) if rule.source().log().is_none() => Some(queue.clone()),
-        (Stage::Queued, _) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
+        (RuleStage::Ingress, _) => None,
+        (RuleStage::Queued, RuleSource::Queue(queue)) if rule.source().log().is_none() => Some(queue.clone()),
+        (RuleStage::Queued, _) => Some(format!("{}{}", super::OWN_QUEUES, rule.id())),
     }
 }
 

@@ -312,7 +312,7 @@ impl RuleState {
 pub(crate) struct LastHeard<'s> {
     pub(crate) topic: &'s str,
     pub(crate) running_ms: u64,
-    /// See [`Origin::node`](crate::Origin::node).
+    /// See [`MessageOrigin::node`](crate::MessageOrigin::node).
     pub(crate) node: Option<u64>,
 }
 

@@ -59,12 +59,12 @@ struct Metric {
     is_historical: bool,
     #[prost(bool, tag = "7")]
     is_null: bool,
-    #[prost(oneof = "Value", tags = "10, 11, 12, 13, 14, 15, 16, 18")]
-    value: Option<Value>,
+    #[prost(oneof = "MetricValue", tags = "10, 11, 12, 13, 14, 15, 16, 18")]
+    value: Option<MetricValue>,
 }
 
 #[derive(prost::Oneof)]
-enum Value {
+enum MetricValue {
     #[prost(uint32, tag = "10")]
     Int(u32),
     #[prost(uint64, tag = "11")]
@@ -151,8 +151,8 @@ impl MetricReader<'_> {
             }
             self.resolve(&mut metric)?;
             match &metric.value {
-                Some(Value::Template(template)) if template.is_definition => {}
-                Some(Value::Template(template)) if !metric.name.is_empty() => {
+                Some(MetricValue::Template(template)) if template.is_definition => {}
+                Some(MetricValue::Template(template)) if !metric.name.is_empty() => {
                     self.read_all(&template.metrics, &format!("{}/", metric.name), depth + 1)?;
                 }
                 _ => self.push(metric),
@@ -190,7 +190,7 @@ impl MetricReader<'_> {
     }
 }
 
-fn script_value(value: Value, datatype: u32) -> Dynamic {
+fn script_value(value: MetricValue, datatype: u32) -> Dynamic {
     let integer = |bits: u64| match datatype {
         INT8 => INT::from((bits as u8).cast_signed()).into(),
         INT16 => INT::from((bits as u16).cast_signed()).into(),
@@ -199,14 +199,14 @@ fn script_value(value: Value, datatype: u32) -> Dynamic {
         _ => values::from_unsigned(bits),
     };
     match value {
-        Value::Int(bits) => integer(bits.into()),
-        Value::Long(bits) => integer(bits),
-        Value::Float(float) => values::from_f32_shortest(float),
-        Value::Double(float) => float.into(),
-        Value::Boolean(is) => is.into(),
-        Value::Text(text) => text.into(),
-        Value::Bytes(bytes) => Dynamic::from_blob(bytes),
-        Value::Template(_) => Dynamic::UNIT,
+        MetricValue::Int(bits) => integer(bits.into()),
+        MetricValue::Long(bits) => integer(bits),
+        MetricValue::Float(float) => values::from_f32_shortest(float),
+        MetricValue::Double(float) => float.into(),
+        MetricValue::Boolean(is) => is.into(),
+        MetricValue::Text(text) => text.into(),
+        MetricValue::Bytes(bytes) => Dynamic::from_blob(bytes),
+        MetricValue::Template(_) => Dynamic::UNIT,
     }
 }
 

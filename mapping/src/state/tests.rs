@@ -8,7 +8,7 @@ use super::{
     RuleState, StateChange,
     windows::{PARTS_MAX, SlidingWindow, WindowSize},
 };
-use crate::testing::Bench;
+use crate::testing::TestBench;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -228,7 +228,7 @@ fn value_larger_than_table_limit_is_rejected() {
 
 #[test]
 fn state_functions_store_and_remove_values() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     for (script, expected) in [
         (r#"state.get("a")"#, "null"),
         (r#"state.get("a", 7)"#, "7"),
@@ -262,7 +262,7 @@ fn state_functions_store_and_remove_values() {
 
 #[test]
 fn time_based_functions_use_call_time() {
-    let bench = Bench::new();
+    let bench = TestBench::new();
     let at = |now: u64, script: &str, expected: &str| {
         bench.set_now(now);
         assert_eq!(bench.json(script), expected, "{now}: {script}");
@@ -291,7 +291,7 @@ fn time_based_functions_use_call_time() {
 
 #[test]
 fn invalid_state_calls_report_descriptive_errors() {
-    let bench = Bench::with_state(RuleState::new(2, 200));
+    let bench = TestBench::with_state(RuleState::new(2, 200));
     for (script, part) in [
         (r#"state.set("", 1)"#, "state.set: invalid key \"\""),
         (r#"state.get("~x")"#, "state.get: invalid key \"~x\""),
@@ -318,7 +318,7 @@ fn invalid_state_calls_report_descriptive_errors() {
 
 #[test]
 fn seen_id_count_is_bounded() {
-    let bench = Bench::with_state(RuleState::new(10_000, 1 << 20));
+    let bench = TestBench::with_state(RuleState::new(10_000, 1 << 20));
     let script = r#"for i in 0..3000 { if state.seen("k", i, "1h") { throw i; } } state.seen("k", 2999, "1h")"#;
     assert_eq!(bench.json(script), "true");
     assert!(bench.with_rule_state(|state| state.len()) <= 1025);
@@ -335,7 +335,7 @@ fn seen_id_count_is_bounded() {
 fn expired_entries_are_evicted() {
     let calls = [r#"state.once(key, "1s")"#, r#"state.seen(key, 1, "1s")"#, r#"state.average(key, 1, "1s")"#];
     for call in calls {
-        let bench = Bench::with_state(RuleState::new(10, 1 << 20));
+        let bench = TestBench::with_state(RuleState::new(10, 1 << 20));
         bench.set_now(0);
         bench.json(
             r#"state.set("kept", 1); state.sum("kept", 1, 5); state.rate_of("kept", 1); state.once("kept", "1h")"#,

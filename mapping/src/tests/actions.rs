@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{call, failure, load, message, run, run_on, text};
-use crate::{Target, Verdict};
+use crate::{OutputTarget, RuleVerdict};
 
 #[test]
 fn publish_and_enqueue_produce_expected_outputs() {
@@ -12,7 +12,7 @@ fn publish_and_enqueue_produce_expected_outputs() {
            publish("$queue/jobs", 5); publish("t/4", msg);
            enqueue("jobs", "x"); enqueue("jobs", msg, #{ delay: "5s", ttl: "1h", priority: 7, key: "k", id: "i" });
            let m = message("t/5", "five"); m.qos = 2; publish(m); publish("$delayed/5/x", ""); ok"#);
-    assert_eq!(called.result, Ok(Verdict::Ok));
+    assert_eq!(called.result, Ok(RuleVerdict::Ok));
     let topics: Vec<&str> = called.outputs.iter().map(|output| output.message.content().topic.as_str()).collect();
     assert_eq!(
         topics,
@@ -33,7 +33,7 @@ fn publish_and_enqueue_produce_expected_outputs() {
     let third = called.outputs[3].message.content();
     assert_eq!((third.qos, third.retain, third.ttl), (0, true, Some(Duration::from_millis(500))));
     assert_eq!(&*third.payload, [7, 7]);
-    assert_eq!(called.outputs[4].target, Target::Queue("jobs".into()));
+    assert_eq!(called.outputs[4].target, OutputTarget::Queue("jobs".into()));
     let delayed = &called.outputs[7];
     assert_eq!(delayed.delay, Some(Duration::from_secs(5)));
     assert_eq!(delayed.message.content().priority, Some(7));
@@ -70,17 +70,17 @@ fn invalid_output_error_names_cause() {
 #[test]
 fn return_values_map_to_verdicts() {
     for (body, verdict) in [
-        ("ok", Verdict::Ok),
-        ("", Verdict::Ok),
-        ("drop", Verdict::Drop),
-        ("return drop;", Verdict::Drop),
-        ("retry()", Verdict::Retry(Duration::from_secs(1))),
-        ("retry(\"2m\")", Verdict::Retry(Duration::from_secs(120))),
-        ("retry(50)", Verdict::Retry(Duration::from_millis(50))),
-        ("dead_letter(\"bad\")", Verdict::DeadLetter("bad".into())),
-        ("if msg.qos == 1 { drop } else { ok }", Verdict::Drop),
-        ("let v = ok; if v == ok { v = drop; } v", Verdict::Drop),
-        ("exit(drop)", Verdict::Drop),
+        ("ok", RuleVerdict::Ok),
+        ("", RuleVerdict::Ok),
+        ("drop", RuleVerdict::Drop),
+        ("return drop;", RuleVerdict::Drop),
+        ("retry()", RuleVerdict::Retry(Duration::from_secs(1))),
+        ("retry(\"2m\")", RuleVerdict::Retry(Duration::from_secs(120))),
+        ("retry(50)", RuleVerdict::Retry(Duration::from_millis(50))),
+        ("dead_letter(\"bad\")", RuleVerdict::DeadLetter("bad".into())),
+        ("if msg.qos == 1 { drop } else { ok }", RuleVerdict::Drop),
+        ("let v = ok; if v == ok { v = drop; } v", RuleVerdict::Drop),
+        ("exit(drop)", RuleVerdict::Drop),
     ] {
         assert_eq!(run(body).result, Ok(verdict), "{body}");
     }
@@ -90,8 +90,8 @@ fn return_values_map_to_verdicts() {
 fn ingress_rules_allow_refuse_but_not_queued_verdicts() {
     let script = |body: &str| format!("rule(\"r\", \"#\", #{{ stage: \"ingress\" }}, |msg| {{ {body} }});");
     let verdict = |body: &str| call(&load(&script(body)).rules()[0], &message("a", "")).result;
-    assert_eq!(verdict("refuse(\"no\")"), Ok(Verdict::Refuse(0x83, "no".into())));
-    assert_eq!(verdict("refuse(\"no\", 0x87)"), Ok(Verdict::Refuse(0x87, "no".into())));
+    assert_eq!(verdict("refuse(\"no\")"), Ok(RuleVerdict::Refuse(0x83, "no".into())));
+    assert_eq!(verdict("refuse(\"no\", 0x87)"), Ok(RuleVerdict::Refuse(0x87, "no".into())));
     for body in ["refuse(\"no\", 0x80 + 1)", "retry()", "dead_letter(\"x\")"] {
         verdict(body).expect_err(body);
     }
@@ -119,9 +119,9 @@ fn builtin_constants_resolve_in_every_scope() {
     let rules = load(script);
     for id in ["r", "s", "t"] {
         let rule = rules.rule(id).expect("is there");
-        assert_eq!(call(rule, &message("a", "{}")).result, Ok(Verdict::Drop), "{id}");
+        assert_eq!(call(rule, &message("a", "{}")).result, Ok(RuleVerdict::Drop), "{id}");
     }
-    assert_eq!(call(&rules.rules()[3], &message("d", "{}")).result, Ok(Verdict::Ok));
+    assert_eq!(call(&rules.rules()[3], &message("d", "{}")).result, Ok(RuleVerdict::Ok));
     call(&rules.rules()[4], &message("d", "{}")).result.expect("is fine");
 }
 
@@ -142,7 +142,7 @@ fn rules_can_use_top_level_definitions() {
     let rules = load(script);
     for _ in 0..3 {
         let called = call(&rules.rules()[0], &message("sensors/7/temp", r#"{"celsius":81.5}"#));
-        assert_eq!(called.result, Ok(Verdict::Ok));
+        assert_eq!(called.result, Ok(RuleVerdict::Ok));
         assert_eq!(called.outputs[0].message.content().topic, "hot/boiler");
     }
 }

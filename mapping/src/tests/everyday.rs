@@ -1,7 +1,7 @@
 //! Tests for the kinds of rules that people write for their first devices.
 
 use super::{call, load, load_errors, message, run_on, text};
-use crate::{MessageContent, Msg, Origin};
+use crate::{MessageContent, MessageOrigin, Msg};
 
 /// Evaluates an expression over the payload field `v`. Returns the result as a string, or the failure message.
 fn with_field(value: &str, expression: &str) -> String {
@@ -89,7 +89,7 @@ fn multiple_sources_must_be_topic_filters() {
 fn line_protocol_separates_points_in_same_millisecond() {
     let rules = load(r#"rule("r", "a", |msg| { msg.text = line_protocol("m", #{}, #{ v: 1 }, msg.time); ok });"#);
     let line = |position| {
-        let origin = Origin { time_unix_ms: 1_700_000_000_000, position, ..Origin::default() };
+        let origin = MessageOrigin { time_unix_ms: 1_700_000_000_000, position, ..MessageOrigin::default() };
         let message =
             Msg::new(MessageContent { topic: "a".into(), origin: origin.into(), ..MessageContent::default() });
         text(&call(&rules.rules()[0], &message).message)

@@ -8,7 +8,7 @@ use std::{
 use rustix::time::{ClockId, clock_gettime};
 
 use super::{call, failure, load, message, run};
-use crate::{Failure, FailureReason, Host, Limits, MessageContent, Msg, Ruleset, Stage, Verdict};
+use crate::{CallFailure, FailureReason, Host, Limits, MessageContent, Msg, RuleStage, RuleVerdict, Ruleset};
 
 /// Limits under which memory runs out before time does, even in unoptimized builds on busy machines.
 const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes: 4 << 20, ..Limits::QUEUED };
@@ -19,16 +19,16 @@ fn thread_cpu_time() -> Duration {
 }
 
 /// Runs a script under the [`PATIENT`] limits and returns its failure.
-fn slow_failure(body: &str) -> Failure {
+fn slow_failure(body: &str) -> CallFailure {
     slow_script_failure(&format!("rule(\"r\", \"#\", #{{ may_loop: true }}, |msg| {{ {body} }});"))
 }
 
-fn slow_script_failure(script: &str) -> Failure {
+fn slow_script_failure(script: &str) -> CallFailure {
     slow_result(script, &message("a", "x")).expect_err("fails")
 }
 
-fn slow_result(script: &str, message: &Msg) -> Result<Verdict, Failure> {
-    let host = Host::new().limits(Stage::Queued, PATIENT);
+fn slow_result(script: &str, message: &Msg) -> Result<RuleVerdict, CallFailure> {
+    let host = Host::new().limits(RuleStage::Queued, PATIENT);
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     call(&rules.rules()[0], message).result
 }
@@ -137,7 +137,7 @@ fn repeated_reads_are_not_double_counted() {
         "fn f(x) { let n = 0; for i in 0..70 { n += i; } n } \
          rule(\"r\", \"a\", |msg| { let s = repeat(\"x\", 1000000); for i in 0..50 { f(s); } ok });",
     );
-    assert_eq!(call(&rules.rules()[0], &message("a", "")).result, Ok(Verdict::Ok));
+    assert_eq!(call(&rules.rules()[0], &message("a", "")).result, Ok(RuleVerdict::Ok));
 }
 
 /// A closure stored in a variable that it captures would keep itself alive forever.
@@ -185,7 +185,7 @@ fn self_referencing_closures_do_not_leak() {
 fn captured_variables_count_toward_limits() {
     let many = "for i in 0..10000 { let y = i; let f = [1].filter(|v| v > y); } ok";
     let many = format!("rule(\"r\", \"a\", |msg| {{ {many} }});");
-    assert_eq!(slow_result(&many, &message("a", "")), Ok(Verdict::Ok));
+    assert_eq!(slow_result(&many, &message("a", "")), Ok(RuleVerdict::Ok));
     for script in [
         "for i in 0..100000 { let y = i; let f = || y; }",
         "let s = repeat(\"x\", 1000000); for i in 0..10000 { let y = 0; let f = || y; y = s + i; }",
@@ -239,7 +239,7 @@ fn native_functions_check_result_size_first() {
         ("let m = json(msg.text); let u = unflatten(m, \".\"); print(u.len());", "entries exceeds the limit of 32768"),
     ] {
         let keys: Vec<String> = (0..8_000).map(|n| format!("\"{n}{}\":1", ".a".repeat(50))).collect();
-        let host = Host::new().limits(Stage::Queued, PATIENT);
+        let host = Host::new().limits(RuleStage::Queued, PATIENT);
         let script = format!("rule(\"r\", \"a\", |msg| {{ {script} ok }});");
         let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         let failure = call(&rules.rules()[0], &message("a", &format!("{{{}}}", keys.join(",")))).result;
@@ -265,7 +265,7 @@ fn payload_with_many_tiny_elements_hits_memory_limit() {
     }
     let script = "rule(\"r\", \"a\", |msg| { if msg.json.len() != 6001 { throw 1; } ok });";
     let allowed = message("a", &format!("[{}0]", "{\"a\":1},".repeat(6_000)));
-    assert_eq!(slow_result(script, &allowed), Ok(Verdict::Ok));
+    assert_eq!(slow_result(script, &allowed), Ok(RuleVerdict::Ok));
 }
 
 /// Only a few slow native functions run between two deadline checks.
@@ -292,8 +292,10 @@ fn caller_variables_count_toward_memory_limit() {
     let script = r#"
         fn f(n) { let m = []; for i in 0..16 { m.push(blob(60000, i)); } let s = f(n + 1); m.len() + s }
         rule("r", "a", |msg| { f(0); ok });"#;
-    let host = Host::new()
-        .limits(Stage::Queued, Limits { timeout: Duration::from_secs(60), memory_bytes: 16 << 20, ..Limits::QUEUED });
+    let host = Host::new().limits(
+        RuleStage::Queued,
+        Limits { timeout: Duration::from_secs(60), memory_bytes: 16 << 20, ..Limits::QUEUED },
+    );
     let rules = Ruleset::load(&host, &[("a", script)]).unwrap_or_else(|errors| panic!("{errors}"));
     let failure = call(&rules.rules()[0], &message("a", "x")).result.expect_err("fails");
     assert!(matches!(failure.reason, FailureReason::Size | FailureReason::Depth), "{failure}");
@@ -354,7 +356,7 @@ fn host_function_panic_fails_only_that_message() {
     assert_eq!(failure.reason, FailureReason::Panic);
     assert!(failure.message.contains("boom 3"), "{failure}");
     assert!(called.outputs.is_empty());
-    assert_eq!(call(&rules.rules()[0], &message("a", "x")).result, Ok(Verdict::Ok));
+    assert_eq!(call(&rules.rules()[0], &message("a", "x")).result, Ok(RuleVerdict::Ok));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Tests that invalid files produce the right errors and that valid files load cleanly.
 
 use super::{load, load_errors};
-use crate::{Delivery, Host, KeyBy, OnError, QueueStart, Ruleset, Source, Stage};
+use crate::{DeliveryGuarantee, Host, KeyBy, OnError, QueueStart, RuleSource, RuleStage, Ruleset};
 
 fn first(script: &str) -> String {
     load_errors(script).0.remove(0).to_string()
@@ -84,16 +84,16 @@ fn rule_options_are_parsed() {
     "#,
     );
     let options = rules.rules()[0].options();
-    assert_eq!((options.mode, options.on_error, options.retries), (Delivery::AtLeastOnce, OnError::Retry, 5));
+    assert_eq!((options.mode, options.on_error, options.retries), (DeliveryGuarantee::AtLeastOnce, OnError::Retry, 5));
     assert_eq!((&options.key, options.may_loop), (&KeyBy::Header("machine".into()), true));
     let options = rules.rules()[1].options();
-    assert_eq!((options.from, options.mode), (QueueStart::Now, Delivery::AtMostOnce));
-    let sources: Vec<&Source> = rules.rules().iter().map(|rule| rule.source()).collect();
-    assert_eq!(sources[1], &Source::Queue("jobs".into()));
+    assert_eq!((options.from, options.mode), (QueueStart::Now, DeliveryGuarantee::AtMostOnce));
+    let sources: Vec<&RuleSource> = rules.rules().iter().map(|rule| rule.source()).collect();
+    assert_eq!(sources[1], &RuleSource::Queue("jobs".into()));
     assert_eq!(sources[2], sources[1]);
-    assert_eq!(sources[3], &Source::Queue("$dead/jobs".into()));
+    assert_eq!(sources[3], &RuleSource::Queue("$dead/jobs".into()));
     assert_eq!(rules.rules()[4].options().on_error, OnError::Refuse);
-    assert_eq!((rules.rules()[4].stage(), rules.rules()[4].line()), (Stage::Ingress, 7));
+    assert_eq!((rules.rules()[4].stage(), rules.rules()[4].line()), (RuleStage::Ingress, 7));
 }
 
 #[test]

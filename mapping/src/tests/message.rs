@@ -1,12 +1,12 @@
 //! Tests for the message API in scripts.
 
 use super::{failure, message, run, run_on, text};
-use crate::Verdict;
+use crate::RuleVerdict;
 
 /// Returns the message's payload after running the script.
 fn text_of(body: &str) -> String {
     let called = run(body);
-    assert_eq!(called.result, Ok(Verdict::Ok), "{body}");
+    assert_eq!(called.result, Ok(RuleVerdict::Ok), "{body}");
     text(&called.message)
 }
 
@@ -53,7 +53,7 @@ fn message_setters_persist_values() {
            msg.key = "k"; msg.id = 5; msg.ttl = "5s"; msg.content_type = "application/json";
            msg.response_topic = "r"; msg.correlation_data = "c"; msg.set_header("one", 1);
            msg.headers["many"] = ["a", "b"]; msg.add_header("one", true); ok"#);
-    assert_eq!(called.result, Ok(Verdict::Ok));
+    assert_eq!(called.result, Ok(RuleVerdict::Ok));
     let content = called.message.content();
     assert_eq!(content.topic, "z/x/y");
     assert_eq!(text(&called.message), r#"{"a":1,"b":"two"}"#);
@@ -115,7 +115,7 @@ fn modified_message_is_returned_from_call() {
         "if true { msg.topic = \"x\"; return ok; } drop",
     ] {
         let called = run(body);
-        assert_eq!(called.result, Ok(Verdict::Ok), "{body}");
+        assert_eq!(called.result, Ok(RuleVerdict::Ok), "{body}");
         assert_eq!(called.message.content().topic, "x", "{body}");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{load, load_errors, message, text};
 use crate::{
-    CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, Verdict,
+    CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, RuleVerdict,
     silence::{Reachability, has_paused_topics, track_outages},
 };
 
@@ -22,7 +22,7 @@ fn report_silent_topics(rule: &Rule, state: &mut RuleState, minute: u64) -> Vec<
 
 fn receive_message(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, payload: &str) -> CallResult {
     let called = rule.call(&message(topic, payload), state, at(minute));
-    assert_eq!(called.result, Ok(Verdict::Ok));
+    assert_eq!(called.result, Ok(RuleVerdict::Ok));
     called
 }
 
@@ -129,7 +129,7 @@ fn message_on(node: Option<u64>, minute: u64, topic: &str) -> Msg {
 }
 
 fn receive_on_node(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str, node: Option<u64>) {
-    assert_eq!(rule.call(&message_on(node, minute, topic), state, at(minute)).result, Ok(Verdict::Ok));
+    assert_eq!(rule.call(&message_on(node, minute, topic), state, at(minute)).result, Ok(RuleVerdict::Ok));
 }
 
 fn track(state: &mut RuleState, minute: u64, unreachable: &[u64], is_merging: bool) {
@@ -171,7 +171,7 @@ fn merge_corrects_timers_from_side_with_lagging_running_time() {
     let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
     let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
     track(state, 5, &[2], false);
-    assert_eq!(rule.call(&message_on(Some(2), 6, "t/a"), state, at(1)).result, Ok(Verdict::Ok));
+    assert_eq!(rule.call(&message_on(Some(2), 6, "t/a"), state, at(1)).result, Ok(RuleVerdict::Ok));
     track(state, 7, &[], false);
     assert_eq!(report_silent_topics(rule, state, 15), Vec::<String>::new());
     assert_eq!(report_silent_topics(rule, state, 16), ["x t/a"]);

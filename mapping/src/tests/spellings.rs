@@ -5,7 +5,7 @@ use std::{any::TypeId, collections::BTreeSet};
 use proptest::{prelude::*, test_runner::Config};
 use rhai::{Array, Blob, Dynamic, FLOAT, INT, ImmutableString, Map};
 
-use crate::{testing::Bench, values::to_cbor};
+use crate::{testing::TestBench, values::to_cbor};
 
 const OPERATORS: &str = "+ - * / % ** == != < <= > >= & | ^ << >>";
 
@@ -58,7 +58,7 @@ fn argument(parameter: TypeId, index: usize) -> Option<&'static str> {
 }
 
 /// Returns a script for each function that takes a number, each operator and each construct.
-fn scripts(bench: &Bench) -> BTreeSet<String> {
+fn scripts(bench: &TestBench) -> BTreeSet<String> {
     let call = |info: rhai::FuncInfo<'_>| {
         let name = info.metadata.name.as_str();
         let is_function = name.starts_with(char::is_alphabetic) && !name.contains('$') && !EXEMPT.contains(&name);
@@ -77,7 +77,7 @@ fn scripts(bench: &Bench) -> BTreeSet<String> {
 }
 
 /// Returns a script's result as a string, or `None` if it fails.
-fn outcome(bench: &Bench, script: &str, numbers: [&str; 2]) -> Option<String> {
+fn outcome(bench: &TestBench, script: &str, numbers: [&str; 2]) -> Option<String> {
     let script =
         format!("let a = {}; let b = {}; {}", numbers[0], numbers[1], script.replace('A', "a").replace('B', "b"));
     match bench.eval(&script) {
@@ -100,7 +100,7 @@ proptest! {
 
     #[test]
     fn number_behavior_is_independent_of_notation(one in tenths(), other in tenths(), shift in 0..6_usize) {
-        let bench = Bench::new();
+        let bench = TestBench::new();
         let scripts = scripts(&bench);
         prop_assert!(scripts.len() > 150, "{}", scripts.len());
         let [ones, others] = [one, other].map(spellings);

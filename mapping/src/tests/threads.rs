@@ -1,7 +1,7 @@
 //! Tests for concurrent calls to one rule.
 
 use super::{call, load, message};
-use crate::Verdict;
+use crate::RuleVerdict;
 
 #[test]
 fn rule_can_be_called_concurrently() {
@@ -12,7 +12,7 @@ fn rule_can_be_called_concurrently() {
             scope.spawn(move || {
                 for n in 0..200 {
                     let called = call(rule, &message(&format!("{thread}"), &format!("{n}")));
-                    assert_eq!(called.result, Ok(Verdict::Ok));
+                    assert_eq!(called.result, Ok(RuleVerdict::Ok));
                     assert_eq!(called.message.content().topic, format!("{thread}/{n}"));
                 }
             });

@@ -227,9 +227,9 @@ fn decimal_to_bignum(digits: &str, less_one: bool) -> Vec<u8> {
     bytes
 }
 
-type Out = Encoder<Vec<u8>>;
+type CborEncoder = Encoder<Vec<u8>>;
 
-fn write(out: &mut Out, value: &Dynamic, depth: usize) -> Result<(), ValueError> {
+fn write(out: &mut CborEncoder, value: &Dynamic, depth: usize) -> Result<(), ValueError> {
     if let Some(int) = super::as_int(value) {
         return done(out.i64(int));
     }
@@ -271,13 +271,13 @@ fn write(out: &mut Out, value: &Dynamic, depth: usize) -> Result<(), ValueError>
 }
 
 /// Writes a float, using 32 bits if that is lossless.
-pub(crate) fn write_float(out: &mut Out, float: FLOAT) -> Result<(), ValueError> {
+pub(crate) fn write_float(out: &mut CborEncoder, float: FLOAT) -> Result<(), ValueError> {
     #[expect(clippy::cast_possible_truncation, reason = "whether anything was lost is what is asked")]
     let short = float as f32;
     if FLOAT::from(short).to_bits() == float.to_bits() { done(out.f32(short)) } else { done(out.f64(float)) }
 }
 
-fn write_number(out: &mut Out, number: &Number) -> Result<(), ValueError> {
+fn write_number(out: &mut CborEncoder, number: &Number) -> Result<(), ValueError> {
     let (negative, digits, exponent) = number.decimal();
     if exponent != 0 {
         done(out.tag(Tag::new(TAG_DECIMAL)))?;

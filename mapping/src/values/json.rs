@@ -6,9 +6,9 @@ use rhai::{Dynamic, Map};
 use super::{Number, ValueError, number_text};
 
 /// A script value being built by the JSON parser.
-struct Read(Dynamic);
+struct ParsedValue(Dynamic);
 
-impl JsonTree for Read {
+impl JsonTree for ParsedValue {
     type Members = Map;
 
     fn null() -> Self {
@@ -51,7 +51,7 @@ pub(crate) fn from_json(text: &[u8]) -> Result<Dynamic, ValueError> {
 
 /// Parses a single JSON value, using at most roughly `memory_bytes` of memory.
 pub(crate) fn from_json_within(text: &[u8], memory_bytes: usize) -> Result<Dynamic, ValueError> {
-    Ok(read_json::<Read>(text, memory_bytes)?.0)
+    Ok(read_json::<ParsedValue>(text, memory_bytes)?.0)
 }
 
 /// Encodes a value as JSON without whitespace. Non-finite numbers become `null`, as in JavaScript.

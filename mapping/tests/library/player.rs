@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use primer_mapping::{
-    CallOptions, Failure, Host, Limits, MessageContent, Msg, Origin, Output, RuleState, Ruleset, Stage, Target, Verdict,
+    CallFailure, CallOptions, EmittedMessage, Host, Limits, MessageContent, MessageOrigin, Msg, OutputTarget,
+    RuleStage, RuleState, RuleVerdict, Ruleset,
 };
 
 use super::text_of;
@@ -53,7 +54,7 @@ impl Player {
     }
 
     /// Passes a message to all matching rules and returns their outputs.
-    pub(crate) fn try_message(&mut self, message: &Msg) -> Result<Vec<Output>, Failure> {
+    pub(crate) fn try_message(&mut self, message: &Msg) -> Result<Vec<EmittedMessage>, CallFailure> {
         let mut outputs = Vec::new();
         for rule in self.rules.rules().iter().filter(|rule| rule.is_match(message)) {
             let limits = rule.limits();
@@ -65,9 +66,9 @@ impl Player {
                 CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false },
             );
             let verdict = called.result?;
-            assert!(matches!(verdict, Verdict::Ok | Verdict::Drop), "{verdict:?}");
-            if rule.stage() == Stage::Ingress {
-                outputs.push(Output { target: Target::Topic, message: called.message, delay: None });
+            assert!(matches!(verdict, RuleVerdict::Ok | RuleVerdict::Drop), "{verdict:?}");
+            if rule.stage() == RuleStage::Ingress {
+                outputs.push(EmittedMessage { target: OutputTarget::Topic, message: called.message, delay: None });
             }
             outputs.extend(called.outputs);
         }
@@ -90,7 +91,7 @@ impl Player {
             let Some(state) = self.states.get_mut(rule.id()) else { continue };
             for last in rule.silent(state, self.now_ms, usize::MAX) {
                 let called = rule.call(&last, state, how);
-                assert_eq!(called.result, Ok(Verdict::Ok));
+                assert_eq!(called.result, Ok(RuleVerdict::Ok));
                 said.extend(called.outputs.iter().map(line));
             }
         }
@@ -126,7 +127,7 @@ impl Player {
 }
 
 pub(crate) fn publish(topic: &str, payload: &[u8], time_unix_ms: u64) -> Msg {
-    let origin = Origin { client: Some("device".into()), time_unix_ms, attempt: 1, ..Origin::default() };
+    let origin = MessageOrigin { client: Some("device".into()), time_unix_ms, attempt: 1, ..MessageOrigin::default() };
     Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.into(),
@@ -136,11 +137,11 @@ pub(crate) fn publish(topic: &str, payload: &[u8], time_unix_ms: u64) -> Msg {
     })
 }
 
-pub(crate) fn line(output: &Output) -> String {
+pub(crate) fn line(output: &EmittedMessage) -> String {
     let content = output.message.content();
     let place = match &output.target {
-        Target::Topic => content.topic.to_string(),
-        Target::Queue(queue) => format!("queue {queue}"),
+        OutputTarget::Topic => content.topic.to_string(),
+        OutputTarget::Queue(queue) => format!("queue {queue}"),
     };
     let retained = if content.retain { " (retained)" } else { "" };
     format!("{place} {}{retained}", content.payload.escape_ascii().to_string().replace("\\\"", "\""))
@@ -149,6 +150,6 @@ pub(crate) fn line(output: &Output) -> String {
 /// Returns a host with the default limits except for time, so that a busy machine cannot affect a rule's result.
 fn host_with_long_timeout() -> Host {
     let timeout = std::time::Duration::from_secs(60);
-    let host = Host::new().limits(Stage::Queued, Limits { timeout, ..Limits::QUEUED });
-    host.limits(Stage::Ingress, Limits { timeout, ..Limits::INGRESS })
+    let host = Host::new().limits(RuleStage::Queued, Limits { timeout, ..Limits::QUEUED });
+    host.limits(RuleStage::Ingress, Limits { timeout, ..Limits::INGRESS })
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer::{Definition, Full, Message};
-use primer_mapping::{Host, Limits, Mapping, Stage};
+use primer_mapping::{Host, Limits, Mapping, RuleStage};
 use serde_json::json;
 
 use super::{ask, consumer, memory, next, publish, stats, texts, until, waiting, with_script};
@@ -106,7 +106,7 @@ async fn looping_message_stops_at_hop_limit() {
         publish(msg.topic + "/y", msg);
         ok
     });"#;
-    let host = Host::new().limits(Stage::Queued, Limits { hops: 8, ..Limits::QUEUED });
+    let host = Host::new().limits(RuleStage::Queued, Limits { hops: 8, ..Limits::QUEUED });
     let rules = Mapping::start(&node, host, None);
     rules.apply("storm", script).await.unwrap();
     publish(&node, "a", "x").await;

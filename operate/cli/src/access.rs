@@ -16,24 +16,24 @@ use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
-    control::{self, Target},
-    passwd::{self, Hashing},
+    control::{self, TargetArgs},
+    passwd::{self, HashArgs},
     report,
-    table::{Align::Left, Table, plain},
+    table::{Align::Left, TextTable, plain},
 };
 
 /// Subcommands of `primer user`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum User {
+pub(crate) enum UserCommand {
     /// List users.
-    Ls(Users),
+    Ls(UserSourceArgs),
     /// Show a user's permissions.
     #[command(disable_help_flag = true)]
     Show {
         /// Username.
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
     /// Create a user. Prompts for the password, or reads it from standard input.
     Create {
@@ -41,9 +41,9 @@ pub(crate) enum User {
         #[arg(long, value_name = "PRESET", value_parser = presets(), conflicts_with = "file")]
         permissions: Option<Preset>,
         #[command(flatten)]
-        device: Device,
+        device: DeviceTopicArgs,
         #[command(flatten)]
-        login: Login,
+        login: UserPasswordArgs,
     },
     /// Replace a user's permissions with a preset. Deny rules are kept.
     #[command(disable_help_flag = true)]
@@ -54,18 +54,18 @@ pub(crate) enum User {
         #[arg(long, value_name = "PRESET", value_parser = presets())]
         permissions: Preset,
         #[command(flatten)]
-        device: Device,
+        device: DeviceTopicArgs,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
     /// Change a user's password and disconnect the user's clients.
-    Passwd(Login),
+    Passwd(UserPasswordArgs),
     /// Delete a user with their ACL rules and sessions, discarding queued messages (--file keeps sessions).
     Rm {
         /// Username.
         name: String,
         #[command(flatten)]
-        users: Users,
+        users: UserSourceArgs,
     },
     /// Hash all plaintext passwords in a password file.
     Hash {
@@ -73,7 +73,7 @@ pub(crate) enum User {
         #[arg(short, long)]
         file: PathBuf,
         #[command(flatten)]
-        hashing: Hashing,
+        hashing: HashArgs,
     },
     /// Turn mandatory authentication on or off. When on, anonymous clients are rejected.
     #[command(disable_help_flag = true)]
@@ -82,7 +82,7 @@ pub(crate) enum User {
 
 /// Subcommands of `primer acl`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Acl {
+pub(crate) enum AclCommand {
     /// Add an ACL rule, for example `primer acl create --user alice readwrite 'home/#'`.
     #[command(disable_help_flag = true)]
     Create(RuleArgs),
@@ -91,7 +91,7 @@ pub(crate) enum Acl {
     Rm(RuleArgs),
     /// List ACL rules.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Show the effective permissions of a user or device, and which rule applies.
     #[command(disable_help_flag = true)]
     Check {
@@ -100,11 +100,11 @@ pub(crate) enum Acl {
         /// Topic or topic filter to check.
         topic: Option<String>,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
     /// Import the broker's `access.password_file` and `access.acl_file` into the cluster.
     #[command(disable_help_flag = true)]
-    Import(Target),
+    Import(TargetArgs),
     /// Turn ACL enforcement on or off. When on, anything that no rule allows is denied.
     #[command(disable_help_flag = true)]
     Require(Switch),
@@ -113,29 +113,29 @@ pub(crate) enum Acl {
 /// Place of the users: a running broker, or a file.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Users {
+pub(crate) struct UserSourceArgs {
     /// Use a mosquitto-format password file instead of a running broker.
     #[arg(short, long)]
     file: Option<PathBuf>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Login {
+pub(crate) struct UserPasswordArgs {
     /// Username.
     name: String,
     /// Use an existing hash from a password file instead of a password.
     #[arg(long, conflicts_with = "file")]
     hash: Option<String>,
     #[command(flatten)]
-    hashing: Hashing,
+    hashing: HashArgs,
     #[command(flatten)]
-    users: Users,
+    users: UserSourceArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Device {
+pub(crate) struct DeviceTopicArgs {
     /// Topic configured on the device: Tasmota's "Topic", Shelly's ID or "MQTT prefix", ESPHome's name, or
     /// Zigbee2MQTT's base topic [default: the username, or "zigbee2mqtt" for that preset].
     #[arg(long, requires = "permissions")]
@@ -148,25 +148,25 @@ pub(crate) struct Switch {
     #[arg(value_parser = ["on", "off"])]
     state: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RuleArgs {
     #[command(flatten)]
-    who: Who,
+    who: AclSubjectArgs,
     /// Access type. `deny` overrides all other rules.
     #[arg(value_parser = PossibleValuesParser::new(Access::ALL.map(Access::name)).try_map(access))]
     access: Access,
     /// Topic filter. With --group or --everybody, %u expands to the username and %c to the client ID.
     topic: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Who {
+struct AclSubjectArgs {
     /// Apply the rule to this user.
     #[arg(long, value_name = "NAME")]
     user: Option<String>,
@@ -181,30 +181,31 @@ struct Who {
     everybody: bool,
 }
 
-pub(crate) fn user(what: &User) -> anyhow::Result<()> {
-    if let User::Create { login, .. } | User::Passwd(login) = what {
+pub(crate) fn user(what: &UserCommand) -> anyhow::Result<()> {
+    if let UserCommand::Create { login, .. } | UserCommand::Passwd(login) = what {
         login.users.target.check_login("enter the new password at the prompt, or pass it on standard input")?;
     }
     match what {
-        User::Ls(Users { file: Some(file), target }) => {
+        UserCommand::Ls(UserSourceArgs { file: Some(file), target }) => {
             let names = passwd::names(file)?;
             control::print(target, &json!({ "users": names }), |_| {
                 names.iter().map(|name| plain(name) + "\n").collect()
             })
         }
-        User::Ls(Users { file: None, target }) => control::show(target, &GetAccess {}, users),
-        User::Show { name, target } => {
+        UserCommand::Ls(UserSourceArgs { file: None, target }) => control::show(target, &GetAccess {}, users),
+        UserCommand::Show { name, target } => {
             control::show(target, &GetRights { user: Some(name.clone()), topic: None }, rights)
         }
-        User::Create { login: Login { name, hashing, users: Users { file: Some(file), .. }, .. }, .. } => {
-            passwd::create(file, name, hashing)
-        }
-        User::Create { permissions, device, login } => {
+        UserCommand::Create {
+            login: UserPasswordArgs { name, hashing, users: UserSourceArgs { file: Some(file), .. }, .. },
+            ..
+        } => passwd::create(file, name, hashing),
+        UserCommand::Create { permissions, device, login } => {
             let request = CreateUser { permissions: *permissions, topic: device.topic.clone(), ..login.request()? };
             let hint = permissions.map(|preset| device.hint(&login.name, preset)).unwrap_or_default();
             change(&login.users.target, &request, &format!("created user {:?}{hint}", login.name))
         }
-        User::Update { name, permissions, device, target } => {
+        UserCommand::Update { name, permissions, device, target } => {
             let request = SetRights { name: name.clone(), permissions: *permissions, topic: device.topic.clone() };
             change(
                 target,
@@ -212,39 +213,39 @@ pub(crate) fn user(what: &User) -> anyhow::Result<()> {
                 &format!("updated permissions of user {name:?}{}", device.hint(name, *permissions)),
             )
         }
-        User::Passwd(Login { name, hashing, users: Users { file: Some(file), .. }, .. }) => {
-            passwd::change(file, name, hashing)
-        }
-        User::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "changed password"),
-        User::Rm { name, users: Users { file: Some(file), .. } } => passwd::remove(file, name),
-        User::Rm { name, users } => {
+        UserCommand::Passwd(UserPasswordArgs {
+            name, hashing, users: UserSourceArgs { file: Some(file), .. }, ..
+        }) => passwd::change(file, name, hashing),
+        UserCommand::Passwd(login) => change(&login.users.target, &SetPassword(login.request()?), "changed password"),
+        UserCommand::Rm { name, users: UserSourceArgs { file: Some(file), .. } } => passwd::remove(file, name),
+        UserCommand::Rm { name, users } => {
             let done = format!("deleted user {name:?} and discarded their sessions, subscriptions and queued messages");
             change(&users.target, &DeleteUser { name: name.clone() }, &done)
         }
-        User::Hash { file, hashing } => passwd::hash_plain(file, hashing),
-        User::Require(switch) => switch.set(Requirement::Login, "mandatory authentication"),
+        UserCommand::Hash { file, hashing } => passwd::hash_plain(file, hashing),
+        UserCommand::Require(switch) => switch.set(Requirement::Login, "mandatory authentication"),
     }
 }
 
-pub(crate) fn acl(what: &Acl) -> anyhow::Result<()> {
+pub(crate) fn acl(what: &AclCommand) -> anyhow::Result<()> {
     match what {
-        Acl::Create(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "added ACL rule"),
-        Acl::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "removed ACL rule"),
-        Acl::Ls(target) => control::show(target, &GetAccess {}, rules),
-        Acl::Check { name, topic, target } => {
+        AclCommand::Create(arguments) => change(&arguments.target, &AddAclRule(arguments.rule()), "added ACL rule"),
+        AclCommand::Rm(arguments) => change(&arguments.target, &RemoveAclRule(arguments.rule()), "removed ACL rule"),
+        AclCommand::Ls(target) => control::show(target, &GetAccess {}, rules),
+        AclCommand::Check { name, topic, target } => {
             let user = Some(name.clone()).filter(|name| !name.is_empty());
             control::show(target, &GetRights { user, topic: topic.clone() }, rights)
         }
-        Acl::Import(target) => {
+        AclCommand::Import(target) => {
             let done = "imported users and ACL rules into the cluster\nhint: remove `password_file` and `acl_file` \
                         from [access], then run `primer reload`";
             change(target, &ImportFiles {}, done)
         }
-        Acl::Require(switch) => switch.set(Requirement::Rule, "ACL enforcement"),
+        AclCommand::Require(switch) => switch.set(Requirement::Rule, "ACL enforcement"),
     }
 }
 
-impl Login {
+impl UserPasswordArgs {
     /// Returns the request with a hash, so that the password does not leave this machine.
     fn request(&self) -> anyhow::Result<CreateUser> {
         let hash = match &self.hash {
@@ -261,7 +262,7 @@ impl Login {
     }
 }
 
-impl Device {
+impl DeviceTopicArgs {
     /// Returns a line with the topic that a firmware's set assumes, or an empty string if nothing was assumed.
     fn hint(&self, user: &str, rights: Preset) -> String {
         let assumed = rights.default_topic(user).filter(|_| self.topic.is_none() && rights != Preset::Sensor);
@@ -286,9 +287,9 @@ impl Switch {
 impl RuleArgs {
     fn rule(&self) -> AclRule {
         let who = match &self.who {
-            Who { user: Some(_), .. } => AclSubject::User,
-            Who { group: Some(_), .. } => AclSubject::Group,
-            Who { anonymous: true, .. } => AclSubject::Anonymous,
+            AclSubjectArgs { user: Some(_), .. } => AclSubject::User,
+            AclSubjectArgs { group: Some(_), .. } => AclSubject::Group,
+            AclSubjectArgs { anonymous: true, .. } => AclSubject::Anonymous,
             _ => AclSubject::Everybody,
         };
         let name = self.who.user.clone().or_else(|| self.who.group.clone());
@@ -319,7 +320,7 @@ fn presets() -> impl TypedValueParser<Value = Preset> {
 }
 
 /// Sends a change, and says where it does not hold yet.
-fn change(target: &Target, request: &impl Command<Answer = AccessChanged>, done: &str) -> anyhow::Result<()> {
+fn change(target: &TargetArgs, request: &impl Command<Answer = AccessChanged>, done: &str) -> anyhow::Result<()> {
     control::show(target, request, |changed| {
         if let Some(warning) = &changed.warning {
             report::warning(warning.clone());
@@ -351,7 +352,7 @@ fn users(accounts: &AccountList) -> String {
 }
 
 fn rules(accounts: &AccountList) -> String {
-    let mut table = Table::new(&[("SUBJECT", Left), ("ACCESS", Left), ("TOPIC", Left)]);
+    let mut table = TextTable::new(&[("SUBJECT", Left), ("ACCESS", Left), ("TOPIC", Left)]);
     for rule in &accounts.rules {
         let who = format!("{} {}", rule.who.name(), rule.name.as_deref().unwrap_or_default());
         table.row(vec![who.trim_end().to_owned(), rule.access.name().to_owned(), rule.topic.clone()]);

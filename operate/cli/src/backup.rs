@@ -20,7 +20,7 @@ use serde::Serialize;
 
 use crate::{
     config, config_files,
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     dump::{ProgressLine, to_file},
     report, system_service, units,
 };
@@ -46,7 +46,7 @@ pub(crate) struct Backup {
     #[arg(value_name = "FILE", default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Result of a backup.
@@ -186,7 +186,7 @@ fn configuration_warning(error: Diagnostic) -> Diagnostic {
 }
 
 fn back_up_running(
-    target: &Target,
+    target: &TargetArgs,
     without_secrets: bool,
     gzip: bool,
     out: &mut dyn Write,

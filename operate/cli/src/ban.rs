@@ -9,7 +9,7 @@ use primer_diagnostic::Diagnostic;
 use primer_registry::commands::{AddBan, EndBan, ListBans};
 
 use crate::{
-    control::{self, Target},
+    control::{self, TargetArgs},
     device::show,
     report, units,
 };
@@ -19,16 +19,16 @@ use crate::{
 pub(crate) enum BanCommand {
     /// List bans.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Temporarily ban a client ID, user or network, and disconnect matching clients.
-    Create(Ban),
+    Create(BanArgs),
     /// Remove a ban.
-    Rm(Banned),
+    Rm(BanTargetArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Banned {
+pub(crate) struct BanTargetArgs {
     /// Client ID, username, IP address or network.
     who: String,
     /// Treat WHO as a client ID, even if it looks like an IP address.
@@ -41,12 +41,12 @@ pub(crate) struct Banned {
     #[arg(long, conflicts_with = "user")]
     address: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ban {
+pub(crate) struct BanArgs {
     /// Duration of the ban, such as 10m or 7d.
     #[arg(long = "for", value_name = "TIME", default_value = "1d", value_parser = units::time)]
     duration: Duration,
@@ -54,12 +54,12 @@ pub(crate) struct Ban {
     #[arg(long)]
     reason: Option<String>,
     #[command(flatten)]
-    banned: Banned,
+    banned: BanTargetArgs,
 }
 
 pub(crate) fn run(command: BanCommand) -> anyhow::Result<()> {
     match command {
-        BanCommand::Create(Ban { duration, reason, banned }) => {
+        BanCommand::Create(BanArgs { duration, reason, banned }) => {
             let (kind, subject) = banned.describe();
             let request = AddBan { r#as: Some(kind), who: banned.who, reason, seconds: Some(duration.as_secs()) };
             let span = units::span(units::millis(duration));
@@ -80,7 +80,7 @@ pub(crate) fn run(command: BanCommand) -> anyhow::Result<()> {
     }
 }
 
-impl Banned {
+impl BanTargetArgs {
     /// Returns the kind of the ban, and the subject of a sentence about it.
     fn describe(&self) -> (BanKind, String) {
         let is_address = self.address || self.who.parse::<IpAddr>().is_ok() || self.who.parse::<IpNet>().is_ok();

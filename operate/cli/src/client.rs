@@ -6,7 +6,7 @@ use primer_inspect::commands::{AskWhy, Disconnect, GetOverview};
 use serde_json::json;
 
 use crate::{
-    control::{self, NodeScope, Target},
+    control::{self, NodeScope, TargetArgs},
     inspect::{top_pages, why},
 };
 
@@ -14,16 +14,16 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClientCommand {
     /// List clients with their message rates and backlogs.
-    Ls(Ls),
+    Ls(ListClientsArgs),
     /// Show a client's state and anything that is blocking delivery to it.
-    Show(Named),
+    Show(ClientIdArgs),
     /// Disconnect a client without deleting its session.
-    Disconnect(Named),
+    Disconnect(ClientIdArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ls {
+pub(crate) struct ListClientsArgs {
     /// Only show clients whose ID contains this string.
     #[arg(long, value_name = "TEXT")]
     filter: Option<String>,
@@ -36,16 +36,16 @@ pub(crate) struct Ls {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Named {
+pub(crate) struct ClientIdArgs {
     /// Client ID.
     client: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 pub(crate) fn run(command: ClientCommand) -> anyhow::Result<()> {
     match command {
-        ClientCommand::Ls(Ls { filter, count, scope: NodeScope { node, target } }) => {
+        ClientCommand::Ls(ListClientsArgs { filter, count, scope: NodeScope { node, target } }) => {
             let sort = Some(serde_json::from_value("name".into())?);
             let mut all = control::call(&target, &GetOverview { sort, filter, limit: Some(count), node })?;
             let more = if all.clients.len() == count {
@@ -57,11 +57,11 @@ pub(crate) fn run(command: ClientCommand) -> anyhow::Result<()> {
             let text = format!("{}{more}{}", top_pages::clients(&all), control::missing_nodes(&all.missing));
             control::print(&target, &json!({"clients": all.clients, "missing": all.missing}), |_| text)
         }
-        ClientCommand::Show(Named { client, target }) => {
+        ClientCommand::Show(ClientIdArgs { client, target }) => {
             let request = AskWhy { client, topic: None, publish: None };
             control::show(&target, &request, |answer| why::text(None, answer))
         }
-        ClientCommand::Disconnect(Named { client, target }) => {
+        ClientCommand::Disconnect(ClientIdArgs { client, target }) => {
             let request = Disconnect { client };
             control::show(&target, &request, |_| format!("disconnected client {:?}\n", request.client))
         }

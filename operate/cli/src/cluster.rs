@@ -6,70 +6,70 @@ use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 use clap::{Args, Subcommand};
 use primer_broker::{
     cluster::Secret,
-    commands::cluster::{self, GetStatus, Heals, Invited, Member, Members, Readiness, Rotated},
+    commands::cluster::{self, GetStatus, Heals, IssuedInvitation, Member, Members, Readiness, RotationResult},
     readiness::CheckHealth,
 };
 use primer_diagnostic::Diagnostic;
 use serde_json::json;
 
 use crate::{
-    confirmation::Destructive,
-    control::{self, NodeScope, Target, missing_nodes, show},
+    confirmation::DestructiveArgs,
+    control::{self, NodeScope, TargetArgs, missing_nodes, show},
     report,
-    table::{Align, Table, plain},
+    table::{Align, TextTable, plain},
     units,
 };
 
 /// Commands of `primer cluster`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Cluster {
+pub(crate) enum ClusterCommand {
     /// Print a single-use invitation for adding one node. Creates the cluster if it does not exist yet.
     #[command(visible_alias = "invite")]
-    Create(Create),
+    Create(CreateClusterArgs),
     /// Print the permanent cluster secret as a --join value, for automated deployments and nodes without a data
     /// directory.
-    Secret(Only),
+    Secret(ClusterTargetArgs),
     /// Show all nodes and the connectivity between them. Exits with status 3 if a node is unreachable or cannot write
     /// to disk.
-    Status(Only),
+    Status(ClusterTargetArgs),
     /// Join the running broker to an existing cluster.
-    Join(Join),
+    Join(JoinArgs),
     /// Connect to a member at its new address, if the nodes cannot find each other. Both nodes keep their data.
     Reconnect(Reconnect),
     /// Rotate the cluster secret without downtime.
-    Rotate(Only),
+    Rotate(ClusterTargetArgs),
     /// Drain this node, remove it from the cluster and stop it.
-    Leave(Only),
+    Leave(ClusterTargetArgs),
     /// Permanently remove a lost node. The node is rejected if it comes back online.
-    Forget(Destructive<Forget>),
+    Forget(DestructiveArgs<ForgetNodeArgs>),
     /// List zones and their nodes.
-    Zones(Only),
+    Zones(ClusterTargetArgs),
     /// Check whether a node is safe to stop, meaning that its sessions and queues are replicated to other nodes. Exits
     /// with status 1 if not.
-    Ready(Ready),
+    Ready(ReadyArgs),
     /// Move this node's clients and data to other nodes, and reject new connections until it restarts.
-    Drain(Only),
+    Drain(ClusterTargetArgs),
     /// Cancel a drain and accept connections again.
-    Resume(Only),
+    Resume(ClusterTargetArgs),
     /// Show each node's report on recently healed network partitions.
     Heals(NodeScope),
     /// Make this node the only log voter. Use this only if the other voters are permanently lost.
-    Promote(Promote),
+    Promote(PromoteArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Promote {
+pub(crate) struct PromoteArgs {
     /// Confirm that records stored only on the missing nodes will be lost.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Create {
+pub(crate) struct CreateClusterArgs {
     /// Only generate a secret for the configuration file. Does not require a running broker.
     #[arg(long)]
     offline: bool,
@@ -77,19 +77,19 @@ pub(crate) struct Create {
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, conflicts_with = "offline")]
     ttl: Option<Duration>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Only {
+pub(crate) struct ClusterTargetArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Join {
+pub(crate) struct JoinArgs {
     /// Invitation printed by `primer cluster invite`, or the cluster secret and an address. A broker restored from a
     /// backup can omit this to rejoin its configured cluster.
     #[arg(value_name = "SECRET@HOST")]
@@ -102,7 +102,7 @@ pub(crate) struct Join {
     #[arg(long)]
     with_accounts: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
@@ -111,12 +111,12 @@ pub(crate) struct Reconnect {
     /// Current hostname or IP address of another node, with its cluster port if that is not 7883.
     address: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Forget {
+pub(crate) struct ForgetNodeArgs {
     /// Node name or ID.
     node: String,
     /// Allow a removed node to rejoin with its stored messages. Requires the node ID.
@@ -127,61 +127,61 @@ pub(crate) struct Forget {
     #[arg(long, conflicts_with = "undo")]
     force: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ready {
+pub(crate) struct ReadyArgs {
     /// Node name or ID [default: the node that this command connects to].
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
-        Cluster::Create(Create { offline: true, target, .. }) => print_new_secret(&target),
-        Cluster::Create(Create { ttl, target, .. }) => {
+        ClusterCommand::Create(CreateClusterArgs { offline: true, target, .. }) => print_new_secret(&target),
+        ClusterCommand::Create(CreateClusterArgs { ttl, target, .. }) => {
             show(&target, &cluster::Create { ttl_ms: ttl.map(units::millis) }, created)
         }
-        Cluster::Secret(Only { target }) => {
+        ClusterCommand::Secret(ClusterTargetArgs { target }) => {
             show(&target, &cluster::GetSecret {}, |secret| format!("{}\n", secret.join))
         }
-        Cluster::Status(Only { target }) => {
+        ClusterCommand::Status(ClusterTargetArgs { target }) => {
             let members = control::call(&target, &GetStatus {})?;
             is_in_trouble =
                 members.nodes.iter().any(|node| matches!(&*node.state, "silent" | "lost") || node.is_unwritable);
             control::print(&target, &members, status)
         }
-        Cluster::Ready(Ready { node, target }) => ready(&target, node),
-        Cluster::Drain(Only { target }) => show(&target, &cluster::Drain {}, |left| {
+        ClusterCommand::Ready(ReadyArgs { node, target }) => ready(&target, node),
+        ClusterCommand::Drain(ClusterTargetArgs { target }) => show(&target, &cluster::Drain {}, |left| {
             format!(
                 "node drained; stop the broker, or run `primer cluster resume` to accept clients again\n{}",
                 only_here(left.only_here)
             )
         }),
-        Cluster::Resume(Only { target }) => {
+        ClusterCommand::Resume(ClusterTargetArgs { target }) => {
             show(&target, &cluster::Resume {}, |_| "accepting clients again\n".to_owned())
         }
-        Cluster::Heals(NodeScope { node, target }) => show(&target, &cluster::ListHeals { node }, heals),
-        Cluster::Promote(Promote { accept_loss, target }) => {
+        ClusterCommand::Heals(NodeScope { node, target }) => show(&target, &cluster::ListHeals { node }, heals),
+        ClusterCommand::Promote(PromoteArgs { accept_loss, target }) => {
             show(&target, &cluster::Promote { accept_loss: Some(accept_loss) }, |_| {
                 "promoted this node to sole voter; logs can resume\n".to_owned()
             })
         }
-        Cluster::Zones(Only { target }) => show(&target, &GetStatus {}, zones),
-        Cluster::Join(Join { invitation, with_messages, with_accounts, target }) => {
-            show(&target, &cluster::Join { join: invitation, with_messages, with_accounts }, |_| {
+        ClusterCommand::Zones(ClusterTargetArgs { target }) => show(&target, &GetStatus {}, zones),
+        ClusterCommand::Join(JoinArgs { invitation, with_messages, with_accounts, target }) => {
+            show(&target, &cluster::JoinCluster { join: invitation, with_messages, with_accounts }, |_| {
                 "joining the cluster; run `primer cluster status` to see its nodes\n".to_owned()
             })
         }
-        Cluster::Reconnect(Reconnect { address, target }) => {
+        ClusterCommand::Reconnect(Reconnect { address, target }) => {
             show(&target, &cluster::Reconnect { address }, |node| format!("connected to node {:?}\n", node.name))
         }
-        Cluster::Rotate(Only { target }) => show(&target, &cluster::Rotate {}, rotated),
-        Cluster::Leave(Only { target }) => {
+        ClusterCommand::Rotate(ClusterTargetArgs { target }) => show(&target, &cluster::Rotate {}, rotated),
+        ClusterCommand::Leave(ClusterTargetArgs { target }) => {
             if !target.json {
                 report::note(
                     Diagnostic::new("draining this node, which can take up to a minute")
@@ -190,16 +190,16 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
             }
             show(&target, &cluster::Leave {}, left)
         }
-        Cluster::Forget(Destructive { options: Forget { node, undo: true, target, .. }, .. }) => {
-            show(&target, &cluster::Readmit { node }, |_| {
-                "the node is allowed to rejoin and can now be started\n".to_owned()
-            })
-        }
-        Cluster::Forget(asking) => {
-            let Forget { node, force, target, .. } = asking.confirm(|options| {
+        ClusterCommand::Forget(DestructiveArgs {
+            options: ForgetNodeArgs { node, undo: true, target, .. }, ..
+        }) => show(&target, &cluster::Readmit { node }, |_| {
+            "the node is allowed to rejoin and can now be started\n".to_owned()
+        }),
+        ClusterCommand::Forget(asking) => {
+            let ForgetNodeArgs { node, force, target, .. } = asking.confirm(|options| {
                 format!("Remove node {:?}? Messages stored only on that node will be lost.", options.node)
             })?;
-            show(&target, &cluster::Forget { node, force }, |forgotten| {
+            show(&target, &cluster::ForgetNode { node, force }, |forgotten| {
                 format!("removed node {:?} from the cluster\n", forgotten.name)
             })
         }
@@ -207,7 +207,7 @@ pub(crate) fn run(cluster: Cluster) -> anyhow::Result<ExitCode> {
     Ok(control::exit_code(is_in_trouble))
 }
 
-fn print_new_secret(target: &Target) -> anyhow::Result<()> {
+fn print_new_secret(target: &TargetArgs) -> anyhow::Result<()> {
     let secret =
         Secret::generate().map_err(|_| anyhow::anyhow!("failed to get random bytes from the operating system"))?;
     let secret = secret.reveal();
@@ -216,7 +216,7 @@ fn print_new_secret(target: &Target) -> anyhow::Result<()> {
     })
 }
 
-fn created(Invited { join, ttl_ms, is_kept }: &Invited) -> String {
+fn created(IssuedInvitation { join, ttl_ms, is_kept }: &IssuedInvitation) -> String {
     const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. To \
                           rejoin after a restart, pass the output of `primer cluster secret` to --join.\n";
     let kept = if *is_kept { "" } else { UNKEPT };
@@ -231,7 +231,7 @@ fn created(Invited { join, ttl_ms, is_kept }: &Invited) -> String {
     )
 }
 
-fn left(cluster::Left { id, was_alone }: &cluster::Left) -> String {
+fn left(cluster::LeftCluster { id, was_alone }: &cluster::LeftCluster) -> String {
     if *was_alone {
         return "dissolved the cluster; the broker is stopping and will restart standalone with all its data\n"
             .to_owned();
@@ -243,14 +243,14 @@ fn left(cluster::Left { id, was_alone }: &cluster::Left) -> String {
 }
 
 /// Runs `primer health`.
-pub(crate) fn health(Only { target }: &Only) -> anyhow::Result<ExitCode> {
+pub(crate) fn health(ClusterTargetArgs { target }: &ClusterTargetArgs) -> anyhow::Result<ExitCode> {
     let health = control::call(target, &CheckHealth {})?;
     control::print(target, &health, |health| if health.faults.is_empty() { "ready\n" } else { "" }.to_owned())?;
     anyhow::ensure!(health.faults.is_empty(), "not ready: {}", plain(&health.faults.join("; ")));
     Ok(ExitCode::SUCCESS)
 }
 
-fn rotated(Rotated { absent }: &Rotated) -> String {
+fn rotated(RotationResult { absent }: &RotationResult) -> String {
     let mut shown = "Rotated the cluster secret and revoked all open invitations.\n".to_owned();
     shown.push_str("Nodes with a data directory need no changes.\n");
     shown.push_str("If you deploy nodes with the static secret, get the new one with `primer cluster secret`.\n");
@@ -264,7 +264,7 @@ fn rotated(Rotated { absent }: &Rotated) -> String {
 }
 
 fn status(Members { nodes, blocked, voters, are_voters_known }: &Members) -> String {
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("NODE", Align::Left),
         ("ZONE", Align::Left),
         ("STATE", Align::Left),
@@ -336,7 +336,7 @@ fn zones(members: &Members) -> String {
     for node in &members.nodes {
         zones.entry(&node.zone).or_default().push(plain(&node.name));
     }
-    let mut table = Table::new(&[("ZONE", Align::Left), ("NODES", Align::Left)]);
+    let mut table = TextTable::new(&[("ZONE", Align::Left), ("NODES", Align::Left)]);
     for (zone, nodes) in zones {
         let zone = if zone.is_empty() { "(none)" } else { zone };
         table.row(vec![plain(zone), nodes.join(", ")]);
@@ -344,7 +344,7 @@ fn zones(members: &Members) -> String {
     table.print(None)
 }
 
-fn ready(target: &Target, node: Option<String>) -> anyhow::Result<()> {
+fn ready(target: &TargetArgs, node: Option<String>) -> anyhow::Result<()> {
     let readiness = control::call(target, &cluster::Ready { node })?;
     control::print(target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
         true => format!("safe to stop the broker\n{}", only_here(count.unwrap_or(0))),
@@ -371,7 +371,7 @@ fn heals(Heals { heals, missing }: &Heals) -> String {
         ["DURATION", "MERGED", "UNDER-REPLICATED", "CONFLICTS", "WILLS", "WITHDRAWN"]
             .map(|title| (title, Align::Right)),
     );
-    let mut table = Table::new(&columns);
+    let mut table = TextTable::new(&columns);
     let mut notes = String::new();
     for heal in heals {
         let id = heal.id;

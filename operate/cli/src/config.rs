@@ -14,19 +14,19 @@ pub(crate) const FILE: &str = "primer.toml";
 /// Configuration commands. Options and environment variables apply as in `primer serve`. When run as root without a
 /// file, the system service's configuration is used.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Config {
+pub(crate) enum ConfigCommand {
     /// Validate the configuration and report all errors and warnings. Exits with status 1 if it is invalid.
     Check(ConfigFlags),
     /// Show a setting's value, source, default and allowed values, and whether it can be reloaded. Without KEY, list
     /// all settings that have been set.
-    Explain(Explain),
+    Explain(ExplainArgs),
     /// Print the effective configuration as TOML, without passwords.
     Show(ConfigFlags),
 }
 
 /// Options of `primer config explain`.
 #[derive(Debug, Args)]
-pub(crate) struct Explain {
+pub(crate) struct ExplainArgs {
     /// List all settings, including those left at their defaults.
     #[arg(long)]
     all: bool,
@@ -38,11 +38,11 @@ pub(crate) struct Explain {
     flags: ConfigFlags,
 }
 
-pub(crate) fn run(what: Config) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(what: ConfigCommand) -> anyhow::Result<ExitCode> {
     match what {
-        Config::Check(flags) => return check(&with_service_config(flags)),
-        Config::Show(flags) => print!("{}", explain::show(&load(&with_service_config(flags))?)),
-        Config::Explain(Explain { all, key, flags }) => {
+        ConfigCommand::Check(flags) => return check(&with_service_config(flags)),
+        ConfigCommand::Show(flags) => print!("{}", explain::show(&load(&with_service_config(flags))?)),
+        ConfigCommand::Explain(ExplainArgs { all, key, flags }) => {
             let settings = load(&with_service_config(flags))?;
             match key {
                 None => print!("{}", explain::overview(&settings, all)),

@@ -7,7 +7,7 @@ use clap::Args;
 
 /// Options of a command that destroys data, with `--yes` added.
 #[derive(Debug, Args)]
-pub(crate) struct Destructive<T: Args> {
+pub(crate) struct DestructiveArgs<T: Args> {
     /// Skip the confirmation prompt. There is no prompt when not running in a terminal.
     #[arg(short, long)]
     yes: bool,
@@ -15,7 +15,7 @@ pub(crate) struct Destructive<T: Args> {
     pub(crate) options: T,
 }
 
-impl<T: Args> Destructive<T> {
+impl<T: Args> DestructiveArgs<T> {
     /// Returns the options once a person at a terminal has answered the question with yes.
     pub(crate) fn confirm(self, question: impl FnOnce(&T) -> String) -> anyhow::Result<T> {
         if !self.yes && is_interactive() {

@@ -18,57 +18,57 @@ use serde_json::{Value, json};
 
 use crate::{
     atomic_write,
-    control::{Connection, write},
+    control::{ConnectionArgs, write},
     report,
-    table::{Align::Left, Table, plain},
+    table::{Align::Left, TextTable, plain},
 };
 
 /// Commands of `primer context`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// List contexts.
-    Ls(Output),
+    Ls(JsonOutputArgs),
     /// Show a context, with its password hidden.
     Show {
         /// Context name [default: the current context].
         name: Option<String>,
         #[command(flatten)]
-        output: Output,
+        output: JsonOutputArgs,
     },
     /// Save a broker address and credentials. The first context you create becomes the current context.
-    Create(Define),
+    Create(DefineContextArgs),
     /// Update a context. Options that you omit are left unchanged.
-    Update(Define),
+    Update(DefineContextArgs),
     /// Delete a context.
-    Rm(Named),
+    Rm(ContextNameArgs),
     /// Set the current context.
-    Use(Named),
+    Use(ContextNameArgs),
     /// Clear the current context, so that commands connect to the local broker.
-    Unset(Output),
+    Unset(JsonOutputArgs),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Output {
+pub(crate) struct JsonOutputArgs {
     /// Print JSON instead of text.
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Named {
+pub(crate) struct ContextNameArgs {
     /// Context name.
     name: String,
     #[command(flatten)]
-    output: Output,
+    output: JsonOutputArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Define {
+pub(crate) struct DefineContextArgs {
     #[command(flatten)]
-    named: Named,
+    named: ContextNameArgs,
     #[command(flatten)]
-    connection: Connection,
+    connection: ConnectionArgs,
     /// Print help.
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -79,7 +79,7 @@ pub(crate) struct Define {
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct Contexts {
     current: Option<String>,
-    contexts: BTreeMap<String, Connection>,
+    contexts: BTreeMap<String, ConnectionArgs>,
 }
 
 impl Contexts {
@@ -103,7 +103,7 @@ impl Contexts {
 
     /// Adds a context, makes it the current one, and writes the file. Returns its name, which has a number if `base`
     /// is taken: that context may have the only copy of a password.
-    pub(crate) fn add_as_current(mut self, base: &str, connection: Connection) -> anyhow::Result<String> {
+    pub(crate) fn add_as_current(mut self, base: &str, connection: ConnectionArgs) -> anyhow::Result<String> {
         let mut names = iter::once(base.to_owned()).chain((2..).map(|number| format!("{base}-{number}")));
         let name = names.find(|name| !self.contexts.contains_key(name)).unwrap_or_default();
         self.contexts.insert(name.clone(), connection);
@@ -117,7 +117,7 @@ impl Contexts {
         self.current.as_deref()
     }
 
-    pub(crate) fn get(&self, name: &str) -> anyhow::Result<&Connection> {
+    pub(crate) fn get(&self, name: &str) -> anyhow::Result<&ConnectionArgs> {
         self.contexts.get(name).with_context(|| {
             Diagnostic::new(format!("context {name:?} not found")).with_hint("run `primer context ls` to list contexts")
         })
@@ -145,7 +145,7 @@ impl Contexts {
             return "no contexts found; create one with `primer context create NAME -h HOST -u USER -P PASSWORD`\n"
                 .to_owned();
         }
-        let mut table = Table::new(&[("CURRENT", Left), ("NAME", Left), ("BROKER", Left), ("USER", Left)]);
+        let mut table = TextTable::new(&[("CURRENT", Left), ("NAME", Left), ("BROKER", Left), ("USER", Left)]);
         for (name, connection) in &self.contexts {
             let mark = if self.current() == Some(name) { "*" } else { "" };
             let user = connection.username.as_deref().unwrap_or("-");
@@ -167,7 +167,7 @@ fn path() -> Option<PathBuf> {
     Some(named.or_else(|| Some(PathBuf::from(env::var_os("HOME")?).join(".config")))?.join("primer/contexts.toml"))
 }
 
-impl Output {
+impl JsonOutputArgs {
     fn print(&self, data: &Value, text: &str) -> anyhow::Result<()> {
         write(if self.json { format!("{data}\n") } else { text.to_owned() }.as_bytes())
     }
@@ -185,7 +185,7 @@ pub(crate) fn run(command: ContextCommand) -> anyhow::Result<()> {
             let described = all.described(name)?;
             return output.print(&described, &toml::to_string(&described)?);
         }
-        ContextCommand::Create(Define { named: Named { name, output }, connection, .. }) => {
+        ContextCommand::Create(DefineContextArgs { named: ContextNameArgs { name, output }, connection, .. }) => {
             ensure!(
                 !all.contexts.contains_key(&name),
                 Diagnostic::new(format!("context {name:?} already exists"))
@@ -197,18 +197,18 @@ pub(crate) fn run(command: ContextCommand) -> anyhow::Result<()> {
             all.contexts.insert(name.clone(), with_absolute_paths(connection)?.marked_if_local());
             (output, format!("created context {name:?}"))
         }
-        ContextCommand::Update(Define { named: Named { name, output }, connection, .. }) => {
+        ContextCommand::Update(DefineContextArgs { named: ContextNameArgs { name, output }, connection, .. }) => {
             let changed = with_absolute_paths(connection)?.or(all.get(&name)?);
             all.contexts.insert(name.clone(), changed);
             (output, format!("updated context {name:?}"))
         }
-        ContextCommand::Rm(Named { name, output }) => {
+        ContextCommand::Rm(ContextNameArgs { name, output }) => {
             all.get(&name)?;
             all.contexts.remove(&name);
             all.current.take_if(|current| *current == name);
             (output, format!("deleted context {name:?}"))
         }
-        ContextCommand::Use(Named { name, output }) => {
+        ContextCommand::Use(ContextNameArgs { name, output }) => {
             let place = all.get(&name)?.server().place();
             all.current = Some(name);
             (output, format!("commands now connect to {place}"))
@@ -223,7 +223,7 @@ pub(crate) fn run(command: ContextCommand) -> anyhow::Result<()> {
 }
 
 /// A context is used in any working directory.
-fn with_absolute_paths(mut connection: Connection) -> anyhow::Result<Connection> {
+fn with_absolute_paths(mut connection: ConnectionArgs) -> anyhow::Result<ConnectionArgs> {
     for file in connection.paths_mut() {
         *file = path::absolute(&file)?;
     }

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use primer::frontend::storage::{self, Report};
+use primer::frontend::storage::{self, RecoveryReport};
 use primer_broker::DataOptions;
 use primer_core::quantity::size;
 
@@ -43,7 +43,7 @@ pub(crate) fn restore_file_ownership(directory: &Path) {
 }
 
 /// Logs the result and duration of recovery.
-pub(crate) fn tell(data: &DataOptions, report: &Report, took: Duration) {
+pub(crate) fn tell(data: &DataOptions, report: &RecoveryReport, took: Duration) {
     let DataOptions { directory, store, .. } = data;
     tracing::info!(
         path = %directory.display(),

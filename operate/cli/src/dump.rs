@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::Context;
-use primer_dump::Progress;
+use primer_dump::DumpProgress;
 
 use crate::units::count_of;
 
@@ -43,7 +43,7 @@ pub(crate) fn to_file<T>(file: &Path, write: impl FnOnce(&mut dyn Write) -> anyh
 }
 
 /// Summarizes the session, queue, table, row and message counts.
-pub(crate) fn summary(Progress { sessions, queues, tables, rows, messages, .. }: &Progress) -> String {
+pub(crate) fn summary(DumpProgress { sessions, queues, tables, rows, messages, .. }: &DumpProgress) -> String {
     format!(
         "{}, {}, {}, {} and {}",
         count_of(sessions, "session"),
@@ -67,7 +67,7 @@ impl ProgressLine {
         Self { verb, is_terminal: io::stderr().is_terminal(), begun: Instant::now(), last: Instant::now() }
     }
 
-    pub(crate) fn show(&mut self, done: &Progress) {
+    pub(crate) fn show(&mut self, done: &DumpProgress) {
         const PAUSE: Duration = Duration::from_millis(200);
         /// Number of messages between clock checks.
         const LOOK: u64 = 64;

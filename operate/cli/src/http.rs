@@ -12,13 +12,13 @@ use clap::{
 use primer_diagnostic::Diagnostic;
 use primer_http::{
     Role,
-    commands::{CreateKey, CreateLink, DeleteKey, Link, ListKeys},
+    commands::{CreateKey, CreateLink, DeleteKey, ListKeys, SignInLink},
 };
 
 use crate::{
-    control::{self, Target},
+    control::{self, TargetArgs},
     report,
-    table::{Align::Left, Table},
+    table::{Align::Left, TextTable},
 };
 
 const KEY_ROLES: [&str; 5] = ["viewer", "operator", "administrator", "publisher", "worker"];
@@ -34,12 +34,12 @@ pub(crate) struct Dashboard {
     #[arg(long)]
     no_open: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Subcommands of `primer key`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Key {
+pub(crate) enum KeyCommand {
     /// Create an API key and print it as NAME:SECRET, for use with `curl -u`. The secret cannot be retrieved later.
     #[command(disable_help_flag = true)]
     Create {
@@ -49,18 +49,18 @@ pub(crate) enum Key {
         #[arg(long, default_value = "viewer", value_parser = role_parser(&KEY_ROLES))]
         role: Role,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
     /// List API keys.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Delete an API key.
     #[command(disable_help_flag = true)]
     Rm {
         /// Key name.
         name: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
 }
 
@@ -69,7 +69,7 @@ fn role_parser(names: &[&'static str]) -> impl TypedValueParser<Value = Role> {
 }
 
 pub(crate) fn dashboard(options: &Dashboard) -> anyhow::Result<ExitCode> {
-    control::show(&options.target, &CreateLink { role: options.role }, |Link { link }| {
+    control::show(&options.target, &CreateLink { role: options.role }, |SignInLink { link }| {
         if !options.no_open && std::io::stdout().is_terminal() && link.starts_with("http") {
             open(link);
         }
@@ -92,9 +92,9 @@ fn open(link: &str) {
     }
 }
 
-pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
+pub(crate) fn key(what: &KeyCommand) -> anyhow::Result<ExitCode> {
     match what {
-        Key::Create { name, role, target } => {
+        KeyCommand::Create { name, role, target } => {
             control::show(target, &CreateKey { name: name.clone(), role: *role }, |created| {
                 if !created.is_kept {
                     report::warning(
@@ -105,11 +105,11 @@ pub(crate) fn key(what: &Key) -> anyhow::Result<ExitCode> {
                 format!("{name}:{}\n", created.secret)
             })
         }
-        Key::Rm { name, target } => {
+        KeyCommand::Rm { name, target } => {
             control::show(target, &DeleteKey { name: name.clone() }, |_| format!("deleted API key {name:?}\n"))
         }
-        Key::Ls(target) => control::show(target, &ListKeys {}, |list| {
-            let mut table = Table::new(&[("KEY", Left), ("ROLE", Left), ("SOURCE", Left)]);
+        KeyCommand::Ls(target) => control::show(target, &ListKeys {}, |list| {
+            let mut table = TextTable::new(&[("KEY", Left), ("ROLE", Left), ("SOURCE", Left)]);
             for key in &list.keys {
                 let origin = if key.is_from_file { "file" } else { "command" };
                 table.row(vec![key.name.clone(), key.role.name(), origin.to_owned()]);

@@ -64,18 +64,18 @@ use primer_diagnostic::Diagnostic;
 #[command(name = "primer", version, max_term_width = 100)]
 struct Arguments {
     #[command(subcommand)]
-    command: Command,
+    command: CliCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum CliCommand {
     /// Run the broker (default: localhost:1883, no authentication).
-    Serve(Box<serve::Serve>),
+    Serve(Box<serve::ServeArgs>),
     /// Set up a node for the local network, with users, permissions and TLS.
     ///
     /// Creates the first node of a cluster, or an additional node with --join. The node's address and credentials are
     /// saved as the current context.
-    Init(init::Init),
+    Init(init::InitArgs),
     /// Simulate a small factory, kill its brokers, and check for message loss.
     ///
     /// The simulation includes a two-node cluster, devices, a rule, a worker and a bridge.
@@ -83,35 +83,35 @@ enum Command {
     Demo(primer_demo::Demo),
     /// Validate, explain or print the configuration.
     #[command(subcommand)]
-    Config(Box<config::Config>),
+    Config(Box<config::ConfigCommand>),
     /// Reload the configuration of a running broker.
     #[command(disable_help_flag = true)]
-    Reload(Box<control::Target>),
+    Reload(Box<control::TargetArgs>),
     /// Print all users, permissions, devices, queues, logs, bridges and rules as TOML.
-    Export(Box<site::Export>),
+    Export(Box<site::ExportArgs>),
     /// Show what `primer apply` would change.
     ///
     /// Exits with status 3 if there are differences.
-    Diff(Box<site::Diff>),
+    Diff(Box<site::DiffArgs>),
     /// Create and update definitions to match a file.
     ///
     /// If anything in the file is invalid, nothing is changed. Applying the same file again has no effect.
-    Apply(Box<site::Apply>),
+    Apply(Box<site::ApplyArgs>),
     /// Convert a mosquitto.conf, or import the data in a mosquitto.db.
     #[cfg(feature = "tools")]
-    Import(import::Import),
+    Import(import::ImportArgs),
     /// Publish messages.
     #[cfg(feature = "tools")]
-    Pub(Box<mqtt::Client<primer_client::Publish>>),
+    Pub(Box<mqtt::MqttClientArgs<primer_client::PubArgs>>),
     /// Subscribe to topics and print incoming messages.
     #[cfg(feature = "tools")]
-    Sub(Box<mqtt::Client<primer_client::Subscribe>>),
+    Sub(Box<mqtt::MqttClientArgs<primer_client::SubArgs>>),
     /// Publish a request and print the response.
     #[cfg(feature = "tools")]
-    Rr(Box<mqtt::Client<primer_client::Request>>),
+    Rr(Box<mqtt::MqttClientArgs<primer_client::RequestArgs>>),
     /// Manage work queues and their messages.
     #[command(subcommand)]
-    Queue(Box<queue::Queue>),
+    Queue(Box<queue::QueueCommand>),
     /// Manage logs (replayable message history).
     #[command(subcommand)]
     Log(Box<log::LogCommand>),
@@ -121,7 +121,7 @@ enum Command {
     /// Manage rules (scripts that route and transform messages).
     #[command(subcommand)]
     #[cfg(feature = "rules")]
-    Rule(Box<rules::Rules>),
+    Rule(Box<rules::RuleCommand>),
     /// List, inspect and disconnect MQTT clients.
     #[command(subcommand)]
     #[cfg(feature = "tools")]
@@ -131,17 +131,17 @@ enum Command {
     Device(Box<device::DeviceCommand>),
     /// Manage the cluster and its nodes.
     #[command(subcommand)]
-    Cluster(Box<cluster::Cluster>),
+    Cluster(Box<cluster::ClusterCommand>),
     /// Manage users in a running cluster or a password file.
     #[command(subcommand)]
-    User(Box<access::User>),
+    User(Box<access::UserCommand>),
     /// Manage topic access control rules.
     #[command(subcommand)]
-    Acl(Box<access::Acl>),
+    Acl(Box<access::AclCommand>),
     /// Manage REST API keys.
     #[command(subcommand)]
     #[cfg(feature = "http")]
-    Key(Box<http::Key>),
+    Key(Box<http::KeyCommand>),
     /// Temporarily ban clients, users or networks.
     #[command(subcommand)]
     Ban(Box<ban::BanCommand>),
@@ -153,32 +153,32 @@ enum Command {
     /// Exits with status 3 if an alarm is active.
     #[command(disable_help_flag = true)]
     #[cfg(feature = "tools")]
-    Status(Box<control::Target>),
+    Status(Box<control::TargetArgs>),
     /// Monitor clients, flows, queues and alarms in real time.
     #[cfg(feature = "tools")]
-    Top(Box<inspect::top::Top>),
+    Top(Box<inspect::top::TopArgs>),
     /// Print a one-time dashboard sign-in link and open it in a browser.
     #[cfg(feature = "http")]
     Dashboard(Box<http::Dashboard>),
     /// Explain why a client cannot connect, publish or receive messages.
     ///
     /// Exits with status 0 if no check fails.
-    Why(Box<inspect::why::Why>),
+    Why(Box<inspect::why::WhyArgs>),
     /// Print the packets that a client sends and receives.
-    Trace(Box<inspect::trace::Trace>),
+    Trace(Box<inspect::trace::TraceArgs>),
     /// Show the audit log of changes, sign-ins and denied requests.
-    Audit(Box<inspect::audit::Audit>),
+    Audit(Box<inspect::audit::AuditArgs>),
     /// Check whether the broker is ready, like `/readyz` (exit status 0 or 1).
-    Health(Box<cluster::Only>),
+    Health(Box<cluster::ClusterTargetArgs>),
     /// Show or temporarily change the broker's log level.
-    LogLevel(Box<log_level::Level>),
+    LogLevel(Box<log_level::LogLevelArgs>),
     /// Back up a running cluster or a stopped broker to a file.
     Backup(Box<backup::Backup>),
     /// Rebuild a site from a backup: its data, configuration and certificates.
-    Restore(restore::Restore),
+    Restore(restore::RestoreArgs),
     /// Check or inspect the data directory of a stopped broker.
     #[command(subcommand)]
-    Store(store::Store),
+    Store(store::StoreCommand),
     /// Generate a shell completion script.
     #[cfg(feature = "tools")]
     Completions(completions::Completions),
@@ -224,12 +224,12 @@ pub fn run() -> ExitCode {
     match carry_out(command) {
         Ok(code) => code,
         // A closed standard output, as with `| head`, is not an error.
-        Err(error) if error.is::<control::Unread>() => ExitCode::SUCCESS,
+        Err(error) if error.is::<control::StdoutClosed>() => ExitCode::SUCCESS,
         Err(error) => {
-            let refusal = error.downcast_ref::<control::Refusal>();
+            let refusal = error.downcast_ref::<control::CommandRejection>();
             report(refusal.map_or("FAILED", |refusal| &refusal.code), &report::diagnose(&error));
             #[cfg(feature = "tools")]
-            if let Some(failure) = error.downcast_ref::<primer_client::Failure>() {
+            if let Some(failure) = error.downcast_ref::<primer_client::ClientError>() {
                 return failure.exit_code().into();
             }
             ExitCode::FAILURE
@@ -237,58 +237,58 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn carry_out(command: Command) -> anyhow::Result<ExitCode> {
+fn carry_out(command: CliCommand) -> anyhow::Result<ExitCode> {
     let success = |()| ExitCode::SUCCESS;
     match command {
-        Command::Serve(arguments) => serve::run(*arguments),
-        Command::Init(arguments) => init::run(&arguments).map(success),
+        CliCommand::Serve(arguments) => serve::run(*arguments),
+        CliCommand::Init(arguments) => init::run(&arguments).map(success),
         #[cfg(feature = "tools")]
-        Command::Demo(demo) => demo.run().map(success),
-        Command::Config(what) => config::run(*what),
-        Command::Reload(target) => reload::run(&target),
-        Command::Export(arguments) => site::export(&arguments).map(success),
-        Command::Diff(arguments) => site::diff(&arguments),
-        Command::Apply(arguments) => site::apply(&arguments).map(success),
+        CliCommand::Demo(demo) => demo.run().map(success),
+        CliCommand::Config(what) => config::run(*what),
+        CliCommand::Reload(target) => reload::run(&target),
+        CliCommand::Export(arguments) => site::export(&arguments).map(success),
+        CliCommand::Diff(arguments) => site::diff(&arguments),
+        CliCommand::Apply(arguments) => site::apply(&arguments).map(success),
         #[cfg(feature = "tools")]
-        Command::Import(arguments) => import::run(&arguments),
+        CliCommand::Import(arguments) => import::run(&arguments),
         #[cfg(feature = "tools")]
-        Command::Pub(client) => client.run(primer_client::Tool::Publish).map(success),
+        CliCommand::Pub(client) => client.run(primer_client::Tool::Publish).map(success),
         #[cfg(feature = "tools")]
-        Command::Sub(client) => client.run(primer_client::Tool::Subscribe).map(success),
+        CliCommand::Sub(client) => client.run(primer_client::Tool::Subscribe).map(success),
         #[cfg(feature = "tools")]
-        Command::Rr(client) => client.run(primer_client::Tool::Request).map(success),
-        Command::Queue(what) => queue::run(*what),
-        Command::Log(what) => log::run(*what).map(success),
-        Command::Bridge(what) => bridge::run(*what),
+        CliCommand::Rr(client) => client.run(primer_client::Tool::Request).map(success),
+        CliCommand::Queue(what) => queue::run(*what),
+        CliCommand::Log(what) => log::run(*what).map(success),
+        CliCommand::Bridge(what) => bridge::run(*what),
         #[cfg(feature = "rules")]
-        Command::Rule(what) => rules::run(*what),
+        CliCommand::Rule(what) => rules::run(*what),
         #[cfg(feature = "tools")]
-        Command::Client(what) => client::run(*what).map(success),
-        Command::Device(what) => device::run(*what).map(success),
-        Command::Cluster(what) => cluster::run(*what),
-        Command::User(what) => access::user(&what).map(success),
-        Command::Acl(what) => access::acl(&what).map(success),
+        CliCommand::Client(what) => client::run(*what).map(success),
+        CliCommand::Device(what) => device::run(*what).map(success),
+        CliCommand::Cluster(what) => cluster::run(*what),
+        CliCommand::User(what) => access::user(&what).map(success),
+        CliCommand::Acl(what) => access::acl(&what).map(success),
         #[cfg(feature = "http")]
-        Command::Key(what) => http::key(&what),
-        Command::Ban(what) => ban::run(*what).map(success),
-        Command::Context(what) => context::run(*what).map(success),
+        CliCommand::Key(what) => http::key(&what),
+        CliCommand::Ban(what) => ban::run(*what).map(success),
+        CliCommand::Context(what) => context::run(*what).map(success),
         #[cfg(feature = "tools")]
-        Command::Status(target) => inspect::status::run(&target),
+        CliCommand::Status(target) => inspect::status::run(&target),
         #[cfg(feature = "tools")]
-        Command::Top(arguments) => inspect::top::run(&arguments),
+        CliCommand::Top(arguments) => inspect::top::run(&arguments),
         #[cfg(feature = "http")]
-        Command::Dashboard(arguments) => http::dashboard(&arguments),
-        Command::Why(arguments) => inspect::why::run(&arguments),
-        Command::Trace(arguments) => inspect::trace::run(&arguments),
-        Command::Audit(arguments) => inspect::audit::run(&arguments),
-        Command::Health(what) => cluster::health(&what),
-        Command::LogLevel(arguments) => log_level::run(&arguments).map(success),
-        Command::Backup(arguments) => backup::run(&arguments),
-        Command::Restore(arguments) => restore::run(&arguments).map(success),
-        Command::Store(what) => store::run(what),
+        CliCommand::Dashboard(arguments) => http::dashboard(&arguments),
+        CliCommand::Why(arguments) => inspect::why::run(&arguments),
+        CliCommand::Trace(arguments) => inspect::trace::run(&arguments),
+        CliCommand::Audit(arguments) => inspect::audit::run(&arguments),
+        CliCommand::Health(what) => cluster::health(&what),
+        CliCommand::LogLevel(arguments) => log_level::run(&arguments).map(success),
+        CliCommand::Backup(arguments) => backup::run(&arguments),
+        CliCommand::Restore(arguments) => restore::run(&arguments).map(success),
+        CliCommand::Store(what) => store::run(what),
         #[cfg(feature = "tools")]
-        Command::Completions(arguments) => completions::complete(&arguments, program()),
+        CliCommand::Completions(arguments) => completions::complete(&arguments, program()),
         #[cfg(feature = "tools")]
-        Command::Man { directory } => completions::write_manual(&directory, program()),
+        CliCommand::Man { directory } => completions::write_manual(&directory, program()),
     }
 }

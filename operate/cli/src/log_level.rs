@@ -6,7 +6,7 @@ use clap::Args;
 use primer_broker::commands::logging::{GetLevel, LogLevels, SetLevel};
 
 use crate::{
-    control::{self, Target, missing_nodes},
+    control::{self, TargetArgs, missing_nodes},
     table::plain,
     units,
 };
@@ -14,7 +14,7 @@ use crate::{
 /// Options of `primer log-level`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Level {
+pub(crate) struct LogLevelArgs {
     /// New level: error, warn, info, debug, trace, or a filter such as primer_broker=debug. If omitted, show the
     /// current level.
     level: Option<String>,
@@ -25,10 +25,10 @@ pub(crate) struct Level {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(log: &Level) -> anyhow::Result<()> {
+pub(crate) fn run(log: &LogLevelArgs) -> anyhow::Result<()> {
     let node = log.node.clone();
     let seconds = Some(log.duration.as_secs());
     match log.level.clone() {

@@ -3,8 +3,8 @@
 use std::{env, fmt::Write, fs, path::Path};
 
 use clap::{Arg, Command};
-use primer::{Definition, LogDefinition, frontend::definitions::Settings};
-use primer_config::schema::{Default, Section, listener_sections, sections};
+use primer::{Definition, LogDefinition, frontend::definitions::DefinitionSettings};
+use primer_config::schema::{ConfigSection, KeyDefault, listener_sections, sections};
 
 const GENERATED: &str = "This page is generated from the source code (`UPDATE=1 cargo test reference`).";
 
@@ -58,12 +58,12 @@ fn commands() -> String {
     page
 }
 
-fn write_keys_table(page: &mut String, section: &Section) {
+fn write_keys_table(page: &mut String, section: &ConfigSection) {
     write!(page, "\n{}\n\n| Key | Default | Description |\n|---|---|---|\n", section.doc).unwrap();
     for key in &section.keys {
         let default = match &key.default {
-            Default::Value(value) => format!("`{value}`"),
-            Default::Nothing { means, .. } => cell(means),
+            KeyDefault::Value(value) => format!("`{value}`"),
+            KeyDefault::Nothing { means, .. } => cell(means),
         };
         let restart = if key.is_live { "" } else { " Requires a restart." };
         let meaning = cell(&format!("{} Must be {}.{restart}", key.doc, key.allowed));
@@ -71,7 +71,7 @@ fn write_keys_table(page: &mut String, section: &Section) {
     }
 }
 
-fn write_settings_table<D: Settings>(page: &mut String, noun: &str) {
+fn write_settings_table<D: DefinitionSettings>(page: &mut String, noun: &str) {
     let about = format!(
         "`primer {noun} create` has an option for each setting, and the REST API accepts the same names and values."
     );

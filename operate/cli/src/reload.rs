@@ -4,10 +4,10 @@ use std::process::ExitCode;
 
 use primer_broker::commands::config::{KeyChange, Reload, Reloaded};
 
-use crate::control::{self, Target};
+use crate::control::{self, TargetArgs};
 
 /// Exits with status 1 if any part of the configuration failed to apply.
-pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     let reloaded = control::call(target, &Reload {})?;
     control::print(target, &reloaded, describe)?;
     Ok(if reloaded.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -9,7 +9,7 @@ use primer::{
 use primer_diagnostic::{Diagnostic, Hint, escape};
 use serde_json::json;
 
-use crate::control::Refusal;
+use crate::control::CommandRejection;
 
 /// Prints `warning: MESSAGE`, and the hint if there is one.
 pub(crate) fn warning(warning: impl Into<Diagnostic>) {
@@ -55,7 +55,7 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
     }
     let known = [
         of::<CommandError>,
-        of::<Refusal>,
+        of::<CommandRejection>,
         of::<primer::log::LogError>,
         of::<primer::error::PublishError>,
         of::<primer::error::QueueError>,
@@ -67,14 +67,14 @@ fn hint_of(cause: &(dyn Error + 'static)) -> Option<String> {
         of::<primer_access::AclError>,
         of::<primer_access::DynamicSecurityError>,
         of::<primer_access::PasswordFileError>,
-        of::<primer_bridge::DefinitionError>,
+        of::<primer_bridge::BridgeDefinitionError>,
         of::<primer_broker::LimitsError>,
         of::<primer_broker::ListenerError>,
-        of::<primer_broker::StartError>,
+        of::<primer_broker::BrokerStartError>,
         of::<primer_broker::access::AccessError>,
         of::<primer_broker::transport::TlsError>,
         #[cfg(feature = "tools")]
-        of::<primer_client::Failure>,
+        of::<primer_client::ClientError>,
         of::<primer_dial::LinkError>,
         of::<primer_dial::url::UrlError>,
         of::<primer_dump::DatabaseError>,

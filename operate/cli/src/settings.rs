@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, marker::PhantomData};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
-use primer::frontend::definitions::{DefinitionChanges, Setting, Settings};
+use primer::frontend::definitions::{DefinitionChanges, DefinitionSettings, SettingInfo};
 use serde_json::{Value, json};
 
 use crate::table::plain;
@@ -17,12 +17,12 @@ const SYNTAX: &str = "Durations look like 500ms, 30s, 5m, 2h or 7d, and sizes li
 
 /// The settings of definition `D` that were specified on the command line.
 #[derive(Debug)]
-pub(crate) struct Given<D> {
+pub(crate) struct SettingOverrides<D> {
     pub(crate) changes: DefinitionChanges,
     definition: PhantomData<D>,
 }
 
-impl<D: Settings> Args for Given<D> {
+impl<D: DefinitionSettings> Args for SettingOverrides<D> {
     fn augment_args(command: Command) -> Command {
         let group = Arg::new("group").long("group").value_name("NAME").help_heading("Settings");
         let group =
@@ -35,9 +35,9 @@ impl<D: Settings> Args for Given<D> {
     }
 }
 
-impl<D: Settings> FromArgMatches for Given<D> {
+impl<D: DefinitionSettings> FromArgMatches for SettingOverrides<D> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |setting: Setting| {
+        let given = |setting: SettingInfo| {
             let mut values = matches.get_many::<Value>(setting.name)?.cloned();
             let elements = |list: Value| list.as_array().cloned().unwrap_or_default();
             let value = if setting.default.is_array() { values.flat_map(elements).collect() } else { values.next()? };
@@ -62,8 +62,8 @@ impl<D: Settings> FromArgMatches for Given<D> {
     }
 }
 
-fn option<D: Settings>(setting: &Setting) -> Arg {
-    let Setting { name, help, default } = setting.clone();
+fn option<D: DefinitionSettings>(setting: &SettingInfo) -> Arg {
+    let SettingInfo { name, help, default } = setting.clone();
     let help = match &default {
         Value::Null | Value::Bool(false) | Value::Object(_) => help,
         Value::Array(_) => format!("{help} Can be repeated; use '' to clear the list."),
@@ -80,7 +80,7 @@ fn option<D: Settings>(setting: &Setting) -> Arg {
 }
 
 /// Parses a setting into the value it would have in a file.
-fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, String> {
+fn read<D: DefinitionSettings>(name: &str, default: &Value, text: &str) -> Result<Value, String> {
     let value = match (text, default) {
         ("", Value::Array(_)) => json!([]),
         (_, Value::Array(_)) => json!([text]),
@@ -95,9 +95,9 @@ fn read<D: Settings>(name: &str, default: &Value, text: &str) -> Result<Value, S
 }
 
 /// Returns the name and value of each setting that is set, in command-line syntax.
-pub(crate) fn rows<D: Settings>(definition: &D) -> Vec<(&'static str, String)> {
+pub(crate) fn rows<D: DefinitionSettings>(definition: &D) -> Vec<(&'static str, String)> {
     let values = json!(definition);
-    let row = |setting: Setting| (setting.name, shown(setting.name, &values[setting.name]));
+    let row = |setting: SettingInfo| (setting.name, shown(setting.name, &values[setting.name]));
     D::describe().into_iter().map(row).filter(|(_, value)| !value.is_empty()).collect()
 }
 

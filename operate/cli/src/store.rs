@@ -10,7 +10,7 @@ use std::{
 use clap::{Args, Subcommand, ValueEnum};
 use primer::{
     frontend::storage::Folder,
-    offline::{self, Checked, FileCheck},
+    offline::{self, CheckReport, FileCheck},
 };
 use primer_dump::StoreSurvey;
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ const NOT_CHECKED: u8 = 2;
 
 /// Commands for a data directory.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Store {
+pub(crate) enum StoreCommand {
     /// Verify every record and report any corruption, without modifying the store. Exits with status 0 if the store is
     /// intact, 1 if it is corrupt, and 2 if the check could not be completed.
     Check(StoreArgs),
@@ -34,8 +34,8 @@ pub(crate) enum Store {
         #[arg(long, default_value_t = 10)]
         top: usize,
         /// Sort order for queues and tables. For tables, `messages` sorts by entry count.
-        #[arg(long, value_enum, default_value_t = By::Bytes)]
-        by: By,
+        #[arg(long, value_enum, default_value_t = QueueOrder::Bytes)]
+        by: QueueOrder,
     },
 }
 
@@ -52,23 +52,23 @@ pub(crate) struct StoreArgs {
 
 /// Order of queues.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum By {
+pub(crate) enum QueueOrder {
     /// Size in bytes.
     Bytes,
     /// Number of messages.
     Messages,
 }
 
-pub(crate) fn run(what: Store) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(what: StoreCommand) -> anyhow::Result<ExitCode> {
     match what {
-        Store::Check(place) => Ok(match check(&place) {
+        StoreCommand::Check(place) => Ok(match check(&place) {
             Ok(code) => code,
             Err(error) => {
                 report::error(&report::diagnose(&error));
                 ExitCode::from(NOT_CHECKED)
             }
         }),
-        Store::Stats { place, top, by } => stats(&place, top, by),
+        StoreCommand::Stats { place, top, by } => stats(&place, top, by),
     }
 }
 
@@ -89,7 +89,7 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn check_json(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) -> Value {
+fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: bool) -> Value {
     let file = |file: &FileCheck| {
         json!({
             "name": file.name, "bytes": file.bytes, "rows": file.rows, "messages": file.messages,
@@ -109,7 +109,7 @@ fn check_json(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) -
     })
 }
 
-fn print_check(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) {
+fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: bool) {
     for file in &checked.files {
         let FileCheck { name, bytes, rows, messages, problems, told } = file;
         let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };
@@ -141,10 +141,10 @@ fn print_check(checked: &Checked, survey: Option<&StoreSurvey>, is_sound: bool) 
     }
 }
 
-fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
+fn stats(place: &StoreArgs, top: usize, by: QueueOrder) -> anyhow::Result<ExitCode> {
     let StoreArgs { directory, json } = place;
     let mut reading = primer_dump::open(directory)?;
-    let survey = primer_dump::survey(directory, &mut reading, top, by == By::Messages)?;
+    let survey = primer_dump::survey(directory, &mut reading, top, by == QueueOrder::Messages)?;
     if *json {
         println!("{}", serde_json::to_string(&survey)?);
         return Ok(ExitCode::SUCCESS);
@@ -159,7 +159,7 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         survey.live_bytes
     );
     for file in &survey.files {
-        let primer_dump::File { name, bytes, live_bytes, live_records } = file;
+        let primer_dump::SegmentSurvey { name, bytes, live_bytes, live_records } = file;
         println!("  {name}  {}, {live_bytes} live, in {}", count_of(bytes, "byte"), count_of(live_records, "record"));
     }
     println!("sessions       {:>14}  {}", survey.sessions, count_of(survey.subscriptions, "subscription"));
@@ -186,7 +186,7 @@ fn stats(place: &StoreArgs, top: usize, by: By) -> anyhow::Result<ExitCode> {
         println!("largest               entries           bytes");
     }
     for (kind, tables) in [("table", &survey.tables), ("keyed table", &survey.keyed_tables)] {
-        for primer_dump::Table { name, entries, bytes } in tables {
+        for primer_dump::TableSurvey { name, entries, bytes } in tables {
             println!("  {entries:>25}  {bytes:>14}  {kind} {name}");
         }
     }

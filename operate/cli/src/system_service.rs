@@ -5,19 +5,19 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use primer_config::mosquitto::Service;
+use primer_config::mosquitto::ServicePaths;
 
 use crate::report;
 
 /// Returns true if this executable is the one that the service runs.
 pub(crate) fn is_installed() -> bool {
     let is_packaged = std::env::current_exe().is_ok_and(|path| path == Path::new("/usr/bin/primer"));
-    is_packaged && Service::default().configuration.is_dir()
+    is_packaged && ServicePaths::default().configuration.is_dir()
 }
 
 /// Returns the path of the service's file with this name, if it is visible to the user.
 pub(crate) fn file(name: &str) -> Option<PathBuf> {
-    Some(Service::default().configuration.join(name)).filter(|file| is_installed() && file.exists())
+    Some(ServicePaths::default().configuration.join(name)).filter(|file| is_installed() && file.exists())
 }
 
 /// Returns the command that starts a broker on this machine.
@@ -30,7 +30,7 @@ pub(crate) fn explain_port_in_use(error: anyhow::Error) -> anyhow::Error {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     let is_taken = causes.any(|cause| cause.kind() == ErrorKind::AddrInUse);
     // systemd creates this directory while the service is running, and sets the variable for the service itself.
-    let runs_beside = Service::default().runtime.is_dir() && std::env::var_os("RUNTIME_DIRECTORY").is_none();
+    let runs_beside = ServicePaths::default().runtime.is_dir() && std::env::var_os("RUNTIME_DIRECTORY").is_none();
     if is_taken && runs_beside && is_installed() {
         return report::diagnose(&error)
             .with_hint("the primer service is already running; stop it with `sudo systemctl stop primer`")

@@ -13,12 +13,12 @@ pub(crate) enum Align {
 
 /// A table with a header. The last column is not padded.
 #[derive(Debug)]
-pub(crate) struct Table {
+pub(crate) struct TextTable {
     columns: Vec<(&'static str, Align)>,
     rows: Vec<Vec<String>>,
 }
 
-impl Table {
+impl TextTable {
     pub(crate) fn new(columns: &[(&'static str, Align)]) -> Self {
         Self { columns: columns.to_vec(), rows: Vec::new() }
     }
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn columns_are_aligned_and_long_lines_truncated() {
-        let mut table = Table::new(&[("NAME", Align::Left), ("N", Align::Right), ("TEXT", Align::Left)]);
+        let mut table = TextTable::new(&[("NAME", Align::Left), ("N", Align::Right), ("TEXT", Align::Left)]);
         table.row(vec!["a".to_owned(), "12".to_owned(), "short".to_owned()]);
         table.row(vec!["längst".to_owned(), "7".to_owned(), "much too long".to_owned()]);
         assert_eq!(table.print(None), "NAME     N  TEXT\na       12  short\nlängst   7  much too long\n");

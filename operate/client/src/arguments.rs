@@ -7,17 +7,17 @@ use primer_core::{quantity::time, topic};
 use primer_dial::url::{self, Url};
 use primer_mqtt::{Version, codec::packet::QoS};
 
-use crate::format::Format;
+use crate::format::OutputFormat;
 
 /// One of the three clients, with its options.
 #[derive(Debug)]
 pub enum Tool {
     /// `primer pub`.
-    Publish(Publish),
+    Publish(PubArgs),
     /// `primer sub`.
-    Subscribe(Subscribe),
+    Subscribe(SubArgs),
     /// `primer rr`.
-    Request(Request),
+    Request(RequestArgs),
 }
 
 impl Tool {
@@ -27,11 +27,11 @@ impl Tool {
         self.common().url.is_some()
     }
 
-    pub(crate) const fn common(&self) -> &Common {
+    pub(crate) const fn common(&self) -> &CommonArgs {
         match self {
-            Self::Publish(Publish { common, .. })
-            | Self::Subscribe(Subscribe { common, .. })
-            | Self::Request(Request { common, .. }) => common,
+            Self::Publish(PubArgs { common, .. })
+            | Self::Subscribe(SubArgs { common, .. })
+            | Self::Request(RequestArgs { common, .. }) => common,
         }
     }
 }
@@ -42,9 +42,9 @@ impl Tool {
   primer pub room/lamp on -q 1 -r
   vmstat -n 5 | primer pub -t host/vmstat -l
   primer pub -L mqtts://me:secret@broker.example/room/lamp -m off")]
-pub struct Publish {
+pub struct PubArgs {
     #[command(flatten)]
-    pub(crate) message: Message,
+    pub(crate) message: MessageArgs,
     /// Publish each line of standard input as a message.
     #[arg(short, long, group = "source", conflicts_with = "repeat")]
     pub(crate) lines: bool,
@@ -58,7 +58,7 @@ pub struct Publish {
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = time)]
     pub(crate) repeat_delay: Duration,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 /// Options of `primer sub`.
@@ -68,7 +68,7 @@ pub struct Publish {
   primer sub -t a/b -t 'c/+' -q 1 -c -i reader-1
   primer sub -t room/temperature -C 1 -W 3
   primer sub -t 'a/#' --retained-only --remove-retained")]
-pub struct Subscribe {
+pub struct SubArgs {
     /// Topic filters to subscribe to.
     #[arg(value_name = "FILTER", value_parser = filter)]
     pub(crate) filters: Vec<String>,
@@ -94,30 +94,30 @@ pub struct Subscribe {
     #[arg(short = 'E', long)]
     pub(crate) exit_after_sub: bool,
     #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 /// Options of `primer rr`.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  primer rr -t lamp/get -e lamp/answer -m state -W 5")]
-pub struct Request {
+pub struct RequestArgs {
     #[command(flatten)]
-    pub(crate) message: Message,
+    pub(crate) message: MessageArgs,
     /// Topic to receive the response on.
     #[arg(short = 'e', long, value_name = "TOPIC", value_parser = topic_name)]
     pub(crate) response_topic: String,
     #[command(flatten)]
-    pub(crate) output: Output,
+    pub(crate) output: OutputArgs,
     #[command(flatten)]
-    common: Common,
+    common: CommonArgs,
 }
 
 /// Topic and payload of a message.
 #[derive(Debug, Args)]
 #[command(group(clap::ArgGroup::new("source").required(true)))]
-pub(crate) struct Message {
+pub(crate) struct MessageArgs {
     /// Topic to publish to.
     #[arg(value_name = "TOPIC", value_parser = topic_name, conflicts_with = "topic")]
     pub(crate) topic_word: Option<String>,
@@ -143,7 +143,7 @@ pub(crate) struct Message {
 
 /// Options for the messages that arrive.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Output {
+pub(crate) struct OutputArgs {
     /// Do not request or print retained messages.
     #[arg(short = 'R', long)]
     pub(crate) no_retained: bool,
@@ -158,14 +158,14 @@ pub(crate) struct Output {
     pub(crate) no_eol: bool,
     /// Output format: %t topic, %p payload, %x payload in hex, %l payload length, %q QoS, %r retain flag, %I ISO 8601
     /// time, %U Unix time, %j JSON. Use `--json` to include message properties.
-    #[arg(short = 'F', long, value_parser = Format::parse, conflicts_with = "verbose")]
-    pub(crate) format: Option<Format>,
+    #[arg(short = 'F', long, value_parser = OutputFormat::parse, conflicts_with = "verbose")]
+    pub(crate) format: Option<OutputFormat>,
 }
 
 /// Options of all three clients.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Session")]
-pub(crate) struct Common {
+pub(crate) struct CommonArgs {
     /// Quality of service: 0, 1 or 2 [default: 1 for `pub` with MQTT 5.0, otherwise 0].
     #[arg(short, long, value_parser = qos)]
     pub(crate) qos: Option<QoS>,

@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use primer_core::address::{Dialect, FilterAddress};
+use primer_core::address::{FilterAddress, FilterDialect};
 use primer_diagnostic::Diagnostic;
-use primer_dial::{Link, reason, tls};
+use primer_dial::{DialedStream, reason, tls};
 use primer_mqtt::{
     ReasonCode, Violation,
-    client::{Event, Outgoing, PublishError, Session},
+    client::{ClientPublishError, ClientSession, OutgoingMessage, SessionEvent},
     codec::{
         EncodeError,
         packet::{QoS, RetainHandling, SubscribeOptions},
@@ -26,18 +26,18 @@ use tokio::{
 };
 
 use crate::{
-    failure::{ENABLE_TLS, Failure, refused},
+    failure::{ClientError, ENABLE_TLS, refused},
     limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
-    options::Options,
+    options::ClientOptions,
     print_warning, printer,
 };
 
 /// An MQTT client and its connection.
-pub(crate) struct Client<'a> {
-    options: &'a Options,
-    tls: Option<tls::Config>,
-    session: Session,
-    link: Option<Link>,
+pub(crate) struct MqttClient<'a> {
+    options: &'a ClientOptions,
+    tls: Option<tls::ClientTlsConfig>,
+    session: ClientSession,
+    link: Option<DialedStream>,
     buffer: Vec<u8>,
     /// How many bytes of the session's output have been written.
     written: usize,
@@ -50,30 +50,30 @@ pub(crate) struct Client<'a> {
     retry_at: Instant,
 }
 
-/// The result of [`Client::next`].
+/// The result of [`MqttClient::next`].
 #[derive(Debug)]
 pub(crate) enum ClientEvent {
-    Event(Event),
+    Event(SessionEvent),
     /// The connection was lost. The next call waits one second and reconnects.
     Lost(Diagnostic),
 }
 
 /// The result of a single read or write on the connection.
-enum Moved {
+enum IoProgress {
     /// Number of bytes read into the buffer.
     Read(usize),
     Wrote,
 }
 
-impl<'a> Client<'a> {
+impl<'a> MqttClient<'a> {
     /// Opens the initial connection.
     ///
     /// # Errors
     /// Returns an error if the connection fails or a TLS file is invalid.
-    pub(crate) async fn open(options: &'a Options) -> Result<Self, Failure> {
+    pub(crate) async fn open(options: &'a ClientOptions) -> Result<Self, ClientError> {
         let tls = tls::config(&options.server)?;
         let link = primer_dial::open(&options.server, tls.as_ref()).await?;
-        let mut session = Session::new(options.session.clone());
+        let mut session = ClientSession::new(options.session.clone());
         session.begin()?;
         let now = Instant::now();
         Ok(Self {
@@ -92,14 +92,20 @@ impl<'a> Client<'a> {
     }
 
     /// Returns the session, for sending packets.
-    pub(crate) fn session(&mut self) -> &mut Session {
+    pub(crate) fn session(&mut self) -> &mut ClientSession {
         &mut self.session
     }
 
     /// Publishes a message with the QoS and properties from the command line.
-    pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>, retain: bool) -> Result<u16, PublishError> {
+    pub(crate) fn publish(&mut self, topic: &str, payload: Vec<u8>, retain: bool) -> Result<u16, ClientPublishError> {
         let properties = self.options.publish_properties.clone();
-        self.session.publish(Outgoing { topic: topic.to_owned(), payload, qos: self.options.qos, retain, properties })
+        self.session.publish(OutgoingMessage {
+            topic: topic.to_owned(),
+            payload,
+            qos: self.options.qos,
+            retain,
+            properties,
+        })
     }
 
     /// Subscribes with the options from the command line, raising the QoS to at least 1 if any filter joins a consumer
@@ -110,7 +116,8 @@ impl<'a> Client<'a> {
         if self.options.output.no_retained {
             options.retain_handling = RetainHandling::Never;
         }
-        let mut addresses = filters.iter().filter_map(|filter| FilterAddress::of(filter.as_ref(), Dialect::Standard));
+        let mut addresses =
+            filters.iter().filter_map(|filter| FilterAddress::of(filter.as_ref(), FilterDialect::Standard));
         if addresses
             .any(|address| matches!(address, FilterAddress::Queue { .. } | FilterAddress::Log { group: Some(_), .. }))
         {
@@ -135,7 +142,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// Returns an error if the broker violates the protocol.
-    pub(crate) async fn next(&mut self) -> Result<ClientEvent, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<ClientEvent, ClientError> {
         loop {
             let event = self.session.next_event();
             printer::print_lines(&self.session.take_trace());
@@ -151,12 +158,12 @@ impl<'a> Client<'a> {
             let deadline = self.deadline();
             tokio::select! {
                 moved = self.step() => match moved {
-                    Ok(Moved::Read(len)) => {
+                    Ok(IoProgress::Read(len)) => {
                         self.heard = Instant::now();
                         self.is_asked = false;
                         self.session.received(self.buffer.get(..len).unwrap_or_default());
                     }
-                    Ok(Moved::Wrote) => self.sent = Instant::now(),
+                    Ok(IoProgress::Wrote) => self.sent = Instant::now(),
                     Err(error) => {
                         let why = self.diagnose_connection_loss(&error);
                         return Ok(self.lose(why));
@@ -180,7 +187,7 @@ impl<'a> Client<'a> {
     ///
     /// # Errors
     /// If `patience` is `None`, returns an error when the connection is lost before all output is sent.
-    pub(crate) async fn goodbye(mut self, reason: ReasonCode, patience: Option<Duration>) -> Result<(), Failure> {
+    pub(crate) async fn goodbye(mut self, reason: ReasonCode, patience: Option<Duration>) -> Result<(), ClientError> {
         if self.link.is_none() {
             return Ok(());
         }
@@ -199,7 +206,7 @@ impl<'a> Client<'a> {
                 let _ = timeout(patience, sending).await;
             }
             None => {
-                sending.await.map_err(|error| Failure::Lost { place, why: primer_dial::reason(&error) })?;
+                sending.await.map_err(|error| ClientError::Lost { place, why: primer_dial::reason(&error) })?;
             }
         }
         // Closing a connection with unread input resets it, which can discard bytes that the broker has not read yet.
@@ -217,11 +224,11 @@ impl<'a> Client<'a> {
     }
 
     /// Performs a single read or write as soon as the connection is ready.
-    async fn step(&mut self) -> io::Result<Moved> {
+    async fn step(&mut self) -> io::Result<IoProgress> {
         poll_fn(|context| self.poll_step(context)).await
     }
 
-    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Moved>> {
+    fn poll_step(&mut self, context: &mut Context<'_>) -> Poll<io::Result<IoProgress>> {
         let Some(link) = &mut self.link else { return Poll::Ready(Err(ErrorKind::NotConnected.into())) };
         let output = self.session.output();
         if let Some(unsent) = output.get(self.written..).filter(|unsent| !unsent.is_empty()) {
@@ -234,7 +241,7 @@ impl<'a> Client<'a> {
                         output.drain(..self.written);
                         self.written = 0;
                     }
-                    return Poll::Ready(Ok(Moved::Wrote));
+                    return Poll::Ready(Ok(IoProgress::Wrote));
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {}
@@ -244,7 +251,7 @@ impl<'a> Client<'a> {
             match Pin::new(&mut *link).poll_flush(context) {
                 Poll::Ready(Ok(())) => {
                     self.is_flushed = true;
-                    return Poll::Ready(Ok(Moved::Wrote));
+                    return Poll::Ready(Ok(IoProgress::Wrote));
                 }
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => {}
@@ -256,7 +263,7 @@ impl<'a> Client<'a> {
                 let why = "the broker closed the connection";
                 Poll::Ready(Err(io::Error::new(ErrorKind::UnexpectedEof, why)))
             }
-            Poll::Ready(Ok(())) => Poll::Ready(Ok(Moved::Read(buf.filled().len()))),
+            Poll::Ready(Ok(())) => Poll::Ready(Ok(IoProgress::Read(buf.filled().len()))),
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             Poll::Pending => Poll::Pending,
         }
@@ -268,7 +275,7 @@ impl<'a> Client<'a> {
         ClientEvent::Lost(why)
     }
 
-    async fn reopen(&mut self) -> Result<(), Failure> {
+    async fn reopen(&mut self) -> Result<(), ClientError> {
         sleep_until(self.retry_at).await;
         let Ok(link) = primer_dial::open(&self.options.server, self.tls.as_ref()).await else {
             self.retry_at = Instant::now() + RECONNECT_DELAY;
@@ -302,16 +309,16 @@ impl<'a> Client<'a> {
         why
     }
 
-    fn broken(&self, violation: Violation) -> Failure {
+    fn broken(&self, violation: Violation) -> ClientError {
         let place = self.options.server.place();
         if self.tls.is_none() && self.session.received_tls_alert() {
-            return Failure::TlsPort { place };
+            return ClientError::TlsPort { place };
         }
         // An MQTT 3.x broker rejects version 5 with a CONNACK in its own format, which is malformed in MQTT 5.0.
         if !self.session.is_connected() && self.buffer.starts_with(&[0x20, 2, 0, 1]) {
             return refused(self.options, 0x84, None);
         }
-        Failure::Protocol { place, violation }
+        ClientError::Protocol { place, violation }
     }
 }
 

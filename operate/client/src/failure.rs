@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use primer_mqtt::{ReasonCode, Violation, codec::EncodeError};
 
-use crate::options::Options;
+use crate::options::ClientOptions;
 use primer_core::humanize::describe_reason;
 use primer_diagnostic::{Diagnostic, Hint};
 use primer_dial::LinkError;
-use primer_mqtt::client::PublishError;
+use primer_mqtt::client::ClientPublishError;
 
 /// Hint for a client that connects to a TLS port without TLS.
 pub(crate) const ENABLE_TLS: &str = "enable TLS with `--cafile` or `--tls-use-os-certs`";
@@ -18,7 +18,7 @@ pub(crate) const ENABLE_TLS: &str = "enable TLS with `--cafile` or `--tls-use-os
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the message of each variant explains its fields")]
-pub enum Failure {
+pub enum ClientError {
     /// Options are missing or incompatible.
     #[error("{0}")]
     Options(Diagnostic),
@@ -51,7 +51,7 @@ pub enum Failure {
     TlsPort { place: String },
     /// The broker does not accept the message.
     #[error("{error}")]
-    Publish { error: PublishError },
+    Publish { error: ClientPublishError },
     /// A packet could not be encoded.
     #[error("failed to encode packet")]
     Encode(#[from] EncodeError),
@@ -73,13 +73,13 @@ pub enum Failure {
 }
 
 // With `#[from]`, the error would also be the source, and its message would be shown twice.
-impl From<PublishError> for Failure {
-    fn from(error: PublishError) -> Self {
+impl From<ClientPublishError> for ClientError {
+    fn from(error: ClientPublishError) -> Self {
         Self::Publish { error }
     }
 }
 
-impl Hint for Failure {
+impl Hint for ClientError {
     fn hint(&self) -> Option<String> {
         match self {
             Self::Options(error)
@@ -88,15 +88,15 @@ impl Hint for Failure {
             | Self::Lost { why: error, .. } => error.hint.clone(),
             Self::Link(error) => error.hint(),
             Self::TlsPort { .. } => Some(ENABLE_TLS.to_owned()),
-            Self::Publish { error: PublishError::QoS { max } } => Some(format!("publish with `-q {max}`")),
-            Self::Publish { error: PublishError::Retain } => Some("publish without `-r`".to_owned()),
+            Self::Publish { error: ClientPublishError::QoS { max } } => Some(format!("publish with `-q {max}`")),
+            Self::Publish { error: ClientPublishError::Retain } => Some("publish without `-r`".to_owned()),
             Self::EmptyStdin => Some("use `-n` to publish an empty message".to_owned()),
             _ => None,
         }
     }
 }
 
-impl Failure {
+impl ClientError {
     /// Returns the process exit code for this error.
     #[must_use]
     pub const fn exit_code(&self) -> u8 {
@@ -112,11 +112,11 @@ impl Failure {
 
 /// Returns an error if a SUBACK rejects any of the filters.
 pub(crate) fn check_suback(
-    options: &Options,
+    options: &ClientOptions,
     filters: &[String],
     codes: &[u8],
     why: Option<&str>,
-) -> Result<(), Failure> {
+) -> Result<(), ClientError> {
     let is_v5 = options.session.version.is_v5();
     let describe = |(filter, code): (&String, &u8)| {
         if is_v5 { format!("{filter:?} ({})", why.unwrap_or(ReasonCode(*code).name())) } else { format!("{filter:?}") }
@@ -127,11 +127,11 @@ pub(crate) fn check_suback(
     }
     let message = format!("the broker rejected the subscription to {}", rejected.join(", "));
     let hint = (!is_v5).then(|| "the broker's ACL probably denies it; use `-V 5` to see the reason".to_owned());
-    Err(Failure::Denied(Diagnostic { message, hint }))
+    Err(ClientError::Denied(Diagnostic { message, hint }))
 }
 
 /// Explains why the broker rejected the connection, and suggests a fix.
-pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure {
+pub(crate) fn refused(options: &ClientOptions, code: u8, why: Option<&str>) -> ClientError {
     let is_v5 = options.session.version.is_v5();
     let reason = ReasonCode(code);
     let name = match code {
@@ -159,5 +159,5 @@ pub(crate) fn refused(options: &Options, code: u8, why: Option<&str>) -> Failure
     };
     let says = format!("{} refused the connection: {}", options.server.place(), describe_reason(name, why));
     let hint = (!hint.is_empty()).then(|| hint.to_owned());
-    Failure::Refused { code, says: Diagnostic { message: says, hint } }
+    ClientError::Refused { code, says: Diagnostic { message: says, hint } }
 }

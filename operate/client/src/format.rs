@@ -2,7 +2,7 @@
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use jiff::Timestamp;
-use primer_mqtt::{client::Message, codec::properties::Property};
+use primer_mqtt::{client::ClientMessage, codec::properties::Property};
 use serde_json::{Value, json};
 
 /// Letters that may follow a `%`.
@@ -10,18 +10,18 @@ const FIELDS: &str = "tpxlqrIUj";
 
 /// A parsed output format for messages.
 #[derive(Debug, Clone)]
-pub(crate) struct Format(Vec<Part>);
+pub(crate) struct OutputFormat(Vec<FormatPart>);
 
 #[derive(Debug, Clone, Copy)]
-enum Part {
+enum FormatPart {
     Character(char),
     /// One of [`FIELDS`].
     Field(char),
 }
 
-impl Format {
+impl OutputFormat {
     pub(crate) fn json() -> Self {
-        Self(vec![Part::Field('j')])
+        Self(vec![FormatPart::Field('j')])
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
@@ -30,34 +30,34 @@ impl Format {
         while let Some(first) = characters.next() {
             let second = ['%', '\\'].contains(&first).then(|| characters.next()).flatten();
             parts.push(match (first, second) {
-                ('%', Some(letter)) if FIELDS.contains(letter) => Part::Field(letter),
-                ('\\', Some('n')) => Part::Character('\n'),
-                ('\\', Some('t')) => Part::Character('\t'),
+                ('%', Some(letter)) if FIELDS.contains(letter) => FormatPart::Field(letter),
+                ('\\', Some('n')) => FormatPart::Character('\n'),
+                ('\\', Some('t')) => FormatPart::Character('\t'),
                 ('%' | '\\', _) if second != Some(first) => {
                     return Err(format!("% must be followed by % or one of {FIELDS}, and \\ by \\, n or t"));
                 }
-                _ => Part::Character(first),
+                _ => FormatPart::Character(first),
             });
         }
         Ok(Self(parts))
     }
 
-    pub(crate) fn print(&self, message: &Message, now: Timestamp, out: &mut Vec<u8>) {
+    pub(crate) fn print(&self, message: &ClientMessage, now: Timestamp, out: &mut Vec<u8>) {
         for part in &self.0 {
             let text = match part {
-                Part::Field('p') => {
+                FormatPart::Field('p') => {
                     out.extend_from_slice(&message.payload);
                     continue;
                 }
-                Part::Field('t') => message.topic.clone(),
-                Part::Field('x') => message.payload.iter().map(|byte| format!("{byte:02x}")).collect(),
-                Part::Field('l') => message.payload.len().to_string(),
-                Part::Field('q') => (message.qos as u8).to_string(),
-                Part::Field('r') => u8::from(message.retain).to_string(),
-                Part::Field('I') => format!("{now:.3}"),
-                Part::Field('U') => now.strftime("%s%.9f").to_string(),
-                Part::Field(_) => object(message, now).to_string(),
-                Part::Character(character) => character.to_string(),
+                FormatPart::Field('t') => message.topic.clone(),
+                FormatPart::Field('x') => message.payload.iter().map(|byte| format!("{byte:02x}")).collect(),
+                FormatPart::Field('l') => message.payload.len().to_string(),
+                FormatPart::Field('q') => (message.qos as u8).to_string(),
+                FormatPart::Field('r') => u8::from(message.retain).to_string(),
+                FormatPart::Field('I') => format!("{now:.3}"),
+                FormatPart::Field('U') => now.strftime("%s%.9f").to_string(),
+                FormatPart::Field(_) => object(message, now).to_string(),
+                FormatPart::Character(character) => character.to_string(),
             };
             out.extend_from_slice(text.as_bytes());
         }
@@ -65,8 +65,8 @@ impl Format {
 }
 
 /// Converts a message to JSON, using the same field names as an HTTP sink.
-fn object(message: &Message, now: Timestamp) -> Value {
-    let Message { topic, payload, qos, retain, properties, .. } = message;
+fn object(message: &ClientMessage, now: Timestamp) -> Value {
+    let ClientMessage { topic, payload, qos, retain, properties, .. } = message;
     let mut object = json!({"topic": topic, "time_ms": now.as_millisecond(), "qos": *qos as u8, "retain": retain});
     match std::str::from_utf8(payload) {
         Ok(text) => object["payload"] = text.into(),
@@ -95,7 +95,7 @@ mod tests {
     fn format_prints_known_fields_and_rejects_unknown() {
         let mut properties = PropertiesBuf::new();
         properties.push(&Property::UserProperty("unit", "C"));
-        let message = Message {
+        let message = ClientMessage {
             topic: "a".into(),
             payload: "21".into(),
             qos: QoS::AtLeastOnce,
@@ -105,11 +105,11 @@ mod tests {
         };
         let mut out = Vec::new();
         let now = Timestamp::from_millisecond(1_500).unwrap();
-        Format::parse(r"%t %p %x %l %q %r %I %U 100%%\n%j").unwrap().print(&message, now, &mut out);
+        OutputFormat::parse(r"%t %p %x %l %q %r %I %U 100%%\n%j").unwrap().print(&message, now, &mut out);
         let fields = "a 21 3231 2 1 1 1970-01-01T00:00:01.500Z 1.500000000 100%";
         let object =
             r#"{"payload":"21","qos":1,"retain":true,"time_ms":1500,"topic":"a","user_properties":{"unit":"C"}}"#;
         assert_eq!(String::from_utf8_lossy(&out), format!("{fields}\n{object}"));
-        assert!(["%", "%5t", r"\e"].into_iter().all(|wrong| Format::parse(wrong).is_err()));
+        assert!(["%", "%5t", r"\e"].into_iter().all(|wrong| OutputFormat::parse(wrong).is_err()));
     }
 }

@@ -23,14 +23,14 @@ use primer_diagnostic::Diagnostic;
 use primer_dial::Server;
 
 pub use self::{
-    arguments::{Publish, Request, Subscribe, Tool},
-    failure::Failure,
+    arguments::{PubArgs, RequestArgs, SubArgs, Tool},
+    failure::ClientError,
 };
-use crate::options::Options;
+use crate::options::ClientOptions;
 
 /// The broker to connect to, and the credentials to use.
 #[derive(Debug)]
-pub struct Broker {
+pub struct BrokerLogin {
     /// Address and TLS options.
     pub server: Server,
     /// User name.
@@ -43,8 +43,8 @@ pub struct Broker {
 ///
 /// # Errors
 /// Returns an error if the options conflict or the client fails.
-pub fn run(tool: &Tool, broker: Broker, is_json: bool) -> Result<(), Failure> {
-    let options = Options::new(tool, broker, is_json).map_err(Failure::Options)?;
+pub fn run(tool: &Tool, broker: BrokerLogin, is_json: bool) -> Result<(), ClientError> {
+    let options = ClientOptions::new(tool, broker, is_json).map_err(ClientError::Options)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let result = match tool {
         Tool::Publish(arguments) => runtime.block_on(publish::run(&options, arguments)),
@@ -57,7 +57,7 @@ pub fn run(tool: &Tool, broker: Broker, is_json: bool) -> Result<(), Failure> {
 }
 
 /// Prints a warning and its hint on stderr, unless `--quiet` is set.
-fn print_warning(options: &Options, warning: impl Into<Diagnostic>) {
+fn print_warning(options: &ClientOptions, warning: impl Into<Diagnostic>) {
     if !options.quiet {
         let Diagnostic { message, hint } = warning.into();
         eprintln!("warning: {message}{}", hint.map(|hint| format!("\nhint: {hint}")).unwrap_or_default());

@@ -11,33 +11,33 @@ use primer_mqtt::{
 };
 
 use crate::{
-    Broker, Tool,
-    arguments::{Common, Output},
-    format::Format,
+    BrokerLogin, Tool,
+    arguments::{CommonArgs, OutputArgs},
+    format::OutputFormat,
     limits::INFLIGHT_MAX,
     property::PacketProperties,
 };
 
 /// Validated client options.
 #[derive(Debug)]
-pub(crate) struct Options {
+pub(crate) struct ClientOptions {
     pub(crate) server: Server,
-    pub(crate) session: client::Options,
+    pub(crate) session: client::SessionOptions,
     /// The topic to publish to, or the filters to subscribe to.
     pub(crate) topics: Vec<String>,
     pub(crate) qos: QoS,
     pub(crate) publish_properties: PropertiesBuf,
     pub(crate) subscribe_properties: PropertiesBuf,
-    pub(crate) output: Output,
+    pub(crate) output: OutputArgs,
     pub(crate) quiet: bool,
 }
 
-impl Options {
+impl ClientOptions {
     /// Returns the options, or an error if any are missing or conflict.
-    pub(crate) fn new(tool: &Tool, mut broker: Broker, is_json: bool) -> Result<Self, Diagnostic> {
+    pub(crate) fn new(tool: &Tool, mut broker: BrokerLogin, is_json: bool) -> Result<Self, Diagnostic> {
         let common = tool.common();
         let (mut topics, mut output) = topics_and_output(tool);
-        output.format = output.format.or_else(|| is_json.then(Format::json));
+        output.format = output.format.or_else(|| is_json.then(OutputFormat::json));
         if let Some(url) = &common.url {
             topics.extend(url.path.clone());
             apply_url(url, &mut broker)?;
@@ -76,16 +76,16 @@ impl Options {
     }
 }
 
-fn topics_and_output(tool: &Tool) -> (Vec<String>, Output) {
+fn topics_and_output(tool: &Tool) -> (Vec<String>, OutputArgs) {
     let (message, output) = match tool {
-        Tool::Publish(publish) => (&publish.message, Output::default()),
+        Tool::Publish(publish) => (&publish.message, OutputArgs::default()),
         Tool::Request(request) => (&request.message, request.output.clone()),
         Tool::Subscribe(one) => return ([&one.filters[..], &one.topic].concat(), one.output.clone()),
     };
     (message.topic_word.iter().chain(&message.topic).cloned().collect(), output)
 }
 
-fn apply_url(url: &Url, Broker { server, username, password }: &mut Broker) -> Result<(), Diagnostic> {
+fn apply_url(url: &Url, BrokerLogin { server, username, password }: &mut BrokerLogin) -> Result<(), Diagnostic> {
     let (is_tls, is_websocket) = match &*url.scheme {
         "mqtt" => (false, false),
         "mqtts" => (true, false),
@@ -103,7 +103,7 @@ fn apply_url(url: &Url, Broker { server, username, password }: &mut Broker) -> R
     Ok(())
 }
 
-fn server(common: &Common, mut server: Server) -> Result<Server, Diagnostic> {
+fn server(common: &CommonArgs, mut server: Server) -> Result<Server, Diagnostic> {
     server.websocket |= common.ws || common.ws_path.is_some();
     server.websocket_path.clone_from(&common.ws_path);
     server.proxy.clone_from(&common.proxy);
@@ -119,7 +119,11 @@ fn server(common: &Common, mut server: Server) -> Result<Server, Diagnostic> {
     Ok(server)
 }
 
-fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Result<client::Options, Diagnostic> {
+fn session(
+    tool: &Tool,
+    broker: &BrokerLogin,
+    properties: &PacketProperties,
+) -> Result<client::SessionOptions, Diagnostic> {
     let common = tool.common();
     let needs_v5 = !common.property.is_empty() || common.session_expiry_interval.is_some();
     let usual = if needs_v5 || !matches!(tool, Tool::Subscribe(_)) { Version::V5 } else { Version::V311 };
@@ -138,14 +142,14 @@ fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Resul
     if let Some(seconds) = expiry_s.filter(|_| version.is_v5()) {
         connect_properties.push(&Property::SessionExpiry(seconds));
     }
-    let will = common.will_topic.clone().map(|topic| client::Will {
+    let will = common.will_topic.clone().map(|topic| client::ClientWill {
         topic,
         payload: common.will_payload.clone().unwrap_or_default().into_bytes(),
         qos: common.will_qos,
         retain: common.will_retain,
         properties: properties.will.clone(),
     });
-    Ok(client::Options {
+    Ok(client::SessionOptions {
         version,
         client_id: common.id.clone(),
         clean_start: !common.disable_clean_session,
@@ -156,7 +160,7 @@ fn session(tool: &Tool, broker: &Broker, properties: &PacketProperties) -> Resul
         inflight_max: INFLIGHT_MAX,
         connect_properties,
         is_traced: common.debug,
-        ..client::Options::default()
+        ..client::SessionOptions::default()
     })
 }
 

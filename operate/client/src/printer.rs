@@ -4,15 +4,15 @@ use std::io::{self, IsTerminal, Write};
 
 use jiff::Timestamp;
 use primer_diagnostic::escape;
-use primer_mqtt::client::Message;
+use primer_mqtt::client::ClientMessage;
 
-use crate::{arguments::Output, failure::Failure};
+use crate::{arguments::OutputArgs, failure::ClientError};
 
 /// Prints a message. Returns false if the reader has closed the pipe.
 ///
 /// # Errors
 /// Returns an error if writing to standard output fails for any other reason, such as a full disk.
-pub(crate) fn print(output: &Output, message: &Message) -> Result<bool, Failure> {
+pub(crate) fn print(output: &OutputArgs, message: &ClientMessage) -> Result<bool, ClientError> {
     let mut out = Vec::with_capacity(message.payload.len() + 64);
     match &output.format {
         Some(format) => format.print(message, Timestamp::now(), &mut out),
@@ -23,7 +23,7 @@ pub(crate) fn print(output: &Output, message: &Message) -> Result<bool, Failure>
         out.push(b'\n');
     }
     match write(&out) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(Failure::Output(error)),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(ClientError::Output(error)),
         written => Ok(written.is_ok()),
     }
 }

@@ -2,23 +2,23 @@
 
 use primer_core::humanize::describe_reason;
 use primer_diagnostic::Diagnostic;
-use primer_mqtt::client::Event;
+use primer_mqtt::client::SessionEvent;
 use std::future::pending;
 
 use primer_mqtt::ReasonCode;
 use tokio::{sync::mpsc::Receiver, time::Instant};
 
 use crate::{
-    arguments::Publish,
-    client::{Client, ClientEvent, until},
-    failure::{Failure, refused},
+    arguments::PubArgs,
+    client::{ClientEvent, MqttClient, until},
+    failure::{ClientError, refused},
     limits::UNSENT_BYTES_MAX,
-    options::Options,
+    options::ClientOptions,
     print_warning, source,
 };
 
 /// Lines of standard input.
-type Lines = Receiver<Result<Vec<u8>, String>>;
+type StdinLines = Receiver<Result<Vec<u8>, String>>;
 
 /// Tracks publishes that the broker rejected.
 #[derive(Default)]
@@ -29,8 +29,8 @@ pub(crate) struct PublishRejections {
 
 impl PublishRejections {
     /// Records the response to a publish if it is a rejection.
-    pub(crate) fn note(&mut self, event: &Event) {
-        if let Event::Published { reason, why, .. } = event
+    pub(crate) fn note(&mut self, event: &SessionEvent) {
+        if let SessionEvent::Published { reason, why, .. } = event
             && reason.is_error()
         {
             self.count += 1;
@@ -38,8 +38,8 @@ impl PublishRejections {
         }
     }
 
-    pub(crate) fn into_result(self) -> Result<(), Failure> {
-        if self.count == 0 { Ok(()) } else { Err(Failure::NotTaken { count: self.count, why: self.last_reason }) }
+    pub(crate) fn into_result(self) -> Result<(), ClientError> {
+        if self.count == 0 { Ok(()) } else { Err(ClientError::NotTaken { count: self.count, why: self.last_reason }) }
     }
 }
 
@@ -47,7 +47,7 @@ impl PublishRejections {
 ///
 /// # Errors
 /// Returns an error if a message was not sent, not acknowledged, or rejected.
-pub(crate) async fn run(options: &Options, arguments: &Publish) -> Result<(), Failure> {
+pub(crate) async fn run(options: &ClientOptions, arguments: &PubArgs) -> Result<(), ClientError> {
     if arguments.lines {
         return publish_lines(options, arguments.retain).await;
     }
@@ -55,10 +55,10 @@ pub(crate) async fn run(options: &Options, arguments: &Publish) -> Result<(), Fa
 }
 
 /// Publishes one message `--repeat` times, waiting for each publish to complete before starting the next.
-async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> Result<(), Failure> {
+async fn publish_one(options: &ClientOptions, arguments: &PubArgs, payload: &[u8]) -> Result<(), ClientError> {
     let mut refusals = PublishRejections::default();
     let topic = options.topics.first().map_or("", String::as_str);
-    let mut client = Client::open(options).await?;
+    let mut client = MqttClient::open(options).await?;
     let mut count = 0;
     let mut next_at = None;
     loop {
@@ -66,12 +66,12 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
             event = client.next() => match event? {
                 ClientEvent::Lost(why) => {
                     let why = with_denial_hint(options, &mut client, why);
-                    return Err(Failure::Lost { place: options.server.place(), why });
+                    return Err(ClientError::Lost { place: options.server.place(), why });
                 }
-                ClientEvent::Event(Event::Connected) => {
+                ClientEvent::Event(SessionEvent::Connected) => {
                     client.publish(topic, payload.to_vec(), arguments.retain)?;
                 }
-                ClientEvent::Event(event @ Event::Published { .. }) => {
+                ClientEvent::Event(event @ SessionEvent::Published { .. }) => {
                     refusals.note(&event);
                     count += 1;
                     if count == arguments.repeat {
@@ -92,10 +92,10 @@ async fn publish_one(options: &Options, arguments: &Publish, payload: &[u8]) -> 
 }
 
 /// Publishes each line as a message. After a lost connection, reconnects and resends unacknowledged messages.
-async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
+async fn publish_lines(options: &ClientOptions, retain: bool) -> Result<(), ClientError> {
     let mut refusals = PublishRejections::default();
     let topic = options.topics.first().map_or("", String::as_str);
-    let mut client = Client::open(options).await?;
+    let mut client = MqttClient::open(options).await?;
     let mut lines = source::lines();
     let mut has_ended = false;
     while !(has_ended && client.session().is_connected() && client.session().underway() == 0) {
@@ -106,15 +106,15 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
         tokio::select! {
             event = client.next() => match event? {
                 ClientEvent::Lost(why) => warn_connection_lost(options, &with_denial_hint(options, &mut client, why)),
-                ClientEvent::Event(Event::Connected) => {}
-                ClientEvent::Event(event @ Event::Published { .. }) => refusals.note(&event),
+                ClientEvent::Event(SessionEvent::Connected) => {}
+                ClientEvent::Event(event @ SessionEvent::Published { .. }) => refusals.note(&event),
                 ClientEvent::Event(event) => fail_on_disconnect(options, event)?,
             },
             line = next_line(&mut lines, wants_line) => match line {
                 Some(Ok(line)) => {
                     client.publish(topic, line, retain)?;
                 }
-                Some(Err(why)) => return Err(Failure::Stdin(why)),
+                Some(Err(why)) => return Err(ClientError::Stdin(why)),
                 None => has_ended = true,
             },
         }
@@ -124,19 +124,19 @@ async fn publish_lines(options: &Options, retain: bool) -> Result<(), Failure> {
 }
 
 /// Adds a hint if an MQTT 3.x connection closed with a publish in flight, which is how a broker signals a denial.
-fn with_denial_hint(options: &Options, client: &mut Client<'_>, why: Diagnostic) -> Diagnostic {
+fn with_denial_hint(options: &ClientOptions, client: &mut MqttClient<'_>, why: Diagnostic) -> Diagnostic {
     if options.session.version.is_v5() || client.session().underway() == 0 || why.hint.is_some() {
         return why;
     }
     why.with_hint("the broker's ACL may deny this publish; use `-V 5` to see the reason")
 }
 
-async fn next_line(lines: &mut Lines, is_wanted: bool) -> Option<Result<Vec<u8>, String>> {
+async fn next_line(lines: &mut StdinLines, is_wanted: bool) -> Option<Result<Vec<u8>, String>> {
     if is_wanted { lines.recv().await } else { pending().await }
 }
 
 /// Warns that the connection was lost and that the client is reconnecting.
-pub(crate) fn warn_connection_lost(options: &Options, why: &Diagnostic) {
+pub(crate) fn warn_connection_lost(options: &ClientOptions, why: &Diagnostic) {
     let message = format!("lost connection to {}: {why}; reconnecting", options.server.place());
     print_warning(options, Diagnostic { message, hint: why.hint.clone() });
 }
@@ -145,12 +145,13 @@ pub(crate) fn warn_connection_lost(options: &Options, why: &Diagnostic) {
 ///
 /// # Errors
 /// Returns an error if the broker rejected or closed the connection.
-pub(crate) fn fail_on_disconnect(options: &Options, event: Event) -> Result<(), Failure> {
+pub(crate) fn fail_on_disconnect(options: &ClientOptions, event: SessionEvent) -> Result<(), ClientError> {
     match event {
-        Event::Refused { code, why } => Err(refused(options, code, why.as_deref())),
-        Event::Ended { reason, why } => {
-            Err(Failure::Ended { place: options.server.place(), says: describe_reason(reason.name(), why.as_deref()) })
-        }
+        SessionEvent::Refused { code, why } => Err(refused(options, code, why.as_deref())),
+        SessionEvent::Ended { reason, why } => Err(ClientError::Ended {
+            place: options.server.place(),
+            says: describe_reason(reason.name(), why.as_deref()),
+        }),
         _ => Ok(()),
     }
 }

@@ -7,8 +7,8 @@ use std::thread;
 use tokio::sync::mpsc;
 
 use crate::{
-    arguments::Message,
-    failure::Failure,
+    arguments::MessageArgs,
+    failure::ClientError,
     limits::{LINES_AHEAD, PAYLOAD_BYTES_MAX},
 };
 
@@ -16,15 +16,15 @@ use crate::{
 ///
 /// # Errors
 /// Returns an error if the payload cannot be read or is too long, or if standard input is empty.
-pub(crate) fn load(message: &Message) -> Result<Vec<u8>, Failure> {
+pub(crate) fn load(message: &MessageArgs) -> Result<Vec<u8>, ClientError> {
     if let Some(path) = &message.file {
-        let wrong = |why: String| Failure::File { path: path.clone(), why };
+        let wrong = |why: String| ClientError::File { path: path.clone(), why };
         let file = fs::File::open(path).map_err(|error| wrong(error.to_string()))?;
         return read(file).map_err(wrong);
     }
     if message.stdin {
-        let bytes = read(io::stdin().lock()).map_err(Failure::Stdin)?;
-        return Some(bytes).filter(|bytes| !bytes.is_empty()).ok_or(Failure::EmptyStdin);
+        let bytes = read(io::stdin().lock()).map_err(ClientError::Stdin)?;
+        return Some(bytes).filter(|bytes| !bytes.is_empty()).ok_or(ClientError::EmptyStdin);
     }
     Ok(message.payload.clone().or_else(|| message.message.clone()).unwrap_or_default().into_encoded_bytes())
 }

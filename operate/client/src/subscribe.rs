@@ -3,7 +3,7 @@
 use primer_core::{humanize::describe_reason, topic::matches};
 use primer_mqtt::{
     ReasonCode,
-    client::{Event, Message, Outgoing},
+    client::{ClientMessage, OutgoingMessage, SessionEvent},
     codec::{
         packet::QoS,
         properties::{Properties, PropertiesBuf},
@@ -15,11 +15,11 @@ use tokio::{
 };
 
 use crate::{
-    arguments::Subscribe,
-    client::{Client, ClientEvent, until},
-    failure::{Failure, check_suback},
+    arguments::SubArgs,
+    client::{ClientEvent, MqttClient, until},
+    failure::{ClientError, check_suback},
     limits::FAREWELL_TIMEOUT,
-    options::Options,
+    options::ClientOptions,
     print_warning, printer,
     publish::{PublishRejections, fail_on_disconnect, warn_connection_lost},
 };
@@ -35,13 +35,13 @@ enum RunState {
 ///
 /// # Errors
 /// Returns an error if the first connection fails, the broker rejects the client, or the timeout expires.
-pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), Failure> {
-    let mut client = Client::open(options).await?;
+pub(crate) async fn run(options: &ClientOptions, arguments: &SubArgs) -> Result<(), ClientError> {
+    let mut client = MqttClient::open(options).await?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let refusals = PublishRejections::default();
     let mut subscriber =
-        Subscriber { options, arguments, refusals, then: RunState::Goes, printed: 0, unsubscribing: 0 };
+        SubscribeState { options, arguments, refusals, then: RunState::Goes, printed: 0, unsubscribing: 0 };
     let end = options.output.timeout.map(|timeout| Instant::now() + timeout);
     let (result, reason) = loop {
         if subscriber.then == RunState::Ends && client.session().underway() == 0 {
@@ -54,7 +54,7 @@ pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), 
             },
             _ = interrupt.recv() => break (Ok(()), ReasonCode::DISCONNECT_WITH_WILL),
             _ = terminate.recv() => break (Ok(()), ReasonCode::DISCONNECT_WITH_WILL),
-            () = until(end) => break (Err(Failure::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
+            () = until(end) => break (Err(ClientError::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
     client.goodbye(reason, Some(FAREWELL_TIMEOUT)).await?;
@@ -62,9 +62,9 @@ pub(crate) async fn run(options: &Options, arguments: &Subscribe) -> Result<(), 
 }
 
 /// Subscriber state that persists between events.
-struct Subscriber<'a> {
-    options: &'a Options,
-    arguments: &'a Subscribe,
+struct SubscribeState<'a> {
+    options: &'a ClientOptions,
+    arguments: &'a SubArgs,
     /// Retained message removals that the broker rejected.
     refusals: PublishRejections,
     then: RunState,
@@ -73,11 +73,11 @@ struct Subscriber<'a> {
     unsubscribing: usize,
 }
 
-impl Subscriber<'_> {
-    fn handle(&mut self, client: &mut Client<'_>, event: Event) -> Result<(), Failure> {
+impl SubscribeState<'_> {
+    fn handle(&mut self, client: &mut MqttClient<'_>, event: SessionEvent) -> Result<(), ClientError> {
         let options = self.options;
         match event {
-            Event::Connected => {
+            SessionEvent::Connected => {
                 if !options.topics.is_empty() {
                     client.subscribe(&options.topics)?;
                 }
@@ -86,21 +86,21 @@ impl Subscriber<'_> {
                 }
                 self.unsubscribing = self.arguments.unsubscribe.len();
             }
-            Event::Subscribed { codes, why, .. } => self.handle_suback(&codes, why.as_deref())?,
-            Event::Unsubscribed => {
+            SessionEvent::Subscribed { codes, why, .. } => self.handle_suback(&codes, why.as_deref())?,
+            SessionEvent::Unsubscribed => {
                 self.unsubscribing = self.unsubscribing.saturating_sub(1);
                 if self.unsubscribing == 0 && options.topics.is_empty() {
                     self.then = RunState::Ends;
                 }
             }
-            Event::Message(message) => self.handle_message(client, &message)?,
-            Event::Published { .. } => self.refusals.note(&event),
+            SessionEvent::Message(message) => self.handle_message(client, &message)?,
+            SessionEvent::Published { .. } => self.refusals.note(&event),
             // Reconnecting would take the session over from the other client, which would take it back, and so on.
-            Event::Ended { reason: ReasonCode::SESSION_TAKEN_OVER, .. } | Event::Refused { .. } => {
+            SessionEvent::Ended { reason: ReasonCode::SESSION_TAKEN_OVER, .. } | SessionEvent::Refused { .. } => {
                 fail_on_disconnect(options, event)?;
             }
             // The connection closes next, and the client reconnects.
-            Event::Ended { reason, why } => {
+            SessionEvent::Ended { reason, why } => {
                 let why = describe_reason(reason.name(), why.as_deref());
                 print_warning(options, format!("disconnected by {}: {why}", options.server.place()));
             }
@@ -108,7 +108,7 @@ impl Subscriber<'_> {
         Ok(())
     }
 
-    fn handle_suback(&mut self, codes: &[u8], why: Option<&str>) -> Result<(), Failure> {
+    fn handle_suback(&mut self, codes: &[u8], why: Option<&str>) -> Result<(), ClientError> {
         check_suback(self.options, &self.options.topics, codes, why)?;
         if self.arguments.exit_after_sub {
             self.then = RunState::Ends;
@@ -118,8 +118,8 @@ impl Subscriber<'_> {
 
     /// Prints a message. Once the `-C` count is reached, further messages are not acknowledged, so a persistent session
     /// keeps them.
-    fn handle_message(&mut self, client: &mut Client<'_>, message: &Message) -> Result<(), Failure> {
-        let Subscribe { retained_only, remove_retained, filter_out, count, output, .. } = self.arguments;
+    fn handle_message(&mut self, client: &mut MqttClient<'_>, message: &ClientMessage) -> Result<(), ClientError> {
+        let SubArgs { retained_only, remove_retained, filter_out, count, output, .. } = self.arguments;
         if *retained_only && !message.retain {
             self.then = RunState::Ends;
         }
@@ -146,7 +146,7 @@ impl Subscriber<'_> {
     }
 }
 
-fn removal(topic: &str) -> Outgoing {
+fn removal(topic: &str) -> OutgoingMessage {
     let properties = PropertiesBuf::new();
-    Outgoing { topic: topic.to_owned(), payload: Vec::new(), qos: QoS::AtLeastOnce, retain: true, properties }
+    OutgoingMessage { topic: topic.to_owned(), payload: Vec::new(), qos: QoS::AtLeastOnce, retain: true, properties }
 }

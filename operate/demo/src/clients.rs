@@ -23,8 +23,8 @@ use tokio::{
 };
 
 use crate::{
-    ledger::{Ledger, Route},
-    plant::{Device, Reading},
+    ledger::{DemoLedger, DemoRoute},
+    plant::{DemoDevice, SensorReading},
 };
 
 /// User property that carries a message's ledger number.
@@ -45,7 +45,7 @@ fn options(name: &str, port: u16) -> MqttOptions {
 }
 
 /// Publishes a device's messages until the ledger closes, waiting for each acknowledgment before sending the next.
-pub(crate) async fn run_device(device: Device, mut ports: Vec<u16>, ledger: Arc<Mutex<Ledger>>) {
+pub(crate) async fn run_device(device: DemoDevice, mut ports: Vec<u16>, ledger: Arc<Mutex<DemoLedger>>) {
     let connect = |port| AsyncClient::new(options(&device.name, port), REQUESTS_MAX);
     let (mut client, mut events) = connect(ports[0]);
     let home = ports[0];
@@ -79,10 +79,10 @@ pub(crate) async fn run_device(device: Device, mut ports: Vec<u16>, ledger: Arc<
 async fn publish(
     client: &AsyncClient,
     events: &mut EventLoop,
-    reading: &Reading,
+    reading: &SensorReading,
     number: u64,
 ) -> anyhow::Result<PubAckReason> {
-    let Reading { topic, payload, retain, .. } = reading;
+    let SensorReading { topic, payload, retain, .. } = reading;
     let user_properties = vec![(NUMBER.to_owned(), number.to_string())];
     let properties = PublishProperties { user_properties, ..PublishProperties::default() };
     client.try_publish_with_properties(topic, QoS::AtLeastOnce, *retain, payload.clone(), properties)?;
@@ -94,16 +94,16 @@ async fn publish(
 }
 
 /// Client at the end of a route.
-pub(crate) struct Consumer {
+pub(crate) struct DemoConsumer {
     pub(crate) name: &'static str,
-    pub(crate) route: Route,
+    pub(crate) route: DemoRoute,
     pub(crate) filter: String,
     pub(crate) ports: Vec<u16>,
 }
 
-impl Consumer {
+impl DemoConsumer {
     /// Consumes forever. `subscribed` is notified after the first successful subscription.
-    pub(crate) async fn run(self, ledger: Arc<Mutex<Ledger>>, subscribed: oneshot::Sender<()>) {
+    pub(crate) async fn run(self, ledger: Arc<Mutex<DemoLedger>>, subscribed: oneshot::Sender<()>) {
         let mut subscribed = Some(subscribed);
         for port in self.ports.iter().cycle() {
             // Any losses caused by a dropped connection show up in the ledger.
@@ -115,12 +115,12 @@ impl Consumer {
     async fn consume(
         &self,
         port: u16,
-        ledger: &Mutex<Ledger>,
+        ledger: &Mutex<DemoLedger>,
         subscribed: &mut Option<oneshot::Sender<()>>,
     ) -> anyhow::Result<Infallible> {
         let mut options = options(self.name, port);
         options.set_manual_acks(true).set_receive_maximum(Some(RECEIVE_MAX));
-        if self.route == Route::Cloud {
+        if self.route == DemoRoute::Cloud {
             options.set_clean_start(false).set_session_expiry_interval(Some(u32::MAX));
         }
         let (client, mut events) = AsyncClient::new(options, REQUESTS_MAX);
@@ -145,7 +145,7 @@ impl Consumer {
                         ledger.lock().deliver(self.route, number);
                     }
                     client.try_ack(&message)?;
-                    if self.route == Route::Worker {
+                    if self.route == DemoRoute::Worker {
                         client.try_publish(String::from_utf8_lossy(&message.topic), QoS::AtMostOnce, false, "ack")?;
                     }
                 }

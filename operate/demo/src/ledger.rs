@@ -11,17 +11,20 @@ const OVERTAKEN: Duration = Duration::from_secs(30);
 
 /// Path that a message takes through the brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Route {
+pub(crate) enum DemoRoute {
     Worker,
     Historian,
     Cloud,
 }
 
-const ROUTES: [(Route, &str); 3] =
-    [(Route::Worker, "rule > queue > worker"), (Route::Historian, "log > historian"), (Route::Cloud, "bridge > cloud")];
+const ROUTES: [(DemoRoute, &str); 3] = [
+    (DemoRoute::Worker, "rule > queue > worker"),
+    (DemoRoute::Historian, "log > historian"),
+    (DemoRoute::Cloud, "bridge > cloud"),
+];
 
 #[derive(Debug, Default)]
-pub(crate) struct Ledger {
+pub(crate) struct DemoLedger {
     last_number: u64,
     accounts: [Account; 3],
     /// True once the user has edited the rule. After that, the demo cannot predict which messages the worker should
@@ -44,7 +47,7 @@ struct Account {
     reached: Option<Instant>,
 }
 
-impl Ledger {
+impl DemoLedger {
     /// Allocates a number for a new message.
     pub(crate) fn issue(&mut self, is_job: bool) -> u64 {
         self.last_number += 1;
@@ -65,7 +68,7 @@ impl Ledger {
         }
     }
 
-    pub(crate) fn deliver(&mut self, route: Route, number: u64) {
+    pub(crate) fn deliver(&mut self, route: DemoRoute, number: u64) {
         let is_checked = self.is_checked(route);
         let account = &mut self.accounts[route as usize];
         let entry = account.open.remove(&number);
@@ -90,7 +93,7 @@ impl Ledger {
 
     /// Renders the ledger as table rows.
     pub(crate) fn table(&self) -> Vec<String> {
-        let row = |(route, name): &(Route, &str)| {
+        let row = |(route, name): &(DemoRoute, &str)| {
             let account = &self.accounts[*route as usize];
             let Account { acknowledged, delivered, repeated, .. } = account;
             if !self.is_checked(*route) {
@@ -104,8 +107,8 @@ impl Ledger {
         std::iter::once(head).chain(ROUTES.iter().map(row)).collect()
     }
 
-    fn is_checked(&self, route: Route) -> bool {
-        route != Route::Worker || !self.has_own_rule
+    fn is_checked(&self, route: DemoRoute) -> bool {
+        route != DemoRoute::Worker || !self.has_own_rule
     }
 
     fn accounts_for_message(&mut self, is_job: bool) -> impl Iterator<Item = &mut Account> {
@@ -126,13 +129,13 @@ mod tests {
 
     #[test]
     fn duplicate_does_not_mask_lost_message() {
-        let mut ledger = Ledger::default();
+        let mut ledger = DemoLedger::default();
         let [lost, twice, _never_acknowledged] = [true; 3].map(|is_job| ledger.issue(is_job));
         let now = Instant::now();
         ledger.acknowledge(lost, true, now);
-        ledger.deliver(Route::Cloud, twice);
+        ledger.deliver(DemoRoute::Cloud, twice);
         ledger.acknowledge(twice, true, now + 2 * OVERTAKEN);
-        ledger.deliver(Route::Cloud, twice);
+        ledger.deliver(DemoRoute::Cloud, twice);
         let figures = |row: usize| ledger.table()[row][21..].split_whitespace().collect::<Vec<_>>().join(" ");
         assert_eq!([figures(2), figures(3)], ["2 0 0 2 0", "2 1 1 0 1"]);
     }

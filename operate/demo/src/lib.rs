@@ -17,7 +17,7 @@ use std::{path::PathBuf, time::Duration};
 use anyhow::Context;
 use tokio::signal::unix::{SignalKind, signal};
 
-use self::scenario::Show;
+use self::scenario::DemoScenario;
 use crate::plant::Plant;
 
 /// Options of `primer demo`.
@@ -55,7 +55,7 @@ impl Demo {
         let mut interrupt = signal(SignalKind::interrupt())?;
         let mut terminate = signal(SignalKind::terminate())?;
         tokio::select! {
-            outcome = async { Show::start(plant, self.duration, self.manual).await?.run().await } => outcome,
+            outcome = async { DemoScenario::start(plant, self.duration, self.manual).await?.run().await } => outcome,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
         }

@@ -8,7 +8,7 @@ use primer_diagnostic::Diagnostic;
 
 /// The devices, and the rule that processes their messages.
 pub(crate) struct Plant {
-    pub(crate) devices: Vec<Device>,
+    pub(crate) devices: Vec<DemoDevice>,
     /// Filters that cover the topics of all devices.
     pub(crate) filters: &'static [&'static str],
     pub(crate) rule_file: &'static str,
@@ -18,14 +18,14 @@ pub(crate) struct Plant {
 }
 
 /// A device that publishes its messages in a loop.
-pub(crate) struct Device {
+pub(crate) struct DemoDevice {
     pub(crate) name: String,
     pub(crate) interval: Duration,
-    pub(crate) messages: Vec<Reading>,
+    pub(crate) messages: Vec<SensorReading>,
 }
 
 #[derive(Default)]
-pub(crate) struct Reading {
+pub(crate) struct SensorReading {
     pub(crate) topic: String,
     pub(crate) payload: Vec<u8>,
     pub(crate) retain: bool,
@@ -35,11 +35,11 @@ pub(crate) struct Reading {
 
 impl Plant {
     pub(crate) fn simulated() -> Self {
-        let watts = |step| Reading::text("meter/1/power", &wave(step, 4_200.0, 300.0).to_string());
-        let door = |state| Reading { retain: true, ..Reading::text("door/hall", state) };
+        let watts = |step| SensorReading::text("meter/1/power", &wave(step, 4_200.0, 300.0).to_string());
+        let door = |state| SensorReading { retain: true, ..SensorReading::text("door/hall", state) };
         let mut devices: Vec<_> = (1..=4).map(oven).collect();
-        devices.push(Device::new("meter-1", 1_000, (0..PERIOD).map(watts).collect()));
-        devices.push(Device::new("door-3", 2_000, vec![door("open"), door("closed")]));
+        devices.push(DemoDevice::new("meter-1", 1_000, (0..PERIOD).map(watts).collect()));
+        devices.push(DemoDevice::new("door-3", 2_000, vec![door("open"), door("closed")]));
         Self {
             devices,
             filters: &["plant/#", "meter/#", "door/#"],
@@ -63,7 +63,7 @@ impl Plant {
             Diagnostic::new(format!("invalid capture file {}", path.display()))
                 .with_hint("record one with `mosquitto_sub -v -t '#' > FILE`")
         };
-        let devices = vec![Device::new("replay", 50, parse(&capture).with_context(advice)?)];
+        let devices = vec![DemoDevice::new("replay", 50, parse(&capture).with_context(advice)?)];
         Ok(Self {
             devices,
             filters: &["#"],
@@ -74,13 +74,13 @@ impl Plant {
     }
 }
 
-impl Device {
-    fn new(name: &str, interval_ms: u64, messages: Vec<Reading>) -> Self {
+impl DemoDevice {
+    fn new(name: &str, interval_ms: u64, messages: Vec<SensorReading>) -> Self {
         Self { name: name.to_owned(), interval: Duration::from_millis(interval_ms), messages }
     }
 }
 
-impl Reading {
+impl SensorReading {
     fn text(topic: &str, payload: &str) -> Self {
         Self { topic: topic.to_owned(), payload: payload.into(), ..Self::default() }
     }
@@ -95,18 +95,18 @@ fn wave(step: u32, mean: f64, swing: f64) -> f64 {
     (value * 10.0).round() / 10.0
 }
 
-fn oven(number: u32) -> Device {
+fn oven(number: u32) -> DemoDevice {
     let reading = |step| {
         let celsius = wave(step + number * PERIOD / 4, 76.0, 8.0);
         let payload = format!(r#"{{"celsius":{celsius:.1},"fan":{:.1}}}"#, wave(step, 60.0, 10.0));
-        Reading { is_job: celsius > 80.0, ..Reading::text(&format!("plant/{number}/temp"), &payload) }
+        SensorReading { is_job: celsius > 80.0, ..SensorReading::text(&format!("plant/{number}/temp"), &payload) }
     };
-    Device::new(&format!("plc-{number}"), 1_000, (0..PERIOD).map(reading).collect())
+    DemoDevice::new(&format!("plc-{number}"), 1_000, (0..PERIOD).map(reading).collect())
 }
 
 /// Splits a capture into messages. Topics starting with `$` belong to the captured broker and are skipped.
-fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
-    let mut all: Vec<Reading> = Vec::new();
+fn parse(capture: &[u8]) -> anyhow::Result<Vec<SensorReading>> {
+    let mut all: Vec<SensorReading> = Vec::new();
     for line in capture.trim_ascii_start().split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
         if let Some(reading) = parse_line(line) {
             all.push(reading);
@@ -122,14 +122,14 @@ fn parse(capture: &[u8]) -> anyhow::Result<Vec<Reading>> {
 }
 
 /// Returns `None` if the line continues the previous message's payload.
-fn parse_line(line: &[u8]) -> Option<Reading> {
+fn parse_line(line: &[u8]) -> Option<SensorReading> {
     // Zigbee2MQTT topics contain spaces, so the start of the JSON is a better delimiter than the first space.
     let before_json = line.windows(2).position(|pair| matches!(pair, b" {" | b" ["));
     let (topic, rest) = line.split_at(before_json.or_else(|| line.iter().position(|byte| *byte == b' '))?);
     let topic = std::str::from_utf8(topic).ok().filter(|topic| !topic.starts_with([' ', '"', '{', '}', '[', ']']))?;
     let is_topic = primer_core::topic::check_topic(topic).is_ok() && !topic.contains(char::is_control);
     let payload = if rest == b" (null)" { &[] } else { &rest[1..] };
-    is_topic.then(|| Reading { topic: topic.to_owned(), payload: payload.into(), retain: false, is_job: true })
+    is_topic.then(|| SensorReading { topic: topic.to_owned(), payload: payload.into(), retain: false, is_job: true })
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::site::{FIRST, SECOND, Site};
+use crate::site::{DemoSite, FIRST, SECOND};
 
 /// Number of failure-free calls after which a rule is considered working. A call is counted just before its failure is,
 /// so a single call proves nothing.
@@ -13,10 +13,10 @@ const CALLS_MIN: u64 = 3;
 
 /// Rule counters, keyed by process ID and rule name. They survive a rule edit but not a node restart.
 #[derive(Debug, Default)]
-pub(crate) struct Snapshot(BTreeMap<(u32, String), Counters>);
+pub(crate) struct RuleSnapshot(BTreeMap<(u32, String), RuleCallCounts>);
 
 #[derive(Debug, Default)]
-struct Counters {
+struct RuleCallCounts {
     calls: u64,
     failures: u64,
     last_failure: String,
@@ -33,9 +33,9 @@ pub(crate) enum RuleHealth {
     },
 }
 
-impl Snapshot {
+impl RuleSnapshot {
     /// Reads the counters from the running nodes. Each node is queried only about itself, so an outage causes no delay.
-    pub(crate) async fn take(site: &Site) -> Self {
+    pub(crate) async fn take(site: &DemoSite) -> Self {
         let mut snapshot = Self::default();
         for index in [FIRST, SECOND] {
             let broker = &site.brokers[index];
@@ -52,7 +52,7 @@ impl Snapshot {
     fn add(&mut self, pid: u32, stats: &Value) {
         for (rule, stats) in stats["rules"].as_object().into_iter().flatten() {
             let by_reason = stats["failures"].as_object().into_iter().flatten();
-            let counters = Counters {
+            let counters = RuleCallCounts {
                 calls: stats["calls"].as_u64().unwrap_or(0),
                 failures: by_reason.filter_map(|(_, count)| count.as_u64()).sum(),
                 last_failure: stats["last_failure"].as_str().unwrap_or_default().to_owned(),
@@ -63,7 +63,7 @@ impl Snapshot {
 
     /// Evaluates the calls made since `baseline` was taken.
     pub(crate) fn health_since(&self, baseline: &Self) -> RuleHealth {
-        let zero = Counters::default();
+        let zero = RuleCallCounts::default();
         let mut calls = 0;
         for (key, now) in &self.0 {
             let before = baseline.0.get(key).unwrap_or(&zero);
@@ -82,9 +82,9 @@ mod tests {
 
     use super::*;
 
-    fn snapshot(pid: u32, calls: u64, failures: u64) -> Snapshot {
+    fn snapshot(pid: u32, calls: u64, failures: u64) -> RuleSnapshot {
         let stats = json!({"calls": calls, "failures": {"error": failures}, "last_failure": "heat.rhai:2: oops"});
-        let mut snapshot = Snapshot::default();
+        let mut snapshot = RuleSnapshot::default();
         snapshot.add(pid, &json!({"rules": {"overheat": stats}}));
         snapshot
     }

@@ -15,12 +15,12 @@ use tokio::{
 };
 
 use crate::{
-    clients::{Consumer, run_device},
-    ledger::{Ledger, Route},
+    clients::{DemoConsumer, run_device},
+    ledger::{DemoLedger, DemoRoute},
     plant::Plant,
-    rule_health::{RuleHealth, Snapshot},
-    screen::Screen,
-    site::{Broker, CLOUD, FIRST, LOG, SECOND, START_TIMEOUT, Site},
+    rule_health::{RuleHealth, RuleSnapshot},
+    screen::DemoScreen,
+    site::{CLOUD, DemoBroker, DemoSite, FIRST, LOG, SECOND, START_TIMEOUT},
 };
 
 const TICK: Duration = Duration::from_millis(250);
@@ -32,12 +32,12 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const RULE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const KEYS: &str = "1, 2: kill/restart a node   u: kill/restart the uplink   d: dashboard link   q: quit";
 
-pub(crate) struct Show {
+pub(crate) struct DemoScenario {
     devices: JoinSet<()>,
     _consumers: JoinSet<()>,
-    site: Site,
-    screen: Screen,
-    ledger: Arc<Mutex<Ledger>>,
+    site: DemoSite,
+    screen: DemoScreen,
+    ledger: Arc<Mutex<DemoLedger>>,
     /// Contents of the rule file when it was last read.
     rule: String,
     /// The most recent rule edit, kept until it is reported as failing.
@@ -50,17 +50,17 @@ pub(crate) struct Show {
 
 struct RuleEdit {
     /// Counters right after the rule was loaded.
-    baseline: Snapshot,
+    baseline: RuleSnapshot,
     checked_at: Instant,
     is_reported_active: bool,
 }
 
-impl Show {
+impl DemoScenario {
     pub(crate) async fn start(plant: Plant, duration: Option<Duration>, is_manual: bool) -> anyhow::Result<Self> {
-        let mut screen = Screen::open()?;
+        let mut screen = DemoScreen::open()?;
         screen.say("Starting a two-node cluster, bridged to a cloud broker...")?;
         screen.say(&plant.summary())?;
-        let site = Site::start(&plant).await?;
+        let site = DemoSite::start(&plant).await?;
         let ledger = Arc::default();
         let consumers = start_consumers(&site, plant.queue, &ledger).await?;
         let mut devices = JoinSet::new();
@@ -151,14 +151,15 @@ impl Show {
     /// Prints a link to a running node after the node that served the dashboard was killed. Sign-in sessions exist only
     /// in that node's memory, so the old one is not valid anywhere, even after a restart.
     async fn follow_dashboard(&mut self) -> anyhow::Result<()> {
-        let is_running = self.site.brokers.iter().filter_map(Broker::pid).any(|pid| Some(pid) == self.dashboard_pid);
+        let is_running =
+            self.site.brokers.iter().filter_map(DemoBroker::pid).any(|pid| Some(pid) == self.dashboard_pid);
         let node = self.site.live_node();
         if is_running || self.site.brokers[node].pid().is_none() {
             return Ok(());
         }
         // The node may still be starting, in which case the next tick tries again.
         let Ok(link) = self.site.run(node, "dashboard").await else { return Ok(()) };
-        let Broker { name, .. } = self.site.brokers[node];
+        let DemoBroker { name, .. } = self.site.brokers[node];
         self.dashboard_pid = self.site.brokers[node].pid();
         let note = format!("The node that served the dashboard has stopped. Open this link to continue on {name}:");
         Ok(self.screen.say(&format!("{note}\nDashboard  {link}"))?)
@@ -231,7 +232,7 @@ impl Show {
                     // down.
                     let _ = self.site.run(SECOND, "rule reload").await;
                 }
-                let baseline = Snapshot::take(&self.site).await;
+                let baseline = RuleSnapshot::take(&self.site).await;
                 self.edit = Some(RuleEdit { baseline, checked_at: Instant::now(), is_reported_active: false });
                 "Loaded your rule; waiting for matching messages...".to_owned()
             }
@@ -245,7 +246,7 @@ impl Show {
         let Some(edit) = self.edit.as_mut().filter(|edit| edit.checked_at.elapsed() >= RULE_CHECK_INTERVAL) else {
             return Ok(());
         };
-        let health = Snapshot::take(&self.site).await.health_since(&edit.baseline);
+        let health = RuleSnapshot::take(&self.site).await.health_since(&edit.baseline);
         edit.checked_at = Instant::now();
         match health {
             RuleHealth::Failing { rule, error } => {
@@ -298,17 +299,17 @@ impl Show {
 }
 
 /// Starts the consumer for each route and waits until all have subscribed.
-async fn start_consumers(site: &Site, queue: &str, ledger: &Arc<Mutex<Ledger>>) -> anyhow::Result<JoinSet<()>> {
+async fn start_consumers(site: &DemoSite, queue: &str, ledger: &Arc<Mutex<DemoLedger>>) -> anyhow::Result<JoinSet<()>> {
     let [first, second, cloud] = [FIRST, SECOND, CLOUD].map(|index| site.brokers[index].port);
     let mut tasks = JoinSet::new();
 
     for (name, route, filter, ports) in [
-        ("worker", Route::Worker, format!("$ack/+/$queue/{queue}"), vec![second, first]),
-        ("historian", Route::Historian, format!("$share/historian/$log/{LOG}"), vec![first, second]),
-        ("cloud-app", Route::Cloud, "#".to_owned(), vec![cloud]),
+        ("worker", DemoRoute::Worker, format!("$ack/+/$queue/{queue}"), vec![second, first]),
+        ("historian", DemoRoute::Historian, format!("$share/historian/$log/{LOG}"), vec![first, second]),
+        ("cloud-app", DemoRoute::Cloud, "#".to_owned(), vec![cloud]),
     ] {
         let (sender, subscribed) = oneshot::channel();
-        tasks.spawn(Consumer { name, route, filter, ports }.run(Arc::clone(ledger), sender));
+        tasks.spawn(DemoConsumer { name, route, filter, ports }.run(Arc::clone(ledger), sender));
         timeout(START_TIMEOUT, subscribed)
             .await
             .with_context(|| format!("client {name:?} timed out while subscribing"))??;

@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 /// How often the ledger is printed when there is no terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) struct Screen {
+pub(crate) struct DemoScreen {
     /// Original terminal settings, or `None` if there is no terminal.
     terminal: Option<Termios>,
     pub(crate) keys: mpsc::Receiver<u8>,
@@ -21,7 +21,7 @@ pub(crate) struct Screen {
     printed_at: Instant,
 }
 
-impl Screen {
+impl DemoScreen {
     pub(crate) fn open() -> io::Result<Self> {
         // A background job would be suspended if it read from the terminal.
         let is_in_front = termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
@@ -62,7 +62,7 @@ impl Screen {
     }
 }
 
-impl Drop for Screen {
+impl Drop for DemoScreen {
     fn drop(&mut self) {
         if let Some(settings) = &self.terminal {
             // The terminal may be gone.

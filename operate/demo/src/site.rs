@@ -26,8 +26,8 @@ pub(crate) const LOG: &str = "history";
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The running brokers. Dropping this kills them and removes their files.
-pub(crate) struct Site {
-    pub(crate) brokers: Vec<Broker>,
+pub(crate) struct DemoSite {
+    pub(crate) brokers: Vec<DemoBroker>,
     pub(crate) rule_file: PathBuf,
     program: PathBuf,
     /// Sockets that stop other processes from taking a broker's port while it is down.
@@ -35,7 +35,7 @@ pub(crate) struct Site {
     janitor: Janitor,
 }
 
-pub(crate) struct Broker {
+pub(crate) struct DemoBroker {
     pub(crate) name: &'static str,
     pub(crate) port: u16,
     /// Working directory, with `primer.toml`, `primer.log` and `data`.
@@ -45,7 +45,7 @@ pub(crate) struct Broker {
     pub(crate) down_since: Option<Instant>,
 }
 
-impl Site {
+impl DemoSite {
     /// Starts the brokers and configures them with the commands that an operator would run.
     pub(crate) async fn start(plant: &Plant) -> anyhow::Result<Self> {
         let program = std::env::current_exe().context("failed to locate the primer binary")?;
@@ -91,7 +91,7 @@ impl Site {
         command.arg("serve").current_dir(&broker.directory).stdout(Stdio::null()).stderr(log);
         broker.process = Some(command.spawn().with_context(|| format!("failed to start {}", broker.name))?);
         broker.down_since = None;
-        self.janitor.watch(self.brokers.iter().filter_map(Broker::pid));
+        self.janitor.watch(self.brokers.iter().filter_map(DemoBroker::pid));
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl Site {
         let _ = process.kill();
         let _ = process.wait();
         broker.down_since = Some(Instant::now());
-        self.janitor.watch(self.brokers.iter().filter_map(Broker::pid));
+        self.janitor.watch(self.brokers.iter().filter_map(DemoBroker::pid));
     }
 
     /// Returns true, once, if a broker exited without a call to [`kill`](Self::kill).
@@ -153,7 +153,7 @@ impl Site {
         let common = format!(include_str!("broker.toml"), name = name, port = port, http_port = self.reserve_port()?);
         fs::create_dir(&directory)?;
         fs::write(directory.join("primer.toml"), common + more)?;
-        self.brokers.push(Broker { name, port, directory, process: None, down_since: None });
+        self.brokers.push(DemoBroker { name, port, directory, process: None, down_since: None });
         self.spawn(self.brokers.len() - 1)
     }
 
@@ -178,13 +178,13 @@ impl Site {
     }
 }
 
-impl Drop for Site {
+impl Drop for DemoSite {
     fn drop(&mut self) {
         (0..self.brokers.len()).for_each(|index| self.kill(index));
     }
 }
 
-impl Broker {
+impl DemoBroker {
     pub(crate) fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Child::id)
     }

@@ -8,9 +8,9 @@ use primer_core::time::SteadyTime;
 
 /// Converts one store's deadlines to wall-clock time.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Deadlines(Option<ClockStamp>);
+pub(super) struct DeadlineConverter(Option<ClockStamp>);
 
-impl Deadlines {
+impl DeadlineConverter {
     /// Reads the store's clock stamp. A newly restored store has none, because its deadlines are in wall-clock time.
     pub(super) fn of(state: &StoreState) -> Self {
         Self(stamp_of(state))

@@ -10,15 +10,17 @@ use std::{
 
 use primer::{
     error::OpenError,
-    frontend::storage::{Disk, Folder, QueueId, Report, StoreState, Stored},
+    frontend::storage::{Disk, Folder, QueueId, RecoveryReport, StoreState, StoredMessageView},
     offline::{Image, OfflineStore, StoredLog},
 };
 
 use super::{
-    DumpError, Progress,
-    deadlines::Deadlines,
+    DumpError, DumpProgress,
+    deadlines::DeadlineConverter,
     export::{self, MessageCollector},
-    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, Message, PartHeader, Row, Session},
+    format::{
+        DumpLine, DumpTrailer, DumpedMessage, DumpedRow, DumpedSession, FORMAT, FORMAT_OF_PARTS, Header, PartHeader,
+    },
     keyed,
     lines::hexadecimal,
     logs, queue_export,
@@ -30,7 +32,7 @@ use super::{
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct DumpSummary {
     /// Totals written.
-    pub progress: Progress,
+    pub progress: DumpProgress,
     /// Number of corrupt or invalid records omitted from the dump.
     pub left_out: u64,
     /// Number of files that failed to open. Any data recovered from them is included in the dump.
@@ -85,7 +87,7 @@ pub fn dump(
     secrets: Secrets,
     configuration: Option<Configuration>,
     out: &mut dyn Write,
-    progress: &mut dyn FnMut(&Progress),
+    progress: &mut dyn FnMut(&DumpProgress),
 ) -> Result<DumpSummary, DumpError> {
     let terms = DumpOptions {
         program,
@@ -107,9 +109,9 @@ pub(super) trait DumpableStore {
     const IS_RUNNING: bool;
 
     fn state(&self) -> &StoreState;
-    fn report(&self) -> &Report;
+    fn report(&self) -> &RecoveryReport;
     fn disk(&self) -> Arc<dyn Disk>;
-    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError>;
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError>;
 }
 
 impl DumpableStore for OfflineStore {
@@ -119,7 +121,7 @@ impl DumpableStore for OfflineStore {
         self.state()
     }
 
-    fn report(&self) -> &Report {
+    fn report(&self) -> &RecoveryReport {
         self.report()
     }
 
@@ -127,7 +129,7 @@ impl DumpableStore for OfflineStore {
         Arc::clone(self.disk())
     }
 
-    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError> {
         self.visit(visit)
     }
 }
@@ -139,7 +141,7 @@ impl DumpableStore for Image {
         self.state()
     }
 
-    fn report(&self) -> &Report {
+    fn report(&self) -> &RecoveryReport {
         self.report()
     }
 
@@ -147,7 +149,7 @@ impl DumpableStore for Image {
         self.disk()
     }
 
-    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+    fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError> {
         self.visit(visit)
     }
 }
@@ -166,17 +168,17 @@ pub(super) fn write<C: DumpableStore>(
     store: &mut C,
     terms: DumpOptions<'_>,
     out: &mut dyn Write,
-    progress: &mut dyn FnMut(&Progress),
+    progress: &mut dyn FnMut(&DumpProgress),
 ) -> Result<DumpSummary, DumpError> {
     let secrets = terms.secrets;
     let number = terms.part.as_ref().map(|part| part.number);
-    let mut writer = Writer::new(out, progress);
+    let mut writer = DumpWriter::new(out, progress);
     writer.begin(terms, store.report().incarnation);
     let state = store.state();
     let superseded = export::superseded(state);
     let mut left_out =
         writer.sessions(state, &superseded, number) + writer.queues(state) + writer.tables(state, secrets);
-    let mut collector = MessageCollector::new(Deadlines::of(state), number, superseded);
+    let mut collector = MessageCollector::new(DeadlineConverter::of(state), number, superseded);
     let visited = store.visit(&mut |state, stored| {
         if writer.error.is_none() {
             collector.take(state, &stored, &mut |message| writer.message(message));
@@ -194,19 +196,19 @@ pub(super) fn write<C: DumpableStore>(
 }
 
 /// Writes a dump line by line, and records the checksum and counts in the last line.
-pub(super) struct Writer<'w> {
+pub(super) struct DumpWriter<'w> {
     out: &'w mut dyn Write,
     line: Vec<u8>,
     crc: u32,
     /// The first write error. Later lines are skipped, since a visit of the store cannot be aborted.
     error: Option<io::Error>,
-    done: Progress,
-    progress: &'w mut dyn FnMut(&Progress),
+    done: DumpProgress,
+    progress: &'w mut dyn FnMut(&DumpProgress),
 }
 
-impl<'w> Writer<'w> {
-    pub(super) fn new(out: &'w mut dyn Write, progress: &'w mut dyn FnMut(&Progress)) -> Self {
-        Self { out, line: Vec::new(), crc: 0, error: None, done: Progress::default(), progress }
+impl<'w> DumpWriter<'w> {
+    pub(super) fn new(out: &'w mut dyn Write, progress: &'w mut dyn FnMut(&DumpProgress)) -> Self {
+        Self { out, line: Vec::new(), crc: 0, error: None, done: DumpProgress::default(), progress }
     }
 
     /// Writes the header.
@@ -216,7 +218,7 @@ impl<'w> Writer<'w> {
         if without_secrets {
             configuration = configuration.map(|configuration| Box::new(configuration.without_secrets()));
         }
-        self.write(&Line::PrimerDump(Header {
+        self.write(&DumpLine::PrimerDump(Header {
             format: if part.is_some() { FORMAT_OF_PARTS } else { FORMAT },
             program: program.to_owned(),
             time: rfc3339(time),
@@ -228,9 +230,9 @@ impl<'w> Writer<'w> {
     }
 
     /// Writes the end marker.
-    pub(super) fn end(mut self, left_out: u64) -> Result<Progress, DumpError> {
-        let Progress { sessions, queues, tables, rows, messages, .. } = self.done;
-        self.write(&Line::End(End {
+    pub(super) fn end(mut self, left_out: u64) -> Result<DumpProgress, DumpError> {
+        let DumpProgress { sessions, queues, tables, rows, messages, .. } = self.done;
+        self.write(&DumpLine::End(DumpTrailer {
             sessions,
             queues,
             tables,
@@ -245,15 +247,15 @@ impl<'w> Writer<'w> {
         }
     }
 
-    pub(super) fn session(&mut self, session: Session<'_>) {
+    pub(super) fn session(&mut self, session: DumpedSession<'_>) {
         self.done.sessions += 1;
-        self.write(&Line::Session(session));
+        self.write(&DumpLine::Session(session));
     }
 
     /// Writes all sessions. Returns the number of invalid entries.
     fn sessions(&mut self, state: &StoreState, superseded: &HashSet<QueueId>, part: Option<usize>) -> u64 {
         let mut left_out = 0;
-        let deadlines = Deadlines::of(state);
+        let deadlines = DeadlineConverter::of(state);
         for (id, queue) in state.queues() {
             let Some((mut session, nonsense)) = export::session(queue, deadlines) else { continue };
             if superseded.contains(&id) {
@@ -279,9 +281,9 @@ impl<'w> Writer<'w> {
         left_out
     }
 
-    pub(super) fn queue(&mut self, queue: crate::queue_lines::Queue) {
+    pub(super) fn queue(&mut self, queue: crate::queue_lines::DumpedQueue) {
         self.done.queues += 1;
-        self.write(&Line::Queue(queue));
+        self.write(&DumpLine::Queue(queue));
     }
 
     /// Writes all tables. Returns the number of invalid entries.
@@ -297,19 +299,19 @@ impl<'w> Writer<'w> {
             }
             left_out += nonsense;
             self.done.tables += 1;
-            self.write(&Line::Table(table));
+            self.write(&DumpLine::Table(table));
         }
         left_out
     }
 
-    pub(super) fn message(&mut self, message: Message<'_>) {
+    pub(super) fn message(&mut self, message: DumpedMessage<'_>) {
         self.done.messages += 1;
-        self.write(&Line::Message(message));
+        self.write(&DumpLine::Message(message));
     }
 
-    fn row(&mut self, row: Row<'_>) {
+    fn row(&mut self, row: DumpedRow<'_>) {
         self.done.rows += 1;
-        self.write(&Line::Row(row));
+        self.write(&DumpLine::Row(row));
     }
 
     /// Returns the number of missing records, plus one for each log whose latest records are on other nodes.
@@ -317,10 +319,10 @@ impl<'w> Writer<'w> {
         let mut left_out = 0;
         logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
         for mut log in logs {
-            self.write(&Line::Log(logs::line(&log.header, is_part.then_some(log.epoch))));
+            self.write(&DumpLine::Log(logs::line(&log.header, is_part.then_some(log.epoch))));
             let missing = log.visit(&mut |record| {
                 self.done.messages += 1;
-                self.write(&Line::Record(logs::record_line(record)));
+                self.write(&DumpLine::Record(logs::record_line(record)));
             })?;
             if !is_running {
                 left_out += missing + u64::from(!log.is_current);
@@ -331,7 +333,7 @@ impl<'w> Writer<'w> {
         Ok(left_out)
     }
 
-    fn write(&mut self, line: &Line<'_>) {
+    fn write(&mut self, line: &DumpLine<'_>) {
         if self.error.is_some() {
             return;
         }

@@ -8,7 +8,7 @@ use std::{
 use primer::{
     frontend::{
         cluster::MessageId,
-        storage::{QueueId, QueueState, RETAINED, StoreState, Stored},
+        storage::{QueueId, RETAINED, StoreState, StoredMessageView, StoredQueueState},
     },
     offline::{FoundBatches, FoundRows, queues},
 };
@@ -17,13 +17,13 @@ use primer_core::{message::NEVER_MS, time::SteadyTime, topic};
 use primer_mqtt::{codec::properties, session::SESSION_NEVER_EXPIRES};
 
 use super::{
-    deadlines::Deadlines,
-    format::{Base64, Destination, Message, Properties, Session, Share, Will},
+    deadlines::DeadlineConverter,
+    format::{Base64, DumpDestination, DumpedMessage, DumpedProperties, DumpedSession, DumpedShare, DumpedWill},
     queue_export,
 };
 
 /// Converts a stored session and counts its invalid entries. Returns `None` if the queue is not a session.
-pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Session<'static>, u64)> {
+pub(super) fn session(queue: &StoredQueueState, deadlines: DeadlineConverter) -> Option<(DumpedSession<'static>, u64)> {
     // A connection whose session ended with it may still have a will to publish, like an expired session.
     let of_connection = queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
     let expiry_s = if of_connection.is_some() { 0 } else { SESSION_NEVER_EXPIRES };
@@ -31,7 +31,7 @@ pub(super) fn session(queue: &QueueState, deadlines: Deadlines) -> Option<(Sessi
     let number = |key: &[u8]| queue.entries.get(key).map(schema::ValueReader);
     let expiry_s = number(schema::EXPIRY).and_then(|mut value| value.u32()).unwrap_or(expiry_s);
     let gone_at = number(schema::GONE_AT).and_then(|mut value| value.u64()).map(SteadyTime::from_ms);
-    let mut session = Session {
+    let mut session = DumpedSession {
         client_id,
         expiry_s: (expiry_s != SESSION_NEVER_EXPIRES).then_some(expiry_s),
         gone_unix_ms: gone_at.map(|at| deadlines.unix_ms(at)),
@@ -97,7 +97,7 @@ pub(super) fn superseded_name(part: Option<usize>, queue: QueueId) -> String {
     }
 }
 
-pub(super) fn client_id(queue: &QueueState) -> Option<&str> {
+pub(super) fn client_id(queue: &StoredQueueState) -> Option<&str> {
     std::str::from_utf8(queue.name.strip_prefix(&[schema::SESSION])?).ok()
 }
 
@@ -109,7 +109,7 @@ fn subscription(filter: &[u8], value: &[u8]) -> Option<(String, SubscriptionReco
 }
 
 /// Returns the identifiers of the subscriptions that match a message.
-fn matching_subscription_ids(queue: &QueueState, stored: &Stored<'_>) -> Option<Vec<u32>> {
+fn matching_subscription_ids(queue: &StoredQueueState, stored: &StoredMessageView<'_>) -> Option<Vec<u32>> {
     let message = schema::message(stored.content, NEVER_MS)?;
     let matching = queue.entries.iter().filter_map(|(key, value)| {
         let filter = std::str::from_utf8(key.strip_prefix(&[schema::FILTER])?).ok()?;
@@ -118,10 +118,10 @@ fn matching_subscription_ids(queue: &QueueState, stored: &Stored<'_>) -> Option<
     Some(matching.collect())
 }
 
-fn will(value: &[u8]) -> Option<Will<'static>> {
+fn will(value: &[u8]) -> Option<DumpedWill<'static>> {
     let WillRecord { content, qos, retain, delay_s, expiry_s } = WillRecord::read(value)?;
     let parts = schema::parts(&content, NEVER_MS)?;
-    Some(Will {
+    Some(DumpedWill {
         topic: parts.topic.to_owned(),
         payload: Base64(Cow::Owned(parts.payload.to_vec())),
         properties: properties(parts.properties)?.into_owned(),
@@ -133,16 +133,20 @@ fn will(value: &[u8]) -> Option<Will<'static>> {
 }
 
 /// Converts a stored record's destination, or returns `None` if it is invalid.
-pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: Deadlines) -> Option<Destination> {
+pub(super) fn destination(
+    state: &StoreState,
+    stored: &StoredMessageView<'_>,
+    deadlines: DeadlineConverter,
+) -> Option<DumpDestination> {
     let queue = state.queue(stored.queue)?;
     let position = stored.position;
     match &*queue.name {
         RETAINED => {
             let qos = stored.note.first().copied().and_then(schema::qos_of)? as u8;
-            Some(Destination::Retained { position, qos, stamp: None })
+            Some(DumpDestination::Retained { position, qos, stamp: None })
         }
         [queues::QUEUE, ..] => {
-            queue_export::place(queue_export::name(queue)?, stored, deadlines).map(Destination::Queue)
+            queue_export::place(queue_export::name(queue)?, stored, deadlines).map(DumpDestination::Queue)
         }
         _ => {
             let client_id = client_id(queue)?.to_owned();
@@ -151,13 +155,13 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: De
                 note.ids = SubscriptionIds::from_slice(&matching_subscription_ids(queue, stored)?);
             }
             let share = note.share.as_deref();
-            Some(Destination::Session {
+            Some(DumpDestination::Session {
                 client_id,
                 position,
                 qos: note.qos as u8,
                 retain: note.retain,
                 ids: note.ids.as_slice().to_vec(),
-                share: share.map(|share| Share { group: (*share.group).into(), filter: (*share.filter).into() }),
+                share: share.map(|share| DumpedShare { group: (*share.group).into(), filter: (*share.filter).into() }),
                 packet_id: queue.leases.get(&position).copied(),
                 message_id: None,
             })
@@ -166,26 +170,26 @@ pub(super) fn destination(state: &StoreState, stored: &Stored<'_>, deadlines: De
 }
 
 /// Returns a session's replica metadata, or `None` outside a cluster.
-pub(super) fn replica_note(queue: &QueueState) -> Option<ReplicaNote> {
+pub(super) fn replica_note(queue: &StoredQueueState) -> Option<ReplicaNote> {
     queue.entries.get(schema::REPLICA).and_then(ReplicaNote::read)
 }
 
 /// Adds the cluster-wide ID of the message at this destination.
-fn add_identity(to: &mut Destination, queue: &QueueState, stored: &Stored<'_>) {
+fn add_identity(to: &mut DumpDestination, queue: &StoredQueueState, stored: &StoredMessageView<'_>) {
     // A message that predates the cluster is identified by its replica's first writer and its position.
     let pair = |message_id: Option<MessageId>, first_writer: Option<u64>| match message_id {
         Some(message_id) => Some((message_id.writer, message_id.number)),
         None => first_writer.map(|writer| (writer, stored.position + 1)),
     };
     match to {
-        Destination::Session { message_id, .. } => {
+        DumpDestination::Session { message_id, .. } => {
             *message_id = pair(schema::message_id_of(stored.note), replica_note(queue).map(|note| note.first_writer));
         }
-        Destination::Queue(place) => {
+        DumpDestination::Queue(place) => {
             let first_writer = queue.entries.get(queues::REPLICA).and_then(|value| schema::ValueReader(value).u64());
             place.message_id = pair(queues::read_note(stored.note).and_then(|note| note.message_id), first_writer);
         }
-        Destination::Retained { stamp, .. } => {
+        DumpDestination::Retained { stamp, .. } => {
             *stamp = schema::retained_stamp(stored.note).map(|stamp| (stamp.time.as_ms(), stamp.node.0));
         }
     }
@@ -196,10 +200,10 @@ pub(super) fn message(
     sequence: u64,
     expires_unix_ms: Option<u64>,
     content: &[u8],
-    to: Vec<Destination>,
-) -> Option<Message<'_>> {
+    to: Vec<DumpDestination>,
+) -> Option<DumpedMessage<'_>> {
     let parts = schema::parts(content, NEVER_MS)?;
-    Some(Message {
+    Some(DumpedMessage {
         sequence,
         topic: Cow::Borrowed(parts.topic),
         payload: Base64(Cow::Borrowed(parts.payload)),
@@ -209,8 +213,8 @@ pub(super) fn message(
     })
 }
 
-pub(super) fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
-    properties::Properties::of_message(bytes).ok().map(Properties::of)
+pub(super) fn properties(bytes: &[u8]) -> Option<DumpedProperties<'_>> {
+    properties::Properties::of_message(bytes).ok().map(DumpedProperties::of)
 }
 
 /// Groups each record's destinations, which the store yields one at a time.
@@ -218,25 +222,30 @@ pub(super) fn properties(bytes: &[u8]) -> Option<Properties<'_>> {
 pub(super) struct MessageCollector {
     pub(super) of_logs: FoundBatches,
     pub(super) rows: FoundRows,
-    deadlines: Deadlines,
+    deadlines: DeadlineConverter,
     /// Part number, in a cluster backup.
     part: Option<usize>,
     superseded: HashSet<QueueId>,
     sequence: u64,
     expires_unix_ms: Option<u64>,
     content: Vec<u8>,
-    to: Vec<Destination>,
+    to: Vec<DumpDestination>,
     /// Number of invalid destinations and records.
     pub(super) left_out: u64,
 }
 
 impl MessageCollector {
-    pub(super) fn new(deadlines: Deadlines, part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
+    pub(super) fn new(deadlines: DeadlineConverter, part: Option<usize>, superseded: HashSet<QueueId>) -> Self {
         Self { deadlines, part, superseded, ..Self::default() }
     }
 
     /// Adds a destination. If it starts a new record, passes the previous record to `whole`.
-    pub(super) fn take(&mut self, state: &StoreState, stored: &Stored<'_>, whole: &mut dyn FnMut(Message<'_>)) {
+    pub(super) fn take(
+        &mut self,
+        state: &StoreState,
+        stored: &StoredMessageView<'_>,
+        whole: &mut dyn FnMut(DumpedMessage<'_>),
+    ) {
         if self.of_logs.take(state, stored) || self.rows.take(state, stored) {
             return;
         }
@@ -255,14 +264,14 @@ impl MessageCollector {
         if self.part.is_some() {
             add_identity(&mut to, queue, stored);
         }
-        if let (Destination::Session { client_id, .. }, true) = (&mut to, self.superseded.contains(&stored.queue)) {
+        if let (DumpDestination::Session { client_id, .. }, true) = (&mut to, self.superseded.contains(&stored.queue)) {
             *client_id = superseded_name(self.part, stored.queue);
         }
         self.to.push(to);
     }
 
     /// Passes the last record to `whole`.
-    pub(super) fn end(&mut self, whole: &mut dyn FnMut(Message<'_>)) {
+    pub(super) fn end(&mut self, whole: &mut dyn FnMut(DumpedMessage<'_>)) {
         let to = std::mem::take(&mut self.to);
         if to.is_empty() {
             return;
@@ -280,12 +289,12 @@ mod tests {
 
     #[test]
     fn will_is_omitted_if_identity_is_corrupt() {
-        let mut queue = QueueState::default();
+        let mut queue = StoredQueueState::default();
         queue.name = schema::session_name("c-1");
         let content = WillRecord::content("gone", &[], b"1");
         queue.entries.insert(schema::WILL, &WillRecord { content, ..WillRecord::default() }.to_bytes());
-        let exported = |queue: &QueueState| {
-            let (session, left_out) = session(queue, Deadlines::default()).unwrap();
+        let exported = |queue: &StoredQueueState| {
+            let (session, left_out) = session(queue, DeadlineConverter::default()).unwrap();
             (session.will.is_some(), left_out)
         };
         assert_eq!(exported(&queue), (true, 0));

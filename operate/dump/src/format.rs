@@ -11,9 +11,9 @@ use primer_mqtt::codec::properties;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::{
-    queue_lines::{Queue, QueuePlacement},
+    queue_lines::{DumpedQueue, QueuePlacement},
     site::Configuration,
-    tables::Table,
+    tables::DumpedTable,
 };
 
 /// Format number for a single-store dump.
@@ -25,24 +25,24 @@ pub(super) const FORMAT_OF_PARTS: u32 = 9;
 /// A line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Line<'a> {
+pub(super) enum DumpLine<'a> {
     /// The first line.
     PrimerDump(Header),
     #[serde(borrow)]
-    Session(Session<'a>),
-    Queue(Queue),
+    Session(DumpedSession<'a>),
+    Queue(DumpedQueue),
     #[serde(borrow)]
-    Table(Table<'a>),
+    Table(DumpedTable<'a>),
     #[serde(borrow)]
-    Message(Message<'a>),
+    Message(DumpedMessage<'a>),
     #[serde(borrow)]
-    Row(Row<'a>),
+    Row(DumpedRow<'a>),
     #[serde(borrow)]
-    Log(Log<'a>),
+    Log(DumpedLog<'a>),
     #[serde(borrow)]
-    Record(Record<'a>),
+    Record(DumpedRecord<'a>),
     /// The last line.
-    End(End),
+    End(DumpTrailer),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ pub(super) struct PartHeader {
 /// A row of a keyed table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Row<'a> {
+pub(super) struct DumpedRow<'a> {
     #[serde(borrow)]
     pub(super) table: Cow<'a, str>,
     #[serde(borrow)]
@@ -91,7 +91,7 @@ pub(super) struct Row<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Session<'a> {
+pub(super) struct DumpedSession<'a> {
     pub(super) client_id: String,
     /// Seconds that the session outlives its connection; `null` if it never expires.
     pub(super) expiry_s: Option<u32>,
@@ -103,7 +103,7 @@ pub(super) struct Session<'a> {
     /// Subscriptions by topic filter. Shared subscriptions are prefixed with `$share/GROUP/`.
     pub(super) subscriptions: BTreeMap<String, SubscriptionRecord>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
-    pub(super) will: Option<Will<'a>>,
+    pub(super) will: Option<DumpedWill<'a>>,
     /// Inbound QoS 2 publishes awaiting PUBREL.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) received: Vec<u16>,
@@ -117,12 +117,12 @@ pub(super) struct Session<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Will<'a> {
+pub(super) struct DumpedWill<'a> {
     pub(super) topic: String,
     #[serde(borrow)]
     pub(super) payload: Base64<'a>,
-    #[serde(borrow, default, skip_serializing_if = "Properties::is_empty")]
-    pub(super) properties: Properties<'a>,
+    #[serde(borrow, default, skip_serializing_if = "DumpedProperties::is_empty")]
+    pub(super) properties: DumpedProperties<'a>,
     pub(super) qos: u8,
     pub(super) retain: bool,
     pub(super) delay_s: u32,
@@ -132,23 +132,23 @@ pub(super) struct Will<'a> {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Message<'a> {
+pub(super) struct DumpedMessage<'a> {
     /// Sequence number in the dumped store; higher is newer.
     pub(super) sequence: u64,
     #[serde(borrow)]
     pub(super) topic: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) payload: Base64<'a>,
-    #[serde(borrow, default, skip_serializing_if = "Properties::is_empty")]
-    pub(super) properties: Properties<'a>,
+    #[serde(borrow, default, skip_serializing_if = "DumpedProperties::is_empty")]
+    pub(super) properties: DumpedProperties<'a>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expires_unix_ms: Option<u64>,
-    pub(super) to: Vec<Destination>,
+    pub(super) to: Vec<DumpDestination>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Log<'a> {
+pub(super) struct DumpedLog<'a> {
     pub(super) name: String,
     pub(super) definition: primer::LogDefinition,
     pub(super) next_offset: u64,
@@ -161,14 +161,14 @@ pub(super) struct Log<'a> {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Record<'a> {
+pub(super) struct DumpedRecord<'a> {
     pub(super) offset: u64,
     pub(super) time_unix_ms: u64,
     #[serde(borrow)]
     pub(super) topic: Cow<'a, str>,
     pub(super) payload: Base64<'a>,
-    #[serde(default, skip_serializing_if = "Properties::is_empty")]
-    pub(super) properties: Properties<'a>,
+    #[serde(default, skip_serializing_if = "DumpedProperties::is_empty")]
+    pub(super) properties: DumpedProperties<'a>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) publisher: Option<Cow<'a, str>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,7 +178,7 @@ pub(super) struct Record<'a> {
 /// Properties that are forwarded to subscribers with the message.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Properties<'a> {
+pub(super) struct DumpedProperties<'a> {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) payload_format: Option<u8>,
     #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
@@ -195,7 +195,7 @@ pub(super) struct Properties<'a> {
 /// Destination of a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub(super) enum Destination {
+pub(super) enum DumpDestination {
     Session {
         client_id: String,
         /// Position in the session's queue; lower positions are delivered first.
@@ -207,7 +207,7 @@ pub(super) enum Destination {
         ids: Vec<u32>,
         /// Share group through which the message was routed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        share: Option<Share>,
+        share: Option<DumpedShare>,
         /// Packet identifier of an in-flight message awaiting PUBACK or PUBREC.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         packet_id: Option<u16>,
@@ -227,14 +227,14 @@ pub(super) enum Destination {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Share {
+pub(super) struct DumpedShare {
     pub(super) group: String,
     pub(super) filter: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct End {
+pub(super) struct DumpTrailer {
     pub(super) sessions: u64,
     pub(super) queues: u64,
     pub(super) tables: u64,
@@ -246,7 +246,7 @@ pub(super) struct End {
     pub(super) crc32c: String,
 }
 
-impl<'a> Properties<'a> {
+impl<'a> DumpedProperties<'a> {
     /// Selects the properties that are forwarded to subscribers.
     pub(super) fn of(all: properties::Properties<'a>) -> Self {
         Self {
@@ -268,12 +268,12 @@ impl<'a> Properties<'a> {
     }
 
     fn is_empty(&self) -> bool {
-        *self == Properties::default()
+        *self == DumpedProperties::default()
     }
 
-    pub(super) fn into_owned(self) -> Properties<'static> {
+    pub(super) fn into_owned(self) -> DumpedProperties<'static> {
         let text = |text: Cow<'_, str>| Cow::Owned(text.into_owned());
-        Properties {
+        DumpedProperties {
             payload_format: self.payload_format,
             content_type: self.content_type.map(text),
             response_topic: self.response_topic.map(text),
@@ -318,11 +318,11 @@ impl<'de> Deserialize<'de> for Base64<'_> {
 }
 
 #[derive(Debug)]
-pub(super) struct LineError {
+pub(super) struct DumpLineError {
     pub(super) says: String,
     pub(super) expected: &'static str,
 }
 
-pub(super) fn line_error(says: impl Into<String>, expected: &'static str) -> LineError {
-    LineError { says: says.into(), expected }
+pub(super) fn line_error(says: impl Into<String>, expected: &'static str) -> DumpLineError {
+    DumpLineError { says: says.into(), expected }
 }

@@ -13,7 +13,9 @@ use std::{
 
 use primer::{
     DeadLetter,
-    frontend::storage::{Change, CommitId, Destinations, Draft, Location, QueueId, RETAINED, RangeSet, Store, Ticket},
+    frontend::storage::{
+        CommitId, Draft, DraftDestinations, Location, QueueId, RETAINED, RangeSet, Store, StoreChange, Ticket,
+    },
     limits::{TABLE_BYTES_MAX, TABLE_NAME_BYTES_MAX},
     offline::{KeyedRow, LogImport, keyed_name, queues, table_name},
 };
@@ -39,9 +41,12 @@ use primer_mqtt::{
 use super::{
     DumpError,
     deadlines::to_new_store_time,
-    format::{Destination, LineError, Message, Properties, Row, Session, Will, line_error},
-    queue_lines::{DedupId, GroupLine, Queue, QueuePlacement, Sent, Text},
-    tables::{Entry, Table, check_entry},
+    format::{
+        DumpDestination, DumpLineError, DumpedMessage, DumpedProperties, DumpedRow, DumpedSession, DumpedWill,
+        line_error,
+    },
+    queue_lines::{DedupId, DumpedPublishOptions, DumpedQueue, GroupLine, QueuePlacement, TextOrBytes},
+    tables::{DumpedTable, TableDumpEntry, check_entry},
 };
 
 /// Byte and change counts at which a draft is submitted, and the maximum number of drafts in flight to the disk.
@@ -90,7 +95,7 @@ impl Importer {
     pub(super) fn new(store: Store, keeps_topics: bool) -> Self {
         let mut draft = Draft::default();
         let retained = store.new_queue();
-        draft.change(Change::Define { queue: retained, name: RETAINED.into() });
+        draft.change(StoreChange::Define { queue: retained, name: RETAINED.into() });
         Self {
             store,
             draft,
@@ -122,7 +127,7 @@ impl Importer {
         self.topics.take().unwrap_or_default()
     }
 
-    pub(super) fn session(&mut self, session: &Session<'_>) -> Result<(), LineError> {
+    pub(super) fn session(&mut self, session: &DumpedSession<'_>) -> Result<(), DumpLineError> {
         const CLIENT_ID: &str = "a unique client ID of 1 to 65,535 bytes without control characters";
         let client_id = &*session.client_id;
         if client_id.is_empty() || client_id.len() > usize::from(u16::MAX) || !text::is_clean(client_id) {
@@ -156,28 +161,28 @@ impl Importer {
         }
         let queue = self.define(schema::session_name(client_id));
         for (key, value) in entries {
-            self.change(Change::Put { queue, key, value });
+            self.change(StoreChange::Put { queue, key, value });
         }
         self.sessions.insert(client_id.into(), SessionTarget { queue, lowest: u64::MAX });
         Ok(())
     }
 
-    pub(super) fn message(&mut self, message: &Message<'_>) -> Result<(), LineError> {
+    pub(super) fn message(&mut self, message: &DumpedMessage<'_>) -> Result<(), DumpLineError> {
         const TO: &str = "at least one destination";
         let topic = &*message.topic;
         let properties = content(topic, &message.properties)?;
         if message.to.is_empty() {
             return Err(line_error("message has no destination", TO));
         }
-        let mut destinations = Destinations::default();
+        let mut destinations = DraftDestinations::default();
         let ticket = Arc::new(Ticket::new());
         let mut changes = Vec::new();
         for dest in &message.to {
             let (queue, position, note) = self.destination(dest, &mut changes)?;
-            if let Destination::Session { packet_id: Some(id), .. } = dest {
-                changes.push(Change::Lease { queue, position, tag: packet_id(*id)?.get(), ticket: None });
+            if let DumpDestination::Session { packet_id: Some(id), .. } = dest {
+                changes.push(StoreChange::Lease { queue, position, tag: packet_id(*id)?.get(), ticket: None });
             }
-            if let (Destination::Retained { .. }, Some(topics)) = (dest, &mut self.topics) {
+            if let (DumpDestination::Retained { .. }, Some(topics)) = (dest, &mut self.topics) {
                 topics.insert(topic.into());
             }
             ticket.add();
@@ -194,29 +199,29 @@ impl Importer {
     /// Returns a destination's queue, position and note, and appends any additional changes to `changes`.
     fn destination(
         &mut self,
-        one: &Destination,
-        changes: &mut Vec<Change>,
-    ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
+        one: &DumpDestination,
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<(QueueId, u64, Vec<u8>), DumpLineError> {
         match one {
-            Destination::Session { client_id, position, qos, retain, ids, share, .. } => {
+            DumpDestination::Session { client_id, position, qos, retain, ids, share, .. } => {
                 const KNOWN: &str = "the session to be defined before its messages";
                 let target = self.sessions.get_mut(&**client_id);
                 let target = target.ok_or_else(|| line_error(format!("unknown session {client_id:?}"), KNOWN))?;
                 target.lowest = target.lowest.min(*position);
                 let share = share
                     .as_ref()
-                    .map(|share| schema::Share { group: (*share.group).into(), filter: (*share.filter).into() });
+                    .map(|share| schema::ShareRef { group: (*share.group).into(), filter: (*share.filter).into() });
                 let mut note = Vec::new();
                 schema::note(&mut note, self::qos(*qos)?, *retain, ids, share.as_ref());
                 Ok((target.queue, *position, note))
             }
-            Destination::Queue(place) => {
+            DumpDestination::Queue(place) => {
                 const KNOWN: &str = "the queue to be defined before its messages";
                 let target = self.queues.get_mut(&*place.name);
                 let target = target.ok_or_else(|| line_error(format!("unknown queue {:?}", place.name), KNOWN))?;
                 target.take(place, changes)
             }
-            Destination::Retained { position, qos, .. } => {
+            DumpDestination::Retained { position, qos, .. } => {
                 let note = schema::retained_note(self::qos(*qos)?, None);
                 Ok((self.retained, self.own(*position), note))
             }
@@ -232,20 +237,20 @@ impl Importer {
     /// Defines a queue in the store.
     fn define(&mut self, name: Box<[u8]>) -> QueueId {
         let queue = self.store.new_queue();
-        self.change(Change::Define { queue, name });
+        self.change(StoreChange::Define { queue, name });
         queue
     }
 
     /// Adds a record with one destination and no note.
     fn record(&mut self, queue: QueueId, position: u64, content: &[u8]) {
         let ticket = Arc::new(Ticket::new());
-        let mut destinations = Destinations::default();
+        let mut destinations = DraftDestinations::default();
         ticket.add();
         destinations.push(queue, position, &[]);
         self.draft.message(ticket, &destinations, None, &[content]);
     }
 
-    fn change(&mut self, change: Change) {
+    fn change(&mut self, change: StoreChange) {
         self.changes += 1;
         self.draft.change(change);
     }
@@ -288,7 +293,7 @@ impl Importer {
         {
             // Mark the positions below the first message as gone, so that the store does not reuse them.
             let at = Location::Nowhere;
-            self.change(Change::Gone { queue, position: lowest - 1, floor: lowest, at });
+            self.change(StoreChange::Gone { queue, position: lowest - 1, floor: lowest, at });
             self.write()?;
         }
         for target in std::mem::take(&mut self.queues).into_values() {
@@ -306,7 +311,7 @@ impl Importer {
     }
 
     /// Validates a queue, taking into account any existing queue with the same name.
-    pub(super) fn check_queue(&self, queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
+    pub(super) fn check_queue(&self, queue: &DumpedQueue, there: Option<&DumpedQueue>) -> Result<(), DumpLineError> {
         const ONCE: &str = "a valid, unique queue name";
         let of = &queue.name;
         if let Err(error) = name::check(of)
@@ -329,7 +334,7 @@ impl Importer {
     }
 
     /// Creates a queue from the dump, merging it with any existing queue of the same name.
-    pub(super) fn queue(&mut self, queue: &Queue, there: Option<&Queue>) -> Result<(), DumpError> {
+    pub(super) fn queue(&mut self, queue: &DumpedQueue, there: Option<&DumpedQueue>) -> Result<(), DumpError> {
         let Some(there) = there else {
             let (id, groups) = self.write_queue(queue)?;
             let next = queue.next;
@@ -351,7 +356,7 @@ impl Importer {
 
     /// Writes a queue's metadata, except for the positions that its groups have settled. Returns the IDs of the queue
     /// and its groups.
-    fn write_queue(&mut self, line: &Queue) -> Result<(QueueId, BTreeMap<String, QueueId>), DumpError> {
+    fn write_queue(&mut self, line: &DumpedQueue) -> Result<(QueueId, BTreeMap<String, QueueId>), DumpError> {
         let queue = self.define(queues::queue_name(&line.name));
         let mut entries: Vec<(&[u8], Box<[u8]>)> = Vec::new();
         if let Some(definition) = &line.definition {
@@ -361,11 +366,11 @@ impl Importer {
             entries.push((queues::PAUSED, Box::default()));
         }
         for (key, value) in entries {
-            self.change(Change::Put { queue, key: key.into(), value });
+            self.change(StoreChange::Put { queue, key: key.into(), value });
         }
         for DedupId { id, until_unix_ms, position } in &line.ids {
             let value = queues::IdRecord::new(to_new_store_time(*until_unix_ms), *position).to_bytes();
-            self.change(Change::Put { queue, key: queues::id_key(&id.0), value });
+            self.change(StoreChange::Put { queue, key: queues::id_key(&id.0), value });
             self.write()?;
         }
         let mut groups = BTreeMap::new();
@@ -373,9 +378,9 @@ impl Importer {
             let id = self.define(queues::group_name(queue, &group.name));
             let GroupLine { at_most_once, by_key, from, .. } = *group;
             let value = queues::GroupRecord { at_most_once, by_key, from }.to_bytes();
-            self.change(Change::Put { queue: id, key: queues::OPTIONS.into(), value });
+            self.change(StoreChange::Put { queue: id, key: queues::OPTIONS.into(), value });
             for (position, tag) in &group.deliveries {
-                self.change(Change::Lease { queue: id, position: *position, tag: *tag, ticket: None });
+                self.change(StoreChange::Lease { queue: id, position: *position, tag: *tag, ticket: None });
                 self.write()?;
             }
             groups.insert(group.name.clone(), id);
@@ -388,7 +393,7 @@ impl Importer {
     }
 
     /// Checks that a table is within limits and that its name and keys are unique.
-    pub(super) fn check_table(&self, table: &Table<'_>) -> Result<(), LineError> {
+    pub(super) fn check_table(&self, table: &DumpedTable<'_>) -> Result<(), DumpLineError> {
         const ONCE: &str = "a unique name of at most 255 bytes";
         let name = &*table.name;
         if name.len() > TABLE_NAME_BYTES_MAX {
@@ -398,7 +403,7 @@ impl Importer {
             return Err(line_error(format!("duplicate table {name:?}"), ONCE));
         }
         let mut keys: HashSet<&str> = HashSet::with_capacity(table.entries.len());
-        for Entry { key, value } in &table.entries {
+        for TableDumpEntry { key, value } in &table.entries {
             check_entry(name, key, &value.0)?;
             if !keys.insert(key) {
                 let says = format!("duplicate key {key:?} in table {name:?}");
@@ -414,24 +419,24 @@ impl Importer {
     }
 
     /// Writes a table to the new store.
-    pub(super) fn table(&mut self, table: &Table<'_>) -> Result<(), DumpError> {
+    pub(super) fn table(&mut self, table: &DumpedTable<'_>) -> Result<(), DumpError> {
         let queue = self.define(table_name(&table.name));
-        for Entry { key, value } in &table.entries {
-            self.change(Change::Put { queue, key: key.as_bytes().into(), value: (*value.0).into() });
+        for TableDumpEntry { key, value } in &table.entries {
+            self.change(StoreChange::Put { queue, key: key.as_bytes().into(), value: (*value.0).into() });
             self.write()?;
         }
         self.tables.insert((*table.name).into());
         Ok(())
     }
 
-    pub(super) fn has_row(&self, row: &Row<'_>) -> bool {
+    pub(super) fn has_row(&self, row: &DumpedRow<'_>) -> bool {
         self.keyed_tables.get(&*row.table).is_some_and(|target| target.keys.contains(&*row.key))
     }
 
     /// Checks that a row is within limits and its key is unique, then adds it to the new store.
-    pub(super) fn row(&mut self, row: &Row<'_>) -> Result<(), LineError> {
+    pub(super) fn row(&mut self, row: &DumpedRow<'_>) -> Result<(), DumpLineError> {
         row.check()?;
-        let Row { table, key, value } = row;
+        let DumpedRow { table, key, value } = row;
         if self.has_row(row) {
             let says = format!("duplicate row {key:?} in table {table:?}");
             return Err(line_error(says, "unique keys"));
@@ -480,8 +485,8 @@ impl QueueTarget {
     fn take(
         &mut self,
         place: &QueuePlacement,
-        changes: &mut Vec<Change>,
-    ) -> Result<(QueueId, u64, Vec<u8>), LineError> {
+        changes: &mut Vec<StoreChange>,
+    ) -> Result<(QueueId, u64, Vec<u8>), DumpLineError> {
         const ONCE: &str = "one message per position";
         check_position(place.position)?;
         let position = place.position.saturating_add(self.offset);
@@ -493,7 +498,7 @@ impl QueueTarget {
         self.used.insert(position, position);
         for GroupPending { group, from, done } in &self.wants {
             if place.position < *from || done.contains(place.position) {
-                changes.push(Change::Gone { queue: *group, position, floor: 0, at: Location::Nowhere });
+                changes.push(StoreChange::Gone { queue: *group, position, floor: 0, at: Location::Nowhere });
             }
         }
         Ok((self.queue, position, note))
@@ -501,7 +506,7 @@ impl QueueTarget {
 
     /// Returns the change that prevents positions from being reused. It marks as gone all positions below the first
     /// message, and the position just before `next` unless that holds a message.
-    fn end(&self) -> Option<Change> {
+    fn end(&self) -> Option<StoreChange> {
         let lowest = self.used.iter().next().map(|(first, _)| first);
         let last_before = self.next.checked_sub(1).filter(|position| !self.used.contains(*position));
         let (position, floor) = match (last_before, lowest) {
@@ -511,7 +516,7 @@ impl QueueTarget {
                 (lowest - 1, lowest)
             }
         };
-        Some(Change::Gone { queue: self.queue, position, floor, at: Location::Nowhere })
+        Some(StoreChange::Gone { queue: self.queue, position, floor, at: Location::Nowhere })
     }
 }
 
@@ -534,20 +539,20 @@ fn is_durable(store: &Store, commit: CommitId) -> bool {
     }
 }
 
-fn qos(number: impl Into<u32>) -> Result<QoS, LineError> {
+fn qos(number: impl Into<u32>) -> Result<QoS, DumpLineError> {
     let number = number.into();
     schema::qos_from_number(number).ok_or_else(|| line_error(format!("invalid QoS {number}"), "0, 1 or 2"))
 }
 
-fn packet_id(number: u16) -> Result<PacketId, LineError> {
+fn packet_id(number: u16) -> Result<PacketId, DumpLineError> {
     PacketId::new(number).ok_or_else(|| line_error("invalid packet identifier 0", "1 to 65,535"))
 }
 
-fn identity(record: &IdentityRecord) -> Result<Identity, LineError> {
+fn identity(record: &IdentityRecord) -> Result<Identity, DumpLineError> {
     record.to_identity().ok_or_else(|| line_error(format!("invalid address {:?}", record.address), "an IP address"))
 }
 
-fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), LineError> {
+fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), DumpLineError> {
     if let Err(error) = topic::check_filter(filter) {
         return Err(line_error(format!("invalid filter {filter:?}: {error}"), "a topic filter"));
     }
@@ -562,7 +567,7 @@ fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), L
     Ok(())
 }
 
-fn will(one: &Will<'_>) -> Result<Box<[u8]>, LineError> {
+fn will(one: &DumpedWill<'_>) -> Result<Box<[u8]>, DumpLineError> {
     let properties = content(&one.topic, &one.properties)?;
     let record = WillRecord {
         content: WillRecord::content(&one.topic, &properties, &one.payload.0),
@@ -575,7 +580,7 @@ fn will(one: &Will<'_>) -> Result<Box<[u8]>, LineError> {
 }
 
 /// Validates the topic and encodes the properties.
-pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, LineError> {
+pub(super) fn content(topic: &str, given: &DumpedProperties<'_>) -> Result<Vec<u8>, DumpLineError> {
     const PROPERTIES: &str = "valid MQTT 5.0 PUBLISH properties";
     if let Err(error) = topic::check_topic(topic) {
         return Err(line_error(format!("invalid topic {topic:?}: {error}"), "a topic name"));
@@ -603,7 +608,7 @@ pub(super) fn content(topic: &str, given: &Properties<'_>) -> Result<Vec<u8>, Li
 
 /// Merges two queues: `there` keeps its positions, and `queue` follows. A group that exists in only one queue receives
 /// the other's messages as if they were newly published.
-fn merge_queues(there: &Queue, queue: &Queue) -> (Queue, u64) {
+fn merge_queues(there: &DumpedQueue, queue: &DumpedQueue) -> (DumpedQueue, u64) {
     let offset = there.groups.iter().map(|group| group.from).fold(there.next, u64::max);
     let shifted = |position: u64| position.saturating_add(offset);
     let mut groups: Vec<GroupLine> = there.groups.clone();
@@ -615,7 +620,7 @@ fn merge_queues(there: &Queue, queue: &Queue) -> (Queue, u64) {
             groups.push(GroupLine { from: 0, deliveries: deliveries.collect(), ..group.clone() });
         }
     }
-    let mut ids: BTreeMap<&Text, (u64, u64)> = BTreeMap::new();
+    let mut ids: BTreeMap<&TextOrBytes, (u64, u64)> = BTreeMap::new();
     for id in &there.ids {
         ids.insert(&id.id, (id.until_unix_ms, id.position));
     }
@@ -623,9 +628,12 @@ fn merge_queues(there: &Queue, queue: &Queue) -> (Queue, u64) {
         let known = ids.entry(&id.id).or_default();
         *known = (*known).max((id.until_unix_ms, shifted(id.position)));
     }
-    let identifier =
-        |(id, (until_unix_ms, position)): (&Text, (u64, u64))| DedupId { id: id.clone(), until_unix_ms, position };
-    let united = Queue {
+    let identifier = |(id, (until_unix_ms, position)): (&TextOrBytes, (u64, u64))| DedupId {
+        id: id.clone(),
+        until_unix_ms,
+        position,
+    };
+    let united = DumpedQueue {
         name: there.name.clone(),
         definition: there.definition.as_ref().or(queue.definition.as_ref()).cloned(),
         paused: there.paused || queue.paused,
@@ -637,7 +645,7 @@ fn merge_queues(there: &Queue, queue: &Queue) -> (Queue, u64) {
 }
 
 /// Returns the positions that each group has yet to receive.
-fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<GroupPending> {
+fn wants(queue: &DumpedQueue, groups: &BTreeMap<String, QueueId>) -> Vec<GroupPending> {
     let known = queue.groups.iter().filter_map(|group| Some((groups.get(&group.name).copied()?, group)));
     known
         .map(|(id, group)| {
@@ -648,7 +656,7 @@ fn wants(queue: &Queue, groups: &BTreeMap<String, QueueId>) -> Vec<GroupPending>
         .collect()
 }
 
-fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
+fn check_groups(queue: &DumpedQueue, there: Option<&DumpedQueue>) -> Result<(), DumpLineError> {
     const GROUP: &str = "a valid group name that is unique within the queue";
     let mut names: HashSet<&str> = HashSet::new();
     for group in &queue.groups {
@@ -673,14 +681,14 @@ fn check_groups(queue: &Queue, there: Option<&Queue>) -> Result<(), LineError> {
     Ok(())
 }
 
-fn check_position(position: u64) -> Result<(), LineError> {
+fn check_position(position: u64) -> Result<(), DumpLineError> {
     if position < POSITION_MAX {
         return Ok(());
     }
     Err(line_error(format!("invalid position {position}"), "a position below 2^62"))
 }
 
-fn note(place: &QueuePlacement) -> Result<Vec<u8>, LineError> {
+fn note(place: &QueuePlacement) -> Result<Vec<u8>, DumpLineError> {
     if place.priority > PRIORITY_MAX {
         return Err(line_error(format!("invalid priority {}", place.priority), "0 to 9"));
     }
@@ -710,8 +718,10 @@ fn note(place: &QueuePlacement) -> Result<Vec<u8>, LineError> {
         dead: dead.transpose()?,
         user: place.user.as_deref().map(Into::into),
         sent: match place.sent {
-            Some(Sent { qos: 3.., .. }) => return Err(line_error("invalid QoS".to_owned(), "0, 1 or 2")),
-            Some(Sent { qos, retain, hops }) => primer::info::Sent { qos, retain, hops },
+            Some(DumpedPublishOptions { qos: 3.., .. }) => {
+                return Err(line_error("invalid QoS".to_owned(), "0, 1 or 2"));
+            }
+            Some(DumpedPublishOptions { qos, retain, hops }) => primer::info::Sent { qos, retain, hops },
             None => primer::info::Sent::default(),
         },
     };

@@ -6,13 +6,13 @@ use primer::{
     offline::FoundRows,
 };
 
-use super::format::{Base64, LineError, Row, line_error};
+use super::format::{Base64, DumpLineError, DumpedRow, line_error};
 
 /// Maximum value size in bytes. Even a node with the smallest disk budget can write a row this large.
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
-impl Row<'_> {
-    pub(super) fn check(&self) -> Result<(), LineError> {
+impl DumpedRow<'_> {
+    pub(super) fn check(&self) -> Result<(), DumpLineError> {
         let Self { table, key, value } = self;
         if table.len() > TABLE_NAME_BYTES_MAX {
             return Err(line_error(format!("table name is {} bytes long", table.len()), "at most 255 bytes"));
@@ -36,12 +36,12 @@ impl Row<'_> {
 
 /// Passes a store's rows to `each`, table by table in key order. Returns the number of invalid records. Rows that
 /// exceed the limits are treated as invalid, since a dump containing them could not be restored.
-pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(Row<'_>)) -> u64 {
+pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(DumpedRow<'_>)) -> u64 {
     let mut left_out = found.left_out;
     for (queue, table) in state.queues().filter_map(|(id, queue)| Some((id, read_keyed_name(&queue.name)?))) {
         for stored in found.rows_of(queue) {
             let Some(value) = stored.value else { continue };
-            let row = Row { table: table.into(), key: stored.key.into(), value: Base64(value.into()) };
+            let row = DumpedRow { table: table.into(), key: stored.key.into(), value: Base64(value.into()) };
             match row.check() {
                 Ok(()) => each(row),
                 Err(_) => left_out += 1,

@@ -43,15 +43,15 @@ pub use self::{
     dump::{DumpSummary, Redact, Secrets, check_store_exists, dump, open},
     gzip::{MaybeCompressed, unpack},
     mosquitto::{ConvertedDatabase, DatabaseError, convert_mosquitto},
-    restore::{BackupReader, ExistingData, Restore, RestoreSummary, Source, StagedRestore, restore},
+    restore::{BackupReader, DumpSource, ExistingData, RestoreOptions, RestoreSummary, StagedRestore, restore},
     scan::{ScannedMessage, ScannedPlace, scan},
     site::{AUTHORITY_KEY, AUTHORITY_TABLE, Configuration, SavedFile},
-    survey::{File, OldestMessage, Queue, StoreSurvey, Table, survey},
+    survey::{OldestMessage, QueueSurvey, SegmentSurvey, StoreSurvey, TableSurvey, survey},
 };
 
 /// Totals written or read so far, for progress reporting.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Progress {
+pub struct DumpProgress {
     /// Number of sessions.
     pub sessions: u64,
     /// Number of queues.

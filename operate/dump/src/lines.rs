@@ -3,8 +3,8 @@
 use std::io::{BufRead, Read};
 
 use super::{
-    DumpError, Progress,
-    format::{End, FORMAT, FORMAT_OF_PARTS, Header, Line, PartHeader},
+    DumpError, DumpProgress,
+    format::{DumpLine, DumpTrailer, FORMAT, FORMAT_OF_PARTS, Header, PartHeader},
 };
 
 /// Maximum line length in bytes. This fits a queue with the maximum number of maximum-length IDs. The largest message
@@ -12,17 +12,17 @@ use super::{
 const LINE_BYTES_MAX: u64 = 1 << 30;
 
 /// Lines of a dump, read one at a time.
-pub(super) struct Lines<R> {
+pub(super) struct LineReader<R> {
     input: R,
     line: Vec<u8>,
     pub(super) number: u64,
     crc: u32,
-    pub(super) progress: Progress,
+    pub(super) progress: DumpProgress,
     pub(super) left_out: u64,
     part: Option<PartHeader>,
 }
 
-impl<R: BufRead> Lines<R> {
+impl<R: BufRead> LineReader<R> {
     /// Reads the header of a single dump.
     pub(super) fn begin(input: R) -> Result<(Self, Header), DumpError> {
         let (lines, header) = Self::begin_part(input)?;
@@ -53,7 +53,7 @@ impl<R: BufRead> Lines<R> {
 
     fn begin_after(input: R, number: u64) -> Result<Option<(Self, Header)>, DumpError> {
         let line = Vec::new();
-        let progress = Progress::default();
+        let progress = DumpProgress::default();
         let mut lines = Self { input, line, number, crc: 0, progress, left_out: 0, part: None };
         if !lines.read()? {
             return Ok(None);
@@ -65,19 +65,19 @@ impl<R: BufRead> Lines<R> {
     }
 
     /// Returns the [next](Self::next) line with its number.
-    pub(super) fn next_numbered(&mut self) -> Result<Option<(Line<'_>, u64)>, DumpError> {
+    pub(super) fn next_numbered(&mut self) -> Result<Option<(DumpLine<'_>, u64)>, DumpError> {
         let number = self.number + 1;
         Ok(self.next()?.map(|line| (line, number)))
     }
 
     /// Returns the most recently read line again.
-    pub(super) fn current(&self) -> Result<Line<'_>, DumpError> {
+    pub(super) fn current(&self) -> Result<DumpLine<'_>, DumpError> {
         serde_json::from_slice(&self.line).map_err(|error| json_line_error(self.number, &error))
     }
 
     /// Returns the next session, queue, table, row or message. At the end marker, verifies the checksum and counts and
     /// returns `None`.
-    pub(super) fn next(&mut self) -> Result<Option<Line<'_>>, DumpError> {
+    pub(super) fn next(&mut self) -> Result<Option<DumpLine<'_>>, DumpError> {
         if !self.read()? {
             return Err(DumpError::CutOff { line: self.number });
         }
@@ -90,7 +90,7 @@ impl<R: BufRead> Lines<R> {
         let progress = &mut self.progress;
         let line = serde_json::from_slice(&self.line).map_err(|error| json_line_error(number, &error))?;
         match &line {
-            Line::PrimerDump(_) | Line::End(_) => {
+            DumpLine::PrimerDump(_) | DumpLine::End(_) => {
                 let says = "unexpected second header".to_owned();
                 let expected = "a session, queue, table, message or end marker (backups cannot be concatenated)";
                 return Err(DumpError::Line { line: number, says, expected: expected.to_owned() });
@@ -140,10 +140,10 @@ impl<R: BufRead> Lines<R> {
         self.progress.bytes += self.line.len() as u64;
     }
 
-    fn last(&mut self) -> Result<End, DumpError> {
+    fn last(&mut self) -> Result<DumpTrailer, DumpError> {
         let number = self.number;
         let end = match serde_json::from_slice(&self.line) {
-            Ok(Line::End(end)) => end,
+            Ok(DumpLine::End(end)) => end,
             Err(error) if !error.is_eof() => return Err(json_line_error(number, &error)),
             _ => return Err(DumpError::CutOff { line: number }),
         };
@@ -162,7 +162,7 @@ impl<R: BufRead> Lines<R> {
     fn end(&mut self) -> Result<(), DumpError> {
         let end = self.last()?;
         self.left_out = end.left_out;
-        let Progress { sessions, queues, tables, rows, messages, .. } = self.progress;
+        let DumpProgress { sessions, queues, tables, rows, messages, .. } = self.progress;
         let counts = [
             ("sessions", sessions, end.sessions),
             ("queues", queues, end.queues),
@@ -179,15 +179,15 @@ impl<R: BufRead> Lines<R> {
     }
 }
 
-impl Progress {
-    pub(super) const fn count(&mut self, line: &Line<'_>) {
+impl DumpProgress {
+    pub(super) const fn count(&mut self, line: &DumpLine<'_>) {
         match line {
-            Line::Session(_) => self.sessions += 1,
-            Line::Queue(_) => self.queues += 1,
-            Line::Table(_) => self.tables += 1,
-            Line::Row(_) => self.rows += 1,
-            Line::Message(_) | Line::Record(_) => self.messages += 1,
-            Line::Log(_) | Line::PrimerDump(_) | Line::End(_) => {}
+            DumpLine::Session(_) => self.sessions += 1,
+            DumpLine::Queue(_) => self.queues += 1,
+            DumpLine::Table(_) => self.tables += 1,
+            DumpLine::Row(_) => self.rows += 1,
+            DumpLine::Message(_) | DumpLine::Record(_) => self.messages += 1,
+            DumpLine::Log(_) | DumpLine::PrimerDump(_) | DumpLine::End(_) => {}
         }
     }
 }
@@ -219,7 +219,7 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
         return Err(DumpError::UnknownFormat { found: format });
     }
     match serde_json::from_slice(line) {
-        Ok(Line::PrimerDump(header)) => Ok(header),
+        Ok(DumpLine::PrimerDump(header)) => Ok(header),
         Ok(_) => Err(DumpError::NoDump { says: "a different record".to_owned() }),
         Err(error) => Err(json_line_error(1, &error)),
     }

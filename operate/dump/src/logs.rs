@@ -3,22 +3,22 @@
 use std::borrow::Cow;
 
 use primer::{
-    frontend::{publish::Origin, system::unix_ms_of},
+    frontend::{publish::RecordOrigin, system::unix_ms_of},
     log::{self, LogError},
     offline::{LogHeader, LogImport, StoredLog},
 };
-use primer_core::message::{NEVER_MS, Parts};
+use primer_core::message::{MessageParts, NEVER_MS};
 
 use super::{
     DumpError,
-    format::{Base64, Log, Record},
+    format::{Base64, DumpedLog, DumpedRecord},
     import,
 };
-use crate::format::{LineError, line_error};
+use crate::format::{DumpLineError, line_error};
 
-pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> Log<'_> {
+pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> DumpedLog<'_> {
     let entries = header.entries.iter().map(|(key, value)| (key.clone(), Base64(Cow::Borrowed(value)))).collect();
-    Log {
+    DumpedLog {
         name: header.name.clone(),
         definition: header.definition.clone(),
         next_offset: header.next_offset,
@@ -27,9 +27,9 @@ pub(super) fn line(header: &LogHeader, epoch: Option<u64>) -> Log<'_> {
     }
 }
 
-pub(super) fn record_line(record: &log::Record) -> Record<'_> {
-    let Origin { publisher, key, .. } = record.origin();
-    Record {
+pub(super) fn record_line(record: &log::Record) -> DumpedRecord<'_> {
+    let RecordOrigin { publisher, key, .. } = record.origin();
+    DumpedRecord {
         offset: record.offset,
         time_unix_ms: unix_ms_of(record.time),
         topic: record.topic().into(),
@@ -42,8 +42,8 @@ pub(super) fn record_line(record: &log::Record) -> Record<'_> {
 
 pub(super) fn begin(
     log_import: &mut LogImport,
-    Log { name, definition, next_offset, entries, .. }: Log<'_>,
-) -> Result<(), LineError> {
+    DumpedLog { name, definition, next_offset, entries, .. }: DumpedLog<'_>,
+) -> Result<(), DumpLineError> {
     const VALID: &str = "a valid, uniquely named log with an offset below 2^63";
     i64::try_from(next_offset).map_err(|_| line_error(format!("invalid offset {next_offset}"), VALID))?;
     let entries = entries.into_iter().map(|(key, value)| (key, value.0.into_owned())).collect();
@@ -52,14 +52,18 @@ pub(super) fn begin(
         .map_err(|error| line_error(error.to_string(), VALID))
 }
 
-pub(super) fn add(log_import: &mut LogImport, record: &Record<'_>) -> Result<(), LineError> {
+pub(super) fn add(log_import: &mut LogImport, record: &DumpedRecord<'_>) -> Result<(), DumpLineError> {
     let properties = import::content(&record.topic, &record.properties)?;
-    let parts =
-        Parts { topic: &record.topic, properties: &properties, payload: &record.payload.0, expires_at_ms: NEVER_MS };
-    let origin = Origin {
+    let parts = MessageParts {
+        topic: &record.topic,
+        properties: &properties,
+        payload: &record.payload.0,
+        expires_at_ms: NEVER_MS,
+    };
+    let origin = RecordOrigin {
         publisher: record.publisher.as_deref(),
         key: record.key.as_ref().map(|key| &*key.0),
-        ..Origin::default()
+        ..RecordOrigin::default()
     };
     let is_added = log_import.add(record.offset, record.time_unix_ms, &parts, origin);
     is_added.then_some(()).ok_or_else(|| {

@@ -11,22 +11,22 @@ use primer::{
 
 use super::{
     DumpError,
-    deadlines::Deadlines,
+    deadlines::DeadlineConverter,
     export::{self, MessageCollector},
-    format::{Destination, Message},
+    format::{DumpDestination, DumpedMessage},
     import::Importer,
     keyed, queue_export,
-    queue_lines::Queue,
+    queue_lines::DumpedQueue,
     restore::RestoreSummary,
     tables,
 };
 
 /// Queues by name.
-pub(super) type Queues = BTreeMap<String, Queue>;
+pub(super) type QueuesByName = BTreeMap<String, DumpedQueue>;
 
 /// Returns a store's queues, each with the position after its last message. This requires visiting every message.
-pub(super) fn queues_of(existing: &mut OfflineStore, restored: &mut RestoreSummary) -> Result<Queues, OpenError> {
-    let mut queues = Queues::new();
+pub(super) fn queues_of(existing: &mut OfflineStore, restored: &mut RestoreSummary) -> Result<QueuesByName, OpenError> {
+    let mut queues = QueuesByName::new();
     for (queue, nonsense) in queue_export::queues(existing.state()) {
         restored.left_out += nonsense;
         queues.insert(queue.name.clone(), queue);
@@ -46,13 +46,13 @@ pub(super) fn queues_of(existing: &mut OfflineStore, restored: &mut RestoreSumma
 /// `queues` are kept, and their messages precede the dump's. Accounts have already been merged.
 pub(super) fn merge(
     existing: &mut OfflineStore,
-    queues: &Queues,
+    queues: &QueuesByName,
     importer: &mut Importer,
     restored: &mut RestoreSummary,
 ) -> Result<FoundBatches, DumpError> {
     let topics = importer.begin_next_store();
     let mut replaced: HashSet<String> = HashSet::new();
-    let deadlines = Deadlines::of(existing.state());
+    let deadlines = DeadlineConverter::of(existing.state());
     for (_, queue) in existing.state().queues() {
         let Some((session, nonsense)) = export::session(queue, deadlines) else { continue };
         restored.left_out += nonsense;
@@ -88,12 +88,12 @@ pub(super) fn merge(
         }
     }
     let mut failed = None;
-    let mut take = |mut message: Message<'_>| {
+    let mut take = |mut message: DumpedMessage<'_>| {
         let is_newer = topics.contains(&*message.topic);
         message.to.retain(|destination| match destination {
-            Destination::Session { client_id, .. } => !replaced.contains(client_id),
-            Destination::Retained { .. } => !is_newer,
-            Destination::Queue(_) => true,
+            DumpDestination::Session { client_id, .. } => !replaced.contains(client_id),
+            DumpDestination::Retained { .. } => !is_newer,
+            DumpDestination::Queue(_) => true,
         });
         if message.to.is_empty() || failed.is_some() {
             return;

@@ -3,38 +3,43 @@
 use std::collections::BTreeMap;
 
 use primer::{
-    frontend::storage::{QueueId, QueueState, RangeSet, StoreState, Stored},
+    frontend::storage::{QueueId, RangeSet, StoreState, StoredMessageView, StoredQueueState},
     offline::queues::{self, GroupRecord, IdRecord},
 };
 
 use super::{
-    deadlines::Deadlines,
-    queue_lines::{DeadLetterInfo, DedupId, GroupLine, Queue, QueuePlacement, Sent, Text},
+    deadlines::DeadlineConverter,
+    queue_lines::{DeadLetterInfo, DedupId, DumpedPublishOptions, DumpedQueue, GroupLine, QueuePlacement, TextOrBytes},
 };
 
 /// Returns the name of a named queue, or `None` for sessions and the store's other queues.
-pub(super) fn name(queue: &QueueState) -> Option<&str> {
+pub(super) fn name(queue: &StoredQueueState) -> Option<&str> {
     std::str::from_utf8(queue.name.strip_prefix(&[queues::QUEUE])?).ok()
 }
 
 /// Returns a store's named queues, each with its number of invalid entries.
-pub(super) fn queues(state: &StoreState) -> impl Iterator<Item = (Queue, u64)> {
-    let mut groups: BTreeMap<QueueId, Vec<(&str, &QueueState)>> = BTreeMap::new();
+pub(super) fn queues(state: &StoreState) -> impl Iterator<Item = (DumpedQueue, u64)> {
+    let mut groups: BTreeMap<QueueId, Vec<(&str, &StoredQueueState)>> = BTreeMap::new();
     for (_, group) in state.queues() {
         if let Some((queue, name)) = queues::read_group_name(&group.name) {
             groups.entry(queue).or_default().push((name, group));
         }
     }
-    let deadlines = Deadlines::of(state);
+    let deadlines = DeadlineConverter::of(state);
     state.queues().filter_map(move |(id, queue)| {
         let name = name(queue)?;
         Some(export_queue(name, queue, groups.get(&id).map_or(&[][..], Vec::as_slice), deadlines))
     })
 }
 
-fn export_queue(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], deadlines: Deadlines) -> (Queue, u64) {
+fn export_queue(
+    name: &str,
+    state: &StoredQueueState,
+    groups: &[(&str, &StoredQueueState)],
+    deadlines: DeadlineConverter,
+) -> (DumpedQueue, u64) {
     let next = state.next_free();
-    let mut queue = Queue { name: name.to_owned(), next, ..Queue::default() };
+    let mut queue = DumpedQueue { name: name.to_owned(), next, ..DumpedQueue::default() };
     let mut left_out = 0;
     for (key, value) in state.entries.iter() {
         let taken = match (key, key.split_first()) {
@@ -48,7 +53,7 @@ fn export_queue(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], 
                 let known = IdRecord::read(value);
                 known.map(|known| {
                     let until_unix_ms = deadlines.unix_ms(known.until());
-                    queue.ids.push(DedupId { id: Text(id.into()), until_unix_ms, position: known.position });
+                    queue.ids.push(DedupId { id: TextOrBytes(id.into()), until_unix_ms, position: known.position });
                 })
             }
             _ => None,
@@ -77,7 +82,7 @@ fn export_queue(name: &str, state: &QueueState, groups: &[(&str, &QueueState)], 
 }
 
 /// Returns the positions at or after `from` that the group has settled and the queue still holds.
-fn done(group: &QueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
+fn done(group: &StoredQueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
     let below = group.floor().checked_sub(1).map(|last| (0, last));
     let mut done = Vec::new();
     for (first, last) in below.into_iter().chain(group.gone().iter()) {
@@ -96,15 +101,19 @@ fn done(group: &QueueState, from: u64, gone: &RangeSet) -> Vec<(u64, u64)> {
 }
 
 /// Returns the delivery count of each message that both the queue and the group still hold.
-fn deliveries(queue: &QueueState, group: &QueueState) -> Vec<(u64, u16)> {
+fn deliveries(queue: &StoredQueueState, group: &StoredQueueState) -> Vec<(u64, u16)> {
     let known = group.leases.iter().filter(|(position, _)| queue.holds(**position));
     known.map(|(position, deliveries)| (*position, *deliveries)).collect()
 }
 
 /// Returns the position of a message in the queue `name`, or `None` if the message's note is invalid.
-pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Option<QueuePlacement> {
-    let queues::Note { priority, time_unix_ms, extra, .. } = queues::read_note(stored.note)?;
-    let text = |bytes: Box<[u8]>| Text(bytes);
+pub(super) fn place(
+    name: &str,
+    stored: &StoredMessageView<'_>,
+    deadlines: DeadlineConverter,
+) -> Option<QueuePlacement> {
+    let queues::QueueNote { priority, time_unix_ms, extra, .. } = queues::read_note(stored.note)?;
+    let text = |bytes: Box<[u8]>| TextOrBytes(bytes);
     Some(QueuePlacement {
         name: name.to_owned(),
         position: stored.position,
@@ -123,7 +132,7 @@ pub(super) fn place(name: &str, stored: &Stored<'_>, deadlines: Deadlines) -> Op
             died_unix_ms: dead.died_unix_ms,
         }),
         user: extra.user.map(|user| (*user).to_owned()),
-        sent: (extra.sent != primer::info::Sent::default()).then_some(Sent {
+        sent: (extra.sent != primer::info::Sent::default()).then_some(DumpedPublishOptions {
             qos: extra.sent.qos,
             retain: extra.sent.retain,
             hops: extra.sent.hops,

@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 /// A queue, without its messages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Queue {
+pub(super) struct DumpedQueue {
     pub(super) name: String,
     /// The queue's definition; absent if a pattern or the default applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -43,7 +43,7 @@ pub(super) struct GroupLine {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct DedupId {
-    pub(super) id: Text,
+    pub(super) id: TextOrBytes,
     pub(super) until_unix_ms: u64,
     /// Current or former position of the message.
     pub(super) position: u64,
@@ -66,16 +66,16 @@ pub(super) struct QueuePlacement {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) publisher: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) key: Option<Text>,
+    pub(super) key: Option<TextOrBytes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) id: Option<Text>,
+    pub(super) id: Option<TextOrBytes>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) dead: Option<DeadLetterInfo>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) user: Option<String>,
     /// Publish options; absent for QoS 1 without the retain flag and without mapping rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) sent: Option<Sent>,
+    pub(super) sent: Option<DumpedPublishOptions>,
     /// Cluster backups only: the writer and number shared by all copies of the message.
     #[serde(default, rename = "dot", skip_serializing_if = "Option::is_none")]
     pub(super) message_id: Option<(u64, u64)>,
@@ -84,7 +84,7 @@ pub(super) struct QueuePlacement {
 /// Publish options of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Sent {
+pub(super) struct DumpedPublishOptions {
     pub(super) qos: u8,
     pub(super) retain: bool,
     /// Number of mapping rules that the message has passed through.
@@ -103,7 +103,7 @@ pub(super) struct DeadLetterInfo {
     pub(super) died_unix_ms: u64,
 }
 
-impl Queue {
+impl DumpedQueue {
     /// Returns true if the queue has state other than its name and messages. A queue with only a name is recreated on
     /// first use.
     pub(super) fn has_metadata(&self) -> bool {
@@ -113,9 +113,9 @@ impl Queue {
 
 /// Bytes that are usually text: a JSON string for valid UTF-8, `{"base64":"..."}` for other bytes.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Text(pub(super) Box<[u8]>);
+pub(super) struct TextOrBytes(pub(super) Box<[u8]>);
 
-impl fmt::Debug for Text {
+impl fmt::Debug for TextOrBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "\"{}\"", self.0.escape_ascii())
     }
@@ -123,38 +123,38 @@ impl fmt::Debug for Text {
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Packed {
+struct Base64Bytes {
     base64: String,
 }
 
-impl Serialize for Text {
+impl Serialize for TextOrBytes {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match std::str::from_utf8(&self.0) {
             Ok(text) => serializer.serialize_str(text),
-            Err(_) => Packed { base64: STANDARD.encode(&self.0) }.serialize(serializer),
+            Err(_) => Base64Bytes { base64: STANDARD.encode(&self.0) }.serialize(serializer),
         }
     }
 }
 
-impl<'de> Deserialize<'de> for Text {
+impl<'de> Deserialize<'de> for TextOrBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct Visitor;
         impl<'de> de::Visitor<'de> for Visitor {
-            type Value = Text;
+            type Value = TextOrBytes;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 f.write_str("a string or {\"base64\":\"...\"}")
             }
 
-            fn visit_str<E: de::Error>(self, text: &str) -> Result<Text, E> {
-                Ok(Text(text.as_bytes().into()))
+            fn visit_str<E: de::Error>(self, text: &str) -> Result<TextOrBytes, E> {
+                Ok(TextOrBytes(text.as_bytes().into()))
             }
 
-            fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<Text, A::Error> {
-                let Packed { base64 } = Packed::deserialize(de::value::MapAccessDeserializer::new(map))?;
+            fn visit_map<A: de::MapAccess<'de>>(self, map: A) -> Result<TextOrBytes, A::Error> {
+                let Base64Bytes { base64 } = Base64Bytes::deserialize(de::value::MapAccessDeserializer::new(map))?;
                 let bytes = STANDARD.decode(base64);
                 bytes
-                    .map(|bytes| Text(bytes.into()))
+                    .map(|bytes| TextOrBytes(bytes.into()))
                     .map_err(|error| de::Error::custom(format!("invalid base64: {error}")))
             }
         }
@@ -174,12 +174,12 @@ mod tests {
             (b"\xFF\0", "{\"base64\":\"/wA=\"}"),
             (b"", "\"\""),
         ] {
-            let text = Text(bytes.into());
+            let text = TextOrBytes(bytes.into());
             assert_eq!(serde_json::to_string(&text).unwrap(), json);
-            assert_eq!(serde_json::from_str::<Text>(json).unwrap(), text);
+            assert_eq!(serde_json::from_str::<TextOrBytes>(json).unwrap(), text);
         }
         for line_error in ["7", "{\"base64\":\"?\"}", "{\"base64\":\"\",\"more\":1}", "{}"] {
-            assert!(serde_json::from_str::<Text>(line_error).is_err(), "{line_error}");
+            assert!(serde_json::from_str::<TextOrBytes>(line_error).is_err(), "{line_error}");
         }
     }
 }

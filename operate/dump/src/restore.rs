@@ -16,32 +16,32 @@ use primer::{
 };
 
 use super::{
-    DumpError, Progress, Redact, Secrets,
+    DumpError, DumpProgress, Redact, Secrets,
     dump::{self, DumpOptions},
     export,
-    format::{Header, Line},
+    format::{DumpLine, Header},
     gzip::{open_file, unpack},
     import::Importer,
     keyed,
-    lines::Lines,
+    lines::LineReader,
     logs,
-    merge::{self, Queues},
+    merge::{self, QueuesByName},
     queue_export,
     site::Configuration,
     tables,
-    union::{PartMerger, Take},
+    union::{LineCallback, PartMerger},
 };
-use crate::format::LineError;
+use crate::format::DumpLineError;
 
 /// Where to read a dump from.
-pub enum Source {
+pub enum DumpSource {
     /// A file. It is read twice, so that the whole dump is verified before anything is written.
     File(PathBuf),
     /// A stream, which is read only once.
     Stream(Box<dyn Read>),
 }
 
-impl std::fmt::Debug for Source {
+impl std::fmt::Debug for DumpSource {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::File(path) => f.debug_tuple("File").field(path).finish(),
@@ -62,7 +62,7 @@ pub enum ExistingData {
 }
 
 /// Options for a restore.
-pub struct Restore {
+pub struct RestoreOptions {
     /// The data directory, created if missing.
     pub directory: PathBuf,
     /// Options for the new store.
@@ -76,10 +76,10 @@ pub struct Restore {
     pub redact: Redact,
 }
 
-impl std::fmt::Debug for Restore {
+impl std::fmt::Debug for RestoreOptions {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let Self { directory, store, existing, .. } = self;
-        let mut debug = f.debug_struct("Restore");
+        let mut debug = f.debug_struct("RestoreOptions");
         debug.field("directory", directory).field("store", store).field("existing", existing).finish_non_exhaustive()
     }
 }
@@ -88,7 +88,7 @@ impl std::fmt::Debug for Restore {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RestoreSummary {
     /// Totals read from the dump.
-    pub progress: Progress,
+    pub progress: DumpProgress,
     /// Number of records missing from the dump due to corruption, plus invalid records in the existing store.
     pub left_out: u64,
     /// Nodes that are missing from a cluster backup.
@@ -118,9 +118,9 @@ pub struct RestoreSummary {
 /// # Errors
 /// Returns a [`DumpError`] on failure, leaving the data directory unchanged.
 pub fn restore(
-    what: Restore,
-    source: Source,
-    progress: &mut dyn FnMut(&Progress),
+    what: RestoreOptions,
+    source: DumpSource,
+    progress: &mut dyn FnMut(&DumpProgress),
 ) -> Result<RestoreSummary, DumpError> {
     BackupReader::open(source)?.stage(what, progress)?.commit()
 }
@@ -128,11 +128,11 @@ pub fn restore(
 /// A backup whose header has been read.
 pub struct BackupReader {
     header: Header,
-    body: Body,
+    body: DumpBody,
 }
 
-enum Body {
-    Single(Lines<Box<dyn BufRead>>),
+enum DumpBody {
+    Single(LineReader<Box<dyn BufRead>>),
     Cluster(PathBuf, PartMerger),
 }
 
@@ -147,21 +147,21 @@ impl BackupReader {
     ///
     /// # Errors
     /// Returns an error if the backup is unreadable or invalid.
-    pub fn open(source: Source) -> Result<Self, DumpError> {
+    pub fn open(source: DumpSource) -> Result<Self, DumpError> {
         let input = match source {
-            Source::Stream(stream) => unpack(stream).map_err(|source| DumpError::Read { line: 0, source })?,
-            Source::File(path) => {
-                let (mut lines, header) = Lines::begin_part(open_file(&path)?)?;
+            DumpSource::Stream(stream) => unpack(stream).map_err(|source| DumpError::Read { line: 0, source })?,
+            DumpSource::File(path) => {
+                let (mut lines, header) = LineReader::begin_part(open_file(&path)?)?;
                 if header.part.is_some() {
                     let union = PartMerger::read(&path)?;
-                    return Ok(Self { header, body: Body::Cluster(path, union) });
+                    return Ok(Self { header, body: DumpBody::Cluster(path, union) });
                 }
                 lines.check()?;
                 open_file(&path)?
             }
         };
-        let (lines, header) = Lines::begin(input)?;
-        Ok(Self { header, body: Body::Single(lines) })
+        let (lines, header) = LineReader::begin(input)?;
+        Ok(Self { header, body: DumpBody::Single(lines) })
     }
 
     /// Returns the configuration of the node that was backed up, if it was known.
@@ -192,10 +192,14 @@ impl BackupReader {
     ///
     /// # Errors
     /// Returns a [`DumpError`] on failure, leaving the data directory unchanged.
-    pub fn stage(self, what: Restore, progress: &mut dyn FnMut(&Progress)) -> Result<StagedRestore, DumpError> {
-        let mut done = Progress::default();
+    pub fn stage(
+        self,
+        what: RestoreOptions,
+        progress: &mut dyn FnMut(&DumpProgress),
+    ) -> Result<StagedRestore, DumpError> {
+        let mut done = DumpProgress::default();
         let (mut staged, left_out) = match self.body {
-            Body::Single(mut lines) => {
+            DumpBody::Single(mut lines) => {
                 let staged = build(what, self.header.incarnation, |take| {
                     while let Some((line, number)) = lines.next_numbered()? {
                         take(line, number)?;
@@ -206,7 +210,7 @@ impl BackupReader {
                 done = lines.progress;
                 (staged, lines.left_out)
             }
-            Body::Cluster(path, union) => {
+            DumpBody::Cluster(path, union) => {
                 let left_out = union.left_out;
                 let staged = build(what, union.incarnation, |take| {
                     union.visit(&path, &mut |line, number| {
@@ -265,7 +269,7 @@ impl StagedRestore {
     /// # Errors
     /// Returns an error if the new store is full.
     pub fn add_authority(&mut self, authority: Vec<u8>) -> Result<(), DumpError> {
-        let table = tables::Table::with_authority(authority);
+        let table = tables::DumpedTable::with_authority(authority);
         if self.importer.has_table(&table.name) { Ok(()) } else { self.importer.table(&table) }
     }
 
@@ -297,11 +301,11 @@ fn stored_authority(store: &OfflineStore) -> Option<Vec<u8>> {
 
 /// Builds the new store from the lines that `feed` supplies.
 fn build(
-    what: Restore,
+    what: RestoreOptions,
     incarnation: u64,
-    feed: impl FnOnce(Take<'_>) -> Result<(), DumpError>,
+    feed: impl FnOnce(LineCallback<'_>) -> Result<(), DumpError>,
 ) -> Result<StagedRestore, DumpError> {
-    let Restore { directory, store, existing: policy, holds, redact } = what;
+    let RestoreOptions { directory, store, existing: policy, holds, redact } = what;
     let merge = policy == ExistingData::Merge;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
@@ -309,7 +313,7 @@ fn build(
     let mut restored = RestoreSummary::default();
     let mut existing = look()?;
     check_existing_store(&directory, &mut existing, policy)?;
-    let mut there = Queues::new();
+    let mut there = QueuesByName::new();
     let mut replaced = None;
     // A store can be visited only once, so it is reopened after each visit.
     if merge && queue_export::queues(existing.state()).next().is_some() {
@@ -327,13 +331,13 @@ fn build(
     let mut log_import = LogImport::new(Arc::clone(&folder));
     let mut authority = None;
     feed(&mut |mut line, number| {
-        if let Line::Table(table) = &mut line {
+        if let DumpLine::Table(table) = &mut line {
             authority = authority.take().or_else(|| table.authority());
             if merge {
                 table.merge_existing(existing.state(), redact);
             }
         }
-        take(line, &there, &mut importer, &mut log_import)?.map_err(|LineError { says, expected }| {
+        take(line, &there, &mut importer, &mut log_import)?.map_err(|DumpLineError { says, expected }| {
             let expected = expected.to_owned();
             DumpError::Line { line: number, says, expected }
         })?;
@@ -341,7 +345,7 @@ fn build(
     })?;
     logs::write(&mut log_import, true)?;
     if holds && !importer.has_table(primer_broker::restore_hold::TABLE) {
-        importer.table(&tables::Table::hold())?;
+        importer.table(&tables::DumpedTable::hold())?;
     }
     let found = if merge {
         merge::merge(&mut existing, &there, &mut importer, &mut restored)?
@@ -425,15 +429,15 @@ fn check_existing_store(directory: &Path, existing: &mut OfflineStore, policy: E
 
 /// Adds a line to the new store. The inner error means that the line itself is invalid.
 fn take(
-    line: Line<'_>,
-    there: &Queues,
+    line: DumpLine<'_>,
+    there: &QueuesByName,
     importer: &mut Importer,
     log_import: &mut LogImport,
-) -> Result<Result<(), LineError>, DumpError> {
-    logs::write(log_import, matches!(line, Line::Log(_)))?;
+) -> Result<Result<(), DumpLineError>, DumpError> {
+    logs::write(log_import, matches!(line, DumpLine::Log(_)))?;
     Ok(match line {
-        Line::Session(session) => importer.session(&session),
-        Line::Queue(queue) => {
+        DumpLine::Session(session) => importer.session(&session),
+        DumpLine::Queue(queue) => {
             let there = there.get(&queue.name);
             let checked = importer.check_queue(&queue, there);
             if checked.is_ok() {
@@ -441,17 +445,17 @@ fn take(
             }
             checked
         }
-        Line::Table(table) => {
+        DumpLine::Table(table) => {
             let checked = importer.check_table(&table);
             if checked.is_ok() {
                 importer.table(&table)?;
             }
             checked
         }
-        Line::Message(message) => importer.message(&message),
-        Line::Row(row) => importer.row(&row),
-        Line::Log(log) => logs::begin(log_import, log),
-        Line::Record(record) => logs::add(log_import, &record),
-        Line::PrimerDump(_) | Line::End(_) => Ok(()),
+        DumpLine::Message(message) => importer.message(&message),
+        DumpLine::Row(row) => importer.row(&row),
+        DumpLine::Log(log) => logs::begin(log_import, log),
+        DumpLine::Record(record) => logs::add(log_import, &record),
+        DumpLine::PrimerDump(_) | DumpLine::End(_) => Ok(()),
     })
 }

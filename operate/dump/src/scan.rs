@@ -2,15 +2,15 @@
 
 use std::io::BufRead;
 
-use primer_core::properties::{Property, put};
+use primer_core::properties::{MessageProperty, put};
 
 use super::{
     DumpError,
-    format::{Destination, Line, Properties},
-    lines::Lines,
-    queue_lines::{DeadLetterInfo, QueuePlacement, Sent},
+    format::{DumpDestination, DumpLine, DumpedProperties},
+    lines::LineReader,
+    queue_lines::{DeadLetterInfo, DumpedPublishOptions, QueuePlacement},
 };
-use crate::format::LineError;
+use crate::format::DumpLineError;
 
 /// A message read from a dump.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,24 +68,24 @@ pub struct ScannedPlace {
 /// # Errors
 /// Returns an error if the dump is invalid. Earlier messages will already have been passed to `each`.
 pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> bool) -> Result<(), DumpError> {
-    let (mut lines, _) = Lines::begin(input)?;
+    let (mut lines, _) = LineReader::begin(input)?;
     loop {
         let number = lines.number + 1;
         let Some(line) = lines.next()? else { return Ok(()) };
-        let Line::Message(message) = line else { continue };
+        let DumpLine::Message(message) = line else { continue };
         let mut retained = None;
         let mut places = Vec::new();
         for to in message.to {
             match to {
-                Destination::Queue(place) => places.push(to_scanned_place(place)),
-                Destination::Retained { qos, .. } => retained = Some(qos),
-                Destination::Session { .. } => {}
+                DumpDestination::Queue(place) => places.push(to_scanned_place(place)),
+                DumpDestination::Retained { qos, .. } => retained = Some(qos),
+                DumpDestination::Session { .. } => {}
             }
         }
         if retained.is_none() && places.is_empty() {
             continue;
         }
-        let properties = encoded(&message.properties).map_err(|LineError { says, expected }| DumpError::Line {
+        let properties = encoded(&message.properties).map_err(|DumpLineError { says, expected }| DumpError::Line {
             line: number,
             says,
             expected: expected.to_owned(),
@@ -118,7 +118,8 @@ fn to_scanned_place(place: QueuePlacement) -> ScannedPlace {
         user,
         ..
     } = place;
-    let Sent { qos, retain, hops } = place.sent.unwrap_or(Sent { qos: 1, retain: false, hops: 0 });
+    let DumpedPublishOptions { qos, retain, hops } =
+        place.sent.unwrap_or(DumpedPublishOptions { qos: 1, retain: false, hops: 0 });
     ScannedPlace {
         queue: name,
         position,
@@ -136,24 +137,24 @@ fn to_scanned_place(place: QueuePlacement) -> ScannedPlace {
     }
 }
 
-fn encoded(properties: &Properties<'_>) -> Result<Vec<u8>, LineError> {
-    let Properties { payload_format, content_type, response_topic, correlation_data, user } = properties;
+fn encoded(properties: &DumpedProperties<'_>) -> Result<Vec<u8>, DumpLineError> {
+    let DumpedProperties { payload_format, content_type, response_topic, correlation_data, user } = properties;
     let mut out = Vec::new();
-    let mut all: Vec<Property<'_>> = Vec::new();
-    all.extend(payload_format.map(|format| Property::IsText(format == 1)));
-    all.extend(content_type.as_deref().map(Property::ContentType));
-    all.extend(response_topic.as_deref().map(Property::ResponseTopic));
-    all.extend(correlation_data.as_ref().map(|data| Property::CorrelationData(&data.0)));
-    all.extend(user.iter().map(|(name, value)| Property::User(name, value)));
+    let mut all: Vec<MessageProperty<'_>> = Vec::new();
+    all.extend(payload_format.map(|format| MessageProperty::IsText(format == 1)));
+    all.extend(content_type.as_deref().map(MessageProperty::ContentType));
+    all.extend(response_topic.as_deref().map(MessageProperty::ResponseTopic));
+    all.extend(correlation_data.as_ref().map(|data| MessageProperty::CorrelationData(&data.0)));
+    all.extend(user.iter().map(|(name, value)| MessageProperty::User(name, value)));
     if all.into_iter().all(|property| put(&mut out, property)) {
         return Ok(out);
     }
-    Err(LineError { says: "property is too long".to_owned(), expected: "at most 65,535 bytes" })
+    Err(DumpLineError { says: "property is too long".to_owned(), expected: "at most 65,535 bytes" })
 }
 
 #[cfg(test)]
 mod tests {
-    use primer_core::properties::Properties;
+    use primer_core::properties::PropertyIter;
 
     use super::*;
 
@@ -182,7 +183,7 @@ mod tests {
         let mut look = |message: ScannedMessage<'_>| {
             count += 1;
             assert_eq!((message.topic, message.payload, message.retained), ("a/b", &b"42"[..], Some(1)));
-            assert_eq!(Properties::of(message.properties).user("unit"), Some("bar"));
+            assert_eq!(PropertyIter::of(message.properties).user("unit"), Some("bar"));
             let [place] = &message.places[..] else { panic!("one place: {message:?}") };
             assert_eq!((&*place.queue, place.position, place.priority, place.published_unix_ms), ("q", 4, 7, 99));
             assert_eq!((place.publisher.as_deref(), place.key.as_deref()), (Some("shop"), Some(&b"\xFF"[..])));

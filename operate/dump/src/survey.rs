@@ -10,7 +10,7 @@ use primer::{
 use primer_broker::schema;
 use serde::Serialize;
 
-use super::{DumpError, deadlines::Deadlines, export, format::Destination, keyed, queue_export, tables};
+use super::{DumpError, deadlines::DeadlineConverter, export, format::DumpDestination, keyed, queue_export, tables};
 
 /// Statistics about a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -22,7 +22,7 @@ pub struct StoreSurvey {
     /// True if the store was closed cleanly.
     pub was_closed: bool,
     /// Segment files.
-    pub files: Vec<File>,
+    pub files: Vec<SegmentSurvey>,
     /// Total size of all segments in bytes.
     pub file_bytes: u64,
     /// Total size in bytes of live records (those still held by at least one queue).
@@ -56,11 +56,11 @@ pub struct StoreSurvey {
     /// The oldest message.
     pub oldest: Option<OldestMessage>,
     /// The largest queues of all kinds, up to the requested number.
-    pub queues: Vec<Queue>,
+    pub queues: Vec<QueueSurvey>,
     /// The largest tables, up to the requested number.
-    pub tables: Vec<Table>,
+    pub tables: Vec<TableSurvey>,
     /// The largest keyed tables, up to the requested number. Their entries are the rows.
-    pub keyed_tables: Vec<Table>,
+    pub keyed_tables: Vec<TableSurvey>,
     /// Number of files that failed to open.
     pub files_damaged: u64,
     /// Number of corrupt or invalid records.
@@ -69,7 +69,7 @@ pub struct StoreSurvey {
 
 /// A segment file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub struct File {
+pub struct SegmentSurvey {
     /// File name.
     pub name: String,
     /// File size in bytes.
@@ -93,7 +93,7 @@ pub struct OldestMessage {
 
 /// Statistics about one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Queue {
+pub struct QueueSurvey {
     /// `session CLIENT`, `queue NAME` or `retained`.
     pub name: String,
     /// Number of messages in the queue.
@@ -112,7 +112,7 @@ pub struct Queue {
 
 /// A table: data that a node stores alongside its queues, such as rule scripts and their state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-pub struct Table {
+pub struct TableSurvey {
     /// Name of the table.
     pub name: String,
     /// Number of entries.
@@ -139,7 +139,7 @@ pub fn survey(
     let mut batches = FoundBatches::default();
     let mut rows = FoundRows::default();
     let mut row_records = 0;
-    let deadlines = Deadlines::of(reading.state());
+    let deadlines = DeadlineConverter::of(reading.state());
     let visited = reading.visit(&mut |state, stored| {
         let is_row = rows.take(state, &stored);
         row_records += u64::from(is_row);
@@ -153,12 +153,13 @@ pub fn survey(
             survey.records_damaged += 1;
             return;
         };
-        let queue = queues.entry(stored.queue).or_insert_with(|| Queue { name: name(), ..Queue::default() });
+        let queue =
+            queues.entry(stored.queue).or_insert_with(|| QueueSurvey { name: name(), ..QueueSurvey::default() });
         queue.messages += 1;
         queue.bytes += u64::from(stored.len);
         let least = |known: Option<u64>, one: u64| Some(known.map_or(one, |known| known.min(one)));
         queue.oldest_sequence = least(queue.oldest_sequence, stored.sequence);
-        if let Destination::Queue(place) = to {
+        if let DumpDestination::Queue(place) = to {
             queue.oldest_unix_ms = least(queue.oldest_unix_ms, place.published_unix_ms);
         }
         if survey.oldest.as_ref().is_none_or(|oldest| stored.sequence < oldest.sequence) {
@@ -175,8 +176,8 @@ pub fn survey(
             _ => survey.queued += queue.messages,
         }
     }
-    let mut largest: Vec<Queue> = queues.into_values().collect();
-    let size = |queue: &Queue| if by_messages { queue.messages } else { queue.bytes };
+    let mut largest: Vec<QueueSurvey> = queues.into_values().collect();
+    let size = |queue: &QueueSurvey| if by_messages { queue.messages } else { queue.bytes };
     largest.sort_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     largest.truncate(queues_max);
     survey.queues = largest;
@@ -197,8 +198,8 @@ fn name_of(state: &StoreState, id: QueueId) -> String {
     }
 }
 
-fn largest_tables(mut all: Vec<Table>, tables_max: usize, by_entries: bool) -> Vec<Table> {
-    let size = |table: &Table| if by_entries { table.entries } else { table.bytes };
+fn largest_tables(mut all: Vec<TableSurvey>, tables_max: usize, by_entries: bool) -> Vec<TableSurvey> {
+    let size = |table: &TableSurvey| if by_entries { table.entries } else { table.bytes };
     all.sort_by(|a, b| size(b).cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     all.truncate(tables_max);
     all
@@ -215,11 +216,11 @@ impl StoreSurvey {
     }
 
     /// Collects the named queues, including empty ones.
-    fn collect_queues(&mut self, state: &StoreState) -> HashMap<QueueId, Queue> {
-        let mut found: HashMap<QueueId, Queue> = HashMap::new();
+    fn collect_queues(&mut self, state: &StoreState) -> HashMap<QueueId, QueueSurvey> {
+        let mut found: HashMap<QueueId, QueueSurvey> = HashMap::new();
         for (id, _) in state.queues().filter(|(_, queue)| queue_export::name(queue).is_some()) {
             self.named_queues += 1;
-            found.insert(id, Queue { name: name_of(state, id), groups: Some(0), ..Queue::default() });
+            found.insert(id, QueueSurvey { name: name_of(state, id), groups: Some(0), ..QueueSurvey::default() });
         }
         let groups = state.queues().filter_map(|(_, group)| queues::read_group_name(&group.name));
         for (id, _) in groups {
@@ -240,16 +241,17 @@ impl StoreSurvey {
             self.named_tables += 1;
             self.in_named_tables += entries;
             self.table_bytes += bytes;
-            all.push(Table { name, entries, bytes });
+            all.push(TableSurvey { name, entries, bytes });
         }
         self.tables = largest_tables(all, tables_max, by_entries);
     }
 
     fn collect_rows(&mut self, found: &FoundRows, state: &StoreState, tables_max: usize, by_entries: bool) {
-        let mut all: Vec<Table> = Vec::new();
+        let mut all: Vec<TableSurvey> = Vec::new();
         self.records_damaged += keyed::visit(found, state, &mut |row| {
             let known = all.pop_if(|table| table.name == row.table);
-            let mut table = known.unwrap_or_else(|| Table { name: row.table.to_string(), ..Table::default() });
+            let mut table =
+                known.unwrap_or_else(|| TableSurvey { name: row.table.to_string(), ..TableSurvey::default() });
             table.entries += 1;
             table.bytes += (row.key.len() + row.value.0.len()) as u64;
             all.push(table);
@@ -269,7 +271,7 @@ impl StoreSurvey {
         for FileStats { name, bytes, live_bytes, live_records, .. } in reading.files() {
             self.file_bytes += bytes;
             self.live_bytes += live_bytes;
-            self.files.push(File { name, bytes, live_bytes, live_records });
+            self.files.push(SegmentSurvey { name, bytes, live_bytes, live_records });
         }
     }
 }

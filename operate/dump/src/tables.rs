@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::HashSet};
 
 use primer::{
-    frontend::storage::{QueueState, StoreState},
+    frontend::storage::{StoreState, StoredQueueState},
     limits::{TABLE_KEY_BYTES_MAX, TABLE_VALUE_BYTES_MAX},
     offline::{QUEUE_DEFINITIONS, read_table_name},
 };
@@ -12,39 +12,39 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Redact,
-    format::{Base64, LineError, line_error},
+    format::{Base64, DumpLineError, line_error},
     site::{AUTHORITY_KEY, AUTHORITY_TABLE},
 };
 
 /// A table. The largest table fits on a single line of about 12 MB.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Table<'a> {
+pub(super) struct DumpedTable<'a> {
     #[serde(borrow)]
     pub(super) name: Cow<'a, str>,
     #[serde(borrow)]
-    pub(super) entries: Vec<Entry<'a>>,
+    pub(super) entries: Vec<TableDumpEntry<'a>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct Entry<'a> {
+pub(super) struct TableDumpEntry<'a> {
     #[serde(borrow)]
     pub(super) key: Cow<'a, str>,
     #[serde(borrow)]
     pub(super) value: Base64<'a>,
 }
 
-impl Table<'_> {
+impl DumpedTable<'_> {
     /// Returns the table that prevents a restored broker from connecting.
     pub(super) fn hold() -> Self {
-        let held = Entry { key: restore_hold::HELD.into(), value: Base64(b"1".into()) };
+        let held = TableDumpEntry { key: restore_hold::HELD.into(), value: Base64(b"1".into()) };
         Self { name: restore_hold::TABLE.into(), entries: vec![held] }
     }
 
     /// Returns the table that stores a CA.
     pub(super) fn with_authority(authority: Vec<u8>) -> Self {
-        let entry = Entry { key: AUTHORITY_KEY.into(), value: Base64(authority.into()) };
+        let entry = TableDumpEntry { key: AUTHORITY_KEY.into(), value: Base64(authority.into()) };
         Self { name: AUTHORITY_TABLE.into(), entries: vec![entry] }
     }
 
@@ -59,7 +59,7 @@ impl Table<'_> {
     }
 
     pub(super) fn redact(&mut self, redact: Redact) {
-        for Entry { key, value } in &mut self.entries {
+        for TableDumpEntry { key, value } in &mut self.entries {
             if let Some(redacted) = redact(&self.name, key, &value.0) {
                 value.0 = redacted.into();
             }
@@ -85,7 +85,7 @@ impl Table<'_> {
         else {
             return;
         };
-        for Entry { key, value } in &mut self.entries {
+        for TableDumpEntry { key, value } in &mut self.entries {
             let whole = existing.entries.get(key.as_bytes());
             if let Some(whole) = whole.filter(|whole| redact(&self.name, key, whole).as_deref() == Some(&value.0)) {
                 value.0 = whole.to_vec().into();
@@ -102,39 +102,40 @@ impl Table<'_> {
     fn keep_entries(&mut self, state: &StoreState) {
         let Some((existing, _)) = tables(state).find(|(table, _)| table.name == self.name) else { return };
         let known: HashSet<String> = self.entries.iter().map(|entry| entry.key.to_string()).collect();
-        for Entry { key, value } in existing.entries.into_iter().filter(|entry| !known.contains(&*entry.key)) {
-            self.entries.push(Entry { key: key.into_owned().into(), value: Base64(value.0.into_owned().into()) });
+        for TableDumpEntry { key, value } in existing.entries.into_iter().filter(|entry| !known.contains(&*entry.key)) {
+            self.entries
+                .push(TableDumpEntry { key: key.into_owned().into(), value: Base64(value.0.into_owned().into()) });
         }
     }
 
     /// Returns the total size of all keys and values in bytes.
     pub(super) fn bytes(&self) -> usize {
-        self.entries.iter().map(|Entry { key, value }| key.len() + value.0.len()).sum()
+        self.entries.iter().map(|TableDumpEntry { key, value }| key.len() + value.0.len()).sum()
     }
 }
 
 /// Returns a store's tables, each with its number of invalid entries. Empty tables are skipped, since the broker
 /// creates a table on first use. So is the cluster's queue definition table, which the broker fills from its queues.
-pub(super) fn tables(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
+pub(super) fn tables(state: &StoreState) -> impl Iterator<Item = (DumpedTable<'_>, u64)> {
     let all = state.queues().filter(|(_, queue)| !queue.entries.is_empty()).filter_map(|(_, queue)| table_of(queue));
     all.filter(|(table, _)| table.name != QUEUE_DEFINITIONS)
 }
 
 /// Returns a store's data tables, excluding the hold left by an earlier restore.
-pub(super) fn tables_without_hold(state: &StoreState) -> impl Iterator<Item = (Table<'_>, u64)> {
+pub(super) fn tables_without_hold(state: &StoreState) -> impl Iterator<Item = (DumpedTable<'_>, u64)> {
     tables(state).filter(|(table, _)| !table.is_hold())
 }
 
 /// Reads a table. Entries that exceed the limits are treated as invalid, since a dump containing them could not be
 /// restored.
-fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
+fn table_of(queue: &StoredQueueState) -> Option<(DumpedTable<'_>, u64)> {
     let name = read_table_name(&queue.name)?;
-    let mut table = Table { name: Cow::Borrowed(name), entries: Vec::new() };
+    let mut table = DumpedTable { name: Cow::Borrowed(name), entries: Vec::new() };
     let mut left_out = 0;
     for (key, value) in queue.entries.iter() {
         match std::str::from_utf8(key) {
             Ok(key) if check_entry(name, key, value).is_ok() => {
-                table.entries.push(Entry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
+                table.entries.push(TableDumpEntry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
             _ if key.first() == Some(&primer::offline::TABLE_STAMP) => {}
             _ => left_out += 1,
@@ -143,7 +144,7 @@ fn table_of(queue: &QueueState) -> Option<(Table<'_>, u64)> {
     Some((table, left_out))
 }
 
-pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), LineError> {
+pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), DumpLineError> {
     if key.is_empty() || key.len() > TABLE_KEY_BYTES_MAX {
         return Err(line_error(format!("key in table {table:?} is {} bytes long", key.len()), "1 to 1,024 bytes"));
     }
@@ -168,7 +169,7 @@ mod tests {
             (&b"\x18*"[..], r#"{"name":"rule/heat","entries":[{"key":"n","value":"GCo="}]}"#),
             (b"", r#"{"name":"\"é\"","entries":[{"key":"\u0001","value":""}]}"#),
         ] {
-            let table: Table<'_> = serde_json::from_str(json).unwrap();
+            let table: DumpedTable<'_> = serde_json::from_str(json).unwrap();
             assert_eq!((&*table.entries[0].value.0, table.bytes()), (bytes, 1 + bytes.len()));
             assert_eq!(serde_json::to_string(&table).unwrap(), json);
         }

@@ -14,16 +14,16 @@ use primer::frontend::storage::RangeSet;
 
 use super::{
     DumpError,
-    format::{Destination, Header, Line, Message},
+    format::{DumpDestination, DumpLine, DumpedMessage, Header},
     gzip::open_file,
-    lines::Lines,
-    queue_lines::Queue,
+    lines::LineReader,
+    queue_lines::DumpedQueue,
 };
 
 /// Callback that receives a line and its line number in the file.
-pub(super) type Take<'t> = &'t mut dyn FnMut(Line<'_>, u64) -> Result<(), DumpError>;
+pub(super) type LineCallback<'t> = &'t mut dyn FnMut(DumpLine<'_>, u64) -> Result<(), DumpError>;
 
-type FileLines = Lines<Box<dyn BufRead>>;
+type FileLines = LineReader<Box<dyn BufRead>>;
 
 /// Tracks which part supplies each item, and which lines have already been taken.
 #[derive(Default)]
@@ -68,7 +68,7 @@ impl PartMerger {
     /// Verifies all parts of a file and chooses among their replicas.
     pub(super) fn read(path: &Path) -> Result<Self, DumpError> {
         let mut union = Self::default();
-        let mut next = Some(Lines::begin_part(open_file(path)?)?);
+        let mut next = Some(LineReader::begin_part(open_file(path)?)?);
         while let Some((mut lines, Header { incarnation, .. })) = next {
             union.choose(&mut lines)?;
             union.parts += 1;
@@ -80,8 +80,8 @@ impl PartMerger {
     }
 
     /// Passes the merged lines to `take`.
-    pub(super) fn visit(mut self, path: &Path, take: Take<'_>) -> Result<(), DumpError> {
-        let mut next = Some(Lines::begin_part(open_file(path)?)?);
+    pub(super) fn visit(mut self, path: &Path, take: LineCallback<'_>) -> Result<(), DumpError> {
+        let mut next = Some(LineReader::begin_part(open_file(path)?)?);
         let mut part = 0;
         while let Some((mut lines, _)) = next {
             while let Some((mut line, number)) = lines.next_numbered()? {
@@ -105,18 +105,20 @@ impl PartMerger {
         let mut queues: HashMap<String, Replica> = HashMap::new();
         while let Some(line) = lines.next()? {
             match line {
-                Line::Session(session) => {
+                DumpLine::Session(session) => {
                     let served = session.served.unwrap_or_default();
                     sessions.insert(session.client_id, Replica { part, served, ..Replica::default() });
                 }
-                Line::Queue(queue) => {
+                DumpLine::Queue(queue) => {
                     let next = first_unused(&queue);
                     queues.insert(queue.name, Replica { part, next, ..Replica::default() });
                 }
-                Line::Message(Message { topic, to, .. }) => to.into_iter().for_each(|to| match to {
-                    Destination::Session { client_id, position, .. } => count(sessions.get_mut(&client_id), position),
-                    Destination::Queue(place) => count(queues.get_mut(&place.name), place.position),
-                    Destination::Retained { stamp, .. } => {
+                DumpLine::Message(DumpedMessage { topic, to, .. }) => to.into_iter().for_each(|to| match to {
+                    DumpDestination::Session { client_id, position, .. } => {
+                        count(sessions.get_mut(&client_id), position);
+                    }
+                    DumpDestination::Queue(place) => count(queues.get_mut(&place.name), place.position),
+                    DumpDestination::Retained { stamp, .. } => {
                         let newest = self.retained.entry(topic.to_string()).or_insert((stamp, part));
                         if stamp > newest.0 {
                             *newest = (stamp, part);
@@ -132,30 +134,30 @@ impl PartMerger {
     }
 
     /// Filters a line down to the items for which this part was chosen. Returns false if nothing is left.
-    fn take_chosen(&mut self, part: usize, line: &mut Line<'_>) -> bool {
+    fn take_chosen(&mut self, part: usize, line: &mut DumpLine<'_>) -> bool {
         let is_chosen = |replica: Option<&Replica>| replica.is_some_and(|replica| replica.part == part);
         match line {
-            Line::Session(session) => is_chosen(self.sessions.get(&session.client_id)),
-            Line::Queue(queue) => is_chosen(self.queues.get(&queue.name)),
+            DumpLine::Session(session) => is_chosen(self.sessions.get(&session.client_id)),
+            DumpLine::Queue(queue) => is_chosen(self.queues.get(&queue.name)),
             // Most tables and rows are the same on all nodes. For the rest, the first node wins.
-            Line::Table(table) => self.tables.insert(table.name.to_string()),
-            Line::Row(row) => self.rows.insert((row.table.to_string(), row.key.to_string())),
-            Line::Message(Message { topic, to, .. }) => {
+            DumpLine::Table(table) => self.tables.insert(table.name.to_string()),
+            DumpLine::Row(row) => self.rows.insert((row.table.to_string(), row.key.to_string())),
+            DumpLine::Message(DumpedMessage { topic, to, .. }) => {
                 to.retain_mut(|to| self.take_chosen_destination(part, topic, to));
                 !to.is_empty()
             }
-            Line::Log(_) | Line::Record(_) | Line::PrimerDump(_) | Line::End(_) => false,
+            DumpLine::Log(_) | DumpLine::Record(_) | DumpLine::PrimerDump(_) | DumpLine::End(_) => false,
         }
     }
 
-    fn take_chosen_destination(&mut self, part: usize, topic: &str, to: &mut Destination) -> bool {
+    fn take_chosen_destination(&mut self, part: usize, topic: &str, to: &mut DumpDestination) -> bool {
         let (replica, message_id) = match to {
-            Destination::Session { client_id, message_id, .. } => (self.sessions.get_mut(client_id), *message_id),
-            Destination::Queue(place) => (self.queues.get_mut(&place.name), place.message_id),
-            Destination::Retained { .. } if self.retained.get(topic).is_none_or(|newest| newest.1 != part) => {
+            DumpDestination::Session { client_id, message_id, .. } => (self.sessions.get_mut(client_id), *message_id),
+            DumpDestination::Queue(place) => (self.queues.get_mut(&place.name), place.message_id),
+            DumpDestination::Retained { .. } if self.retained.get(topic).is_none_or(|newest| newest.1 != part) => {
                 return false;
             }
-            Destination::Retained { position, .. } => {
+            DumpDestination::Retained { position, .. } => {
                 *position = self.own_next;
                 self.own_next += 1;
                 return true;
@@ -171,17 +173,17 @@ impl PartMerger {
         &mut self,
         part: usize,
         mut lines: FileLines,
-        take: Take<'_>,
+        take: LineCallback<'_>,
     ) -> Result<Option<LogReader>, DumpError> {
         while let Some((line, number)) = lines.next_numbered()? {
             match line {
-                Line::Message(mut message) => {
+                DumpLine::Message(mut message) => {
                     message.to.retain_mut(|to| self.take_if_missing(part, to));
                     if !message.to.is_empty() {
-                        take(Line::Message(message), number)?;
+                        take(DumpLine::Message(message), number)?;
                     }
                 }
-                Line::Log(log) => {
+                DumpLine::Log(log) => {
                     let next_offset = log.next_offset;
                     let epoch = log.epoch;
                     let at = (log.name, None);
@@ -195,14 +197,14 @@ impl PartMerger {
 
     /// Repositions a destination after the chosen replica's messages. Returns false if the replica already has the
     /// message.
-    fn take_if_missing(&mut self, part: usize, to: &mut Destination) -> bool {
+    fn take_if_missing(&mut self, part: usize, to: &mut DumpDestination) -> bool {
         let (replica, message_id, position) = match to {
-            Destination::Session { client_id, message_id, position, packet_id, .. } => {
+            DumpDestination::Session { client_id, message_id, position, packet_id, .. } => {
                 *packet_id = None; // the chosen replica may use the identifier for another message
                 (self.sessions.get_mut(client_id), *message_id, position)
             }
-            Destination::Queue(place) => (self.queues.get_mut(&place.name), place.message_id, &mut place.position),
-            Destination::Retained { .. } => return false,
+            DumpDestination::Queue(place) => (self.queues.get_mut(&place.name), place.message_id, &mut place.position),
+            DumpDestination::Retained { .. } => return false,
         };
         let Some(replica) = replica.filter(|replica| replica.part != part) else { return false };
         let is_missing = replica.take(message_id);
@@ -229,12 +231,12 @@ impl LogReader {
     /// Advances to the next line. Returns `None` at the end of the part.
     fn advance(mut self) -> Result<Option<Self>, DumpError> {
         match self.lines.next()? {
-            Some(Line::Log(log)) => {
+            Some(DumpLine::Log(log)) => {
                 self.next_offset = log.next_offset;
                 self.epoch = log.epoch;
                 self.at = (log.name, None);
             }
-            Some(Line::Record(record)) => self.at.1 = Some(record.offset),
+            Some(DumpLine::Record(record)) => self.at.1 = Some(record.offset),
             _ => return Ok(None),
         }
         Ok(Some(self))
@@ -251,7 +253,7 @@ impl LogReader {
 }
 
 /// Merges the logs of all parts, which are sorted by name and offset.
-fn visit_logs(mut readers: Vec<LogReader>, take: Take<'_>) -> Result<(), DumpError> {
+fn visit_logs(mut readers: Vec<LogReader>, take: LineCallback<'_>) -> Result<(), DumpError> {
     while let Some(first) = readers.iter().min_by_key(|reader| (&reader.at, Reverse(reader.rank()))) {
         take(first.lines.current()?, first.lines.number)?;
         let at = first.at.clone();
@@ -264,7 +266,7 @@ fn visit_logs(mut readers: Vec<LogReader>, take: Take<'_>) -> Result<(), DumpErr
 
 /// Opens the part with the given zero-based index.
 fn open_part(path: &Path, part: usize) -> Result<FileLines, DumpError> {
-    let (mut lines, _) = Lines::begin_part(open_file(path)?)?;
+    let (mut lines, _) = LineReader::begin_part(open_file(path)?)?;
     for _ in 0..part {
         lines.check()?;
         let cut_off = DumpError::CutOff { line: lines.number };
@@ -292,7 +294,7 @@ fn keep_best_replicas(chosen: &mut HashMap<String, Replica>, others: HashMap<Str
 }
 
 /// Returns the first position that all of a queue's groups will treat as a new message.
-fn first_unused(queue: &Queue) -> u64 {
+fn first_unused(queue: &DumpedQueue) -> u64 {
     let of_groups = queue.groups.iter().flat_map(|group| {
         let done = group.done.iter().map(|(_, last)| *last);
         let delivered = group.deliveries.iter().map(|(position, _)| *position);

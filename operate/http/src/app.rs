@@ -13,7 +13,7 @@ use axum::{Json, extract::State, http::StatusCode};
 use parking_lot::{Mutex, RwLock};
 use primer::{
     Node,
-    frontend::command::{self, Caller, Command, CommandError},
+    frontend::command::{self, Command, CommandCaller, CommandError},
 };
 use primer_broker::{
     access::Credential,
@@ -25,7 +25,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     auth::tokens::{TokenHolder, TokenStore},
-    error::{Answer, ApiError, Done},
+    error::{ApiError, ApiResult, EmptyResult},
     limits::{BODY_BYTES_MAX, CONNECTIONS_MAX, IDLE_TIME, LINK_TIME, LIVE_VIEWS_MAX, PUBLISHES_MAX, PULLS_MAX},
     monitor::Monitor,
     options::{Policy, Role},
@@ -115,7 +115,7 @@ impl App {
     }
 
     /// Returns a sign-in link. Both the link and the session it opens become invalid when their creator's login does.
-    pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn Caller>>) -> String {
+    pub(crate) fn sign_in_link(&self, role: Role, maker: Option<Arc<dyn CommandCaller>>) -> String {
         let user = maker.as_ref().and_then(|maker| maker.user());
         let name = user.unwrap_or("sign-in link").into();
         // Delayed messages published from the link's session depend on the same password.
@@ -131,12 +131,12 @@ impl App {
     }
 
     /// Executes a command.
-    pub(crate) async fn call<C: Command>(&self, request: C) -> Answer<C::Answer> {
+    pub(crate) async fn call<C: Command>(&self, request: C) -> ApiResult<C::Answer> {
         Ok(Json(command::call(self.console.node(), request, BODY_BYTES_MAX).await?))
     }
 
     /// Executes a command and discards its response.
-    pub(crate) async fn run(&self, request: impl Command) -> Done {
+    pub(crate) async fn run(&self, request: impl Command) -> EmptyResult {
         self.call(request).await.map(|_| StatusCode::NO_CONTENT)
     }
 

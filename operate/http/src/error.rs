@@ -11,10 +11,10 @@ use primer_diagnostic::Diagnostic;
 use serde::Serialize;
 use tokio::task::JoinError;
 
-pub(crate) type Answer<T> = Result<Json<T>, ApiError>;
+pub(crate) type ApiResult<T> = Result<Json<T>, ApiError>;
 
 /// Result of a change without data.
-pub(crate) type Done = Result<StatusCode, ApiError>;
+pub(crate) type EmptyResult = Result<StatusCode, ApiError>;
 
 /// Error response.
 #[derive(Debug, Serialize, utoipa::ToSchema)]

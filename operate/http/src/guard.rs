@@ -21,23 +21,23 @@ use tokio::time::timeout;
 
 use crate::{
     app::{App, AppState},
-    auth::caller::{AuthMethod, Caller},
+    auth::caller::{AuthMethod, HttpCaller},
     error::ApiError,
     limits::{ANSWER_TIME, BODY_BYTES_MAX, HEAD_BYTES_MAX, HEAD_TIME},
     options::Role,
-    peer::Peer,
+    peer::HttpPeer,
 };
 
 /// Who may call a route.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Access {
+pub(crate) enum RouteAccess {
     Open,
     /// Viewers, or anyone if `public_metrics` is set.
     Metrics,
     Role(Role),
 }
 
-impl From<Role> for Access {
+impl From<Role> for RouteAccess {
     fn from(role: Role) -> Self {
         Self::Role(role)
     }
@@ -45,7 +45,7 @@ impl From<Role> for Access {
 
 /// Response extension that controls a request's audit log entry. By default, the method and path are logged.
 #[derive(Debug, Clone)]
-pub(crate) enum Audit {
+pub(crate) enum AuditDetail {
     Nothing,
     Detail(String),
 }
@@ -133,17 +133,17 @@ async fn as_json(response: Response) -> Response {
 }
 
 pub(crate) async fn route(
-    State((app, access)): State<(Arc<App>, Access)>,
-    peer: Extension<Arc<Peer>>,
+    State((app, access)): State<(Arc<App>, RouteAccess)>,
+    peer: Extension<Arc<HttpPeer>>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, ApiError> {
     let role = match access {
-        Access::Role(role) => role,
-        Access::Metrics if !app.policy.read().has_public_metrics => Role::Viewer,
-        Access::Metrics | Access::Open => return Ok(next.run(request).await),
+        RouteAccess::Role(role) => role,
+        RouteAccess::Metrics if !app.policy.read().has_public_metrics => Role::Viewer,
+        RouteAccess::Metrics | RouteAccess::Open => return Ok(next.run(request).await),
     };
-    let caller = Caller::of(&app, request.headers(), peer.address).await?;
+    let caller = HttpCaller::of(&app, request.headers(), peer.address).await?;
     let path = percent_decode_str(request.uri().path().trim_start_matches("/api/v5")).decode_utf8_lossy();
     let what = format!("{} {path}", request.method());
     let refused =
@@ -174,11 +174,11 @@ pub(crate) async fn route(
     let change = primer::frontend::system::spawn(async move {
         let response = next.run(request).await;
         match response.extensions().get() {
-            Some(Audit::Nothing) => {}
+            Some(AuditDetail::Nothing) => {}
             _ if response.status().is_client_error() => {
                 app.console.note_refusal(&caller.actor, &format!("{what} failed"));
             }
-            Some(Audit::Detail(detail)) => {
+            Some(AuditDetail::Detail(detail)) => {
                 app.console.record_change(&caller.actor, &with_arguments(&format!("{what} {detail}"), &query, &bytes));
             }
             None => app.console.record_change(&caller.actor, &with_arguments(&what, &query, &bytes)),

@@ -42,7 +42,7 @@ pub use crate::{
 /// Error of a server that did not start. Nothing keeps running.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
-pub enum StartError {
+pub enum HttpStartError {
     /// The address cannot be bound.
     #[error("failed to bind HTTP listener to {0}")]
     Bind(SocketAddr, #[source] io::Error),
@@ -71,10 +71,10 @@ impl Admin {
         inspector: Arc<Inspector>,
         options: Options,
         policy: Policy,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, HttpStartError> {
         let entrance = WebListener::new(&console, options.bind, options.tls)?;
         let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
-        let (address, socket) = bound.map_err(|error| StartError::Bind(options.bind, error))?;
+        let (address, socket) = bound.map_err(|error| HttpStartError::Bind(options.bind, error))?;
         let app = Arc::new(App::new(console, inspector, entrance, address, policy));
         let archive = HistoryArchive::open(&app.console, &app.monitor);
         let mut tasks = JoinSet::new();

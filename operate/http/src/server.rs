@@ -28,17 +28,17 @@ use crate::{
     api,
     app::App,
     limits::{CONNECTIONS_MAX, GRACE, GRACE_MIN, HEAD_BYTES_MAX, HEAD_TIME, KEPT_ALIVE_MAX},
-    peer::Peer,
+    peer::HttpPeer,
 };
 
-struct Connections {
+struct HttpConnections {
     tasks: JoinSet<()>,
-    open: Vec<(Arc<Peer>, AbortHandle)>,
+    open: Vec<(Arc<HttpPeer>, AbortHandle)>,
     /// Time of the last eviction, and the current grace period. Each eviction halves the grace period.
     pressure: (Instant, Duration),
 }
 
-impl Connections {
+impl HttpConnections {
     async fn make_room(&mut self) {
         loop {
             while self.tasks.try_join_next().is_some() {}
@@ -64,13 +64,13 @@ impl Connections {
     fn victim(&self) -> Option<usize> {
         let strangers =
             || self.open.iter().map(|(peer, _)| peer).enumerate().filter(|(_, peer)| !peer.is_known.load(Relaxed));
-        let crowd = |peer: &Peer| strangers().filter(|(_, other)| other.address.ip() == peer.address.ip()).count();
+        let crowd = |peer: &HttpPeer| strangers().filter(|(_, other)| other.address.ip() == peer.address.ip()).count();
         strangers().min_by_key(|(_, peer)| (Reverse(crowd(peer)), peer.since)).map(|(at, _)| at)
     }
 }
 
 pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
-    let mut all = Connections { tasks: JoinSet::new(), open: Vec::new(), pressure: (Instant::now(), GRACE) };
+    let mut all = HttpConnections { tasks: JoinSet::new(), open: Vec::new(), pressure: (Instant::now(), GRACE) };
     let mut router = None;
     loop {
         let Ok((stream, address)) = socket.accept().await else {
@@ -84,12 +84,12 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
         app.is_crowded.store(all.open.len() >= KEPT_ALIVE_MAX, Relaxed);
         // Build the router lazily, so that it uses no memory if nobody connects.
         let router = router.get_or_insert_with(|| api::router(&app)).clone();
-        let peer = Arc::new(Peer::new(address));
+        let peer = Arc::new(HttpPeer::new(address));
         all.open.push((Arc::clone(&peer), all.tasks.spawn(connect(Arc::clone(&app), router, stream, peer))));
     }
 }
 
-async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Peer>) {
+async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<HttpPeer>) {
     // If this fails, responses are merely slower.
     let _ = stream.set_nodelay(true);
     #[cfg(target_os = "linux")]
@@ -100,7 +100,7 @@ async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Pee
         // An HTTP request starts with a letter, and a TLS record never does.
         let mut first = [0];
         stream.peek(&mut first).await?;
-        let route: (Router, Box<dyn Stream>) = match first[0].is_ascii_uppercase() {
+        let route: (Router, Box<dyn AsyncStream>) = match first[0].is_ascii_uppercase() {
             true => (Router::new().fallback((StatusCode::BAD_REQUEST, REQUIRES_TLS)), Box::new(stream)),
             false => (router, Box::new(tls.accept(stream).await?.0)),
         };
@@ -115,11 +115,11 @@ async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Pee
 const REQUIRES_TLS: &str =
     "this port requires HTTPS\nhint: use an https:// URL and trust the site's CA certificate (ca.crt)\n";
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+trait AsyncStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> AsyncStream for S {}
 
-async fn serve(router: Router, stream: Box<dyn Stream>, peer: Arc<Peer>) {
+async fn serve(router: Router, stream: Box<dyn AsyncStream>, peer: Arc<HttpPeer>) {
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<_>| {
         request.extensions_mut().insert(Arc::clone(&peer));

@@ -19,7 +19,7 @@ use tungstenite::handshake::server::create_response_with_body;
 
 use crate::{
     app::AppState,
-    auth::{caller::Caller, tokens::digest},
+    auth::{caller::HttpCaller, tokens::digest},
     error::ApiError,
     limits::{HEAD_BYTES_MAX, REVOCATION_INTERVAL},
 };
@@ -141,7 +141,7 @@ pub(crate) async fn file(request: Request) -> Result<Response, ApiError> {
 }
 
 /// Hands a WebSocket to the broker, which treats the page like any other client, with its own password and permissions.
-pub(crate) async fn mqtt(app: AppState, caller: Extension<Caller>, request: Request) -> Result<Response, ApiError> {
+pub(crate) async fn mqtt(app: AppState, caller: Extension<HttpCaller>, request: Request) -> Result<Response, ApiError> {
     let mut response = create_response_with_body(&request, Body::empty)
         .map_err(|error| ApiError::bad(format!("invalid WebSocket handshake: {error}")))?;
     response.headers_mut().insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static("mqtt"));

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use primer::frontend::{
-    command::{CommandError, Router, within},
+    command::{CommandError, CommandRouter, within},
     system::random,
 };
 use primer_broker::diagnostics::model::{AuditKind, Incident, Kind, cut};
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     inspector::Inspector,
-    model::{AuditPage, AuditSelection, ClientSort, Overview, Selection, TraceOutput, Why},
+    model::{AuditPage, AuditSelection, ClientSort, Overview, OverviewSelection, TraceOutput, Why},
     queries,
 };
 
@@ -23,10 +23,10 @@ primer::frontend::command::commands! {
     handler "broker";
     Reads "getOverview": GetOverview => Overview;
     Reads "why": AskWhy => Why;
-    Reads "listIncidents": ListIncidents => Incidents;
+    Reads "listIncidents": ListIncidents => IncidentList;
     Reads "listAudit": ListAudit => AuditPage;
     Reads "trace": Trace => TraceOutput;
-    Changes "disconnect": Disconnect => Disconnected;
+    Changes "disconnect": Disconnect => DisconnectedClient;
 }
 
 primer::frontend::command::requests! {
@@ -49,7 +49,7 @@ primer::frontend::command::requests! {
 
 /// The latest incidents.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Incidents {
+pub struct IncidentList {
     /// Incidents, newest first.
     pub incidents: Vec<Incident>,
     /// Nodes that did not respond and are not included.
@@ -59,13 +59,13 @@ pub struct Incidents {
 
 /// The client that was disconnected.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Disconnected {
+pub struct DisconnectedClient {
     /// Client identifier.
     pub name: String,
 }
 
-pub(crate) fn router(inspector: Arc<Inspector>) -> Router<Arc<Inspector>> {
-    Router::new(move || Some(inspector.clone()))
+pub(crate) fn router(inspector: Arc<Inspector>) -> CommandRouter<Arc<Inspector>> {
+    CommandRouter::new(move || Some(inspector.clone()))
         .on(get_overview)
         .on(why)
         .on(list_incidents)
@@ -75,7 +75,7 @@ pub(crate) fn router(inspector: Arc<Inspector>) -> Router<Arc<Inspector>> {
 }
 
 async fn get_overview(inspector: Arc<Inspector>, request: GetOverview) -> Result<Overview, CommandError> {
-    let selection = Selection {
+    let selection = OverviewSelection {
         sort: request.sort.unwrap_or_default(),
         filter: request.filter.unwrap_or_default(),
         limit: rows(request.limit)?,
@@ -86,13 +86,13 @@ async fn get_overview(inspector: Arc<Inspector>, request: GetOverview) -> Result
 
 async fn why(inspector: Arc<Inspector>, AskWhy { client, topic, publish }: AskWhy) -> Result<Why, CommandError> {
     check_topic(topic.as_deref())?;
-    inspector.why(queries::AskWhy { client, topic, publishes: publish == Some(true) }).await
+    inspector.why(queries::DiagnoseClient { client, topic, publishes: publish == Some(true) }).await
 }
 
-async fn list_incidents(inspector: Arc<Inspector>, request: ListIncidents) -> Result<Incidents, CommandError> {
+async fn list_incidents(inspector: Arc<Inspector>, request: ListIncidents) -> Result<IncidentList, CommandError> {
     let question = queries::ListIncidents { kind: request.kind, client: request.client, limit: rows(request.limit)? };
     let (incidents, missing) = inspector.incidents(question, request.node.as_deref()).await?;
-    Ok(Incidents { incidents, missing })
+    Ok(IncidentList { incidents, missing })
 }
 
 async fn list_audit(inspector: Arc<Inspector>, request: ListAudit) -> Result<AuditPage, CommandError> {
@@ -105,15 +105,15 @@ async fn trace(inspector: Arc<Inspector>, Trace { client, topic, trace }: Trace)
     check_topic(topic.as_deref())?;
     // The ID must be unique among viewers on all nodes, and exactly representable in JavaScript.
     let trace = within("trace", trace, 1 + (random() >> 16), 1..=u64::MAX)?;
-    inspector.trace(queries::Trace { trace, client, topic }).await
+    inspector.trace(queries::TraceRequest { trace, client, topic }).await
 }
 
 async fn disconnect(
     inspector: Arc<Inspector>,
     Disconnect { client }: Disconnect,
-) -> Result<Disconnected, CommandError> {
+) -> Result<DisconnectedClient, CommandError> {
     inspector.disconnect(&client).await?;
-    Ok(Disconnected { name: client })
+    Ok(DisconnectedClient { name: client })
 }
 
 fn rows(limit: Option<usize>) -> Result<usize, CommandError> {

@@ -10,9 +10,9 @@ use primer::frontend::{
     system::{spawn, spawn_blocking},
 };
 use primer_broker::{
-    Snapshot,
+    SysSnapshot,
     admin::view::{BrokerView, TRACES_MAX},
-    bridging::{Bridging, WeakBridging},
+    bridging::{BridgeHandle, WeakBridging},
     commands::client::DisconnectClients,
     diagnostics::model::{Finding, Incident, cut},
 };
@@ -21,10 +21,11 @@ use crate::{
     alarm_topics, alarms, commands,
     flows::merge_grouped_names,
     merge,
-    model::{AuditPage, AuditSelection, Flow, LiveTopics, Overview, Selection, TraceOutput, Why},
+    model::{AuditPage, AuditSelection, Flow, LiveTopics, Overview, OverviewSelection, TraceOutput, Why},
     overview::OverviewCache,
     queries::{
-        self, AskWhy, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, Trace, WhyReply,
+        self, DiagnoseClient, GetOverview, ListAuditEntries, ListIncidents, ListSubscribers, ListTopics, TraceRequest,
+        WhyReply,
     },
 };
 
@@ -42,7 +43,7 @@ pub struct Inspector {
 impl Inspector {
     /// Registers the commands of `$CONTROL/broker/v1`, and starts answering queries from other nodes. Call this once,
     /// from the `prepare` callback of [`Broker::start_bridging`](primer_broker::Broker::start_bridging).
-    pub fn serve(bridging: &Bridging) -> Arc<Self> {
+    pub fn serve(bridging: &BridgeHandle) -> Arc<Self> {
         let inspector = Arc::new(Self { broker: bridging.downgrade(), overviews: OverviewCache::default() });
         queries::serve_all(bridging.node(), &inspector);
         bridging.node().backend().set_commands("broker", Arc::new(commands::router(Arc::clone(&inspector))));
@@ -58,7 +59,7 @@ impl Inspector {
     }
 
     /// Returns this node's active alarms, most severe first. Queue growth is derived from the two snapshots.
-    pub async fn alarms(&self, now: &Snapshot, before: &Snapshot) -> Vec<Finding> {
+    pub async fn alarms(&self, now: &SysSnapshot, before: &SysSnapshot) -> Vec<Finding> {
         let Ok(broker) = self.view() else { return Vec::new() };
         alarms::between(&broker, &now.queues, &before.queues, now.uptime.saturating_sub(before.uptime)).await
     }
@@ -73,7 +74,7 @@ impl Inspector {
     ///
     /// # Errors
     /// Returns an error if the selected node is unknown or does not respond.
-    pub async fn overview(self: &Arc<Self>, selection: &Selection) -> Result<Overview, CommandError> {
+    pub async fn overview(self: &Arc<Self>, selection: &OverviewSelection) -> Result<Overview, CommandError> {
         let broker = self.view()?;
         let question = GetOverview(selection.clone());
         let Replies { mut by_node, missing } =
@@ -85,7 +86,7 @@ impl Inspector {
         let parts = by_node.into_iter().map(|(_, part)| part).collect();
         let all = merge::overviews(parts).ok_or_else(CommandError::stopping)?;
         // Each node has already applied the filter, and grouped names may no longer contain it.
-        Ok(Overview { missing, ..all.page(&Selection { filter: String::new(), ..selection.clone() }) })
+        Ok(Overview { missing, ..all.page(&OverviewSelection { filter: String::new(), ..selection.clone() }) })
     }
 
     /// Returns the active topics that contain `filter`, and samples publishes for the next 10 seconds.
@@ -111,7 +112,7 @@ impl Inspector {
     }
 
     /// Returns the diagnosis from the node with the best match. Ties go to the node with the latest incident.
-    pub(crate) async fn why(self: &Arc<Self>, question: AskWhy) -> Result<Why, CommandError> {
+    pub(crate) async fn why(self: &Arc<Self>, question: DiagnoseClient) -> Result<Why, CommandError> {
         let Replies { mut by_node, missing } = self.ask(question, None).await?;
         by_node.sort_by_key(|(_, WhyReply { found, why })| {
             let last = why.incidents.iter().find(|incident| incident.client == why.client);
@@ -161,7 +162,7 @@ impl Inspector {
         Ok(AuditPage { entries, count, missing })
     }
 
-    pub(crate) async fn trace(self: &Arc<Self>, question: Trace) -> Result<TraceOutput, CommandError> {
+    pub(crate) async fn trace(self: &Arc<Self>, question: TraceRequest) -> Result<TraceOutput, CommandError> {
         let mut parts = self.ask(question, None).await?.by_node.into_iter().map(|(_, part)| part);
         let mut all = parts.next().ok_or_else(|| {
             CommandError::invalid(format!("trace limit reached ({TRACES_MAX})"))
@@ -188,7 +189,7 @@ impl Inspector {
         })
     }
 
-    pub(crate) fn bridging(&self) -> Result<Bridging, CommandError> {
+    pub(crate) fn bridging(&self) -> Result<BridgeHandle, CommandError> {
         self.broker.upgrade().ok_or_else(CommandError::stopping)
     }
 

@@ -52,7 +52,7 @@ pub struct Overview {
 
 /// Part of an [`Overview`] that a viewer wants.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub struct Selection {
+pub struct OverviewSelection {
     /// Order of the clients.
     pub sort: ClientSort,
     /// Part of a name, in any case.

@@ -16,7 +16,7 @@ use primer_broker::{
     diagnostics::model::cut,
 };
 use primer_core::{
-    address::{Dialect, FilterAddress},
+    address::{FilterAddress, FilterDialect},
     queue::name::DEFAULT_GROUP,
 };
 use tokio::{
@@ -28,7 +28,7 @@ use tokio::{
 use crate::{
     alarms, flows,
     limits::SCAN_SLICE,
-    model::{ClientRow, ClientSort, NodeStats, Overview, QueueRow, Selection, StoreRow},
+    model::{ClientRow, ClientSort, NodeStats, Overview, OverviewSelection, QueueRow, StoreRow},
 };
 
 /// Minimum interval between scans.
@@ -123,7 +123,7 @@ impl OverviewScan {
             ..Overview::default()
         };
         let mut idle = Duration::ZERO;
-        let mut consumers = Consumers::new();
+        let mut consumers = ConsumersByQueue::new();
         for sessions in broker.sessions().chunks(SCAN_SLICE) {
             for session in sessions {
                 let status = session.status(at_ms);
@@ -177,11 +177,11 @@ impl OverviewScan {
 }
 
 /// Consuming clients by queue: all of them, and those with outstanding acknowledgments.
-type Consumers = HashMap<String, [BTreeSet<String>; 2]>;
+type ConsumersByQueue = HashMap<String, [BTreeSet<String>; 2]>;
 
-fn record_consumer(all: &mut Consumers, session: &SessionView, has_unacknowledged: bool) {
+fn record_consumer(all: &mut ConsumersByQueue, session: &SessionView, has_unacknowledged: bool) {
     for whole in session.consumed_filters() {
-        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, Dialect::Standard) {
+        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, FilterDialect::Standard) {
             let [clients, busy] = all.entry(name.to_owned()).or_default();
             let id = cut(session.client_id());
             clients.insert(id.to_owned());
@@ -297,8 +297,8 @@ fn store_row(broker: &BrokerView, now: &StoreStats, before: &StoreStats, seconds
 
 impl Overview {
     /// Returns the overview limited to the top rows that match the selection.
-    pub(crate) fn page(&self, selection: &Selection) -> Self {
-        let Selection { sort, limit, .. } = *selection;
+    pub(crate) fn page(&self, selection: &OverviewSelection) -> Self {
+        let OverviewSelection { sort, limit, .. } = *selection;
         let figure = |row: &ClientRow| match sort {
             ClientSort::In => row.in_rate,
             ClientSort::Out => row.out_rate,

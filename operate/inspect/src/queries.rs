@@ -13,7 +13,7 @@ use crate::{
     flows,
     inspector::Inspector,
     merge,
-    model::{AuditSelection, LiveTopics, Overview, Selection, TraceOutput, Why},
+    model::{AuditSelection, LiveTopics, Overview, OverviewSelection, TraceOutput, Why},
     why,
 };
 
@@ -26,15 +26,15 @@ pub(crate) fn serve_all(node: &Node, inspector: &Arc<Inspector>) {
     channels.serve_call::<GetOverview>(inspector);
     channels.serve_call::<ListSubscribers>(inspector);
     channels.serve_call::<ListTopics>(inspector);
-    channels.serve_call::<AskWhy>(inspector);
+    channels.serve_call::<DiagnoseClient>(inspector);
     channels.serve_call::<ListIncidents>(inspector);
     channels.serve_call::<ListAuditEntries>(inspector);
-    channels.serve_call::<Trace>(inspector);
+    channels.serve_call::<TraceRequest>(inspector);
 }
 
 /// Requests the statistics and the top rows.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct GetOverview(pub(crate) Selection);
+pub(crate) struct GetOverview(pub(crate) OverviewSelection);
 
 impl Call for GetOverview {
     const CHANNEL: &'static str = "$cluster/inspect/overview";
@@ -89,13 +89,13 @@ pub(crate) struct WhyReply {
 
 /// Requests a diagnosis of a message's path to or from a client.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct AskWhy {
+pub(crate) struct DiagnoseClient {
     pub(crate) client: String,
     pub(crate) topic: Option<String>,
     pub(crate) publishes: bool,
 }
 
-impl Call for AskWhy {
+impl Call for DiagnoseClient {
     const CHANNEL: &'static str = "$cluster/inspect/why";
     type State = Inspector;
     type Reply = WhyReply;
@@ -172,13 +172,13 @@ impl Call for ListAuditEntries {
 
 /// Starts or extends a trace and collects its lines. A node with too many traces does not reply.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Trace {
+pub(crate) struct TraceRequest {
     pub(crate) trace: u64,
     pub(crate) client: String,
     pub(crate) topic: Option<String>,
 }
 
-impl Call for Trace {
+impl Call for TraceRequest {
     const CHANNEL: &'static str = "$cluster/inspect/trace";
     type State = Inspector;
     type Reply = TraceOutput;

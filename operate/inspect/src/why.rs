@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use primer::drops::Reason;
 use primer_broker::{
-    access::{Action, Grant, Identity},
+    access::{Grant, Identity, TopicAction},
     admin::view::{
         BacklogStatus, BrokerView, ConnectionStatus, MatchingSubscriptions, SessionStatus, SessionView,
         split_share_group, strip_delay_prefix,
@@ -148,7 +148,7 @@ fn explain_incident(broker: &BrokerView, entry: &IncidentEntry) -> Incident {
     if let Some((identity, action)) = entry.denied.as_deref() {
         let rule = broker.denial(identity, &incident.topic, *action).unwrap_or_else(|| {
             match action {
-                Action::Write if has_conditions(identity) => {
+                TopicAction::Write if has_conditions(identity) => {
                     "the client's ACL rules do not allow this QoS or retain flag"
                 }
                 _ => "access has been granted since then",
@@ -265,7 +265,7 @@ impl ClientDiagnosis<'_> {
 
     /// Follows a message from the client to its destinations.
     fn publishing(&mut self, identity: &Identity, topic: &str) -> Option<()> {
-        match self.broker.denial(identity, topic, Action::Write) {
+        match self.broker.denial(identity, topic, TopicAction::Write) {
             Some(rule) => self.add(Fault, "right", format!("not authorized to publish: {rule}"), ACL_HINT),
             None => self.add(Fine, "right", "authorized to publish", ""),
         }?;
@@ -479,7 +479,7 @@ impl ClientDiagnosis<'_> {
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reading log {name:?}"), "")?;
-                self.right(self.broker.denial(identity, &whole, Action::Read))?;
+                self.right(self.broker.denial(identity, &whole, TopicAction::Read))?;
                 if let Some(rule) = self.broker.delivery_denial(identity, topic) {
                     self.right(Some(rule))?;
                 }
@@ -493,7 +493,7 @@ impl ClientDiagnosis<'_> {
                 continue;
             }
             self.add(Fine, "subscription", format!("consuming queue {name:?} in group {:?}", cut(group)), "")?;
-            self.right(self.broker.denial(identity, &whole, Action::Read))?;
+            self.right(self.broker.denial(identity, &whole, TopicAction::Read))?;
             let stats = info.groups.iter().find(|known| known.name == group).map(|known| known.stats);
             let ready = stats.map_or(0, |stats| stats.ready());
             match stats.map(|stats| stats.consumers) {

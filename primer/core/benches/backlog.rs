@@ -4,8 +4,8 @@
 
 use divan::{Bencher, black_box, black_box_drop};
 use primer_core::{
-    backlog::{Backlog, BacklogBounds, Item, OverflowPolicy},
-    message::{Message, NEVER_MS, Parts, Run},
+    backlog::{Backlog, BacklogBounds, BacklogItem, OverflowPolicy},
+    message::{Message, MessageFactory, MessageParts, NEVER_MS},
 };
 
 const BOUNDS: BacklogBounds =
@@ -17,9 +17,9 @@ fn main() {
     divan::Divan::default().sample_size(1000).config_with_args().main();
 }
 
-struct Entry(Message);
+struct BenchItem(Message);
 
-impl Item for Entry {
+impl BacklogItem for BenchItem {
     fn cost(&self) -> usize {
         self.0.len()
     }
@@ -29,8 +29,8 @@ impl Item for Entry {
     }
 }
 
-fn parts() -> Parts<'static> {
-    Parts { topic: "bench/topic", properties: &[], payload: &PAYLOAD, expires_at_ms: NEVER_MS }
+fn parts() -> MessageParts<'static> {
+    MessageParts { topic: "bench/topic", properties: &[], payload: &PAYLOAD, expires_at_ms: NEVER_MS }
 }
 
 /// Pushes, leases and acknowledges one message while `in_flight` older messages are leased.
@@ -40,7 +40,7 @@ fn push_lease_ack(bencher: Bencher<'_, '_>, in_flight: usize) {
     let mut queue = Backlog::new(BOUNDS);
     let mut leased = std::collections::VecDeque::new();
     let mut turn = move || {
-        let accepted = queue.push(0, Entry(message.clone()));
+        let accepted = queue.push(0, BenchItem(message.clone()));
         assert!(accepted.is_ok());
         leased.push_back(queue.lease(0).expect("a message waits").0);
         if leased.len() > in_flight { queue.ack(leased.pop_front()?) } else { None }
@@ -54,8 +54,8 @@ fn push_lease_ack(bencher: Bencher<'_, '_>, in_flight: usize) {
 fn message_in_a_run(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);
     let topic = std::str::from_utf8(&source[..11]).expect("the topic is text");
-    let parts = Parts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
-    let mut run = Run::of(&source);
+    let parts = MessageParts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
+    let mut run = MessageFactory::of(&source);
     bencher.bench_local(|| black_box_drop(run.message(black_box(&parts))));
 }
 
@@ -64,7 +64,7 @@ fn message_in_a_run(bencher: Bencher<'_, '_>) {
 fn message_of_its_own(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);
     let topic = std::str::from_utf8(&source[..11]).expect("the topic is text");
-    let parts = Parts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
-    let message = Run::of(&source).message(&parts);
+    let parts = MessageParts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
+    let message = MessageFactory::of(&source).message(&parts);
     bencher.bench_local(|| black_box_drop(black_box(&message).compact()));
 }

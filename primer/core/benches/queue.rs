@@ -2,11 +2,14 @@
 
 use divan::{Bencher, counter::ItemsCount};
 use primer_core::{
-    message::{Message, NEVER_MS, Parts},
-    queue::{Credit, Event, GroupId, GroupOptions, Mode, Order, Overflow, Queue, QueueItem, Receipt, Terms, Verdict},
+    message::{Message, MessageParts, NEVER_MS},
+    queue::{
+        Credit, DeliveryRef, GroupId, GroupOptions, Mode, Order, Overflow, Queue, QueueEvent, QueueItem, QueueTerms,
+        Verdict,
+    },
 };
 
-const TERMS: Terms = Terms {
+const TERMS: QueueTerms = QueueTerms {
     messages_max: 1_000_000,
     bytes_max: 1 << 30,
     overflow: Overflow::Reject,
@@ -45,18 +48,19 @@ impl QueueItem for Letter {
 }
 
 /// A queue whose messages are pushed, dispatched and acknowledged in batches.
-struct Bench {
+struct QueueBench {
     queue: Queue<Letter>,
     letter: Letter,
     keys: u64,
     pushed: u64,
-    events: Vec<Event<Letter>>,
+    events: Vec<QueueEvent<Letter>>,
     batch: usize,
 }
 
-impl Bench {
+impl QueueBench {
     fn new(groups: usize, consumers: usize, options: GroupOptions, batch: usize) -> Self {
-        let parts = Parts { topic: "bench/topic", properties: &[], payload: &[b'x'; 64], expires_at_ms: NEVER_MS };
+        let parts =
+            MessageParts { topic: "bench/topic", properties: &[], payload: &[b'x'; 64], expires_at_ms: NEVER_MS };
         let letter = Letter { message: Message::new(&parts), key: None };
         let mut queue = Queue::new(TERMS);
         for n in 0..groups {
@@ -82,8 +86,8 @@ impl Bench {
         let mut events = std::mem::take(&mut self.events);
         self.queue.swap_events(&mut events);
         for event in events.drain(..) {
-            if let Event::Deliver { group, consumer, lease: Some(lease), position, .. } = event {
-                let receipt = Receipt { group, consumer, position, lease };
+            if let QueueEvent::Deliver { group, consumer, lease: Some(lease), position, .. } = event {
+                let receipt = DeliveryRef { group, consumer, position, lease };
                 assert!(self.queue.end_lease(now_ms, receipt, Verdict::Ack).is_ok());
             }
         }
@@ -106,28 +110,28 @@ const BY_KEY: GroupOptions = GroupOptions { mode: Mode::AtLeastOnce, order: Orde
 
 #[divan::bench(args = [1, 100])]
 fn one_consumer(bencher: Bencher<'_, '_>, batch: usize) {
-    Bench::new(1, 1, ANY, batch).run(bencher);
+    QueueBench::new(1, 1, ANY, batch).run(bencher);
 }
 
 #[divan::bench(args = [1, 100])]
 fn eight_consumers(bencher: Bencher<'_, '_>, batch: usize) {
-    Bench::new(1, 8, ANY, batch).run(bencher);
+    QueueBench::new(1, 8, ANY, batch).run(bencher);
 }
 
 #[divan::bench(args = [1, 100])]
 fn by_key(bencher: Bencher<'_, '_>, batch: usize) {
-    Bench::new(1, 8, BY_KEY, batch).run(bencher);
+    QueueBench::new(1, 8, BY_KEY, batch).run(bencher);
 }
 
 #[divan::bench(args = [1, 100])]
 fn three_groups(bencher: Bencher<'_, '_>, batch: usize) {
-    Bench::new(3, 1, ANY, batch).run(bencher);
+    QueueBench::new(3, 1, ANY, batch).run(bencher);
 }
 
 /// At-most-once delivery, without leases and verdicts. Credit is returned in batches.
 #[divan::bench(args = [1, 100])]
 fn at_most_once(bencher: Bencher<'_, '_>, batch: usize) {
-    let mut bench = Bench::new(1, 0, ONCE, batch);
+    let mut bench = QueueBench::new(1, 0, ONCE, batch);
     let (group, _) = bench.queue.consumers().add_group("0", ONCE, false).expect("it is there");
     let consumer = bench
         .queue

@@ -10,15 +10,15 @@
 //! | `$delayed/SECONDS/TOPIC` | the destination of TOPIC, after the delay |
 //! | any other, `$SYS/...` included | subscribers, the retained store, and queues that are bound to the topic |
 //!
-//! Every publish from a client, will, application or rule goes through [`Target::parse`], so adding a kind of
+//! Every publish from a client, will, application or rule goes through [`TopicTarget::parse`], so adding a kind of
 //! destination means adding a variant to [`Address`]. Filters have their own address type, [`FilterAddress`].
 
 mod filter;
 mod start;
 
 pub use self::{
-    filter::{BrowseStart, DeliveryForm, Dialect, EMQX_GROUP, FilterAddress, queue_rule_topic, rule_topic},
-    start::{Start, StartError},
+    filter::{BrowseStart, DeliveryForm, EMQX_GROUP, FilterAddress, FilterDialect, queue_rule_topic, rule_topic},
+    start::{ParseStartError, Start},
 };
 pub use crate::queue::name::DEAD;
 
@@ -114,7 +114,7 @@ impl<'a> Address<'a> {
 
 /// The destination of a publish, and an optional delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Target<'a> {
+pub struct TopicTarget<'a> {
     /// Topic name without the delay prefix.
     pub topic: &'a str,
     /// Destination of `topic`.
@@ -129,7 +129,7 @@ pub struct Target<'a> {
 #[error("publishing to this topic is not allowed")]
 pub struct TargetError;
 
-impl<'a> Target<'a> {
+impl<'a> TopicTarget<'a> {
     /// Parses a publish topic. `delay_s_max` is the longest accepted delay.
     ///
     /// # Errors
@@ -177,17 +177,17 @@ mod tests {
             ("$browse/a", Address::Topic),
         ] {
             assert_eq!(Address::of(topic), address, "{topic}");
-            assert_eq!(Target::parse(topic, 9), Ok(Target { topic, address, delay_s: None }), "{topic}");
+            assert_eq!(TopicTarget::parse(topic, 9), Ok(TopicTarget { topic, address, delay_s: None }), "{topic}");
         }
         assert_eq!(Address::of(&queue_topic("jobs")), Address::Queue("jobs"));
     }
 
     #[test]
     fn delayed_prefix_requires_valid_delay_and_target() {
-        let target = Target { topic: "$queue/a", address: Address::Queue("a"), delay_s: Some(9) };
-        assert_eq!(Target::parse("$delayed/9/$queue/a", 9), Ok(target));
+        let target = TopicTarget { topic: "$queue/a", address: Address::Queue("a"), delay_s: Some(9) };
+        assert_eq!(TopicTarget::parse("$delayed/9/$queue/a", 9), Ok(target));
         assert_eq!(
-            Target::parse("$delayed/0/a/b", 9).map(|target| (target.topic, target.delay_s)),
+            TopicTarget::parse("$delayed/0/a/b", 9).map(|target| (target.topic, target.delay_s)),
             Ok(("a/b", Some(0)))
         );
         for wrong in [
@@ -203,7 +203,7 @@ mod tests {
             "$delayed/1/$CONTROL/queue/v1",
             "$delayed/1/$ack/7f",
         ] {
-            assert_eq!(Target::parse(wrong, 9), Err(TargetError), "{wrong}");
+            assert_eq!(TopicTarget::parse(wrong, 9), Err(TargetError), "{wrong}");
         }
     }
 }

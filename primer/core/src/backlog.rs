@@ -19,11 +19,11 @@ use primer_sets::{Bitmap, RangeSet};
 
 use self::cold::{ColdBacklog, PendingRemoval};
 pub use self::{
-    cold::Left,
+    cold::RemovedItem,
     inspect::BacklogInspectView,
     memory::BacklogMemoryView,
     replication::BacklogReplicationView,
-    span::{Span, Stub},
+    span::{StoredSpan, Stub},
     storage::BacklogStorageView,
     stubs::Stubs,
 };
@@ -34,7 +34,7 @@ use crate::{
 };
 
 /// A message that can be held in a backlog.
-pub trait Item {
+pub trait BacklogItem {
     /// Returns the number of bytes charged for the message.
     fn cost(&self) -> usize;
     /// Returns the expiry time in milliseconds on the node's clock, or [`crate::message::NEVER_MS`].
@@ -99,7 +99,7 @@ pub struct Position(pub u64);
 
 /// Counts of messages that were dropped without being delivered since the last [`Backlog::poll_dropped`], by reason.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Dropped {
+pub struct DropCounts {
     /// Messages that expired.
     pub expired: u64,
     /// Messages trimmed at the high watermark.
@@ -133,7 +133,7 @@ pub struct DrainedBacklog<T> {
 }
 
 #[derive(Debug)]
-struct Entry<T> {
+struct BacklogEntry<T> {
     position: u64,
     /// `None` marks a gap: a leased message that was acknowledged, or one that expired before it could be leased. Gaps
     /// are removed when they reach the front of the queue, or by a sweep.
@@ -177,7 +177,7 @@ pub struct Backlog<T> {
     /// gap; there are no gaps after the leased entries; the counts and totals cover exactly the queued messages. Unless
     /// messages are [inserted](BacklogReplicationView::insert) or
     /// [leased out of order](BacklogReplicationView::lease_at), positions ascend throughout.
-    entries: VecDeque<Entry<T>>,
+    entries: VecDeque<BacklogEntry<T>>,
     /// Number of entries at the front that are leased or gaps.
     leased_entries: usize,
     /// Position that the next pushed message will get.
@@ -189,7 +189,7 @@ pub struct Backlog<T> {
     soonest_expiry_ms: u64,
     bounds: Arc<BacklogBounds>,
     /// Counts of dropped messages that have not been reported yet.
-    dropped: Option<Box<Dropped>>,
+    dropped: Option<Box<DropCounts>>,
     /// Paged-out messages, and the newer ones queued after them.
     cold: Option<Box<ColdBacklog<T>>>,
     /// Publishers of the waiting messages. Removed messages stay in the index until the next trim, or until they
@@ -199,7 +199,7 @@ pub struct Backlog<T> {
     reports_all: bool,
 }
 
-impl<T: Item> Backlog<T> {
+impl<T: BacklogItem> Backlog<T> {
     /// Creates an empty queue.
     #[must_use]
     pub fn new(bounds: impl Into<Arc<BacklogBounds>>) -> Self {
@@ -257,7 +257,7 @@ impl<T: Item> Backlog<T> {
     pub fn append(&mut self, item: T) -> Accepted {
         let cost = item.cost();
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(item.expires_at_ms());
-        let entry = Entry { position: self.next, item: Some(item) };
+        let entry = BacklogEntry { position: self.next, item: Some(item) };
         match &mut self.cold {
             Some(cold) if !cold.stored.is_empty() => cold.fresh.push_back(entry),
             _ => self.entries.push_back(entry),
@@ -286,7 +286,7 @@ impl<T: Item> Backlog<T> {
                 let position = Position(entry.position);
                 let item = entry.item.take();
                 self.dropped_counts_mut().expired += 1;
-                item.into_iter().for_each(|item| self.leave(position, Left::Item(item)));
+                item.into_iter().for_each(|item| self.leave(position, RemovedItem::Item(item)));
                 self.sweep();
                 continue;
             }
@@ -368,7 +368,7 @@ impl<T: Item> Backlog<T> {
             }
         }
         let mut bytes = 0;
-        let mut take = |entry: &mut Entry<T>| {
+        let mut take = |entry: &mut BacklogEntry<T>| {
             let stays = !entry.item.as_ref().is_some_and(&predicate);
             if !stays && let Some(item) = entry.item.take() {
                 bytes += item.cost();
@@ -404,8 +404,8 @@ impl<T: Item> Backlog<T> {
         let mut tail = Vec::new();
         for (_, removed) in left.into_iter().flat_map(PendingRemoval::each) {
             match removed {
-                Left::Item(item) => tail.push(item),
-                Left::Stub(stub) => stored.insert(stub),
+                RemovedItem::Item(item) => tail.push(item),
+                RemovedItem::Stub(stub) => stored.insert(stub),
             }
         }
         tail.extend(fresh.into_iter().filter_map(|entry| entry.item));
@@ -440,12 +440,12 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Returns and resets the counts of dropped messages.
-    pub fn poll_dropped(&mut self) -> Dropped {
+    pub fn poll_dropped(&mut self) -> DropCounts {
         self.dropped.take().map(|dropped| *dropped).unwrap_or_default()
     }
 
     /// Returns the durable messages that were removed without an acknowledgment since the last call.
-    pub fn poll_removed(&mut self) -> impl Iterator<Item = (Position, Left<T>)> + use<T> {
+    pub fn poll_removed(&mut self) -> impl Iterator<Item = (Position, RemovedItem<T>)> + use<T> {
         let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
         self.cold.take_if(|cold| cold.is_empty());
         left.unwrap_or_default().into_iter().flat_map(PendingRemoval::each)
@@ -489,7 +489,7 @@ impl<T: Item> Backlog<T> {
 }
 
 /// Views for the backlog's other collaborators.
-impl<T: Item> Backlog<T> {
+impl<T: BacklogItem> Backlog<T> {
     /// Returns the view for the store, which loads, evicts and restores messages.
     pub const fn storage(&mut self) -> BacklogStorageView<'_, T> {
         BacklogStorageView { backlog: self }
@@ -512,8 +512,8 @@ impl<T: Item> Backlog<T> {
     }
 }
 
-impl<T: Item> Backlog<T> {
-    fn dropped_counts_mut(&mut self) -> &mut Dropped {
+impl<T: BacklogItem> Backlog<T> {
+    fn dropped_counts_mut(&mut self) -> &mut DropCounts {
         self.dropped.get_or_insert_default()
     }
 
@@ -572,7 +572,7 @@ impl<T: Item> Backlog<T> {
 
     /// Returns the positions and cost of each unleased message or span, oldest first.
     fn ready_spans(&self) -> impl Iterator<Item = (Bitmap, u32)> {
-        let single = |entry: &Entry<T>| {
+        let single = |entry: &BacklogEntry<T>| {
             let cost = u32::try_from(entry.item.as_ref()?.cost()).unwrap_or(u32::MAX);
             Some((Bitmap::run(entry.position, 1), cost))
         };
@@ -598,7 +598,7 @@ impl<T: Item> Backlog<T> {
     #[inline(never)]
     fn remove_all_gaps(&mut self) {
         let leased = self.entries.drain(..self.leased_entries).filter(|entry| entry.item.is_some());
-        let leased: Vec<Entry<T>> = leased.collect();
+        let leased: Vec<BacklogEntry<T>> = leased.collect();
         self.leased_entries = leased.len();
         leased.into_iter().rev().for_each(|entry| self.entries.push_front(entry));
     }
@@ -639,9 +639,9 @@ impl<T: Item> Backlog<T> {
     }
 
     /// Removes an unleased message. The caller must then call [`warm_up`](Self::warm_up).
-    fn remove_ready(&mut self, position: Position) -> Option<Left<T>> {
+    fn remove_ready(&mut self, position: Position) -> Option<RemovedItem<T>> {
         if let Some(stub) = self.cold.as_mut().and_then(|cold| cold.stored.remove(position)) {
-            return Some(Left::Stub(stub));
+            return Some(RemovedItem::Stub(stub));
         }
         let entry = match self.ready_index(position) {
             Some(index) => self.entries.remove(index),
@@ -649,7 +649,7 @@ impl<T: Item> Backlog<T> {
         };
         let item = entry?.item?;
         self.ready_bytes -= item.cost();
-        Some(Left::Item(item))
+        Some(RemovedItem::Item(item))
     }
 
     /// Removes an unleased message and reports it through [`Self::poll_removed`]. Returns false if there is none.
@@ -682,7 +682,7 @@ impl<T: Item> Backlog<T> {
         index_of(&self.entries, self.leased_entries..self.entries.len(), position)
     }
 
-    fn take_fresh(&mut self, position: Position) -> Option<Entry<T>> {
+    fn take_fresh(&mut self, position: Position) -> Option<BacklogEntry<T>> {
         let fresh = &mut self.cold.as_mut()?.fresh;
         fresh.remove(index_of(fresh, 0..fresh.len(), position)?)
     }
@@ -696,11 +696,11 @@ impl<T: Item> Backlog<T> {
         self.cold.as_ref().map_or(0, |cold| cold.stored.bytes())
     }
 
-    fn leave(&mut self, position: Position, left: Left<T>) {
+    fn leave(&mut self, position: Position, left: RemovedItem<T>) {
         let departure = match left {
-            Left::Item(item) if !item.is_durable() && !self.reports_all => return,
-            Left::Item(item) => PendingRemoval::Item(position, item),
-            Left::Stub(stub) => PendingRemoval::Stored(stub.into()),
+            RemovedItem::Item(item) if !item.is_durable() && !self.reports_all => return,
+            RemovedItem::Item(item) => PendingRemoval::Item(position, item),
+            RemovedItem::Stub(stub) => PendingRemoval::Stored(stub.into()),
         };
         self.cold.get_or_insert_default().left.push(departure);
     }
@@ -721,7 +721,7 @@ impl<T: Item> Backlog<T> {
         let mut left: Vec<(Position, T)> = Vec::new();
         let mut index = 0;
         let leased = self.leased_entries;
-        let mut keeps = |entry: &mut Entry<T>| {
+        let mut keeps = |entry: &mut BacklogEntry<T>| {
             let Some(item) = &entry.item else { return true };
             let stays = select(item.expires_at_ms(), &Bitmap::run(entry.position, 1)).is_empty();
             left.extend(entry.item.take_if(|_| !stays).map(|item| (Position(entry.position), item)));
@@ -739,7 +739,7 @@ impl<T: Item> Backlog<T> {
         }
         for (position, item) in left {
             self.ready_bytes -= item.cost();
-            self.leave(position, Left::Item(item));
+            self.leave(position, RemovedItem::Item(item));
         }
         self.warm_up();
         shrink(&mut self.entries, BUSY_CAPACITY_MAX);
@@ -764,7 +764,7 @@ impl<T: Item> Backlog<T> {
 }
 
 /// Returns the first index in `within` whose entry is at or after `position`, or the end of `within` if there is none.
-fn first_from<T>(entries: &VecDeque<Entry<T>>, mut within: Range<usize>, position: Position) -> usize {
+fn first_from<T>(entries: &VecDeque<BacklogEntry<T>>, mut within: Range<usize>, position: Position) -> usize {
     while !within.is_empty() {
         let middle = within.start.midpoint(within.end);
         if entries.get(middle).is_some_and(|entry| entry.position < position.0) {
@@ -778,7 +778,7 @@ fn first_from<T>(entries: &VecDeque<Entry<T>>, mut within: Range<usize>, positio
 
 /// Returns the index in `within` of the entry at `position`.
 #[inline(never)]
-fn index_of<T>(entries: &VecDeque<Entry<T>>, within: Range<usize>, position: Position) -> Option<usize> {
+fn index_of<T>(entries: &VecDeque<BacklogEntry<T>>, within: Range<usize>, position: Position) -> Option<usize> {
     let index = first_from(entries, within.clone(), position);
     (within.contains(&index) && entries.get(index)?.position == position.0).then_some(index)
 }

@@ -45,14 +45,14 @@ impl Accepted {
     }
 
     /// Returns the result of a commit in a durable store, or `None` if it has not been written yet.
-    pub fn by<S: Durable>(store: &S, commit: S::CommitId) -> Option<Result<Self, Refused>> {
+    pub fn by<S: DurableStore>(store: &S, commit: S::CommitId) -> Option<Result<Self, Refused>> {
         Some(store.outcome(commit)?.map(|()| Self::new()))
     }
 }
 
 /// A store that makes changes durable, one commit at a time. Implementations must get [`outcome`](Self::outcome) right,
 /// since acceptance depends on nothing else.
-pub trait Durable {
+pub trait DurableStore {
     /// Identifies a set of changes that become durable together.
     type CommitId: Copy;
 
@@ -177,7 +177,7 @@ impl<T> Committed<T> {
 
 /// Outcome of one publish.
 #[derive(Debug)]
-pub enum Outcome<T> {
+pub enum CommitOutcome<T> {
     /// All destinations have accepted the message.
     Committed(Committed<T>),
     /// At least one destination rejected the message.
@@ -202,7 +202,7 @@ impl PendingAck {
 }
 
 #[derive(Debug)]
-struct Open<T> {
+struct OpenPublish<T> {
     token: T,
     /// Number of outstanding responses.
     waiting: u32,
@@ -218,7 +218,7 @@ struct Open<T> {
 /// outcomes have been released.
 #[derive(Debug)]
 pub struct CommitNotifier<T> {
-    open: VecDeque<Open<T>>,
+    open: VecDeque<OpenPublish<T>>,
     /// Sequence number of the publish at the front of `open`.
     first: u64,
 }
@@ -232,7 +232,7 @@ impl<T> Default for CommitNotifier<T> {
 impl<T> CommitNotifier<T> {
     /// Starts tracking a publish whose destinations are about to be determined.
     pub fn open(&mut self, token: T) -> PendingAck {
-        self.open.push_back(Open {
+        self.open.push_back(OpenPublish {
             token,
             waiting: 0,
             refused: None,
@@ -300,16 +300,16 @@ impl<T> CommitNotifier<T> {
     }
 
     /// Returns the next outcome in [`open`](Self::open) order, or `None` if the oldest publish is still waiting.
-    pub fn release(&mut self) -> Option<Outcome<T>> {
+    pub fn release(&mut self) -> Option<CommitOutcome<T>> {
         let front = self.open.front()?;
         if !front.closed || front.waiting > 0 {
             return None;
         }
-        let Open { token, refused, reached, is_duplicate, .. } = self.open.pop_front()?;
+        let OpenPublish { token, refused, reached, is_duplicate, .. } = self.open.pop_front()?;
         self.first += 1;
         Some(match refused {
-            None => Outcome::Committed(Committed { token, reached, is_duplicate }),
-            Some(why) => Outcome::Refused { token, why },
+            None => CommitOutcome::Committed(Committed { token, reached, is_duplicate }),
+            Some(why) => CommitOutcome::Refused { token, why },
         })
     }
 
@@ -325,7 +325,7 @@ impl<T> CommitNotifier<T> {
         self.open.is_empty()
     }
 
-    fn find(&mut self, ack: PendingAck) -> Option<&mut Open<T>> {
+    fn find(&mut self, ack: PendingAck) -> Option<&mut OpenPublish<T>> {
         let index = usize::try_from(ack.0.checked_sub(self.first)?).ok()?;
         self.open.get_mut(index)
     }
@@ -335,9 +335,9 @@ impl<T> CommitNotifier<T> {
 mod tests {
     use super::*;
 
-    fn committed(outcome: Option<Outcome<u32>>) -> u32 {
+    fn committed(outcome: Option<CommitOutcome<u32>>) -> u32 {
         match outcome {
-            Some(Outcome::Committed(proof)) => proof.into_token(),
+            Some(CommitOutcome::Committed(proof)) => proof.into_token(),
             other => panic!("no proof: {other:?}"),
         }
     }
@@ -378,7 +378,7 @@ mod tests {
         notifier.record(ack, Err(Refused::QueueFull));
         notifier.record(ack, Err(Refused::MemoryFull));
         notifier.close(ack);
-        assert!(matches!(notifier.release(), Some(Outcome::Refused { token: 1, why: Refused::QueueFull })));
+        assert!(matches!(notifier.release(), Some(CommitOutcome::Refused { token: 1, why: Refused::QueueFull })));
     }
 
     #[test]
@@ -391,7 +391,7 @@ mod tests {
             }
             notifier.close(ack);
             match notifier.release() {
-                Some(Outcome::Committed(proof)) => assert_eq!(proof.reached(), reached),
+                Some(CommitOutcome::Committed(proof)) => assert_eq!(proof.reached(), reached),
                 other => panic!("{other:?}"),
             }
         }

@@ -15,14 +15,14 @@ use hashbrown::HashMap;
 /// A set of keys with one deadline each. Every operation is O(log n).
 #[derive(Debug, Clone)]
 pub struct Deadlines<K> {
-    order: BTreeMap<Scheduled, K>,
-    places: HashMap<K, Scheduled, RandomState>,
+    order: BTreeMap<ScheduledDeadline, K>,
+    places: HashMap<K, ScheduledDeadline, RandomState>,
     sequence: u64,
 }
 
 /// A deadline, with a sequence number to break ties.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Scheduled {
+struct ScheduledDeadline {
     at_ms: u64,
     sequence: u64,
 }
@@ -42,7 +42,7 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
 
     /// Sets the deadline for `key`, replacing any existing one. The key is ordered after others with the same deadline.
     pub fn insert(&mut self, at_ms: u64, key: K) {
-        let place = Scheduled { at_ms, sequence: self.sequence };
+        let place = ScheduledDeadline { at_ms, sequence: self.sequence };
         self.sequence += 1;
         if let Some(old) = self.places.insert(key.clone(), place) {
             self.order.remove(&old);

@@ -87,8 +87,8 @@ pub struct Message {
 impl Message {
     /// Returns the topic, properties, payload and expiry time.
     #[must_use]
-    pub fn parts(&self) -> Parts<'_> {
-        Parts {
+    pub fn parts(&self) -> MessageParts<'_> {
+        MessageParts {
             topic: self.topic(),
             properties: self.properties(),
             payload: self.payload(),
@@ -101,7 +101,7 @@ impl Message {
     /// # Panics
     /// Panics if the parts total more than 4 GiB, which no codec accepts.
     #[must_use]
-    pub fn new(parts: &Parts<'_>) -> Self {
+    pub fn new(parts: &MessageParts<'_>) -> Self {
         let topic_len = parts.topic.len();
         let properties_len = parts.properties.len();
         // Fill the allocation in place; going through a `Vec` would cost an extra copy.
@@ -220,7 +220,7 @@ impl std::fmt::Debug for Message {
 
 /// The parts that make up a new message.
 #[derive(Debug, Clone, Copy)]
-pub struct Parts<'a> {
+pub struct MessageParts<'a> {
     /// A valid topic name.
     pub topic: &'a str,
     /// Encoded properties.
@@ -233,13 +233,13 @@ pub struct Parts<'a> {
 
 /// Creates messages from the bytes of a single read. Small messages share an allocation.
 #[derive(Debug, Default)]
-pub struct Run<'s> {
+pub struct MessageFactory<'s> {
     source: &'s [u8],
     /// A copy of part of the source, and its offset in the source.
     shared: Option<(usize, Arc<[u8]>)>,
 }
 
-impl<'s> Run<'s> {
+impl<'s> MessageFactory<'s> {
     /// Creates a run over the bytes of one read. A message in the run pins no more than [`RUN_BYTES`] or the length of
     /// the read, whichever is smaller.
     #[must_use]
@@ -252,7 +252,7 @@ impl<'s> Run<'s> {
     ///
     /// # Panics
     /// Panics in the same cases as [`Message::new`].
-    pub fn message(&mut self, parts: &Parts<'_>) -> Message {
+    pub fn message(&mut self, parts: &MessageParts<'_>) -> Message {
         let Some(places) = self.find(parts) else { return Message::new(parts) };
         let span = places.span();
         if span.len() > RUN_BYTES / 2 {
@@ -267,14 +267,14 @@ impl<'s> Run<'s> {
     /// # Panics
     /// Panics in the same cases as [`Message::new`].
     #[must_use]
-    pub fn own_message(&self, parts: &Parts<'_>) -> Message {
+    pub fn own_message(&self, parts: &MessageParts<'_>) -> Message {
         self.find(parts).map_or_else(|| Message::new(parts), |places| self.copy_out(places, parts.expires_at_ms))
     }
 
     /// Returns the parts' ranges in the source, if they all lie within it and are adjacent. The message also retains
     /// the bytes between its parts.
     #[inline(always)]
-    fn find(&self, parts: &Parts<'_>) -> Option<PartRanges> {
+    fn find(&self, parts: &MessageParts<'_>) -> Option<PartRanges> {
         let topic = self.place(parts.topic.as_bytes())?;
         let properties = if parts.properties.is_empty() { topic } else { self.place(parts.properties)? };
         let payload = if parts.payload.is_empty() { topic } else { self.place(parts.payload)? };
@@ -324,8 +324,8 @@ mod tests {
     fn distant_parts_do_not_pin_bytes_between_them() {
         let source = [&b"topic"[..], &[0; 3000], b"payload"].concat();
         let topic = std::str::from_utf8(&source[..5]).unwrap();
-        let parts = Parts { topic, properties: &[], payload: &source[3005..], expires_at_ms: NEVER_MS };
-        let mut run = Run::of(&source);
+        let parts = MessageParts { topic, properties: &[], payload: &source[3005..], expires_at_ms: NEVER_MS };
+        let mut run = MessageFactory::of(&source);
         for message in [run.message(&parts), run.own_message(&parts), run.message(&parts).compact()] {
             assert_eq!((message.topic(), message.payload()), ("topic", &b"payload"[..]));
             assert_eq!(message.memory.len(), 12);
@@ -336,8 +336,8 @@ mod tests {
     fn run_is_compacted_only_when_sparsely_shared() {
         let source = vec![b'x'; RUN_BYTES];
         let topic = std::str::from_utf8(&source[..1]).unwrap();
-        let parts = Parts { topic, properties: &[], payload: &source[1..100], expires_at_ms: NEVER_MS };
-        let message = Run::of(&source).message(&parts);
+        let parts = MessageParts { topic, properties: &[], payload: &source[1..100], expires_at_ms: NEVER_MS };
+        let message = MessageFactory::of(&source).message(&parts);
         let many = vec![message.clone(); 30];
         assert_eq!(message.compact_if_wasteful().memory.len(), RUN_BYTES);
         drop(many);
@@ -351,9 +351,10 @@ mod tests {
             let source = [&b"head"[..], "é/x".as_bytes(), b"??", b"abc", &payload, b"tail"].concat();
             let topic = std::str::from_utf8(&source[4..8]).unwrap();
             let properties = &source[10..13];
-            let inside = Parts { topic, properties, payload: &source[13..13 + payload_len], expires_at_ms: 5_000 };
-            let mut run = Run::of(&source);
-            let outside = Parts { topic: "é/x", properties: b"abc", payload: &payload, expires_at_ms: 5_000 };
+            let inside =
+                MessageParts { topic, properties, payload: &source[13..13 + payload_len], expires_at_ms: 5_000 };
+            let mut run = MessageFactory::of(&source);
+            let outside = MessageParts { topic: "é/x", properties: b"abc", payload: &payload, expires_at_ms: 5_000 };
             let messages =
                 [run.message(&inside), run.own_message(&inside), run.message(&outside), Message::new(&inside)];
             for message in messages {
@@ -368,12 +369,12 @@ mod tests {
     #[test]
     fn small_messages_share_memory_and_pin_at_most_one_run() {
         let source: Vec<u8> = (0..20_000_u32).map(|n| b'a' + u8::try_from(n % 26).unwrap()).collect();
-        let mut run = Run::of(&source);
+        let mut run = MessageFactory::of(&source);
         let mut memories: Vec<Arc<[u8]>> = Vec::new();
         for at in (0..19_900).step_by(100) {
             let topic = std::str::from_utf8(&source[at..at + 10]).unwrap();
             let payload = &source[at + 12..at + 90];
-            let message = run.message(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
+            let message = run.message(&MessageParts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
             assert_eq!((message.topic(), message.payload()), (topic, payload));
             assert!(message.memory.len() <= RUN_BYTES);
             assert_eq!(message.compact().memory.len(), 90, "with the two bytes between topic and payload");
@@ -386,7 +387,7 @@ mod tests {
 
     #[test]
     fn seconds_left_rounds_up_and_expiry_is_exclusive() {
-        let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"", expires_at_ms: 10_000 });
+        let message = Message::new(&MessageParts { topic: "t", properties: &[], payload: b"", expires_at_ms: 10_000 });
         assert_eq!(message.seconds_left(0), Some(10));
         assert_eq!(message.seconds_left(9_001), Some(1));
         assert!(!message.is_expired(10_000));

@@ -4,7 +4,7 @@
 //! u16 length of the topic, u32 length of the properties (both little-endian), topic, properties, payload
 //! ```
 
-use crate::message::{Message, Parts};
+use crate::message::{Message, MessageParts};
 
 /// Returns the header that precedes the topic, properties and payload.
 #[must_use]
@@ -17,12 +17,12 @@ pub fn head(topic: &str, properties: &[u8]) -> [u8; 6] {
 
 /// Splits a stored message into its parts. Returns `None` if the bytes are too short or the topic is not UTF-8.
 #[must_use]
-pub fn parts(content: &[u8], expires_at_ms: u64) -> Option<Parts<'_>> {
+pub fn parts(content: &[u8], expires_at_ms: u64) -> Option<MessageParts<'_>> {
     let (topic_len, rest) = content.split_first_chunk::<2>()?;
     let (properties_len, rest) = rest.split_first_chunk::<4>()?;
     let (topic, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*topic_len)))?;
     let (properties, payload) = rest.split_at_checked(usize::try_from(u32::from_le_bytes(*properties_len)).ok()?)?;
-    Some(Parts { topic: std::str::from_utf8(topic).ok()?, properties, payload, expires_at_ms })
+    Some(MessageParts { topic: std::str::from_utf8(topic).ok()?, properties, payload, expires_at_ms })
 }
 
 /// Decodes a stored message. Returns `None` in the same cases as [`parts`].

@@ -1,26 +1,26 @@
 //! Values that are waiting for commits, such as acknowledgments for publishes that are not on disk yet.
 //!
-//! Each [`Pending`] list belongs to one source of results: a [`Durable`] store, or a peer that holds a copy. A publish
-//! that needs several sources waits in each of their lists, and a [`CommitNotifier`](crate::commit::CommitNotifier)
-//! combines the results.
+//! Each [`CommitQueue`] list belongs to one source of results: a [`DurableStore`], or a peer that holds a copy. A
+//! publish that needs several sources waits in each of their lists, and a
+//! [`CommitNotifier`](crate::commit::CommitNotifier) combines the results.
 
 use std::collections::VecDeque;
 
-use crate::commit::{Durable, Refused};
+use crate::commit::{DurableStore, Refused};
 
 /// Values ordered by commit, and by insertion order within a commit.
 #[derive(Debug)]
-pub struct Pending<C, T> {
+pub struct CommitQueue<C, T> {
     waiting: VecDeque<(C, T)>,
 }
 
-impl<C, T> Default for Pending<C, T> {
+impl<C, T> Default for CommitQueue<C, T> {
     fn default() -> Self {
         Self { waiting: VecDeque::new() }
     }
 }
 
-impl<C: Copy + Ord, T> Pending<C, T> {
+impl<C: Copy + Ord, T> CommitQueue<C, T> {
     /// Adds a value that waits for a commit. Threads that share a list may add their commits slightly out of order.
     #[inline]
     pub fn add(&mut self, commit: C, value: T) {
@@ -49,7 +49,7 @@ impl<C: Copy + Ord, T> Pending<C, T> {
     /// Removes and returns the oldest value if its commit has a result. Otherwise returns `None`, even if later commits
     /// have results.
     #[inline]
-    pub fn take_resolved<S: Durable<CommitId = C>>(&mut self, source: &S) -> Option<ResolvedCommit<C, T>> {
+    pub fn take_resolved<S: DurableStore<CommitId = C>>(&mut self, source: &S) -> Option<ResolvedCommit<C, T>> {
         let (commit, _) = self.waiting.front()?;
         let result = source.outcome(*commit)?;
         let (commit, value) = self.waiting.pop_front()?;
@@ -62,7 +62,7 @@ impl<C: Copy + Ord, T> Pending<C, T> {
 pub struct ResolvedCommit<C, T> {
     /// The commit that the value was waiting for.
     pub commit: C,
-    /// The value that was passed to `Pending::add`.
+    /// The value that was passed to `CommitQueue::add`.
     pub value: T,
     /// Result of the commit.
     pub result: Result<(), Refused>,
@@ -71,7 +71,7 @@ pub struct ResolvedCommit<C, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commit::{Accepted, CommitNotifier, Outcome, PendingAck};
+    use crate::commit::{Accepted, CommitNotifier, CommitOutcome, PendingAck};
 
     /// A source whose results are controlled by the test. Once dead, it rejects everything that it has not accepted.
     #[derive(Debug, Default)]
@@ -81,7 +81,7 @@ mod tests {
         is_dead: bool,
     }
 
-    impl Durable for Source {
+    impl DurableStore for Source {
         type CommitId = u64;
 
         fn outcome(&self, commit: u64) -> Option<Result<(), Refused>> {
@@ -97,8 +97,8 @@ mod tests {
     #[derive(Debug, Default)]
     struct Publisher {
         acks: CommitNotifier<u32>,
-        store: (Source, Pending<u64, PendingAck>),
-        follower: (Source, Pending<u64, PendingAck>),
+        store: (Source, CommitQueue<u64, PendingAck>),
+        follower: (Source, CommitQueue<u64, PendingAck>),
     }
 
     impl Publisher {
@@ -119,8 +119,8 @@ mod tests {
                 }
             }
             let outcome = |outcome| match outcome {
-                Outcome::Committed(proof) => Ok(proof.into_token()),
-                Outcome::Refused { token, why } => Err((token, why)),
+                CommitOutcome::Committed(proof) => Ok(proof.into_token()),
+                CommitOutcome::Refused { token, why } => Err((token, why)),
             };
             std::iter::from_fn(|| self.acks.release()).map(outcome).collect()
         }
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn values_are_released_in_commit_order() {
         let mut source = Source::default();
-        let mut pending = Pending::default();
+        let mut pending = CommitQueue::default();
         pending.add(2, 'b');
         pending.add(1, 'a');
         pending.add(2, 'c');

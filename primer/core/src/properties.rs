@@ -15,7 +15,7 @@ use crate::text;
 /// A message property. Strings and binary data are limited to 65,535 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Property<'a> {
+pub enum MessageProperty<'a> {
     /// True if the payload is UTF-8 text.
     IsText(bool),
     /// Content type of the payload.
@@ -30,9 +30,9 @@ pub enum Property<'a> {
 
 /// An iterator over encoded properties. It stops at the first unknown property.
 #[derive(Debug, Clone)]
-pub struct Properties<'a>(&'a [u8]);
+pub struct PropertyIter<'a>(&'a [u8]);
 
-impl<'a> Properties<'a> {
+impl<'a> PropertyIter<'a> {
     /// Creates an iterator over encoded properties.
     #[must_use]
     pub const fn of(encoded: &'a [u8]) -> Self {
@@ -43,7 +43,7 @@ impl<'a> Properties<'a> {
     #[must_use]
     pub fn user(&self, wanted: &str) -> Option<&'a str> {
         self.clone().find_map(|property| match property {
-            Property::User(name, value) if name == wanted => Some(value),
+            MessageProperty::User(name, value) if name == wanted => Some(value),
             _ => None,
         })
     }
@@ -52,7 +52,7 @@ impl<'a> Properties<'a> {
     #[must_use]
     pub fn response_topic(&self) -> Option<&'a str> {
         self.clone().find_map(|property| match property {
-            Property::ResponseTopic(topic) => Some(topic),
+            MessageProperty::ResponseTopic(topic) => Some(topic),
             _ => None,
         })
     }
@@ -61,7 +61,7 @@ impl<'a> Properties<'a> {
     #[must_use]
     pub fn correlation_data(&self) -> Option<&'a [u8]> {
         self.clone().find_map(|property| match property {
-            Property::CorrelationData(data) => Some(data),
+            MessageProperty::CorrelationData(data) => Some(data),
             _ => None,
         })
     }
@@ -84,16 +84,16 @@ impl<'a> Properties<'a> {
     }
 }
 
-impl<'a> Iterator for Properties<'a> {
-    type Item = Property<'a>;
+impl<'a> Iterator for PropertyIter<'a> {
+    type Item = MessageProperty<'a>;
 
-    fn next(&mut self) -> Option<Property<'a>> {
+    fn next(&mut self) -> Option<MessageProperty<'a>> {
         Some(match self.byte()? {
-            0x01 => Property::IsText(self.byte()? == 1),
-            0x03 => Property::ContentType(self.text()?),
-            0x08 => Property::ResponseTopic(self.text()?),
-            0x09 => Property::CorrelationData(self.bytes()?),
-            0x26 => Property::User(self.text()?, self.text()?),
+            0x01 => MessageProperty::IsText(self.byte()? == 1),
+            0x03 => MessageProperty::ContentType(self.text()?),
+            0x08 => MessageProperty::ResponseTopic(self.text()?),
+            0x09 => MessageProperty::CorrelationData(self.bytes()?),
+            0x26 => MessageProperty::User(self.text()?, self.text()?),
             _ => {
                 self.0 = &[];
                 return None;
@@ -106,22 +106,24 @@ impl<'a> Iterator for Properties<'a> {
 /// strings, which clients would reject, are replaced with U+FFFD; a dead letter's reason, for example, may span several
 /// lines.
 #[must_use]
-pub fn put(out: &mut Vec<u8>, property: Property<'_>) -> bool {
+pub fn put(out: &mut Vec<u8>, property: MessageProperty<'_>) -> bool {
     let (first, second) = match property {
-        Property::ContentType(text) | Property::ResponseTopic(text) => (text::cleaned(text), Cow::default()),
-        Property::User(name, value) => (text::cleaned(name), text::cleaned(value)),
-        Property::IsText(_) | Property::CorrelationData(_) => Default::default(),
+        MessageProperty::ContentType(text) | MessageProperty::ResponseTopic(text) => {
+            (text::cleaned(text), Cow::default())
+        }
+        MessageProperty::User(name, value) => (text::cleaned(name), text::cleaned(value)),
+        MessageProperty::IsText(_) | MessageProperty::CorrelationData(_) => Default::default(),
     };
     let fits = |bytes: &[u8]| u16::try_from(bytes.len()).is_ok();
     let (id, parts): (u8, [&[u8]; 2]) = match property {
-        Property::IsText(is_text) => {
+        MessageProperty::IsText(is_text) => {
             out.extend_from_slice(&[0x01, u8::from(is_text)]);
             return true;
         }
-        Property::ContentType(_) => (0x03, [first.as_bytes(), &[]]),
-        Property::ResponseTopic(_) => (0x08, [first.as_bytes(), &[]]),
-        Property::CorrelationData(bytes) => (0x09, [bytes, &[]]),
-        Property::User(..) => (0x26, [first.as_bytes(), second.as_bytes()]),
+        MessageProperty::ContentType(_) => (0x03, [first.as_bytes(), &[]]),
+        MessageProperty::ResponseTopic(_) => (0x08, [first.as_bytes(), &[]]),
+        MessageProperty::CorrelationData(bytes) => (0x09, [bytes, &[]]),
+        MessageProperty::User(..) => (0x26, [first.as_bytes(), second.as_bytes()]),
     };
     if !parts.iter().all(|part| fits(part)) {
         return false;
@@ -154,25 +156,25 @@ mod tests {
     #[test]
     fn properties_round_trip_and_stop_at_invalid_bytes() {
         let all = [
-            Property::IsText(true),
-            Property::ContentType("application/json"),
-            Property::ResponseTopic("answers/7"),
-            Property::CorrelationData(b"\0\x01"),
-            Property::User("key", "pump-7"),
-            Property::User("key", "second"),
+            MessageProperty::IsText(true),
+            MessageProperty::ContentType("application/json"),
+            MessageProperty::ResponseTopic("answers/7"),
+            MessageProperty::CorrelationData(b"\0\x01"),
+            MessageProperty::User("key", "pump-7"),
+            MessageProperty::User("key", "second"),
         ];
         let mut bytes = Vec::new();
         assert!(all.into_iter().all(|property| put(&mut bytes, property)));
-        let read = Properties::of(&bytes);
+        let read = PropertyIter::of(&bytes);
         assert_eq!(read.clone().collect::<Vec<_>>(), all);
         assert_eq!((read.user("key"), read.user("other")), (Some("pump-7"), None));
         assert_eq!((read.response_topic(), read.correlation_data()), (Some("answers/7"), Some(&b"\0\x01"[..])));
         for len in 0..bytes.len() {
-            assert!(Properties::of(&bytes[..len]).count() < all.len());
+            assert!(PropertyIter::of(&bytes[..len]).count() < all.len());
         }
-        assert_eq!(Properties::of(&[0x23, 0, 1]).count(), 0, "a topic alias is not in a message");
+        assert_eq!(PropertyIter::of(&[0x23, 0, 1]).count(), 0, "a topic alias is not in a message");
         let long = "x".repeat(65_536);
-        assert!(!put(&mut bytes, Property::User("a", &long)));
+        assert!(!put(&mut bytes, MessageProperty::User("a", &long)));
     }
 
     /// Regression test: a reason containing a line break was repeatedly sent to a mosquitto client as a malformed
@@ -180,8 +182,8 @@ mod tests {
     #[test]
     fn control_characters_do_not_reach_clients() {
         let mut encoded = Vec::new();
-        assert!(put(&mut encoded, Property::User("reason", "line 1\nline 2")));
-        let all: Vec<Property<'_>> = Properties::of(&encoded).collect();
-        assert_eq!(all, [Property::User("reason", "line 1\u{fffd}line 2")]);
+        assert!(put(&mut encoded, MessageProperty::User("reason", "line 1\nline 2")));
+        let all: Vec<MessageProperty<'_>> = PropertyIter::of(&encoded).collect();
+        assert_eq!(all, [MessageProperty::User("reason", "line 1\u{fffd}line 2")]);
     }
 }

@@ -2,8 +2,8 @@
 //! (docs/design/access.md#fair-shares).
 //!
 //! A queue at its limit drops the oldest messages of its largest users, and the disk limit follows the same rule. A
-//! [span](crate::backlog::Span) mixes messages from many users, so a separate index records who published what. It
-//! needs at most one bit per message for each of a few users, regardless of the total number of users.
+//! [span](crate::backlog::StoredSpan) mixes messages from many users, so a separate index records who published what.
+//! It needs at most one bit per message for each of a few users, regardless of the total number of users.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -70,12 +70,12 @@ pub struct PublisherIndex(Option<Box<Index>>);
 struct Index {
     /// Holdings by block number. No block is empty.
     blocks: BTreeMap<u64, Vec<Holding>>,
-    totals: Totals,
+    totals: HoldingTotals,
 }
 
 /// Totals across all holdings.
 #[derive(Debug, Default)]
-struct Totals {
+struct HoldingTotals {
     message_shares: Shares,
     byte_shares: Shares,
     messages: u64,
@@ -98,7 +98,7 @@ struct Holding {
 
 /// Messages to trim.
 #[derive(Debug)]
-pub(crate) struct Victims {
+pub(crate) struct TrimVictims {
     pub(crate) positions: Vec<Bitmap>,
     /// Name of the largest user, if the victims were selected by user and the name is known.
     pub(crate) user: Option<Arc<str>>,
@@ -197,7 +197,7 @@ impl PublisherIndex {
         total: u64,
         amount_max: u64,
         candidates: impl Fn() -> C,
-    ) -> Option<Victims> {
+    ) -> Option<TrimVictims> {
         let excess = total.checked_sub(amount_max).filter(|excess| *excess > 0)?;
         let of_large_users = self.large_users(measure, total).and_then(|large| {
             let large_part = |(positions, cost): (Bitmap, u32)| {
@@ -207,10 +207,11 @@ impl PublisherIndex {
             };
             let step = excess.min(large.largest_amount.div_ceil(4));
             let positions = take_first(measure, step, candidates().filter_map(large_part))?;
-            Some(Victims { positions, user: self.name_of(large.largest) })
+            Some(TrimVictims { positions, user: self.name_of(large.largest) })
         });
         // Large users may have nothing to trim if all their messages are leased.
-        of_large_users.or_else(|| Some(Victims { positions: take_first(measure, excess, candidates())?, user: None }))
+        of_large_users
+            .or_else(|| Some(TrimVictims { positions: take_first(measure, excess, candidates())?, user: None }))
     }
 
     /// Returns `None` if no user stands out, in which case the oldest messages are trimmed regardless of user.
@@ -304,7 +305,7 @@ impl Index {
 /// In a full block, new users go into the pool. Once the pool outgrows the smallest user, a new user takes that user's
 /// slot instead. A large user therefore soon gets a slot and keeps it, as in the Space-Saving algorithm (Metwally et
 /// al., Efficient computation of frequent and top-k elements in data streams, 2005).
-fn admit(holdings: &mut Vec<Holding>, totals: &mut Totals, tenant: TenantId, bytes: u64) -> usize {
+fn admit(holdings: &mut Vec<Holding>, totals: &mut HoldingTotals, tenant: TenantId, bytes: u64) -> usize {
     let mut add_empty = |holdings: &mut Vec<Holding>, tenant| {
         totals.heap_bytes += size_of::<Holding>();
         holdings.reserve_exact(1);
@@ -350,7 +351,7 @@ impl Holding {
         size_of::<Self>() + self.positions.heap_bytes()
     }
 
-    fn grow(&mut self, totals: &mut Totals, positions: &Bitmap, messages: u64, bytes: u64) {
+    fn grow(&mut self, totals: &mut HoldingTotals, positions: &Bitmap, messages: u64, bytes: u64) {
         totals.heap_bytes -= self.memory();
         self.positions.add(positions);
         totals.heap_bytes += self.memory();
@@ -363,7 +364,7 @@ impl Holding {
     }
 }
 
-impl Totals {
+impl HoldingTotals {
     fn subtract(&mut self, holding: &Holding) {
         self.subtract_amounts(holding.tenant, holding.messages, holding.bytes);
         self.heap_bytes -= holding.memory();

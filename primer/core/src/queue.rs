@@ -4,24 +4,24 @@
 //! group has finished with it. If there are no groups, messages wait for the first one. A group added later starts
 //! either with the messages already queued or with the next push.
 //!
-//! [`Queue::dispatch`] leases messages to consumers as far as each consumer's [`Window`] allows. A lease ends when the
-//! consumer responds ([`Queue::end_lease`]), when it expires, or when the consumer leaves. An unfinished message is
-//! redelivered until it has failed too many times, and is then dead-lettered. In an at-most-once group, a message is
-//! finished as soon as it is dispatched.
+//! [`Queue::dispatch`] leases messages to consumers as far as each consumer's [`DeliveryWindow`] allows. A lease ends
+//! when the consumer responds ([`Queue::end_lease`]), when it expires, or when the consumer leaves. An unfinished
+//! message is redelivered until it has failed too many times, and is then dead-lettered. In an at-most-once group, a
+//! message is finished as soon as it is dispatched.
 //!
 //! Each priority has its own list, in which messages stay in push order. A key-ordered group has at most one message
 //! per key in flight, always at the consumer that owns the key.
 //!
 //! The state machine belongs to a single node and assigns its own positions; copies of a message on other nodes are in
 //! separate queues. It never reads a clock. Everything that the owner must act on is reported as an ordered sequence of
-//! [`Event`]s.
+//! [`QueueEvent`]s.
 //!
 //! [`Queue`] applies the policies. Its `tracker` adds and removes messages, and owns the `messages` and `groups`. A
 //! `dispatcher` borrows the tracker to deliver to one group.
 
+mod attempts;
 mod consumers;
 mod dedupe;
-mod delays;
 mod dispatcher;
 mod event;
 mod group;
@@ -38,9 +38,9 @@ mod position_queue;
 mod priority_list;
 mod replication;
 mod retries;
+mod schedule;
 mod storage;
 mod tracker;
-mod verdict;
 mod window;
 
 #[cfg(test)]
@@ -49,22 +49,22 @@ mod tests;
 use std::sync::Arc;
 
 pub use self::{
+    attempts::{Attempts, Verdict},
     consumers::ConsumersView,
     dedupe::{Dedupe, user_scoped_id},
-    event::{Counts, DeadLetterReason, EndReason, Event},
+    event::{Counts, DeadLetterReason, EndReason, QueueEvent},
     group::{GroupOptions, GroupStats, IdleGroup, Mode, Order},
     inspect::InspectView,
     memory::MemoryView,
-    occupancy::{Occupancy, Usage},
-    options::{Overflow, Role, Terms},
+    occupancy::{Occupancy, WatermarkUsage},
+    options::{Overflow, QueueTerms, ReplicaRole},
     peek::{DeliveryState, PeekedMessage},
     replication::ReplicationView,
     storage::StorageView,
-    verdict::{Attempts, Verdict},
-    window::{Assignment, Credit, LeaseId, OtherConsumers, Window},
+    window::{Assignment, Credit, DeliveryWindow, LeaseId, OtherConsumers},
 };
-use self::{delays::Waiting, dispatcher::Dispatcher, priority_list::Slot, tracker::MessageTracker};
-pub use crate::backlog::{Left, Position, Stub};
+use self::{dispatcher::DispatchPass, priority_list::MessageSlot, schedule::DelayedMessage, tracker::MessageTracker};
+pub use crate::backlog::{Position, RemovedItem, Stub};
 use crate::{
     commit::{Accepted, Refused},
     limits::KEYS_BYTES_MAX,
@@ -100,7 +100,7 @@ pub struct ConsumerId(pub u32);
 
 /// Result of a push.
 #[derive(Debug)]
-pub enum Pushed {
+pub enum PushOutcome {
     /// The message was added to the queue.
     New(Position, Accepted),
     /// A message with the same ID was already pushed within the deduplication window.
@@ -109,7 +109,7 @@ pub enum Pushed {
 
 /// Identifies the delivery that a consumer is responding to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Receipt {
+pub struct DeliveryRef {
     /// The consumer's group.
     pub group: GroupId,
     /// The consumer that received the message.
@@ -147,12 +147,12 @@ pub struct StaleLease;
 /// | [`inspect`](Self::inspect) | read statistics and messages |
 #[derive(Debug)]
 pub struct Queue<T> {
-    terms: Terms,
+    terms: QueueTerms,
     tracker: MessageTracker<T>,
     next_lease: u64,
     dedupe: Option<Box<Dedupe>>,
     is_paused: bool,
-    role: Role,
+    role: ReplicaRole,
     /// While this replica is missing messages: the dispatching replica's occupancy, plus any local pushes since.
     occupancy_at_leader: Option<Box<Occupancy>>,
     /// Number of active holds; see [`Queue::hold`].
@@ -166,14 +166,14 @@ pub struct Queue<T> {
 impl<T: QueueItem> Queue<T> {
     /// Creates an empty queue.
     #[must_use]
-    pub const fn new(terms: Terms) -> Self {
+    pub const fn new(terms: QueueTerms) -> Self {
         Self {
             terms,
             tracker: MessageTracker::new(),
             next_lease: 0,
             dedupe: None,
             is_paused: false,
-            role: Role::Leader,
+            role: ReplicaRole::Leader,
             occupancy_at_leader: None,
             holds: 0,
             last_trim: None,
@@ -197,7 +197,7 @@ impl<T: QueueItem> Queue<T> {
         due_ms: Option<u64>,
         id: Option<&[u8]>,
         item: T,
-    ) -> Result<Pushed, Refused> {
+    ) -> Result<PushOutcome, Refused> {
         self.push_with_overflow(self.terms.overflow, now_ms, priority, due_ms, id, item)
     }
 
@@ -213,11 +213,11 @@ impl<T: QueueItem> Queue<T> {
         due_ms: Option<u64>,
         id: Option<&[u8]>,
         item: T,
-    ) -> Result<Pushed, Refused> {
+    ) -> Result<PushOutcome, Refused> {
         if let Some((known, _)) = id.and_then(|id| self.inspect().find_id(now_ms, id)) {
             if !self.is_void(known) {
                 self.tracker.counts.duplicates += 1;
-                return Ok(Pushed::Duplicate(known, Accepted::new()));
+                return Ok(PushOutcome::Duplicate(known, Accepted::new()));
             }
             self.tracker.end(known.0, EndReason::Void);
         }
@@ -235,7 +235,7 @@ impl<T: QueueItem> Queue<T> {
         self.occupancy_at_leader.iter_mut().for_each(|at_leader| at_leader.add(cost));
         let id = id.map(|id| (id, self.terms.dedupe_window_ms));
         let position = self.replication().push_accepted(now_ms, priority, due_ms, id, item);
-        Ok(Pushed::New(position, Accepted::new()))
+        Ok(PushOutcome::New(position, Accepted::new()))
     }
 
     /// Returns true if a tenant's `messages` messages, totaling `cost` bytes, fit without trimming. Removes expired
@@ -266,7 +266,7 @@ impl<T: QueueItem> Queue<T> {
     }
 
     /// Returns the events since the last call.
-    pub fn take_events(&mut self) -> Vec<Event<T>> {
+    pub fn take_events(&mut self) -> Vec<QueueEvent<T>> {
         std::mem::take(&mut self.tracker.events)
     }
 
@@ -274,13 +274,13 @@ impl<T: QueueItem> Queue<T> {
     ///
     /// # Panics
     /// Panics if `events` is not empty.
-    pub fn swap_events(&mut self, events: &mut Vec<Event<T>>) {
+    pub fn swap_events(&mut self, events: &mut Vec<QueueEvent<T>>) {
         assert!(events.is_empty(), "all earlier events have been carried out");
         std::mem::swap(&mut self.tracker.events, events);
     }
 
     /// Changes the limits and policies. Messages that exceed the new limits stay until the next push.
-    pub fn set_terms(&mut self, terms: Terms) {
+    pub fn set_terms(&mut self, terms: QueueTerms) {
         self.terms = terms;
     }
 
@@ -322,7 +322,7 @@ impl<T: QueueItem> Queue<T> {
 
     /// Returns the limits and policies.
     #[must_use]
-    pub const fn terms(&self) -> &Terms {
+    pub const fn terms(&self) -> &QueueTerms {
         &self.terms
     }
 
@@ -366,7 +366,7 @@ impl<T: QueueItem> Queue<T> {
             for slot in self.tracker.groups.slots() {
                 if self.tracker.groups.get(slot).is_some_and(|group| self.role.dispatches(group.options.mode)) {
                     let deliveries_max = self.terms.deliveries_max;
-                    Dispatcher {
+                    DispatchPass {
                         tracker: &mut self.tracker,
                         next_lease: &mut self.next_lease,
                         slot,
@@ -389,8 +389,8 @@ impl<T: QueueItem> Queue<T> {
     ///
     /// # Errors
     /// Returns [`StaleLease`] if the lease has already ended.
-    pub fn end_lease(&mut self, now_ms: u64, receipt: Receipt, verdict: Verdict) -> Result<(), StaleLease> {
-        let Receipt { group, consumer, position: Position(position), lease } = receipt;
+    pub fn end_lease(&mut self, now_ms: u64, receipt: DeliveryRef, verdict: Verdict) -> Result<(), StaleLease> {
+        let DeliveryRef { group, consumer, position: Position(position), lease } = receipt;
         let slot = usize::from(group.0);
         let Some(known) = self.tracker.groups.get_mut(slot) else { return Err(StaleLease) };
         let answered = known.with_window(consumer, |window| window.answer(now_ms, lease, verdict));
@@ -411,7 +411,7 @@ impl<T: QueueItem> Queue<T> {
     ///
     /// # Errors
     /// Returns [`StaleLease`] if the lease has already ended.
-    pub fn extend(&mut self, now_ms: u64, receipt: Receipt, lease_ms: Option<u64>) -> Result<(), StaleLease> {
+    pub fn extend(&mut self, now_ms: u64, receipt: DeliveryRef, lease_ms: Option<u64>) -> Result<(), StaleLease> {
         let Some(group) = self.tracker.groups.get_mut(usize::from(receipt.group.0)) else { return Err(StaleLease) };
         let extended = group.with_window(receipt.consumer, |window| window.extend(now_ms, receipt.lease, lease_ms));
         if extended == Some(true) { Ok(()) } else { Err(StaleLease) }
@@ -440,7 +440,7 @@ impl<T: QueueItem> Queue<T> {
         }
         loop {
             let Some(group) = self.tracker.groups.get_mut(slot) else { return };
-            let Some((position, Waiting { attempts, key })) = group.delays.pop_due(now_ms) else { return };
+            let Some((position, DelayedMessage { attempts, key })) = group.delays.pop_due(now_ms) else { return };
             self.tracker.messages.unschedule(position);
             match key {
                 // The message has not been delivered yet, so its key was free during the delay.
@@ -485,7 +485,7 @@ impl<T: QueueItem> Queue<T> {
         } else if let Some(group) = self.tracker.groups.get_mut(slot) {
             match lease.key {
                 None => group.retries.get_or_insert_default().insert(now_ms, delay_ms, position, attempts),
-                key => group.delays.insert(now_ms.saturating_add(delay_ms), position, Waiting { attempts, key }),
+                key => group.delays.insert(now_ms.saturating_add(delay_ms), position, DelayedMessage { attempts, key }),
             }
         }
     }
@@ -509,7 +509,7 @@ impl<T: QueueItem> Queue<T> {
     }
 
     /// Removes and returns a message, unless it is leased.
-    pub fn remove_one(&mut self, position: Position) -> Option<Left<T>> {
+    pub fn remove_one(&mut self, position: Position) -> Option<RemovedItem<T>> {
         if self.tracker.is_leased(position.0) {
             return None;
         }
@@ -540,7 +540,7 @@ impl<T: QueueItem> Queue<T> {
         if self.has_room(cost) || never_fits {
             return self.has_room(cost);
         }
-        let Terms { messages_max, bytes_max, .. } = self.terms;
+        let QueueTerms { messages_max, bytes_max, .. } = self.terms;
         let messages_low = (messages_max - messages_max / 10 - 1) as u64;
         let bytes_low = (bytes_max - bytes_max / 10).saturating_sub(cost as u64);
         for (measure, low) in [(Measure::Messages, messages_low), (Measure::Bytes, bytes_low)] {
@@ -581,7 +581,7 @@ impl<T: QueueItem> Queue<T> {
     /// Returns true if the store rejected the message at `position`.
     fn is_void(&self, position: Position) -> bool {
         let found = self.tracker.messages.find(position.0);
-        found.is_some_and(|(_, entry)| matches!(&entry.place, Slot::Hot(item) if item.is_void()))
+        found.is_some_and(|(_, entry)| matches!(&entry.place, MessageSlot::Hot(item) if item.is_void()))
     }
 
     /// Empties a queue that is being deleted. Returns the messages that were in memory.
@@ -591,7 +591,7 @@ impl<T: QueueItem> Queue<T> {
     }
 
     fn is_trimmed_elsewhere(&self, cost: usize) -> bool {
-        self.role == Role::Follower && cost as u64 <= self.terms.bytes_max
+        self.role == ReplicaRole::Follower && cost as u64 <= self.terms.bytes_max
     }
 
     fn is_full_at_leader(&self, tenant: TenantId, messages: usize, cost: usize) -> bool {

@@ -1,9 +1,9 @@
 //! The retained message store: one value per topic, sorted bytewise by topic.
 //!
-//! [`Retained::next_match`] finds the topics that match a filter incrementally. Each call examines a bounded number of
-//! topics and returns where to resume, so a subscription to `#` never blocks the store for long. Topics may be added
-//! and removed between calls; those that are present throughout are found exactly once. The store does not validate
-//! topics or filters ([`crate::topic`] does), and knows nothing about expiry or the contents of the values.
+//! [`RetainedTopics::next_match`] finds the topics that match a filter incrementally. Each call examines a bounded
+//! number of topics and returns where to resume, so a subscription to `#` never blocks the store for long. Topics may
+//! be added and removed between calls; those that are present throughout are found exactly once. The store does not
+//! validate topics or filters ([`crate::topic`] does), and knows nothing about expiry or the contents of the values.
 //!
 //! The search skips topics that cannot match. Given a topic and a filter, it computes the smallest later string that
 //! could match, and resumes there. In byte order, space, `-` and `.` sort before `/`, and `0` is the byte right after
@@ -20,13 +20,13 @@ use crate::commit::{Accepted, Refused};
 
 /// Values by topic, in byte order.
 #[derive(Debug, Clone)]
-pub struct Retained<V> {
+pub struct RetainedTopics<V> {
     topics: BTreeMap<Box<str>, V>,
 }
 
-/// Result of [`Retained::next_match`].
+/// Result of [`RetainedTopics::next_match`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step<'s, V> {
+pub enum MatchStep<'s, V> {
     /// A matching topic and its value. Resume after this topic.
     Match(&'s str, &'s V),
     /// The step budget ran out. Resume after this string, which is not necessarily a stored topic.
@@ -35,13 +35,13 @@ pub enum Step<'s, V> {
     End,
 }
 
-impl<V> Default for Retained<V> {
+impl<V> Default for RetainedTopics<V> {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl<V> Retained<V> {
+impl<V> RetainedTopics<V> {
     /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
@@ -111,7 +111,7 @@ impl<V> Retained<V> {
     /// Returns the first topic after `after` (or from the start if `None`) that matches `filter`, which must be valid
     /// and not shared. Each topic examined decrements `steps`, and the call pauses at zero. A caller that passes at
     /// least one step and resumes after the returned string sees each match once, in order.
-    pub fn next_match<'s>(&'s self, filter: &str, after: Option<&str>, steps: &mut usize) -> Step<'s, V> {
+    pub fn next_match<'s>(&'s self, filter: &str, after: Option<&str>, steps: &mut usize) -> MatchStep<'s, V> {
         if memchr::memchr2(b'+', b'#', filter.as_bytes()).is_none() {
             return self.next_literal(filter, after, steps);
         }
@@ -119,50 +119,54 @@ impl<V> Retained<V> {
         // Compare `after` as if it were an examined topic, so that a skip is not lost across a pause.
         let mut range = match after.map(|after| (after, judge(filter, after, &mut seek))) {
             None => self.topics.range::<str, _>(..),
-            Some((after, Verdict::Match | Verdict::Next)) => {
+            Some((after, FilterComparison::Match | FilterComparison::Next)) => {
                 self.topics.range::<str, _>((Bound::Excluded(after), Bound::Unbounded))
             }
-            Some((_, Verdict::Seek)) => self.topics.range::<str, _>((Bound::Included(&*seek), Bound::Unbounded)),
-            Some((_, Verdict::End)) => return Step::End,
+            Some((_, FilterComparison::Seek)) => {
+                self.topics.range::<str, _>((Bound::Included(&*seek), Bound::Unbounded))
+            }
+            Some((_, FilterComparison::End)) => return MatchStep::End,
         };
         let mut last = after;
         loop {
             if *steps == 0 {
-                return Step::Pause(last.unwrap_or_default().to_owned());
+                return MatchStep::Pause(last.unwrap_or_default().to_owned());
             }
             *steps -= 1;
             let Some((topic, value)) = range.next() else {
-                return Step::End;
+                return MatchStep::End;
             };
             match judge(filter, topic, &mut seek) {
-                Verdict::Match => return Step::Match(topic, value),
-                Verdict::Next => {}
-                Verdict::Seek => range = self.topics.range::<str, _>((Bound::Included(&*seek), Bound::Unbounded)),
-                Verdict::End => return Step::End,
+                FilterComparison::Match => return MatchStep::Match(topic, value),
+                FilterComparison::Next => {}
+                FilterComparison::Seek => {
+                    range = self.topics.range::<str, _>((Bound::Included(&*seek), Bound::Unbounded));
+                }
+                FilterComparison::End => return MatchStep::End,
             }
             last = Some(topic);
         }
     }
 
     /// Looks up a filter without wildcards.
-    fn next_literal<'s>(&'s self, filter: &str, after: Option<&str>, steps: &mut usize) -> Step<'s, V> {
+    fn next_literal<'s>(&'s self, filter: &str, after: Option<&str>, steps: &mut usize) -> MatchStep<'s, V> {
         if after.is_some_and(|after| filter <= after) {
-            return Step::End;
+            return MatchStep::End;
         }
         if *steps == 0 {
-            return Step::Pause(after.unwrap_or_default().to_owned());
+            return MatchStep::Pause(after.unwrap_or_default().to_owned());
         }
         *steps -= 1;
         match self.topics.get_key_value(filter) {
-            Some((topic, value)) => Step::Match(topic, value),
-            None => Step::End,
+            Some((topic, value)) => MatchStep::Match(topic, value),
+            None => MatchStep::End,
         }
     }
 }
 
 /// Result of comparing a topic with a filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum FilterComparison {
     /// The topic matches.
     Match,
     /// The topic does not match, but the next topic may.
@@ -175,7 +179,7 @@ enum Verdict {
 
 /// Compares `topic` with `filter` level by level. At the first difference, the next string that could match is either
 /// below the levels matched so far, or has a greater value in the last level matched by `+`.
-fn judge(filter: &str, topic: &str, seek: &mut String) -> Verdict {
+fn judge(filter: &str, topic: &str, seek: &mut String) -> FilterComparison {
     if topic.starts_with('$') && filter.starts_with(['+', '#']) {
         return seek_to(seek, &["%"]); // the byte after `$` [MQTT-4.7.2-1]
     }
@@ -189,10 +193,10 @@ fn judge(filter: &str, topic: &str, seek: &mut String) -> Verdict {
             None => (levels, None),
         };
         let end = match (level, below) {
-            ("#", _) => return Verdict::Match,
+            ("#", _) => return FilterComparison::Match,
             ("+", _) => match (memchr::memchr(b'/', rest.as_bytes()), below) {
-                (None, None | Some("#")) => return Verdict::Match, // `+/#` matches `a` too (4.7.1.2)
-                (None, Some(_)) => return Verdict::Next,
+                (None, None | Some("#")) => return FilterComparison::Match, // `+/#` matches `a` too (4.7.1.2)
+                (None, Some(_)) => return FilterComparison::Next,
                 (Some(length), below) => {
                     plus_end = Some(start + length);
                     if below.is_none() {
@@ -204,13 +208,13 @@ fn judge(filter: &str, topic: &str, seek: &mut String) -> Verdict {
             (literal, None) => {
                 return match rest.cmp(literal) {
                     Ordering::Less => seek_to(seek, &[&topic[..start], literal]),
-                    Ordering::Equal => Verdict::Match,
+                    Ordering::Equal => FilterComparison::Match,
                     Ordering::Greater => seek_past(seek, topic, plus_end),
                 };
             }
             (literal, Some(below)) => match rest.strip_prefix(literal).map(|rest| rest.as_bytes().first()) {
                 Some(Some(b'/')) => start + literal.len(),
-                Some(None) if below == "#" => return Verdict::Match, // `a/#` matches `a` too (4.7.1.2)
+                Some(None) if below == "#" => return FilterComparison::Match, // `a/#` matches `a` too (4.7.1.2)
                 Some(first) if first < Some(&b'/') => return seek_to(seek, &[&topic[..start], literal, "/"]),
                 None if rest < literal && below == "#" => return seek_to(seek, &[&topic[..start], literal]),
                 None if rest < literal => return seek_to(seek, &[&topic[..start], literal, "/"]),
@@ -222,16 +226,16 @@ fn judge(filter: &str, topic: &str, seek: &mut String) -> Verdict {
     }
 }
 
-fn seek_to(seek: &mut String, parts: &[&str]) -> Verdict {
+fn seek_to(seek: &mut String, parts: &[&str]) -> FilterComparison {
     seek.clear();
     seek.extend(parts.iter().copied());
-    Verdict::Seek
+    FilterComparison::Seek
 }
 
 /// Seeks past everything below the last level matched by `+`. If there is no such level, nothing more can match.
-fn seek_past(seek: &mut String, topic: &str, plus_end: Option<usize>) -> Verdict {
+fn seek_past(seek: &mut String, topic: &str, plus_end: Option<usize>) -> FilterComparison {
     match plus_end {
         Some(end) => seek_to(seek, &[&topic[..end], "0"]),
-        None => Verdict::End,
+        None => FilterComparison::End,
     }
 }

@@ -2,9 +2,9 @@
 
 /// Encodes a row.
 #[derive(Debug, Default)]
-pub struct Writer(pub Vec<u8>);
+pub struct RowWriter(pub Vec<u8>);
 
-impl Writer {
+impl RowWriter {
     /// Appends a number as LEB128.
     pub fn number(&mut self, mut number: u64) -> &mut Self {
         while number >= 0x80 {
@@ -29,9 +29,9 @@ impl Writer {
 
 /// Decodes a row. Its methods return `None` if the bytes are invalid.
 #[derive(Debug)]
-pub struct Reader<'a>(pub &'a [u8]);
+pub struct RowReader<'a>(pub &'a [u8]);
 
-impl<'a> Reader<'a> {
+impl<'a> RowReader<'a> {
     /// Reads an LEB128 number.
     #[inline]
     pub fn number(&mut self) -> Option<u64> {

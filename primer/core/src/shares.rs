@@ -40,11 +40,11 @@ impl TenantId {
 
 /// How much each tenant holds, in messages or bytes.
 #[derive(Debug, Clone, Default)]
-pub struct Shares(Option<Box<Held>>);
+pub struct Shares(Option<Box<TenantHoldings>>);
 
 /// Boxed because most queues never hold a message from a tenant.
 #[derive(Debug, Clone, Default)]
-struct Held {
+struct TenantHoldings {
     by_tenant: BTreeMap<TenantId, u64>,
     /// The tenant that held the most as of its last addition.
     largest: TenantId,
@@ -106,7 +106,7 @@ impl Shares {
     }
 }
 
-impl Held {
+impl TenantHoldings {
     fn of(&self, tenant: TenantId) -> u64 {
         self.by_tenant.get(&tenant).copied().unwrap_or(0)
     }

@@ -17,7 +17,7 @@ mod tests;
 
 use core::hash::Hash;
 
-use self::nodes::{NODES_MAX, NodeId, Nodes, split_level};
+use self::nodes::{NODES_MAX, Nodes, TrieNodeId, split_level};
 pub use self::subscribers::{DirectSubscribers, KeyMap, ShareGroup, Subscribers};
 
 /// Maximum number of levels in a filter. Topics can have any number, since matching goes no deeper than the filters.
@@ -68,7 +68,7 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         if self.nodes.len() > NODES_MAX - FILTER_LEVELS_MAX {
             return Err(TrieError::Full);
         }
-        let mut id = NodeId::ROOT;
+        let mut id = TrieNodeId::ROOT;
         let mut rest = Some(filter);
         while let Some(text) = rest {
             let (level, next) = split_level(text);
@@ -106,11 +106,11 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
     /// with `$` [MQTT-4.7.2-1].
     pub fn matching<'t>(&'t self, topic: &str, mut f: impl FnMut(&'t Subscribers<K, V>)) {
         if !topic.starts_with('$') {
-            self.walk(NodeId::ROOT, Some(topic), &mut f);
+            self.walk(TrieNodeId::ROOT, Some(topic), &mut f);
             return;
         }
         let (level, rest) = split_level(topic);
-        if let Some(child) = self.nodes.literal(NodeId::ROOT, level) {
+        if let Some(child) = self.nodes.literal(TrieNodeId::ROOT, level) {
             self.walk(child, rest, &mut f);
         }
     }
@@ -141,7 +141,7 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
 
     /// Follows literal levels iteratively and recurses only for `+`, so the stack depth is the number of `+` levels in
     /// the filter.
-    fn walk<'t>(&'t self, from: NodeId, topic: Option<&str>, f: &mut impl FnMut(&'t Subscribers<K, V>)) {
+    fn walk<'t>(&'t self, from: TrieNodeId, topic: Option<&str>, f: &mut impl FnMut(&'t Subscribers<K, V>)) {
         let mut id = from;
         let mut rest = topic;
         loop {
@@ -166,15 +166,15 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
         }
     }
 
-    fn emit<'t>(&'t self, id: NodeId, f: &mut impl FnMut(&'t Subscribers<K, V>)) {
+    fn emit<'t>(&'t self, id: TrieNodeId, f: &mut impl FnMut(&'t Subscribers<K, V>)) {
         let subscribers = &self.nodes.get(id).subscribers;
         if !subscribers.is_empty() {
             f(subscribers);
         }
     }
 
-    fn find(&self, filter: &str) -> Option<NodeId> {
-        let mut id = NodeId::ROOT;
+    fn find(&self, filter: &str) -> Option<TrieNodeId> {
+        let mut id = TrieNodeId::ROOT;
         let mut rest = Some(filter);
         while let Some(text) = rest {
             let (level, next) = split_level(text);

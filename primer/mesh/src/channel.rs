@@ -6,18 +6,18 @@
 
 use std::marker::PhantomData;
 
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 use prost::{Message as _, bytes::Bytes};
 
 use crate::{
-    link::{endpoint::content::Forwarded, forwards::Parcel},
-    log::query::Frame,
-    queue::wire::Packet,
+    link::{endpoint::content::ForwardedMessage, forwards::ForwardParcel},
+    log::query::LogFrame,
+    queue::wire::QueuePacket,
     routes::Audience,
 };
 
 /// A request from one node to another. Each type has its own channel.
-pub trait Request: Sized + 'static {
+pub trait PeerRequest: Sized + 'static {
     /// The channel name, which starts with `$cluster/`. It must be the same in all versions.
     const CHANNEL: &'static str;
 
@@ -30,9 +30,9 @@ pub trait Request: Sized + 'static {
 
 /// An encoded request that is ready to be sent, any number of times.
 #[derive(Debug)]
-pub struct Encoded<R>(Message, PhantomData<fn(R)>);
+pub struct EncodedRequest<R>(Message, PhantomData<fn(R)>);
 
-impl<R: Request> Encoded<R> {
+impl<R: PeerRequest> EncodedRequest<R> {
     /// Encodes a request.
     pub fn new(request: &R) -> Self {
         Self::of_bytes(&request.to_bytes())
@@ -41,7 +41,10 @@ impl<R: Request> Encoded<R> {
     /// Wraps a request that is already encoded.
     #[must_use]
     pub fn of_bytes(payload: &[u8]) -> Self {
-        Self(Message::new(&Parts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }), PhantomData)
+        Self(
+            Message::new(&MessageParts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }),
+            PhantomData,
+        )
     }
 
     /// Returns the encoded length in bytes.
@@ -52,19 +55,23 @@ impl<R: Request> Encoded<R> {
 
     /// Returns the request as a message that publishers cannot crowd out.
     #[must_use]
-    pub fn parcel(&self) -> Parcel<Forwarded> {
-        Parcel { may_use_reserve: true, ..internal_parcel(&self.0) }
+    pub fn parcel(&self) -> ForwardParcel<ForwardedMessage> {
+        ForwardParcel { may_use_reserve: true, ..internal_parcel(&self.0) }
     }
 }
 
 /// Wraps a message from the node itself, which is not delivered to any subscriber.
 #[must_use]
-pub fn internal_parcel(message: &Message) -> Parcel<Forwarded> {
-    Parcel::new(message.len(), Audience::default(), Forwarded { message: message.clone(), qos: 1, retain: false })
+pub fn internal_parcel(message: &Message) -> ForwardParcel<ForwardedMessage> {
+    ForwardParcel::new(
+        message.len(),
+        Audience::default(),
+        ForwardedMessage { message: message.clone(), qos: 1, retain: false },
+    )
 }
 
 /// The response is sent once the queues have received the packet, and opens the sender's congestion window.
-impl Request for Packet {
+impl PeerRequest for QueuePacket {
     const CHANNEL: &'static str = "$cluster/queues";
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -78,7 +85,7 @@ impl Request for Packet {
 }
 
 /// Frames may be lost, so the response carries no information.
-impl Request for Frame {
+impl PeerRequest for LogFrame {
     const CHANNEL: &'static str = "$cluster/logs";
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -122,7 +129,7 @@ pub struct CallReply {
     pub body: Option<Bytes>,
 }
 
-impl Request for CallRequest {
+impl PeerRequest for CallRequest {
     const CHANNEL: &'static str = "$cluster/call";
 
     fn to_bytes(&self) -> Vec<u8> {
@@ -134,7 +141,7 @@ impl Request for CallRequest {
     }
 }
 
-impl Request for CallReply {
+impl PeerRequest for CallReply {
     const CHANNEL: &'static str = "$cluster/reply";
 
     fn to_bytes(&self) -> Vec<u8> {

@@ -17,7 +17,7 @@ pub struct Taken<W> {
     /// The message's audience, if it includes share groups.
     audience: Option<Arc<Audience>>,
     /// Result for each of those groups.
-    groups: Vec<Outcome>,
+    groups: Vec<DeliveryOutcome>,
     /// True if the sender keeps the message itself when this node cannot store it.
     has_stand_in: bool,
     /// True if the reply must wait until the message is durable.
@@ -28,7 +28,7 @@ pub struct Taken<W> {
 
 /// The result of a delivery to one subscriber.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Outcome {
+pub enum DeliveryOutcome {
     /// The subscriber does not receive the message. For a share group, another node must serve the group.
     Refused(u8),
     /// The subscriber has received the message.
@@ -44,7 +44,7 @@ impl<W> Taken<W> {
         Self {
             answer: Ok(()),
             audience: (!audience.groups.is_empty()).then(|| Arc::new(audience.clone())),
-            groups: vec![Outcome::Refused(no_member); audience.groups.len()],
+            groups: vec![DeliveryOutcome::Refused(no_member); audience.groups.len()],
             has_stand_in: false,
             awaits_store: false,
             elsewhere: Vec::new(),
@@ -62,8 +62,8 @@ impl<W> Taken<W> {
     ///
     /// # Panics
     /// Panics if an index does not refer to a group in the audience.
-    pub fn handle_outcome(&mut self, places: &[usize], outcome: Outcome) {
-        if let (Outcome::Refused(code), []) = (outcome, places) {
+    pub fn handle_outcome(&mut self, places: &[usize], outcome: DeliveryOutcome) {
+        if let (DeliveryOutcome::Refused(code), []) = (outcome, places) {
             self.answer = self.answer.and(Err(code));
         }
         for place in places {
@@ -93,14 +93,14 @@ impl<W> Taken<W> {
     /// can be waiting, because other persistent sessions receive copies that name them.
     #[must_use]
     pub fn reply(&self, awaited: Result<(), u8>) -> Reply {
-        let has_pending_group = self.groups.contains(&Outcome::Pending);
+        let has_pending_group = self.groups.contains(&DeliveryOutcome::Pending);
         let Some(audience) = self.audience.as_ref().filter(|_| awaited.is_ok() || has_pending_group) else {
             return self.answer.and(awaited).into();
         };
-        let answer_of = |group: &Outcome| match *group {
-            Outcome::Refused(code) => Err(code),
-            Outcome::Accepted => Ok(()),
-            Outcome::Pending => awaited,
+        let answer_of = |group: &DeliveryOutcome| match *group {
+            DeliveryOutcome::Refused(code) => Err(code),
+            DeliveryOutcome::Accepted => Ok(()),
+            DeliveryOutcome::Pending => awaited,
         };
         Reply::new(audience, self.answer, self.groups.iter().map(answer_of))
     }

@@ -14,7 +14,7 @@ use primer_core::time::ClusterTime;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     id::NodeId,
     limits::{
         ASLEEP_MS, GRACE_PERIOD_MS, HEAL_TIMEOUT_MS, HEALING_MS, LOST_MS, QUIET_MS, SILENT_BACKLOG_MS, SILENT_MS,
@@ -87,11 +87,11 @@ impl ObservedMember {
 #[derive(Debug, Clone, Default)]
 pub struct Membership {
     members: Arc<[ObservedMember]>,
-    sessions: Arc<View>,
+    sessions: Arc<ClusterView>,
     /// Version of `sessions`, or 0 before the first observation.
     number: u64,
-    queues: Arc<View>,
-    absences: BTreeMap<NodeId, Absence>,
+    queues: Arc<ClusterView>,
+    absences: BTreeMap<NodeId, AbsentNode>,
     lacks_members: bool,
     /// True while a member that can have clients is unresponsive or has a backlog.
     lacks_news: bool,
@@ -114,7 +114,7 @@ pub struct Membership {
 
 /// A node that has dropped out of the view.
 #[derive(Debug, Clone, Copy)]
-struct Absence {
+struct AbsentNode {
     /// When the node was last heard from.
     heard_ms: u64,
     /// Cluster time from which the node may have missed rows.
@@ -126,7 +126,7 @@ impl Membership {
     /// session message.
     #[must_use]
     pub fn new(own: NodeId, copies: usize) -> Self {
-        let empty = |copies| Arc::new(View { own, copies, ..View::default() });
+        let empty = |copies| Arc::new(ClusterView { own, copies, ..ClusterView::default() });
         Self { sessions: empty(copies.max(1)), queues: empty(1), ..Self::default() }
     }
 
@@ -138,7 +138,7 @@ impl Membership {
             self.awake_since_ms = now_ms;
             self.waking_until_ms = now_ms + WAKING_MS;
             self.healing_until_ms = now_ms + HEALING_MS;
-            self.queues = Arc::new(View::clone(&self.queues));
+            self.queues = Arc::new(ClusterView::clone(&self.queues));
         } else if !self.is_waking(now_ms) {
             self.brokers_before_pause = self.live_brokers(now_ms).count();
         }
@@ -181,8 +181,8 @@ impl Membership {
         let stores_queues =
             |member: &ObservedMember| !local.is_witness && !member.is_witness && member.has_introduced_itself;
         let copies = self.sessions.copies;
-        let sessions = View { own, nodes: present(&is_broker), absent: absent(&is_broker), awaited, copies };
-        let queues = View {
+        let sessions = ClusterView { own, nodes: present(&is_broker), absent: absent(&is_broker), awaited, copies };
+        let queues = ClusterView {
             own,
             nodes: present(&stores_queues),
             absent: absent(&stores_queues),
@@ -217,7 +217,7 @@ impl Membership {
 
     /// Returns the view containing the local node and all responsive brokers.
     #[must_use]
-    pub const fn sessions(&self) -> &Arc<View> {
+    pub const fn sessions(&self) -> &Arc<ClusterView> {
         &self.sessions
     }
 
@@ -229,7 +229,7 @@ impl Membership {
 
     /// Returns the nodes with which the local node replicates queues. Each newly allocated view starts new rounds.
     #[must_use]
-    pub const fn queues(&self) -> &Arc<View> {
+    pub const fn queues(&self) -> &Arc<ClusterView> {
         &self.queues
     }
 
@@ -271,7 +271,7 @@ impl Membership {
             return able.filter(|member| !member.is_steady && !member.candidate.is_program).count() < copies;
         }
         let reaches_chosen = |nodes| {
-            let holders = View { nodes, ..View::default() }.choose(queue, None, copies);
+            let holders = ClusterView { nodes, ..ClusterView::default() }.choose(queue, None, copies);
             holders.is_empty() || holders.iter().any(|node| self.queues.get(*node).is_some())
         };
         let all = able.map(|member| member.candidate.clone());
@@ -371,13 +371,13 @@ impl Membership {
         }
     }
 
-    fn on_new_view(&mut self, now_ms: u64, time: ClusterTime, view: View) {
+    fn on_new_view(&mut self, now_ms: u64, time: ClusterTime, view: ClusterView) {
         if self.number == 0 {
             self.awake_since_ms = now_ms;
         }
         // A node drops out after a period of silence, and may have noticed the partition up to one heartbeat earlier.
         let absence =
-            Absence { heard_ms: now_ms.saturating_sub(QUIET_MS), cut_at: time.minus_ms(QUIET_MS + SILENT_MS / 2) };
+            AbsentNode { heard_ms: now_ms.saturating_sub(QUIET_MS), cut_at: time.minus_ms(QUIET_MS + SILENT_MS / 2) };
         for node in self.sessions.others().filter(|node| view.get(*node).is_none()) {
             let earlier = self.absences.insert(node, absence);
             assert!(earlier.is_none(), "a node in the view is not absent");

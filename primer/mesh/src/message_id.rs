@@ -218,7 +218,7 @@ impl MessageIdSet {
 
 /// The wire encoding of a [`MessageIdSet`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Runs {
+pub struct WireMessageIds {
     /// Three numbers per run: the writer, the first number, and the count of additional numbers.
     #[prost(uint64, repeated, tag = "1")]
     pub numbers: Vec<u64>,
@@ -240,7 +240,7 @@ pub struct SparseRun {
     bits: Vec<u8>,
 }
 
-impl From<&MessageIdSet> for Runs {
+impl From<&MessageIdSet> for WireMessageIds {
     fn from(set: &MessageIdSet) -> Self {
         let mut runs = Self::default();
         for (MessageId { writer, .. }, numbers) in set.pieces() {
@@ -253,8 +253,8 @@ impl From<&MessageIdSet> for Runs {
     }
 }
 
-impl From<&Runs> for MessageIdSet {
-    fn from(runs: &Runs) -> Self {
+impl From<&WireMessageIds> for MessageIdSet {
+    fn from(runs: &WireMessageIds) -> Self {
         let mut set = Self::default();
         for &[writer, number, more] in runs.numbers.as_chunks().0 {
             set.insert_run(MessageId { writer, number }, number.saturating_add(more));
@@ -267,10 +267,10 @@ impl From<&Runs> for MessageIdSet {
     }
 }
 
-/// A set is encoded as [`Runs`].
+/// A set is encoded as [`WireMessageIds`].
 impl Message for MessageIdSet {
     fn encode_raw(&self, out: &mut impl BufMut) {
-        Runs::from(self).encode_raw(out);
+        WireMessageIds::from(self).encode_raw(out);
     }
 
     fn merge_field(
@@ -280,14 +280,14 @@ impl Message for MessageIdSet {
         bytes: &mut impl Buf,
         context: DecodeContext,
     ) -> Result<(), DecodeError> {
-        let mut runs = Runs::default();
+        let mut runs = WireMessageIds::default();
         runs.merge_field(tag, kind, bytes, context)?;
         self.add(&Self::from(&runs));
         Ok(())
     }
 
     fn encoded_len(&self) -> usize {
-        Runs::from(self).encoded_len()
+        WireMessageIds::from(self).encoded_len()
     }
 
     fn clear(&mut self) {

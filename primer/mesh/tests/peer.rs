@@ -8,8 +8,8 @@ mod peer;
 use primer_mesh::{
     link::{
         frame::Frame,
-        mesh::{ConnectionId, Mesh, MessageWeight, Output, Value},
-        wire::Encoder,
+        mesh::{ConnectionId, Mesh, MeshOutput, MeshValue, MessageWeight},
+        wire::FrameEncoder,
     },
     routes::DeliveryScope,
 };
@@ -19,9 +19,9 @@ use self::peer::{Text, node};
 
 const CONNECTION: ConnectionId = ConnectionId(1);
 
-fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<Value<Text>, Text>> {
+fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<MeshValue<Text>, Text>> {
     let sent = mesh.poll_outputs().into_iter().filter_map(|output| match output {
-        Output::Send(_, frame) => Some(frame),
+        MeshOutput::Send(_, frame) => Some(frame),
         _ => None,
     });
     sent.collect()
@@ -31,7 +31,7 @@ fn frames(mesh: &mut Mesh<Text, Text>) -> Vec<Frame<Value<Text>, Text>> {
 fn conversation() -> Vec<u8> {
     let mut one = node(1);
     let mut other = node(2);
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut bytes = Vec::new();
     one.handle_opened(1_000, CONNECTION, true, None);
     other.handle_opened(1_000, CONNECTION, false, None);
@@ -76,9 +76,9 @@ proptest! {
 #[test]
 fn uncorrupted_frames_decode() {
     let bytes = conversation();
-    let mut frames: Vec<Frame<Value<Text>, Text>> = Vec::new();
+    let mut frames: Vec<Frame<MeshValue<Text>, Text>> = Vec::new();
     primer_mesh::link::wire::Decoder::default().read(0, &bytes, &mut frames).expect("valid frames");
-    let kinds = |is_it: fn(&Frame<Value<Text>, Text>) -> bool| frames.iter().filter(|frame| is_it(frame)).count();
+    let kinds = |is_it: fn(&Frame<MeshValue<Text>, Text>) -> bool| frames.iter().filter(|frame| is_it(frame)).count();
     assert!(kinds(|frame| matches!(frame, Frame::Forward(_))) > 5);
     assert!(kinds(|frame| matches!(frame, Frame::Rows(_))) > 5);
 }

@@ -94,7 +94,7 @@ pub struct ClockStamp {
 
 /// The stored form of a [`ClockStamp`].
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
-struct StampRecord {
+struct ClockStampRecord {
     #[prost(uint64, tag = "1")]
     steady_ms: u64,
     #[prost(uint64, tag = "2")]
@@ -346,7 +346,7 @@ fn lag_ms(expected_ms: u64, wall_ms: u64) -> Option<u64> {
 impl ClockStamp {
     /// Decodes a stamp, or returns `None` if the bytes are invalid.
     pub(crate) fn read(bytes: &[u8]) -> Option<Self> {
-        let StampRecord { steady_ms, wall_ms, cluster_ms, lag_ms } = StampRecord::decode(bytes).ok()?;
+        let ClockStampRecord { steady_ms, wall_ms, cluster_ms, lag_ms } = ClockStampRecord::decode(bytes).ok()?;
         Some(Self {
             steady_time: SteadyTime::from_ms(steady_ms),
             wall_ms,
@@ -357,7 +357,7 @@ impl ClockStamp {
 
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let Self { steady_time, wall_ms, cluster_time, lag_ms } = self;
-        StampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms: cluster_time.as_ms(), lag_ms }
+        ClockStampRecord { steady_ms: steady_time.as_ms(), wall_ms, cluster_ms: cluster_time.as_ms(), lag_ms }
             .encode_to_vec()
     }
 

@@ -5,6 +5,6 @@ pub use primer_core::queue::{Counts, DeliveryState, GroupStats, Position};
 
 pub use crate::{
     message::item::Sent,
-    node::{members::MemberInfo, queue::QueueInfo},
+    node::{members::MemberInfo, queue_handle::QueueInfo},
     queue::{GroupInfo, Moved, Page, Seen},
 };

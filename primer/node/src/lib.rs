@@ -68,7 +68,7 @@ pub use self::{
     node::{
         Node, ShutdownReport,
         members::ClusterMembers,
-        queue::{Queue, publisher::Publisher},
+        queue_handle::{Queue, publisher::Publisher},
         transaction::Transaction,
     },
     queue::{

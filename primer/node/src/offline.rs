@@ -7,7 +7,7 @@
 // Opening, creating and checking a store.
 pub use primer_storage::{
     Image, ImageHandle,
-    offline::{Checked, FileCheck, FileStats, OfflineStore, StagedStore, check},
+    offline::{CheckReport, FileCheck, FileStats, OfflineStore, StagedStore, check},
 };
 
 // The stored clock reading.
@@ -34,8 +34,8 @@ pub mod queues {
     pub use crate::{
         message::item::ItemMetadata,
         queue::record::{
-            DEFINITION, GroupRecord, ID, IdRecord, Note, OPTIONS, PAUSED, QUEUE, REASONS, REPLICA, group_name, id_key,
-            queue_name, read_group_name, read_note, write_note,
+            DEFINITION, GroupRecord, ID, IdRecord, OPTIONS, PAUSED, QUEUE, QueueNote, REASONS, REPLICA, group_name,
+            id_key, queue_name, read_group_name, read_note, write_note,
         },
     };
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::copies::placement::View;
+use primer_mesh::copies::placement::ClusterView;
 
 use crate::{
     budget::Budget,
@@ -22,7 +22,7 @@ use crate::{
 
 /// A node's clock, memory budget, store and cluster.
 #[derive(Debug)]
-pub(crate) struct Services {
+pub(crate) struct NodeServices {
     /// The owner of all of the node's components. Only its lifetime matters here.
     node: Weak<dyn Any + Send + Sync>,
     pub(crate) clock: Clock,
@@ -47,7 +47,7 @@ pub(crate) struct Handle<T> {
     node: Option<Arc<dyn Any + Send + Sync>>,
 }
 
-impl Services {
+impl NodeServices {
     pub(crate) fn new(node: Weak<dyn Any + Send + Sync>, memory_bytes_max: usize) -> Self {
         Self {
             node,
@@ -99,7 +99,7 @@ impl Services {
     }
 
     /// Returns the nodes that this one replicates queues with, or `None` without a cluster.
-    pub(crate) fn queue_view(&self) -> Option<Arc<View>> {
+    pub(crate) fn queue_view(&self) -> Option<Arc<ClusterView>> {
         Some(Arc::clone(self.cluster()?.membership().queues()))
     }
 

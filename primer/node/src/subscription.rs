@@ -24,11 +24,11 @@ use crate::{
     drops::{Drops, Reason},
     message::item::Item,
     queue::Envelope,
-    services::{Handle, Services},
+    services::{Handle, NodeServices},
 };
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct SubscriberBuffer {
     messages: VecDeque<Envelope>,
     missed: u64,
     waker: Option<Waker>,
@@ -38,13 +38,13 @@ struct Waiting {
 #[derive(Debug)]
 struct TopicSubscriber {
     filter: Box<str>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<SubscriberBuffer>,
     messages_max: usize,
 }
 
 /// The application's subscriptions.
 #[derive(Debug, Default)]
-pub(crate) struct Subscriptions {
+pub(crate) struct LocalSubscriptions {
     subscribers: RwLock<Trie<u64, Arc<TopicSubscriber>>>,
     all: Mutex<BTreeMap<u64, Arc<TopicSubscriber>>>,
     /// Number of subscriptions, readable without a lock.
@@ -52,10 +52,10 @@ pub(crate) struct Subscriptions {
     next: AtomicU64,
 }
 
-impl Subscriptions {
+impl LocalSubscriptions {
     pub(crate) fn add(
         self: &Arc<Self>,
-        services: &Arc<Services>,
+        services: &Arc<NodeServices>,
         filter: &str,
         messages_max: usize,
     ) -> Result<Subscription, FilterError> {
@@ -146,8 +146,8 @@ impl Subscriptions {
 /// # node.shutdown(std::time::Duration::from_secs(1)).await; Ok(()) }
 /// ```
 pub struct Subscription {
-    all: Arc<Subscriptions>,
-    services: Handle<Services>,
+    all: Arc<LocalSubscriptions>,
+    services: Handle<NodeServices>,
     filter: Box<str>,
     key: u64,
     subscriber: Arc<TopicSubscriber>,

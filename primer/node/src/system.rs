@@ -20,7 +20,7 @@ use std::{
 use foldhash::SharedSeed;
 pub use foldhash::quality::SeedableRandomState as HashState;
 use primer_storage::{
-    Disk, Loader, MetaReader, OpenError, OpenedStore, Options, Report, ScanItem, Store, StoreState, Writer,
+    Disk, Loader, MetaReader, OpenError, OpenedStore, Options, RecoveryReport, ScanItem, Store, StoreState, Writer,
 };
 use tokio::{
     runtime::Handle,
@@ -152,7 +152,7 @@ pub(crate) fn open_store(
     options: Options,
     meta_reader: MetaReader,
     visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
-) -> Result<(Store, StoreState, Report), OpenError> {
+) -> Result<(Store, StoreState, RecoveryReport), OpenError> {
     let Some(system) = simulated() else { return Store::open(disk, options, Some(meta_reader), visit) };
     let now = tokio::time::Instant::now().into_std();
     let OpenedStore { store, writer, loader, state, report } =

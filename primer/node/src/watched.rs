@@ -8,12 +8,12 @@ use tokio::sync::Notify;
 
 /// A value, and the tasks that wait for it to change.
 #[derive(Debug, Default)]
-pub(crate) struct Watched<T> {
+pub(crate) struct WatchedValue<T> {
     value: RwLock<T>,
     changed: Notify,
 }
 
-impl<T> Watched<T> {
+impl<T> WatchedValue<T> {
     /// Changes the value, and wakes the waiting tasks if `change` returns true.
     pub(crate) fn update(&self, change: impl FnOnce(&mut T) -> bool) {
         let has_changed = change(&mut self.value.write());

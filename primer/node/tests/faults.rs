@@ -14,8 +14,8 @@ use primer::{
     },
 };
 use primer_core::{
-    message::{NEVER_MS, Parts},
-    properties::{Property, put},
+    message::{MessageParts, NEVER_MS},
+    properties::{MessageProperty, put},
 };
 
 const LONG: Duration = Duration::from_secs(10);
@@ -190,8 +190,9 @@ async fn move_on_full_disk_leaves_messages_in_source() {
 /// Offers a message like a frontend does, but never writes it to the store.
 fn offer_without_writing(queue: &primer::Queue, id: &str) {
     let mut properties = Vec::new();
-    assert!(put(&mut properties, Property::User("primer-id", id)));
-    let parts = Parts { topic: "$queue/jobs", properties: &properties, payload: b"lost", expires_at_ms: NEVER_MS };
+    assert!(put(&mut properties, MessageProperty::User("primer-id", id)));
+    let parts =
+        MessageParts { topic: "$queue/jobs", properties: &properties, payload: b"lost", expires_at_ms: NEVER_MS };
     let ticket = Arc::new(Ticket::new());
     let offered = queue
         .backend()

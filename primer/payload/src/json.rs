@@ -83,7 +83,7 @@ impl ParseBudget {
 /// Fails if the payload is not valid JSON, is nested more than [`DEPTH_MAX`] levels deep, or has too many values.
 pub fn read_json<T: JsonTree>(payload: &[u8], memory_bytes: usize) -> Result<T, JsonError> {
     let read =
-        |text| Reader { source: Jiter::new(text).with_allow_inf_nan(), room: ParseBudget::new(memory_bytes) }.all();
+        |text| JsonReader { source: Jiter::new(text).with_allow_inf_nan(), room: ParseBudget::new(memory_bytes) }.all();
     let text = trim(payload);
     let error = match read(text) {
         Ok(tree) => return Ok(tree),
@@ -148,12 +148,12 @@ fn not_finite(word: &[u8]) -> Option<f64> {
     std::str::from_utf8(word).ok()?.parse().ok()
 }
 
-struct Reader<'t> {
+struct JsonReader<'t> {
     source: Jiter<'t>,
     room: ParseBudget,
 }
 
-impl Reader<'_> {
+impl JsonReader<'_> {
     fn all<T: JsonTree>(mut self) -> Result<T, JsonError> {
         let peek = self.source.peek().map_err(|error| self.unreadable(&error))?;
         let tree = self.value(peek, 0)?;

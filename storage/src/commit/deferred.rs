@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::draft::Draft;
 use crate::{
-    format::change::{Change, QueueId},
+    format::change::{QueueId, StoreChange},
     limits::DEFERRED_BYTES_MAX,
 };
 
@@ -12,8 +12,8 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct DeferredChanges {
     /// The latest change to each entry.
-    entries: BTreeMap<(QueueId, Box<[u8]>), Change>,
-    others: Vec<Change>,
+    entries: BTreeMap<(QueueId, Box<[u8]>), StoreChange>,
+    others: Vec<StoreChange>,
     bytes: usize,
 }
 
@@ -23,7 +23,7 @@ impl DeferredChanges {
         draft.changes_len = 0;
         for change in draft.changes.drain(..) {
             self.bytes += change.len();
-            if let Change::PutLater { queue, key, .. } = &change {
+            if let StoreChange::PutLater { queue, key, .. } = &change {
                 let replaced = self.entries.insert((*queue, key.clone()), change);
                 self.bytes -= replaced.map_or(0, |replaced| replaced.len());
             } else {

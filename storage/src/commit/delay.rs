@@ -25,14 +25,14 @@ pub(crate) struct CommitDelay {
 
 /// The messages waiting for the next commit.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Waiting {
+pub(crate) struct PendingLoad {
     pub(crate) messages: usize,
     pub(crate) bytes: usize,
 }
 
 /// A delay that ends when `messages` are pending or `patience` has elapsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Plan {
+pub(crate) struct DelayPlan {
     pub(crate) messages: usize,
     pub(crate) patience: Duration,
 }
@@ -40,7 +40,12 @@ pub(crate) struct Plan {
 impl CommitDelay {
     /// Returns the delay for the next commit, if any. `on_their_way` is the number of messages that the last commit
     /// acknowledged, plus the messages that arrived in the meantime. `last_commit` is the duration of that commit.
-    pub(crate) fn plan(&mut self, waiting: Waiting, on_their_way: usize, last_commit: Duration) -> Option<Plan> {
+    pub(crate) fn plan(
+        &mut self,
+        waiting: PendingLoad,
+        on_their_way: usize,
+        last_commit: Duration,
+    ) -> Option<DelayPlan> {
         self.since_probe += 1;
         let is_worth_it =
             on_their_way >= COMMIT_DELAY_MESSAGES_MIN && (self.pays || self.since_probe >= COMMIT_DELAY_PROBE_EVERY);
@@ -53,7 +58,7 @@ impl CommitDelay {
         }
         self.since_probe = 0;
         self.before = Some(waiting.messages);
-        Some(Plan { messages: wanted, patience: (last_commit * 2).min(COMMIT_DELAY_MAX) })
+        Some(DelayPlan { messages: wanted, patience: (last_commit * 2).min(COMMIT_DELAY_MAX) })
     }
 
     /// Records the outcome of a delay, given the number of messages now pending.
@@ -64,7 +69,7 @@ impl CommitDelay {
     }
 }
 
-impl Waiting {
+impl PendingLoad {
     /// Returns how many messages of this size make up a sufficiently large group.
     fn enough(self) -> usize {
         GROUP_BYTES_WORTH.saturating_mul(self.messages).checked_div(self.bytes).unwrap_or(usize::MAX)
@@ -82,8 +87,8 @@ mod tests {
 
     const COMMIT: Duration = Duration::from_millis(1);
 
-    const fn waiting(messages: usize) -> Waiting {
-        Waiting { messages, bytes: messages * 250 }
+    const fn waiting(messages: usize) -> PendingLoad {
+        PendingLoad { messages, bytes: messages * 250 }
     }
 
     /// Returns the average number of messages per commit, and the number of delays in 1,000 commits. Each publisher has
@@ -152,7 +157,7 @@ mod tests {
         let large = GROUP_BYTES_WORTH / 250;
         assert_eq!(commit_delay.plan(waiting(large - 100), 2000, COMMIT), None, "a seventh more is not worth a wait");
         assert_eq!(commit_delay.plan(waiting(large / 2), 2000, COMMIT).map(|plan| plan.messages), Some(large));
-        let large_messages = Waiting { messages: 20, bytes: 20 * 50_000 };
+        let large_messages = PendingLoad { messages: 20, bytes: 20 * 50_000 };
         assert_eq!(commit_delay.plan(large_messages, 100, COMMIT), None);
     }
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, task::Waker};
 
 use crate::{
     format::{
-        change::{Change, Move, QueueId},
+        change::{Move, QueueId, StoreChange},
         cost::row_cost,
         message::{self, Destination, NEVER_STEADY_MS},
         record::{self, HEADER_BYTES, RowKind},
@@ -16,7 +16,7 @@ use crate::{
 
 /// A record waiting for the writer. Its rows are contiguous in the draft's memory.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct DraftEntry {
     pub(crate) ticket: Arc<Ticket>,
     /// End of the last row in the draft's memory. The first row starts where the previous entry ends.
     pub(crate) end: usize,
@@ -45,8 +45,8 @@ pub enum Patience {
 #[derive(Debug, Default)]
 pub struct Draft {
     pub(crate) memory: Vec<u8>,
-    pub(crate) entries: Vec<Entry>,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) entries: Vec<DraftEntry>,
+    pub(crate) changes: Vec<StoreChange>,
     pub(crate) moves: Vec<Move>,
     /// Total size of the changes and moves, in bytes.
     pub(crate) changes_len: usize,
@@ -59,12 +59,12 @@ pub struct Draft {
 
 /// The queues that a message is stored for.
 #[derive(Debug, Default, Clone)]
-pub struct Destinations {
+pub struct DraftDestinations {
     count: u32,
     bytes: Vec<u8>,
 }
 
-impl Destinations {
+impl DraftDestinations {
     /// Adds a destination, which is a queue and the message's position in it. The store returns `note` along with the
     /// message.
     pub fn push(&mut self, queue: QueueId, position: u64, note: &[u8]) {
@@ -109,10 +109,10 @@ impl Draft {
     }
 
     fn has_changes(&self) -> bool {
-        self.changes.iter().any(Change::is_wanted) || !self.moves.is_empty()
+        self.changes.iter().any(StoreChange::is_wanted) || !self.moves.is_empty()
     }
 
-    fn wanted_entries(&self) -> impl DoubleEndedIterator<Item = &Entry> {
+    fn wanted_entries(&self) -> impl DoubleEndedIterator<Item = &DraftEntry> {
         self.entries.iter().filter(|entry| !entry.ticket.is_unwanted())
     }
 
@@ -132,7 +132,7 @@ impl Draft {
     pub(crate) fn cost(&self) -> u64 {
         let longest = row_cost(HEADER_BYTES + PART_BYTES);
         let mut begin = 0;
-        let cost = |entry: &Entry| {
+        let cost = |entry: &DraftEntry| {
             let len = entry.end - std::mem::replace(&mut begin, entry.end);
             if entry.rows == 1 { row_cost(len) } else { longest * u64::from(entry.rows) }
         };
@@ -164,7 +164,7 @@ impl Draft {
     }
 
     /// Adds a state change.
-    pub fn change(&mut self, change: Change) {
+    pub fn change(&mut self, change: StoreChange) {
         self.changes_len += change.len();
         self.changes.push(change);
     }
@@ -174,7 +174,7 @@ impl Draft {
     pub fn append(&mut self, other: Self) {
         let begin = self.memory.len();
         self.memory.extend_from_slice(&other.memory);
-        self.entries.extend(other.entries.into_iter().map(|entry| Entry { end: begin + entry.end, ..entry }));
+        self.entries.extend(other.entries.into_iter().map(|entry| DraftEntry { end: begin + entry.end, ..entry }));
         self.changes.extend(other.changes);
         self.moves.extend(other.moves);
         self.changes_len += other.changes_len;
@@ -209,7 +209,7 @@ impl Draft {
     pub fn message(
         &mut self,
         ticket: Arc<Ticket>,
-        destinations: &Destinations,
+        destinations: &DraftDestinations,
         expires_steady_ms: Option<u64>,
         content: &[&[u8]],
     ) {
@@ -222,12 +222,12 @@ impl Draft {
         &mut self,
         user: &str,
         ticket: Arc<Ticket>,
-        destinations: &Destinations,
+        destinations: &DraftDestinations,
         expires_steady_ms: Option<u64>,
         content: &[&[u8]],
     ) {
         let expires_steady_ms = expires_steady_ms.unwrap_or(NEVER_STEADY_MS);
-        let Destinations { count, bytes: places } = destinations;
+        let DraftDestinations { count, bytes: places } = destinations;
         let put_head = |out: &mut Vec<u8>| message::put_head(out, expires_steady_ms, user.as_bytes(), *count, places);
         let len_max = user.len() + places.len() + content.iter().map(|part| part.len()).sum::<usize>() + 32;
         let rows = if len_max <= PART_BYTES {
@@ -242,7 +242,13 @@ impl Draft {
             self.append_long_record(&[&[&head[..]], content].concat())
         };
         let payload = content.last().map_or(0, |part| part.len() as u32);
-        self.entries.push(Entry { ticket, end: self.memory.len(), rows, payload, destinations: destinations.count });
+        self.entries.push(DraftEntry {
+            ticket,
+            end: self.memory.len(),
+            rows,
+            payload,
+            destinations: destinations.count,
+        });
     }
 
     /// Appends the concatenation of `parts` as one record, and returns its row count. All rows but the last are full,

@@ -10,7 +10,7 @@ use std::{
 
 use super::draft::Draft;
 use crate::{
-    format::change::{Change, EncodedChange, Location, Move, QueueId, RemovedPositions},
+    format::change::{EncodedChange, Location, Move, QueueId, RemovedPositions, StoreChange},
     state::{RowBodies, StoreState},
 };
 
@@ -24,14 +24,14 @@ pub(crate) struct Moves {
 }
 
 /// An entry's queue and key.
-type Key = (QueueId, Box<[u8]>);
+type EntryKey = (QueueId, Box<[u8]>);
 
 /// The moves from all drafts in a commit, before anything is written.
 #[derive(Debug, Default)]
 pub(crate) struct GatheredMoves {
     gone: Vec<(QueueId, u64, Location)>,
     /// Entries to set, or to remove if the value is `None`.
-    entries: BTreeMap<Key, Option<Box<[u8]>>>,
+    entries: BTreeMap<EntryKey, Option<Box<[u8]>>>,
     dropped: Vec<QueueId>,
 }
 
@@ -40,7 +40,7 @@ impl GatheredMoves {
     pub(crate) fn take(&mut self, draft: &mut Draft) {
         if !self.entries.is_empty() {
             for change in &draft.changes {
-                if let Change::Put { queue, key, .. } | Change::Remove { queue, key } = change {
+                if let StoreChange::Put { queue, key, .. } | StoreChange::Remove { queue, key } = change {
                     self.entries.remove(&(*queue, key.clone()));
                 }
             }

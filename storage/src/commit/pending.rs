@@ -48,7 +48,7 @@ enum DraftNeed {
 
 /// The next action for the pending drafts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Plan {
+pub(crate) enum CommitAction {
     /// Commit this many drafts from the front, without a sync.
     Write(usize),
     /// Commit this many drafts from the front, with a sync.
@@ -124,7 +124,7 @@ impl PendingDrafts {
         waker: &Waker,
         delivery_wait: Duration,
         gather: impl FnOnce(Patience, usize) -> Duration,
-    ) -> Option<Plan> {
+    ) -> Option<CommitAction> {
         let unseen = self.drafts.iter_mut().rev().take_while(|submitted| submitted.seen_at.is_none());
         unseen.for_each(|submitted| submitted.seen_at = Some(now));
         let count = self.drafts_that_fit();
@@ -139,7 +139,7 @@ impl PendingDrafts {
             let patience = self.drafts.iter().map(PendingDraft::patience).min()?;
             let until = self.drafts[oldest].seen_at? + gather(patience, self.messages);
             if is_pressed || now >= until {
-                return Some(Plan::Sync(count));
+                return Some(CommitAction::Sync(count));
             }
             gather_until = Some(until);
         }
@@ -153,13 +153,13 @@ impl PendingDrafts {
             // Don't include later drafts with a finished delivery, because they may refer to a message that is still in
             // flight.
             let is_delivery = self.drafts[last_due].urgency > Urgency::Soon;
-            return Some(Plan::Write(if is_delivery { last_due + 1 } else { free }));
+            return Some(CommitAction::Write(if is_delivery { last_due + 1 } else { free }));
         }
         let mut until = needs.iter().take(free + 1).filter_map(deadline).chain(gather_until).min()?;
         if matches!(needs.get(free), Some(DraftNeed::Delivery(_))) && !self.drafts[free].draft.watch(waker) {
             until = now; // the destinations were faster
         }
-        Some(Plan::Wait(until))
+        Some(CommitAction::Wait(until))
     }
 
     /// Returns how many drafts from the front fit in one commit. A large draft gets its own commit, so that its delay

@@ -8,10 +8,10 @@ use super::{
 };
 use crate::{
     format::{
-        change::{Change, EncodedChange, Location, QueueId, RemovedPositions},
+        change::{EncodedChange, Location, QueueId, RemovedPositions, StoreChange},
         cost::row_cost,
         message,
-        record::{NumberedRow, RowKind, Seal},
+        record::{NumberedRow, RowKind, RowSeal},
         ticket::Ticket,
     },
     limits::BODY_BYTES_MAX,
@@ -57,7 +57,7 @@ pub(crate) struct PreparedCommit {
 
 impl PreparedCommit {
     /// Numbers and seals the messages that still have destinations, and applies the changes to the state.
-    pub(crate) fn new(mut drafts: Vec<Draft>, first: u64, seal: Seal, state: &mut StoreState) -> Self {
+    pub(crate) fn new(mut drafts: Vec<Draft>, first: u64, seal: RowSeal, state: &mut StoreState) -> Self {
         let mut prepared = Self::empty(first);
         prepared.syncs_soon = drafts.iter().any(|draft| draft.syncs_soon && draft.is_wanted());
         let mut changes = Vec::new();
@@ -78,7 +78,7 @@ impl PreparedCommit {
     }
 
     /// Appends the changes that take effect only if the commit succeeds, after all other changes.
-    pub(crate) fn add_moves(&mut self, seal: Seal) {
+    pub(crate) fn add_moves(&mut self, seal: RowSeal) {
         let bodies = std::mem::take(&mut self.moves.bodies);
         self.add_deltas(&bodies, seal);
         self.moves.bodies = bodies;
@@ -90,7 +90,7 @@ impl PreparedCommit {
     }
 
     /// Adds encoded changes as delta rows. A body that doesn't fit in one row is split across several.
-    pub(crate) fn add_deltas(&mut self, bodies: &[Vec<u8>], seal: Seal) {
+    pub(crate) fn add_deltas(&mut self, bodies: &[Vec<u8>], seal: RowSeal) {
         for body in bodies {
             let mut parts = body.chunks(BODY_BYTES_MAX).peekable();
             while let Some(part) = parts.next() {
@@ -101,7 +101,7 @@ impl PreparedCommit {
     }
 
     /// Adds a row that is not part of a message.
-    pub(crate) fn add_row(&mut self, kind: RowKind, body: &[u8], seal: Seal) {
+    pub(crate) fn add_row(&mut self, kind: RowKind, body: &[u8], seal: RowSeal) {
         let row = seal.row(kind, self.next, body);
         self.cost += row_cost(row.len());
         if kind.is_delta() {
@@ -111,7 +111,7 @@ impl PreparedCommit {
         self.next += 1;
     }
 
-    fn place(&mut self, draft: &mut Draft, seal: Seal) -> Vec<(u64, usize, usize)> {
+    fn place(&mut self, draft: &mut Draft, seal: RowSeal) -> Vec<(u64, usize, usize)> {
         let mut places = Vec::with_capacity(draft.entries.len());
         let mut begin = 0;
         for entry in &draft.entries {
@@ -138,23 +138,23 @@ impl PreparedCommit {
     }
 
     /// Reduces the changes to their net effect on each queue, applies the result to the state, and encodes it.
-    fn condense(&mut self, changes: &[Change], state: &mut StoreState) -> RowBodies {
+    fn condense(&mut self, changes: &[StoreChange], state: &mut StoreState) -> RowBodies {
         let mut bodies = RowBodies::default();
         let mut floors: BTreeMap<QueueId, u64> = BTreeMap::new();
         let mut gone: Vec<RemovedPositions> = Vec::new();
         let mut leases: BTreeMap<(QueueId, u64), u16> = BTreeMap::new();
         for change in changes {
             let written = match change {
-                Change::Define { queue, name } => EncodedChange::Define { queue: *queue, name },
-                Change::Drop(queue) => {
+                StoreChange::Define { queue, name } => EncodedChange::Define { queue: *queue, name },
+                StoreChange::Drop(queue) => {
                     self.ended.push(RemovedPositions::all(*queue, 0..u64::MAX));
                     EncodedChange::Drop { queue: *queue }
                 }
-                Change::Put { queue, key, value } | Change::PutLater { queue, key, value } => {
+                StoreChange::Put { queue, key, value } | StoreChange::PutLater { queue, key, value } => {
                     EncodedChange::Put { queue: *queue, key, value }
                 }
-                Change::Remove { queue, key } => EncodedChange::Remove { queue: *queue, key },
-                Change::Gone { queue, position, floor, at } => {
+                StoreChange::Remove { queue, key } => EncodedChange::Remove { queue: *queue, key },
+                StoreChange::Gone { queue, position, floor, at } => {
                     if let Location::With(ticket) = at {
                         self.unreleased.extend(ticket.written().is_none().then(|| Arc::clone(ticket)));
                     }
@@ -164,13 +164,13 @@ impl PreparedCommit {
                     }
                     continue;
                 }
-                Change::AllGone { queue, positions, floor } => {
+                StoreChange::AllGone { queue, positions, floor } => {
                     raise(&mut floors, *queue, *floor);
                     gone.push(RemovedPositions { queue: *queue, positions: positions.clone(), at: Location::Nowhere });
                     continue;
                 }
-                Change::Lease { .. } if !change.is_wanted() => continue,
-                Change::Lease { queue, position, tag, .. } => {
+                StoreChange::Lease { .. } if !change.is_wanted() => continue,
+                StoreChange::Lease { queue, position, tag, .. } => {
                     leases.insert((*queue, *position), *tag);
                     continue;
                 }

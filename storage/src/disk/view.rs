@@ -18,11 +18,11 @@ use super::Disk;
 
 const PAGE_BYTES: usize = 4096;
 
-type Page = Box<[u8; PAGE_BYTES]>;
+type DiskPage = Box<[u8; PAGE_BYTES]>;
 
 /// A directory whose changes are all kept in memory.
 #[derive(Debug)]
-pub struct View {
+pub struct DiskView {
     inner: Arc<dyn Disk>,
     /// True once the view rejects all changes, even in memory, because redb would treat them as durable.
     is_sealed: Arc<AtomicBool>,
@@ -37,19 +37,19 @@ pub struct View {
 struct FileChanges {
     /// The real file's name, or `None` if the file only exists in the view.
     name: Option<String>,
-    written: Mutex<Written>,
+    written: Mutex<WrittenFile>,
 }
 
 #[derive(Debug, Default)]
-struct Written {
+struct WrittenFile {
     /// The file's length, or `None` until it is opened.
     len: Option<u64>,
     /// How much of the real file is still valid. Truncation reduces this.
     real_len: u64,
-    pages: HashMap<u64, Page>,
+    pages: HashMap<u64, DiskPage>,
 }
 
-impl View {
+impl DiskView {
     /// Creates a view of a directory in its current state.
     ///
     /// # Errors
@@ -83,7 +83,7 @@ fn missing(name: &str) -> io::Error {
     io::Error::new(io::ErrorKind::NotFound, format!("file {name} not found"))
 }
 
-impl Disk for View {
+impl Disk for DiskView {
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.files.lock().keys().cloned().collect())
     }

@@ -11,12 +11,12 @@ use std::{
 
 use redb::{BackendError, StorageBackend};
 
-use crate::stats::Stats;
+use crate::stats::StoreCounters;
 
 #[derive(Debug)]
 pub(crate) struct CountingBackend {
     inner: Box<dyn StorageBackend>,
-    stats: Arc<Stats>,
+    stats: Arc<StoreCounters>,
     size: Arc<FileSize>,
 }
 
@@ -32,7 +32,7 @@ pub(crate) struct FileSize {
 }
 
 impl CountingBackend {
-    pub(crate) fn new(inner: Box<dyn StorageBackend>, stats: Arc<Stats>, size: Arc<FileSize>) -> Self {
+    pub(crate) fn new(inner: Box<dyn StorageBackend>, stats: Arc<StoreCounters>, size: Arc<FileSize>) -> Self {
         size.len.store(inner.len().unwrap_or(0), Relaxed);
         Self { inner, stats, size }
     }
@@ -53,7 +53,7 @@ impl StorageBackend for CountingBackend {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        Stats::add(&self.stats.read_bytes, out.len() as u64);
+        StoreCounters::add(&self.stats.read_bytes, out.len() as u64);
         self.inner.read(offset, out)
     }
 
@@ -71,8 +71,8 @@ impl StorageBackend for CountingBackend {
 
     fn sync_data(&self) -> Result<(), BackendError> {
         self.check()?;
-        Stats::add(&self.stats.syncs, self.on_disk(1));
-        self.inner.sync_data().inspect_err(|_| Stats::add(&self.stats.failed_syncs, 1))
+        StoreCounters::add(&self.stats.syncs, self.on_disk(1));
+        self.inner.sync_data().inspect_err(|_| StoreCounters::add(&self.stats.failed_syncs, 1))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {

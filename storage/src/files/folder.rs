@@ -14,7 +14,7 @@ use redb::{StorageBackend, backends::FileBackend};
 use super::segment;
 use crate::disk::{
     Disk,
-    view::{Overlay, View},
+    view::{DiskView, Overlay},
 };
 
 /// A file system directory, used by one process at a time.
@@ -82,7 +82,7 @@ impl Folder {
             {
                 let folder = Self::take_for_reading(path)?;
                 let unusable = |source| FolderError::Unusable { path: path.to_owned(), source };
-                let view = View::for_serving(Arc::new(folder)).map_err(unusable)?;
+                let view = DiskView::for_serving(Arc::new(folder)).map_err(unusable)?;
                 tracing::error!(
                     path = %path.display(),
                     hint = "replace the disk or make it writable, then restart",

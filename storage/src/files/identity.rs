@@ -27,7 +27,7 @@ const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies do not o
 
 /// The file's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Identity {
+pub(crate) enum StoreIdentity {
     Salt(u64),
     /// The file was written by another version, in this format.
     UnknownFormat(u8),
@@ -35,10 +35,10 @@ pub(crate) enum Identity {
     Missing,
 }
 
-pub(crate) fn read(disk: &dyn Disk) -> io::Result<Identity> {
+pub(crate) fn read(disk: &dyn Disk) -> io::Result<StoreIdentity> {
     let file = match disk.open(NAME, false) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Identity::Missing),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreIdentity::Missing),
         Err(error) => return Err(error),
     };
     let copies = COPIES_AT.iter().filter_map(|at| {
@@ -46,7 +46,7 @@ pub(crate) fn read(disk: &dyn Disk) -> io::Result<Identity> {
         file.read(*at as u64, &mut bytes).ok()?;
         decode(&bytes)
     });
-    let found = copies.into_iter().next().unwrap_or(Identity::Missing);
+    let found = copies.into_iter().next().unwrap_or(StoreIdentity::Missing);
     file.close()?;
     Ok(found)
 }
@@ -75,13 +75,13 @@ fn encode(salt: u64) -> [u8; BYTES] {
     bytes
 }
 
-fn decode(bytes: &[u8; BYTES]) -> Option<Identity> {
+fn decode(bytes: &[u8; BYTES]) -> Option<StoreIdentity> {
     let (head, crc) = bytes.split_last_chunk::<4>()?;
     if !head.starts_with(MAGIC) || crc32c::crc32c(head).to_le_bytes() != *crc {
         return None;
     }
     if head[8] != FORMAT {
-        return Some(Identity::UnknownFormat(head[8]));
+        return Some(StoreIdentity::UnknownFormat(head[8]));
     }
-    head.last_chunk::<8>().map(|salt| Identity::Salt(u64::from_le_bytes(*salt)))
+    head.last_chunk::<8>().map(|salt| StoreIdentity::Salt(u64::from_le_bytes(*salt)))
 }

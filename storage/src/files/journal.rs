@@ -26,11 +26,11 @@ use crate::{
     disk::{self, Disk},
     format::{
         cost::row_cost,
-        record::{HEADER_BYTES, RowKind, Seal},
+        record::{HEADER_BYTES, RowKind, RowSeal},
         varint::{self, VarintReader},
     },
     limits::{JOURNAL_BYTES, JOURNAL_RETRY_PAUSE, PAGE_BYTES},
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 pub(crate) const NAME: &str = "JOURNAL";
@@ -76,13 +76,13 @@ pub(crate) fn replay(disk: &dyn Disk, salt: u64, covered: u64) -> io::Result<Rep
     let mut older: RowMap = found.rows(0).collect();
     let has_label = older.remove(&0).is_some();
     let mut tail = older.split_off(&(covered + 1));
-    let holes = truncate_torn_tail(&mut tail, Seal::new(salt), covered);
+    let holes = truncate_torn_tail(&mut tail, RowSeal::new(salt), covered);
     Ok(ReplayedJournal { tail, older, damaged: holes + found.unreadable_pages, exists: true, has_label })
 }
 
 /// Removes the rows after the last complete commit, and returns the number of gaps caused by corruption. A gap only
 /// counts as a torn write if no later commit records the missing rows as durable.
-fn truncate_torn_tail(rows: &mut RowMap, seal: Seal, covered: u64) -> u64 {
+fn truncate_torn_tail(rows: &mut RowMap, seal: RowSeal, covered: u64) -> u64 {
     let synced_at = |sequence: u64, bytes: &[u8]| {
         let row = seal.read(bytes, sequence).filter(|row| row.kind == RowKind::Commit)?;
         VarintReader::new(row.body).number()
@@ -114,7 +114,7 @@ pub(crate) struct Journal {
     file: Option<Box<dyn StorageBackend>>,
     /// Earliest time for the next attempt to create the file.
     make_at: Instant,
-    stats: Arc<Stats>,
+    stats: Arc<StoreCounters>,
     pub(crate) tail: Tail,
     /// Space that the tail's deltas would occupy in a segment, in bytes.
     pub(crate) deltas_cost: u64,
@@ -181,7 +181,7 @@ impl Journal {
     ///
     /// # Panics
     /// Panics unless the journal [accepts](Self::takes) the commit.
-    pub(crate) fn append(&mut self, prepared: &mut PreparedCommit, seal: Seal, sync_at: Instant) -> io::Result<()> {
+    pub(crate) fn append(&mut self, prepared: &mut PreparedCommit, seal: RowSeal, sync_at: Instant) -> io::Result<()> {
         assert!(self.takes(prepared), "the journal has neither gaps nor overwritten rows");
         let mut body = Vec::new();
         varint::put(&mut body, self.synced);
@@ -212,7 +212,7 @@ impl Journal {
             return Err(io::Error::other("failed to sync the latest journal rows"));
         }
         let next = self.next.take();
-        Stats::add(&self.stats.syncs, 1);
+        StoreCounters::add(&self.stats.syncs, 1);
         self.file()?.sync_data()?;
         self.is_doubtful = false;
         self.next = next;
@@ -259,11 +259,11 @@ impl Journal {
     }
 }
 
-fn label(seal: Seal) -> Vec<u8> {
+fn label(seal: RowSeal) -> Vec<u8> {
     seal.row(RowKind::Commit, 0, &[])
 }
 
-fn has_store_label(file: &dyn StorageBackend, seal: Seal) -> bool {
+fn has_store_label(file: &dyn StorageBackend, seal: RowSeal) -> bool {
     let mut found = [0; HEADER_BYTES];
     file.read(LABEL_AT, &mut found).is_ok() && found[..] == label(seal)
 }

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     commit::{draft::Draft, prepared::PreparedCommit},
     disk,
-    format::{change::Change, record::RowKind},
+    format::{change::StoreChange, record::RowKind},
     limits::{MIRROR_BATCH_BYTES, MIRROR_BURST, MIRROR_DELAY, MIRROR_DELTAS_BYTES, MIRROR_INTERVAL},
     state::StoreState,
     stats::Cause,
@@ -63,13 +63,16 @@ pub(crate) enum MirrorUrgency {
 impl MirrorUrgency {
     /// Returns the highest urgency among drafts that have not been applied to the state yet.
     pub(crate) fn of(drafts: &[Draft], state: &StoreState) -> Self {
-        let of_change = |change: &Change| match change {
-            Change::Put { queue, key, .. }
+        let of_change = |change: &StoreChange| match change {
+            StoreChange::Put { queue, key, .. }
                 if state.queue(*queue).is_some_and(|queue| queue.entries.get(key).is_some()) =>
             {
                 Self::InTime
             }
-            Change::Define { .. } | Change::Drop(_) | Change::Put { .. } | Change::Remove { .. } => Self::Soon,
+            StoreChange::Define { .. }
+            | StoreChange::Drop(_)
+            | StoreChange::Put { .. }
+            | StoreChange::Remove { .. } => Self::Soon,
             _ => Self::WithOthers,
         };
         drafts.iter().flat_map(|draft| &draft.changes).map(of_change).max().unwrap_or(Self::WithOthers)

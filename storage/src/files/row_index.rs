@@ -14,14 +14,14 @@ use redb::StorageBackend;
 use crate::{
     format::{
         block::{self, Unpacker},
-        record::{HEADER_BYTES, Row, Seal},
+        record::{HEADER_BYTES, RowSeal, VerifiedRow},
     },
     limits::RUN_BYTES_MAX,
 };
 
 /// Intact rows that are contiguous in the file and have ascending sequence numbers.
 #[derive(Debug, Clone, Copy)]
-struct Run {
+struct RowRun {
     first: u64,
     last: u64,
     /// The highest `last` of this run and all earlier ones. Runs overlap where redb has left stale copies of a page.
@@ -32,35 +32,36 @@ struct Run {
 
 /// A file's runs, in the order they were found.
 #[derive(Debug, Default)]
-pub(crate) struct Runs(Vec<Run>);
+pub(crate) struct RowRuns(Vec<RowRun>);
 
 /// A file's intact rows. The default value represents a missing file.
 #[derive(Debug, Default)]
 pub(crate) struct RowIndex {
-    file: Option<(Box<dyn StorageBackend>, Seal)>,
+    file: Option<(Box<dyn StorageBackend>, RowSeal)>,
     /// Sorted by first row.
-    runs: Vec<Run>,
+    runs: Vec<RowRun>,
 }
 
-impl Runs {
+impl RowRuns {
     /// Adds an intact row at the given file offset.
-    pub(crate) fn add(&mut self, row: &Row<'_>, offset: u64) {
+    pub(crate) fn add(&mut self, row: &VerifiedRow<'_>, offset: u64) {
         let first = block::first_sequence(row);
         let len = (HEADER_BYTES + row.body.len()) as u32;
-        let is_continued =
-            |run: &&mut Run| run.offset + u64::from(run.len) == offset && run.last < first && run.len < RUN_BYTES_MAX;
+        let is_continued = |run: &&mut RowRun| {
+            run.offset + u64::from(run.len) == offset && run.last < first && run.len < RUN_BYTES_MAX
+        };
         match self.0.last_mut().filter(is_continued) {
             Some(run) => {
                 run.last = row.sequence;
                 run.len += len;
             }
-            None => self.0.push(Run { first, last: row.sequence, reach: 0, offset, len }),
+            None => self.0.push(RowRun { first, last: row.sequence, reach: 0, offset, len }),
         }
     }
 }
 
 impl RowIndex {
-    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal, Runs(mut runs): Runs) -> Self {
+    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: RowSeal, RowRuns(mut runs): RowRuns) -> Self {
         runs.sort_unstable_by_key(|run| run.first);
         let mut reach = 0;
         for run in &mut runs {
@@ -114,7 +115,7 @@ impl RowIndex {
         self.file.as_ref().and_then(|(file, _)| file.len().ok()).unwrap_or(0)
     }
 
-    fn read(&self, run: &Run, keys: &Range<u64>, rows: &mut BTreeMap<u64, Vec<u8>>) -> io::Result<()> {
+    fn read(&self, run: &RowRun, keys: &Range<u64>, rows: &mut BTreeMap<u64, Vec<u8>>) -> io::Result<()> {
         let Some((file, seal)) = &self.file else { return Ok(()) };
         let mut bytes = vec![0; run.len as usize];
         file.read(run.offset, &mut bytes)?;

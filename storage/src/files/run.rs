@@ -1,28 +1,28 @@
 //! Runs: neighboring messages in a queue that are restored together at startup, without reading their records
 //! (docs/design/storage.md#summaries).
 
-use primer_sets::{Bitmap, Lane};
+use primer_sets::{Bitmap, RunLane};
 
 use crate::{
-    format::{change::QueueId, cost::scaled, message::Stored},
+    format::{change::QueueId, cost::scaled, message::StoredMessageView},
     limits::{RUN_CONTENT_BYTES_MAX, RUN_MESSAGES_MAX, RUN_SLACK_MAX},
 };
 
 /// The owner's callback that returns the metadata of a message in the named queue, or `None` if startup needs the whole
 /// message. The result for a given message must never change.
-pub type MetaReader = fn(&[u8], &Stored<'_>) -> Option<MessageMeta>;
+pub type MetaReader = fn(&[u8], &StoredMessageView<'_>) -> Option<MessageMeta>;
 
 /// Messages reported to the owner at startup.
 #[derive(Debug, Clone, Copy)]
 pub enum ScanItem<'a> {
     /// One whole message. A leased message is always reported whole.
-    Message(Stored<'a>),
+    Message(StoredMessageView<'a>),
     /// Messages described only by their metadata. Other runs and whole messages may fill a run's holes, so runs are
     /// reported in no particular order.
-    Run(&'a Run),
+    Run(&'a MessageRun),
     /// [Message IDs](MessageMeta::message_id) by position, reported before the runs that contain those positions. Some
     /// may have been reported already.
-    MessageIds(QueueId, &'a Lane<(u64, u64)>),
+    MessageIds(QueueId, &'a RunLane<(u64, u64)>),
 }
 
 /// Everything that startup needs to know about a message that stays on disk, apart from its location and size.
@@ -41,7 +41,7 @@ pub struct MessageMeta {
 /// Messages with the same priority at nearby positions in a queue. The fields don't depend on the order of the
 /// messages.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Run {
+pub struct MessageRun {
     /// The queue that holds the messages.
     pub queue: QueueId,
     /// The messages' positions. Never empty.
@@ -62,11 +62,11 @@ pub struct Run {
     pub expires_steady_ms: Option<u64>,
 }
 
-impl Run {
+impl MessageRun {
     /// Creates a run containing one message.
     #[must_use]
-    pub fn of(stored: &Stored<'_>, meta: MessageMeta) -> Self {
-        let Stored { queue, position, sequence, len, .. } = *stored;
+    pub fn of(stored: &StoredMessageView<'_>, meta: MessageMeta) -> Self {
+        let StoredMessageView { queue, position, sequence, len, .. } = *stored;
         let MessageMeta { priority, tenant, expires_steady_ms, .. } = meta;
         let content_len = u32::try_from(stored.content.len()).unwrap_or(u32::MAX);
         let positions = Bitmap::run(position, 1);
@@ -130,15 +130,17 @@ mod tests {
             positions in prop::sample::subsequence(Vec::from_iter(0..600_u64), 1..60).prop_shuffle(),
             steps in prop::collection::vec((1..300_000_u64, 1..3_u32, prop::option::of(0..70_000_u64)), 60),
         ) {
-            let mut runs: Vec<Run> = Vec::new();
+            let mut runs: Vec<MessageRun> = Vec::new();
             let mut singles = Vec::new();
             let mut sequence = 0;
             for (position, (distance, tenant, expires_steady_ms)) in positions.into_iter().zip(steps) {
                 sequence += distance;
                 let queue = QueueId(1);
-                let stored =
-                    Stored { queue, position, sequence, len: 9, expires_steady_ms, user: &[], note: &[], content: &[] };
-                let single = Run::of(&stored, MessageMeta { tenant, expires_steady_ms, ..MessageMeta::default() });
+                let stored = StoredMessageView {
+                    queue, position, sequence, len: 9, expires_steady_ms, user: &[], note: &[], content: &[],
+                };
+                let meta = MessageMeta { tenant, expires_steady_ms, ..MessageMeta::default() };
+                let single = MessageRun::of(&stored, meta);
                 if runs.last_mut().and_then(|run| run.add(&single)).is_none() {
                     runs.push(single.clone());
                 }

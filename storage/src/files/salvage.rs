@@ -15,11 +15,11 @@ use redb::StorageBackend;
 
 use super::{
     journal::RowMap,
-    row_index::{RowIndex, Runs},
+    row_index::{RowIndex, RowRuns},
     segment::{SegmentHeader, snapshot_part},
 };
 use crate::{
-    format::record::{self, HEADER_BYTES, MAGIC, Row, RowKind, Seal},
+    format::record::{self, HEADER_BYTES, MAGIC, RowKind, RowSeal, VerifiedRow},
     limits::{BODY_BYTES_MAX, PAGE_BYTES, SALTS_TRIED_MAX, UNREADABLE_SHARE},
 };
 
@@ -30,10 +30,10 @@ const PAGE: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct SalvageScan {
     file: Box<dyn StorageBackend>,
-    seal: Seal,
+    seal: RowSeal,
     /// Offset of the next window.
     at: u64,
-    runs: Runs,
+    runs: RowRuns,
     /// Offsets of the pages that could not be read.
     unreadable: Vec<u64>,
 }
@@ -60,8 +60,8 @@ pub(crate) struct SalvagedFile {
 }
 
 impl SalvageScan {
-    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: Seal) -> Self {
-        Self { file, seal, at: 0, runs: Runs::default(), unreadable: Vec::new() }
+    pub(crate) fn new(file: Box<dyn StorageBackend>, seal: RowSeal) -> Self {
+        Self { file, seal, at: 0, runs: RowRuns::default(), unreadable: Vec::new() }
     }
 
     /// Scans the next window of the file. Returns true at the end.
@@ -129,7 +129,7 @@ impl SalvagedFile {
             .filter(|sequence| self.rows(*sequence).next().is_none_or(|(found, _)| found != *sequence))
     }
 
-    fn take(&mut self, row: &Row<'_>, offset: u64, runs: &mut Runs) {
+    fn take(&mut self, row: &VerifiedRow<'_>, offset: u64, runs: &mut RowRuns) {
         match row.kind {
             RowKind::About => match SegmentHeader::decode(row.body) {
                 Ok(Some(about)) => self.about = Some(about),
@@ -165,13 +165,13 @@ pub(crate) fn merge(sources: Vec<SortedRows<'_>>) -> SortedRows<'_> {
 /// Scans a whole file for one store's rows, skipping unreadable pages.
 pub(crate) fn salvage(file: Box<dyn StorageBackend>, salt: u64) -> io::Result<SalvagedFile> {
     let (found, runs) = search(&*file, salt)?;
-    Ok(SalvagedFile { index: RowIndex::new(file, Seal::new(salt), runs), ..found })
+    Ok(SalvagedFile { index: RowIndex::new(file, RowSeal::new(salt), runs), ..found })
 }
 
-fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(SalvagedFile, Runs)> {
-    let seal = Seal::new(salt);
+fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(SalvagedFile, RowRuns)> {
+    let seal = RowSeal::new(salt);
     let mut found = SalvagedFile::default();
-    let mut runs = Runs::default();
+    let mut runs = RowRuns::default();
     let unreadable_pages = walk(file, |offset, bytes| {
         if let Some(row) = seal.read_prefix(bytes) {
             let taken = HEADER_BYTES + row.body.len();

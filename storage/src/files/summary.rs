@@ -1,17 +1,17 @@
 //! Summaries: small files stored next to sealed segments, which startup reads instead of the segments
 //! (docs/design/storage.md#summaries).
 //!
-//! A summary lists the messages that were live when it was created, as [runs](Run) and as copies of the records that
-//! startup needs in full. The [per-queue index](super::queue_index) follows. No data depends on a summary: if it is
-//! missing or corrupt, startup reads the segment instead. `docs/format.md` specifies the format.
+//! A summary lists the messages that were live when it was created, as [runs](MessageRun) and as copies of the records
+//! that startup needs in full. The [per-queue index](super::queue_index) follows. No data depends on a summary: if it
+//! is missing or corrupt, startup reads the segment instead. `docs/format.md` specifies the format.
 
 use std::{collections::BTreeMap, io, ops::Range};
 
-use primer_sets::{Lane, RunMap};
+use primer_sets::{RunLane, RunMap};
 
 use super::{
     queue_index::{IndexBuilder, IndexDirectory},
-    run::{MetaReader, Run, latest},
+    run::{MessageRun, MetaReader, latest},
     segment::{Segment, SegmentBounds, SegmentHeader, SegmentOpener},
     usage::{SegmentUsage, UsageCounter, hash_user},
 };
@@ -19,7 +19,7 @@ use crate::{
     format::{
         block::RowSizes,
         change::QueueId,
-        message::{Record, Stored},
+        message::{StoredMessageView, StoredRecord},
         record::RowKind,
         varint::{self, VarintReader},
     },
@@ -43,10 +43,10 @@ const PREFIX_BYTES: u64 = 4;
 
 /// A summary's contents.
 #[derive(Debug)]
-pub(crate) struct Summary {
+pub(crate) struct SegmentSummary {
     pub(crate) head: SummaryHeader,
     /// Message IDs come first, followed by the rest, ordered by their first record.
-    pub(crate) entries: Vec<Entry>,
+    pub(crate) entries: Vec<SummaryItem>,
 }
 
 /// Metadata about the segment as a whole.
@@ -64,10 +64,10 @@ pub(crate) struct SummaryHeader {
 
 /// Describes some of a segment's live messages.
 #[derive(Debug)]
-pub(crate) enum Entry {
-    Run(Run),
-    Record(Record<'static>),
-    MessageIds(QueueId, Lane<(u64, u64)>),
+pub(crate) enum SummaryItem {
+    Run(MessageRun),
+    Record(StoredRecord<'static>),
+    MessageIds(QueueId, RunLane<(u64, u64)>),
 }
 
 /// Builds a summary from all of a segment's records, in ascending order.
@@ -85,7 +85,7 @@ pub(crate) struct Summarizer {
 
 #[derive(Debug)]
 struct SummaryContent {
-    entries: Vec<Entry>,
+    entries: Vec<SummaryItem>,
     /// Index of the last run for each queue and priority.
     last_runs: BTreeMap<(QueueId, u8), usize>,
     /// Message IDs by queue and position.
@@ -114,13 +114,14 @@ pub(crate) fn number_of(name: &str) -> Option<u64> {
 }
 
 /// Reads a segment's summary, without its index pages.
-pub(crate) fn read(opener: &SegmentOpener, number: u64) -> io::Result<Summary> {
+pub(crate) fn read(opener: &SegmentOpener, number: u64) -> io::Result<SegmentSummary> {
     let damaged = || io::Error::other("segment summary is corrupt");
     let prefix = read_bytes(opener, number, 0..PREFIX_BYTES)?;
     let len = prefix.first_chunk().map(|len| u64::from(u32::from_le_bytes(*len))).ok_or_else(damaged)?;
     let bytes = read_bytes(opener, number, PREFIX_BYTES..PREFIX_BYTES + len.min(SUMMARY_BYTES_MAX))?;
-    let is_ours = |summary: &Summary| (summary.head.about.salt, summary.head.about.number) == (opener.salt, number);
-    Summary::decode(&bytes).filter(is_ours).ok_or_else(damaged)
+    let is_ours =
+        |summary: &SegmentSummary| (summary.head.about.salt, summary.head.about.number) == (opener.salt, number);
+    SegmentSummary::decode(&bytes).filter(is_ours).ok_or_else(damaged)
 }
 
 /// Reads a byte range from a summary file.
@@ -147,11 +148,11 @@ pub(crate) fn write(opener: &SegmentOpener, number: u64, bytes: &[u8]) -> io::Re
     opener.disk.sync()
 }
 
-impl Summary {
+impl SegmentSummary {
     /// Returns true if a message in a run has since been leased, so that startup needs the whole message.
     pub(crate) fn is_outdated(&self, state: &StoreState) -> bool {
         self.entries.iter().any(|entry| {
-            let Entry::Run(run) = entry else { return false };
+            let SummaryItem::Run(run) = entry else { return false };
             let leases =
                 state.queue(run.queue).map(|queue| queue.leases.range(run.positions.first()..run.positions.end()));
             leases.is_some_and(|mut leases| leases.any(|(position, _)| run.positions.contains(*position)))
@@ -168,7 +169,7 @@ impl Summary {
         let head = SummaryHeader::decode(&mut reader, PREFIX_BYTES + bytes.len() as u64)?;
         let mut entries = Vec::new();
         while !reader.is_empty() {
-            entries.push(Entry::decode(&mut reader)?);
+            entries.push(SummaryItem::decode(&mut reader)?);
         }
         Some(Self { head, entries })
     }
@@ -208,7 +209,7 @@ impl SummaryHeader {
     }
 }
 
-impl Entry {
+impl SummaryItem {
     /// Returns a lower bound for the first record's sequence number.
     pub(crate) const fn sequence(&self) -> u64 {
         match self {
@@ -245,12 +246,12 @@ impl Entry {
 
     fn decode(reader: &mut VarintReader<'_>) -> Option<Self> {
         Some(match reader.byte()? {
-            RECORD => Self::Record(Record {
+            RECORD => Self::Record(StoredRecord {
                 sequence: reader.number()?,
                 rows: reader.small()?,
                 body: reader.bytes()?.to_vec().into(),
             }),
-            kind @ (RUN | EXPIRING_RUN) => Self::Run(Run {
+            kind @ (RUN | EXPIRING_RUN) => Self::Run(MessageRun {
                 priority: reader.byte()?,
                 positions: reader.bitmap()?,
                 sequence: reader.number()?,
@@ -263,7 +264,7 @@ impl Entry {
             }),
             MESSAGE_IDS => {
                 let (queue, writer) = (QueueId(reader.small()?), reader.number()?);
-                Self::MessageIds(queue, Lane::new(reader.bitmap()?, (writer, 0), reader.bitmap()?)?)
+                Self::MessageIds(queue, RunLane::new(reader.bitmap()?, (writer, 0), reader.bitmap()?)?)
             }
             _ => return None,
         })
@@ -283,13 +284,13 @@ impl Summarizer {
     }
 
     /// Processes the next record.
-    pub(crate) fn take(&mut self, record: Record<'_>, state: &StoreState, ledger: &Ledger) {
+    pub(crate) fn take(&mut self, record: StoredRecord<'_>, state: &StoreState, ledger: &Ledger) {
         // One run for each destination that holds the record, unless startup needs the whole record.
         let mut runs = Vec::new();
         let mut places = Vec::new();
         let mut expires_steady_ms = Some(0);
         record.each_destination(|stored| {
-            let Stored { queue, position, sequence, .. } = stored;
+            let StoredMessageView { queue, position, sequence, .. } = stored;
             let is_here = ledger.is_in(self.number, queue, position);
             self.found += u64::from(is_here);
             // A rejected commit may still be on disk. Startup would find its messages in the segment, so their
@@ -301,7 +302,7 @@ impl Summarizer {
             let meta = self.meta_reader.and_then(|read| read(&held.name, &stored));
             expires_steady_ms = latest(expires_steady_ms, meta.and_then(|meta| meta.expires_steady_ms));
             let meta = meta.filter(|_| !held.leases.contains_key(&position));
-            runs.extend(meta.map(|meta| (Run::of(&stored, meta), meta.message_id)));
+            runs.extend(meta.map(|meta| (MessageRun::of(&stored, meta), meta.message_id)));
             places.push((queue, position));
         });
         self.content.iter_mut().for_each(|content| content.index.add(record.sequence, record.len().into(), &places));
@@ -312,8 +313,8 @@ impl Summarizer {
         self.usage.add(hash_user(record.user()), record.len(), expires_steady_ms);
         let Some(content) = &mut self.content else { return };
         if runs.len() < places.len() {
-            content.bytes += size_of::<Entry>() + record.body.len();
-            content.entries.push(Entry::Record(record.into_owned()));
+            content.bytes += size_of::<SummaryItem>() + record.body.len();
+            content.entries.push(SummaryItem::Record(record.into_owned()));
         } else {
             runs.into_iter().for_each(|(single, message_id)| content.add_message(single, message_id));
         }
@@ -356,14 +357,14 @@ impl SummaryContent {
     }
 
     /// Adds a message to the last run for its queue and priority, or starts a new run.
-    fn add_message(&mut self, single: Run, message_id: Option<(u64, u64)>) {
+    fn add_message(&mut self, single: MessageRun, message_id: Option<(u64, u64)>) {
         let place = (single.queue.0.into(), single.positions.first());
         if let Some(message_id) = message_id.filter(|_| self.message_ids.get(place).is_none()) {
             self.message_ids.insert(place, message_id);
         }
         let count = self.entries.len();
         let last = self.last_runs.entry((single.queue, single.priority)).or_insert(count);
-        if let Some(Entry::Run(run)) = self.entries.get_mut(*last) {
+        if let Some(SummaryItem::Run(run)) = self.entries.get_mut(*last) {
             // Keep messages attributed to their users in a short backlog, and in a flood from one user.
             let may_mix = count >= UNMIXED_RUNS && (run.positions.len() < UNMIXED_RUN_MIN || run.tenant == 0);
             let heap_bytes = run.positions.heap_bytes();
@@ -373,8 +374,8 @@ impl SummaryContent {
             }
         }
         *last = count;
-        self.bytes += size_of::<Entry>();
-        self.entries.push(Entry::Run(single));
+        self.bytes += size_of::<SummaryItem>();
+        self.entries.push(SummaryItem::Run(single));
     }
 
     fn encode(self, mut head: SummaryHeader) -> Option<EncodedSummary> {
@@ -383,7 +384,7 @@ impl SummaryContent {
         let mut body = Vec::new();
         head.encode(&mut body);
         for ((queue, _), lane) in self.message_ids.lanes() {
-            Entry::MessageIds(QueueId(queue as u32), lane.clone()).encode(&mut body);
+            SummaryItem::MessageIds(QueueId(queue as u32), lane.clone()).encode(&mut body);
         }
         self.entries.iter().for_each(|entry| entry.encode(&mut body));
         let mut compressed = lz4_flex::block::compress_prepend_size(&body);

@@ -13,7 +13,7 @@ use std::ops::{AddAssign, ControlFlow, Range};
 
 use super::{
     cost::{row_cost, scaled},
-    record::{self, HEADER_BYTES, NumberedRow, Row, RowKind, Seal},
+    record::{self, HEADER_BYTES, NumberedRow, RowKind, RowSeal, VerifiedRow},
     varint::{self, VarintReader},
 };
 use crate::limits::{BLOCK_RAW_BYTES_MAX, PACKED_ROW_BYTES_MAX, PART_BYTES};
@@ -50,7 +50,7 @@ impl AddAssign for RowSizes {
 /// Passes ascending rows to `put`, packing short ones into blocks.
 pub(crate) fn pack<E>(
     mut rows: &[NumberedRow<'_>],
-    seal: Seal,
+    seal: RowSeal,
     mut put: impl FnMut(u64, &[u8]) -> Result<(), E>,
 ) -> Result<RowSizes, E> {
     let row_bytes = rows.iter().map(|(_, row)| row.len() as u64).sum();
@@ -108,7 +108,7 @@ fn encode(rows: &[NumberedRow<'_>]) -> Vec<u8> {
 }
 
 /// Returns the first sequence number contained in a stored row.
-pub(crate) fn first_sequence(row: &Row<'_>) -> u64 {
+pub(crate) fn first_sequence(row: &VerifiedRow<'_>) -> u64 {
     let distance = VarintReader::new(row.body).number().filter(|_| row.kind == RowKind::Block);
     row.sequence.saturating_sub(distance.unwrap_or(0))
 }
@@ -116,7 +116,7 @@ pub(crate) fn first_sequence(row: &Row<'_>) -> u64 {
 /// Unpacks one file's rows. Caches the last block, because the next read often needs the same one.
 #[derive(Debug)]
 pub(crate) struct Unpacker {
-    seal: Seal,
+    seal: RowSeal,
     /// Key and first sequence number of the block in `raw`.
     block: Option<(u64, u64)>,
     raw: Vec<u8>,
@@ -124,7 +124,7 @@ pub(crate) struct Unpacker {
 }
 
 impl Unpacker {
-    pub(crate) const fn new(seal: Seal) -> Self {
+    pub(crate) const fn new(seal: RowSeal) -> Self {
         Self { seal, block: None, raw: Vec::new(), row: Vec::new() }
     }
 
@@ -197,7 +197,7 @@ mod tests {
 
     type Rows = Vec<(u64, Vec<u8>)>;
 
-    fn packed(rows: &Rows, seal: Seal) -> (Rows, RowSizes) {
+    fn packed(rows: &Rows, seal: RowSeal) -> (Rows, RowSizes) {
         let rows: Vec<NumberedRow<'_>> = rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
         let mut file = Rows::new();
         let Ok(weight) = pack::<Infallible>(&rows, seal, |key, row| {
@@ -207,7 +207,7 @@ mod tests {
         (file, weight)
     }
 
-    fn unpacked(file: &Rows, seal: Seal) -> Rows {
+    fn unpacked(file: &Rows, seal: RowSeal) -> Rows {
         let mut unpacker = Unpacker::new(seal);
         let mut rows = Rows::new();
         for (key, bytes) in file {
@@ -216,7 +216,7 @@ mod tests {
         rows
     }
 
-    fn readings(count: u64, seal: Seal) -> Rows {
+    fn readings(count: u64, seal: RowSeal) -> Rows {
         let reading =
             |n: u64| format!(r#"{{"id":"pump-{}","seq":{n},"t":{}.{},"ok":true}}"#, n % 50, n * 7 % 90, n % 9);
         (0..count).map(|n| (n + 1, seal.row(RowKind::Message, n + 1, reading(n).as_bytes()))).collect()
@@ -227,7 +227,7 @@ mod tests {
 
         #[test]
         fn packed_rows_round_trip(shapes in prop::collection::vec((1..300_u64, 0..1_200_usize, 0..8_u8), 0..120)) {
-            let seal = Seal::new(5);
+            let seal = RowSeal::new(5);
             let mut random = primer_random::Random::new(1);
             let mut sequence = 0;
             let mut rows = Rows::new();
@@ -248,7 +248,7 @@ mod tests {
 
     #[test]
     fn blocks_fill_their_pages() {
-        let seal = Seal::new(5);
+        let seal = RowSeal::new(5);
         let (file, weight) = packed(&readings(5_000, seal), seal);
         let bytes: usize = file.iter().map(|(_, row)| row.len()).sum();
         assert!(bytes as u64 > weight.file_bytes / 10 * 9, "{bytes} of {weight:?}");
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn corrupt_block_unpacks_as_one_corrupt_row() {
-        let seal = Seal::new(5);
+        let seal = RowSeal::new(5);
         let (mut file, _) = packed(&readings(10, seal), seal);
         file[0].1[30] ^= 1;
         assert_eq!(unpacked(&file, seal), file);

@@ -91,7 +91,7 @@ impl RemovedPositions {
 
 /// A state change, as submitted.
 #[derive(Debug, Clone)]
-pub enum Change {
+pub enum StoreChange {
     /// Creates a queue.
     Define {
         /// The new queue's ID.
@@ -110,8 +110,8 @@ pub enum Change {
         /// The new value.
         value: Box<[u8]>,
     },
-    /// Like [`Change::Put`], but for an entry that isn't worth a write of its own. The change waits in memory for the
-    /// next commit with other data, and is lost if the process is killed before then.
+    /// Like [`StoreChange::Put`], but for an entry that isn't worth a write of its own. The change waits in memory for
+    /// the next commit with other data, and is lost if the process is killed before then.
     PutLater {
         /// The queue that the entry belongs to.
         queue: QueueId,
@@ -207,7 +207,7 @@ impl Move {
 
 const RESET: u8 = 8;
 
-impl Change {
+impl StoreChange {
     /// Returns false if the change isn't worth a write of its own, such as one about a message that has no record.
     pub(crate) fn is_wanted(&self) -> bool {
         match self {

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use super::{
     change::QueueId,
-    record::{HEADER_BYTES, Row, RowKind, record_len},
+    record::{HEADER_BYTES, RowKind, VerifiedRow, record_len},
     varint::{self, VarintReader},
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct Destination<'a> {
 
 /// A stored message, as held by one queue.
 #[derive(Debug, Clone, Copy)]
-pub struct Stored<'a> {
+pub struct StoredMessageView<'a> {
     /// The queue that holds the message.
     pub queue: QueueId,
     /// The message's position in the queue.
@@ -55,7 +55,7 @@ pub struct Stored<'a> {
 
 /// A complete record.
 #[derive(Debug)]
-pub(crate) struct Record<'r> {
+pub(crate) struct StoredRecord<'r> {
     /// Sequence number of the first row.
     pub(crate) sequence: u64,
     pub(crate) rows: u32,
@@ -66,10 +66,10 @@ pub(crate) struct Record<'r> {
 #[derive(Debug, Default)]
 pub(crate) struct RecordAssembler {
     /// The start of a multi-row record, and the number of chunks still missing.
-    partial: Option<(Record<'static>, u16)>,
+    partial: Option<(StoredRecord<'static>, u16)>,
 }
 
-impl Record<'_> {
+impl StoredRecord<'_> {
     /// Returns the total length of the rows.
     pub(crate) fn len(&self) -> u32 {
         record_len(self.body.len(), self.rows)
@@ -77,13 +77,22 @@ impl Record<'_> {
 
     /// Passes the message to `visit` once per destination, whether or not it still holds it. Returns false if the body
     /// is malformed.
-    pub(crate) fn each_destination(&self, mut visit: impl FnMut(Stored<'_>)) -> bool {
+    pub(crate) fn each_destination(&self, mut visit: impl FnMut(StoredMessageView<'_>)) -> bool {
         let Some((expires_steady_ms, content)) = split(&self.body, |_| {}) else { return false };
         let expires_steady_ms = (expires_steady_ms != NEVER_STEADY_MS).then_some(expires_steady_ms);
         let len = self.len();
         let user = self.user();
         split(&self.body, |Destination { queue, position, note }| {
-            visit(Stored { queue, position, sequence: self.sequence, len, expires_steady_ms, user, note, content });
+            visit(StoredMessageView {
+                queue,
+                position,
+                sequence: self.sequence,
+                len,
+                expires_steady_ms,
+                user,
+                note,
+                content,
+            });
         });
         true
     }
@@ -93,24 +102,27 @@ impl Record<'_> {
         user_of(&self.body)
     }
 
-    pub(crate) fn into_owned(self) -> Record<'static> {
-        Record { body: self.body.into_owned().into(), ..self }
+    pub(crate) fn into_owned(self) -> StoredRecord<'static> {
+        StoredRecord { body: self.body.into_owned().into(), ..self }
     }
 }
 
 impl RecordAssembler {
     /// Adds the next intact row. Returns the record if the row completes one.
-    pub(crate) fn take<'r>(&mut self, row: &Row<'r>) -> Option<Record<'r>> {
+    pub(crate) fn take<'r>(&mut self, row: &VerifiedRow<'r>) -> Option<StoredRecord<'r>> {
         let partial = self.partial.take();
         let (record, missing) = match row.kind {
-            RowKind::Message => return Some(Record { sequence: row.sequence, rows: 1, body: row.body.into() }),
+            RowKind::Message => return Some(StoredRecord { sequence: row.sequence, rows: 1, body: row.body.into() }),
             RowKind::Head => {
                 let (count, first) = row.body.split_first_chunk()?;
-                (Record { sequence: row.sequence, rows: 1, body: first.to_vec().into() }, u16::from_le_bytes(*count))
+                (
+                    StoredRecord { sequence: row.sequence, rows: 1, body: first.to_vec().into() },
+                    u16::from_le_bytes(*count),
+                )
             }
             RowKind::Chunk => {
                 let is_next =
-                    |(record, _): &(Record<'_>, u16)| row.sequence == record.sequence + u64::from(record.rows);
+                    |(record, _): &(StoredRecord<'_>, u16)| row.sequence == record.sequence + u64::from(record.rows);
                 let (mut record, missing) = partial.filter(is_next)?;
                 record.body.to_mut().extend_from_slice(row.body);
                 record.rows += 1;

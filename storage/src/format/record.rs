@@ -88,7 +88,7 @@ impl RowKind {
 
 /// A row that has passed every check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Row<'a> {
+pub(crate) struct VerifiedRow<'a> {
     pub(crate) kind: RowKind,
     pub(crate) sequence: u64,
     pub(crate) body: &'a [u8],
@@ -105,16 +105,16 @@ pub(crate) fn record_len(body: usize, rows: u32) -> u32 {
 
 /// Seals one store's rows. Holds the CRC state after the salt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Seal(u32);
+pub(crate) struct RowSeal(u32);
 
-/// Starts a row with an empty header, which [`Seal::close`] fills in.
+/// Starts a row with an empty header, which [`RowSeal::close`] fills in.
 pub(crate) fn begin(out: &mut Vec<u8>, kind: RowKind) {
     out.extend_from_slice(&MAGIC);
     out.extend_from_slice(&[kind as u8, VERSION]);
     out.extend_from_slice(&[0; HEADER_BYTES - 4]);
 }
 
-impl Seal {
+impl RowSeal {
     pub(crate) fn new(salt: u64) -> Self {
         Self(crc32c::crc32c(&salt.to_le_bytes()))
     }
@@ -141,17 +141,17 @@ impl Seal {
     }
 
     /// Reads the row at the start of `bytes`, ignoring anything after it. Returns `None` if there is no intact row.
-    pub(crate) fn read_prefix(self, bytes: &[u8]) -> Option<Row<'_>> {
+    pub(crate) fn read_prefix(self, bytes: &[u8]) -> Option<VerifiedRow<'_>> {
         let (kind, row) = parse(bytes)?;
         if row[3] != VERSION || row[4..8] != self.checksum(row).to_le_bytes() {
             return None;
         }
-        Some(Row { kind, sequence: header_sequence(row), body: &row[HEADER_BYTES..] })
+        Some(VerifiedRow { kind, sequence: header_sequence(row), body: &row[HEADER_BYTES..] })
     }
 
     /// Reads the row stored under the key `sequence`. Returns `None` if it is corrupt or has a different sequence
     /// number.
-    pub(crate) fn read(self, bytes: &[u8], sequence: u64) -> Option<Row<'_>> {
+    pub(crate) fn read(self, bytes: &[u8], sequence: u64) -> Option<VerifiedRow<'_>> {
         let row = self.read_prefix(bytes)?;
         (row.sequence == sequence && row.body.len() + HEADER_BYTES == bytes.len()).then_some(row)
     }
@@ -168,7 +168,7 @@ impl Seal {
 pub(crate) fn read_about(bytes: &[u8], salt_of: impl Fn(&[u8]) -> Option<u64>) -> Option<&[u8]> {
     let (kind, row) = parse(bytes)?;
     let body = &row[HEADER_BYTES..];
-    let is_sound = kind == RowKind::About && row[4..8] == Seal::new(salt_of(body)?).checksum(row).to_le_bytes();
+    let is_sound = kind == RowKind::About && row[4..8] == RowSeal::new(salt_of(body)?).checksum(row).to_le_bytes();
     is_sound.then_some(body)
 }
 
@@ -199,12 +199,12 @@ mod tests {
 
     #[test]
     fn row_round_trips_and_detects_bit_flips() {
-        let seal = Seal::new(77);
+        let seal = RowSeal::new(77);
         for body in [&b""[..], b"x", &[7; 5_000]] {
             let sound = seal.row(RowKind::Message, 0xFFFF_1234_5678, body);
             assert_eq!(
                 seal.read(&sound, 0xFFFF_1234_5678),
-                Some(Row { kind: RowKind::Message, sequence: 0xFFFF_1234_5678, body })
+                Some(VerifiedRow { kind: RowKind::Message, sequence: 0xFFFF_1234_5678, body })
             );
             assert_eq!(seal.read(&sound, 1), None, "another row's key");
             for bit in 0..sound.len().min(200) * 8 {
@@ -218,7 +218,7 @@ mod tests {
 
     #[test]
     fn only_prefix_read_accepts_trailing_bytes() {
-        let seal = Seal::new(1);
+        let seal = RowSeal::new(1);
         let bytes = [seal.row(RowKind::Delta, 9, b"abc"), vec![1, 2, 3]].concat();
         assert_eq!(seal.read_prefix(&bytes).map(|row| row.body), Some(&b"abc"[..]));
         assert_eq!(seal.read(&bytes, 9), None);
@@ -226,8 +226,8 @@ mod tests {
 
     #[test]
     fn row_with_different_salt_is_rejected() {
-        let row = Seal::new(1).row(RowKind::Delta, 9, b"abc");
-        assert!(Seal::new(1).read(&row, 9).is_some());
-        assert_eq!(Seal::new(2).read(&row, 9), None);
+        let row = RowSeal::new(1).row(RowKind::Delta, 9, b"abc");
+        assert!(RowSeal::new(1).read(&row, 9).is_some());
+        assert_eq!(RowSeal::new(2).read(&row, 9), None);
     }
 }

@@ -35,7 +35,7 @@ pub struct Block {
 
 /// One log's history files.
 #[derive(Debug)]
-pub struct History {
+pub struct LogHistory {
     disk: Arc<dyn Disk>,
     log: u64,
     files: BTreeMap<u64, HistoryFile>,
@@ -62,7 +62,7 @@ pub fn read_name(name: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(log, 16).ok()?, number.parse().ok()?))
 }
 
-impl History {
+impl LogHistory {
     /// Opens the log's files among `names`. Reads their indexes, or the tail of any file without one. Unreadable files
     /// are logged and left untouched.
     #[must_use]

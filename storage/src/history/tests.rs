@@ -10,19 +10,19 @@ fn block(number: u64) -> Block {
     }
 }
 
-fn open(disk: &Arc<dyn Disk>) -> History {
-    History::open(Arc::clone(disk), 7, &disk.list().expect("a list"))
+fn open(disk: &Arc<dyn Disk>) -> LogHistory {
+    LogHistory::open(Arc::clone(disk), 7, &disk.list().expect("a list"))
 }
 
 /// Returns a history of `count` blocks, four per file.
-fn written(count: u64) -> History {
-    let mut history = History::open(Arc::new(MemoryDisk::default()), 7, &[]);
+fn written(count: u64) -> LogHistory {
+    let mut history = LogHistory::open(Arc::new(MemoryDisk::default()), 7, &[]);
     (0..count).for_each(|number| history.append(&[block(number)], 330).expect("written"));
     history
 }
 
 /// Returns the missing blocks, and checks that all others are correct.
-fn missing(history: &mut History, count: u64) -> Vec<Block> {
+fn missing(history: &mut LogHistory, count: u64) -> Vec<Block> {
     let is_missing = |block: &Block| {
         history.read(block.offsets.start + 3).expect("read").inspect(|body| assert_eq!(*body, block.body)).is_none()
     };

@@ -13,17 +13,17 @@ use crate::{
     },
     format::{
         message,
-        record::{Row, RowKind},
+        record::{RowKind, VerifiedRow},
     },
     limits::READ_CACHE_BYTES,
-    offline::View,
+    offline::DiskView,
     options::Options,
     recover::{
-        LastRow, OpenError, Report, last_row, missing, read_journal, read_salt,
+        LastRow, OpenError, RecoveryReport, last_row, missing, read_journal, read_salt,
         sources::{unknown_format, with_file},
     },
     state::StoreState,
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 /// Maximum number of problems described per file. The rest are only counted.
@@ -48,7 +48,7 @@ pub struct FileCheck {
 
 /// The result of checking a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Checked {
+pub struct CheckReport {
     /// The segments in ascending order, followed by the journal if it has rows or problems.
     pub files: Vec<FileCheck>,
     /// Files that were set aside because a broker could not open them.
@@ -59,7 +59,7 @@ pub struct Checked {
     pub unfinished: Vec<String>,
 }
 
-impl Checked {
+impl CheckReport {
     /// Returns true if no file is missing or has a problem.
     #[must_use]
     pub fn is_sound(&self) -> bool {
@@ -80,13 +80,13 @@ impl FileCheck {
 ///
 /// # Errors
 /// Returns an error if the directory cannot be read, or if a file has an unknown format.
-pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
-    let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
+pub fn check(disk: Arc<dyn Disk>) -> Result<CheckReport, OpenError> {
+    let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
     let salt = read_salt(&*view)?;
-    let stats = Arc::new(Stats::default());
+    let stats = Arc::new(StoreCounters::default());
     let len_max = Options::default().segment_bytes();
     let opener = SegmentOpener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
-    let mut checked = Checked::default();
+    let mut checked = CheckReport::default();
     let names = view.list().map_err(OpenError::Disk)?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
     numbers.sort_unstable();
@@ -133,8 +133,8 @@ pub fn check(disk: Arc<dyn Disk>) -> Result<Checked, OpenError> {
 }
 
 /// Checks the journal rows that follow the `last` row in the segments.
-fn check_journal(opener: &SegmentOpener, last: Option<LastRow>, checked: &mut Checked) -> Result<(), OpenError> {
-    let mut report = Report::default();
+fn check_journal(opener: &SegmentOpener, last: Option<LastRow>, checked: &mut CheckReport) -> Result<(), OpenError> {
+    let mut report = RecoveryReport::default();
     let tail = read_journal(opener, last, &mut [], &mut report)?;
     let mut file = FileCheck { name: journal::NAME.to_owned(), rows: tail.len() as u64, ..FileCheck::default() };
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| Ok(file.len()?)).unwrap_or(0);
@@ -260,7 +260,7 @@ fn check_rows(segment: &Segment, part: RecordTable, file: &mut FileCheck) -> Res
     Ok(())
 }
 
-fn check_row(row: &Row<'_>, open: &mut PartialRecord, file: &mut FileCheck) {
+fn check_row(row: &VerifiedRow<'_>, open: &mut PartialRecord, file: &mut FileCheck) {
     let makes_sense = match row.kind {
         RowKind::Message => {
             file.messages += 1;

@@ -1,14 +1,14 @@
 //! Tools for inspecting, checking and replacing a store that is not in use.
 //!
-//! Inspecting and checking don't modify any files. A [`View`] keeps writes by redb and by recovery in memory.
+//! Inspecting and checking don't modify any files. A [`DiskView`] keeps writes by redb and by recovery in memory.
 
 mod check;
 mod reading;
 mod replace;
 
 pub use self::{
-    check::{Checked, FileCheck, check},
+    check::{CheckReport, FileCheck, check},
     reading::{FileStats, OfflineStore},
     replace::StagedStore,
 };
-pub use crate::disk::view::View;
+pub use crate::disk::view::DiskView;

@@ -8,12 +8,12 @@ use crate::{
         run::ScanItem,
         segment::{FORMAT, name_of},
     },
-    format::message::Stored,
-    offline::View,
+    format::message::StoredMessageView,
+    offline::DiskView,
     options::Options,
-    recover::{self, OpenError, RecoveredStore, Report},
+    recover::{self, OpenError, RecoveredStore, RecoveryReport},
     state::StoreState,
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 /// A store that is open for inspection.
@@ -50,14 +50,14 @@ impl OfflineStore {
     /// The newest segment format that this version can read.
     pub const FORMAT: u8 = FORMAT;
 
-    /// Opens a store for inspection. Corruption is not an error; see [`Report`].
+    /// Opens a store for inspection. Corruption is not an error; see [`RecoveryReport`].
     ///
     /// # Errors
     /// Returns an error if the directory cannot be read, or if a file has an unknown format.
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
-        let view: Arc<dyn Disk> = Arc::new(View::new(disk).map_err(OpenError::Disk)?);
+        let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let gathered = recover::gather(&view, &Options::default(), &Arc::new(Stats::default()), &[])?;
+        let gathered = recover::gather(&view, &Options::default(), &Arc::new(StoreCounters::default()), &[])?;
         Ok(Self { recovered: gathered.recovered, names })
     }
 
@@ -76,7 +76,7 @@ impl OfflineStore {
     /// Returns the report from opening the store. The message and corrupt row counts are only complete after
     /// [`visit`](Self::visit).
     #[must_use]
-    pub const fn report(&self) -> &Report {
+    pub const fn report(&self) -> &RecoveryReport {
         &self.recovered.report
     }
 
@@ -85,7 +85,7 @@ impl OfflineStore {
     ///
     /// # Errors
     /// Returns an error if a file cannot be read to the end.
-    pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+    pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError> {
         self.recovered.show(&mut |state, scan_item| {
             let ScanItem::Message(stored) = scan_item else { return }; // only summaries have runs
             visit(state, stored);

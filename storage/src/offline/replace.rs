@@ -14,12 +14,12 @@ use crate::{
         folder::sync_directory,
         identity,
         replacement::{BUILDING, NEXT, finish, remove_all},
-        segment::{Rows, SegmentHeader, SegmentOpener},
+        segment::{CommitRows, SegmentHeader, SegmentOpener},
     },
     limits::ACTIVE_CACHE_BYTES,
     options::Options,
     recover::OpenError,
-    stats::Stats,
+    stats::StoreCounters,
     store::Store,
 };
 
@@ -60,10 +60,10 @@ impl StagedStore {
         let unwritable = |error: String| OpenError::Unwritable(error);
         let salt = disk.new_salt();
         identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
-        let stats = Arc::new(Stats::default());
+        let stats = Arc::new(StoreCounters::default());
         let opener = SegmentOpener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
         let about = SegmentHeader { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };
-        let made = opener.make(about, &[], Rows::default(), ACTIVE_CACHE_BYTES);
+        let made = opener.make(about, &[], CommitRows::default(), ACTIVE_CACHE_BYTES);
         drop(made.map_err(|error| unwritable(error.to_string()))?);
         Store::open(disk, options, None, &mut |_, _| {}).map(|(store, ..)| store)
     }

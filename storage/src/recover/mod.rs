@@ -21,12 +21,12 @@ use self::{
     rebuild::rebuild,
     rescue::Rescue,
     scan::{CursorSource, MessageVisitor, ScanCursor},
-    sources::{Refused, SegmentFiles},
+    sources::{SegmentFiles, UnusableFile},
 };
 use crate::{
     disk::Disk,
     files::{
-        identity::{self, Identity},
+        identity::{self, StoreIdentity},
         journal::{self, ReplayedJournal, RowMap},
         manifest::{self, Manifest},
         mirror,
@@ -34,7 +34,7 @@ use crate::{
         reserve,
         run::ScanItem,
         salvage::SalvagedFile,
-        segment::{self, Rows, Segment, SegmentHeader, SegmentOpener},
+        segment::{self, CommitRows, Segment, SegmentHeader, SegmentOpener},
         summary::{self, SummaryHeader},
     },
     format::{block::RowSizes, cost::row_cost, record::RowKind},
@@ -44,7 +44,7 @@ use crate::{
         StoreState,
         ledger::{Ledger, Positions},
     },
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 /// The reason a store could not be opened.
@@ -109,7 +109,7 @@ const ASIDE: &str = ".damaged-";
 
 /// What was found while opening a store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Report {
+pub struct RecoveryReport {
     /// Number of open segments.
     pub segments: u64,
     /// Number of live messages, each counted once.
@@ -131,7 +131,7 @@ pub struct Report {
     pub incarnation: u64,
 }
 
-impl Report {
+impl RecoveryReport {
     /// Returns the number of lost messages, counted once per queue, or the number of corrupt rows if that is higher.
     #[must_use]
     pub fn messages_lost(&self) -> u64 {
@@ -157,7 +157,7 @@ pub(crate) struct RecoveredStore {
     /// Sequence number of the last row that was found.
     pub(crate) last_sequence: u64,
     pub(crate) next_queue: u32,
-    pub(crate) report: Report,
+    pub(crate) report: RecoveryReport,
     pub(crate) manifest: Manifest,
     /// Space used by the newest segment's rows, in bytes.
     pub(crate) active_bytes: u64,
@@ -183,7 +183,7 @@ pub(crate) struct PartialRecovery {
 pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     options: &Options,
-    stats: &Arc<Stats>,
+    stats: &Arc<StoreCounters>,
     takes_runs: bool,
     visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<RecoveredStore, OpenError> {
@@ -214,7 +214,7 @@ pub(crate) fn recover(
 pub(crate) fn gather(
     disk: &Arc<dyn Disk>,
     options: &Options,
-    stats: &Arc<Stats>,
+    stats: &Arc<StoreCounters>,
     summarized: &[u64],
 ) -> Result<PartialRecovery, OpenError> {
     let mut opener = SegmentOpener::new(Arc::clone(disk), Arc::clone(stats), options.segment_bytes(), 0);
@@ -234,7 +234,7 @@ pub(crate) fn gather(
     let unreadable = |source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source };
     let (manifest, listed) = Manifest::read(&**disk, opener.salt).map_err(unreadable)?;
     let left_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
-    let mut report = Report { missing: missing(&listed.numbers, &names), left_aside, ..Report::default() };
+    let mut report = RecoveryReport { missing: missing(&listed.numbers, &names), left_aside, ..Default::default() };
     let last = last_row_overall(&opened, &refused);
     let tail = read_journal(&opener, last, &mut refused, &mut report)?;
     report.was_unclean = last.is_some_and(|(_, kind)| kind != Some(RowKind::Clean));
@@ -310,20 +310,20 @@ fn remove_summaries(disk: &dyn Disk, stay: &BTreeMap<u64, SummaryHeader>) -> io:
 /// Returns the store's salt, or `None` if no file vouches for it.
 pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
     match identity::read(disk) {
-        Ok(Identity::Salt(salt)) => Ok(Some(salt)),
-        Ok(Identity::Missing) => Ok(None),
-        Ok(Identity::UnknownFormat(found)) => Err(sources::unknown_format(identity::NAME, found)),
+        Ok(StoreIdentity::Salt(salt)) => Ok(Some(salt)),
+        Ok(StoreIdentity::Missing) => Ok(None),
+        Ok(StoreIdentity::UnknownFormat(found)) => Err(sources::unknown_format(identity::NAME, found)),
         Err(source) => Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),
     }
 }
 
 /// Returns true if a segment newer than the backup copy's has a complete snapshot. That snapshot may contain changes
 /// that the copy's deltas would undo.
-fn is_superseded(mirror: &SalvagedFile, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> bool {
+fn is_superseded(mirror: &SalvagedFile, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[UnusableFile]) -> bool {
     let Some(own) = &mirror.about else { return false };
     let is_later = |about: &SegmentHeader| about.number > own.number && about.parts.is_some();
     let is_later_and_whole =
-        |file: &Refused| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
+        |file: &UnusableFile| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
     opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(is_later_and_whole)
 }
 
@@ -332,8 +332,8 @@ fn is_superseded(mirror: &SalvagedFile, opened: &BTreeMap<u64, Arc<Segment>>, re
 pub(crate) fn read_journal(
     opener: &SegmentOpener,
     last: Option<LastRow>,
-    refused: &mut [Refused],
-    report: &mut Report,
+    refused: &mut [UnusableFile],
+    report: &mut RecoveryReport,
 ) -> Result<RowMap, OpenError> {
     let (covered, kind) = last.unwrap_or((0, None));
     let replayed = journal::replay(&*opener.disk, opener.salt, covered);
@@ -397,7 +397,7 @@ pub(crate) fn last_row(segment: &Segment) -> LastRow {
 }
 
 /// Returns the last row across all segments.
-fn last_row_overall(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[Refused]) -> Option<LastRow> {
+fn last_row_overall(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[UnusableFile]) -> Option<LastRow> {
     let of_opened = opened.values().map(|segment| last_row(segment));
     let of_refused = refused.iter().map(|file| (file.found.last_sequence(), None));
     of_opened.chain(of_refused).max_by_key(|(last, _)| *last)
@@ -412,7 +412,7 @@ impl RecoveredStore {
         self.tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first)
     }
 
-    fn start_fresh(&mut self, number: u64, refused: &[Refused]) -> Result<(), OpenError> {
+    fn start_fresh(&mut self, number: u64, refused: &[UnusableFile]) -> Result<(), OpenError> {
         let rescue = Rescue::new(refused.iter().map(|file| &file.found), &self.segments, &self.state);
         let mut batches = rescue.peekable();
         for number in number.. {
@@ -445,7 +445,7 @@ impl RecoveredStore {
             self.next_sequence += 1;
         }
         let stream: Vec<_> = tail.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
-        let rows = Rows { stream: &stream, kept: &[] };
+        let rows = CommitRows { stream: &stream, kept: &[] };
         let snapshot_bytes: u64 = snapshot.iter().map(|body| row_cost(body.len())).sum();
         // A record can be longer than a segment if it was written under a larger budget. redb needs twice that space
         // for a commit.
@@ -463,7 +463,7 @@ impl RecoveredStore {
         let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + weight.file_bytes);
         while let Some(batch) = batches.next_if(|batch| batch.cost <= room) {
             let kept: Vec<_> = batch.rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
-            let weight = segment.append(Rows { stream: &[], kept: &kept }).map_err(unwritable)?;
+            let weight = segment.append(CommitRows { stream: &[], kept: &kept }).map_err(unwritable)?;
             room = room.saturating_sub(weight.file_bytes);
         }
         self.segments.insert(number, Arc::new(segment));
@@ -471,9 +471,9 @@ impl RecoveredStore {
     }
 
     /// Renames the files that failed to open. Their live records are already in a fresh segment.
-    fn set_aside(&mut self, refused: Vec<Refused>) -> Result<(), OpenError> {
+    fn set_aside(&mut self, refused: Vec<UnusableFile>) -> Result<(), OpenError> {
         let disk = &self.opener.disk;
-        for Refused { name, why, found, .. } in refused {
+        for UnusableFile { name, why, found, .. } in refused {
             let names = disk.list().map_err(OpenError::Disk)?;
             let free = (1..).map(|n| format!("{name}{ASIDE}{n}")).find(|name| !names.contains(name));
             let file = free.unwrap_or_default();

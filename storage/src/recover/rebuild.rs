@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::Report;
+use super::RecoveryReport;
 use crate::{
     files::{
         journal::RowMap,
         salvage::{self, SalvagedFile},
         segment::{RecordTable, Segment, SegmentHeader},
     },
-    format::record::{Row, RowKind, Seal},
+    format::record::{RowKind, RowSeal, VerifiedRow},
     state::StoreState,
 };
 
@@ -18,8 +18,8 @@ pub(crate) fn rebuild(
     opened: &BTreeMap<u64, Arc<Segment>>,
     found: &[&SalvagedFile],
     tail: &RowMap,
-    seal: Seal,
-    report: &mut Report,
+    seal: RowSeal,
+    report: &mut RecoveryReport,
 ) -> StoreState {
     let (base, snapshot) = newest_snapshot(opened, found, report);
     let mut replay = DeltaReplay::default();
@@ -59,7 +59,7 @@ pub(crate) fn rebuild(
 fn newest_snapshot(
     opened: &BTreeMap<u64, Arc<Segment>>,
     found: &[&SalvagedFile],
-    report: &mut Report,
+    report: &mut RecoveryReport,
 ) -> (u64, Vec<u8>) {
     enum From<'a> {
         Opened(&'a Segment),
@@ -94,7 +94,7 @@ struct DeltaReplay {
 }
 
 impl DeltaReplay {
-    fn take(&mut self, row: Option<Row<'_>>) {
+    fn take(&mut self, row: Option<VerifiedRow<'_>>) {
         let Some(row) = row else { return self.parts.clear() };
         if row.sequence != self.next {
             self.parts.clear();

@@ -16,7 +16,7 @@ use crate::{
 
 /// Complete records for one commit.
 #[derive(Debug, Default)]
-pub(crate) struct Batch {
+pub(crate) struct RescuedCommit {
     pub(crate) rows: Vec<(u64, Vec<u8>)>,
     /// Upper bound on the file space that the rows occupy, in bytes.
     pub(crate) cost: u64,
@@ -58,10 +58,10 @@ impl<'f> Rescue<'f> {
 }
 
 impl Iterator for Rescue<'_> {
-    type Item = Batch;
+    type Item = RescuedCommit;
 
-    fn next(&mut self) -> Option<Batch> {
-        let mut batch = Batch::default();
+    fn next(&mut self) -> Option<RescuedCommit> {
+        let mut batch = RescuedCommit::default();
         while batch.cost < CLEAN_BYTES as u64
             && let Some((sequence, head)) = self.rows.next()
         {

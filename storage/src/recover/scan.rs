@@ -9,22 +9,22 @@ use std::{
     ops::{ControlFlow, Range},
 };
 
-use primer_sets::Lane;
+use primer_sets::RunLane;
 
-use super::{OpenError, Report};
+use super::{OpenError, RecoveryReport};
 use crate::{
     files::{
         journal::RowMap,
         queue_index::IndexBuilder,
-        run::{Run, ScanItem},
+        run::{MessageRun, ScanItem},
         segment::{RecordTable, Segment, SegmentError},
-        summary::{Entry, SummaryHeader},
+        summary::{SummaryHeader, SummaryItem},
     },
     format::{
         block::RowSizes,
         change::QueueId,
-        message::{Record, RecordAssembler},
-        record::{Row, RowKind, Seal},
+        message::{RecordAssembler, StoredRecord},
+        record::{RowKind, RowSeal, VerifiedRow},
     },
     limits::CURSOR_BYTES,
     state::{
@@ -40,7 +40,7 @@ pub(crate) struct ScanCursor {
     /// `None` for a summary.
     part: Option<RecordTable>,
     /// Summary entries that have not been visited yet.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<SummaryItem>,
     /// Sequence numbers and lengths of the rows that have been read but not visited yet.
     rows: VecDeque<(u64, usize)>,
     /// The bytes of those rows, starting at `shown_bytes`.
@@ -94,7 +94,7 @@ impl ScanCursor {
     }
 
     /// Loads all of the summary's entries.
-    pub(crate) fn take_entries(&mut self, entries: Vec<Entry>) {
+    pub(crate) fn take_entries(&mut self, entries: Vec<SummaryItem>) {
         self.entries = entries.into();
         self.unread = 0..0;
     }
@@ -132,7 +132,7 @@ impl ScanCursor {
     /// Returns a lower bound for the next row's sequence number, or `None` at the end.
     fn next(&self) -> Option<u64> {
         let of_rows = self.rows.front().map(|(sequence, _)| *sequence);
-        of_rows.or(self.entries.front().map(Entry::sequence)).or(self.unread.clone().next())
+        of_rows.or(self.entries.front().map(SummaryItem::sequence)).or(self.unread.clone().next())
     }
 }
 
@@ -143,7 +143,7 @@ pub(crate) struct MessageVisitor<'s> {
     ledger: Option<&'s mut Ledger>,
     /// The segment whose records are being indexed, and its index.
     pub(crate) index: Option<(u64, &'s mut IndexBuilder)>,
-    report: &'s mut Report,
+    report: &'s mut RecoveryReport,
     visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     /// Corrupt row counts, by segment.
     damaged: BTreeMap<u64, u64>,
@@ -160,7 +160,7 @@ impl<'s> MessageVisitor<'s> {
     pub(crate) fn new(
         state: &'s StoreState,
         ledger: Option<&'s mut Ledger>,
-        report: &'s mut Report,
+        report: &'s mut RecoveryReport,
         visit: &'s mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Self {
         let assembler = RecordAssembler::default();
@@ -184,7 +184,7 @@ impl<'s> MessageVisitor<'s> {
         mut self,
         cursors: &mut [ScanCursor],
         files: &dyn CursorSource,
-        seal: Seal,
+        seal: RowSeal,
     ) -> Result<BTreeMap<u64, u64>, OpenError> {
         // If there are two copies of a moved record, the later cursor's wins, because its segment is newer.
         let turn = |index: usize, cursor: &ScanCursor| Some((cursor.next()?, Reverse(index)));
@@ -197,10 +197,10 @@ impl<'s> MessageVisitor<'s> {
             while turn(index, cursor).is_some_and(|own| next_turn.is_none_or(|next| own < next)) {
                 if let Some(entry) = cursor.entries.pop_front() {
                     match entry {
-                        Entry::Run(run) => self.run(number, &run),
-                        Entry::MessageIds(queue, lane) => self.message_ids(queue, &lane),
-                        Entry::Record(record) if Some(record.sequence) <= last => {}
-                        Entry::Record(record) => {
+                        SummaryItem::Run(run) => self.run(number, &run),
+                        SummaryItem::MessageIds(queue, lane) => self.message_ids(queue, &lane),
+                        SummaryItem::Record(record) if Some(record.sequence) <= last => {}
+                        SummaryItem::Record(record) => {
                             self.record(number, &record);
                             last = Some(record.sequence + u64::from(record.rows) - 1);
                         }
@@ -234,7 +234,7 @@ impl<'s> MessageVisitor<'s> {
     }
 
     /// Processes the next intact row. A multi-row record is visited after its last chunk.
-    fn take(&mut self, number: u64, row: &Row<'_>) {
+    fn take(&mut self, number: u64, row: &VerifiedRow<'_>) {
         if row.kind != RowKind::Chunk {
             self.home = number;
         }
@@ -244,7 +244,7 @@ impl<'s> MessageVisitor<'s> {
     }
 
     /// Visits a complete record and counts it in the ledger.
-    fn record(&mut self, number: u64, record: &Record<'_>) {
+    fn record(&mut self, number: u64, record: &StoredRecord<'_>) {
         self.held.clear();
         let is_sound = record.each_destination(|stored| {
             // While a segment is being cleaned, a record exists in two segments.
@@ -269,7 +269,7 @@ impl<'s> MessageVisitor<'s> {
     }
 
     /// Visits the messages in a run that are still held and haven't been visited yet, and counts them in the ledger.
-    fn run(&mut self, number: u64, run: &Run) {
+    fn run(&mut self, number: u64, run: &MessageRun) {
         let Some((ledger, queue)) = self.ledger.as_mut().zip(self.state.queue(run.queue)) else { return };
         let positions = ledger.untracked_positions(run.queue, queue.held_among(&run.positions));
         if positions.is_empty() {
@@ -282,7 +282,7 @@ impl<'s> MessageVisitor<'s> {
     }
 
     /// Reports the IDs of the messages that are still held.
-    fn message_ids(&mut self, id: QueueId, lane: &Lane<(u64, u64)>) {
+    fn message_ids(&mut self, id: QueueId, lane: &RunLane<(u64, u64)>) {
         let Some(queue) = self.state.queue(id) else { return };
         if let Some(held) = lane.with_keys(&queue.held_among(lane.keys())) {
             (self.visit)(self.state, ScanItem::MessageIds(id, &held));

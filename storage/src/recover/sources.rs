@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use super::OpenError;
 use crate::{
-    disk::view::View,
+    disk::view::DiskView,
     files::{
         reserve,
         salvage::{self, SalvagedFile},
@@ -17,11 +17,11 @@ use crate::{
 /// All of the store's segment files.
 pub(crate) struct SegmentFiles {
     pub(crate) opened: BTreeMap<u64, Arc<Segment>>,
-    pub(crate) refused: Vec<Refused>,
+    pub(crate) refused: Vec<UnusableFile>,
 }
 
 /// A file that cannot be used as is.
-pub(crate) struct Refused {
+pub(crate) struct UnusableFile {
     pub(crate) name: String,
     pub(crate) why: String,
     pub(crate) found: SalvagedFile,
@@ -33,7 +33,7 @@ pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
 
 /// Checks the segments' formats through a view, because redb writes to every file it opens.
 fn check_formats(opener: &SegmentOpener, numbers: &[u64]) -> Result<(), OpenError> {
-    let view = View::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
+    let view = DiskView::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
     let opener = SegmentOpener::new(Arc::new(view), Arc::default(), opener.len_max, opener.salt);
     for number in numbers {
         if let Err(SegmentError::UnknownFormat { found }) = opener.open_verified(*number, READ_CACHE_BYTES) {
@@ -128,14 +128,14 @@ fn guess_store_salt(opener: &SegmentOpener, bad: &[(String, String)]) -> Result<
     Ok(most_common_salt(salts.into_iter()).unwrap_or_else(|| opener.disk.new_salt()))
 }
 
-fn salvage_rejected_file(opener: &SegmentOpener, name: String, why: String) -> Result<Refused, OpenError> {
+fn salvage_rejected_file(opener: &SegmentOpener, name: String, why: String) -> Result<UnusableFile, OpenError> {
     let found = opener.disk.open(&name, false).and_then(|file| salvage::salvage(file, opener.salt));
     let found = found.map_err(|source| OpenError::Unreadable { file: name.clone(), source })?;
     if let Some(format) = found.unknown_format {
         return Err(unknown_format(&name, format));
     }
     tracing::warn!(file = name, error = why, "store file is unusable; salvaging intact rows");
-    Ok(Refused { name, why, found })
+    Ok(UnusableFile { name, why, found })
 }
 
 pub(crate) fn with_file<T>(

@@ -26,7 +26,7 @@ const PICTURE_BYTES_MAX: usize = BODY_BYTES_MAX - 5;
 
 /// The state of one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct QueueState {
+pub struct StoredQueueState {
     /// The name that the queue was defined with.
     pub name: Box<[u8]>,
     /// Entries set by the queue's owner.
@@ -39,7 +39,7 @@ pub struct QueueState {
     bounds: Range<u64>,
 }
 
-impl QueueState {
+impl StoredQueueState {
     /// Returns true unless the message at this position was removed. Also true for positions that were never used.
     #[must_use]
     pub fn holds(&self, position: u64) -> bool {
@@ -53,7 +53,7 @@ impl QueueState {
         first < positions.end() && !are_all_gone()
     }
 
-    /// Returns the positions in a [`Run`](crate::Run) that were not removed.
+    /// Returns the positions in a [`MessageRun`](crate::MessageRun) that were not removed.
     #[must_use]
     pub fn held_among(&self, positions: &Bitmap) -> Bitmap {
         let mut held = positions.slice(self.floor..u64::MAX);
@@ -86,7 +86,7 @@ impl QueueState {
 #[derive(Debug, Clone, Default)]
 pub struct StoreState {
     /// Boxed, because inserting ascending IDs leaves the map's nodes half empty.
-    queues: BTreeMap<QueueId, Box<QueueState>>,
+    queues: BTreeMap<QueueId, Box<StoredQueueState>>,
     /// One more than the highest queue ID ever defined or dropped.
     next_id: u32,
 }
@@ -102,13 +102,13 @@ impl Eq for StoreState {}
 
 impl StoreState {
     /// Returns all queues with their IDs.
-    pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueState)> {
+    pub fn queues(&self) -> impl Iterator<Item = (QueueId, &StoredQueueState)> {
         self.queues.iter().map(|(id, queue)| (*id, &**queue))
     }
 
     /// Returns the queue with this ID.
     #[must_use]
-    pub fn queue(&self, id: QueueId) -> Option<&QueueState> {
+    pub fn queue(&self, id: QueueId) -> Option<&StoredQueueState> {
         self.queues.get(&id).map(|queue| &**queue)
     }
 
@@ -131,7 +131,8 @@ impl StoreState {
         }
         if let EncodedChange::Define { queue, name } = change {
             self.next_id = self.next_id.max(queue.0.saturating_add(1));
-            self.queues.insert(*queue, Box::new(QueueState { name: (*name).into(), ..QueueState::default() }));
+            self.queues
+                .insert(*queue, Box::new(StoredQueueState { name: (*name).into(), ..StoredQueueState::default() }));
             return;
         }
         if let EncodedChange::Drop { queue } = change {
@@ -183,7 +184,7 @@ impl StoreState {
 
     /// Returns the held positions that have no record, even though the queue has or had records on both sides of them.
     pub(crate) fn lost(&self, ledger: &Ledger) -> Positions {
-        let lost_of = |(id, queue): (QueueId, &QueueState)| {
+        let lost_of = |(id, queue): (QueueId, &StoredQueueState)| {
             let noted = Some(queue.bounds.clone()).filter(|bounds| !bounds.is_empty());
             let all =
                 noted.into_iter().chain(ledger.bounds(id)).reduce(|a, b| a.start.min(b.start)..a.end.max(b.end))?;

@@ -51,7 +51,7 @@ impl Cause {
 
 /// Why a message was discarded without being delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Trimmed {
+pub enum DiscardReason {
     /// All destinations released the message before it was written.
     Acknowledged,
     /// The record was corrupt.
@@ -63,7 +63,7 @@ const BUCKETS: usize = 26;
 
 /// The store's counters, updated by its threads.
 #[derive(Debug, Default)]
-pub(crate) struct Stats {
+pub(crate) struct StoreCounters {
     written_by_cause: [AtomicU64; Cause::ALL.len()],
     /// Index of the cause of the writer's current work.
     cause: AtomicUsize,
@@ -98,7 +98,7 @@ struct DailyWrites {
     written_at_midnight: u64,
 }
 
-impl Stats {
+impl StoreCounters {
     pub(crate) fn add(counter: &AtomicU64, number: u64) {
         counter.fetch_add(number, Relaxed);
     }

@@ -18,7 +18,7 @@ use redb::{BackendError, StorageBackend};
 use super::{
     image_hold::{HeldFiles, ImageHold},
     shared::SharedState,
-    writer::{Job, stream::Stream},
+    writer::{WriterJob, stream::WriteStream},
 };
 use crate::{
     disk::Disk,
@@ -26,11 +26,11 @@ use crate::{
         run::ScanItem,
         segment::{Segment, name_of},
     },
-    format::{message::Stored, record::Seal},
+    format::{message::StoredMessageView, record::RowSeal},
     history,
     limits::{IMAGE_REREADS, REREAD_PAUSE},
     recover::{
-        OpenError, Report,
+        OpenError, RecoveryReport,
         scan::{CursorSource, MessageVisitor, ScanCursor},
     },
     state::StoreState,
@@ -38,16 +38,16 @@ use crate::{
 
 const STOPPED: &str = "store is closed";
 
-type Hold = ImageHold<Segment>;
+type SegmentHold = ImageHold<Segment>;
 
 /// A point-in-time view of a store, identical to what startup would find after a kill at that moment.
 #[derive(Debug)]
 pub struct Image {
     shared: Arc<SharedState>,
-    hold: Arc<Hold>,
-    seal: Seal,
+    hold: Arc<SegmentHold>,
+    seal: RowSeal,
     state: StoreState,
-    report: Report,
+    report: RecoveryReport,
     cursors: Vec<ScanCursor>,
     /// Number of queue positions that hold a record.
     held: u64,
@@ -57,13 +57,13 @@ pub struct Image {
 #[derive(Debug)]
 pub struct ImageHandle {
     shared: Arc<SharedState>,
-    hold: Arc<Hold>,
+    hold: Arc<SegmentHold>,
 }
 
 /// A running store's segments, as read by an image.
 struct RunningFiles<'i> {
     shared: &'i SharedState,
-    hold: &'i Hold,
+    hold: &'i SegmentHold,
 }
 
 impl Image {
@@ -72,7 +72,7 @@ impl Image {
     ///
     /// # Errors
     /// Fails if the image was abandoned, or if a file cannot be read.
-    pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, Stored<'_>)) -> Result<(), OpenError> {
+    pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError> {
         let Self { shared, hold, seal, state, report, cursors, held } = self;
         let mut unseen = *held;
         let mut counted = None;
@@ -98,7 +98,7 @@ impl Image {
 
     /// Returns the incarnation and, after [`visit`](Self::visit), the message and corrupt row counts.
     #[must_use]
-    pub const fn report(&self) -> &Report {
+    pub const fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
@@ -143,7 +143,7 @@ impl Drop for ImageHandle {
 /// Takes an image. See [`Store::image`](crate::Store::image).
 pub(super) fn take(shared: &Arc<SharedState>, pause: Duration) -> io::Result<(Image, ImageHandle)> {
     let (answer, answered) = sync_channel(1);
-    shared.send_job(Job(Box::new(move |stream| {
+    shared.send_job(WriterJob(Box::new(move |stream| {
         // The caller is waiting for the result.
         let _ = answer.try_send((take_between_commits(stream, pause), Arc::clone(&stream.opener.disk)));
     })));
@@ -154,7 +154,7 @@ pub(super) fn take(shared: &Arc<SharedState>, pause: Duration) -> io::Result<(Im
     Ok((image, handle))
 }
 
-fn take_between_commits(stream: &mut Stream, pause: Duration) -> Image {
+fn take_between_commits(stream: &mut WriteStream, pause: Duration) -> Image {
     let tail = stream.journal.tail.read();
     // A later checkpoint only writes some of the journal's rows to the segment.
     let end = tail.first_key_value().map_or(stream.next_sequence, |(first, _)| *first);
@@ -164,9 +164,9 @@ fn take_between_commits(stream: &mut Stream, pause: Duration) -> Image {
     let paused_until = Some(stream.now + pause);
     let held = HeldFiles { unread: stream.ledger.segments().collect(), paused_until, ..HeldFiles::nothing() };
     let total_bytes = stream.ledger.total().bytes.into();
-    let hold = Arc::new(Hold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
+    let hold = Arc::new(SegmentHold { held: Mutex::new(held), total_bytes, read_bytes: 0.into() });
     stream.images.push(Arc::clone(&hold));
-    let report = Report { incarnation: stream.incarnation, ..Report::default() };
+    let report = RecoveryReport { incarnation: stream.incarnation, ..RecoveryReport::default() };
     Image {
         shared: Arc::clone(&stream.shared),
         hold,
@@ -178,7 +178,7 @@ fn take_between_commits(stream: &mut Stream, pause: Duration) -> Image {
     }
 }
 
-impl Hold {
+impl SegmentHold {
     fn open_log_files(&self, disk: &dyn Disk) -> io::Result<()> {
         for name in disk.list()?.into_iter().filter(|name| history::read_name(name).is_some()) {
             let file = match disk.open_to_read(&name) {
@@ -233,12 +233,12 @@ impl CursorSource for RunningFiles<'_> {
 
 /// A read-only disk containing the log files that were open when the image was taken.
 #[derive(Debug)]
-struct LogFiles(Arc<Hold>);
+struct LogFiles(Arc<SegmentHold>);
 
 #[derive(Debug)]
 struct LogFile {
     file: Arc<dyn StorageBackend>,
-    hold: Arc<Hold>,
+    hold: Arc<SegmentHold>,
 }
 
 fn read_only<T>() -> io::Result<T> {

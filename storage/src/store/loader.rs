@@ -10,7 +10,7 @@ use std::{
 
 use primer_sets::RangeSet;
 
-use super::{shared::SharedState, steps::Step};
+use super::{shared::SharedState, steps::StepOutcome};
 use crate::{
     files::{
         journal::{RowMap, Tail},
@@ -21,11 +21,11 @@ use crate::{
     format::{
         change::QueueId,
         message::{self, NEVER_STEADY_MS},
-        record::{self, Row, RowKind, Seal},
+        record::{self, RowKind, RowSeal, VerifiedRow},
     },
     limits::{READ_MESSAGES_MAX, REREAD_PAUSE, REREADS, SCAN_SLACK_MAX},
     state::ledger::Positions,
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 /// A request for a stored message.
@@ -49,7 +49,7 @@ impl LoadRequest {
 
 /// The result of a load request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Loaded<M = LoadedMessage> {
+pub struct LoadResult<M = LoadedMessage> {
     /// The request that this result answers.
     pub want: LoadRequest,
     /// The message, or `None` if the record is corrupt or lost, or if `is_unreadable` is true.
@@ -92,12 +92,12 @@ impl LoadedMessage<&[u8]> {
 type Decode<'d, M> = &'d mut dyn FnMut(usize, LoadedMessage<&[u8]>) -> M;
 
 /// Makes one attempt at a request, and returns true if it was answered. The last attempt always answers.
-type Job = Box<dyn FnMut(&Loader, bool) -> bool + Send>;
+type LoadJob = Box<dyn FnMut(&Loader, bool) -> bool + Send>;
 
 /// Requests waiting for the loader. The owner has at most one request per queue, so their number is bounded.
 #[derive(Default)]
 pub(crate) struct LoadQueue {
-    jobs: VecDeque<Job>,
+    jobs: VecDeque<LoadJob>,
     /// The loader's waker, while it is waiting.
     waker: Option<Waker>,
     is_closed: bool,
@@ -133,14 +133,14 @@ impl Loader {
     }
 
     /// Handles the next request, which may block on the disk. `waker` is woken when a request arrives.
-    pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
+    pub fn step(&mut self, now: Instant, waker: &Waker) -> StepOutcome {
         if self.reread_at.is_some_and(|at| now < at) {
-            return Step::Wait(self.reread_at);
+            return StepOutcome::Wait(self.reread_at);
         }
         let mut requests = self.shared.requests.lock();
         let Some(mut job) = requests.jobs.pop_front() else {
             requests.waker = Some(waker.clone());
-            return if requests.is_closed { Step::Stopped } else { Step::Wait(None) };
+            return if requests.is_closed { StepOutcome::Stopped } else { StepOutcome::Wait(None) };
         };
         drop(requests);
         if job(self, self.rereads == REREADS) {
@@ -151,11 +151,11 @@ impl Loader {
             self.rereads += 1;
             self.reread_at = Some(now + REREAD_PAUSE);
         }
-        Step::Again
+        StepOutcome::Again
     }
 
     /// Reads the messages that are still missing. Returns false if an unreadable segment may contain some of them.
-    fn read<M>(&self, tail: &Tail, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
+    fn read<M>(&self, tail: &Tail, loaded: &mut [LoadResult<M>], decode: Decode<'_, M>) -> bool {
         let mut is_complete = true;
         for (some, first) in loaded.chunks_mut(READ_MESSAGES_MAX).zip((0..).step_by(READ_MESSAGES_MAX)) {
             let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
@@ -176,12 +176,12 @@ pub(super) fn request<M: Send + 'static>(
     shared: &SharedState,
     wants: Vec<LoadRequest>,
     mut decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
-    take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
+    take: impl FnOnce(Vec<LoadResult<M>>) + Send + 'static,
 ) {
     // Capture the tail now, while the owner still wants the messages. A later checkpoint may omit them.
     let tail = Arc::clone(&shared.tail.lock());
     let mut loaded: Vec<_> =
-        wants.into_iter().map(|want| Loaded { want, message: None, is_unreadable: false }).collect();
+        wants.into_iter().map(|want| LoadResult { want, message: None, is_unreadable: false }).collect();
     let mut take = Some(take);
     let removed_before = shared.removed_segments.load(Ordering::Acquire);
     let job = move |loader: &Loader, is_last_attempt: bool| {
@@ -191,7 +191,7 @@ pub(super) fn request<M: Send + 'static>(
         // A message may have been evicted since the request and its segment removed, which only the owner can tell.
         if loader.shared.removed_segments.load(Ordering::Acquire) == removed_before {
             let damaged = loaded.iter().filter(|result| result.message.is_none() && !result.is_unreadable).count();
-            Stats::add(&loader.shared.stats.damaged, damaged as u64);
+            StoreCounters::add(&loader.shared.stats.damaged, damaged as u64);
         }
         take.take().into_iter().for_each(|take| take(std::mem::take(&mut loaded)));
         true
@@ -207,7 +207,7 @@ pub(super) fn request<M: Send + 'static>(
 enum RowSource<'s> {
     Segment(&'s Segment, RecordTable),
     /// Rows that are only in the journal.
-    Tail(&'s RowMap, Seal),
+    Tail(&'s RowMap, RowSeal),
 }
 
 impl RowSource<'_> {
@@ -215,9 +215,9 @@ impl RowSource<'_> {
     fn scan(
         &self,
         ranges: &[Range<u64>],
-        mut take: impl FnMut(Row<'_>) -> ControlFlow<()>,
+        mut take: impl FnMut(VerifiedRow<'_>) -> ControlFlow<()>,
     ) -> Result<(), SegmentError> {
-        let mut check = |seal: Seal, key: u64, bytes: &[u8]| match seal.read(bytes, key) {
+        let mut check = |seal: RowSeal, key: u64, bytes: &[u8]| match seal.read(bytes, key) {
             Some(row) => take(row),
             None => ControlFlow::Continue(()),
         };
@@ -244,14 +244,14 @@ enum SearchMode {
 }
 
 /// Returns the indices of the messages that haven't been found yet.
-fn missing<M>(loaded: &[Loaded<M>]) -> Vec<usize> {
+fn missing<M>(loaded: &[LoadResult<M>]) -> Vec<usize> {
     (0..loaded.len()).filter(|index| loaded[*index].message.is_none()).collect()
 }
 
 impl Loader {
     /// Reads each missing record from its original segment, or from the one that cleaning moved it to. Returns true if
     /// a complete search failed to read a segment.
-    fn search<M>(&self, search: SearchMode, loaded: &mut [Loaded<M>], decode: Decode<'_, M>) -> bool {
+    fn search<M>(&self, search: SearchMode, loaded: &mut [LoadResult<M>], decode: Decode<'_, M>) -> bool {
         if loaded.iter().all(|request| request.message.is_some()) {
             return false;
         }
@@ -276,7 +276,7 @@ impl Loader {
         search: SearchMode,
         number: u64,
         part: RecordTable,
-        loaded: &mut [Loaded<M>],
+        loaded: &mut [LoadResult<M>],
         which: &[usize],
         decode: Decode<'_, M>,
     ) -> bool {
@@ -323,7 +323,7 @@ impl Loader {
 
     /// Reports a segment that should contain a missing record, and returns true if there is one. A corrupt B-tree page
     /// can hide intact rows without causing an error, and only scanning the file reveals them.
-    fn report_suspect_segment<M>(&self, streams: &[(u64, Range<u64>)], loaded: &[Loaded<M>]) -> bool {
+    fn report_suspect_segment<M>(&self, streams: &[(u64, Range<u64>)], loaded: &[LoadResult<M>]) -> bool {
         let suspect = loaded.iter().filter(|request| request.message.is_none()).find_map(|request| {
             let sequences = request.want.sequences();
             let (number, _) = streams.iter().find(|(_, stream)| stream.contains(&sequences.start))?;
@@ -353,7 +353,7 @@ fn should_contain_record(segment: &Segment, sequence: u64) -> bool {
 
 /// The requests served by one read.
 struct RecordLookup<'l, 'd, M> {
-    loaded: &'l mut [Loaded<M>],
+    loaded: &'l mut [LoadResult<M>],
     decode: &'l mut (dyn FnMut(usize, LoadedMessage<&[u8]>) -> M + 'd),
     /// Queue, position and index of each request, in ascending order.
     places: Vec<(QueueId, u64, usize)>,
@@ -383,7 +383,7 @@ impl<M> RecordLookup<'_, '_, M> {
     }
 
     /// Returns true if the record that starts with `head` may satisfy a request.
-    fn may_need(&self, head: &Row<'_>) -> bool {
+    fn may_need(&self, head: &VerifiedRow<'_>) -> bool {
         let mut is_needed = false;
         let beginning = head.body.get(2..).unwrap_or_default();
         let has_all_destinations = self.answers(head.sequence, beginning, |_, _| is_needed = true).is_some();
@@ -408,7 +408,7 @@ impl<M> RecordLookup<'_, '_, M> {
 fn read_from<M>(
     source: &RowSource<'_>,
     rows: Option<&RangeSet>,
-    loaded: &mut [Loaded<M>],
+    loaded: &mut [LoadResult<M>],
     which: &[usize],
     decode: Decode<'_, M>,
 ) -> Result<(), SegmentError> {

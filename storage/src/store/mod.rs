@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use self::{
     error::DiskError,
     image::{Image, ImageHandle},
-    loader::{LoadRequest, Loaded, LoadedMessage, Loader},
-    shared::{Health, Piggyback, Refusal, SharedState},
+    loader::{LoadRequest, LoadResult, LoadedMessage, Loader},
+    shared::{Piggyback, SharedState, StoreHealth, StoreRefusal},
     writer::Writer,
 };
 use crate::{
@@ -34,14 +34,14 @@ use crate::{
     disk::Disk,
     files::run::{MetaReader, ScanItem},
     format::{
-        change::{Change, Location, QueueId},
+        change::{Location, QueueId, StoreChange},
         ticket::Ticket,
     },
     limits::{PENDING_BYTES_HARD, PENDING_BYTES_SOFT, WRITER_POLL},
     options::{Options, Sync},
-    recover::{self, OpenError, Report},
+    recover::{self, OpenError, RecoveryReport},
     state::{StoreState, ledger::Positions},
-    stats::{Cause, Stats, StoreStats},
+    stats::{Cause, StoreCounters, StoreStats},
 };
 
 /// Identifies one draft's commit. Commits complete in ID order.
@@ -65,7 +65,7 @@ pub struct OpenedStore {
     /// The recovered state of all queues.
     pub state: StoreState,
     /// What recovery found.
-    pub report: Report,
+    pub report: RecoveryReport,
 }
 
 /// A running store. Dropping the store [closes](Self::close) it.
@@ -85,13 +85,13 @@ impl Store {
     ///
     /// # Errors
     /// Returns an error if nothing can be read or written, or if the files have an unknown format. Corruption is not an
-    /// error; see [`Report`].
+    /// error; see [`RecoveryReport`].
     pub fn open(
         disk: Arc<dyn Disk>,
         options: Options,
         meta_reader: Option<MetaReader>,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
-    ) -> Result<(Self, StoreState, Report), OpenError> {
+    ) -> Result<(Self, StoreState, RecoveryReport), OpenError> {
         let OpenedStore { store, mut writer, mut loader, state, report } =
             Self::open_without_threads(disk, options, Instant::now(), meta_reader, visit)?;
         let writing = steps::spawn("primer-store", WRITER_POLL, move |now, waker| writer.step(now, waker));
@@ -114,7 +114,7 @@ impl Store {
         meta_reader: Option<MetaReader>,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
     ) -> Result<OpenedStore, OpenError> {
-        let stats = Arc::new(Stats::default());
+        let stats = Arc::new(StoreCounters::default());
         stats.set_cause(Cause::Checkpoints);
         let recovered = recover::recover(&disk, &options, &stats, meta_reader.is_some(), visit)?;
         disk.started();
@@ -137,12 +137,12 @@ impl Store {
     ///
     /// # Errors
     /// Returns the reason if messages are being rejected.
-    pub fn admits(&self) -> Result<(), Refusal> {
-        if let Some(refusal) = Health::refusal(self.shared.health.load(Ordering::Acquire)) {
+    pub fn admits(&self) -> Result<(), StoreRefusal> {
+        if let Some(refusal) = StoreHealth::refusal(self.shared.health.load(Ordering::Acquire)) {
             return Err(refusal);
         }
         if self.shared.pending_bytes.load(Ordering::Relaxed) > PENDING_BYTES_HARD as u64 {
-            return Err(Refusal::Overloaded);
+            return Err(StoreRefusal::Overloaded);
         }
         Ok(())
     }
@@ -184,7 +184,7 @@ impl Store {
 
     /// Registers a change to write along with other commits, at most once per second. Suitable for data that does not
     /// justify a commit of its own. Only the first call has an effect.
-    pub fn on_commit(&self, change: impl Fn() -> Change + Send + std::marker::Sync + 'static) {
+    pub fn on_commit(&self, change: impl Fn() -> StoreChange + Send + std::marker::Sync + 'static) {
         // Only the first call has an effect.
         let _ = self.shared.piggyback.set(Piggyback(Box::new(change)));
     }
@@ -347,7 +347,7 @@ impl Store {
 
     /// Releases one of a message's destinations. If the writer hasn't taken the message yet, this takes effect
     /// immediately, and a message with no destinations left is never written. Returns the location for
-    /// [`Change::Gone`].
+    /// [`StoreChange::Gone`].
     #[must_use]
     pub fn release(ticket: &Arc<Ticket>) -> Location {
         if ticket.release_unwritten() {
@@ -435,7 +435,7 @@ impl Store {
 /// Reading messages back.
 impl Store {
     /// Reads messages on the loader and passes them to `take`, in the order of `wants`.
-    pub fn load(&self, wants: Vec<LoadRequest>, take: impl FnOnce(Vec<Loaded>) + Send + 'static) {
+    pub fn load(&self, wants: Vec<LoadRequest>, take: impl FnOnce(Vec<LoadResult>) + Send + 'static) {
         self.load_with(wants, |_, message| message.copy(), take);
     }
 
@@ -445,7 +445,7 @@ impl Store {
         &self,
         wants: Vec<LoadRequest>,
         decode: impl FnMut(usize, LoadedMessage<&[u8]>) -> M + Send + 'static,
-        take: impl FnOnce(Vec<Loaded<M>>) + Send + 'static,
+        take: impl FnOnce(Vec<LoadResult<M>>) + Send + 'static,
     ) {
         loader::request(&self.shared, wants, decode, take);
     }

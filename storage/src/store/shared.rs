@@ -15,7 +15,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use primer_sets::RangeSet;
 
-use super::{error::DiskError, eviction::EvictionExchange, loader::LoadQueue, writer::Job};
+use super::{error::DiskError, eviction::EvictionExchange, loader::LoadQueue, writer::WriterJob};
 use crate::{
     commit::{
         draft::{Draft, Patience},
@@ -26,17 +26,17 @@ use crate::{
         queue_index::Indexes,
         segment::{CorruptionSigns, Segment, SegmentError},
     },
-    format::change::{Change, QueueId},
+    format::change::{QueueId, StoreChange},
     limits::{GATHER_BELOW, GATHER_WINDOW},
     options::{Options, Sync},
     state::ledger::Positions,
-    stats::{Stats, wear::Wear},
+    stats::{StoreCounters, wear::Wear},
 };
 
 /// Why the store is not accepting messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum StoreRefusal {
     /// The disk budget is exhausted, and no messages may be evicted.
     #[error("disk limit reached")]
     BudgetUsedUp,
@@ -53,7 +53,7 @@ pub enum Refusal {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Health {
+pub(crate) enum StoreHealth {
     Well = 0,
     BudgetUsedUp = 1,
     DiskFull = 2,
@@ -62,12 +62,12 @@ pub(crate) enum Health {
     ReserveUsedUp = 4,
 }
 
-impl Health {
-    pub(super) const fn refusal(word: u8) -> Option<Refusal> {
+impl StoreHealth {
+    pub(super) const fn refusal(word: u8) -> Option<StoreRefusal> {
         match word {
-            1 => Some(Refusal::BudgetUsedUp),
-            2 | 4 => Some(Refusal::DiskFull),
-            3 => Some(Refusal::DiskFailed),
+            1 => Some(StoreRefusal::BudgetUsedUp),
+            2 | 4 => Some(StoreRefusal::DiskFull),
+            3 => Some(StoreRefusal::DiskFailed),
             _ => None,
         }
     }
@@ -80,7 +80,7 @@ pub(crate) struct SharedState {
     pub(crate) pending: Mutex<PendingDrafts>,
     pub(crate) requests: Mutex<LoadQueue>,
     /// Jobs for the writer, one per waiting thread. Locked while holding `pending`.
-    pub(crate) jobs: Mutex<Vec<Job>>,
+    pub(crate) jobs: Mutex<Vec<WriterJob>>,
     /// The last completed draft. All drafts up to this number have been written or have failed.
     pub(crate) done: AtomicU64,
     /// The last draft up to which everything written has been synced.
@@ -112,7 +112,7 @@ pub(crate) struct SharedState {
     /// The owner's waker, for eviction requests, failed commits and health changes.
     pub(crate) alarm: Mutex<Option<Waker>>,
     pub(crate) pending_bytes: AtomicU64,
-    pub(crate) stats: Arc<Stats>,
+    pub(crate) stats: Arc<StoreCounters>,
     /// Queues whose growth the disk forecast ignores.
     pub(crate) staging_queues: Mutex<BTreeSet<QueueId>>,
     pub(super) next_queue: AtomicU32,
@@ -120,7 +120,7 @@ pub(crate) struct SharedState {
 }
 
 /// Callback that returns a change to write along with other commits.
-pub(crate) struct Piggyback(pub(crate) Box<dyn Fn() -> Change + Send + std::marker::Sync>);
+pub(crate) struct Piggyback(pub(crate) Box<dyn Fn() -> StoreChange + Send + std::marker::Sync>);
 
 impl std::fmt::Debug for Piggyback {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -135,7 +135,7 @@ impl SharedState {
         draft.sync.map_or(usual, |asked| asked.max(usual))
     }
 
-    pub(crate) fn new(options: Options, stats: Arc<Stats>, next_queue: u32) -> Self {
+    pub(crate) fn new(options: Options, stats: Arc<StoreCounters>, next_queue: u32) -> Self {
         Self {
             options: ArcSwap::from_pointee(options),
             pending: Mutex::default(),
@@ -155,7 +155,7 @@ impl SharedState {
             broken: Mutex::default(),
             symptoms: Mutex::default(),
             lost: Mutex::default(),
-            health: AtomicU8::new(Health::Well as u8),
+            health: AtomicU8::new(StoreHealth::Well as u8),
             piggyback: OnceLock::new(),
             eviction: Mutex::default(),
             is_making_room: AtomicBool::new(false),
@@ -186,7 +186,7 @@ impl SharedState {
     }
 
     /// Queues a job for the writer to run between commits. The job is dropped if the writer has stopped.
-    pub(crate) fn send_job(&self, job: Job) {
+    pub(crate) fn send_job(&self, job: WriterJob) {
         self.notify_writer(|pending| {
             if !pending.is_stopped {
                 self.jobs.lock().push(job);
@@ -200,10 +200,10 @@ impl SharedState {
     }
 
     pub(super) fn is_read_only(&self) -> bool {
-        [Health::DiskFailed as u8, Health::ReserveUsedUp as u8].contains(&self.health.load(Ordering::Acquire))
+        [StoreHealth::DiskFailed as u8, StoreHealth::ReserveUsedUp as u8].contains(&self.health.load(Ordering::Acquire))
     }
 
-    pub(crate) fn set_health(&self, health: Health) {
+    pub(crate) fn set_health(&self, health: StoreHealth) {
         if self.health.swap(health as u8, Ordering::AcqRel) != health as u8 {
             self.call();
         }
@@ -315,7 +315,7 @@ mod tests {
     fn rejected_drafts_never_appear_durable_during_stop() {
         let shared = SharedState::new(Options::default(), Arc::default(), 0);
         let mut draft = Draft::default();
-        draft.change(Change::Drop(QueueId(1)));
+        draft.change(StoreChange::Drop(QueueId(1)));
         shared.pending.lock().add(draft, Urgency::Everything, false);
         let refused = shared.reject_pending();
         assert!(refused.contains(&1));

@@ -14,7 +14,7 @@ use std::{
 /// The result of one step of the [`Writer`](crate::Writer) or the [`Loader`](crate::Loader).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[must_use]
-pub enum Step {
+pub enum StepOutcome {
     /// The step did some work, and there may be more.
     Again,
     /// The next step is due when the waker is woken, or at this time. Stepping earlier is harmless.
@@ -51,14 +51,14 @@ impl Parker {
     }
 }
 
-/// Spawns a thread that calls `step` with the current time until it returns [`Step::Stopped`].
+/// Spawns a thread that calls `step` with the current time until it returns [`StepOutcome::Stopped`].
 ///
 /// After a wait shorter than `poll`, the thread polls for that long before sleeping again. On a fast disk, waking a
 /// sleeping thread accounts for a tenth of the round trip of a publisher with one message in flight.
 pub(crate) fn spawn(
     name: &str,
     poll: Duration,
-    mut step: impl FnMut(Instant, &Waker) -> Step + Send + 'static,
+    mut step: impl FnMut(Instant, &Waker) -> StepOutcome + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         let parker = Arc::new(Parker { thread: thread::current(), is_woken: AtomicBool::new(false) });
@@ -67,12 +67,12 @@ pub(crate) fn spawn(
         loop {
             let now = Instant::now();
             match step(now, &waker) {
-                Step::Again => {}
-                Step::Wait(deadline) => {
+                StepOutcome::Again => {}
+                StepOutcome::Wait(deadline) => {
                     parker.wait(if was_short { now + poll } else { now }, deadline);
                     was_short = now.elapsed() < poll;
                 }
-                Step::Stopped => return,
+                StepOutcome::Stopped => return,
             }
         }
     })

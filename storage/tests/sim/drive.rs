@@ -8,8 +8,9 @@ use std::{
 };
 
 use primer_storage::{
-    Change, CommitId, Destinations, Draft, LoadRequest, Location, MessageMeta, MetaReader, Move, OpenError,
-    OpenedStore, Options, QueueId, Report, Run, ScanItem, Step, Store, StoreState, Stored, Ticket, Writer,
+    CommitId, Draft, DraftDestinations, LoadRequest, Location, MessageMeta, MessageRun, MetaReader, Move, OpenError,
+    OpenedStore, Options, QueueId, RecoveryReport, ScanItem, StepOutcome, Store, StoreChange, StoreState,
+    StoredMessageView, Ticket, Writer,
 };
 
 use super::{Folder, Op, Random, SimDisk};
@@ -40,7 +41,7 @@ pub struct Model {
 #[derive(Debug)]
 pub struct Found {
     pub state: StoreState,
-    pub report: Report,
+    pub report: RecoveryReport,
     /// Messages by queue and position. More than one entry is an error.
     pub messages: BTreeMap<(u32, u64), Vec<What>>,
     pub sequences: Vec<u64>,
@@ -76,13 +77,13 @@ pub fn identify(bytes: &[u8]) -> What {
 }
 
 /// Unwraps a message scanned by a store that has no metadata reader.
-pub fn whole(scan_item: ScanItem<'_>) -> Stored<'_> {
+pub fn whole(scan_item: ScanItem<'_>) -> StoredMessageView<'_> {
     let ScanItem::Message(stored) = scan_item else { panic!("a run needs a metadata reader") };
     stored
 }
 
 /// Metadata reader that forces startup to read one in 97 short messages in full.
-pub fn meta(_queue: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+pub fn meta(_queue: &[u8], stored: &StoredMessageView<'_>) -> Option<MessageMeta> {
     let meta = MessageMeta { expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() };
     (stored.position % 97 != 96 || stored.content.len() > 5_000).then_some(meta)
 }
@@ -110,7 +111,7 @@ fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>)
             sequences.push(stored.sequence);
         }
         ScanItem::Run(run) => {
-            let Run { queue, slack, .. } = *run;
+            let MessageRun { queue, slack, .. } = *run;
             let want = |position| LoadRequest { sequence: run.sequence_at(position), slack, queue, position };
             wants.extend(run.positions.iter().map(want));
         }
@@ -299,13 +300,13 @@ impl Driver {
     pub fn define(&mut self) -> u32 {
         let queue = self.store.new_queue();
         let name = format!("queue {}", queue.0).into_bytes();
-        self.draft.change(Change::Define { queue, name: name.as_slice().into() });
+        self.draft.change(StoreChange::Define { queue, name: name.as_slice().into() });
         self.model.queues.insert(queue.0, Queue { name, ..Queue::default() });
         queue.0
     }
 
     pub fn drop_queue(&mut self, id: u32) {
-        self.draft.change(Change::Drop(QueueId(id)));
+        self.draft.change(StoreChange::Drop(QueueId(id)));
         for position in self.model.queues.remove(&id).expect("it is there").messages.into_keys() {
             let _ = Store::release(&self.where_is[&(id, position)]);
         }
@@ -313,7 +314,7 @@ impl Driver {
 
     pub fn message(&mut self, queues: &[u32], len: usize) -> Arc<Ticket> {
         let ticket = Arc::new(Ticket::new());
-        let mut destinations = Destinations::default();
+        let mut destinations = DraftDestinations::default();
         let identity = self.next_identity;
         self.next_identity += 1;
         let content = content(identity, len);
@@ -342,7 +343,7 @@ impl Driver {
         queue.gone = queue.gone.split_off(&queue.floor);
         queue.leases = queue.leases.split_off(&queue.floor);
         let at = Store::release(&self.where_is[&(id, position)]);
-        self.draft.change(Change::Gone { queue: QueueId(id), position, floor, at });
+        self.draft.change(StoreChange::Gone { queue: QueueId(id), position, floor, at });
     }
 
     /// Moves a message to another queue, provided the draft becomes durable.
@@ -358,17 +359,17 @@ impl Driver {
 
     pub fn lease(&mut self, id: u32, position: u64, tag: u16) {
         self.model.queues.get_mut(&id).expect("it is there").leases.insert(position, tag);
-        self.draft.change(Change::Lease { queue: QueueId(id), position, tag, ticket: None });
+        self.draft.change(StoreChange::Lease { queue: QueueId(id), position, tag, ticket: None });
     }
 
     pub fn put(&mut self, id: u32, key: &[u8], value: &[u8]) {
         self.model.queues.get_mut(&id).expect("it is there").entries.insert(key.to_vec(), value.into());
-        self.draft.change(Change::Put { queue: QueueId(id), key: key.into(), value: value.into() });
+        self.draft.change(StoreChange::Put { queue: QueueId(id), key: key.into(), value: value.into() });
     }
 
     pub fn remove(&mut self, id: u32, key: &[u8]) {
         self.model.queues.get_mut(&id).expect("it is there").entries.remove(key);
-        self.draft.change(Change::Remove { queue: QueueId(id), key: key.into() });
+        self.draft.change(StoreChange::Remove { queue: QueueId(id), key: key.into() });
     }
 
     /// Submits the current draft, and returns true if it is durable.
@@ -417,9 +418,9 @@ impl Driver {
         let end = *now + Duration::from_millis(milliseconds);
         for _ in 0..1_000_000 {
             match writer.step(*now, Waker::noop()) {
-                Step::Again => {}
-                Step::Wait(Some(at)) if at <= end => *now = at.max(*now),
-                Step::Wait(_) | Step::Stopped => return *now = end,
+                StepOutcome::Again => {}
+                StepOutcome::Wait(Some(at)) if at <= end => *now = at.max(*now),
+                StepOutcome::Wait(_) | StepOutcome::Stopped => return *now = end,
             }
         }
         panic!("the writer never waits");
@@ -428,7 +429,7 @@ impl Driver {
     /// Runs one writer step and advances the simulated clock by `takes`.
     pub fn slow_step(&mut self, takes: Duration) {
         let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
-        assert!(!matches!(writer.step(*now, Waker::noop()), Step::Stopped));
+        assert!(!matches!(writer.step(*now, Waker::noop()), StepOutcome::Stopped));
         *now += takes;
     }
 

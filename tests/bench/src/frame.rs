@@ -104,7 +104,7 @@ impl Frame {
 
 #[cfg(test)]
 mod tests {
-    use primer_mqtt::codec::{Decoded, Role, Rules, decode, packet::Packet};
+    use primer_mqtt::codec::{DecodeOptions, Decoded, EndpointRole, decode, packet::Packet};
 
     use super::*;
 
@@ -117,7 +117,7 @@ mod tests {
                 let stamp = Stamp { run: 1, publisher: 2, sequence: 3, due_ns: 4 };
                 let mut out = Vec::new();
                 frame.write(0xABCD, &stamp, &mut out);
-                let rules = Rules { role: Role::Server, version: Some(version), max_packet_size: 1000 };
+                let rules = DecodeOptions { role: EndpointRole::Server, version: Some(version), max_packet_size: 1000 };
                 let Ok(Decoded::Packet { packet: Packet::Publish(publish), .. }) = decode(&out, &rules) else {
                     panic!("{version:?} {qos:?}: {out:?}");
                 };

@@ -7,9 +7,9 @@
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        FiltersBuf, Role,
+        EndpointRole, FiltersBuf,
         packet::{
-            Ack, ConnAck, Connect, Outcome, Packet, PacketId, Publish, QoS, RetainHandling, SubAck, Subscribe,
+            Ack, ConnAck, Connect, Packet, PacketId, Publish, QoS, ReasonPacket, RetainHandling, SubAck, Subscribe,
             SubscribeOptions, Unsubscribe, Will,
         },
         properties::{Properties, PropertiesBuf, Property},
@@ -56,17 +56,17 @@ pub const VERSIONS: [Version; 3] = [Version::V31, Version::V311, Version::V5];
 
 /// Returns the packet types that `sender` may send in `version`.
 #[must_use]
-pub fn kinds(sender: Role, version: Version) -> Vec<Kind> {
+pub fn kinds(sender: EndpointRole, version: Version) -> Vec<Kind> {
     let mut kinds = vec![Kind::Publish, Kind::PubAck, Kind::PubRec, Kind::PubRel, Kind::PubComp];
     match sender {
-        Role::Client => {
+        EndpointRole::Client => {
             kinds.extend([Kind::Connect, Kind::Subscribe, Kind::Unsubscribe, Kind::PingReq, Kind::Disconnect]);
         }
-        Role::Server => kinds.extend([Kind::ConnAck, Kind::SubAck, Kind::UnsubAck, Kind::PingResp]),
+        EndpointRole::Server => kinds.extend([Kind::ConnAck, Kind::SubAck, Kind::UnsubAck, Kind::PingResp]),
     }
     if version.is_v5() {
         kinds.push(Kind::Auth);
-        if sender == Role::Server {
+        if sender == EndpointRole::Server {
             kinds.push(Kind::Disconnect);
         }
     }
@@ -75,8 +75,8 @@ pub fn kinds(sender: Role, version: Version) -> Vec<Kind> {
 
 /// Returns the reason codes that `sender` may use in an MQTT 5.0 packet (tables 3-1 and 3-4 to 3-11).
 #[must_use]
-pub fn reasons(kind: Kind, sender: Role) -> &'static [u8] {
-    let is_server = sender == Role::Server;
+pub fn reasons(kind: Kind, sender: EndpointRole) -> &'static [u8] {
+    let is_server = sender == EndpointRole::Server;
     match kind {
         Kind::ConnAck => &[
             0, 128, 129, 130, 131, 132, 133, 134, 135, 136, 137, 138, 140, 144, 149, 151, 153, 154, 155, 156, 157, 159,
@@ -99,17 +99,17 @@ pub fn reasons(kind: Kind, sender: Role) -> &'static [u8] {
 
 /// Returns the properties that `sender` may use in a packet (table 2-4 and each packet's section).
 #[must_use]
-pub fn properties(kind: Kind, sender: Role) -> &'static [u8] {
+pub fn properties(kind: Kind, sender: EndpointRole) -> &'static [u8] {
     match (kind, sender) {
         (Kind::Connect, _) => &[17, 21, 22, 23, 25, 33, 34, 38, 39],
         (Kind::ConnAck, _) => &[17, 18, 19, 21, 22, 26, 28, 31, 33, 34, 36, 37, 38, 39, 40, 41, 42],
-        (Kind::Publish, Role::Client) => &[1, 2, 3, 8, 9, 35, 38],
-        (Kind::Publish, Role::Server) => &[1, 2, 3, 8, 9, 11, 35, 38],
+        (Kind::Publish, EndpointRole::Client) => &[1, 2, 3, 8, 9, 35, 38],
+        (Kind::Publish, EndpointRole::Server) => &[1, 2, 3, 8, 9, 11, 35, 38],
         (Kind::PubAck | Kind::PubRec | Kind::PubRel | Kind::PubComp | Kind::SubAck | Kind::UnsubAck, _) => &[31, 38],
         (Kind::Subscribe, _) => &[11, 38],
         (Kind::Unsubscribe, _) => &[38],
-        (Kind::Disconnect, Role::Client) => &[17, 28, 31, 38],
-        (Kind::Disconnect, Role::Server) => &[28, 31, 38],
+        (Kind::Disconnect, EndpointRole::Client) => &[17, 28, 31, 38],
+        (Kind::Disconnect, EndpointRole::Server) => &[28, 31, 38],
         (Kind::Auth, _) => &[21, 22, 31, 38],
         (Kind::PingReq | Kind::PingResp, _) => &[],
     }
@@ -317,7 +317,7 @@ struct WillParts {
 impl Sample {
     /// Generates a packet that `sender` may send.
     #[must_use]
-    pub fn new(kind: Kind, version: Version, sender: Role, source: &mut Source<'_>) -> Self {
+    pub fn new(kind: Kind, version: Version, sender: EndpointRole, source: &mut Source<'_>) -> Self {
         let is_v5 = version.is_v5();
         let qos = source.qos();
         let reason = reason(kind, version, sender, source);
@@ -351,12 +351,12 @@ impl Sample {
         sample
     }
 
-    fn set_properties(&mut self, sender: Role, source: &mut Source<'_>) {
-        let repeats = self.kind == Kind::Publish && sender == Role::Server;
+    fn set_properties(&mut self, sender: EndpointRole, source: &mut Source<'_>) {
+        let repeats = self.kind == Kind::Publish && sender == EndpointRole::Server;
         self.properties = some_properties(properties(self.kind, sender), repeats, source);
         let found = self.properties.as_properties();
         let lacks_method = found.authentication_method().is_none();
-        let is_silent = sender == Role::Server && self.reason == ReasonCode::SUCCESS && found.is_empty();
+        let is_silent = sender == EndpointRole::Server && self.reason == ReasonCode::SUCCESS && found.is_empty();
         let needs_method = match self.kind {
             Kind::Auth => !is_silent,
             Kind::Connect => found.authentication_data().is_some(),
@@ -381,7 +381,7 @@ impl Sample {
         let filters = self.filters.as_filters();
         let ack = Ack { packet_id, reason, properties };
         let answer = SubAck { packet_id, properties, codes: &self.codes };
-        let outcome = Outcome { reason, properties };
+        let outcome = ReasonPacket { reason, properties };
         match self.kind {
             Kind::Connect => Packet::Connect(Box::new(self.connect(clean_start, properties))),
             Kind::ConnAck => Packet::ConnAck(ConnAck { session_present: flag, reason, properties }),
@@ -450,7 +450,7 @@ impl Sample {
     }
 }
 
-fn reason(kind: Kind, version: Version, sender: Role, source: &mut Source<'_>) -> ReasonCode {
+fn reason(kind: Kind, version: Version, sender: EndpointRole, source: &mut Source<'_>) -> ReasonCode {
     ReasonCode(match kind {
         _ if version.is_v5() => source.pick(reasons(kind, sender)),
         Kind::ConnAck => source.pick(&[0, 1, 2, 3, 4, 5]),
@@ -458,7 +458,7 @@ fn reason(kind: Kind, version: Version, sender: Role, source: &mut Source<'_>) -
     })
 }
 
-fn codes(kind: Kind, version: Version, sender: Role, source: &mut Source<'_>) -> Vec<u8> {
+fn codes(kind: Kind, version: Version, sender: EndpointRole, source: &mut Source<'_>) -> Vec<u8> {
     let allowed = match kind {
         Kind::SubAck if !version.is_v5() => &[0, 1, 2, 128],
         Kind::UnsubAck if !version.is_v5() => return Vec::new(),

@@ -3,8 +3,8 @@
 use primer_mesh::{
     id::{NodeId, Origin},
     link::{
-        mesh::{ConnectionId, Event, Mesh, MessageWeight, Output},
-        wire::{Content, Decoder},
+        mesh::{ConnectionId, Mesh, MeshEvent, MeshOutput, MessageWeight},
+        wire::{Decoder, FrameContent},
     },
     routes::DeliveryScope,
     table::RowValue,
@@ -20,7 +20,7 @@ impl RowValue for Text {
     }
 }
 
-impl Content for Text {
+impl FrameContent for Text {
     fn encode(&self, _now_ms: u64, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.0);
     }
@@ -61,7 +61,7 @@ pub fn peer(data: &[u8]) {
                 &Text(vec![1]),
             );
             for output in mesh.poll_outputs() {
-                if let Output::Event(Event::Arrived { from, number: Some(number), .. }) = output {
+                if let MeshOutput::Event(MeshEvent::Arrived { from, number: Some(number), .. }) = output {
                     mesh.answer(from, [(number, Ok(()).into())]);
                 }
             }

@@ -5,7 +5,7 @@ use crate::generate::{Sample, Source, VERSIONS, kinds};
 use primer_mqtt::{
     Version,
     codec::{
-        Decoded, PublishFrame, Role, Rules, decode, encode,
+        DecodeOptions, Decoded, EndpointRole, PublishFrame, decode, encode,
         packet::{Filters, Packet, Publish},
         properties::{Properties, Property},
     },
@@ -14,12 +14,12 @@ use primer_mqtt::{
 /// Decodes a client stream the way a server would. The first byte selects the version (or none, before CONNECT), and
 /// the second selects the maximum packet size.
 pub fn decode_server(data: &[u8]) {
-    decode_stream(data, Role::Server);
+    decode_stream(data, EndpointRole::Server);
 }
 
 /// Decodes a server stream the way a client would.
 pub fn decode_client(data: &[u8]) {
-    decode_stream(data, Role::Client);
+    decode_stream(data, EndpointRole::Client);
 }
 
 /// Generates a valid packet from `data`. Checks that the packet survives encoding and decoding, and that no prefix of
@@ -27,16 +27,16 @@ pub fn decode_client(data: &[u8]) {
 pub fn roundtrip(data: &[u8]) {
     let mut source = Source::new(data);
     let version = source.pick(&VERSIONS);
-    let sender = source.pick(&[Role::Client, Role::Server]);
+    let sender = source.pick(&[EndpointRole::Client, EndpointRole::Server]);
     let kind = source.pick(&kinds(sender, version));
     let sample = Sample::new(kind, version, sender, &mut source);
     check_roundtrip(&sample, sender);
 }
 
 /// Encodes the packet, decodes the bytes and compares the result. Then checks that prefixes are reported as incomplete.
-pub fn check_roundtrip(sample: &Sample, sender: Role) {
+pub fn check_roundtrip(sample: &Sample, sender: EndpointRole) {
     let packet = sample.packet();
-    let receiver = if sender == Role::Server { Role::Client } else { Role::Server };
+    let receiver = if sender == EndpointRole::Server { EndpointRole::Client } else { EndpointRole::Server };
     let rules = rules(&packet, sample.version, receiver);
     let mut bytes = vec![0xAA];
     encode(&packet, sample.version, &mut bytes).expect("a valid packet has an encoding");
@@ -58,11 +58,11 @@ pub fn check_roundtrip(sample: &Sample, sender: Role) {
     assert_eq!(decode(&bytes, &rules), Ok(Decoded::Packet { packet, len: total }), "the next packet is left alone");
 }
 
-fn decode_stream(data: &[u8], role: Role) {
+fn decode_stream(data: &[u8], role: EndpointRole) {
     let [choice, size, stream @ ..] = data else {
         return;
     };
-    let mut rules = Rules {
+    let mut rules = DecodeOptions {
         role,
         version: [None, Some(Version::V31), Some(Version::V311), Some(Version::V5)]
             .get(usize::from(choice % 4))
@@ -94,13 +94,13 @@ fn decode_stream(data: &[u8], role: Role) {
     }
 }
 
-fn rules(packet: &Packet<'_>, version: Version, role: Role) -> Rules {
+fn rules(packet: &Packet<'_>, version: Version, role: EndpointRole) -> DecodeOptions {
     let version = if matches!(packet, Packet::Connect(_)) { None } else { Some(version) };
-    Rules { role, version, max_packet_size: u32::MAX }
+    DecodeOptions { role, version, max_packet_size: u32::MAX }
 }
 
 /// Checks that a decoded packet can be encoded and decodes to the same packet, and that its lists are consistent.
-fn check_packet(packet: &Packet<'_>, version: Version, receiver: Role) {
+fn check_packet(packet: &Packet<'_>, version: Version, receiver: EndpointRole) {
     let mut bytes = Vec::new();
     encode(packet, version, &mut bytes).expect("a decoded packet has an encoding");
     let again = decode(&bytes, &rules(packet, version, receiver)).expect("a decoded packet is valid");
@@ -137,7 +137,7 @@ fn check_filters(filters: Filters<'_>) {
 }
 
 /// Checks that the frame used to forward a message has the predicted length and decodes to the original message.
-fn check_publish(publish: &Publish<'_>, version: Version, receiver: Role, len: usize) {
+fn check_publish(publish: &Publish<'_>, version: Version, receiver: EndpointRole, len: usize) {
     check_properties(publish.properties);
     let forward = publish.properties.forwardable().collect::<Vec<_>>().concat();
     assert_eq!(forward == publish.properties.as_bytes(), publish.forwards_unchanged);
@@ -158,7 +158,7 @@ fn check_publish(publish: &Publish<'_>, version: Version, receiver: Role, len: u
     frame.encode(version, &mut bytes);
     assert_eq!(bytes.len(), frame.encoded_len(version));
     assert_eq!(bytes.len(), len, "the same properties in another order");
-    let rules = Rules { role: receiver, version: Some(version), max_packet_size: u32::MAX };
+    let rules = DecodeOptions { role: receiver, version: Some(version), max_packet_size: u32::MAX };
     let Ok(Decoded::Packet { packet: Packet::Publish(got), .. }) = decode(&bytes, &rules) else {
         panic!("a frame is a PUBLISH");
     };

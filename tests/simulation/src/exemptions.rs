@@ -209,18 +209,26 @@ impl Exemptions {
     }
 
     fn add_loss(&mut self, schedule: &Schedule, loss: &ScheduledFault) {
-        let short = under_replicated_period(schedule, loss);
+        let under_replicated = under_replicated_period(schedule, loss);
         let kept_until = if loss.fault == Fault::OldImage { loss.steps.start } else { 0 };
-        let steps = short.start.max(kept_until)..short.end;
+        let steps = under_replicated.start.max(kept_until)..under_replicated.end;
         self.add(ExemptionReason::DiskLost, loss.node, steps.clone());
         self.add(ExemptionReason::OnlyCopy, loss.node, steps.clone());
-        let wills = if short.is_empty() { short.clone() } else { short.start - WILL_IN_FLIGHT..short.end };
+        let wills = if under_replicated.is_empty() {
+            under_replicated.clone()
+        } else {
+            under_replicated.start - WILL_IN_FLIGHT..under_replicated.end
+        };
         for node in 0..schedule.nodes {
             self.add(ExemptionReason::OnlyCopyOfWill, node, wills.clone());
             self.add(ExemptionReason::OnlyReplica, node, steps.clone());
-            if loss.fault == Fault::OldImage && !short.is_empty() {
+            if loss.fault == Fault::OldImage && !under_replicated.is_empty() {
                 // A record may have waited in an outbox for half a second.
-                self.add(ExemptionReason::TwoHistories, node, short.start - SECOND / 2..loss.steps.end + RECOVERY);
+                self.add(
+                    ExemptionReason::TwoHistories,
+                    node,
+                    under_replicated.start - SECOND / 2..loss.steps.end + RECOVERY,
+                );
             }
         }
         for sick in schedule.spells.iter().filter(|spell| stops_writing(spell.fault)) {

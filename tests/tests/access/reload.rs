@@ -2,13 +2,14 @@
 
 use std::fs;
 
-use primer_access::passwords::{Hash, Kind};
+use primer_access::passwords::{Hash, HashAlgorithm};
 use primer_harness::{Broker, Client, Launch};
 
 use crate::access::place::Place;
 
 fn line(user: &str, password: &str) -> String {
-    let hash = Hash::new(Kind::Pbkdf2 { iterations: 101 }, password.as_bytes(), b"0123456789ab").expect("a hash");
+    let hash =
+        Hash::new(HashAlgorithm::Pbkdf2 { iterations: 101 }, password.as_bytes(), b"0123456789ab").expect("a hash");
     format!("{user}:{hash}\n")
 }
 

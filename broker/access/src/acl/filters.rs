@@ -6,13 +6,13 @@ use std::str::Split;
 
 /// A set of valid filters from an ACL file. Validation limits their depth, which bounds the recursion.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Filters(Node);
+pub(super) struct AclFilters(FilterNode);
 
 /// All filters with a common prefix. `+` and `#` are stored like other levels. Only the root can be empty.
 #[derive(Debug, Clone, Default)]
-struct Node {
+struct FilterNode {
     ends: bool,
-    next: BTreeMap<Box<str>, Node>,
+    next: BTreeMap<Box<str>, FilterNode>,
 }
 
 /// How a filter in the set relates to another filter.
@@ -24,7 +24,7 @@ enum FilterRelation {
     Covers,
 }
 
-impl Filters {
+impl AclFilters {
     pub(super) fn insert(&mut self, filter: &str) {
         let mut node = &mut self.0;
         for level in filter.split('/') {
@@ -57,7 +57,7 @@ impl Filters {
     }
 }
 
-impl Node {
+impl FilterNode {
     /// Appends the filters under this node, whose prefix is `path`.
     fn collect<'n>(&'n self, path: &mut Vec<&'n str>, all: &mut Vec<String>) {
         if self.ends {

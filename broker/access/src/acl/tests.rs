@@ -4,19 +4,19 @@ use proptest::prelude::*;
 
 use super::*;
 
-const NOBODY: Client<'static> = Client { client_id: "c", username: None, groups: &[] };
-const ALICE: Client<'static> = Client { client_id: "c", username: Some("alice"), groups: &[] };
+const NOBODY: AclClient<'static> = AclClient { client_id: "c", username: None, groups: &[] };
+const ALICE: AclClient<'static> = AclClient { client_id: "c", username: Some("alice"), groups: &[] };
 
 fn acl(text: &str) -> Acl {
     Acl::parse(text.as_bytes()).unwrap()
 }
 
-fn of<'a>(client_id: &'a str, username: &'a str) -> Client<'a> {
-    Client { client_id, username: Some(username), groups: &[] }
+fn of<'a>(client_id: &'a str, username: &'a str) -> AclClient<'a> {
+    AclClient { client_id, username: Some(username), groups: &[] }
 }
 
 /// Returns the permissions as `rw`, `r-`, `-w` or `--`.
-fn may(acl: &Acl, client: Client<'_>, topic: &str) -> String {
+fn may(acl: &Acl, client: AclClient<'_>, topic: &str) -> String {
     let [read, write] = [acl.may_read(client, topic), acl.may_write(client, topic)];
     format!("{}{}", if read { 'r' } else { '-' }, if write { 'w' } else { '-' })
 }
@@ -26,7 +26,7 @@ fn group_rules_apply_only_to_members() {
     let acl = acl("group pumps\ntopic read mode\npattern write pumps/%u\npattern read news\npattern deny all/%u\n\
                    user pumps\ntopic own\npattern all/#");
     let groups = ["other".to_owned(), "pumps".to_owned()];
-    let member = Client { groups: &groups, ..ALICE };
+    let member = AclClient { groups: &groups, ..ALICE };
     let rights = |client| ["mode", "pumps/alice", "news", "all/alice", "own"].map(|topic| may(&acl, client, topic));
     assert_eq!(rights(member), ["r-", "-w", "r-", "--", "--"]);
     assert_eq!(rights(ALICE), ["--", "--", "--", "rw", "--"]);
@@ -244,7 +244,7 @@ fn arb_rules() -> impl Strategy<Value = String> {
 }
 
 /// Reference implementation of the read check, which evaluates the rules one by one without optimizations.
-fn reference_may_read(text: &str, client: Client<'_>, topic: &str) -> bool {
+fn reference_may_read(text: &str, client: AclClient<'_>, topic: &str) -> bool {
     let mut allowed = false;
     for line in text.lines().skip(1) {
         let [word, access, filter] = line.split(' ').collect::<Vec<_>>().try_into().unwrap();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use primer_core::topic;
 use serde_json::{Map, Value};
 
-use super::{Grant, GrantError, GrantError::Field, GrantRule, Issuer, Operation};
+use super::{Grant, GrantError, GrantError::Field, GrantOperation, GrantRule, Issuer};
 use crate::limits::{GRANT_BYTES_MAX, GRANT_RULES_MAX};
 
 /// Prefix of placeholders that refer to an attribute.
@@ -118,11 +118,11 @@ fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
     Ok(rules)
 }
 
-fn operation(word: &str) -> Option<Operation> {
+fn operation(word: &str) -> Option<GrantOperation> {
     match word {
-        "publish" | "pub" => Some(Operation::Publish),
-        "subscribe" | "sub" => Some(Operation::Subscribe),
-        "all" => Some(Operation::All),
+        "publish" | "pub" => Some(GrantOperation::Publish),
+        "subscribe" | "sub" => Some(GrantOperation::Subscribe),
+        "all" => Some(GrantOperation::All),
         _ => None,
     }
 }
@@ -134,7 +134,7 @@ fn qos_bits(value: &Value) -> Result<u8, GrantError> {
     bits.filter(|bits| *bits != 0).ok_or(Field("`qos` in an `acl` rule must be 0, 1, 2 or a list of these values"))
 }
 
-fn rule(allows: bool, action: Operation, text: &str) -> Result<GrantRule, GrantError> {
+fn rule(allows: bool, action: GrantOperation, text: &str) -> Result<GrantRule, GrantError> {
     let (filter, is_literal) = text.strip_prefix("eq ").map_or((text, false), |filter| (filter, true));
     topic::check_filter(filter).map_err(|_| Field("invalid topic filter in `acl`"))?;
     let mut rest = filter;

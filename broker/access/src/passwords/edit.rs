@@ -1,6 +1,6 @@
 //! Edits the text of a password file, preserving comments, order and other users' lines.
 
-use super::{Hash, HashError, LineError, PasswordFileError, entry, split};
+use super::{Hash, HashError, PasswordFileError, PasswordLineError, entry, split};
 
 /// Returns the file with this user's hash set, either replacing the user's existing line or appending a new one.
 ///
@@ -51,7 +51,7 @@ pub fn hash_plain(
 ) -> Result<(String, usize), PasswordFileError> {
     let mut hashed = 0;
     let text = change(file, |name, password| {
-        let wrong = |why| LineError::Hash { name: name.to_owned(), why };
+        let wrong = |why| PasswordLineError::Hash { name: name.to_owned(), why };
         match Hash::parse(password) {
             Ok(_) => return Ok(LineEdit::Same),
             Err(HashError::Plain) => {}
@@ -74,7 +74,7 @@ enum LineEdit {
 /// Rewrites the file by calling `to` for each entry, with the user name and the text after the colon.
 fn change(
     file: &str,
-    mut to: impl FnMut(&str, &str) -> Result<LineEdit, LineError>,
+    mut to: impl FnMut(&str, &str) -> Result<LineEdit, PasswordLineError>,
 ) -> Result<String, PasswordFileError> {
     let mut text = String::with_capacity(file.len() + 128);
     for (index, line) in file.split_inclusive('\n').enumerate() {
@@ -98,10 +98,10 @@ fn change(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::passwords::{Kind, Passwords};
+    use crate::passwords::{HashAlgorithm, Passwords};
 
     fn hash(password: &[u8]) -> Result<Hash, HashError> {
-        Hash::new(Kind::Sha512, password, b"0123456789ab")
+        Hash::new(HashAlgorithm::Sha512, password, b"0123456789ab")
     }
 
     #[test]

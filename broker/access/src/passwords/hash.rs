@@ -37,7 +37,7 @@ const LENIENT: GeneralPurpose = GeneralPurpose::new(
 
 /// Hash algorithm with its cost parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Kind {
+pub enum HashAlgorithm {
     /// `$6$`: a single SHA-512. An attacker with a stolen file can test a billion passwords per second.
     Sha512,
     /// `$7$`: PBKDF2 with HMAC-SHA-512.
@@ -56,7 +56,7 @@ pub enum Kind {
     },
 }
 
-impl Kind {
+impl HashAlgorithm {
     /// Default algorithm for new passwords.
     pub const DEFAULT: Self = Self::Argon2id { memory_kib: ARGON2_MEMORY_KIB, passes: ARGON2_PASSES, lanes: 1 };
 
@@ -94,21 +94,21 @@ pub enum HashError {
 /// A password hash with its salt.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Hash {
-    kind: Kind,
+    kind: HashAlgorithm,
     salt: Box<[u8]>,
     hash: Box<[u8]>,
 }
 
 impl Hash {
-    /// Hashes a password. The salt should be random and [`salt_bytes`](Kind::salt_bytes) long.
+    /// Hashes a password. The salt should be random and [`salt_bytes`](HashAlgorithm::salt_bytes) long.
     ///
     /// # Errors
     /// Returns an error if a parameter of `kind` is out of range, or if the salt is too long or too short (Argon2 needs
     /// at least 8 bytes).
-    pub fn new(kind: Kind, password: &[u8], salt: &[u8]) -> Result<Self, HashError> {
+    pub fn new(kind: HashAlgorithm, password: &[u8], salt: &[u8]) -> Result<Self, HashError> {
         check_kind(kind)?;
         check_salt(salt)?;
-        let len = if let Kind::Argon2id { .. } = kind { ARGON2_HASH_BYTES } else { SHA512_BYTES };
+        let len = if let HashAlgorithm::Argon2id { .. } = kind { ARGON2_HASH_BYTES } else { SHA512_BYTES };
         let hash = compute(kind, password, salt, len)?.into();
         Ok(Self { kind, salt: salt.into(), hash })
     }
@@ -121,11 +121,11 @@ impl Hash {
         let rest = text.strip_prefix('$').or(text.strip_prefix("PBKDF2$")).ok_or(HashError::Plain)?;
         let (id, rest) = rest.split_once('$').ok_or(HashError::Unknown)?;
         let (kind, rest) = match id {
-            "6" => (Kind::Sha512, rest),
+            "6" => (HashAlgorithm::Sha512, rest),
             "7" | "sha512" => {
                 let (iterations, rest) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
                 let iterations = number(iterations, "iterations", ITERATIONS_MAX)?;
-                (Kind::Pbkdf2 { iterations }, rest)
+                (HashAlgorithm::Pbkdf2 { iterations }, rest)
             }
             "argon2id" => argon2id(rest)?,
             _ => return Err(HashError::Unknown),
@@ -136,9 +136,9 @@ impl Hash {
         let hash = LENIENT.decode(hash).map_err(|_| HashError::Damaged("digest is not valid base64"))?;
         check_salt(&salt)?;
         let is_whole = match kind {
-            Kind::Pbkdf2 { .. } if id == "sha512" => (SHA512_BYTES / 2..=SHA512_BYTES).contains(&hash.len()),
-            Kind::Sha512 | Kind::Pbkdf2 { .. } => hash.len() == SHA512_BYTES,
-            Kind::Argon2id { .. } => {
+            HashAlgorithm::Pbkdf2 { .. } if id == "sha512" => (SHA512_BYTES / 2..=SHA512_BYTES).contains(&hash.len()),
+            HashAlgorithm::Sha512 | HashAlgorithm::Pbkdf2 { .. } => hash.len() == SHA512_BYTES,
+            HashAlgorithm::Argon2id { .. } => {
                 salt.len() >= argon2::MIN_SALT_LEN
                     && (ARGON2_HASH_BYTES_MIN..=ARGON2_HASH_BYTES_MAX).contains(&hash.len())
             }
@@ -158,7 +158,7 @@ impl Hash {
 
     /// Returns the algorithm and its parameters.
     #[must_use]
-    pub const fn kind(&self) -> Kind {
+    pub const fn kind(&self) -> HashAlgorithm {
         self.kind
     }
 
@@ -172,12 +172,12 @@ impl fmt::Display for Hash {
     /// Formats the hash as it appears in a password file.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
-            Kind::Sha512 => write!(f, "$6${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash)),
-            Kind::Pbkdf2 { iterations } => {
+            HashAlgorithm::Sha512 => write!(f, "$6${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash)),
+            HashAlgorithm::Pbkdf2 { iterations } => {
                 let id = if self.hash.len() == SHA512_BYTES { "$7" } else { "PBKDF2$sha512" };
                 write!(f, "{id}${iterations}${}${}", STANDARD.encode(&self.salt), STANDARD.encode(&self.hash))
             }
-            Kind::Argon2id { memory_kib, passes, lanes } => {
+            HashAlgorithm::Argon2id { memory_kib, passes, lanes } => {
                 write!(f, "$argon2id$v=19$m={memory_kib},t={passes},p={lanes}$")?;
                 write!(f, "{}${}", LENIENT.encode(&self.salt), LENIENT.encode(&self.hash))
             }
@@ -193,7 +193,7 @@ impl fmt::Debug for Hash {
 }
 
 /// Parses `v=19$m=..,t=..,p=..` and returns the remaining text.
-fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
+fn argon2id(rest: &str) -> Result<(HashAlgorithm, &str), HashError> {
     let rest = rest.strip_prefix("v=19$").ok_or(HashError::Damaged("Argon2 version must be 19"))?;
     let (numbers, rest) = rest.split_once('$').ok_or(HashError::Damaged("unexpected end of input"))?;
     let mut memory_kib = None;
@@ -211,7 +211,9 @@ fn argon2id(rest: &str) -> Result<(Kind, &str), HashError> {
         }
     }
     match (memory_kib, passes, lanes) {
-        (Some(memory_kib), Some(passes), Some(lanes)) => Ok((Kind::Argon2id { memory_kib, passes, lanes }, rest)),
+        (Some(memory_kib), Some(passes), Some(lanes)) => {
+            Ok((HashAlgorithm::Argon2id { memory_kib, passes, lanes }, rest))
+        }
         _ => Err(HashError::Damaged("Argon2 parameters must be m, t and p")),
     }
 }
@@ -225,7 +227,7 @@ fn number(text: &str, what: &'static str, max: u32) -> Result<u32, HashError> {
 }
 
 /// Checks that the parameters are in range.
-fn check_kind(kind: Kind) -> Result<(), HashError> {
+fn check_kind(kind: HashAlgorithm) -> Result<(), HashError> {
     let within = |number: u32, what: &str, min: u32, max: u32| {
         let is_within = (min..=max).contains(&number);
         is_within
@@ -233,9 +235,9 @@ fn check_kind(kind: Kind) -> Result<(), HashError> {
             .ok_or_else(|| HashError::Absurd(format!("{what} must be between {min} and {max}, got {number}")))
     };
     match kind {
-        Kind::Sha512 => Ok(()),
-        Kind::Pbkdf2 { iterations } => within(iterations, "iterations", 1, ITERATIONS_MAX),
-        Kind::Argon2id { memory_kib, passes, lanes } => {
+        HashAlgorithm::Sha512 => Ok(()),
+        HashAlgorithm::Pbkdf2 { iterations } => within(iterations, "iterations", 1, ITERATIONS_MAX),
+        HashAlgorithm::Argon2id { memory_kib, passes, lanes } => {
             within(passes, "passes", 1, ARGON2_PASSES_MAX)?;
             within(lanes, "lanes", 1, ARGON2_LANES_MAX)?;
             within(memory_kib, "memory (KiB)", 8 * lanes, ARGON2_MEMORY_KIB_MAX)
@@ -250,12 +252,12 @@ fn check_salt(salt: &[u8]) -> Result<(), HashError> {
     Ok(())
 }
 
-fn compute(kind: Kind, password: &[u8], salt: &[u8], len: usize) -> Result<Vec<u8>, HashError> {
+fn compute(kind: HashAlgorithm, password: &[u8], salt: &[u8], len: usize) -> Result<Vec<u8>, HashError> {
     let mut hash = vec![0; len];
     match kind {
-        Kind::Sha512 => hash = Sha512::new().chain_update(password).chain_update(salt).finalize().to_vec(),
-        Kind::Pbkdf2 { iterations } => pbkdf2_hmac::<Sha512>(password, salt, iterations, &mut hash),
-        Kind::Argon2id { memory_kib, passes, lanes } => {
+        HashAlgorithm::Sha512 => hash = Sha512::new().chain_update(password).chain_update(salt).finalize().to_vec(),
+        HashAlgorithm::Pbkdf2 { iterations } => pbkdf2_hmac::<Sha512>(password, salt, iterations, &mut hash),
+        HashAlgorithm::Argon2id { memory_kib, passes, lanes } => {
             let failed = |error: argon2::Error| HashError::Failed(error.to_string());
             let params = Params::new(memory_kib, passes, lanes, Some(len)).map_err(failed)?;
             let blocks = vec![Block::default(); params.block_count()];
@@ -271,7 +273,7 @@ mod tests {
     use super::*;
 
     /// Low cost, so that the tests are fast.
-    const ARGON2: Kind = Kind::Argon2id { memory_kib: 16, passes: 1, lanes: 2 };
+    const ARGON2: HashAlgorithm = HashAlgorithm::Argon2id { memory_kib: 16, passes: 1, lanes: 2 };
 
     #[test]
     fn mosquitto_passwd_hashes_verify_and_round_trip() {
@@ -304,7 +306,7 @@ mod tests {
     fn argon2_reference_hash_verifies_and_round_trips() {
         let text = "$argon2id$v=19$m=256,t=2,p=1$c29tZXNhbHQ$nf65EOgLrQMR/uIPnA4rEsF5h7TKyQwu9U1bMCHGi/4";
         let hash = Hash::parse(text).unwrap();
-        assert_eq!(hash.kind(), Kind::Argon2id { memory_kib: 256, passes: 2, lanes: 1 });
+        assert_eq!(hash.kind(), HashAlgorithm::Argon2id { memory_kib: 256, passes: 2, lanes: 1 });
         assert!(hash.verify(b"password"));
         assert!(!hash.verify(b"passwort"));
         assert_eq!(hash.to_string(), text);
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn password_may_contain_arbitrary_bytes() {
-        for kind in [Kind::Sha512, Kind::Pbkdf2 { iterations: 2 }, ARGON2] {
+        for kind in [HashAlgorithm::Sha512, HashAlgorithm::Pbkdf2 { iterations: 2 }, ARGON2] {
             for password in [&b""[..], b"\0", b"\xff\xfe:$\n", &[7; 70_000]] {
                 let hash = Hash::new(kind, password, b"0123456789abcdef").unwrap();
                 let read = Hash::parse(&hash.to_string()).unwrap();
@@ -325,7 +327,7 @@ mod tests {
 
     #[test]
     fn different_salts_produce_different_hashes() {
-        for kind in [Kind::Sha512, Kind::Pbkdf2 { iterations: 2 }, ARGON2] {
+        for kind in [HashAlgorithm::Sha512, HashAlgorithm::Pbkdf2 { iterations: 2 }, ARGON2] {
             let [a, b] = [b"0123456789abcdef", b"0123456789abcdeg"].map(|salt| Hash::new(kind, b"x", salt).unwrap());
             assert_ne!(a.hash, b.hash);
         }
@@ -365,13 +367,13 @@ mod tests {
             let error = Hash::parse(text).unwrap_err().to_string();
             assert!(error.contains(why), "{text}: {error}");
         }
-        assert!(Hash::new(Kind::Pbkdf2 { iterations: 0 }, b"x", b"0123456789abcdef").is_err());
+        assert!(Hash::new(HashAlgorithm::Pbkdf2 { iterations: 0 }, b"x", b"0123456789abcdef").is_err());
         assert!(Hash::new(ARGON2, b"x", b"short").is_err(), "Argon2 wants eight bytes of salt");
     }
 
     #[test]
     fn debug_output_omits_salt_and_hash() {
-        let hash = Hash::new(Kind::Sha512, b"x", b"saltsalt").unwrap();
+        let hash = Hash::new(HashAlgorithm::Sha512, b"x", b"saltsalt").unwrap();
         assert_eq!(format!("{hash:?}"), "Hash { kind: Sha512, .. }");
     }
 }

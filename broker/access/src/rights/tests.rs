@@ -15,7 +15,11 @@ fn grant(claims: &Value) -> Grant {
 }
 
 fn rights<'a>(grant: &'a Grant, acl: Option<&'a Acl>) -> ClientPermissions<'a> {
-    ClientPermissions { acl, client: Client { client_id: "c7", username: Some("alice"), groups: &grant.groups }, grant }
+    ClientPermissions {
+        acl,
+        client: AclClient { client_id: "c7", username: Some("alice"), groups: &grant.groups },
+        grant,
+    }
 }
 
 fn rule(permission: &str, action: &str, topic: &str) -> Value {

@@ -51,7 +51,7 @@ async fn rig(test: &str, name: &str, wants_client: bool) -> Rig {
         builder.unwrap().with_no_client_auth()
     };
     let port = Some(serve(builder, &cert, &key).await);
-    let tls = Tls { cafile: Some(folder.file("ca.pem")), ..Tls::default() };
+    let tls = ClientTlsOptions { cafile: Some(folder.file("ca.pem")), ..ClientTlsOptions::default() };
     let server = Server { host: Some("localhost".to_owned()), port, tls, ..Server::default() };
     Rig { folder, server }
 }
@@ -89,7 +89,7 @@ async fn self_signed_rig(test: &str, change: impl FnOnce(&mut CertificateParams)
     let builder = ServerConfig::builder_with_provider(Arc::new(default_provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let port = Some(serve(builder, &cert, &key).await);
-    let tls = Tls { cafile, ..Tls::default() };
+    let tls = ClientTlsOptions { cafile, ..ClientTlsOptions::default() };
     let server = Server { host: Some("localhost".to_owned()), port, tls, ..Server::default() };
     Rig { folder, server }
 }
@@ -204,7 +204,7 @@ async fn plaintext_server_gets_port_hint() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let rig = rig("plain", "localhost", false).await;
     let port = Some(listener.local_addr().unwrap().port());
-    let tls = Tls { cafile: Some(rig.folder.file("ca.pem")), ..Tls::default() };
+    let tls = ClientTlsOptions { cafile: Some(rig.folder.file("ca.pem")), ..ClientTlsOptions::default() };
     let server = Server { host: Some("127.0.0.1".to_owned()), port, tls, ..Server::default() };
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
@@ -221,7 +221,7 @@ fn invalid_tls_files_are_named_in_errors() {
     let write = |name: &str, content: &str| Some(folder.write(name, content));
     let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let none = write("none.pem", "nothing");
-    let refused = |tls: Tls, says: &str| {
+    let refused = |tls: ClientTlsOptions, says: &str| {
         let why = with_hint(make(&tls).expect_err(says));
         assert!(why.contains(says), "no {says:?} in {why}");
     };
@@ -231,13 +231,24 @@ fn invalid_tls_files_are_named_in_errors() {
         let cert = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
         write("ca.pem", &cert.pem())
     };
-    let with = |cert: Option<PathBuf>, key: Option<PathBuf>| Tls { cafile: ca.clone(), cert, key, ..Tls::default() };
+    let with = |cert: Option<PathBuf>, key: Option<PathBuf>| ClientTlsOptions {
+        cafile: ca.clone(),
+        cert,
+        key,
+        ..ClientTlsOptions::default()
+    };
     refused(
-        Tls { cafile: none.clone(), ..Tls::default() },
+        ClientTlsOptions { cafile: none.clone(), ..ClientTlsOptions::default() },
         &format!("no certificate found in `--cafile` {}", folder.file("none.pem").display()),
     );
-    refused(Tls { cafile: Some("/no/such.pem".into()), ..Tls::default() }, "`--cafile` /no/such.pem: ");
-    refused(Tls { capath: Some("/no/such".into()), ..Tls::default() }, "`--capath` /no/such: ");
+    refused(
+        ClientTlsOptions { cafile: Some("/no/such.pem".into()), ..ClientTlsOptions::default() },
+        "`--cafile` /no/such.pem: ",
+    );
+    refused(
+        ClientTlsOptions { capath: Some("/no/such".into()), ..ClientTlsOptions::default() },
+        "`--capath` /no/such: ",
+    );
     refused(with(none.clone(), none.clone()), "`--cert` ");
     refused(
         with(ca.clone(), none.clone()),
@@ -246,11 +257,11 @@ fn invalid_tls_files_are_named_in_errors() {
     let other = write("other.key", &KeyPair::generate().unwrap().serialize_pem());
     refused(with(ca.clone(), other), "other.key does not match the certificate in `--cert` ");
     refused(with(ca.clone(), write("locked.key", locked)), "locked.key: encrypted private keys are not supported");
-    let ciphers = Tls { ciphers: Some("RC4-MD5".to_owned()), ..with(None, None) };
+    let ciphers = ClientTlsOptions { ciphers: Some("RC4-MD5".to_owned()), ..with(None, None) };
     refused(ciphers, "unsupported cipher \"RC4-MD5\" in `--ciphers` (hint: supported ciphers are ECDHE-");
     fs::remove_file(folder.file("ca.pem")).unwrap();
     refused(
-        Tls { capath: Some(folder.path().to_owned()), ..Tls::default() },
+        ClientTlsOptions { capath: Some(folder.path().to_owned()), ..ClientTlsOptions::default() },
         "no PEM certificates found in `--capath`",
     );
 }

@@ -122,9 +122,9 @@ impl ServerCertVerifier for ServerVerifier {
 
 /// A verifier that accepts any server. The connection is encrypted but not authenticated.
 #[derive(Debug)]
-pub(super) struct Unverified(pub(super) Vec<SignatureScheme>);
+pub(super) struct InsecureVerifier(pub(super) Vec<SignatureScheme>);
 
-impl ServerCertVerifier for Unverified {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

@@ -12,7 +12,7 @@ const EXPIRY_UNIX_S_MAX: u64 = 100_000_000_000;
 
 /// The service's verdict on a login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum HookAnswer {
     Allow(Grant),
     Deny,
     Ignore,
@@ -22,7 +22,7 @@ pub(super) enum Answer {
     Unusable(Diagnostic),
 }
 
-impl Answer {
+impl HookAnswer {
     pub(super) fn read(style: HookStyle, status: StatusCode, body: &[u8]) -> Self {
         let object = serde_json::from_slice::<Map<String, Value>>(body).unwrap_or_default();
         let result = object.get("result").and_then(Value::as_str);
@@ -95,7 +95,7 @@ mod tests {
             (GoAuthText, 200, "ok", "Allow"),
             (GoAuthText, 200, "not ok", "Deny"),
         ] {
-            let answer = Answer::read(style, StatusCode::from_u16(status).unwrap(), body.as_bytes());
+            let answer = HookAnswer::read(style, StatusCode::from_u16(status).unwrap(), body.as_bytes());
             assert!(format!("{answer:?}").starts_with(wanted), "{style:?} {status} {body}: {answer:?}");
         }
     }

@@ -16,7 +16,7 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use primer::{Node, Table, frontend::system::SteadyTime};
-use primer_access::{Grant, Hash, Kind, limits::ARGON2_SALT_BYTES};
+use primer_access::{Grant, Hash, HashAlgorithm, limits::ARGON2_SALT_BYTES};
 use ring::{
     digest, hmac,
     rand::{self, SystemRandom},
@@ -58,14 +58,14 @@ enum LoginCacheJob {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Entry {
+struct CachedLogin {
     #[serde(rename = "at_ms")]
     steady_ms: u64,
     hash: String,
     grant: Grant,
 }
 
-impl Entry {
+impl CachedLogin {
     const fn answered_at(&self) -> SteadyTime {
         SteadyTime::from_ms(self.steady_ms)
     }
@@ -179,7 +179,7 @@ impl LoginCacheWorker {
         }
     }
 
-    fn remember(&mut self, login: &CachedLoginKey, grant: Grant, known: Option<Entry>) -> Option<()> {
+    fn remember(&mut self, login: &CachedLoginKey, grant: Grant, known: Option<CachedLogin>) -> Option<()> {
         let now = self.now();
         let hash = match known.filter(|known| self.matches(&known.hash, &login.password)) {
             // A device that reconnects all day must not wear out the flash memory.
@@ -191,13 +191,13 @@ impl LoginCacheWorker {
             Some(known) => known.hash,
             None => {
                 let salt: [u8; ARGON2_SALT_BYTES] = rand::generate(&SystemRandom::new()).ok()?.expose();
-                let hash = Hash::new(Kind::DEFAULT, login.password.as_bytes(), &salt).ok()?.to_string();
+                let hash = Hash::new(HashAlgorithm::DEFAULT, login.password.as_bytes(), &salt).ok()?.to_string();
                 self.cache_proof(&hash, &login.password);
                 hash
             }
         };
         let table = self.node.table(TABLE);
-        let value = serde_json::to_vec(&Entry { steady_ms: now.as_ms(), hash, grant }).ok()?;
+        let value = serde_json::to_vec(&CachedLogin { steady_ms: now.as_ms(), hash, grant }).ok()?;
         if table.check(&login.key, Some(&value)).is_err() {
             self.make_room(&table);
         }
@@ -240,10 +240,10 @@ impl LoginCacheWorker {
     }
 
     /// Decodes an entry, or returns `None` if it has expired.
-    fn read(&self, value: &[u8]) -> Option<Entry> {
+    fn read(&self, value: &[u8]) -> Option<CachedLogin> {
         serde_json::from_slice(value)
             .ok()
-            .filter(|entry: &Entry| self.now().ms_since(entry.answered_at()) < self.keep_ms)
+            .filter(|entry: &CachedLogin| self.now().ms_since(entry.answered_at()) < self.keep_ms)
     }
 
     /// Returns the steady time, because an offline gateway's wall clock is often wrong.

@@ -21,7 +21,7 @@ const TOO_MANY: &str = "too many keys (limit is 64)";
 
 /// A signature verification key.
 #[derive(Debug)]
-pub(super) struct Key {
+pub(super) struct VerificationKey {
     /// Key ID (`kid`), if any.
     pub(super) id: Option<String>,
     /// Algorithms for which the key may be used.
@@ -29,7 +29,7 @@ pub(super) struct Key {
     pub(super) material: DecodingKey,
 }
 
-impl Key {
+impl VerificationKey {
     /// Returns an HMAC key, or `None` if the secret is empty.
     pub(super) fn secret(bytes: &[u8]) -> Option<Self> {
         Self::new(DecodingKey::from_secret(bytes).ok()?)
@@ -65,7 +65,7 @@ impl Key {
 }
 
 /// Parses public keys and certificates. Only a certificate's key is used; its dates and issuer are not checked.
-pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
+pub(super) fn from_pem(file: &[u8]) -> Result<Vec<VerificationKey>, Diagnostic> {
     let mut keys = Vec::new();
     for block in Pem::iter_from_buffer(file) {
         let block = block.map_err(|_| "invalid PEM data")?;
@@ -74,8 +74,12 @@ pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
                 return Err(Diagnostic::new("expected a public key, got a private key")
                     .with_hint("extract the public key with `openssl pkey -in FILE -pubout`"));
             }
-            "CERTIFICATE" => block.parse_x509().ok().and_then(|certificate| Key::from_info(certificate.public_key())),
-            _ => SubjectPublicKeyInfo::from_der(&block.contents).ok().and_then(|(_, info)| Key::from_info(&info)),
+            "CERTIFICATE" => {
+                block.parse_x509().ok().and_then(|certificate| VerificationKey::from_info(certificate.public_key()))
+            }
+            _ => SubjectPublicKeyInfo::from_der(&block.contents)
+                .ok()
+                .and_then(|(_, info)| VerificationKey::from_info(&info)),
         };
         let why = "PEM block must be an RSA (2048 to 8192 bits), P-256, P-384 or Ed25519 public key or certificate";
         keys.push(key.ok_or(why)?);
@@ -85,14 +89,14 @@ pub(super) fn from_pem(file: &[u8]) -> Result<Vec<Key>, Diagnostic> {
 
 /// Parses a key set, skipping keys for other algorithms or purposes (RFC 7517, section 5). Secrets are only accepted if
 /// `is_private` is set, since any client could read a secret in a published set.
-pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<Key>, Diagnostic> {
+pub(super) fn from_jwks(document: &[u8], is_private: bool) -> Result<Vec<VerificationKey>, Diagnostic> {
     let set: Value = serde_json::from_slice(document).map_err(|_| "JWKS is not valid JSON")?;
     let listed = set.get("keys").and_then(Value::as_array).ok_or("JWKS must contain a `keys` array")?;
-    let keys: Vec<Key> = listed.iter().filter_map(|jwk| from_jwk(jwk, is_private)).collect();
+    let keys: Vec<VerificationKey> = listed.iter().filter_map(|jwk| from_jwk(jwk, is_private)).collect();
     if keys.len() > KEYS_MAX { Err(TOO_MANY.into()) } else { Ok(keys) }
 }
 
-fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {
+fn from_jwk(jwk: &Value, is_private: bool) -> Option<VerificationKey> {
     let jwk: Jwk = serde_json::from_value(without_padding(jwk.clone())).ok()?;
     let is_supported = match &jwk.algorithm {
         AlgorithmParameters::OctetKey(_) => is_private,
@@ -105,12 +109,12 @@ fn from_jwk(jwk: &Value, is_private: bool) -> Option<Key> {
     if !(is_supported && may_verify && is_for_signatures) {
         return None;
     }
-    let mut key = Key::new(DecodingKey::from_jwk(&jwk).ok()?)?;
+    let mut key = VerificationKey::new(DecodingKey::from_jwk(&jwk).ok()?)?;
     if let Some(only) = jwk.common.key_algorithm {
         let only = Algorithm::try_from(only).ok().filter(|only| key.algorithms.contains(only))?;
         key.algorithms = vec![only];
     }
-    Some(Key { id: jwk.common.key_id, ..key })
+    Some(VerificationKey { id: jwk.common.key_id, ..key })
 }
 
 /// Removes the Base64 padding that some issuers add to keys, in violation of RFC 7515.

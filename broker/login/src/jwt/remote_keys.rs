@@ -15,7 +15,7 @@ use primer::Node;
 use primer_diagnostic::Diagnostic;
 
 use super::{
-    key::{self, Key},
+    key::{self, VerificationKey},
     token::Token,
 };
 use crate::{
@@ -42,7 +42,7 @@ pub(super) struct RemoteKeys {
 #[derive(Debug, Clone)]
 struct FetchedKeys {
     /// The fetched keys, or the previous keys if the fetch failed.
-    keys: Arc<[Key]>,
+    keys: Arc<[VerificationKey]>,
     has_succeeded: bool,
     ended_at: Instant,
 }
@@ -54,7 +54,7 @@ impl RemoteKeys {
     }
 
     /// Returns the keys and whether the last fetch succeeded.
-    pub(super) async fn keys_for(&self, node: &Node, token: &Token<'_>) -> (Arc<[Key]>, bool) {
+    pub(super) async fn keys_for(&self, node: &Node, token: &Token<'_>) -> (Arc<[VerificationKey]>, bool) {
         let seen = self.last.lock().clone();
         if let Some(seen) = seen.as_ref().filter(|seen| !self.is_due(seen, token)) {
             return (Arc::clone(&seen.keys), seen.has_succeeded);
@@ -106,7 +106,7 @@ impl RemoteKeys {
         FetchedKeys { keys, has_succeeded, ended_at: Instant::now() }
     }
 
-    async fn download(&self, node: &Node) -> Result<Vec<Key>, Diagnostic> {
+    async fn download(&self, node: &Node) -> Result<Vec<VerificationKey>, Diagnostic> {
         let (status, document) = self.service.call(None, None, FETCH_TIMEOUT).await?;
         if !status.is_success() {
             return Err(format!("server returned HTTP {status}").into());
@@ -122,7 +122,7 @@ impl RemoteKeys {
         Ok(keys)
     }
 
-    fn stored(&self, node: &Node) -> Option<Vec<Key>> {
+    fn stored(&self, node: &Node) -> Option<Vec<VerificationKey>> {
         let entry = node.backend().find_table(TABLE)?.get(ENTRY)?;
         key::from_jwks(entry.strip_prefix(self.url_digest().as_ref())?, false).ok()
     }

@@ -14,7 +14,7 @@ const HS256: &str = "eyJ0eXAiOiJKV1QiLA0KICJhbGciOiJIUzI1NiJ9.eyJpc3MiOiJqb2UiLA
 
 fn options(checks: &[(&str, &str)]) -> JwtOptions {
     JwtOptions {
-        secret: Some(Secret(HS256_KEY.to_owned())),
+        secret: Some(SecretString(HS256_KEY.to_owned())),
         is_secret_base64: true,
         public_key: None,
         jwks_file: None,
@@ -29,7 +29,7 @@ fn options(checks: &[(&str, &str)]) -> JwtOptions {
 
 /// Returns the authenticated user for client `c7` with user name `alice`, at second 1000.
 fn admit(checks: &[(&str, &str)], claims: &Value) -> Result<Option<String>, &'static str> {
-    let attempt = Attempt {
+    let attempt = AuthRequest {
         client_id: "c7",
         username: Some("alice"),
         password: None,
@@ -111,6 +111,6 @@ fn connect_username_is_trusted_only_if_claim_confirms_it() {
 
 #[test]
 fn sample_config_secret_is_rejected() {
-    let sample = Secret("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
+    let sample = SecretString("REPLACE-WITH-32-OR-MORE-RANDOM-CHARACTERS-0".to_owned());
     assert!(secret_key(&sample, false).is_err());
 }

@@ -5,7 +5,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use jsonwebtoken::{AlgorithmFamily, Header};
 use serde_json::{Map, Value};
 
-use super::{key::Key, signature};
+use super::{key::VerificationKey, signature};
 
 /// A token that has not been verified yet.
 pub(super) struct Token<'p> {
@@ -26,19 +26,19 @@ impl<'p> Token<'p> {
     }
 
     /// Returns true if the key supports the header's algorithm and the header doesn't specify a different key ID.
-    pub(super) fn fits(&self, key: &Key) -> bool {
+    pub(super) fn fits(&self, key: &VerificationKey) -> bool {
         let names_another = self.header.kid.as_ref().zip(key.id.as_ref()).is_some_and(|(named, own)| named != own);
         key.algorithms.contains(&self.header.alg) && !names_another
     }
 
     /// Returns true if the keys may be outdated: none has the token's key ID, and none has signed the token.
-    pub(super) fn may_need_newer_keys(&self, keys: &[Key]) -> bool {
-        let is_named = |key: &Key| self.header.kid.is_some() && key.id == self.header.kid;
+    pub(super) fn may_need_newer_keys(&self, keys: &[VerificationKey]) -> bool {
+        let is_named = |key: &VerificationKey| self.header.kid.is_some() && key.id == self.header.kid;
         !keys.iter().any(is_named) && self.verified_claims(keys).is_none()
     }
 
     /// Returns the claims if the token is signed by one of the keys.
-    pub(super) fn verified_claims(&self, keys: &[Key]) -> Option<Map<String, Value>> {
+    pub(super) fn verified_claims(&self, keys: &[VerificationKey]) -> Option<Map<String, Value>> {
         // No extensions are supported (RFC 7515, section 4.1.11), including unencoded payloads (RFC 7797).
         if self.header.crit.is_some() || self.header.extras.get::<bool>("b64").ok()? == Some(false) {
             return None;
@@ -46,7 +46,8 @@ impl<'p> Token<'p> {
         let dot = self.text.iter().rposition(|byte| *byte == b'.')?;
         let message = &self.text[..dot];
         let signature = BASE64_URL_SAFE_NO_PAD.decode(&self.text[dot + 1..]).ok()?;
-        let has_signed = |key: &Key| signature::is_valid(self.header.alg, &key.material, message, &signature);
+        let has_signed =
+            |key: &VerificationKey| signature::is_valid(self.header.alg, &key.material, message, &signature);
         if !keys.iter().filter(|key| self.fits(key)).any(has_signed) {
             return None;
         }

@@ -2,14 +2,14 @@
 
 use std::collections::VecDeque;
 
-use super::Outgoing;
+use super::OutgoingMessage;
 use crate::codec::packet::QoS;
 
 /// A publish that has not completed yet.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PendingPublish {
     pub(super) mid: u16,
-    pub(super) message: Outgoing,
+    pub(super) message: OutgoingMessage,
     pub(super) stage: PublishStage,
 }
 

@@ -1,8 +1,8 @@
 //! The MQTT client role: a sans-I/O session driven by the command-line clients, bridges and tests.
 //!
-//! [`Session::received`] accepts bytes from the broker, [`Session::output`] holds the bytes to send, and
-//! [`Session::next_event`] returns events. A session outlives its connections: [`Session::begin`] starts the next
-//! connection, on which incomplete publishes are resent.
+//! [`ClientSession::received`] accepts bytes from the broker, [`ClientSession::output`] holds the bytes to send, and
+//! [`ClientSession::next_event`] returns events. A session outlives its connections: [`ClientSession::begin`] starts
+//! the next connection, on which incomplete publishes are resent.
 
 mod in_flight;
 mod packets;
@@ -20,9 +20,10 @@ use self::{
 use crate::{
     ReasonCode, Version, Violation,
     codec::{
-        self, AckKind, Decoded, EncodeError, FiltersBuf, Role, Rules, encode_ack,
+        self, AckKind, DecodeOptions, Decoded, EncodeError, EndpointRole, FiltersBuf, encode_ack,
         packet::{
-            Ack, ConnAck, Outcome, Packet, PacketId, Publish, QoS, SubAck, Subscribe, SubscribeOptions, Unsubscribe,
+            Ack, ConnAck, Packet, PacketId, Publish, QoS, ReasonPacket, SubAck, Subscribe, SubscribeOptions,
+            Unsubscribe,
         },
         properties::{Properties, PropertiesBuf},
     },
@@ -31,7 +32,7 @@ use crate::{
 
 /// A client's will message.
 #[derive(Debug, Clone)]
-pub struct Will {
+pub struct ClientWill {
     /// Topic to publish the will to.
     pub topic: String,
     /// Payload of the will message.
@@ -46,7 +47,7 @@ pub struct Will {
 
 /// Session options, which apply to all of its connections.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct SessionOptions {
     /// MQTT protocol version.
     pub version: Version,
     /// Client identifier; the broker assigns one if this is `None` or empty.
@@ -60,7 +61,7 @@ pub struct Options {
     /// Password to send in CONNECT.
     pub password: Option<Vec<u8>>,
     /// Message that the broker publishes if the connection is lost.
-    pub will: Option<Will>,
+    pub will: Option<ClientWill>,
     /// Maximum number of QoS 1 and 2 publishes in flight. The broker's Receive Maximum also applies.
     pub inflight_max: u16,
     /// CONNECT properties (MQTT 5.0).
@@ -71,7 +72,7 @@ pub struct Options {
     pub is_traced: bool,
 }
 
-impl Default for Options {
+impl Default for SessionOptions {
     fn default() -> Self {
         Self {
             version: Version::V5,
@@ -91,7 +92,7 @@ impl Default for Options {
 
 /// A message to publish.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Outgoing {
+pub struct OutgoingMessage {
     /// Topic to publish to.
     pub topic: String,
     /// Message payload.
@@ -106,7 +107,7 @@ pub struct Outgoing {
 
 /// A received message.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Message {
+pub struct ClientMessage {
     /// Topic name, with any alias resolved.
     pub topic: String,
     /// Message payload.
@@ -123,7 +124,7 @@ pub struct Message {
 
 /// An event reported by a session.
 #[derive(Debug, PartialEq)]
-pub enum Event {
+pub enum SessionEvent {
     /// The broker accepted the connection.
     Connected,
     /// The broker rejected the connection. Depending on the version, the code is 1 to 5 or an MQTT 5.0 reason code.
@@ -133,8 +134,8 @@ pub enum Event {
         /// The broker's Reason String, if any.
         why: Option<String>,
     },
-    /// A message arrived. The caller acknowledges it with [`Session::acknowledge`].
-    Message(Message),
+    /// A message arrived. The caller acknowledges it with [`ClientSession::acknowledge`].
+    Message(ClientMessage),
     /// A publish completed: it was written to the output (QoS 0) or acknowledged (QoS 1 and 2).
     Published {
         /// Packet identifier.
@@ -167,7 +168,7 @@ pub enum Event {
 /// Why a message could not be published. The session is unchanged.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum PublishError {
+pub enum ClientPublishError {
     /// The QoS exceeds the Maximum QoS in CONNACK.
     #[error("QoS exceeds the broker's maximum of {max}")]
     QoS {
@@ -192,21 +193,21 @@ pub enum PublishError {
 
 /// A client's session, without its connection.
 #[derive(Debug)]
-pub struct Session {
-    options: Options,
+pub struct ClientSession {
+    options: SessionOptions,
     unread: Vec<u8>,
     /// Number of bytes of `unread` that have already been decoded.
     taken: usize,
     output: Vec<u8>,
-    events: VecDeque<Event>,
-    /// Trace lines; `None` without [`Options::is_traced`].
+    events: VecDeque<SessionEvent>,
+    /// Trace lines; `None` without [`SessionOptions::is_traced`].
     trace: Option<Vec<String>>,
     /// Client ID shown in trace lines.
     shown_id: String,
     mid: u16,
     flights: PendingPublishes,
     /// QoS 2 messages awaiting PUBREL, by packet ID.
-    arrived: BTreeMap<u16, Message>,
+    arrived: BTreeMap<u16, ClientMessage>,
     /// Topic aliases that the broker has set on this connection.
     aliases: BTreeMap<u16, String>,
     server: BrokerCapabilities,
@@ -234,10 +235,10 @@ impl BrokerCapabilities {
     };
 }
 
-impl Session {
+impl ClientSession {
     /// Creates a session that has not connected yet.
     #[must_use]
-    pub fn new(options: Options) -> Self {
+    pub fn new(options: SessionOptions) -> Self {
         let shown_id = options.client_id.clone().filter(|id| !id.is_empty()).unwrap_or_else(|| "(null)".to_owned());
         Self {
             trace: options.is_traced.then(Vec::new),
@@ -275,17 +276,17 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the message would make the broker close the connection.
-    pub fn publish(&mut self, message: Outgoing) -> Result<u16, PublishError> {
+    pub fn publish(&mut self, message: OutgoingMessage) -> Result<u16, ClientPublishError> {
         if message.qos as u8 > self.server.qos_max {
-            return Err(PublishError::QoS { max: self.server.qos_max });
+            return Err(ClientPublishError::QoS { max: self.server.qos_max });
         }
         if message.retain && !self.server.retains {
-            return Err(PublishError::Retain);
+            return Err(ClientPublishError::Retain);
         }
         let mid = self.next_mid();
         if message.qos == QoS::AtMostOnce {
             self.send_publish(&publish_packet(&message, None, self.options.version), mid)?;
-            self.events.push_back(Event::Published { mid, reason: ReasonCode::SUCCESS, why: None });
+            self.events.push_back(SessionEvent::Published { mid, reason: ReasonCode::SUCCESS, why: None });
             return Ok(mid);
         }
         self.check_size(&message)?;
@@ -340,7 +341,7 @@ impl Session {
     }
 
     /// Acknowledges a message so that the broker does not resend it.
-    pub fn acknowledge(&mut self, message: &Message) {
+    pub fn acknowledge(&mut self, message: &ClientMessage) {
         self.answer(message.qos, message.mid, ReasonCode::SUCCESS);
     }
 
@@ -372,7 +373,7 @@ impl Session {
     pub fn disconnect(&mut self, reason: ReasonCode) -> Result<(), EncodeError> {
         self.note(|id| format!("Client {id} sending DISCONNECT"));
         let properties = self.options.disconnect_properties.as_properties();
-        codec::encode(&Packet::Disconnect(Outcome { reason, properties }), self.options.version, &mut self.output)
+        codec::encode(&Packet::Disconnect(ReasonPacket { reason, properties }), self.options.version, &mut self.output)
     }
 
     /// Appends bytes received from the broker.
@@ -386,12 +387,15 @@ impl Session {
     ///
     /// # Errors
     /// Returns an error if the broker violates the protocol. The connection cannot continue.
-    pub fn next_event(&mut self) -> Result<Option<Event>, Violation> {
+    pub fn next_event(&mut self) -> Result<Option<SessionEvent>, Violation> {
         let unread = mem::take(&mut self.unread);
         let mut result = Ok(());
         while self.events.is_empty() && result.is_ok() {
-            let rules =
-                Rules { role: Role::Client, version: Some(self.options.version), max_packet_size: PACKET_BYTES_MAX };
+            let rules = DecodeOptions {
+                role: EndpointRole::Client,
+                version: Some(self.options.version),
+                max_packet_size: PACKET_BYTES_MAX,
+            };
             match codec::decode(unread.get(self.taken..).unwrap_or_default(), &rules) {
                 Ok(Decoded::Packet { packet, len }) => {
                     self.taken += len;
@@ -428,7 +432,7 @@ impl Session {
         self.flights.len()
     }
 
-    /// Returns true if publishes are waiting for others to complete, because of [`Options::inflight_max`] or the
+    /// Returns true if publishes are waiting for others to complete, because of [`SessionOptions::inflight_max`] or the
     /// broker's Receive Maximum.
     #[must_use]
     pub fn is_window_full(&self) -> bool {
@@ -464,7 +468,7 @@ impl Session {
 }
 
 /// Sending publishes within the window and the broker's limits.
-impl Session {
+impl ClientSession {
     /// Sends as many publishes as the window allows. A publish that the broker would not accept completes with an error
     /// event.
     fn send_waiting(&mut self) {
@@ -481,12 +485,12 @@ impl Session {
                 self.flights.remove(mid, qos);
                 let reason = ReasonCode::PACKET_TOO_LARGE;
                 let why = Some(error.to_string());
-                self.events.push_back(Event::Published { mid, reason, why });
+                self.events.push_back(SessionEvent::Published { mid, reason, why });
             }
         }
     }
 
-    fn send_publish(&mut self, publish: &Publish<'_>, mid: u16) -> Result<(), PublishError> {
+    fn send_publish(&mut self, publish: &Publish<'_>, mid: u16) -> Result<(), ClientPublishError> {
         let is_known = |alias: u16| self.named.get(&alias).is_some_and(|topic| topic == publish.topic);
         let topic = if publish.topic_alias.is_some_and(is_known) { "" } else { publish.topic };
         let start = self.output.len();
@@ -496,7 +500,7 @@ impl Session {
         let max = self.server.packet_bytes_max;
         if bytes > usize::try_from(max).unwrap_or(usize::MAX) {
             self.output.truncate(start);
-            return Err(PublishError::TooLarge { bytes, max });
+            return Err(ClientPublishError::TooLarge { bytes, max });
         }
         if let Some(alias) = publish.topic_alias {
             self.named.insert(alias, publish.topic.to_owned());
@@ -512,21 +516,21 @@ impl Session {
         Ok(())
     }
 
-    pub(super) fn check_size(&self, message: &Outgoing) -> Result<(), PublishError> {
+    pub(super) fn check_size(&self, message: &OutgoingMessage) -> Result<(), ClientPublishError> {
         // Up to 5 bytes for the fixed header, 2 for the topic length, 2 for the packet ID and 1 for the property
         // length.
         let properties = message.properties.as_properties().as_bytes().len();
         let bytes = message.payload.len() + message.topic.len() + properties + 5 + 2 + 2 + 1;
         let max = self.server.packet_bytes_max;
         if bytes > usize::try_from(max).unwrap_or(usize::MAX) {
-            return Err(PublishError::TooLarge { bytes, max });
+            return Err(ClientPublishError::TooLarge { bytes, max });
         }
         Ok(())
     }
 }
 
 /// Handling packets from the broker: session updates and responses.
-impl Session {
+impl ClientSession {
     pub(super) fn handle(&mut self, packet: &Packet<'_>) -> Result<(), Violation> {
         if self.server.is_connected == matches!(packet, Packet::ConnAck(_)) && !matches!(packet, Packet::Auth(_)) {
             return Err(Violation::protocol(
@@ -544,18 +548,18 @@ impl Session {
             Packet::SubAck(SubAck { packet_id, codes, properties }) => {
                 let why = properties.reason_string().map(str::to_owned);
                 self.note(|id| format!("Client {id} received SUBACK"));
-                self.events.push_back(Event::Subscribed { mid: packet_id.get(), codes: codes.to_vec(), why });
+                self.events.push_back(SessionEvent::Subscribed { mid: packet_id.get(), codes: codes.to_vec(), why });
             }
             Packet::UnsubAck(_) => {
                 self.note(|id| format!("Client {id} received UNSUBACK"));
-                self.events.push_back(Event::Unsubscribed);
+                self.events.push_back(SessionEvent::Unsubscribed);
             }
             Packet::PingResp => self.note(|id| format!("Client {id} received PINGRESP")),
-            Packet::Disconnect(Outcome { reason, properties }) => {
+            Packet::Disconnect(ReasonPacket { reason, properties }) => {
                 let reason = *reason;
                 let why = properties.reason_string().map(str::to_owned);
                 self.note(|id| format!("Client {id} received DISCONNECT ({})", reason.0));
-                self.events.push_back(Event::Ended { reason, why });
+                self.events.push_back(SessionEvent::Ended { reason, why });
             }
             _ => return Err(Violation::protocol("MQTT5 4.12", "enhanced authentication (AUTH) is not supported")),
         }
@@ -571,7 +575,7 @@ impl Session {
         self.note(|id| format!("Client {id} received CONNACK ({code})"));
         if code != 0 {
             let why = properties.reason_string().map(str::to_owned);
-            self.events.push_back(Event::Refused { code, why });
+            self.events.push_back(SessionEvent::Refused { code, why });
             return;
         }
         self.server = BrokerCapabilities {
@@ -584,7 +588,7 @@ impl Session {
         if !ack.session_present {
             self.arrived.clear();
         }
-        self.events.push_back(Event::Connected);
+        self.events.push_back(SessionEvent::Connected);
         self.resume(ack.session_present);
     }
 
@@ -592,7 +596,7 @@ impl Session {
     /// already received (PUBREC), which are treated as complete.
     fn resume(&mut self, session_present: bool) {
         for flight in self.flights.rewind(session_present) {
-            self.events.push_back(Event::Published { mid: flight, reason: ReasonCode::SUCCESS, why: None });
+            self.events.push_back(SessionEvent::Published { mid: flight, reason: ReasonCode::SUCCESS, why: None });
         }
         let version = self.options.version;
         for mid in self.flights.released() {
@@ -617,13 +621,13 @@ impl Session {
         let payload = publish.payload.to_vec();
         let qos = publish.qos;
         let retain = publish.retain;
-        let message = Message { topic, payload, qos, retain, properties, mid };
+        let message = ClientMessage { topic, payload, qos, retain, properties, mid };
         if qos == QoS::ExactlyOnce {
             self.note(|id| format!("Client {id} sending PUBREC (m{mid}, rc0)"));
             self.arrived.entry(mid).or_insert(message);
             encode_ack(AckKind::PubRec, packet_id(mid), ReasonCode::SUCCESS, self.options.version, &mut self.output);
         } else {
-            self.events.push_back(Event::Message(message));
+            self.events.push_back(SessionEvent::Message(message));
         }
         Ok(())
     }
@@ -646,7 +650,7 @@ impl Session {
         let mid = ack.packet_id.get();
         self.note(|id| format!("Client {id} received PUBREL (Mid: {mid})"));
         match self.arrived.remove(&mid) {
-            Some(message) => self.events.push_back(Event::Message(message)),
+            Some(message) => self.events.push_back(SessionEvent::Message(message)),
             // The message was already delivered on an earlier connection.
             None => {
                 self.note(|id| format!("Client {id} sending PUBCOMP (m{mid})"));
@@ -680,7 +684,7 @@ impl Session {
             return; // answers no publish in flight
         }
         let why = ack.properties.reason_string().map(str::to_owned);
-        self.events.push_back(Event::Published { mid, reason: ack.reason, why });
+        self.events.push_back(SessionEvent::Published { mid, reason: ack.reason, why });
         self.send_waiting();
     }
 }

@@ -1,6 +1,6 @@
 //! Builds a client's packets from its options and messages.
 
-use super::{Options, Outgoing};
+use super::{OutgoingMessage, SessionOptions};
 use crate::{
     Version,
     codec::packet::{Connect, Packet, PacketId, Publish, SubscribeOptions, Will},
@@ -8,7 +8,7 @@ use crate::{
 
 /// Builds a CONNECT packet.
 #[must_use]
-pub fn connect_packet(options: &Options) -> Packet<'_> {
+pub fn connect_packet(options: &SessionOptions) -> Packet<'_> {
     Packet::Connect(Box::new(Connect {
         version: options.version,
         is_bridge: false,
@@ -30,7 +30,7 @@ pub fn connect_packet(options: &Options) -> Packet<'_> {
 
 /// Builds a PUBLISH packet.
 #[must_use]
-pub fn publish_packet(message: &Outgoing, packet_id: Option<PacketId>, version: Version) -> Publish<'_> {
+pub fn publish_packet(message: &OutgoingMessage, packet_id: Option<PacketId>, version: Version) -> Publish<'_> {
     let properties = message.properties.as_properties();
     Publish {
         dup: false,

@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     Version,
     codec::{
-        Role, Rules,
+        DecodeOptions, EndpointRole,
         packet::{Ack, ConnAck, PacketId, Publish, RetainHandling, SubAck},
         properties::Property,
     },
@@ -12,14 +12,15 @@ use crate::{
 
 /// Session options, plus the QoS and properties for its publishes.
 struct PublisherFixture {
-    options: Options,
+    options: SessionOptions,
     qos: QoS,
     properties: PropertiesBuf,
 }
 
 /// Parses options in the style of the command-line clients: -q QoS, -M inflight, -V 5, -c, -d.
 fn publisher(line: &str) -> PublisherFixture {
-    let options = Options { version: Version::V311, client_id: Some("me".to_owned()), ..Options::default() };
+    let options =
+        SessionOptions { version: Version::V311, client_id: Some("me".to_owned()), ..SessionOptions::default() };
     let mut given = PublisherFixture { options, qos: QoS::AtMostOnce, properties: PropertiesBuf::new() };
     let mut words = line.split_whitespace();
     while let Some(word) = words.next() {
@@ -43,29 +44,32 @@ fn publisher(line: &str) -> PublisherFixture {
 }
 
 impl PublisherFixture {
-    fn session(&self) -> Session {
-        Session::new(self.options.clone())
+    fn session(&self) -> ClientSession {
+        ClientSession::new(self.options.clone())
     }
 
-    fn message(&self, topic: &str, payload: impl Into<Vec<u8>>, retain: bool) -> Outgoing {
+    fn message(&self, topic: &str, payload: impl Into<Vec<u8>>, retain: bool) -> OutgoingMessage {
         let topic = topic.to_owned();
         let payload = payload.into();
         let properties = self.properties.clone();
-        Outgoing { topic, payload, qos: self.qos, retain, properties }
+        OutgoingMessage { topic, payload, qos: self.qos, retain, properties }
     }
 }
 
 /// Drains the output and summarizes each packet as its type and key fields.
 #[track_caller]
-fn sent(session: &mut Session) -> Vec<String> {
+fn sent(session: &mut ClientSession) -> Vec<String> {
     let version = session.options.version;
     let output = mem::take(session.output());
     let mut rest = &output[..];
     let mut list = Vec::new();
     while !rest.is_empty() {
         let is_connect = rest[0] >> 4 == 1;
-        let rules =
-            Rules { role: Role::Server, version: (!is_connect).then_some(version), max_packet_size: PACKET_BYTES_MAX };
+        let rules = DecodeOptions {
+            role: EndpointRole::Server,
+            version: (!is_connect).then_some(version),
+            max_packet_size: PACKET_BYTES_MAX,
+        };
         let Ok(Decoded::Packet { packet, len }) = codec::decode(rest, &rules) else { panic!("{rest:?}") };
         list.push(match packet {
             Packet::Connect(connect) => format!("connect clean={}", connect.clean_start),
@@ -87,7 +91,7 @@ fn sent(session: &mut Session) -> Vec<String> {
     list
 }
 
-fn feed_packet(session: &mut Session, packet: &Packet<'_>) {
+fn feed_packet(session: &mut ClientSession, packet: &Packet<'_>) {
     let mut bytes = Vec::new();
     codec::encode(packet, session.options.version, &mut bytes).unwrap();
     session.received(&bytes);
@@ -95,7 +99,7 @@ fn feed_packet(session: &mut Session, packet: &Packet<'_>) {
 
 /// Returns all pending events.
 #[track_caller]
-fn events(session: &mut Session) -> Vec<Event> {
+fn events(session: &mut ClientSession) -> Vec<SessionEvent> {
     let mut list = Vec::new();
     while let Some(event) = session.next_event().unwrap() {
         list.push(event);
@@ -108,23 +112,23 @@ fn connack(session_present: bool, properties: Properties<'_>) -> Packet<'_> {
 }
 
 #[track_caller]
-fn connect(session: &mut Session, session_present: bool) {
+fn connect(session: &mut ClientSession, session_present: bool) {
     connect_with(session, session_present, Properties::EMPTY);
 }
 
 #[track_caller]
-fn connect_with(session: &mut Session, session_present: bool, properties: Properties<'_>) {
+fn connect_with(session: &mut ClientSession, session_present: bool, properties: Properties<'_>) {
     session.begin().unwrap();
     feed_packet(session, &connack(session_present, properties));
-    assert_eq!(session.next_event().unwrap(), Some(Event::Connected));
+    assert_eq!(session.next_event().unwrap(), Some(SessionEvent::Connected));
 }
 
 fn ack(mid: u16, reason: ReasonCode) -> Ack<'static> {
     Ack { packet_id: packet_id(mid), reason, properties: Properties::EMPTY }
 }
 
-fn done(mid: u16) -> Event {
-    Event::Published { mid, reason: ReasonCode::SUCCESS, why: None }
+fn done(mid: u16) -> SessionEvent {
+    SessionEvent::Published { mid, reason: ReasonCode::SUCCESS, why: None }
 }
 
 fn from_broker(qos: QoS, mid: u16, topic: &'static str) -> Packet<'static> {
@@ -185,7 +189,7 @@ fn rejected_publish_completes_with_reason() {
     let refusal = Ack { properties: properties.as_properties(), ..ack(1, ReasonCode::NOT_AUTHORIZED) };
     feed_packet(&mut session, &Packet::PubRec(refusal));
     let reason = ReasonCode::NOT_AUTHORIZED;
-    assert_eq!(events(&mut session), [Event::Published { mid: 1, reason, why: Some("no".to_owned()) }]);
+    assert_eq!(events(&mut session), [SessionEvent::Published { mid: 1, reason, why: Some("no".to_owned()) }]);
     assert_eq!(session.underway(), 0);
 }
 
@@ -261,7 +265,7 @@ fn publish_while_disconnected_waits_for_connack() {
     session.begin().unwrap();
     assert_eq!(sent(&mut session), ["connect clean=true"]);
     feed_packet(&mut session, &connack(false, Properties::EMPTY));
-    assert_eq!(events(&mut session), [Event::Connected]);
+    assert_eq!(events(&mut session), [SessionEvent::Connected]);
     assert_eq!(sent(&mut session), ["publish 1 dup=0 \"a\" x"]);
 }
 
@@ -274,15 +278,15 @@ fn publish_respects_broker_limits() {
     let options = publisher("-V 5 -q 2");
     let mut session = options.session();
     connect_with(&mut session, false, properties.as_properties());
-    assert_eq!(session.publish(options.message("a", "x", false)), Err(PublishError::QoS { max: 1 }));
+    assert_eq!(session.publish(options.message("a", "x", false)), Err(ClientPublishError::QoS { max: 1 }));
     for line in ["-V 5 -q 1", "-V 5"] {
         let options = publisher(line);
         let mut session = options.session();
         connect_with(&mut session, false, properties.as_properties());
         sent(&mut session);
-        assert_eq!(session.publish(options.message("a", "x", true)), Err(PublishError::Retain));
+        assert_eq!(session.publish(options.message("a", "x", true)), Err(ClientPublishError::Retain));
         let long = session.publish(options.message("a", vec![0; 30], false));
-        assert!(matches!(long, Err(PublishError::TooLarge { max: 20, .. })), "{long:?}");
+        assert!(matches!(long, Err(ClientPublishError::TooLarge { max: 20, .. })), "{long:?}");
         assert_eq!((sent(&mut session), session.underway()), (vec![], 0));
         session.publish(options.message("a", "x", false)).unwrap();
     }
@@ -313,9 +317,9 @@ fn messages_are_acked_only_on_acknowledge() {
     feed_packet(&mut session, &from_broker(QoS::AtMostOnce, 0, "zero"));
     feed_packet(&mut session, &from_broker(QoS::AtLeastOnce, 5, "one"));
     feed_packet(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
-    let topics = |events: &[Event]| -> Vec<String> {
-        let topic = |event: &Event| match event {
-            Event::Message(message) => message.topic.clone(),
+    let topics = |events: &[SessionEvent]| -> Vec<String> {
+        let topic = |event: &SessionEvent| match event {
+            SessionEvent::Message(message) => message.topic.clone(),
             other => panic!("{other:?}"),
         };
         events.iter().map(topic).collect()
@@ -324,7 +328,7 @@ fn messages_are_acked_only_on_acknowledge() {
     assert_eq!(topics(&came), ["zero", "one"], "QoS 2 is delivered at PUBREL");
     assert_eq!(sent(&mut session), ["pubrec 6"]);
     for event in &came {
-        let Event::Message(message) = event else { panic!("{event:?}") };
+        let SessionEvent::Message(message) = event else { panic!("{event:?}") };
         session.acknowledge(message);
     }
     assert_eq!(sent(&mut session), ["puback 5"]);
@@ -332,7 +336,7 @@ fn messages_are_acked_only_on_acknowledge() {
     feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
     let came = events(&mut session);
     assert_eq!(topics(&came), ["two"], "once, although it came twice");
-    let [Event::Message(message)] = &came[..] else { panic!("{came:?}") };
+    let [SessionEvent::Message(message)] = &came[..] else { panic!("{came:?}") };
     session.acknowledge(message);
     feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
     assert_eq!(events(&mut session), []);
@@ -355,7 +359,7 @@ fn subscribe_sends_options_and_reports_codes() {
     assert_eq!(sent(&mut session), [format!("subscribe {:?}", [("a", wanted), ("b/#", wanted)])]);
     let answer = SubAck { packet_id: packet_id(1), properties: Properties::EMPTY, codes: &[1, 0x87] };
     feed_packet(&mut session, &Packet::SubAck(answer));
-    assert_eq!(events(&mut session), [Event::Subscribed { mid: 1, codes: vec![1, 0x87], why: None }]);
+    assert_eq!(events(&mut session), [SessionEvent::Subscribed { mid: 1, codes: vec![1, 0x87], why: None }]);
 }
 
 #[test]
@@ -375,7 +379,7 @@ fn broker_aliases_reset_on_reconnect() {
     session.received(&aliased("a/b", 2));
     session.received(&aliased("", 2));
     for event in events(&mut session) {
-        assert!(matches!(&event, Event::Message(message) if message.topic == "a/b"), "{event:?}");
+        assert!(matches!(&event, SessionEvent::Message(message) if message.topic == "a/b"), "{event:?}");
     }
     connect(&mut session, true);
     session.received(&aliased("", 2));
@@ -396,7 +400,7 @@ fn fragmented_packets_are_reassembled() {
         session.received(&[byte]);
         came.extend(session.next_event().unwrap());
     }
-    assert!(matches!(&came[..], [Event::Connected, Event::Message(_)]), "{came:?}");
+    assert!(matches!(&came[..], [SessionEvent::Connected, SessionEvent::Message(_)]), "{came:?}");
 }
 
 #[test]
@@ -406,7 +410,7 @@ fn connack_refusal_is_reported_and_order_is_enforced() {
     session.begin().unwrap();
     let refusal = ConnAck { session_present: false, reason: ReasonCode(5), properties: Properties::EMPTY };
     feed_packet(&mut session, &Packet::ConnAck(refusal));
-    assert_eq!(events(&mut session), [Event::Refused { code: 5, why: None }]);
+    assert_eq!(events(&mut session), [SessionEvent::Refused { code: 5, why: None }]);
     assert!(!session.is_connected());
     session.begin().unwrap();
     feed_packet(&mut session, &Packet::PingResp);

@@ -3,12 +3,12 @@
 //! Decoding accepts every short form and does not check which packet identifiers are in flight.
 
 use super::{
-    EncodeError, Role, clause,
+    EncodeError, EndpointRole, clause,
     packet::{Ack, PacketId},
     properties::{self, Properties, PropertyPlace},
     reader::PacketReader,
     reason_table,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation};
 
@@ -49,7 +49,7 @@ pub fn encode_ack(kind: AckKind, packet_id: PacketId, reason: ReasonCode, versio
 }
 
 #[inline]
-pub(super) fn decode(kind: AckKind, body: &[u8], version: Version, role: Role) -> Result<Ack<'_>, Violation> {
+pub(super) fn decode(kind: AckKind, body: &[u8], version: Version, role: EndpointRole) -> Result<Ack<'_>, Violation> {
     let mut reader = PacketReader::new(body, version);
     let packet_id = reader.packet_id(clause::ID_ACK)?;
     if reader.is_empty() {
@@ -65,7 +65,7 @@ pub(super) fn decode(kind: AckKind, body: &[u8], version: Version, role: Role) -
     Ok(Ack { packet_id, reason, properties })
 }
 
-pub(super) fn encode(kind: AckKind, ack: &Ack<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode(kind: AckKind, ack: &Ack<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     if ack.properties.is_empty() || !writer.version().is_v5() {
         let version = writer.version();
         encode_ack(kind, ack.packet_id, ack.reason, version, writer.out());

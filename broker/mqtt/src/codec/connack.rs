@@ -9,7 +9,7 @@ use super::{
     properties::{self, PropertyPlace},
     reader::PacketReader,
     reason_table,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation};
 
@@ -31,7 +31,7 @@ pub(super) fn decode(body: &[u8], version: Version) -> Result<ConnAck<'_>, Viola
     Ok(ConnAck { session_present, reason, properties })
 }
 
-pub(super) fn encode(connack: &ConnAck<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode(connack: &ConnAck<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     let has_flag = writer.version() != Version::V31;
     writer.packet(0x20, |writer| {
         writer.u8(u8::from(connack.session_present && has_flag));

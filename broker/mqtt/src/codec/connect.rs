@@ -10,7 +10,7 @@ use super::{
     packet::{Connect, QoS, Will},
     properties::{self, PropertyPlace},
     reader::PacketReader,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation};
 use primer_core::topic::{self, TopicError};
@@ -144,7 +144,7 @@ fn read_will<'a>(reader: &mut PacketReader<'a>, qos: QoS, retain: bool) -> Resul
     Ok(Will { qos, retain, topic, payload, properties })
 }
 
-pub(super) fn encode(connect: &Connect<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode(connect: &Connect<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     let version = connect.version;
     if version != writer.version() || (!version.is_v5() && connect.password.is_some() && connect.username.is_none()) {
         return Err(EncodeError::NotInVersion);

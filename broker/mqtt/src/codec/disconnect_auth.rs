@@ -4,23 +4,27 @@
 //! mishandle the short forms.
 
 use super::{
-    EncodeError, Role, clause,
-    packet::{Outcome, Packet},
+    EncodeError, EndpointRole, clause,
+    packet::{Packet, ReasonPacket},
     properties::{self, Properties, PropertyPlace},
     reader::PacketReader,
     reason_table,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation};
 
-const NOTHING: Outcome<'static> = Outcome { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY };
+const NOTHING: ReasonPacket<'static> = ReasonPacket { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY };
 
 pub(super) fn decode_ping<'a>(ping: Packet<'a>, body: &[u8], version: Version) -> Result<Packet<'a>, Violation> {
     PacketReader::new(body, version).finish()?;
     Ok(ping)
 }
 
-pub(super) fn decode_disconnect(body: &[u8], version: Version, role: Role) -> Result<Outcome<'_>, Violation> {
+pub(super) fn decode_disconnect(
+    body: &[u8],
+    version: Version,
+    role: EndpointRole,
+) -> Result<ReasonPacket<'_>, Violation> {
     let mut reader = PacketReader::new(body, version);
     if !version.is_v5() {
         reader.finish()?;
@@ -35,11 +39,11 @@ pub(super) fn decode_disconnect(body: &[u8], version: Version, role: Role) -> Re
         properties::read(&mut reader, PropertyPlace::disconnect_to(role))?.0
     };
     reader.finish()?;
-    Ok(Outcome { reason, properties })
+    Ok(ReasonPacket { reason, properties })
 }
 
 /// Decodes AUTH. An empty AUTH means success, and only a server may send it. Any other AUTH must name its method.
-pub(super) fn decode_auth(body: &[u8], role: Role) -> Result<Outcome<'_>, Violation> {
+pub(super) fn decode_auth(body: &[u8], role: EndpointRole) -> Result<ReasonPacket<'_>, Violation> {
     let mut reader = PacketReader::new(body, Version::V5);
     if reader.is_empty() {
         reason_table::check_auth(ReasonCode::SUCCESS.0, role)?;
@@ -51,10 +55,10 @@ pub(super) fn decode_auth(body: &[u8], role: Role) -> Result<Outcome<'_>, Violat
     if !found.has_auth_method {
         return Err(clause::AUTH_METHOD.protocol(Version::V5, "AUTH packet is missing the authentication method"));
     }
-    Ok(Outcome { reason, properties })
+    Ok(ReasonPacket { reason, properties })
 }
 
-pub(super) fn encode_disconnect(outcome: &Outcome<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_disconnect(outcome: &ReasonPacket<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     writer.packet(0xE0, |writer| {
         if !writer.version().is_v5() {
             return Ok(());
@@ -64,7 +68,7 @@ pub(super) fn encode_disconnect(outcome: &Outcome<'_>, writer: &mut Writer<'_>) 
     })
 }
 
-pub(super) fn encode_auth(outcome: &Outcome<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_auth(outcome: &ReasonPacket<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     if !writer.version().is_v5() {
         return Err(EncodeError::NotInVersion);
     }

@@ -5,7 +5,7 @@
 //! packets' flags unused and allows DUP on a retransmission.
 
 use super::{
-    Role, Rules,
+    DecodeOptions, EndpointRole,
     clause::{self, Clause},
     varint,
 };
@@ -14,7 +14,7 @@ use crate::{ReasonCode, Version, Violation};
 /// Control packet types and their numbers (table 2.1).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(super) enum PacketType {
     Connect = 1,
     ConnAck = 2,
     Publish = 3,
@@ -35,7 +35,7 @@ pub(super) enum Kind {
 /// A fixed header whose type, flags and size have been validated.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FixedHeader {
-    pub(super) kind: Kind,
+    pub(super) kind: PacketType,
     /// Lower four bits of the first byte.
     pub(super) flags: u8,
     /// Length of the fixed header, 2 to 5 bytes.
@@ -49,7 +49,7 @@ pub(super) struct FixedHeader {
 
 /// Reads the fixed header. Returns `None` if the header is incomplete.
 #[inline]
-pub(super) fn read(buf: &[u8], rules: &Rules) -> Result<Option<FixedHeader>, Violation> {
+pub(super) fn read(buf: &[u8], rules: &DecodeOptions) -> Result<Option<FixedHeader>, Violation> {
     let Some((&first, rest)) = buf.split_first() else {
         return Ok(None);
     };
@@ -58,7 +58,7 @@ pub(super) fn read(buf: &[u8], rules: &Rules) -> Result<Option<FixedHeader>, Vio
     let flags = first & 0x0F;
     check_flags(kind, flags, version)?;
     match varint::read(rest) {
-        varint::Read::Value { value, len, is_minimal } => {
+        varint::VarintResult::Value { value, len, is_minimal } => {
             if version.is_v5() && !is_minimal {
                 return Err(clause::VARINT_MINIMAL.malformed(version, "remaining length is not minimally encoded"));
             }
@@ -67,13 +67,15 @@ pub(super) fn read(buf: &[u8], rules: &Rules) -> Result<Option<FixedHeader>, Vio
                 usize::try_from(value).map_err(|_| too_large(rules, "packet is too large for this platform"))?;
             Ok(Some(FixedHeader { kind, flags, header_len: len + 1, remaining_len, is_minimal }))
         }
-        varint::Read::Incomplete => Ok(None),
-        varint::Read::TooLong => Err(clause::VARINT.malformed(version, "remaining length field exceeds 4 bytes")),
+        varint::VarintResult::Incomplete => Ok(None),
+        varint::VarintResult::TooLong => {
+            Err(clause::VARINT.malformed(version, "remaining length field exceeds 4 bytes"))
+        }
     }
 }
 
 #[inline]
-fn check_size(remaining_len: u32, length_bytes: usize, rules: &Rules) -> Result<(), Violation> {
+fn check_size(remaining_len: u32, length_bytes: usize, rules: &DecodeOptions) -> Result<(), Violation> {
     let header_len = u32::try_from(length_bytes + 1).unwrap_or(u32::MAX);
     if remaining_len.saturating_add(header_len) > rules.max_packet_size {
         return Err(too_large(rules, "packet exceeds the maximum packet size"));
@@ -82,33 +84,33 @@ fn check_size(remaining_len: u32, length_bytes: usize, rules: &Rules) -> Result<
 }
 
 #[cold]
-fn too_large(rules: &Rules, detail: &'static str) -> Violation {
+fn too_large(rules: &DecodeOptions, detail: &'static str) -> Violation {
     let clause = match rules.role {
-        Role::Server => clause::SIZE_TO_SERVER,
-        Role::Client => clause::SIZE_TO_CLIENT,
+        EndpointRole::Server => clause::SIZE_TO_SERVER,
+        EndpointRole::Client => clause::SIZE_TO_CLIENT,
     };
     clause.with(rules.version.unwrap_or(Version::V311), ReasonCode::PACKET_TOO_LARGE, detail)
 }
 
 /// Returns the packet type if the peer is currently allowed to send it.
 #[inline]
-fn kind(number: u8, rules: &Rules) -> Result<Kind, Violation> {
+fn kind(number: u8, rules: &DecodeOptions) -> Result<PacketType, Violation> {
     let kind = match number {
-        1 => Kind::Connect,
-        2 => Kind::ConnAck,
-        3 => Kind::Publish,
-        4 => Kind::PubAck,
-        5 => Kind::PubRec,
-        6 => Kind::PubRel,
-        7 => Kind::PubComp,
-        8 => Kind::Subscribe,
-        9 => Kind::SubAck,
-        10 => Kind::Unsubscribe,
-        11 => Kind::UnsubAck,
-        12 => Kind::PingReq,
-        13 => Kind::PingResp,
-        14 => Kind::Disconnect,
-        15 => Kind::Auth,
+        1 => PacketType::Connect,
+        2 => PacketType::ConnAck,
+        3 => PacketType::Publish,
+        4 => PacketType::PubAck,
+        5 => PacketType::PubRec,
+        6 => PacketType::PubRel,
+        7 => PacketType::PubComp,
+        8 => PacketType::Subscribe,
+        9 => PacketType::SubAck,
+        10 => PacketType::Unsubscribe,
+        11 => PacketType::UnsubAck,
+        12 => PacketType::PingReq,
+        13 => PacketType::PingResp,
+        14 => PacketType::Disconnect,
+        15 => PacketType::Auth,
         _ => {
             let version = rules.version.unwrap_or(Version::V311);
             return Err(clause::PACKET_TYPE.malformed(version, "invalid packet type 0"));
@@ -119,25 +121,32 @@ fn kind(number: u8, rules: &Rules) -> Result<Kind, Violation> {
 }
 
 #[inline]
-fn check_sender(kind: Kind, rules: &Rules) -> Result<(), Violation> {
+fn check_sender(kind: PacketType, rules: &DecodeOptions) -> Result<(), Violation> {
     let Some(version) = rules.version else {
-        if kind == Kind::Connect && rules.role == Role::Server {
+        if kind == PacketType::Connect && rules.role == EndpointRole::Server {
             return Ok(());
         }
         return Err(clause::CONNECT_FIRST.protocol(Version::V311, "first packet must be CONNECT"));
     };
     let is_sent = match kind {
-        Kind::Subscribe | Kind::Unsubscribe | Kind::PingReq => rules.role == Role::Server,
-        Kind::ConnAck | Kind::SubAck | Kind::UnsubAck | Kind::PingResp => rules.role == Role::Client,
-        Kind::Disconnect => rules.role == Role::Server || version.is_v5(),
-        Kind::Auth if !version.is_v5() => {
+        PacketType::Subscribe | PacketType::Unsubscribe | PacketType::PingReq => rules.role == EndpointRole::Server,
+        PacketType::ConnAck | PacketType::SubAck | PacketType::UnsubAck | PacketType::PingResp => {
+            rules.role == EndpointRole::Client
+        }
+        PacketType::Disconnect => rules.role == EndpointRole::Server || version.is_v5(),
+        PacketType::Auth if !version.is_v5() => {
             return Err(clause::PACKET_TYPE.malformed(version, "AUTH packets require MQTT 5.0"));
         }
-        Kind::Publish | Kind::PubAck | Kind::PubRec | Kind::PubRel | Kind::PubComp | Kind::Auth => true,
-        Kind::Connect if rules.role == Role::Server => {
+        PacketType::Publish
+        | PacketType::PubAck
+        | PacketType::PubRec
+        | PacketType::PubRel
+        | PacketType::PubComp
+        | PacketType::Auth => true,
+        PacketType::Connect if rules.role == EndpointRole::Server => {
             return Err(clause::CONNECT_ONCE.protocol(version, "duplicate CONNECT packet"));
         }
-        Kind::Connect => false,
+        PacketType::Connect => false,
     };
     if is_sent {
         return Ok(());
@@ -146,23 +155,23 @@ fn check_sender(kind: Kind, rules: &Rules) -> Result<(), Violation> {
 }
 
 #[inline]
-fn check_flags(kind: Kind, flags: u8, version: Version) -> Result<(), Violation> {
+fn check_flags(kind: PacketType, flags: u8, version: Version) -> Result<(), Violation> {
     let (expected, clause) = match kind {
-        Kind::Publish => return check_publish_flags(flags, version),
-        Kind::PubRel => (0x02, clause::FLAGS_PUBREL),
-        Kind::Subscribe => (0x02, clause::FLAGS_SUBSCRIBE),
-        Kind::Unsubscribe => (0x02, clause::FLAGS_UNSUBSCRIBE),
-        Kind::Disconnect => (0x00, clause::FLAGS_DISCONNECT),
-        Kind::Auth => (0x00, clause::FLAGS_AUTH),
-        Kind::Connect
-        | Kind::ConnAck
-        | Kind::PubAck
-        | Kind::PubRec
-        | Kind::PubComp
-        | Kind::SubAck
-        | Kind::UnsubAck
-        | Kind::PingReq
-        | Kind::PingResp => (0x00, clause::FLAGS),
+        PacketType::Publish => return check_publish_flags(flags, version),
+        PacketType::PubRel => (0x02, clause::FLAGS_PUBREL),
+        PacketType::Subscribe => (0x02, clause::FLAGS_SUBSCRIBE),
+        PacketType::Unsubscribe => (0x02, clause::FLAGS_UNSUBSCRIBE),
+        PacketType::Disconnect => (0x00, clause::FLAGS_DISCONNECT),
+        PacketType::Auth => (0x00, clause::FLAGS_AUTH),
+        PacketType::Connect
+        | PacketType::ConnAck
+        | PacketType::PubAck
+        | PacketType::PubRec
+        | PacketType::PubComp
+        | PacketType::SubAck
+        | PacketType::UnsubAck
+        | PacketType::PingReq
+        | PacketType::PingResp => (0x00, clause::FLAGS),
     };
     if flags == expected || version == Version::V31 {
         return Ok(());

@@ -2,7 +2,7 @@
 //!
 //! [`decode`] enforces every normative statement that requires no session state, and returns a packet that borrows from
 //! the buffer. The caller checks which packet identifiers are in use, the limits announced in CONNECT or CONNACK
-//! (except the packet size, which is in [`Rules`]) and permissions.
+//! (except the packet size, which is in [`DecodeOptions`]) and permissions.
 
 pub mod ack;
 mod clause;
@@ -22,16 +22,16 @@ mod writer;
 
 use crate::{Version, Violation};
 pub use ack::{AckKind, encode_ack};
-use fixed_header::{FixedHeader, Kind};
+use fixed_header::{FixedHeader, PacketType};
 use packet::Packet;
 pub use publish::PublishFrame;
 pub use subscribe::FiltersBuf;
-use writer::Writer;
+use writer::PacketWriter;
 
 /// The local end of the connection. A server decodes the packets that clients may send and rejects all others; a client
 /// decodes the packets that servers may send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum EndpointRole {
     /// The local end accepted the connection.
     Server,
     /// The local end opened the connection.
@@ -40,9 +40,9 @@ pub enum Role {
 
 /// Connection parameters for [`decode`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rules {
+pub struct DecodeOptions {
     /// Whether the local end is the server or the client.
-    pub role: Role,
+    pub role: EndpointRole,
     /// The connection's protocol version. It is `None` until CONNECT, and no other packet is allowed until then.
     /// Afterward, a second CONNECT is rejected [MQTT-3.1.0-2].
     pub version: Option<Version>,
@@ -94,7 +94,7 @@ pub enum EncodeError {
 /// Returns the first rule that the bytes violate, as early as possible: the type and flags are checked after the first
 /// byte, the size after the fixed header, and the rest once the packet is complete. The connection must be closed after
 /// an error.
-pub fn decode<'a>(buf: &'a [u8], rules: &Rules) -> Result<Decoded<'a>, Violation> {
+pub fn decode<'a>(buf: &'a [u8], rules: &DecodeOptions) -> Result<Decoded<'a>, Violation> {
     let Some(header) = fixed_header::read(buf, rules)? else {
         return Ok(Decoded::Incomplete { need: None });
     };
@@ -106,27 +106,27 @@ pub fn decode<'a>(buf: &'a [u8], rules: &Rules) -> Result<Decoded<'a>, Violation
     Ok(Decoded::Packet { packet, len })
 }
 
-fn decode_body<'a>(header: &FixedHeader, body: &'a [u8], rules: &Rules) -> Result<Packet<'a>, Violation> {
+fn decode_body<'a>(header: &FixedHeader, body: &'a [u8], rules: &DecodeOptions) -> Result<Packet<'a>, Violation> {
     let Some(version) = rules.version else {
         return Ok(Packet::Connect(Box::new(connect::decode(body, header.is_minimal)?)));
     };
     let role = rules.role;
     Ok(match header.kind {
-        Kind::Publish => Packet::Publish(publish::decode(header.flags, body, version, role)?),
-        Kind::PubAck => Packet::PubAck(ack::decode(AckKind::PubAck, body, version, role)?),
-        Kind::PubRec => Packet::PubRec(ack::decode(AckKind::PubRec, body, version, role)?),
-        Kind::PubRel => Packet::PubRel(ack::decode(AckKind::PubRel, body, version, role)?),
-        Kind::PubComp => Packet::PubComp(ack::decode(AckKind::PubComp, body, version, role)?),
-        Kind::Connect => Packet::Connect(Box::new(connect::decode(body, header.is_minimal)?)),
-        Kind::ConnAck => Packet::ConnAck(connack::decode(body, version)?),
-        Kind::Subscribe => Packet::Subscribe(subscribe::decode_subscribe(body, version)?),
-        Kind::SubAck => Packet::SubAck(suback::decode_suback(body, version)?),
-        Kind::Unsubscribe => Packet::Unsubscribe(subscribe::decode_unsubscribe(body, version)?),
-        Kind::UnsubAck => Packet::UnsubAck(suback::decode_unsuback(body, version)?),
-        Kind::PingReq => disconnect_auth::decode_ping(Packet::PingReq, body, version)?,
-        Kind::PingResp => disconnect_auth::decode_ping(Packet::PingResp, body, version)?,
-        Kind::Disconnect => Packet::Disconnect(disconnect_auth::decode_disconnect(body, version, role)?),
-        Kind::Auth => Packet::Auth(disconnect_auth::decode_auth(body, role)?),
+        PacketType::Publish => Packet::Publish(publish::decode(header.flags, body, version, role)?),
+        PacketType::PubAck => Packet::PubAck(ack::decode(AckKind::PubAck, body, version, role)?),
+        PacketType::PubRec => Packet::PubRec(ack::decode(AckKind::PubRec, body, version, role)?),
+        PacketType::PubRel => Packet::PubRel(ack::decode(AckKind::PubRel, body, version, role)?),
+        PacketType::PubComp => Packet::PubComp(ack::decode(AckKind::PubComp, body, version, role)?),
+        PacketType::Connect => Packet::Connect(Box::new(connect::decode(body, header.is_minimal)?)),
+        PacketType::ConnAck => Packet::ConnAck(connack::decode(body, version)?),
+        PacketType::Subscribe => Packet::Subscribe(subscribe::decode_subscribe(body, version)?),
+        PacketType::SubAck => Packet::SubAck(suback::decode_suback(body, version)?),
+        PacketType::Unsubscribe => Packet::Unsubscribe(subscribe::decode_unsubscribe(body, version)?),
+        PacketType::UnsubAck => Packet::UnsubAck(suback::decode_unsuback(body, version)?),
+        PacketType::PingReq => disconnect_auth::decode_ping(Packet::PingReq, body, version)?,
+        PacketType::PingResp => disconnect_auth::decode_ping(Packet::PingResp, body, version)?,
+        PacketType::Disconnect => Packet::Disconnect(disconnect_auth::decode_disconnect(body, version, role)?),
+        PacketType::Auth => Packet::Auth(disconnect_auth::decode_auth(body, role)?),
     })
 }
 
@@ -138,10 +138,10 @@ fn decode_body<'a>(header: &FixedHeader, body: &'a [u8], rules: &Rules) -> Resul
 #[must_use]
 pub fn connect_level(buf: &[u8]) -> Option<u8> {
     let (&first, rest) = buf.split_first()?;
-    if first >> 4 != Kind::Connect as u8 {
+    if first >> 4 != PacketType::Connect as u8 {
         return None;
     }
-    let varint::Read::Value { len, .. } = varint::read(rest) else {
+    let varint::VarintResult::Value { len, .. } = varint::read(rest) else {
         return None;
     };
     connect::level(rest.get(len..)?)
@@ -150,7 +150,7 @@ pub fn connect_level(buf: &[u8]) -> Option<u8> {
 /// Returns the length of the last packet in a sequence of encoded packets. Reads only their fixed headers.
 #[must_use]
 pub fn last_packet_len(mut packets: &[u8]) -> usize {
-    while let Some(varint::Read::Value { value, len, .. }) = packets.get(1..).map(varint::read)
+    while let Some(varint::VarintResult::Value { value, len, .. }) = packets.get(1..).map(varint::read)
         && let Some(rest @ [_, ..]) = packets.get(1 + len + value as usize..)
     {
         packets = rest;
@@ -169,14 +169,14 @@ pub fn last_packet_len(mut packets: &[u8]) -> usize {
 /// Returns an error if the packet cannot be encoded, in which case nothing is appended to `out`.
 pub fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) -> Result<(), EncodeError> {
     let start = out.len();
-    let result = encode_packet(packet, &mut Writer::new(out, version));
+    let result = encode_packet(packet, &mut PacketWriter::new(out, version));
     if result.is_err() {
         out.truncate(start);
     }
     result
 }
 
-fn encode_packet(packet: &Packet<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+fn encode_packet(packet: &Packet<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     match packet {
         Packet::Connect(connect) => connect::encode(connect, writer),
         Packet::ConnAck(connack) => connack::encode(connack, writer),

@@ -49,9 +49,9 @@ pub enum Packet<'a> {
     /// PINGRESP.
     PingResp,
     /// DISCONNECT.
-    Disconnect(Outcome<'a>),
+    Disconnect(ReasonPacket<'a>),
     /// AUTH (MQTT 5.0).
-    Auth(Outcome<'a>),
+    Auth(ReasonPacket<'a>),
 }
 
 /// CONNECT (MQTT 5.0, 3.1).
@@ -179,7 +179,7 @@ pub struct SubAck<'a> {
 
 /// DISCONNECT and AUTH (3.14, 3.15).
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Outcome<'a> {
+pub struct ReasonPacket<'a> {
     /// Reason code; `SUCCESS` if the packet has none.
     pub reason: ReasonCode,
     /// Properties (empty before 5.0).

@@ -4,12 +4,12 @@
 //! aliases and in-flight packet identifiers.
 
 use super::{
-    EncodeError, Role, clause,
+    EncodeError, EndpointRole, clause,
     packet::{PacketId, Publish, QoS},
     properties::{self, PropertyPlace},
     reader::PacketReader,
     varint,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation, limits};
 use primer_core::topic::{self, TopicError};
@@ -165,7 +165,7 @@ impl PublishLengths {
 }
 
 #[inline]
-pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Result<Publish<'_>, Violation> {
+pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: EndpointRole) -> Result<Publish<'_>, Violation> {
     let qos = match (flags >> 1) & 0x03 {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
@@ -179,8 +179,8 @@ pub(super) fn decode(flags: u8, body: &[u8], version: Version, role: Role) -> Re
     }
     let packet_id = match (qos, role) {
         (QoS::AtMostOnce, _) => None,
-        (_, Role::Server) => Some(reader.packet_id(clause::ID_TO_SERVER)?),
-        (_, Role::Client) => Some(reader.packet_id(clause::ID_TO_CLIENT)?),
+        (_, EndpointRole::Server) => Some(reader.packet_id(clause::ID_TO_SERVER)?),
+        (_, EndpointRole::Client) => Some(reader.packet_id(clause::ID_TO_CLIENT)?),
     };
     let (properties, found) = properties::read(&mut reader, PropertyPlace::publish_to(role))?;
     if topic.is_empty() && found.topic_alias.is_none() {
@@ -214,7 +214,7 @@ fn invalid_topic_violation(error: TopicError, version: Version) -> Violation {
     }
 }
 
-pub(super) fn encode(publish: &Publish<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode(publish: &Publish<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     if publish.qos != QoS::AtMostOnce && publish.packet_id.is_none() {
         return Err(EncodeError::NoPacketId);
     }

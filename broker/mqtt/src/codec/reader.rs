@@ -61,15 +61,15 @@ impl<'a> PacketReader<'a> {
     #[inline]
     pub(super) fn varint(&mut self) -> Result<u32, Violation> {
         match varint::read(self.rest) {
-            varint::Read::Value { value, len, is_minimal: true } => {
+            varint::VarintResult::Value { value, len, is_minimal: true } => {
                 self.take(len)?;
                 Ok(value)
             }
-            varint::Read::Value { .. } => {
+            varint::VarintResult::Value { .. } => {
                 Err(clause::VARINT_MINIMAL.malformed(self.version, "variable byte integer is not minimally encoded"))
             }
-            varint::Read::Incomplete => Err(self.truncated_violation()),
-            varint::Read::TooLong => {
+            varint::VarintResult::Incomplete => Err(self.truncated_violation()),
+            varint::VarintResult::TooLong => {
                 Err(clause::VARINT.malformed(self.version, "variable byte integer exceeds 4 bytes"))
             }
         }

@@ -3,7 +3,7 @@
 //! The codes are from the "sent by" columns and from tables 3-1 and 3-4 to 3-11 of the specification.
 
 use super::{
-    AckKind, Role,
+    AckKind, EndpointRole,
     clause::{self, Clause},
 };
 use crate::{ReasonCode, Version, Violation};
@@ -41,10 +41,10 @@ const CONNACK_V3: &[u8] = &[0, 1, 2, 3, 4, 5];
 const SUBACK_V3: &[u8] = &[0x00, 0x01, 0x02, 0x80];
 
 /// Checks the reason code of an MQTT 5.0 acknowledgment received by `receiver`.
-pub(super) fn check_ack(kind: AckKind, code: u8, receiver: Role) -> Result<ReasonCode, Violation> {
+pub(super) fn check_ack(kind: AckKind, code: u8, receiver: EndpointRole) -> Result<ReasonCode, Violation> {
     let published = match receiver {
-        Role::Server => PUBLISHED_BY_CLIENT,
-        Role::Client => PUBLISHED_BY_SERVER,
+        EndpointRole::Server => PUBLISHED_BY_CLIENT,
+        EndpointRole::Client => PUBLISHED_BY_SERVER,
     };
     let (codes, clause) = match kind {
         AckKind::PubAck => (published, clause::PUBACK_CODE),
@@ -72,19 +72,19 @@ pub(super) fn check_unsuback(codes: &[u8]) -> Result<(), Violation> {
 }
 
 /// Checks the reason code of an MQTT 5.0 DISCONNECT received by `receiver`.
-pub(super) fn check_disconnect(code: u8, receiver: Role) -> Result<ReasonCode, Violation> {
+pub(super) fn check_disconnect(code: u8, receiver: EndpointRole) -> Result<ReasonCode, Violation> {
     let allowed = match receiver {
-        Role::Server => DISCONNECT_BY_CLIENT,
-        Role::Client => DISCONNECT_BY_SERVER,
+        EndpointRole::Server => DISCONNECT_BY_CLIENT,
+        EndpointRole::Client => DISCONNECT_BY_SERVER,
     };
     check(code, allowed, clause::DISCONNECT_CODE, Version::V5)
 }
 
 /// Checks the reason code of an AUTH received by `receiver`.
-pub(super) fn check_auth(code: u8, receiver: Role) -> Result<ReasonCode, Violation> {
+pub(super) fn check_auth(code: u8, receiver: EndpointRole) -> Result<ReasonCode, Violation> {
     let allowed = match receiver {
-        Role::Server => AUTH_BY_CLIENT,
-        Role::Client => AUTH_BY_SERVER,
+        EndpointRole::Server => AUTH_BY_CLIENT,
+        EndpointRole::Client => AUTH_BY_SERVER,
     };
     check(code, allowed, clause::AUTH_CODE, Version::V5)
 }

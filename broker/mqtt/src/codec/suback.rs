@@ -8,7 +8,7 @@ use super::{
     properties::{self, Properties, PropertyPlace},
     reader::PacketReader,
     reason_table,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{Version, Violation};
 
@@ -44,7 +44,7 @@ pub(super) fn decode_unsuback(body: &[u8], version: Version) -> Result<SubAck<'_
 }
 
 /// Writes a SUBACK. Before 5.0 every failure becomes 0x80.
-pub(super) fn encode_suback(suback: &SubAck<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_suback(suback: &SubAck<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     if suback.codes.is_empty() {
         return Err(EncodeError::Empty);
     }
@@ -61,7 +61,7 @@ pub(super) fn encode_suback(suback: &SubAck<'_>, writer: &mut Writer<'_>) -> Res
 }
 
 /// Writes an UNSUBACK. Before 5.0 the packet has no reason codes.
-pub(super) fn encode_unsuback(unsuback: &SubAck<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_unsuback(unsuback: &SubAck<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     let has_codes = writer.version().is_v5();
     if has_codes && unsuback.codes.is_empty() {
         return Err(EncodeError::Empty);

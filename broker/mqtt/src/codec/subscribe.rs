@@ -9,7 +9,7 @@ use super::{
     packet::{Filters, QoS, RetainHandling, Subscribe, SubscribeOptions, Unsubscribe},
     properties::{self, PropertyPlace},
     reader::PacketReader,
-    writer::Writer,
+    writer::PacketWriter,
 };
 use crate::{ReasonCode, Version, Violation, limits};
 use primer_core::{
@@ -120,7 +120,7 @@ const fn options_byte(options: SubscribeOptions) -> u8 {
 }
 
 /// Writes a SUBSCRIBE. Before 5.0 the options are reduced to the QoS.
-pub(super) fn encode_subscribe(subscribe: &Subscribe<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_subscribe(subscribe: &Subscribe<'_>, writer: &mut PacketWriter<'_>) -> Result<(), EncodeError> {
     if subscribe.filters.is_empty() {
         return Err(EncodeError::Empty);
     }
@@ -136,7 +136,10 @@ pub(super) fn encode_subscribe(subscribe: &Subscribe<'_>, writer: &mut Writer<'_
     })
 }
 
-pub(super) fn encode_unsubscribe(unsubscribe: &Unsubscribe<'_>, writer: &mut Writer<'_>) -> Result<(), EncodeError> {
+pub(super) fn encode_unsubscribe(
+    unsubscribe: &Unsubscribe<'_>,
+    writer: &mut PacketWriter<'_>,
+) -> Result<(), EncodeError> {
     if unsubscribe.filters.is_empty() {
         return Err(EncodeError::Empty);
     }

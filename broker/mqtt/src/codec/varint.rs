@@ -5,7 +5,7 @@
 
 /// Result of reading an integer from the start of a buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Read {
+pub(super) enum VarintResult {
     Value {
         /// At most 268,435,455.
         value: u32,
@@ -21,17 +21,17 @@ pub(super) enum Read {
 }
 
 #[inline]
-pub(super) fn read(bytes: &[u8]) -> Read {
+pub(super) fn read(bytes: &[u8]) -> VarintResult {
     let mut value = 0_u32;
     let mut shift = 0_u32;
     for (at, &byte) in bytes.iter().take(4).enumerate() {
         value |= u32::from(byte & 0x7F) << shift;
         if byte & 0x80 == 0 {
-            return Read::Value { value, len: at + 1, is_minimal: at == 0 || byte != 0 };
+            return VarintResult::Value { value, len: at + 1, is_minimal: at == 0 || byte != 0 };
         }
         shift += 7;
     }
-    if bytes.len() < 4 { Read::Incomplete } else { Read::TooLong }
+    if bytes.len() < 4 { VarintResult::Incomplete } else { VarintResult::TooLong }
 }
 
 /// Returns the encoded length of `value` in bytes, or 5 if it is too large.
@@ -82,16 +82,16 @@ mod tests {
             write(value, &mut out);
             assert_eq!(out, bytes);
             assert_eq!(len(value), bytes.len());
-            assert_eq!(read(bytes), Read::Value { value, len: bytes.len(), is_minimal: true });
-            assert_eq!(read(&bytes[..bytes.len() - 1]), Read::Incomplete);
+            assert_eq!(read(bytes), VarintResult::Value { value, len: bytes.len(), is_minimal: true });
+            assert_eq!(read(&bytes[..bytes.len() - 1]), VarintResult::Incomplete);
         }
     }
 
     #[test]
     fn overlong_and_padded_encodings_are_detected() {
-        assert_eq!(read(&[0x80, 0x80, 0x80, 0x80]), Read::TooLong);
-        assert_eq!(read(&[0xFF, 0xFF, 0xFF, 0xFF, 0x01]), Read::TooLong);
-        assert_eq!(read(&[0x81, 0x00]), Read::Value { value: 1, len: 2, is_minimal: false });
-        assert_eq!(read(&[0x80, 0x80, 0x80, 0x00]), Read::Value { value: 0, len: 4, is_minimal: false });
+        assert_eq!(read(&[0x80, 0x80, 0x80, 0x80]), VarintResult::TooLong);
+        assert_eq!(read(&[0xFF, 0xFF, 0xFF, 0xFF, 0x01]), VarintResult::TooLong);
+        assert_eq!(read(&[0x81, 0x00]), VarintResult::Value { value: 1, len: 2, is_minimal: false });
+        assert_eq!(read(&[0x80, 0x80, 0x80, 0x00]), VarintResult::Value { value: 0, len: 4, is_minimal: false });
     }
 }

@@ -7,12 +7,12 @@ use super::{EncodeError, properties::Properties, varint};
 use crate::{Version, limits};
 
 /// The output buffer and protocol version for a packet.
-pub(super) struct Writer<'a> {
+pub(super) struct PacketWriter<'a> {
     out: &'a mut Vec<u8>,
     version: Version,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> PacketWriter<'a> {
     pub(super) const fn new(out: &'a mut Vec<u8>, version: Version) -> Self {
         Self { out, version }
     }

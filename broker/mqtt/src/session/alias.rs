@@ -59,7 +59,7 @@ pub enum AliasUse {
 }
 
 #[derive(Debug)]
-struct Slot {
+struct AliasSlot {
     topic: Arc<str>,
     score: u8,
 }
@@ -73,17 +73,17 @@ struct Slot {
 pub struct AliasesOut {
     maximum: u16,
     /// Allocated on first use, so clients that don't use aliases cost no memory.
-    clock: Option<Box<Clock>>,
+    clock: Option<Box<AliasCache>>,
 }
 
 #[derive(Debug, Default)]
-struct Clock {
-    slots: Vec<Slot>,
+struct AliasCache {
+    slots: Vec<AliasSlot>,
     by_topic: BTreeMap<Arc<str>, u16>,
     hand: usize,
 }
 
-impl Clock {
+impl AliasCache {
     fn choose(&mut self, topic: &str, maximum: u16) -> AliasUse {
         if let Some(&alias) = self.by_topic.get(topic) {
             if let Some(slot) = self.slots.get_mut(usize::from(alias) - 1) {
@@ -93,7 +93,7 @@ impl Clock {
         }
         let topic: Arc<str> = topic.into();
         if self.slots.len() < usize::from(maximum) {
-            self.slots.push(Slot { topic: Arc::clone(&topic), score: 1 });
+            self.slots.push(AliasSlot { topic: Arc::clone(&topic), score: 1 });
             let alias = u16::try_from(self.slots.len()).unwrap_or(u16::MAX);
             self.by_topic.insert(topic, alias);
             return AliasUse::Set(alias);
@@ -102,7 +102,7 @@ impl Clock {
         self.hand = (hand + 1) % self.slots.len();
         match self.slots.get_mut(hand) {
             Some(slot) if slot.score == 0 => {
-                let old = std::mem::replace(slot, Slot { topic: Arc::clone(&topic), score: 1 });
+                let old = std::mem::replace(slot, AliasSlot { topic: Arc::clone(&topic), score: 1 });
                 self.by_topic.remove(&old.topic);
                 let alias = u16::try_from(hand + 1).unwrap_or(u16::MAX);
                 self.by_topic.insert(topic, alias);

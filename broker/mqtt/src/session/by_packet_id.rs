@@ -15,7 +15,7 @@ const GAPS_MAX: usize = 64;
 const IDLE_CAPACITY_MAX: usize = 16;
 
 #[derive(Debug)]
-struct Slot<E> {
+struct PacketSlot<E> {
     packet_id: PacketId,
     /// `None` once the exchange has completed.
     exchange: Option<E>,
@@ -27,7 +27,7 @@ struct Slot<E> {
 /// number of open slots. No identifier is both in `slots` and in `stragglers`.
 #[derive(Debug)]
 pub(super) struct ByPacketId<E> {
-    slots: VecDeque<Slot<E>>,
+    slots: VecDeque<PacketSlot<E>>,
     open: usize,
     stragglers: BTreeMap<PacketId, E>,
 }
@@ -54,13 +54,13 @@ impl<E> ByPacketId<E> {
                 break;
             }
             // The IDs have wrapped around, so distance from the oldest exchange no longer reflects the order.
-            if let Some(Slot { packet_id, exchange: Some(exchange) }) = self.slots.pop_front() {
+            if let Some(PacketSlot { packet_id, exchange: Some(exchange) }) = self.slots.pop_front() {
                 self.open -= 1;
                 self.stragglers.insert(packet_id, exchange);
             }
             self.drop_completed();
         }
-        self.slots.push_back(Slot { packet_id, exchange: Some(exchange) });
+        self.slots.push_back(PacketSlot { packet_id, exchange: Some(exchange) });
         self.open += 1;
     }
 

@@ -18,7 +18,7 @@ pub const SESSION_NEVER_EXPIRES: u32 = u32::MAX;
 
 /// The terms negotiated for one connection, from CONNECT and the server's options.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Terms {
+pub struct ConnectionTerms {
     /// The protocol version.
     pub version: Version,
     /// True if the client identifies itself as a bridge ([`Connect::is_bridge`]).
@@ -50,7 +50,7 @@ pub struct Terms {
     pub(super) server_keep_alive: bool,
 }
 
-impl Terms {
+impl ConnectionTerms {
     /// Forces a clean session that ends with the connection, regardless of what the client requested.
     pub const fn end_with_connection(&mut self) {
         self.shortened_expiry |= self.session_expiry_s > 0;
@@ -119,7 +119,7 @@ impl Terms {
 
 /// Token for opening a session. [`accept`](super::Session::accept) requires it wrapped in a `Committed`.
 #[derive(Debug)]
-pub struct Opening {
+pub struct OpenToken {
     /// True if the client is resuming an earlier session.
     pub session_present: bool,
 }
@@ -165,7 +165,11 @@ pub(super) fn write(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     debug_assert!(encoded.is_ok(), "failed to encode {packet:?}: {encoded:?}");
 }
 
-pub(super) fn announce(terms: &Terms, options: &ServerOptions, greeting: ConnAckOptions<'_>) -> PropertiesBuf {
+pub(super) fn announce(
+    terms: &ConnectionTerms,
+    options: &ServerOptions,
+    greeting: ConnAckOptions<'_>,
+) -> PropertiesBuf {
     let mut buf = PropertiesBuf::new();
     if terms.shortened_expiry {
         buf.push(&Property::SessionExpiry(terms.session_expiry_s));

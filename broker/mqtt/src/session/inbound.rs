@@ -1,7 +1,7 @@
 //! Publishes from the client: Receive Maximum, topic aliases, and the QoS 1 and 2 exchanges (MQTT 5.0, 4.3, 4.9).
 //!
-//! A publish is returned as [`Incoming`] with a token. Its successful PUBACK or PUBREC is written only when the token
-//! comes back in a [`Committed`](primer_core::commit::Committed).
+//! A publish is returned as [`InboundPublish`] with a token. Its successful PUBACK or PUBREC is written only when the
+//! token comes back in a [`Committed`](primer_core::commit::Committed).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -38,7 +38,7 @@ impl std::ops::Deref for TopicRef<'_> {
 
 /// A publish that the session has accepted but not yet acknowledged.
 #[derive(Debug, Clone)]
-pub struct Incoming<'a> {
+pub struct InboundPublish<'a> {
     /// Topic name, with any alias resolved.
     pub topic: TopicRef<'a>,
     /// QoS that the message was published with.

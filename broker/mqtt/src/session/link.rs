@@ -2,7 +2,7 @@
 
 use super::{
     alias::{AliasesIn, AliasesOut},
-    connect::Terms,
+    connect::ConnectionTerms,
     options::ServerOptions,
 };
 use crate::{Version, codec::packet::QoS};
@@ -37,7 +37,7 @@ pub(super) struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub(super) fn new(terms: &Terms, options: &ServerOptions) -> Self {
+    pub(super) fn new(terms: &ConnectionTerms, options: &ServerOptions) -> Self {
         Self {
             version: terms.version,
             is_bridge: terms.is_bridge,

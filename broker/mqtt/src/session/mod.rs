@@ -18,11 +18,11 @@ use primer_core::{backlog::Position, commit::Committed};
 
 pub use self::{
     alias::{AliasUse, AliasesOut},
-    connect::{ConnAckOptions, Opening, SESSION_NEVER_EXPIRES, Terms, refuse_connect},
-    inbound::{Incoming, PublishToken, TopicRef},
+    connect::{ConnAckOptions, ConnectionTerms, OpenToken, SESSION_NEVER_EXPIRES, refuse_connect},
+    inbound::{InboundPublish, PublishToken, TopicRef},
     inspect::{SessionInspectView, UnacknowledgedPublish},
     options::ServerOptions,
-    outbound::{Delivery, Resend, Sent, WriteOrder},
+    outbound::{OutboundMessage, Resend, SendOutcome, WriteOrder},
     replication::SessionReplicationView,
     storage::SessionStorageView,
 };
@@ -37,7 +37,8 @@ use crate::{
     codec::{
         ack::{AckKind, encode_ack},
         packet::{
-            Ack, ConnAck, Outcome, Packet, PacketId, Publish, QoS, SubAck, Subscribe, SubscribeOptions, Unsubscribe,
+            Ack, ConnAck, Packet, PacketId, Publish, QoS, ReasonPacket, SubAck, Subscribe, SubscribeOptions,
+            Unsubscribe,
         },
         properties::{Properties, PropertiesBuf, Property},
     },
@@ -75,7 +76,7 @@ pub enum SessionStep<'a> {
     /// Route this publish. If there is a token, pass it back to the session once the publish is committed or rejected.
     Publish {
         /// The publish to route.
-        incoming: Incoming<'a>,
+        incoming: InboundPublish<'a>,
         /// `Some` for QoS 1 and 2.
         token: Option<PublishToken>,
     },
@@ -91,7 +92,7 @@ pub enum SessionStep<'a> {
     /// Unsubscribe, then respond with [`Session::answer_unsubscribe`].
     Unsubscribe(Unsubscribe<'a>),
     /// A re-authentication step, using the method from CONNECT.
-    Authenticate(Outcome<'a>),
+    Authenticate(ReasonPacket<'a>),
     /// The client is disconnecting.
     Disconnect {
         /// True if the will must still be published (any reason code other than 0x00).
@@ -280,7 +281,7 @@ impl Session {
         fits
     }
 
-    fn handle_disconnect(&self, outcome: &Outcome<'_>) -> Result<SessionStep<'static>, Violation> {
+    fn handle_disconnect(&self, outcome: &ReasonPacket<'_>) -> Result<SessionStep<'static>, Violation> {
         let session_expiry_s = outcome.properties.session_expiry();
         let ends = self.link.as_ref().is_some_and(|link| link.ends_with_connection);
         if ends && session_expiry_s.is_some_and(|seconds| seconds > 0) {
@@ -291,7 +292,7 @@ impl Session {
         Ok(SessionStep::Disconnect { with_will: outcome.reason != ReasonCode::SUCCESS, session_expiry_s })
     }
 
-    fn handle_auth<'a>(&self, outcome: Outcome<'a>) -> Result<SessionStep<'a>, Violation> {
+    fn handle_auth<'a>(&self, outcome: ReasonPacket<'a>) -> Result<SessionStep<'a>, Violation> {
         match self.inspect().authentication_method() {
             None => Err(Violation::protocol("MQTT-4.12.0-7", "unexpected AUTH: CONNECT had no authentication method")),
             Some(method) if outcome.properties.authentication_method() != Some(method) => {
@@ -312,8 +313,8 @@ impl Session {
     /// then be closed without a packet [MQTT-3.1.2-24].
     pub fn accept(
         &mut self,
-        proof: Committed<Opening>,
-        terms: &Terms,
+        proof: Committed<OpenToken>,
+        terms: &ConnectionTerms,
         options: &ServerOptions,
         greeting: ConnAckOptions<'_>,
         out: &mut Vec<u8>,
@@ -341,7 +342,7 @@ impl Session {
     /// Starts an outgoing connection to another broker, on which this side receives publishes. `options` holds the
     /// limits announced in CONNECT.
     pub fn receive_from_server(&mut self, version: Version, options: &ServerOptions) {
-        let terms = Terms {
+        let terms = ConnectionTerms {
             version,
             is_bridge: false,
             clean_start: false,
@@ -400,7 +401,7 @@ impl Session {
             }
         };
         Ok(SessionStep::Publish {
-            incoming: Incoming {
+            incoming: InboundPublish {
                 topic,
                 qos: publish.qos,
                 retain: publish.retain,
@@ -586,19 +587,25 @@ impl Session {
     }
 
     /// Writes a QoS 0 publish.
-    pub fn send_at_most_once(&mut self, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
-        let Some(link) = &mut self.link else { return Sent::Offline };
+    pub fn send_at_most_once(&mut self, delivery: &OutboundMessage<'_>, out: &mut Vec<u8>) -> SendOutcome {
+        let Some(link) = &mut self.link else { return SendOutcome::Offline };
         write_publish(link, delivery, false, WriteOrder::Immediate, None, out)
     }
 
     /// Writes a new QoS 1 or 2 publish for the message at `position`. The caller must have checked
     /// [`credit`](Self::credit).
-    pub fn send(&mut self, delivery: &Delivery<'_>, position: Position, order: WriteOrder, out: &mut Vec<u8>) -> Sent {
-        let Some(link) = &mut self.link else { return Sent::Offline };
+    pub fn send(
+        &mut self,
+        delivery: &OutboundMessage<'_>,
+        position: Position,
+        order: WriteOrder,
+        out: &mut Vec<u8>,
+    ) -> SendOutcome {
+        let Some(link) = &mut self.link else { return SendOutcome::Offline };
         let before = self.outbound.last_packet_id;
-        let Some(packet_id) = self.outbound.next_packet_id() else { return Sent::Offline };
+        let Some(packet_id) = self.outbound.next_packet_id() else { return SendOutcome::Offline };
         let sent = write_publish(link, delivery, false, order, Some(packet_id), out);
-        if sent == Sent::Written {
+        if sent == SendOutcome::Written {
             link.unacked = link.unacked.saturating_add(1);
             self.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
         } else {
@@ -626,18 +633,18 @@ impl Session {
     }
 
     /// Retransmits a publish with the same packet identifier and DUP set [MQTT-3.3.1-1].
-    pub fn send_again(&mut self, resend: Resend, delivery: &Delivery<'_>, out: &mut Vec<u8>) -> Sent {
-        let Some(link) = &mut self.link else { return Sent::Offline };
+    pub fn send_again(&mut self, resend: Resend, delivery: &OutboundMessage<'_>, out: &mut Vec<u8>) -> SendOutcome {
+        let Some(link) = &mut self.link else { return SendOutcome::Offline };
         let sent = write_publish(link, delivery, true, WriteOrder::Immediate, Some(resend.packet_id), out);
         match sent {
-            Sent::Written => {
+            SendOutcome::Written => {
                 link.unacked = link.unacked.saturating_add(1);
                 if let Some(entry) = self.outbound.find(resend.packet_id) {
                     entry.counted = true;
                 }
             }
-            Sent::TooLarge => self.outbound.finish(resend.packet_id),
-            Sent::Offline => {}
+            SendOutcome::TooLarge => self.outbound.finish(resend.packet_id),
+            SendOutcome::Offline => {}
         }
         sent
     }
@@ -746,7 +753,7 @@ pub fn write_disconnect(reason: ReasonCode, why: Option<&str>, packet_bytes_max:
     let mut properties = PropertiesBuf::new();
     if let Some(why) = why {
         properties.push(&Property::ReasonString(why));
-        let outcome = Outcome { reason, properties: properties.as_properties() };
+        let outcome = ReasonPacket { reason, properties: properties.as_properties() };
         write(&Packet::Disconnect(outcome), Version::V5, out);
         if out.len() - start <= packet_bytes_max as usize {
             return;
@@ -764,7 +771,7 @@ pub fn write_auth(reason: ReasonCode, method: &str, data: Option<&[u8]>, version
     if let Some(data) = data {
         properties.push(&Property::AuthenticationData(data));
     }
-    write(&Packet::Auth(Outcome { reason, properties: properties.as_properties() }), version, out);
+    write(&Packet::Auth(ReasonPacket { reason, properties: properties.as_properties() }), version, out);
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ use crate::{
 
 /// A message to send to the client.
 #[derive(Debug, Clone, Copy)]
-pub struct Delivery<'m> {
+pub struct OutboundMessage<'m> {
     /// Topic name.
     pub topic: &'m str,
     /// Encoded properties, forwarded unchanged.
@@ -49,7 +49,7 @@ pub enum WriteOrder {
 
 /// Result of sending a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Sent {
+pub enum SendOutcome {
     /// The packet was written to the buffer.
     Written,
     /// The packet exceeds the client's maximum packet size. The message is treated as delivered [MQTT-3.1.2-25].
@@ -168,12 +168,12 @@ impl Outbound {
 #[inline(always)]
 pub(super) fn write_publish(
     link: &mut ConnectionState,
-    delivery: &Delivery<'_>,
+    delivery: &OutboundMessage<'_>,
     dup: bool,
     order: WriteOrder,
     packet_id: Option<PacketId>,
     out: &mut Vec<u8>,
-) -> Sent {
+) -> SendOutcome {
     let mut frame = PublishFrame {
         dup,
         qos: delivery.qos,
@@ -193,7 +193,7 @@ pub(super) fn write_publish(
         let len = frame.encoded_len(link.version);
         let max = link.packet_bytes_max.min(PACKET_BYTES_MAX) as usize;
         if len == 0 || len > max {
-            return Sent::TooLarge;
+            return SendOutcome::TooLarge;
         }
         may_alias &= len + 8 <= max; // leaves room for the alias property and a longer length field
     }
@@ -209,5 +209,6 @@ pub(super) fn write_publish(
     }
     let start = out.len();
     frame.encode(link.version, out);
-    if out.len() == start { Sent::TooLarge } else { Sent::Written } // nothing is written if no packet can hold it
+    // Nothing is written if no packet can hold the message.
+    if out.len() == start { SendOutcome::TooLarge } else { SendOutcome::Written }
 }

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use primer_core::backlog::Position;
 
 use super::{
-    Delivery, Sent, Session, WriteOrder,
+    OutboundMessage, SendOutcome, Session, WriteOrder,
     outbound::{OutboundPhase, write_publish},
 };
 use crate::{
@@ -30,17 +30,17 @@ impl SessionReplicationView<'_> {
     /// Panics unless the identifier [is free](super::SessionInspectView::is_packet_id_free).
     pub fn send_resumed(
         self,
-        delivery: &Delivery<'_>,
+        delivery: &OutboundMessage<'_>,
         position: Position,
         packet_id: PacketId,
         order: WriteOrder,
         out: &mut Vec<u8>,
-    ) -> Sent {
+    ) -> SendOutcome {
         let session = self.session;
         assert!(session.inspect().is_packet_id_free(packet_id), "packet identifier is already in use");
-        let Some(link) = &mut session.link else { return Sent::Offline };
+        let Some(link) = &mut session.link else { return SendOutcome::Offline };
         let sent = write_publish(link, delivery, true, order, Some(packet_id), out);
-        if sent == Sent::Written {
+        if sent == SendOutcome::Written {
             link.unacked = link.unacked.saturating_add(1);
             session.outbound.begin(packet_id, OutboundPhase::first(delivery.qos), position, true);
         }

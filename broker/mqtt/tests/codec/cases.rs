@@ -2,7 +2,7 @@
 
 use primer_mqtt::{
     ReasonCode, Version,
-    codec::{Decoded, Role, Rules, connect_level, decode},
+    codec::{DecodeOptions, Decoded, EndpointRole, connect_level, decode},
 };
 
 /// Expected result of a case.
@@ -47,10 +47,10 @@ pub(crate) fn field(bytes: impl AsRef<[u8]>) -> Vec<u8> {
 
 pub(crate) fn decode_one(
     bytes: &[u8],
-    role: Role,
+    role: EndpointRole,
     version: Option<Version>,
 ) -> Result<usize, (ReasonCode, &'static str)> {
-    let rules = Rules { role, version, max_packet_size: u32::MAX };
+    let rules = DecodeOptions { role, version, max_packet_size: u32::MAX };
     match decode(bytes, &rules) {
         Ok(Decoded::Packet { len, .. }) => Ok(len),
         Ok(Decoded::Incomplete { need }) => panic!("incomplete, needs {need:?} of {} bytes", bytes.len()),
@@ -59,7 +59,7 @@ pub(crate) fn decode_one(
 }
 
 /// Runs the cases. CONNECT is decoded without a version, and every other packet with `version`.
-pub(crate) fn judge(cases: Vec<Case>, role: Role, version: Version) {
+pub(crate) fn judge(cases: Vec<Case>, role: EndpointRole, version: Version) {
     let mut wrong = Vec::new();
     for Case(name, bytes, is) in cases {
         let is_connect = bytes.first().is_some_and(|first| first >> 4 == 1);
@@ -77,8 +77,8 @@ pub(crate) fn judge(cases: Vec<Case>, role: Role, version: Version) {
     assert!(wrong.is_empty(), "{wrong:#?}");
 }
 
-fn server(version: Option<Version>) -> Rules {
-    Rules { role: Role::Server, version, max_packet_size: u32::MAX }
+fn server(version: Option<Version>) -> DecodeOptions {
+    DecodeOptions { role: EndpointRole::Server, version, max_packet_size: u32::MAX }
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn connect_level_is_reported_for_unsupported_versions() {
         let properties: &[u8] = if level == 5 { &[0] } else { &[] };
         let bytes = packet(0x10, &[&field(name), &[level, 2, 0, 0], properties, &field("c")]);
         assert_eq!(connect_level(&bytes), Some(level & 0x7F), "{name}");
-        match decode_one(&bytes, Role::Server, None) {
+        match decode_one(&bytes, EndpointRole::Server, None) {
             Ok(_) => assert!(supported, "{name} {level}"),
             Err(got) => {
                 assert!(!supported, "{name} {level}");
@@ -108,7 +108,7 @@ fn connect_level_is_reported_for_unsupported_versions() {
     }
     let bytes = packet(0x10, &[&field("HTTP"), &[4, 2, 0, 0], &field("c")]);
     assert_eq!(connect_level(&bytes), None);
-    assert_eq!(decode_one(&bytes, Role::Server, None), Err((MALFORMED, "MQTT-3.1.2-1")));
+    assert_eq!(decode_one(&bytes, EndpointRole::Server, None), Err((MALFORMED, "MQTT-3.1.2-1")));
     assert_eq!(connect_level(&[0x30, 9, 0, 4, b'M', b'Q', b'T', b'T', 4]), None);
     assert_eq!(connect_level(&[0x10, 9, 0, 4, b'M', b'Q']), None);
     assert_eq!(connect_level(&[]), None);
@@ -124,20 +124,20 @@ fn connect_must_be_first_and_only_once() {
     for version in [Version::V31, Version::V311, Version::V5] {
         let got = decode(&connect, &server(Some(version))).unwrap_err();
         assert_eq!((got.reason, got.clause), (PROTOCOL, "MQTT-3.1.0-2"));
-        let client = Rules { role: Role::Client, version: Some(version), max_packet_size: u32::MAX };
+        let client = DecodeOptions { role: EndpointRole::Client, version: Some(version), max_packet_size: u32::MAX };
         assert_eq!(decode(&connect, &client).unwrap_err().reason, PROTOCOL);
     }
 }
 
 #[test]
 fn oversized_packet_is_rejected_from_fixed_header() {
-    for (role, clause) in [(Role::Server, "MQTT-3.2.2-15"), (Role::Client, "MQTT-3.1.2-24")] {
-        let rules = Rules { role, version: Some(Version::V5), max_packet_size: 100 };
+    for (role, clause) in [(EndpointRole::Server, "MQTT-3.2.2-15"), (EndpointRole::Client, "MQTT-3.1.2-24")] {
+        let rules = DecodeOptions { role, version: Some(Version::V5), max_packet_size: 100 };
         let got = decode(&[0x30, 99], &rules).unwrap_err();
         assert_eq!((got.reason, got.clause), (ReasonCode::PACKET_TOO_LARGE, clause));
         assert_eq!(decode(&[0x30, 98], &rules), Ok(Decoded::Incomplete { need: Some(100) }));
     }
-    let rules = Rules { role: Role::Server, version: Some(Version::V5), max_packet_size: u32::MAX };
+    let rules = DecodeOptions { role: EndpointRole::Server, version: Some(Version::V5), max_packet_size: u32::MAX };
     assert_eq!(
         decode(&[0x30, 0xFF, 0xFF, 0xFF, 0x7F], &rules),
         Ok(Decoded::Incomplete { need: Some(268_435_455 + 5) })
@@ -177,15 +177,15 @@ fn mqtt_3_1_tolerates_flags_that_3_1_1_rejects() {
     for bytes in
         [packet(0x6A, &[&[0, 1]]), packet(0x8A, &[&[0, 1], &field("a"), &[1]]), packet(0xAA, &[&[0, 1], &field("a")])]
     {
-        assert_eq!(decode_one(&bytes, Role::Server, v31), Ok(bytes.len()));
-        assert!(decode_one(&bytes, Role::Server, Some(Version::V311)).is_err());
+        assert_eq!(decode_one(&bytes, EndpointRole::Server, v31), Ok(bytes.len()));
+        assert!(decode_one(&bytes, EndpointRole::Server, Some(Version::V311)).is_err());
     }
     for flags in [0x01, 0x08, 0x20, 0x80, 0xC0] {
         let connect = |name: &str, level| packet(0x10, &[&field(name), &[level, flags, 0, 0], &field("c")]);
-        assert!(decode_one(&connect("MQIsdp", 3), Role::Server, None).is_ok(), "{flags:#x}");
-        assert!(decode_one(&connect("MQTT", 4), Role::Server, None).is_err(), "{flags:#x}");
+        assert!(decode_one(&connect("MQIsdp", 3), EndpointRole::Server, None).is_ok(), "{flags:#x}");
+        assert!(decode_one(&connect("MQTT", 4), EndpointRole::Server, None).is_err(), "{flags:#x}");
     }
     let connack = packet(0x20, &[&[0xFF, 0x05]]);
-    assert!(decode_one(&connack, Role::Client, v31).is_ok());
-    assert!(decode_one(&connack, Role::Client, Some(Version::V311)).is_err());
+    assert!(decode_one(&connack, EndpointRole::Client, v31).is_ok());
+    assert!(decode_one(&connack, EndpointRole::Client, Some(Version::V311)).is_err());
 }

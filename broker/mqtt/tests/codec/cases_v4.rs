@@ -5,7 +5,7 @@ use crate::cases::{
     ExpectedResult::{self, Bad, Legal},
     FILTER, MALFORMED, NAME, PROTOCOL, field, judge, packet,
 };
-use primer_mqtt::{Version, codec::Role};
+use primer_mqtt::{Version, codec::EndpointRole};
 
 fn connect(flags: u8, payload: &[&[u8]]) -> Vec<u8> {
     packet(0x10, &[&field("MQTT"), &[4, flags, 0, 60], &payload.concat()])
@@ -73,7 +73,7 @@ fn connect_cases() {
         Case("v4 CONNECT will topic wildcard", connect(6, &[&c, &field("a/#"), &field("")]), Bad(NAME, "MQTT-4.7.1-1")),
         Case("v4 CONNECT empty will topic", connect(6, &[&c, &field(""), &field("")]), Bad(NAME, "MQTT-4.7.3-1")),
     ];
-    judge(cases, Role::Server, Version::V311);
+    judge(cases, EndpointRole::Server, Version::V311);
 }
 
 #[test]
@@ -107,7 +107,7 @@ fn publish_cases() {
         Case("v4 type 0", vec![0x00, 0x00], malformed("MQTT3 2.2.1")),
         Case("v4 type 15 (reserved)", vec![0xF0, 0x00], malformed("MQTT3 2.2.1")),
     ];
-    judge(cases, Role::Server, Version::V311);
+    judge(cases, EndpointRole::Server, Version::V311);
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn subscribe_cases() {
         Case("v4 UNSUBSCRIBE bad filter", packet(0xA2, &[&[0, 1], &field("#/a")]), Bad(FILTER, "MQTT-4.7.1-2")),
         Case("v4 UNSUBSCRIBE bad utf8", packet(0xA2, &[&[0, 1], &field([0xFF])]), malformed("MQTT-1.5.3-1")),
     ];
-    judge(cases, Role::Server, Version::V311);
+    judge(cases, EndpointRole::Server, Version::V311);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn ack_ping_and_disconnect_cases() {
         cases.push(Case("v4 PUBACK trailing byte", packet(first, &[&[0, 1, 0]]), malformed("MQTT-4.8.0-1")));
         cases.push(Case("v4 PUBACK too short", packet(first, &[&[1]]), malformed("MQTT-4.8.0-1")));
     }
-    judge(cases, Role::Server, Version::V311);
+    judge(cases, EndpointRole::Server, Version::V311);
 }
 
 #[test]
@@ -190,5 +190,5 @@ fn server_to_client_cases() {
         Case("v4 SUBSCRIBE from a server", subscribe("a", 0), Bad(PROTOCOL, "MQTT3 2.2.1")),
         Case("v4 PINGREQ from a server", packet(0xC0, &[]), Bad(PROTOCOL, "MQTT3 2.2.1")),
     ];
-    judge(cases, Role::Client, Version::V311);
+    judge(cases, EndpointRole::Client, Version::V311);
 }

@@ -5,7 +5,7 @@ use crate::cases::{
     ExpectedResult::{self, Bad, Legal},
     FILTER, MALFORMED, NAME, PROTOCOL, field, judge, packet,
 };
-use primer_mqtt::{ReasonCode, Version, codec::Role};
+use primer_mqtt::{ReasonCode, Version, codec::EndpointRole};
 
 /// Returns a property block with its length prefix.
 fn block(properties: &[u8]) -> Vec<u8> {
@@ -62,7 +62,7 @@ fn connect_cases() {
         Case("v5 CONNECT session expiry for ever", plain(&[0x11, 0xFF, 0xFF, 0xFF, 0xFF]), Legal),
         Case("v5 CONNECT topic alias maximum 0", plain(&[0x22, 0, 0]), Legal),
     ];
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn invalid_connect_cases() {
         Case("v5 CONNECT trailing bytes", connect(2, &[], &[&c, &c]), malformed("MQTT-4.13.1-1")),
         Case("v5 CONNECT without will properties", connect(6, &[], &[&c, &field("w"), &c]), malformed("MQTT-4.13.1-1")),
     ];
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn publish_cases() {
         Case("v5 PUBLISH qos3", packet(0x36, &[&field("a"), &[0, 1, 0]]), malformed("MQTT-3.3.1-4")),
         Case("v5 PUBLISH dup+qos0", packet(0x38, &[&field("a"), &[0]]), malformed("MQTT-3.3.1-2")),
     ];
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn acknowledgement_cases() {
             ),
         ]);
     }
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -239,7 +239,7 @@ fn subscribe_cases() {
         Case("v5 UNSUBSCRIBE sub id", packet(0xA2, &[&[0, 1, 2, 0x0B, 1], &field("a")]), malformed("MQTT5 2.2.2.2")),
         Case("v5 UNSUBSCRIBE pkid 0", packet(0xA2, &[&[0, 0, 0], &field("a")]), protocol("MQTT-2.2.1-3")),
     ];
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn disconnect_and_auth_cases() {
         Case("v5 PINGREQ", packet(0xC0, &[]), Legal),
         Case("v5 PINGREQ with body", packet(0xC0, &[&[0]]), malformed("MQTT-4.13.1-1")),
     ];
-    judge(cases, Role::Server, Version::V5);
+    judge(cases, EndpointRole::Server, Version::V5);
 }
 
 #[test]
@@ -313,5 +313,5 @@ fn server_to_client_cases() {
         Case("v5 AUTH re-authenticate is the client's", packet(0xF0, &[&[0x19], &method]), protocol("MQTT-3.15.2-1")),
         Case("v5 CONNECT from a server", packet(0xC0, &[]), protocol("MQTT5 2.1.2")),
     ];
-    judge(cases, Role::Client, Version::V5);
+    judge(cases, EndpointRole::Client, Version::V5);
 }

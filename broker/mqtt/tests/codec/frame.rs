@@ -3,9 +3,9 @@
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        AckKind, EncodeError, FiltersBuf, PublishFrame, Role, encode, encode_ack,
+        AckKind, EncodeError, EndpointRole, FiltersBuf, PublishFrame, encode, encode_ack,
         packet::{
-            Ack, ConnAck, Connect, Outcome, Packet, PacketId, Publish, QoS, SubAck, Subscribe, SubscribeOptions,
+            Ack, ConnAck, Connect, Packet, PacketId, Publish, QoS, ReasonPacket, SubAck, Subscribe, SubscribeOptions,
             Unsubscribe,
         },
         properties::{Properties, PropertiesBuf, Property},
@@ -77,7 +77,7 @@ fn encoded_len_is_exact_at_varint_boundaries() {
                 let mut out = Vec::new();
                 frame.encode(version, &mut out);
                 assert_eq!(out.len(), frame.encoded_len(version));
-                assert_eq!(decode_one(&out, Role::Server, Some(version)), Ok(out.len()));
+                assert_eq!(decode_one(&out, EndpointRole::Server, Some(version)), Ok(out.len()));
             }
         }
     }
@@ -133,14 +133,14 @@ fn fast_and_general_ack_encoders_agree() {
 
 #[test]
 fn ping_and_disconnect_encode_to_expected_bytes() {
-    let ended = Packet::Disconnect(Outcome { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
+    let ended = Packet::Disconnect(ReasonPacket { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
     for version in VERSIONS {
         assert_eq!(encoded(&Packet::PingReq, version), [0xC0, 0]);
         assert_eq!(encoded(&Packet::PingResp, version), [0xD0, 0]);
         let is_long = version.is_v5();
         assert_eq!(encoded(&ended, version), if is_long { &[0xE0, 2, 0, 0][..] } else { &[0xE0, 0] });
     }
-    let taken = Outcome { reason: ReasonCode::SESSION_TAKEN_OVER, properties: Properties::EMPTY };
+    let taken = ReasonPacket { reason: ReasonCode::SESSION_TAKEN_OVER, properties: Properties::EMPTY };
     assert_eq!(encoded(&Packet::Disconnect(taken), Version::V5), [0xE0, 2, 0x8E, 0]);
 }
 
@@ -204,7 +204,7 @@ fn unencodable_packet_fails_and_appends_nothing() {
         (connect(None, None, long.as_str()), v4, EncodeError::FieldTooLong),
         (connect(None, Some(&b"p"[..]), "c"), v4, EncodeError::NotInVersion),
         (connect(None, None, "c"), v5, EncodeError::NotInVersion),
-        (Packet::Auth(Outcome { reason: ReasonCode::SUCCESS, properties }), v4, EncodeError::NotInVersion),
+        (Packet::Auth(ReasonPacket { reason: ReasonCode::SUCCESS, properties }), v4, EncodeError::NotInVersion),
         (Packet::Publish(publish), v5, EncodeError::NoPacketId),
         (Packet::Publish(Publish { topic: &long, packet_id: Some(id()), ..publish }), v5, EncodeError::FieldTooLong),
         (Packet::SubAck(SubAck { packet_id: id(), properties, codes: &[] }), v4, EncodeError::Empty),
@@ -243,9 +243,9 @@ fn builders_reject_oversized_values() {
 fn too_many_filters_are_rejected() {
     let body = [&[0, 1][..], &[0, 1, b'a', 0].repeat(65_535)].concat();
     let bytes = crate::cases::packet(0x82, &[&body]);
-    assert_eq!(decode_one(&bytes, Role::Server, Some(Version::V311)), Ok(bytes.len()));
+    assert_eq!(decode_one(&bytes, EndpointRole::Server, Some(Version::V311)), Ok(bytes.len()));
     let bytes = crate::cases::packet(0x82, &[&body, &[0, 1, b'a', 0]]);
-    let refused = decode_one(&bytes, Role::Server, Some(Version::V311));
+    let refused = decode_one(&bytes, EndpointRole::Server, Some(Version::V311));
     assert_eq!(refused, Err((ReasonCode::QUOTA_EXCEEDED, "MQTT3 3.8.3")));
 }
 

@@ -4,13 +4,13 @@ use crate::{
     generate::{Kind, Sample, Source, VERSIONS, kinds},
     targets,
 };
-use primer_mqtt::codec::Role;
+use primer_mqtt::codec::EndpointRole;
 use proptest::prelude::*;
 
 /// Checks packets of one type in each version, from every sender that may send them.
 fn check(kind: Kind, choices: &[u8]) {
     for version in VERSIONS {
-        for sender in [Role::Client, Role::Server] {
+        for sender in [EndpointRole::Client, EndpointRole::Server] {
             if kinds(sender, version).contains(&kind) {
                 let sample = Sample::new(kind, version, sender, &mut Source::new(choices));
                 targets::check_roundtrip(&sample, sender);

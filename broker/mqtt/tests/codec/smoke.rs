@@ -11,7 +11,7 @@ use crate::{
 };
 use primer_mqtt::{
     Version,
-    codec::{Role, encode},
+    codec::{EndpointRole, encode},
 };
 use std::{env, fs, path::PathBuf};
 
@@ -39,10 +39,10 @@ fn mutate(random: &mut Random, bytes: &mut Vec<u8>) {
     }
 }
 
-fn target(role: Role) -> fn(&[u8]) {
+fn target(role: EndpointRole) -> fn(&[u8]) {
     match role {
-        Role::Client => targets::decode_server,
-        Role::Server => targets::decode_client,
+        EndpointRole::Client => targets::decode_server,
+        EndpointRole::Server => targets::decode_client,
     }
 }
 
@@ -58,7 +58,7 @@ fn choice(version: Version, bytes: &[u8]) -> u8 {
 }
 
 /// Returns a stream of one to three valid packets from `sender`.
-fn stream(sender: Role, version: Version, random: &mut Random) -> Vec<u8> {
+fn stream(sender: EndpointRole, version: Version, random: &mut Random) -> Vec<u8> {
     let mut bytes = Vec::new();
     for _ in 0..=random.index(3) {
         let kinds = kinds(sender, version);
@@ -75,7 +75,7 @@ fn mutated_packets_never_panic() {
     let mut random = Random::new(1);
     for _ in 0..MUTATIONS {
         let version = VERSIONS[random.index(3)];
-        let sender = [Role::Client, Role::Server][random.index(2)];
+        let sender = [EndpointRole::Client, EndpointRole::Server][random.index(2)];
         let mut bytes = stream(sender, version, &mut random);
         target(sender)(&bytes);
         mutate(&mut random, &mut bytes);
@@ -104,13 +104,13 @@ fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
     let mut random = Random::new(3);
     for version in VERSIONS {
-        for sender in [Role::Client, Role::Server] {
+        for sender in [EndpointRole::Client, EndpointRole::Server] {
             for kind in kinds(sender, version) {
                 let choices = random.bytes(60);
                 let sample = Sample::new(kind, version, sender, &mut Source::new(&choices));
                 let mut bytes = Vec::new();
                 encode(&sample.packet(), version, &mut bytes).unwrap();
-                let target = if sender == Role::Client { "decode_server" } else { "decode_client" };
+                let target = if sender == EndpointRole::Client { "decode_server" } else { "decode_client" };
                 let name = format!("{kind:?}-{version:?}").to_lowercase();
                 if bytes.len() < 400 {
                     seeds.push((target, name, [vec![choice(version, &bytes), 0], bytes].concat()));

@@ -7,7 +7,7 @@ use crate::{
 };
 use primer_mqtt::{
     ReasonCode, Version,
-    codec::{Role, properties::PropertiesBuf},
+    codec::{EndpointRole, properties::PropertiesBuf},
 };
 
 const ALL_PROPERTIES: [u8; 27] =
@@ -36,8 +36,8 @@ fn bytes(kind: Kind, reason: u8, properties: &[u8]) -> Vec<u8> {
     }
 }
 
-fn decodes(kind: Kind, bytes: &[u8], sender: Role) -> Result<usize, (ReasonCode, &'static str)> {
-    let receiver = if sender == Role::Client { Role::Server } else { Role::Client };
+fn decodes(kind: Kind, bytes: &[u8], sender: EndpointRole) -> Result<usize, (ReasonCode, &'static str)> {
+    let receiver = if sender == EndpointRole::Client { EndpointRole::Server } else { EndpointRole::Client };
     decode_one(bytes, receiver, if kind == Kind::Connect { None } else { Some(Version::V5) })
 }
 
@@ -50,7 +50,7 @@ fn property(id: u8) -> Vec<u8> {
 #[test]
 fn allowed_reason_codes_match_spec_tables() {
     let mut checked = 0;
-    for sender in [Role::Client, Role::Server] {
+    for sender in [EndpointRole::Client, EndpointRole::Server] {
         for kind in kinds(sender, Version::V5) {
             if reasons(kind, sender) == [0] {
                 continue;
@@ -71,7 +71,7 @@ fn allowed_reason_codes_match_spec_tables() {
 
 #[test]
 fn allowed_properties_match_spec_table() {
-    for sender in [Role::Client, Role::Server] {
+    for sender in [EndpointRole::Client, EndpointRole::Server] {
         for kind in kinds(sender, Version::V5) {
             if matches!(kind, Kind::PingReq | Kind::PingResp) {
                 continue;
@@ -101,13 +101,13 @@ fn allowed_will_properties_match_spec_table() {
         let block = [vec![u8::try_from(property(id).len()).unwrap()], property(id)].concat();
         let will = [block, field("w"), field("")].concat();
         let bytes = packet(0x10, &[&field("MQTT"), &[5, 6, 0, 0, 0], &field("c"), &will]);
-        assert_eq!(decode_one(&bytes, Role::Server, None).is_ok(), WILL_PROPERTIES.contains(&id), "{id}");
+        assert_eq!(decode_one(&bytes, EndpointRole::Server, None).is_ok(), WILL_PROPERTIES.contains(&id), "{id}");
     }
 }
 
 #[test]
 fn only_user_properties_and_subscription_ids_may_repeat() {
-    for sender in [Role::Client, Role::Server] {
+    for sender in [EndpointRole::Client, EndpointRole::Server] {
         for kind in kinds(sender, Version::V5) {
             for &id in properties(kind, sender) {
                 let reason = if kind == Kind::Auth { 0x18 } else { 0 };
@@ -118,7 +118,7 @@ fn only_user_properties_and_subscription_ids_may_repeat() {
                 };
                 let block = [first, property(id), property(id)].concat();
                 let got = decodes(kind, &bytes(kind, reason, &block), sender);
-                let repeats = id == 38 || (id == 11 && kind == Kind::Publish && sender == Role::Server);
+                let repeats = id == 38 || (id == 11 && kind == Kind::Publish && sender == EndpointRole::Server);
                 assert_eq!(got.is_ok(), repeats, "{sender:?} {kind:?} {id}");
                 if let Err((code, _)) = got {
                     assert_eq!(code, ReasonCode::PROTOCOL_ERROR, "{sender:?} {kind:?} {id}");

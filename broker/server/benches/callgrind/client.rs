@@ -96,7 +96,7 @@ impl Pipe {
 }
 
 /// Publishes as fast as the broker reads.
-pub(crate) struct Publisher {
+pub(crate) struct BenchPublisher {
     pipe: Pipe,
     /// [`MESSAGES_PER_READ`] PUBLISH packets.
     publishes: Vec<u8>,
@@ -109,7 +109,7 @@ pub(crate) struct Publisher {
     acknowledged: Arc<Countdown>,
 }
 
-impl Publisher {
+impl BenchPublisher {
     pub(crate) fn new(qos: QoS, messages: u64, acknowledged: &Arc<Countdown>) -> Self {
         let publish = publish(qos);
         Self {
@@ -155,29 +155,29 @@ impl Publisher {
 }
 
 /// Subscribes to the topic and receives messages, acknowledging them at QoS 1.
-pub(crate) struct Subscriber {
+pub(crate) struct BenchSubscriber {
     pipe: Pipe,
     publish_bytes: usize,
     qos: QoS,
-    stage: Stage,
+    stage: SubscriberStage,
     subscribed: Arc<Countdown>,
     delivered: Arc<Countdown>,
 }
 
 /// The packet that a subscriber is waiting for.
-enum Stage {
+enum SubscriberStage {
     ConnAck,
     SubAck,
     Publishes,
 }
 
-impl Subscriber {
+impl BenchSubscriber {
     pub(crate) fn new(number: u64, qos: QoS, subscribed: &Arc<Countdown>, delivered: &Arc<Countdown>) -> Self {
         Self {
             pipe: Pipe { bytes: connect(&format!("subscriber-{number}")), reader: None },
             publish_bytes: publish(qos).len(),
             qos,
-            stage: Stage::ConnAck,
+            stage: SubscriberStage::ConnAck,
             subscribed: Arc::clone(subscribed),
             delivered: Arc::clone(delivered),
         }
@@ -185,18 +185,18 @@ impl Subscriber {
 
     fn take(&mut self, bytes: &[u8]) {
         match self.stage {
-            Stage::ConnAck => {
+            SubscriberStage::ConnAck => {
                 assert_eq!(bytes, CONNACK);
                 self.pipe.bytes = subscribe(self.qos);
                 self.pipe.wake();
-                self.stage = Stage::SubAck;
+                self.stage = SubscriberStage::SubAck;
             }
-            Stage::SubAck => {
+            SubscriberStage::SubAck => {
                 assert_eq!(bytes, [0x90, 3, 0, 1, self.qos as u8]);
                 self.subscribed.down(1);
-                self.stage = Stage::Publishes;
+                self.stage = SubscriberStage::Publishes;
             }
-            Stage::Publishes => self.receive_publishes(bytes),
+            SubscriberStage::Publishes => self.receive_publishes(bytes),
         }
     }
 
@@ -212,7 +212,7 @@ impl Subscriber {
     }
 }
 
-impl AsyncRead for Publisher {
+impl AsyncRead for BenchPublisher {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.is_connected {
             self.publish();
@@ -221,7 +221,7 @@ impl AsyncRead for Publisher {
     }
 }
 
-impl AsyncRead for Subscriber {
+impl AsyncRead for BenchSubscriber {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.pipe.poll_read(cx, into)
     }
@@ -247,8 +247,8 @@ macro_rules! takes_all {
     };
 }
 
-takes_all!(Publisher);
-takes_all!(Subscriber);
+takes_all!(BenchPublisher);
+takes_all!(BenchSubscriber);
 
 fn encoded(packet: &Packet<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();

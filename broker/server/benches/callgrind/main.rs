@@ -14,25 +14,25 @@ use std::{
 
 use primer_broker::{
     Broker, Options,
-    access::{Anonymous, Open},
+    access::{AnonymousAuthenticator, OpenAuthorizer},
 };
 use primer_mqtt::codec::packet::QoS;
 
-use crate::client::{Countdown, Publisher, Subscriber};
+use crate::client::{BenchPublisher, BenchSubscriber, Countdown};
 
 /// A path through the broker.
 #[derive(Clone, Copy)]
-struct Path {
+struct BenchPath {
     name: &'static str,
     qos: QoS,
     subscribers: u64,
 }
 
 /// `cargo xtask perf` uses the same names.
-const PATHS: [Path; 3] = [
-    Path { name: "p2p-qos0", qos: QoS::AtMostOnce, subscribers: 1 },
-    Path { name: "p2p-qos1", qos: QoS::AtLeastOnce, subscribers: 1 },
-    Path { name: "fanout-qos0", qos: QoS::AtMostOnce, subscribers: 500 },
+const PATHS: [BenchPath; 3] = [
+    BenchPath { name: "p2p-qos0", qos: QoS::AtMostOnce, subscribers: 1 },
+    BenchPath { name: "p2p-qos1", qos: QoS::AtLeastOnce, subscribers: 1 },
+    BenchPath { name: "fanout-qos0", qos: QoS::AtMostOnce, subscribers: 500 },
 ];
 
 const PEER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -53,7 +53,7 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn chosen(args: &[String]) -> Option<(Path, u64)> {
+fn chosen(args: &[String]) -> Option<(BenchPath, u64)> {
     let [name, messages] = args else { return None };
     let path = PATHS.into_iter().find(|path| path.name == name)?;
     Some((path, messages.parse().ok().filter(|&messages| messages > 0)?))
@@ -61,17 +61,18 @@ fn chosen(args: &[String]) -> Option<(Path, u64)> {
 
 /// Publishes `messages` messages. Waits until every subscriber has received all of them and, at QoS 1, until the
 /// publisher has received all acknowledgments.
-async fn run(path: Path, messages: u64) {
+async fn run(path: BenchPath, messages: u64) {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
-    let broker = Broker::start(options, Anonymous, Open).expect("a broker without listeners starts");
+    let broker =
+        Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).expect("a broker without listeners starts");
     let subscribed = Countdown::new(path.subscribers);
     let delivered = Countdown::new(messages * path.subscribers);
     for number in 0..path.subscribers {
-        broker.serve_stream(Subscriber::new(number, path.qos, &subscribed, &delivered), PEER);
+        broker.serve_stream(BenchSubscriber::new(number, path.qos, &subscribed, &delivered), PEER);
     }
     subscribed.over().await;
     let acknowledged = Countdown::new(if path.qos == QoS::AtMostOnce { 0 } else { messages });
-    broker.serve_stream(Publisher::new(path.qos, messages, &acknowledged), PEER);
+    broker.serve_stream(BenchPublisher::new(path.qos, messages, &acknowledged), PEER);
     delivered.over().await;
     acknowledged.over().await;
 }

@@ -6,7 +6,7 @@ use primer::Node;
 use primer_access::{Grant, Issuer};
 use primer_mqtt::ReasonCode;
 
-use super::Attempt;
+use super::AuthRequest;
 
 /// An authority's pending decision.
 pub type PendingDecision<'a> = Pin<Box<dyn Future<Output = AuthDecision> + Send + 'a>>;
@@ -36,7 +36,7 @@ pub trait Authority: Debug + Send + Sync + 'static {
     fn issuer(&self) -> Issuer;
 
     /// Decides on a login attempt without blocking the thread. `node` provides the clock, and tables for durable state.
-    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> PendingDecision<'a>;
+    fn ask<'a>(&'a self, node: &'a Node, attempt: &'a AuthRequest<'a>) -> PendingDecision<'a>;
 
     /// Returns true if this password is signed by a configured key. Such a login ends when the key is removed.
     fn has_signed(&self, _password: &[u8]) -> bool {

@@ -11,9 +11,9 @@ use primer_access::fingerprint;
 /// holds. The check cannot be persisted, so stored wills and delayed messages keep the credential's [`SecretRef`]
 /// instead. Credentials are ignored when comparing identities.
 #[derive(Clone, Default)]
-pub struct Credential(Option<Arc<Check<dyn Fn() -> bool + Send + Sync>>>);
+pub struct Credential(Option<Arc<CredentialCheck<dyn Fn() -> bool + Send + Sync>>>);
 
-struct Check<F: ?Sized> {
+struct CredentialCheck<F: ?Sized> {
     secret: Option<Box<SecretRef>>,
     holds: F,
 }
@@ -57,7 +57,7 @@ impl Credential {
 
     /// Like [`new`](Self::new), and records the secret that the credential depends on.
     pub fn with_secret(secret: Option<SecretRef>, holds: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self(Some(Arc::new(Check { secret: secret.map(Box::new), holds })))
+        Self(Some(Arc::new(CredentialCheck { secret: secret.map(Box::new), holds })))
     }
 
     /// Returns a credential that holds only as long as both do. If both have a secret, the first one is recorded.

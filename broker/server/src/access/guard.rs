@@ -18,15 +18,15 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use primer::{Node, Table};
-use primer_access::{Accounts, AclError, DynamicSecurityError, Issuer, PasswordFileError, ReadCoverage};
+use primer_access::{AccountSet, AclError, DynamicSecurityError, Issuer, PasswordFileError, ReadCoverage};
 use primer_core::address::{Address, rule_topic};
 use primer_diagnostic::Hint;
 use primer_mqtt::{ReasonCode, auth::scram::Credentials, codec::packet::QoS};
 
 pub(crate) use self::realm::{Fingerprints, Realm};
 use super::{
-    Action, Attempt, Authenticator, Authority, Authorizer, Credential, Identity, Open, PendingDecision, Scope,
-    Verification, is_sys, owns_session,
+    AuthRequest, Authenticator, Authority, Authorizer, Credential, Identity, OpenAuthorizer, PendingDecision, Scope,
+    TopicAction, Verification, is_sys, owns_session,
 };
 
 /// Files that define users and their permissions.
@@ -35,7 +35,7 @@ pub struct AccessFiles {
     /// Users and their password hashes, in the format used by mosquitto's tools and `primer user create --file`.
     pub password_file: Option<PathBuf>,
     /// Topics that users may read and write, in mosquitto's format. If neither this nor the dynamic security file is
-    /// set, the rules of [`Open`] apply.
+    /// set, the rules of [`OpenAuthorizer`] apply.
     pub acl_file: Option<PathBuf>,
     /// Users, groups and roles from mosquitto's dynamic security plugin. Takes precedence over the other two files.
     pub dynamic_security_file: Option<PathBuf>,
@@ -129,14 +129,14 @@ impl Hint for AccessError {
 
 /// Summary of the loaded files, for the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Loaded {
+pub struct AccessFileCounts {
     /// Total number of users in all files, or `None` if there is no file.
     pub users: Option<usize>,
     /// Total number of rules in all ACL files, or `None` if there is no file.
     pub rules: Option<usize>,
 }
 
-impl fmt::Display for Loaded {
+impl fmt::Display for AccessFileCounts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.users {
             Some(users) => write!(f, "{users} users, ")?,
@@ -152,10 +152,10 @@ impl fmt::Display for Loaded {
 /// An authenticator and authorizer backed by a password file, an ACL file and a list of users. Clones share their
 /// state.
 #[derive(Debug, Clone)]
-pub struct AccessGuard(Arc<Shared>);
+pub struct AccessGuard(Arc<GuardState>);
 
 #[derive(Debug)]
-struct Shared {
+struct GuardState {
     present: RwLock<Arc<AccessSnapshot>>,
     /// True if any file has rules. Checked for each burst of publishes, so that no lock is taken when there are no
     /// rules.
@@ -184,7 +184,7 @@ impl AccessGuard {
         let present = AccessSnapshot::read(options)?;
         let has_rules = AtomicBool::new(present.all().any(Realm::has_rules));
         let present = RwLock::new(Arc::new(present));
-        Ok(Self(Arc::new(Shared { present, has_rules, accounts_read_at: Mutex::new(0) })))
+        Ok(Self(Arc::new(GuardState { present, has_rules, accounts_read_at: Mutex::new(0) })))
     }
 
     /// Reloads the files. The changes take effect atomically or not at all. Call
@@ -193,7 +193,7 @@ impl AccessGuard {
     ///
     /// # Errors
     /// Same as [`load`](Self::load). The previously loaded files remain in effect.
-    pub fn reload(&self) -> Result<Loaded, AccessError> {
+    pub fn reload(&self) -> Result<AccessFileCounts, AccessError> {
         let options = self.now().options.clone();
         self.reload_with(options)
     }
@@ -202,7 +202,7 @@ impl AccessGuard {
     ///
     /// # Errors
     /// Same as [`load`](Self::load). The previously loaded files remain in effect.
-    pub fn reload_with(&self, options: AccessOptions) -> Result<Loaded, AccessError> {
+    pub fn reload_with(&self, options: AccessOptions) -> Result<AccessFileCounts, AccessError> {
         let present = AccessSnapshot::read(options)?;
         let _replacing = self.0.accounts_read_at.lock();
         self.replace(present, self.now().general.accounts.clone());
@@ -211,7 +211,7 @@ impl AccessGuard {
 
     /// Returns a summary of the loaded files.
     #[must_use]
-    pub fn loaded(&self) -> Loaded {
+    pub fn loaded(&self) -> AccessFileCounts {
         self.now().loaded()
     }
 
@@ -238,7 +238,7 @@ impl AccessGuard {
         of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules managed with `primer acl`"))).collect()
     }
 
-    fn replace(&self, mut present: AccessSnapshot, accounts: Option<Arc<Accounts>>) {
+    fn replace(&self, mut present: AccessSnapshot, accounts: Option<Arc<AccountSet>>) {
         present.general = present.configured.clone().with_accounts(accounts);
         let mut held = self.0.present.write();
         self.0.has_rules.store(present.all().any(Realm::has_rules), Ordering::Release);
@@ -268,7 +268,7 @@ impl AccessGuard {
     pub(crate) fn set_accounts(&self, table: &Table) {
         let mut read_at = self.0.accounts_read_at.lock();
         *read_at = table.foreign_changes();
-        let accounts = Accounts::read(&table.entries(""));
+        let accounts = AccountSet::read(&table.entries(""));
         self.replace(AccessSnapshot::clone(&self.now()), Some(Arc::new(accounts)));
     }
 
@@ -277,7 +277,7 @@ impl AccessGuard {
         *self.0.accounts_read_at.lock() != table.foreign_changes()
     }
 
-    pub(crate) fn accounts(&self) -> Arc<Accounts> {
+    pub(crate) fn accounts(&self) -> Arc<AccountSet> {
         self.now().general.accounts.clone().unwrap_or_default()
     }
 
@@ -366,9 +366,9 @@ impl AccessSnapshot {
         listener_of(identity).map_or(&self.general, |listener| self.realm(listener))
     }
 
-    fn loaded(&self) -> Loaded {
+    fn loaded(&self) -> AccessFileCounts {
         let sum = |count: fn(&Realm) -> Option<usize>| self.all().filter_map(count).reduce(usize::saturating_add);
-        Loaded { users: sum(Realm::users_in_files), rules: sum(Realm::acl_rules) }
+        AccessFileCounts { users: sum(Realm::users_in_files), rules: sum(Realm::acl_rules) }
     }
 
     /// Returns true if the broker has no way to distinguish its operator from other local programs.
@@ -395,7 +395,7 @@ impl AccessSnapshot {
 }
 
 impl Authenticator for AccessGuard {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+    fn authenticate(&self, attempt: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         let present = self.now();
         let realm = present.realm(attempt.listener);
         match attempt.username {
@@ -412,7 +412,7 @@ impl Authenticator for AccessGuard {
         }
     }
 
-    fn consult<'a>(&'a self, node: &'a Node, attempt: &'a Attempt<'a>) -> Option<PendingDecision<'a>> {
+    fn consult<'a>(&'a self, node: &'a Node, attempt: &'a AuthRequest<'a>) -> Option<PendingDecision<'a>> {
         let present = self.now();
         let realm = present.realm(attempt.listener);
         let is_own = attempt.username.map_or(attempt.is_operator, |name| attempt.is_certified || realm.knows(name));
@@ -498,15 +498,15 @@ impl Authenticator for AccessGuard {
 }
 
 impl Authorizer for AccessGuard {
-    fn explain(&self, identity: &Identity, topic: &str, action: Action) -> String {
-        let is_ruled = action == Action::Read || !is_sys(topic);
+    fn explain(&self, identity: &Identity, topic: &str, action: TopicAction) -> String {
+        let is_ruled = action == TopicAction::Read || !is_sys(topic);
         let rule = self.now().realm_of(identity).explain(identity, &rule_topic(topic), action);
         match rule {
             Some(rule) if is_ruled => rule,
             None if is_ruled && !self.now().trusts_loopback() => {
                 "commands require the operator socket or an ACL rule for $CONTROL/#".to_owned()
             }
-            _ => Open.explain(identity, topic, action),
+            _ => OpenAuthorizer.explain(identity, topic, action),
         }
     }
 
@@ -514,7 +514,7 @@ impl Authorizer for AccessGuard {
         match self.decide(identity, |realm| realm.may_write(identity, &rule_topic(topic), qos as u8, retain)) {
             Some(may) => may && !is_sys(topic),
             None if Address::of(topic) == Address::Control => self.now().may_issue_commands(identity, topic),
-            None => Open.may_publish(identity, topic, qos, retain),
+            None => OpenAuthorizer.may_publish(identity, topic, qos, retain),
         }
     }
 

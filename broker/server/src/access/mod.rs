@@ -1,8 +1,8 @@
 //! Access control: an [`Authenticator`] verifies who a client is, and an [`Authorizer`] determines which topics it may
 //! use.
 //!
-//! [`AccessGuard`] implements both, using a password file and an ACL file. [`Anonymous`], [`Users`] and [`Open`] need
-//! no files.
+//! [`AccessGuard`] implements both, using a password file and an ACL file. [`AnonymousAuthenticator`], [`StaticUsers`]
+//! and [`OpenAuthorizer`] need no files.
 
 mod authority;
 mod credential;
@@ -23,7 +23,7 @@ pub(crate) use self::guard::{Fingerprints, Realm};
 pub use self::{
     authority::{AuthDecision, Authority, Denial, PendingDecision},
     credential::{Credential, SecretRef},
-    guard::{AccessError, AccessFiles, AccessGuard, AccessOptions, Loaded},
+    guard::{AccessError, AccessFileCounts, AccessFiles, AccessGuard, AccessOptions},
 };
 
 /// Name of the replicated table that holds the users and ACL rules.
@@ -182,7 +182,7 @@ pub(crate) fn is_loopback(peer: SocketAddr) -> bool {
 
 /// A login attempt: the contents of a CONNECT packet and where it came from.
 #[derive(Debug, Clone, Copy)]
-pub struct Attempt<'a> {
+pub struct AuthRequest<'a> {
     /// Client identifier, assigned by the server if the client sent none.
     pub client_id: &'a str,
     /// User name from CONNECT or from the client certificate.
@@ -207,12 +207,12 @@ pub trait Authenticator: Send + Sync + 'static {
     ///
     /// # Errors
     /// Returns 0x86 for a wrong user name or password, and 0x87 for a client that is not allowed to connect.
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode>;
+    fn authenticate(&self, attempt: &AuthRequest<'_>) -> Result<Verification, ReasonCode>;
 
     /// Consults the [authorities](Authority) about a client. Return `None`, or yield `NotMine(None)`, to leave the
     /// decision to [`authenticate`](Self::authenticate). The [`Authorizer`] must enforce the grant, as [`AccessGuard`]
     /// does.
-    fn consult<'a>(&'a self, _: &'a Node, _: &'a Attempt<'a>) -> Option<PendingDecision<'a>> {
+    fn consult<'a>(&'a self, _: &'a Node, _: &'a AuthRequest<'a>) -> Option<PendingDecision<'a>> {
         None
     }
 
@@ -268,7 +268,7 @@ pub trait Authenticator: Send + Sync + 'static {
 
 /// The kind of access to a topic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Action {
+pub enum TopicAction {
     /// Subscribing or receiving.
     Read,
     /// Publishing.
@@ -298,7 +298,7 @@ pub trait Authorizer: Send + Sync + 'static {
     }
 
     /// Describes the rule behind a denial, for an operator. `topic` may be a filter. This may take a few milliseconds.
-    fn explain(&self, _identity: &Identity, _topic: &str, _action: Action) -> String {
+    fn explain(&self, _identity: &Identity, _topic: &str, _action: TopicAction) -> String {
         "denied by the embedding application's access rules".to_owned()
     }
 
@@ -321,10 +321,10 @@ fn owns_session(owner: &Identity, newcomer: &Identity) -> bool {
 
 /// An authenticator that admits every client.
 #[derive(Debug, Default)]
-pub struct Anonymous;
+pub struct AnonymousAuthenticator;
 
-impl Authenticator for Anonymous {
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+impl Authenticator for AnonymousAuthenticator {
+    fn authenticate(&self, _: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         Ok(Verification::Claimed)
     }
 
@@ -347,19 +347,19 @@ impl Authenticator for Anonymous {
 
 /// An authenticator with a fixed list of users. It stores only SCRAM credentials, not passwords.
 #[derive(Debug, Default)]
-pub struct Users {
+pub struct StaticUsers {
     users: BTreeMap<Box<str>, Credentials>,
 }
 
-impl Users {
+impl StaticUsers {
     /// Adds or replaces a user.
     pub fn insert(&mut self, username: &str, credentials: Credentials) {
         self.users.insert(username.into(), credentials);
     }
 }
 
-impl Authenticator for Users {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+impl Authenticator for StaticUsers {
+    fn authenticate(&self, attempt: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         let known = attempt.username.and_then(|name| self.users.get(name));
         // Unknown names take as long as known ones, so that clients cannot find out which names exist.
         let credentials = known.or_else(|| self.users.values().next());
@@ -391,10 +391,10 @@ impl Authenticator for Users {
 /// may publish to `$SYS`, apart from the bridge state branch. Commands (`$CONTROL/...`) are only accepted from this
 /// machine; otherwise, any client on the network could delete queues.
 #[derive(Debug, Default)]
-pub struct Open;
+pub struct OpenAuthorizer;
 
-impl Authorizer for Open {
-    fn explain(&self, _: &Identity, topic: &str, _: Action) -> String {
+impl Authorizer for OpenAuthorizer {
+    fn explain(&self, _: &Identity, topic: &str, _: TopicAction) -> String {
         if is_sys(topic) {
             "only the broker can publish to $SYS topics"
         } else {
@@ -485,7 +485,7 @@ mod tests {
                 grant: None,
                 credential: Credential::default(),
             };
-            Open.may_publish(&identity, topic, QoS::AtLeastOnce, false)
+            OpenAuthorizer.may_publish(&identity, topic, QoS::AtLeastOnce, false)
         };
         for (peer, is_here) in [
             ("127.0.0.1:1", true),

@@ -13,7 +13,7 @@ use primer::frontend::{
     system,
 };
 use primer_access::{
-    AclRule, AclSubject, Hash, Kind, Permissions,
+    AclRule, AclSubject, Hash, HashAlgorithm, Permissions,
     accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE, user_key},
     passwords,
 };
@@ -92,9 +92,9 @@ pub(crate) fn check_limits(users: usize, rules: usize) -> Result<(), Diagnostic>
 
 /// Hashes a password with a random salt. Takes tens of milliseconds.
 pub(crate) fn hash_password(password: &str) -> Result<Hash, Diagnostic> {
-    let mut salt = vec![0; Kind::DEFAULT.salt_bytes()];
+    let mut salt = vec![0; HashAlgorithm::DEFAULT.salt_bytes()];
     system::fill_secret(&mut salt).map_err(|_| "failed to get random bytes from the operating system")?;
-    Hash::new(Kind::DEFAULT, password.as_bytes(), &salt).context("failed to hash password")
+    Hash::new(HashAlgorithm::DEFAULT, password.as_bytes(), &salt).context("failed to hash password")
 }
 
 /// Returns the rules in the definition of a user, a group, everybody or anonymous clients.

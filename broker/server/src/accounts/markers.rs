@@ -15,7 +15,7 @@ use primer_access::accounts::{PRESENT, REQUIRE_LOGIN, REQUIRE_RULE};
 
 use crate::{
     session::hub::{Hub, Plane},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// Table keys and their marker file names.
@@ -34,7 +34,7 @@ pub(crate) async fn saved(hub: &Arc<Hub>) {
 }
 
 /// Updates the files to match the table. This blocks.
-pub(super) fn save(settings: &Settings, table: &Table) {
+pub(super) fn save(settings: &BrokerSettings, table: &Table) {
     let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS {
         if let Err(error) = set(&directory, name, table.get(key).is_some()) {
@@ -46,7 +46,7 @@ pub(super) fn save(settings: &Settings, table: &Table) {
 
 /// Re-enables each requirement that has a marker file but is missing from the store. Called before the node joins its
 /// cluster, so that any change in the cluster wins over these entries.
-pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
+pub(super) fn restore(settings: &BrokerSettings, plane: &Plane, table_name: &str) {
     let Some(directory) = directory(settings) else { return };
     for (key, name) in MARKERS.into_iter().filter(|(_, name)| directory.join(name).exists()) {
         let table = plane.node.table(table_name);
@@ -63,7 +63,7 @@ pub(super) fn restore(settings: &Settings, plane: &Plane, table_name: &str) {
 }
 
 /// Returns the data directory, unless the host program supplies its own disk.
-fn directory(settings: &Settings) -> Option<PathBuf> {
+fn directory(settings: &BrokerSettings) -> Option<PathBuf> {
     let options = settings.options();
     let data = options.data.as_ref().filter(|_| options.ports.disk.is_none())?;
     Some(data.directory.clone())

@@ -5,7 +5,7 @@ use std::{path::Path, sync::Arc};
 
 use primer::frontend::{
     cluster::Call,
-    command::{self, CommandError, Router},
+    command::{self, CommandError, CommandRouter},
     definitions::{DefinitionFiles, DefinitionKind},
     system,
 };
@@ -36,7 +36,7 @@ const RULES_ARE_OFF: &str =
     "ACL rules are not enforced yet, so all clients can access all topics (hint: run `primer acl require on`)";
 
 /// Context for one command.
-struct Context {
+struct AccountsContext {
     hub: Arc<Hub>,
     guard: AccessGuard,
 }
@@ -67,8 +67,8 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     let _ = backend.find_shared_table(TABLE);
     backend.channels().serve_call::<AwaitEntry>(hub);
     let weak = Arc::downgrade(hub);
-    let context = move || Some(Context { hub: weak.upgrade()?, guard: guard.clone() });
-    let router = Router::new(context)
+    let context = move || Some(AccountsContext { hub: weak.upgrade()?, guard: guard.clone() });
+    let router = CommandRouter::new(context)
         .on(get_access)
         .on(get_rights)
         .on(import_files)
@@ -96,11 +96,15 @@ async fn await_entry(hub: &Arc<Hub>, AwaitEntry { key, value }: &AwaitEntry) -> 
 }
 
 /// A table entry's key and its new value.
-type Entry = (String, Option<String>);
+type AccountEntry = (String, Option<String>);
 
-impl Context {
+impl AccountsContext {
     /// Sets or removes entries on all nodes, in order.
-    async fn change(&self, mut entries: Vec<Entry>, warning: Option<String>) -> Result<AccessChanged, CommandError> {
+    async fn change(
+        &self,
+        mut entries: Vec<AccountEntry>,
+        warning: Option<String>,
+    ) -> Result<AccessChanged, CommandError> {
         let node = &self.hub.plane.node;
         let table = node.shared_table(TABLE);
         for (key, value) in &entries {
@@ -190,11 +194,14 @@ fn user_not_found(name: &str) -> CommandError {
     CommandError::not_found(format!("user {name:?} not found")).with_hint("run `primer user ls` to list users")
 }
 
-fn present(key: impl Into<String>) -> Entry {
+fn present(key: impl Into<String>) -> AccountEntry {
     (key.into(), Some(PRESENT.to_owned()))
 }
 
-async fn get_access(Context { hub, guard }: Context, _: GetAccess) -> Result<AccountList, CommandError> {
+async fn get_access(
+    AccountsContext { hub, guard }: AccountsContext,
+    _: GetAccess,
+) -> Result<AccountList, CommandError> {
     let accounts = guard.accounts();
     let realm = guard.in_force();
     let acl = realm.acl.as_ref().unwrap_or(&accounts.acl);
@@ -212,11 +219,14 @@ async fn get_access(Context { hub, guard }: Context, _: GetAccess) -> Result<Acc
     })
 }
 
-async fn get_rights(Context { hub, guard }: Context, request: GetRights) -> Result<EffectiveRights, CommandError> {
+async fn get_rights(
+    AccountsContext { hub, guard }: AccountsContext,
+    request: GetRights,
+) -> Result<EffectiveRights, CommandError> {
     effective_rights::of(&hub, &guard, &request)
 }
 
-async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged, CommandError> {
+async fn import_files(context: AccountsContext, _: ImportFiles) -> Result<AccessChanged, CommandError> {
     let files = context.guard.configured();
     if files.roles.is_some() {
         return Err("cannot import a dynamic security file: ACL rules do not support role priorities".into());
@@ -234,7 +244,7 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
     // A file that is no longer in use must not bring back an old password.
     let is_new = |name: &str| !(accounts.requires_login && accounts.users.knows(name));
     let users = files.passwords.iter().flat_map(|file| file.users()).filter(|(name, _)| is_new(name));
-    let mut entries: Vec<Entry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
+    let mut entries: Vec<AccountEntry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
     context.check_room(entries.len(), lines.len())?;
     entries.extend(lines.iter().map(|line| present(line.rule.key())));
 
@@ -256,7 +266,7 @@ async fn import_files(context: Context, _: ImportFiles) -> Result<AccessChanged,
     context.change(entries, warning).await
 }
 
-async fn create_user(context: Context, request: CreateUser) -> Result<AccessChanged, CommandError> {
+async fn create_user(context: AccountsContext, request: CreateUser) -> Result<AccessChanged, CommandError> {
     let name = request.name.clone();
     catalog::check_username(&name)?;
     context.files().check_secret_unmanaged(&DefinitionKind::User.key(&name))?;
@@ -275,7 +285,7 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
             .with_hint(format!("run `primer user passwd {name}` to change the password")));
     }
     context.check_room(1, rules.len())?;
-    let mut entries: Vec<Entry> = rules.iter().map(|rule| present(rule.key())).collect();
+    let mut entries: Vec<AccountEntry> = rules.iter().map(|rule| present(rule.key())).collect();
     entries.push((user_key(&name), Some(hash.to_string())));
 
     let realm = context.guard.in_force();
@@ -295,7 +305,10 @@ async fn create_user(context: Context, request: CreateUser) -> Result<AccessChan
     context.change(entries, warning).await
 }
 
-async fn set_password(context: Context, SetPassword(request): SetPassword) -> Result<AccessChanged, CommandError> {
+async fn set_password(
+    context: AccountsContext,
+    SetPassword(request): SetPassword,
+) -> Result<AccessChanged, CommandError> {
     if request.permissions.is_some() || request.topic.is_some() {
         return Err(CommandError::invalid("`permissions` and `topic` cannot be changed together with the password")
             .with_hint("use the `setRights` command"));
@@ -314,7 +327,7 @@ async fn set_password(context: Context, SetPassword(request): SetPassword) -> Re
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 
-async fn set_rights(context: Context, request: SetRights) -> Result<AccessChanged, CommandError> {
+async fn set_rights(context: AccountsContext, request: SetRights) -> Result<AccessChanged, CommandError> {
     let SetRights { name, permissions, topic } = request;
     context.check_source(Requirement::Rule)?;
     context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
@@ -342,7 +355,7 @@ fn rules_of(preset: Preset, name: &str, topic: Option<&str>) -> Result<Vec<AclRu
     Ok(rules)
 }
 
-async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
+async fn delete_user(context: AccountsContext, DeleteUser { name }: DeleteUser) -> Result<AccessChanged, CommandError> {
     context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
     context.check_user_exists(&name)?;
     // Keep the deny rules: a device or certificate may have the same name, and must not gain access that they deny.
@@ -354,7 +367,7 @@ async fn delete_user(context: Context, DeleteUser { name }: DeleteUser) -> Resul
     context.change(entries, None).await
 }
 
-async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
+async fn add_rule(context: AccountsContext, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {
     rule.check().context("invalid ACL rule")?;
     context.check_source(Requirement::Rule)?;
     if !context.guard.accounts().rules().any(|known| *known == rule) {
@@ -365,7 +378,10 @@ async fn add_rule(context: Context, AddAclRule(rule): AddAclRule) -> Result<Acce
     context.change(vec![present(rule.key())], context.no_effect_reason(&rule)).await
 }
 
-async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Result<AccessChanged, CommandError> {
+async fn remove_rule(
+    context: AccountsContext,
+    RemoveAclRule(rule): RemoveAclRule,
+) -> Result<AccessChanged, CommandError> {
     context.check_source(Requirement::Rule)?;
     if !context.guard.accounts().rules().any(|known| *known == rule) {
         return Err(CommandError::not_found(format!("ACL rule not found: {rule}"))
@@ -376,7 +392,7 @@ async fn remove_rule(context: Context, RemoveAclRule(rule): RemoveAclRule) -> Re
     Ok(AccessChanged { warning: context.no_effect_reason(&rule), ..changed })
 }
 
-async fn set_requirement(context: Context, request: SetRequirement) -> Result<AccessChanged, CommandError> {
+async fn set_requirement(context: AccountsContext, request: SetRequirement) -> Result<AccessChanged, CommandError> {
     context.check_source(request.name)?;
     let guard = &context.guard;
     let accounts = guard.accounts();

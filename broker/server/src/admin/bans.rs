@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer::frontend::command::{CommandContext, CommandError, Router, stored};
+use primer::frontend::command::{CommandContext, CommandError, CommandRouter, stored};
 
 use super::{
     console::Console,
@@ -21,7 +21,7 @@ use crate::{
 /// Registers the commands for as long as `console` is alive.
 pub(crate) fn serve(console: &Arc<Console>) {
     let weak = Arc::downgrade(console);
-    let router = Router::new(move || weak.upgrade()).on_with_context(list).on(create).on(delete);
+    let router = CommandRouter::new(move || weak.upgrade()).on_with_context(list).on(create).on(delete);
     console.node().backend().set_commands(HANDLER, Arc::new(router));
 }
 

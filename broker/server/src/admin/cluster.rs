@@ -8,8 +8,8 @@ use std::{
 use primer::{
     NodeId,
     frontend::{
-        cluster::{Cluster, Peer, Presence, blocked_pairs, tls},
-        command::{CommandError, Empty, Router, stored},
+        cluster::{Cluster, Peer, PeerLiveness, blocked_pairs, tls},
+        command::{CommandError, CommandRouter, Empty, stored},
     },
 };
 use primer_core::{humanize::span, queue::name::OUTBOX};
@@ -19,9 +19,10 @@ use crate::{
     accounts,
     cluster::{Invitation, Secret, calls, heal_reports, leaving},
     commands::cluster::{
-        BlockedLink, Create, Drain, Forget, Forgotten, GetSecret, GetStatus, Heals, Invited, Join, Joined, Leave, Left,
-        ListHeals, Member, Members, Promote, Readiness, Readmit, Readmitted, Ready, Reconnect, Reconnected, Resume,
-        Rotate, Rotated, StaticSecret, Uncopied,
+        BlockedLink, Create, Drain, ForgetNode, ForgottenNode, GetSecret, GetStatus, Heals, IssuedInvitation,
+        JoinCluster, JoinedCluster, Leave, LeftCluster, ListHeals, Member, Members, Promote, Readiness, Readmit,
+        ReadmittedNode, Ready, Reconnect, ReconnectedMember, Resume, Rotate, RotationResult, StaticSecret,
+        UncopiedMessages,
     },
     limits::{INVITATION_TTL_MS, INVITATION_TTL_MS_MAX},
     restore_hold,
@@ -29,7 +30,7 @@ use crate::{
         hub::{Hub, Plane},
         registry::SessionRegistry,
     },
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 fn not_in_cluster() -> Diagnostic {
@@ -62,8 +63,8 @@ fn would_redeliver() -> Diagnostic {
     )
 }
 
-pub(crate) fn router(hub: Weak<Hub>) -> Router<Arc<Hub>> {
-    Router::new(move || hub.upgrade())
+pub(crate) fn router(hub: Weak<Hub>) -> CommandRouter<Arc<Hub>> {
+    CommandRouter::new(move || hub.upgrade())
         .on(status)
         .on(create)
         .on(secret)
@@ -86,7 +87,7 @@ fn cluster(plane: &Plane) -> Result<&Cluster, Diagnostic> {
     plane.node.cluster().filter(|cluster| !cluster.has_ended()).ok_or_else(why_alone)
 }
 
-async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
+async fn leave(hub: Arc<Hub>, _: Leave) -> Result<LeftCluster, CommandError> {
     let cluster = cluster(&hub.plane)?;
     let was_alone = cluster.peers().len() == 1;
     if was_alone {
@@ -97,7 +98,7 @@ async fn leave(hub: Arc<Hub>, _: Leave) -> Result<Left, CommandError> {
         check_no_local_messages(&hub.plane)?; // clients could publish until the drain
         crate::cluster::leave(&hub, cluster).await?;
     }
-    Ok(Left { id: cluster.node().to_string(), was_alone })
+    Ok(LeftCluster { id: cluster.node().to_string(), was_alone })
 }
 
 fn check_no_local_messages(plane: &Plane) -> Result<(), Diagnostic> {
@@ -125,16 +126,16 @@ async fn ready(hub: Arc<Hub>, request: Ready) -> Result<Readiness, CommandError>
     })
 }
 
-async fn drain(hub: Arc<Hub>, _: Drain) -> Result<Uncopied, CommandError> {
+async fn drain(hub: Arc<Hub>, _: Drain) -> Result<UncopiedMessages, CommandError> {
     cluster(&hub.plane)?;
     leaving::drain_on_request(&hub).await?;
-    Ok(Uncopied { only_here: only_here(&hub.plane) })
+    Ok(UncopiedMessages { only_here: only_here(&hub.plane) })
 }
 
-async fn resume(hub: Arc<Hub>, _: Resume) -> Result<Uncopied, CommandError> {
+async fn resume(hub: Arc<Hub>, _: Resume) -> Result<UncopiedMessages, CommandError> {
     cluster(&hub.plane)?;
     leaving::set_draining(&hub.plane, &hub.replication, false);
-    Ok(Uncopied { only_here: only_here(&hub.plane) })
+    Ok(UncopiedMessages { only_here: only_here(&hub.plane) })
 }
 
 async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, CommandError> {
@@ -155,7 +156,7 @@ fn has_messages(plane: &Plane, registry: &SessionRegistry) -> bool {
         || registry.all().iter().any(|session| !session.lock().active.queue.is_empty())
 }
 
-async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<Invited, CommandError> {
+async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<IssuedInvitation, CommandError> {
     let ttl_ms = ttl_ms.unwrap_or(INVITATION_TTL_MS);
     if ttl_ms > INVITATION_TTL_MS_MAX {
         let message =
@@ -171,7 +172,7 @@ async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<Invited, Com
     let Invitation { secret, seeds } = static_invitation(&hub.settings, &hub.plane)?;
     let token = hub.invitations.issue(&hub.plane.node, secret, Duration::from_millis(ttl_ms));
     let join = Invitation { secret: token.context("failed to create invitation")?, seeds }.to_string();
-    Ok(Invited { join, ttl_ms, is_kept: crate::cluster::is_kept(&hub.settings, &hub.plane) })
+    Ok(IssuedInvitation { join, ttl_ms, is_kept: crate::cluster::is_kept(&hub.settings, &hub.plane) })
 }
 
 async fn secret(hub: Arc<Hub>, _: GetSecret) -> Result<StaticSecret, CommandError> {
@@ -184,7 +185,7 @@ fn new_secret() -> Result<Secret, Diagnostic> {
 }
 
 /// Returns the current cluster secret with this node's address.
-fn static_invitation(settings: &Settings, plane: &Plane) -> Result<Invitation, Diagnostic> {
+fn static_invitation(settings: &BrokerSettings, plane: &Plane) -> Result<Invitation, Diagnostic> {
     let secret = tls::newest_secret(
         &plane.node,
         &crate::cluster::invitation(settings, plane).ok_or_else(not_in_cluster)?.secret,
@@ -192,8 +193,8 @@ fn static_invitation(settings: &Settings, plane: &Plane) -> Result<Invitation, D
     Ok(Invitation { secret, seeds: vec![crate::cluster::own_address(settings)] })
 }
 
-async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
-    let Join { join: line, with_messages, with_accounts } = request;
+async fn join(hub: Arc<Hub>, request: JoinCluster) -> Result<JoinedCluster, CommandError> {
+    let JoinCluster { join: line, with_messages, with_accounts } = request;
     if restore_hold::holds_cluster(&hub.plane.node) && !with_messages && has_messages(&hub.plane, &hub.registry) {
         return Err(would_redeliver().into());
     }
@@ -220,18 +221,18 @@ async fn join(hub: Arc<Hub>, request: Join) -> Result<Joined, CommandError> {
     };
     restore_hold::release_all(&hub.plane.node).context("failed to resume after restore")?;
     stored(&hub.plane.node).await?;
-    Ok(Joined { seeds: invitation.seeds })
+    Ok(JoinedCluster { seeds: invitation.seeds })
 }
 
-async fn reconnect(hub: Arc<Hub>, Reconnect { address }: Reconnect) -> Result<Reconnected, CommandError> {
+async fn reconnect(hub: Arc<Hub>, Reconnect { address }: Reconnect) -> Result<ReconnectedMember, CommandError> {
     if !tls::is_host(&address) {
         // Don't echo the value, because it may be SECRET@HOST.
         return Err(CommandError::invalid("address must be HOST or HOST:PORT, without a secret"));
     }
-    Ok(Reconnected { name: cluster(&hub.plane)?.members().reconnect(&address).await? })
+    Ok(ReconnectedMember { name: cluster(&hub.plane)?.members().reconnect(&address).await? })
 }
 
-async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
+async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<RotationResult, CommandError> {
     let cluster = cluster(&hub.plane)?;
     let node = &hub.plane.node;
     let given = crate::cluster::invitation(&hub.settings, &hub.plane).ok_or_else(not_in_cluster)?.secret;
@@ -242,7 +243,7 @@ async fn rotate(hub: Arc<Hub>, _: Rotate) -> Result<Rotated, CommandError> {
     }
     stored(node).await?;
     let absent = cluster.peers().iter().filter(|peer| !peer.is_steady()).map(name_of).collect();
-    Ok(Rotated { absent })
+    Ok(RotationResult { absent })
 }
 
 fn name_of(peer: &Peer) -> String {
@@ -256,10 +257,10 @@ async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
         let link = peer.link.as_ref();
         let state = match link.map(|link| link.presence) {
             None => "here",
-            Some(Presence::Steady) if link.is_some_and(|link| link.is_syncing) => "syncing",
-            Some(Presence::Steady) => "connected",
-            Some(Presence::Quiet) => "silent",
-            Some(Presence::Lost) => "lost",
+            Some(PeerLiveness::Steady) if link.is_some_and(|link| link.is_syncing) => "syncing",
+            Some(PeerLiveness::Steady) => "connected",
+            Some(PeerLiveness::Quiet) => "silent",
+            Some(PeerLiveness::Lost) => "lost",
         };
         Member {
             id: peer.id.to_string(),
@@ -306,7 +307,7 @@ fn identifier(text: &str) -> Option<NodeId> {
     u64::from_str_radix(text, 16).ok().map(NodeId).filter(|node| node.to_string() == text)
 }
 
-async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<Forgotten, CommandError> {
+async fn forget(hub: Arc<Hub>, ForgetNode { node: name, force }: ForgetNode) -> Result<ForgottenNode, CommandError> {
     let cluster = cluster(&hub.plane)?;
     let node = match find(cluster, &name) {
         Ok(peer) if peer.id == cluster.node() => {
@@ -322,17 +323,17 @@ async fn forget(hub: Arc<Hub>, Forget { node: name, force }: Forget) -> Result<F
     };
     cluster.members().forget(node);
     stored(&hub.plane.node).await?;
-    Ok(Forgotten { name, id: node.to_string() })
+    Ok(ForgottenNode { name, id: node.to_string() })
 }
 
-async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<Readmitted, CommandError> {
+async fn readmit(hub: Arc<Hub>, Readmit { node: id }: Readmit) -> Result<ReadmittedNode, CommandError> {
     let cluster = cluster(&hub.plane)?;
     if !identifier(&id).is_some_and(|node| cluster.members().readmit(node)) {
         return Err(CommandError::invalid(format!("{id:?} is not the ID of a removed node"))
             .with_hint("a removed node prints its ID when the cluster rejects it"));
     }
     stored(&hub.plane.node).await?;
-    Ok(Readmitted { id })
+    Ok(ReadmittedNode { id })
 }
 
 async fn promote(hub: Arc<Hub>, request: Promote) -> Result<Empty, CommandError> {

@@ -10,14 +10,14 @@ use primer_core::{
 };
 
 use crate::{
-    access::{AccessGuard, Action, Authenticator, Identity, QoS, ReadCoverage, Realm},
+    access::{AccessGuard, Authenticator, Identity, QoS, ReadCoverage, Realm, TopicAction},
     access_control::AccessControl,
     bans,
     commands::access::{Access, AccessDecision, EffectiveRights, GetRights},
     device_service::DeviceLogin,
     publication::targets::strip_delay_prefix,
     session::{hub::Hub, subscription_rights},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
@@ -50,16 +50,16 @@ pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<
     let mut decisions = Vec::new();
     if let Some(filter) = &request.topic {
         topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
-        decisions.push(decide(hub, &realm, &identity, filter, Action::Read));
+        decisions.push(decide(hub, &realm, &identity, filter, TopicAction::Read));
         if topic::check_topic(filter).is_ok() {
-            decisions.push(decide(hub, &realm, &identity, filter, Action::Write));
+            decisions.push(decide(hub, &realm, &identity, filter, TopicAction::Write));
         }
     }
     Ok(EffectiveRights { summary, rules, may_do_nothing, decisions })
 }
 
 /// Describes each setting on this node that grants access beyond the users and rules.
-pub(crate) fn exceptions(settings: &Settings, guard: &AccessGuard) -> Vec<String> {
+pub(crate) fn exceptions(settings: &BrokerSettings, guard: &AccessGuard) -> Vec<String> {
     // Use a set, because a listener has one entry per address.
     let mut all = BTreeSet::new();
     for listener in &settings.options().listeners {
@@ -92,27 +92,29 @@ pub(super) fn identity(access: &AccessControl, name: Option<&str>) -> Identity {
 
 /// Returns the rule that denies a publish to a topic or a subscription to a filter, or `None` if the action is allowed.
 pub(super) fn denial(
-    settings: &Settings,
+    settings: &BrokerSettings,
     access: &AccessControl,
     identity: &Identity,
     topic: &str,
-    action: Action,
+    action: TopicAction,
 ) -> Option<String> {
     const INTERNAL: &str = "only operators can access the internal queues of bridges and rules";
     let decider = &*access.decider;
     let address = settings.address_of(topic);
     let (is_allowed, topic) = match action {
-        Action::Write if Address::of(strip_delay_prefix(topic)).is_for_operators() => return Some(INTERNAL.to_owned()),
-        Action::Write => (
+        TopicAction::Write if Address::of(strip_delay_prefix(topic)).is_for_operators() => {
+            return Some(INTERNAL.to_owned());
+        }
+        TopicAction::Write => (
             decider.may_publish(identity, strip_delay_prefix(topic), QoS::AtMostOnce, false),
             strip_delay_prefix(topic),
         ),
-        Action::Read => {
+        TopicAction::Read => {
             let plain = topic::split_shared(topic).ok().flatten().map_or(topic, |(_, filter)| filter);
             (subscription_rights::reading(decider, identity, topic, address, false) != ReadCoverage::None, plain)
         }
     };
-    (!is_allowed).then(|| match address.filter(|_| action == Action::Read) {
+    (!is_allowed).then(|| match address.filter(|_| action == TopicAction::Read) {
         Some(FilterAddress::Invalid(hint)) => hint.to_owned(),
         Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. }) if is_for_operators(name) => {
             INTERNAL.to_owned()
@@ -121,12 +123,13 @@ pub(super) fn denial(
     })
 }
 
-fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: Action) -> AccessDecision {
-    let access = if action == Action::Read { Access::Read } else { Access::Write };
+fn decide(hub: &Hub, realm: &Realm, identity: &Identity, topic: &str, action: TopicAction) -> AccessDecision {
+    let access = if action == TopicAction::Read { Access::Read } else { Access::Write };
     if let Some(reason) = denial(&hub.settings, &hub.access, identity, topic, action) {
         return AccessDecision { access, is_allowed: false, reason };
     }
-    let is_partial = action == Action::Read && hub.access.decider.may_subscribe(identity, topic) == ReadCoverage::Some;
+    let is_partial =
+        action == TopicAction::Read && hub.access.decider.may_subscribe(identity, topic) == ReadCoverage::Some;
     let reason = match realm.covering_rule(identity, access, topic) {
         _ if is_partial => "partially allowed; ACL rules are checked for each matching topic".to_owned(),
         Some(rule) => rule,

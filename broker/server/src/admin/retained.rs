@@ -6,7 +6,7 @@ use std::sync::Arc;
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer::frontend::{
     cluster::Call,
-    command::{CommandContext, CommandError, Empty, Router},
+    command::{CommandContext, CommandError, CommandRouter, Empty},
     routing::RetainedMessage,
 };
 use primer_core::topic::check_filter;
@@ -32,7 +32,7 @@ pub(crate) fn serve(console: &Arc<Console>) {
     let backend = console.node().backend();
     backend.channels().serve_call::<ListPublishers>(console);
     let weak = Arc::downgrade(console);
-    let router = Router::new(move || weak.upgrade())
+    let router = CommandRouter::new(move || weak.upgrade())
         .on_with_context(list)
         .on_with_context(list_level)
         .on_with_context(get)

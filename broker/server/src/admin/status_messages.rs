@@ -1,13 +1,13 @@
 //! Lets `primer-inspect` publish alarms. This is kept out of the read-only [view](super::view).
 
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 use primer_mqtt::codec::packet::QoS;
 
 use crate::{
-    bridging::Bridging,
+    bridging::BridgeHandle,
     publication::Publication,
     publish::{
-        batch::Batch,
+        batch::PublishBatch,
         pipeline::{self, PublishRoute},
     },
 };
@@ -23,13 +23,13 @@ pub struct StatusMessage {
     pub qos: QoS,
 }
 
-impl Bridging {
+impl BridgeHandle {
     /// Publishes retained messages as the broker itself, in order and in one batch. Does not wait for the disk.
     pub fn publish_statuses(&self, messages: &[StatusMessage]) {
         let hub = &*self.0;
-        let mut batch = Batch::for_task(hub);
+        let mut batch = PublishBatch::for_task(hub);
         for StatusMessage { topic, payload, qos } in messages {
-            let message = Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
+            let message = Message::new(&MessageParts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
             let publication = Publication::of_message(&message, *qos, true, batch.now_ms);
             pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
         }

@@ -7,23 +7,23 @@ use primer_mqtt::ReasonCode;
 
 use super::login_throttle::LoginAttempt;
 use crate::{
-    access::{Attempt, AuthDecision, Denial, Grant, Verification},
+    access::{AuthDecision, AuthRequest, Denial, Grant, Verification},
     access_control::AccessControl,
     device_service::DeviceLogin,
     session::hub::Plane,
-    transport::origin::Origin,
+    transport::origin::ConnectionOrigin,
 };
 
 /// The CONNECT fields that an authenticator needs.
-pub(crate) struct Login {
+pub(crate) struct LoginRequest {
     pub(crate) client_id: Arc<str>,
     pub(crate) username: Option<Arc<str>>,
     pub(crate) password: Option<Vec<u8>>,
-    pub(crate) origin: Origin,
+    pub(crate) origin: ConnectionOrigin,
 }
 
 /// Result of a successful login.
-pub(crate) struct Admission {
+pub(crate) struct AcceptedLogin {
     /// The registered device's ID, which replaces the client ID in the CONNECT.
     pub(crate) client_id: Option<Arc<str>>,
     pub(crate) username: Option<Arc<str>>,
@@ -31,21 +31,21 @@ pub(crate) struct Admission {
     pub(crate) grant: Option<Grant>,
 }
 
-impl Login {
+impl LoginRequest {
     /// Accepts or rejects the client.
     pub(crate) async fn check(
         self,
         plane: &Plane,
         access: &AccessControl,
         turn: Option<&LoginAttempt<'_>>,
-    ) -> Result<Admission, Denial> {
+    ) -> Result<AcceptedLogin, Denial> {
         let username = self.username.clone();
         let attempt = self.attempt();
         let registry = access.devices.service().filter(|_| !attempt.is_certified);
         if let Some(DeviceLogin { names, grant }) = registry.and_then(|devices| devices.log_in(&attempt)).transpose()? {
             let verification = if names.is_some() { Verification::Proven } else { Verification::Claimed };
             let (client_id, username) = names.map_or((None, username), |(id, user)| (Some(id), Some(user)));
-            return Ok(Admission { client_id, username, verification, grant: Some(grant) });
+            return Ok(AcceptedLogin { client_id, username, verification, grant: Some(grant) });
         }
         let decision = match access.authenticator.consult(&plane.node, &attempt) {
             Some(asking) => asking.await,
@@ -55,11 +55,11 @@ impl Login {
             AuthDecision::Yes { user, grant } => {
                 let verification = if user.is_some() { Verification::Proven } else { Verification::Claimed };
                 // Drop an unverified username: rules, events and operators would mistake it for the real user.
-                Ok(Admission { client_id: None, username: user, verification, grant: Some(grant) })
+                Ok(AcceptedLogin { client_id: None, username: user, verification, grant: Some(grant) })
             }
             AuthDecision::No(denial) | AuthDecision::NotMine(Some(denial)) => Err(denial),
             AuthDecision::NotMine(None) => match self.authenticate(access, turn).await {
-                Ok(verification) => Ok(Admission { client_id: None, username, verification, grant: None }),
+                Ok(verification) => Ok(AcceptedLogin { client_id: None, username, verification, grant: None }),
                 Err(reason) => Err((reason, "authentication failed")),
             },
         }
@@ -87,9 +87,9 @@ impl Login {
         check.await.unwrap_or(Err(ReasonCode::UNSPECIFIED_ERROR))
     }
 
-    fn attempt(&self) -> Attempt<'_> {
+    fn attempt(&self) -> AuthRequest<'_> {
         let Self { client_id, username, password, origin } = self;
-        Attempt {
+        AuthRequest {
             client_id,
             username: username.as_deref(),
             password: password.as_deref(),

@@ -22,7 +22,7 @@ pub(crate) struct ScramExchange {
 
 /// Response to the client.
 #[derive(Debug)]
-pub(crate) enum Reply {
+pub(crate) enum ScramReply {
     /// AUTH 0x18 with this data.
     Continue(Vec<u8>),
     /// Authentication succeeded. Holds the username and the data for the final packet.
@@ -51,14 +51,14 @@ impl ScramExchange {
     /// # Errors
     /// Returns the reason code for the CONNACK or DISCONNECT that ends the attempt. The code does not reveal which part
     /// was wrong.
-    pub(crate) fn step(&mut self, access: &AccessControl, data: &[u8]) -> Result<Reply, ReasonCode> {
+    pub(crate) fn step(&mut self, access: &AccessControl, data: &[u8]) -> Result<ScramReply, ReasonCode> {
         self.steps += 1;
         if self.steps > AUTHENTICATION_STEPS_MAX {
             return Err(ReasonCode::NOT_AUTHORIZED);
         }
         match self.scram.step(data, |username| access.authenticator.credentials(username)) {
-            Ok(ServerStep::Continue(data)) => Ok(Reply::Continue(data)),
-            Ok(ServerStep::Done { username, server_final }) => Ok(Reply::Done(username.into(), server_final)),
+            Ok(ServerStep::Continue(data)) => Ok(ScramReply::Continue(data)),
+            Ok(ServerStep::Done { username, server_final }) => Ok(ScramReply::Done(username.into(), server_final)),
             Err(error) => {
                 tracing::debug!(%error, "enhanced authentication failed"); // the denied connection has its own log line
                 Err(ReasonCode::NOT_AUTHORIZED)

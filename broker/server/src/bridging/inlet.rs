@@ -14,16 +14,16 @@ use primer::frontend::{
 use primer_core::{
     address::Address,
     backlog::Backlog,
-    commit::{Accepted, Outcome, PendingAck, Refused},
-    pending::{Pending, ResolvedCommit},
+    commit::{Accepted, CommitOutcome, PendingAck, Refused},
+    pending::{CommitQueue, ResolvedCommit},
 };
 use primer_mqtt::{
     ReasonCode,
     codec::properties::Properties,
-    session::{Incoming, PublishToken},
+    session::{InboundPublish, PublishToken},
 };
 
-use super::{Bridging, BrokerName};
+use super::{BridgeHandle, BrokerName};
 use crate::{
     access::{BRIDGE_PREFIX, Identity},
     inbound_order::{INLET, Stamper},
@@ -31,8 +31,8 @@ use crate::{
     loops::MarkTrust,
     publish::{
         ack_collector::Acks,
-        arrival::{Arrival, Publisher, forwarded},
-        batch::Batch,
+        arrival::{ClientPublish, PublishingClient, forwarded},
+        batch::PublishBatch,
         from_bridge, refusal,
     },
     session::{SharedSession, hub::Hub},
@@ -42,7 +42,7 @@ use crate::{
 #[derive(Debug)]
 pub struct IncomingPublish<'a> {
     /// The message with its topic mapped to the local one, or `None` to only acknowledge it.
-    pub incoming: Option<Incoming<'a>>,
+    pub incoming: Option<InboundPublish<'a>>,
     /// True if the message was dispatched by a queue or log on the remote. It is then accepted even if it originated
     /// here.
     pub is_dispatched: bool,
@@ -61,14 +61,14 @@ pub struct Inlet {
     remote: BrokerName,
     stamper: Stamper,
     acks: Acks,
-    stored: Pending<CommitId, Vec<PendingAck>>,
+    stored: CommitQueue<CommitId, Vec<PendingAck>>,
     copied: VecDeque<(Arc<Confirmation>, PendingAck)>,
 }
 
 impl Inlet {
     /// Creates the inlet for a connection.
     #[must_use]
-    pub fn new(bridging: &Bridging, identity: Arc<Identity>, remote: BrokerName) -> Self {
+    pub fn new(bridging: &BridgeHandle, identity: Arc<Identity>, remote: BrokerName) -> Self {
         let hub = Arc::clone(&bridging.0);
         let queue = Backlog::new(Arc::clone(&hub.settings.queue_bounds()));
         let session = Arc::new(SharedSession::new(INLET, Arc::clone(&identity.client_id), queue));
@@ -87,11 +87,11 @@ impl Inlet {
     pub fn publish<'a>(&mut self, messages: impl IntoIterator<Item = IncomingPublish<'a>>) -> [u64; 3] {
         let hub = &*self.hub;
         let mut repeats = [0; 3];
-        let mut batch = Batch::for_read(hub, Arc::clone(&self.identity), &[]);
+        let mut batch = PublishBatch::for_read(hub, Arc::clone(&self.identity), &[]);
         let session = &self.session;
         let identity = &self.identity;
         let bridge = Some(self.remote);
-        let from = Publisher {
+        let from = PublishingClient {
             session,
             identity,
             queue: None,
@@ -112,10 +112,16 @@ impl Inlet {
             });
             let properties = stamped.as_deref().and_then(|bytes| Properties::of_message(bytes).ok());
             let properties = properties.unwrap_or(incoming.properties);
-            let incoming = &Incoming { properties, ..incoming.clone() };
+            let incoming = &InboundPublish { properties, ..incoming.clone() };
             let trust = if is_dispatched { MarkTrust::None } else { MarkTrust::Number };
-            let screened =
-                from_bridge::publish(hub, &mut batch, &mut self.acks, &from, trust, &[Arrival { incoming, token }]);
+            let screened = from_bridge::publish(
+                hub,
+                &mut batch,
+                &mut self.acks,
+                &from,
+                trust,
+                &[ClientPublish { incoming, token }],
+            );
             repeats.iter_mut().zip(screened.repeats).for_each(|(sum, count)| *sum += count);
             note.filter(|_| !screened.has_refusal).into_iter().for_each(|note| batch.draft.when_durable(note));
         }
@@ -128,7 +134,7 @@ impl Inlet {
     }
 
     /// Polls for the outcome of the oldest publish with a token.
-    pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Poll<Outcome<PublishToken>> {
+    pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Poll<CommitOutcome<PublishToken>> {
         loop {
             if let Some(outcome) = self.acks.release() {
                 self.session.lock().active.settle_mark(&outcome);

@@ -14,18 +14,18 @@ use primer::{
     Node,
     frontend::routing::{RetainedMessage, RetainedPage},
 };
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 use primer_mqtt::codec::packet::QoS;
 
 pub use self::inlet::{IncomingPublish, Inlet};
 use crate::{
-    access::{Action, BRIDGE_PREFIX, Identity, ReadCoverage, Verification},
+    access::{BRIDGE_PREFIX, Identity, ReadCoverage, TopicAction, Verification},
     certificate_renewal::CertificateRenewer,
     limits::SWEEP_SLICE,
     loops::{BridgeOrigin, EgressContext},
     options::Options,
     publication::{Publication, qos_of, targets::strip_delay_prefix},
-    publish::{batch::Batch, pipeline, to_bridges},
+    publish::{batch::PublishBatch, pipeline, to_bridges},
     session::hub::Hub,
 };
 pub use crate::{
@@ -35,21 +35,21 @@ pub use crate::{
 
 /// A handle to the broker for use by bridges. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct Bridging(pub(crate) Arc<Hub>);
+pub struct BridgeHandle(pub(crate) Arc<Hub>);
 
-/// A [`Bridging`] that does not keep the broker alive, for command handlers and other state that the broker owns.
+/// A [`BridgeHandle`] that does not keep the broker alive, for command handlers and other state that the broker owns.
 #[derive(Debug, Clone)]
 pub struct WeakBridging(Weak<Hub>);
 
 impl WeakBridging {
     /// Returns the handle, or `None` if the broker has been shut down and dropped.
     #[must_use]
-    pub fn upgrade(&self) -> Option<Bridging> {
-        self.0.upgrade().map(Bridging)
+    pub fn upgrade(&self) -> Option<BridgeHandle> {
+        self.0.upgrade().map(BridgeHandle)
     }
 }
 
-impl Bridging {
+impl BridgeHandle {
     /// Returns a handle that does not keep the broker alive.
     #[must_use]
     pub fn downgrade(&self) -> WeakBridging {
@@ -133,12 +133,12 @@ impl Bridging {
 
     /// Returns the reason if the ACL denies a bridge read access to a filter or write access to a topic.
     #[must_use]
-    pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+    pub fn denial(&self, identity: &Identity, topic: &str, action: TopicAction) -> Option<String> {
         let decider = &self.0.access.decider;
-        let topic = if action == Action::Write { strip_delay_prefix(topic) } else { topic };
+        let topic = if action == TopicAction::Write { strip_delay_prefix(topic) } else { topic };
         let may = match action {
-            Action::Read => decider.may_subscribe(identity, topic) != ReadCoverage::None,
-            Action::Write => decider.may_publish(identity, topic, QoS::AtLeastOnce, false),
+            TopicAction::Read => decider.may_subscribe(identity, topic) != ReadCoverage::None,
+            TopicAction::Write => decider.may_publish(identity, topic, QoS::AtLeastOnce, false),
         };
         (!may).then(|| decider.explain(identity, topic, action))
     }
@@ -192,7 +192,7 @@ impl Bridging {
         let mut after = None;
         let mut count = 0;
         loop {
-            let mut batch = Batch::for_task(hub);
+            let mut batch = PublishBatch::for_task(hub);
             let mut found = Vec::new();
             let take = |one: &RetainedMessage| {
                 found.push(one.clone());
@@ -220,7 +220,7 @@ impl Bridging {
     }
 
     /// Appends the loop marks for a message that was pushed directly into an outbox, and so originates at this broker.
-    pub fn mark_as_origin(&self, message: &Parts<'_>, rules: u8, out: &mut Vec<u8>) {
+    pub fn mark_as_origin(&self, message: &MessageParts<'_>, rules: u8, out: &mut Vec<u8>) {
         let now_ms = self.0.plane.clock.now_ms();
         let exit = EgressContext {
             now_ms,
@@ -256,9 +256,13 @@ impl Bridging {
     /// Publishes a retained message on behalf of a bridge, so it bypasses that bridge's outbox. An empty payload clears
     /// the retained message.
     pub fn retain_as(&self, bridge: &Identity, topic: &str, payload: &str) {
-        let mut batch = Batch::begin(&self.0);
-        let message =
-            Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS });
+        let mut batch = PublishBatch::begin(&self.0);
+        let message = Message::new(&MessageParts {
+            topic,
+            properties: &[],
+            payload: payload.as_bytes(),
+            expires_at_ms: NEVER_MS,
+        });
         let publication = Publication::of_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
         let publication = Publication { publisher: Some(&bridge.client_id), ..publication };
         pipeline::publish_unacknowledged(&self.0, &mut batch, &publication, pipeline::PublishRoute::Destinations);
@@ -267,7 +271,7 @@ impl Bridging {
 
     /// Publishes a retained message as the broker itself. An empty payload clears the retained message.
     pub fn publish_state(&self, topic: &str, payload: &str) {
-        let mut batch = Batch::begin(&self.0);
+        let mut batch = PublishBatch::begin(&self.0);
         pipeline::publish_text(&self.0, &mut batch, topic, payload.as_bytes(), true);
         batch.finish(&self.0);
     }

@@ -17,7 +17,7 @@ use std::{
 use primer_mqtt::{
     Version,
     codec::{
-        self, Decoded, FiltersBuf, Role, Rules,
+        self, DecodeOptions, Decoded, EndpointRole, FiltersBuf,
         packet::{Connect, Packet, PacketId, Publish, QoS, Subscribe, SubscribeOptions},
         properties::Properties,
     },
@@ -29,7 +29,7 @@ use tokio::{
 
 use super::*;
 use crate::{
-    access::{Anonymous, Open},
+    access::{AnonymousAuthenticator, OpenAuthorizer},
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
 };
 
@@ -39,7 +39,7 @@ const HERE: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOS
 fn broker(change: impl FnOnce(&mut Options)) -> Broker {
     let mut options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
     change(&mut options);
-    Broker::start(options, Anonymous, Open).unwrap()
+    Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).unwrap()
 }
 
 /// A client connected to the broker over an in-memory pipe.
@@ -93,7 +93,8 @@ impl Client {
 
     /// Returns a short description of the next packet, or `closed` at EOF.
     async fn read(&mut self) -> String {
-        let rules = Rules { role: Role::Client, version: Some(Version::V311), max_packet_size: u32::MAX };
+        let rules =
+            DecodeOptions { role: EndpointRole::Client, version: Some(Version::V311), max_packet_size: u32::MAX };
         loop {
             if let Decoded::Packet { packet, len } = codec::decode(&self.unread, &rules).unwrap() {
                 let text = describe(&packet);
@@ -285,7 +286,7 @@ impl AsyncWrite for FloodedStream {
             let writes = self.writes;
             self.done.take().map(|done| done.send(writes));
         } else {
-            let mut batch = Batch::begin(&self.hub);
+            let mut batch = PublishBatch::begin(&self.hub);
             pipeline::publish_text(&self.hub, &mut batch, "flood", b"", false);
             batch.finish(&self.hub);
         }

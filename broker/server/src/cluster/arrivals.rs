@@ -6,17 +6,18 @@ use primer::{
     UnderReplicated,
     frontend::{
         cluster::{
-            self, Audience, Cluster, Confirmation, Forwarded, InboundMessage, Outcome, ReplyTo, retained::Recipient,
+            self, Audience, Cluster, Confirmation, DeliveryOutcome, ForwardedMessage, InboundMessage, ReplyTo,
+            retained::Recipient,
         },
         storage::CommitId,
     },
 };
-use primer_core::commit::{Durable, Refused};
+use primer_core::commit::{DurableStore, Refused};
 use primer_mqtt::{ReasonCode, codec::packet::QoS};
 
 use crate::{
     publication::{Burst, Publication, qos_of},
-    publish::{batch::Batch, holder, refusal, retained_in_cluster, to_subscribers},
+    publish::{batch::PublishBatch, holder, refusal, retained_in_cluster, to_subscribers},
     session::{delivery::DeliveryResult, hub::Hub},
 };
 
@@ -25,7 +26,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[InboundMessage]) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
     let marked = mark_stale(hub, messages);
     let messages = marked.as_deref().unwrap_or(messages);
-    let mut batch = Batch::for_peer_node(hub);
+    let mut batch = PublishBatch::for_peer_node(hub);
     let mut answers = Vec::new();
     let mut waiting = Vec::new();
     // These replies wait even if the disk hangs, because every copy is required.
@@ -40,7 +41,7 @@ pub(crate) fn deliver(hub: &Arc<Hub>, messages: &[InboundMessage]) {
         for (to, taken) in same.iter().zip(taken).filter_map(|(arrived, taken)| Some((arrived.reply_to?, taken))) {
             if taken.must_wait() {
                 let topic = same.first().map_or("", |first| first.forwarded.message.topic());
-                let list = if hub.settings.options().cluster.short(topic) == UnderReplicated::Accept {
+                let list = if hub.settings.options().cluster.under_replicated(topic) == UnderReplicated::Accept {
                     &mut waiting
                 } else {
                     &mut needing_all_copies
@@ -103,17 +104,17 @@ fn is_burst(one: &InboundMessage, next: &InboundMessage) -> bool {
 type Taken = cluster::Taken<Arc<Confirmation>>;
 
 /// Holds a message for the sessions named by its sender.
-fn hold(hub: &Hub, batch: &mut Batch<'_>, arrived: &InboundMessage) -> Taken {
+fn hold(hub: &Hub, batch: &mut PublishBatch<'_>, arrived: &InboundMessage) -> Taken {
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = holder::receive(hub, batch, &arrived.forwarded.message, addressees);
     let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(&hub.settings, why).0);
     Taken::of_copy(answer, holding.awaits_store)
 }
 
-fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[InboundMessage]) -> Vec<Taken> {
+fn deliver_burst(hub: &Hub, batch: &mut PublishBatch<'_>, messages: &[InboundMessage]) -> Vec<Taken> {
     let now_ms = batch.now_ms;
     let publications =
-        messages.iter().map(|InboundMessage { forwarded: Forwarded { message, qos, retain }, .. }| {
+        messages.iter().map(|InboundMessage { forwarded: ForwardedMessage { message, qos, retain }, .. }| {
             Publication::of_message(message, qos_of(*qos), *retain, now_ms)
         });
     let publications: Vec<Publication<'_>> = publications.collect();
@@ -130,11 +131,13 @@ fn deliver_burst(hub: &Hub, batch: &mut Batch<'_>, messages: &[InboundMessage]) 
     }
     to_subscribers::route_from_peer(hub, batch, burst, &first.audience, |index, places, delivered| {
         let taken = &mut taken[index];
-        let mut result = Outcome::Pending;
+        let mut result = DeliveryOutcome::Pending;
         match delivered {
             DeliveryResult::Gone => return,
-            DeliveryResult::Queued(Ok(_)) => result = Outcome::Accepted,
-            DeliveryResult::Queued(Err(why)) => result = Outcome::Refused(refusal::code_of(&hub.settings, why).0),
+            DeliveryResult::Queued(Ok(_)) => result = DeliveryOutcome::Accepted,
+            DeliveryResult::Queued(Err(why)) => {
+                result = DeliveryOutcome::Refused(refusal::code_of(&hub.settings, why).0);
+            }
             DeliveryResult::Stored => taken.awaits_store = true,
             DeliveryResult::Elsewhere(Some(number)) => elsewhere.push((index, number)),
             _ => {}

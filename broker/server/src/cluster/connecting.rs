@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use primer::frontend::cluster::{Confirmation, MessageIdSet};
 use primer_core::{address::SHARE, time::ClusterTime};
-use primer_mqtt::session::Terms;
+use primer_mqtt::session::ConnectionTerms;
 use primer_sessions::{
     ownership, wills,
     wire::{Message as _, SessionRow},
@@ -28,9 +28,9 @@ use crate::{
     session::{
         SessionState, SharedSession,
         hub::{Hub, Plane},
-        replication_state::Replication,
+        replication_state::NodeReplication,
         user_budget::Tenants,
-        will::Will,
+        will::SessionWill,
     },
     timers::Timer,
 };
@@ -42,7 +42,7 @@ use crate::{
 /// its stale CONNECT would steal the session from there. `rest` holds the bytes that follow the CONNECT.
 pub(crate) async fn await_nodes(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     stream: &mut (impl AsyncRead + Unpin + ?Sized),
     rest: &mut Vec<u8>,
 ) -> bool {
@@ -57,7 +57,12 @@ pub(crate) async fn await_nodes(
 
 /// Charges the connection's rows against the user's share of the cluster links. Large rows wait until that share is
 /// available.
-pub(crate) async fn charge_link_usage(plane: &Plane, tenants: &Tenants, identity: &Identity, will: Option<&Will>) {
+pub(crate) async fn charge_link_usage(
+    plane: &Plane,
+    tenants: &Tenants,
+    identity: &Identity,
+    will: Option<&SessionWill>,
+) {
     let Some(cluster) = plane.node.cluster() else { return };
     let share = tenants.link_share(identity);
     // The will is sent twice: once in its row, and again when it is published.
@@ -73,7 +78,7 @@ pub(crate) async fn charge_link_usage(plane: &Plane, tenants: &Tenants, identity
 }
 
 /// Moves the client's persistent session to this node, if it exists elsewhere.
-pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &Terms) {
+pub(crate) async fn fetch_session(hub: &Arc<Hub>, identity: &Identity, terms: &ConnectionTerms) {
     hub.replication.awake(&hub.plane.clock).await;
     let Some(session) = begin_move(hub, identity) else { return };
     session.until(|state| state.replica.as_ref().is_none_or(|replica| replica.ownership.moving().is_none())).await;
@@ -103,8 +108,10 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         replica.messages.catch_up();
         let view = hub.replication.view();
         let now_ms = hub.plane.clock.now_ms();
-        let is_pending = |will: &Will| wills::moves_with_session(now_ms, &row, will.delay_s, &replica.ownership, &view);
-        let will = row.will.clone().filter(|stored| Will::from_stored(stored).is_some_and(|will| is_pending(&will)));
+        let is_pending =
+            |will: &SessionWill| wills::moves_with_session(now_ms, &row, will.delay_s, &replica.ownership, &view);
+        let will =
+            row.will.clone().filter(|stored| SessionWill::from_stored(stored).is_some_and(|will| is_pending(&will)));
         let absent_ms = replica.ownership.absent_ms(now_ms).unwrap_or(0);
         let is_in_time = absent_ms < u64::from(row.expiry_s) * 1000;
         let claim = rows.cluster.sessions().next_claim(client_id);
@@ -163,7 +170,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
 }
 
 /// Announces a new connection to all nodes. The CONNACK is held until they have the session and the will.
-pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &Terms) {
+pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Identity, terms: &ConnectionTerms) {
     let Some(rows) = SessionRows::lock(hub) else {
         if let Some(cluster) = hub.plane.node.cluster() {
             let claim = cluster.rows().stamp();

@@ -7,7 +7,7 @@ use crate::{
     inbound_order::{self, Correction, InboundStream},
     limits::{INBOUND_KEPT_MS, INBOUND_QUIET_MS, INBOUND_WAIT_MS, SWEEP_SLICE},
     publication::{Burst, Publication, qos_of},
-    publish::{batch::Batch, to_subscribers},
+    publish::{batch::PublishBatch, to_subscribers},
     session::hub::Hub,
 };
 
@@ -58,7 +58,7 @@ fn resend(hub: &Hub, stream: InboundStream, correction: Correction, now_ms: u64)
     if message.is_expired(now_ms) {
         return false;
     }
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     let publication = Publication::of_message(&message, qos_of(qos), false, now_ms);
     to_subscribers::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
         let client_id = &subscription.session.client_id;

@@ -18,17 +18,17 @@ use crate::{
     session::{
         hub::{Hub, Plane},
         registry::SessionRegistry,
-        replication_state::Replication,
+        replication_state::NodeReplication,
     },
 };
 
 /// Returns true if another node is responsive and not draining.
-pub(crate) fn has_successor(replication: &Replication) -> bool {
+pub(crate) fn has_successor(replication: &NodeReplication) -> bool {
     replication.view().staying().next().is_some()
 }
 
 /// Starts or stops draining this node.
-pub(crate) fn set_draining(plane: &Plane, replication: &Replication, is_draining: bool) {
+pub(crate) fn set_draining(plane: &Plane, replication: &NodeReplication, is_draining: bool) {
     if let Some(cluster) = plane.node.cluster().filter(|_| replication.is_on()) {
         cluster.set_draining(is_draining);
     }

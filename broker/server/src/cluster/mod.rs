@@ -26,7 +26,7 @@ use std::{future::ready, io, sync::Arc};
 
 use primer::frontend::{
     cluster::{
-        Cluster, OWN_TABLE, Request, Responder, Transport,
+        Cluster, OWN_TABLE, PeerRequest, Responder, Transport,
         tls::{self, TlsTransport},
     },
     command::{CommandError, stored},
@@ -35,7 +35,7 @@ use primer_diagnostic::{Context, Diagnostic};
 use primer_sessions::wire::Notice;
 
 pub(crate) use self::arrivals::deliver;
-pub use crate::options::ClusterOptions;
+pub use crate::options::BrokerClusterOptions;
 use crate::{
     accounts::new_node,
     diagnostics::model::AuditKind,
@@ -44,7 +44,7 @@ use crate::{
     publish::retained_in_cluster,
     restore_hold,
     session::hub::{Hub, Plane},
-    settings::Settings,
+    settings::BrokerSettings,
     will::handover,
 };
 pub use primer::{
@@ -76,7 +76,7 @@ pub fn is_membership_table(name: &str) -> bool {
 
 /// Returns the invitation from the options, or from an earlier command. A token that this node has redeemed is replaced
 /// with the cluster secret.
-pub(crate) fn invitation(settings: &Settings, plane: &Plane) -> Option<Invitation> {
+pub(crate) fn invitation(settings: &BrokerSettings, plane: &Plane) -> Option<Invitation> {
     let options = &settings.options().cluster;
     if let Some(secret) = &options.secret {
         let seeds =
@@ -88,13 +88,13 @@ pub(crate) fn invitation(settings: &Settings, plane: &Plane) -> Option<Invitatio
     std::str::from_utf8(&saved).ok()?.parse().ok()
 }
 
-pub(crate) fn own_address(settings: &Settings) -> String {
+pub(crate) fn own_address(settings: &BrokerSettings) -> String {
     let advertised = settings.options().cluster.node.addresses.first().cloned();
     advertised.unwrap_or_else(|| tls::own_address(settings.options().cluster.bind))
 }
 
 /// Returns true if the broker's cluster membership survives a restart.
-pub(crate) fn is_kept(settings: &Settings, plane: &Plane) -> bool {
+pub(crate) fn is_kept(settings: &BrokerSettings, plane: &Plane) -> bool {
     settings.options().cluster.secret.is_some() || plane.storage().is_some()
 }
 
@@ -126,7 +126,7 @@ fn register_call_handler(hub: &Arc<Hub>, name: &'static str, reply: fn(&Hub, &[u
 }
 
 /// Registers a handler that holds only a weak reference to the broker.
-pub(crate) fn on<R: Request>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
+pub(crate) fn on<R: PeerRequest>(hub: &Arc<Hub>, handle: fn(Arc<Hub>, R, Responder)) {
     let weak = Arc::downgrade(hub);
     hub.plane.node.backend().channels().serve(move |request, responder| {
         if let Some(hub) = weak.upgrade() {

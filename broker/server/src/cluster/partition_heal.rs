@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use primer::frontend::cluster::Cluster;
-use primer_sessions::absences::{Absences, Heal};
+use primer_sessions::absences::{Absences, HealedPartition};
 use serde_json::json;
 
 use crate::{
@@ -12,30 +12,30 @@ use crate::{
     limits::HEALS_KEPT_MAX,
     publication::{Publication, qos_of},
     publish::{
-        batch::Batch,
+        batch::PublishBatch,
         pipeline::{self, PublishRoute},
         retained_in_cluster,
     },
     session::hub::{Hub, Plane},
-    stats::Stats,
+    stats::BrokerStats,
 };
 
 /// A snapshot of the node's counters.
 #[derive(Debug, Clone)]
-pub(super) struct Counters {
+pub(super) struct CounterSnapshot {
     all: [(&'static str, u64); 8],
     merged_by_queue: BTreeMap<Arc<str>, u64>,
 }
 
-impl Counters {
-    fn now(plane: &Plane, stats: &Stats) -> Self {
+impl CounterSnapshot {
+    fn now(plane: &Plane, stats: &BrokerStats) -> Self {
         let queues = plane.node.backend().queue_copies();
         Self { all: stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
     }
 }
 
-pub(super) fn tick(hub: &Hub, absences: &mut Absences<Counters>, cluster: &Cluster, now_ms: u64) {
-    if absences.handle_tick(now_ms, &hub.replication.view(), Counters::now(&hub.plane, &hub.stats)) {
+pub(super) fn tick(hub: &Hub, absences: &mut Absences<CounterSnapshot>, cluster: &Cluster, now_ms: u64) {
+    if absences.handle_tick(now_ms, &hub.replication.view(), CounterSnapshot::now(&hub.plane, &hub.stats)) {
         hub.replication.conflicts.lock().clear();
     }
     if hub.replication.membership().is_healing(now_ms) {
@@ -60,7 +60,7 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
         if !hub.replication.retained_wills.lock().is_will(&topic, present.as_ref()) {
             continue; // a later publish, which stays
         }
-        let mut batch = Batch::for_task(hub);
+        let mut batch = PublishBatch::for_task(hub);
         let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
         let stamp = cluster.retained().next_stamp(&topic);
         let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
@@ -75,20 +75,20 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
     }
 }
 
-fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool) {
-    let Heal { returned, until_ms, duration_ms, counters: before } = heal;
+fn report(hub: &Hub, cluster: &Cluster, heal: &HealedPartition<CounterSnapshot>, is_complete: bool) {
+    let HealedPartition { returned, until_ms, duration_ms, counters: before } = heal;
     let peers = cluster.peers();
     let side = |has_returned: bool| -> Vec<String> {
         let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
         its.map(|peer| peer.member.name.clone()).collect()
     };
     let clock = &hub.plane.clock;
-    let after = Counters::now(&hub.plane, &hub.stats);
+    let after = CounterSnapshot::now(&hub.plane, &hub.stats);
     let merged = after.merged_by_queue.iter();
     let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
     // Same order as `of_cluster`.
     let [
-        short,
+        under_replicated,
         all_merged,
         queues_adopted,
         sessions_moved,
@@ -104,7 +104,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
         other_side: side(true),
         duration_ms: *duration_ms,
         is_complete,
-        under_replicated: short,
+        under_replicated,
         merged: all_merged,
         merged_by_queue: merged.filter(|(_, count)| *count > 0).collect(),
         queues_adopted,
@@ -120,7 +120,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &Heal<Counters>, is_complete: bool
     public.as_object_mut().and_then(|all| all.remove("changed_on_both_sides"));
     tracing::info!(nodes = report.other_side.join(", "), report = %public, "network partition healed");
     let topic = |id: u64| format!("$SYS/broker/cluster/heal/{id}");
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     pipeline::publish_text(hub, &mut batch, &topic(report.id), public.to_string().as_bytes(), true);
     let mut heals = hub.replication.heals.lock();
     heals.push_back(report);

@@ -10,7 +10,7 @@ use primer::{
 use primer_mqtt::session::SESSION_NEVER_EXPIRES;
 use primer_sessions::{
     claim,
-    ownership::{self, LocalConnection, RowEffect, SubscriptionStep, Verdict, subscription_row},
+    ownership::{self, LocalConnection, OwnershipDecision, RowEffect, SubscriptionStep, subscription_row},
     wire::{Message as _, SessionRow},
 };
 
@@ -20,7 +20,7 @@ use crate::{
     limits::SWEEP_PAUSE_MS,
     replication::{exchanges, replicas, rows::SessionRows},
     schema::{self, subscription_key},
-    session::{SessionState, SharedSession, authorization, hub::Hub, will::Will},
+    session::{SessionState, SharedSession, authorization, hub::Hub, will::SessionWill},
     subscription::stored,
     timers::Timer,
 };
@@ -129,9 +129,9 @@ fn reconcile_connected(
     let connection =
         LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
     match connection.judge(row, stamp) {
-        Verdict::Keep => {}
-        Verdict::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
-        Verdict::Yield => {
+        OwnershipDecision::Keep => {}
+        OwnershipDecision::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
+        OwnershipDecision::Yield => {
             replicas::yield_to_newer_connection(hub, state);
             if let Some((replica, row)) = state.replica.as_mut().zip(row) {
                 replica.ownership.handle_yield(NodeId(row.leader));
@@ -139,13 +139,13 @@ fn reconcile_connected(
             }
             hub.replication.defer(client_id);
         }
-        Verdict::Replace => rows.write(client_id, rows.encode_session_row(state).as_deref(), claim),
-        Verdict::CancelWill => {
+        OwnershipDecision::Replace => rows.write(client_id, rows.encode_session_row(state).as_deref(), claim),
+        OwnershipDecision::CancelWill => {
             state.cancel_will(&hub.replication);
             hub.replication.defer(client_id);
         }
-        Verdict::Wait => hub.replication.defer(client_id),
-        Verdict::TakeBack => {
+        OwnershipDecision::Wait => hub.replication.defer(client_id),
+        OwnershipDecision::TakeBack => {
             if row.is_none() {
                 // The other node ended the session and deleted its subscriptions too.
                 for whole in state.subscriptions.filters().all() {
@@ -214,7 +214,7 @@ fn apply_row_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState,
     let now_ms = hub.plane.clock.now_ms();
     let absent_ms = replica.ownership.absent_ms(now_ms);
     state.lifetime.set_expiry_s(row.expiry_s);
-    state.will.set(Will::from_row(row).filter(|_| is_leader).map(Box::new));
+    state.will.set(SessionWill::from_row(row).filter(|_| is_leader).map(Box::new));
     if let Some(identity) = schema::read_identity(&row.identity) {
         authorization::restore_reader(hub, state, identity);
     }

@@ -7,7 +7,7 @@ use primer::{
     frontend::cluster::{Confirmation, Stamp},
 };
 use primer_sessions::{
-    Report, ReportPurpose,
+    ReplicaReport, ReportPurpose,
     wire::{Notice, SessionReport, UrgentRow},
 };
 use tokio::time::timeout;
@@ -73,7 +73,7 @@ pub(crate) fn handle(hub: &Arc<Hub>, notice: Notice) -> Option<Arc<Confirmation>
 ///
 /// A different epoch means a different session with the same client ID, whose messages and exchanges must be kept
 /// separate.
-fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &Report) -> Option<Arc<SharedSession>> {
+fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &ReplicaReport) -> Option<Arc<SharedSession>> {
     let session = hub.registry.get(&whole.client_id)?;
     let mut state = session.lock();
     state.replica.as_ref().filter(|replica| replica.note.epoch == whole.epoch)?;
@@ -101,7 +101,7 @@ fn unknown_session_reply(asked: &SessionReport, purpose: ReportPurpose) -> Optio
         ReportPurpose::Fetch => ReportPurpose::Fetched,
         _ => return None,
     };
-    Some(SessionReport::new(&asked.client_id, asked.epoch, &Report::empty(purpose), None))
+    Some(SessionReport::new(&asked.client_id, asked.epoch, &ReplicaReport::empty(purpose), None))
 }
 
 /// Applies a row. If that closes a local connection, returns a confirmation that completes once all nodes have the

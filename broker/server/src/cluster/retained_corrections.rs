@@ -6,7 +6,7 @@ use primer::frontend::cluster::{Cluster, QUIET_MS, retained::Recipient};
 use crate::{
     limits::SWEEP_SLICE,
     publication::{Burst, Publication},
-    publish::{batch::Batch, retained_in_cluster, to_subscribers},
+    publish::{batch::PublishBatch, retained_in_cluster, to_subscribers},
     session::{hub::Hub, registry::SessionRegistry, replication_state::hash},
 };
 
@@ -27,7 +27,7 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
             last_values.lock().add(now_ms, recipient, &topic, value);
             continue;
         }
-        let mut batch = Batch::for_task(hub);
+        let mut batch = PublishBatch::for_task(hub);
         let publication = Publication::of_message(&message, qos, true, now_ms);
         to_subscribers::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
             retained_in_cluster::matches_recipient(&recipient, subscription, qos)

@@ -8,12 +8,12 @@ use primer_sessions::{
 
 use super::reconcile;
 use crate::{
-    publish::batch::Batch,
+    publish::batch::PublishBatch,
     replication::{replicas, rows::SessionRows},
     schema,
     session::{
         authorization,
-        will::{DueWill, StoredWill, Will},
+        will::{DueWill, SessionWill, StoredWill},
     },
     will::due,
 };
@@ -60,9 +60,9 @@ pub(super) fn look_at(rows: &SessionRows<'_>, client_id: &str) {
 /// The row is deleted last, so the next successor still finds the will if this node dies first.
 fn publish_will(rows: &SessionRows<'_>, client_id: &str, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
-    if let Some(will) = Will::from_row(row) {
+    if let Some(will) = SessionWill::from_row(row) {
         if schema::read_identity(&row.identity).is_none_or(|identity| will.is_allowed(&hub.access, &identity)) {
-            let mut batch = Batch::for_task(hub);
+            let mut batch = PublishBatch::for_task(hub);
             due::publish(DueWill::new(client_id.into(), Some(Box::new(will)), StoredWill::Nothing), hub, &mut batch);
             batch.finish(hub);
         } else {

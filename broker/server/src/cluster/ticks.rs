@@ -15,7 +15,7 @@ use super::{
 use crate::{
     limits::{IDLE_TICK, INBOUND_QUIET_MS, REPLICA_TICK, REPLICAS_PER_NOTICE_MAX, SWEEP_SLICE},
     replication::rows::SessionRows,
-    session::{hub::Hub, replication_state::Replication},
+    session::{hub::Hub, replication_state::NodeReplication},
     will::in_cluster,
 };
 
@@ -88,17 +88,17 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
     }
 }
 
-fn update_packet_ids(replication: &Replication, cluster: &Cluster) {
+fn update_packet_ids(replication: &NodeReplication, cluster: &Cluster) {
     let brokers = cluster.brokers();
     *replication.packet_ids.write() = packet_ids::own_range(cluster.node(), &brokers);
 }
 
-fn has_all_copies(replication: &Replication) -> bool {
+fn has_all_copies(replication: &NodeReplication) -> bool {
     replication.view().has_enough_nodes() && replication.is_in_step()
 }
 
 /// Responds to the first `count` publishers that are waiting for replication.
-fn resolve_awaiting_copies(replication: &Replication, count: usize, answer: Result<(), Refused>) {
+fn resolve_awaiting_copies(replication: &NodeReplication, count: usize, answer: Result<(), Refused>) {
     let first = replication.agenda.lock().take_awaiting(count);
     first.iter().for_each(|copied| copied.confirm(answer));
 }
@@ -132,8 +132,8 @@ async fn sweep(hub: &Hub, cluster: &Cluster) {
 /// Logs when under-replication begins and ends.
 fn check_copies(hub: &Hub, alarm: &mut UnderReplicationAlarm, now_ms: u64) {
     let backend = hub.plane.node.backend();
-    let short = hub.stats.counters.short.get() + backend.queue_copies().short;
-    match alarm.update(now_ms, short, has_all_copies(&hub.replication) && backend.are_queues_in_sync()) {
+    let under_replicated = hub.stats.counters.under_replicated.get() + backend.queue_copies().under_replicated;
+    match alarm.update(now_ms, under_replicated, has_all_copies(&hub.replication) && backend.are_queues_in_sync()) {
         Some(true) => {
             tracing::warn!(hint = "run `primer cluster status` and check the disks", "messages are under-replicated");
         }

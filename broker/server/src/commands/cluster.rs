@@ -11,17 +11,17 @@ pub(crate) const TOPIC: &str = "$CONTROL/cluster/v1";
 primer::frontend::command::commands! {
     handler "cluster";
     Reads "status": GetStatus => Members;
-    Changes "create": Create => Invited;
+    Changes "create": Create => IssuedInvitation;
     Changes "secret": GetSecret => StaticSecret;
-    Changes "join": Join => Joined;
-    Changes "reconnect": Reconnect => Reconnected;
-    Changes "rotate": Rotate => Rotated;
-    Changes "leave": Leave => Left;
-    Changes "forget": Forget => Forgotten;
-    Changes "readmit": Readmit => Readmitted;
+    Changes "join": JoinCluster => JoinedCluster;
+    Changes "reconnect": Reconnect => ReconnectedMember;
+    Changes "rotate": Rotate => RotationResult;
+    Changes "leave": Leave => LeftCluster;
+    Changes "forget": ForgetNode => ForgottenNode;
+    Changes "readmit": Readmit => ReadmittedNode;
     Reads "ready": Ready => Readiness;
-    Changes "drain": Drain => Uncopied;
-    Changes "resume": Resume => Uncopied;
+    Changes "drain": Drain => UncopiedMessages;
+    Changes "resume": Resume => UncopiedMessages;
     Reads "heals": ListHeals => Heals;
     Changes "promote": Promote => Empty;
 }
@@ -56,7 +56,7 @@ primer::frontend::command::requests! {
 /// Joins a cluster.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Join {
+pub struct JoinCluster {
     /// `SECRET@HOST`; by default the cluster from before a restore.
     pub join: Option<String>,
     /// True to let a restored broker join while messages wait.
@@ -70,7 +70,7 @@ pub struct Join {
 /// Deletes all that the cluster knows about a lost node.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Forget {
+pub struct ForgetNode {
     /// Name or identifier.
     pub node: String,
     /// True to throw out a node that is connected.
@@ -148,7 +148,7 @@ pub struct BlockedLink {
 
 /// Invitation to a cluster.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Invited {
+pub struct IssuedInvitation {
     /// `TOKEN@HOST`, which lets one node join.
     pub join: String,
     /// Time until the invitation expires.
@@ -166,28 +166,28 @@ pub struct StaticSecret {
 
 /// Cluster that the broker joins.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Joined {
+pub struct JoinedCluster {
     /// Addresses of its nodes.
     pub seeds: Vec<String>,
 }
 
 /// Result of a secret rotation.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Rotated {
+pub struct RotationResult {
     /// Nodes that accept the old secret until they reach another member.
     pub absent: Vec<String>,
 }
 
 /// Member that answered at a new address.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Reconnected {
+pub struct ReconnectedMember {
     /// Node name, or the ID if the name is not known yet.
     pub name: String,
 }
 
 /// State of a broker that has left.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Left {
+pub struct LeftCluster {
     /// Identifier, with which `readmit` lets the node in again.
     pub id: String,
     /// True if the node was the only one. It keeps its data, and starts again as a lone broker.
@@ -196,7 +196,7 @@ pub struct Left {
 
 /// Node that the cluster has forgotten.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Forgotten {
+pub struct ForgottenNode {
     /// Name from the request.
     pub name: String,
     /// Node ID.
@@ -205,7 +205,7 @@ pub struct Forgotten {
 
 /// Node that may join again.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Readmitted {
+pub struct ReadmittedNode {
     /// Node ID.
     pub id: String,
 }
@@ -224,7 +224,7 @@ pub struct Readiness {
 
 /// Messages that a drain leaves at this node.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Uncopied {
+pub struct UncopiedMessages {
     /// Number of messages that are never copied.
     pub only_here: usize,
 }

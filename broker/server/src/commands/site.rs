@@ -12,9 +12,9 @@ primer::frontend::command::commands! {
     handler "site";
     Reads "getVariables": GetVariables => BTreeMap<String, String>;
     // Audited, because the response contains password hashes.
-    Changes "export": Export => Exported;
-    Reads "diff": Diff => Changes;
-    Changes "apply": Apply => Changes;
+    Changes "export": Export => ExportedDefinitions;
+    Reads "diff": DiffDefinitions => DefinitionDiff;
+    Changes "apply": ApplyDefinitions => DefinitionDiff;
 }
 
 primer::frontend::command::requests! {
@@ -39,7 +39,7 @@ pub struct SiteDefinition {
 /// Makes the stored definitions match a file. If any definition is invalid, nothing changes.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Apply {
+pub struct ApplyDefinitions {
     /// Name of the file, for the audit log.
     pub file: String,
     /// Definitions in the file.
@@ -50,14 +50,14 @@ pub struct Apply {
     pub discard: Vec<DefinitionKey>,
 }
 
-/// Returns the changes that [`Apply`] would make.
+/// Returns the changes that [`ApplyDefinitions`] would make.
 #[derive(Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Diff(pub Apply);
+pub struct DiffDefinitions(pub ApplyDefinitions);
 
 /// All definitions of a site.
 #[derive(Serialize, Deserialize)]
-pub struct Exported {
+pub struct ExportedDefinitions {
     /// Definitions, sorted by kind and name.
     pub definitions: Vec<ExportedDefinition>,
 }
@@ -75,9 +75,9 @@ pub struct ExportedDefinition {
 
 /// Differences between a file and the stored definitions.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Changes {
+pub struct DefinitionDiff {
     /// Changes, sorted by kind and name.
-    pub changes: Vec<Change>,
+    pub changes: Vec<DefinitionChange>,
     /// Stored definitions that are not in the file, and that `prune` would delete.
     pub unlisted: Vec<DefinitionKey>,
     /// Problems that do not prevent the comparison.
@@ -88,11 +88,11 @@ pub struct Changes {
 
 /// Change to one definition.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Change {
+pub struct DefinitionChange {
     /// Kind and name.
     pub key: DefinitionKey,
     /// What happens to the definition.
-    pub action: Action,
+    pub action: ChangeAction,
     /// Settings that change. Empty for a deletion.
     pub fields: Vec<FieldChange>,
     /// Data that a deletion discards, if any.
@@ -102,7 +102,7 @@ pub struct Change {
 /// What happens to a definition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Action {
+pub enum ChangeAction {
     /// The definition is new.
     Create,
     /// Some settings change.

@@ -12,7 +12,7 @@ use std::{
 use primer::frontend::{cluster::Confirmation, storage::CommitId};
 use primer_core::{
     commit::{Accepted, PendingAck},
-    pending::Pending,
+    pending::CommitQueue,
 };
 use tokio::time::Sleep;
 
@@ -20,7 +20,7 @@ use super::{input::InputCharges, memory::MemoryWait};
 use crate::{
     auth::scram::ScramExchange,
     limits::LAST_BYTES_MAX,
-    publish::{ack_collector::Acks, batch::Batch},
+    publish::{ack_collector::Acks, batch::PublishBatch},
     subscription::held_suback::HeldSuback,
 };
 
@@ -43,7 +43,7 @@ pub(super) struct ConnectionActivity {
     pub(super) lost_because: Option<String>,
     pub(super) acks: Acks,
     /// Acknowledgements waiting for the store, keyed by their publishes' commit.
-    pub(super) awaiting: Pending<CommitId, Vec<PendingAck>>,
+    pub(super) awaiting: CommitQueue<CommitId, Vec<PendingAck>>,
     /// Publishes and subscriptions waiting for other nodes, if any.
     pub(super) unconfirmed: Option<Box<PendingConfirmations>>,
     pub(super) exchange: Option<Box<ScramExchange>>,
@@ -64,7 +64,7 @@ pub(super) struct ConnectionActivity {
 impl ConnectionActivity {
     /// Takes the batch's publishes that are waiting for other nodes.
     #[inline]
-    pub(super) fn await_nodes(&mut self, batch: &mut Batch<'_>) {
+    pub(super) fn await_nodes(&mut self, batch: &mut PublishBatch<'_>) {
         if let Some((publishes, pause)) = batch.take_unconfirmed() {
             let unconfirmed = self.unconfirmed.get_or_insert_default();
             unconfirmed.publishes.extend(publishes);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer_mqtt::session::Terms;
+use primer_mqtt::session::ConnectionTerms;
 
 use crate::{access::Identity, quotas::QuotaPermit, session::SharedSession};
 
@@ -11,10 +11,10 @@ use crate::{access::Identity, quotas::QuotaPermit, session::SharedSession};
 pub(crate) struct AdmittedClient {
     pub(crate) session: Arc<SharedSession>,
     pub(crate) identity: Arc<Identity>,
-    pub(crate) terms: Terms,
+    pub(crate) terms: ConnectionTerms,
     /// Maximum packet size, as announced in the CONNACK.
     pub(crate) packet_bytes_max: u32,
-    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before the client was checked.
+    /// Value of [`BrokerSettings::reloads`](crate::settings::BrokerSettings::reloads) before the client was checked.
     pub(crate) reloads: u16,
     /// The client's slot in its quotas.
     pub(crate) permit: Option<QuotaPermit>,

@@ -14,14 +14,14 @@ use tokio::{
 use super::Connection;
 use crate::{
     limits::STORE_TIMEOUT,
-    publish::{ack_writer, batch::Batch},
+    publish::{ack_writer, batch::PublishBatch},
     session::{SessionState, disconnect_reason::ConnectionEnd},
     subscription::retained_replay,
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Submits the batch to the store. Acknowledgements that depend on the commit wait in `awaiting`.
-    pub(super) fn submit(&mut self, batch: &mut Batch<'_>) {
+    pub(super) fn submit(&mut self, batch: &mut PublishBatch<'_>) {
         let Some((commit, acks)) = batch.submit(&self.hub) else { return };
         self.activity.is_unthrottled = acks.is_empty() || commit == CommitId::NOW;
         if !acks.is_empty() {

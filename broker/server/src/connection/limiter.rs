@@ -4,7 +4,7 @@ use std::pin::Pin;
 
 use tokio::time::{Sleep, sleep_until};
 
-use crate::{quotas::QuotaPermit, session::hub::Plane, settings::Settings, token_bucket::TokenBucket};
+use crate::{quotas::QuotaPermit, session::hub::Plane, settings::BrokerSettings, token_bucket::TokenBucket};
 
 #[derive(Debug)]
 pub(super) struct ConnectionLimiter {
@@ -17,7 +17,7 @@ pub(super) struct ConnectionLimiter {
 
 impl ConnectionLimiter {
     /// Creates the limiter for a new connection, or returns `None` if no limits apply.
-    pub(super) fn of(settings: &Settings, plane: &Plane, permit: Option<QuotaPermit>) -> Option<Box<Self>> {
+    pub(super) fn of(settings: &BrokerSettings, plane: &Plane, permit: Option<QuotaPermit>) -> Option<Box<Self>> {
         let options = &settings.options();
         let now_ms = plane.clock.now_ms();
         // Reconnecting must not reset the limit.

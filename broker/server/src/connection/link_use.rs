@@ -7,7 +7,7 @@ use primer_mqtt::codec::packet::Packet;
 
 use crate::{
     limits::{LINK_BYTES_PER_BYTE_MAX, MODEST_BYTES_MAX},
-    publish::batch::Batch,
+    publish::batch::PublishBatch,
 };
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ impl LinkUsage {
     }
 
     /// Decides how to handle a read of `len` bytes, and assigns the user's share to the batch.
-    pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut Batch<'_>, len: usize) -> LinkAdmission {
+    pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut PublishBatch<'_>, len: usize) -> LinkAdmission {
         self.is_waiting = false;
         batch.link_share = Some(Arc::clone(&self.share));
         let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;

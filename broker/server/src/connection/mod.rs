@@ -30,8 +30,8 @@ use primer::{
 use primer_mqtt::{
     ReasonCode, Violation,
     codec::{
-        self, Decoded, Role, Rules,
-        packet::{Outcome, Packet},
+        self, DecodeOptions, Decoded, EndpointRole,
+        packet::{Packet, ReasonPacket},
     },
     session::SessionStep,
 };
@@ -50,7 +50,7 @@ use self::{
 };
 use crate::{
     access::Identity,
-    auth::scram::{Reply, ScramExchange},
+    auth::scram::{ScramExchange, ScramReply},
     blocking,
     lifecycle::{end, events},
     limits::{
@@ -59,7 +59,7 @@ use crate::{
         WRITES_PER_FLUSH_MAX,
     },
     loops::BrokerName,
-    publish::{ack_writer, arrival::Publisher, batch::Batch, pipeline},
+    publish::{ack_writer, arrival::PublishingClient, batch::PublishBatch, pipeline},
     replication::replicas,
     session::{
         SessionState, SharedSession, buffers, consume,
@@ -84,7 +84,7 @@ pub(crate) struct Connection<S> {
     stream: S,
     session: Arc<SharedSession>,
     identity: Arc<Identity>,
-    rules: Rules,
+    rules: DecodeOptions,
     activity: ActivitySlot,
     /// Maximum time the client may stay silent, in milliseconds, or 0 for no limit. The housekeeper wakes the
     /// connection to check it.
@@ -103,7 +103,8 @@ pub(crate) struct Connection<S> {
     /// True if the connection went to sleep in its last turn.
     was_asleep: bool,
     has_let_go: bool,
-    /// The last value of [`Settings::reloads`](crate::settings::Settings::reloads) that this connection applied.
+    /// The last value of [`BrokerSettings::reloads`](crate::settings::BrokerSettings::reloads) that this connection
+    /// applied.
     reloads: u16,
     /// Keeps this connection included in the broker's and the listener's connection counts.
     counted: ConnectionSlot,
@@ -119,8 +120,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             (state.attachment.silence_ms_max(), state.durable.as_ref().map(|durable| durable.queue))
         };
         let bytes_max = if identity.is_provisioning() { PROVISION_BYTES_MAX } else { u32::MAX };
-        let rules = Rules {
-            role: Role::Server,
+        let rules = DecodeOptions {
+            role: EndpointRole::Server,
             version: Some(terms.version),
             max_packet_size: packet_bytes_max.min(bytes_max),
         };
@@ -274,7 +275,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     #[inline]
     fn trace(&self, bytes: &[u8]) {
         if self.hub.diagnostics.watch.is_tracing() {
-            let rules = Rules { role: Role::Client, max_packet_size: u32::MAX, ..self.rules };
+            let rules = DecodeOptions { role: EndpointRole::Client, max_packet_size: u32::MAX, ..self.rules };
             self.hub.diagnostics.watch.trace(self.hub.plane.clock.now_ms(), &self.identity.client_id, bytes, &rules);
         }
     }
@@ -611,7 +612,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 /// Cluster link accounting.
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Decides how to handle a read of `len` bytes, and assigns the user's share to the batch.
-    fn admit_to_links(&mut self, batch: &mut Batch<'_>, len: usize) -> LinkAdmission {
+    fn admit_to_links(&mut self, batch: &mut PublishBatch<'_>, len: usize) -> LinkAdmission {
         let Some(cluster) = self.hub.plane.node.cluster() else { return LinkAdmission::default() };
         let first_use = || Box::new(LinkUsage::new(self.hub.tenants.link_share(&self.identity)));
         self.link_use.get_or_insert_with(first_use).admit(cluster, batch, len)
@@ -715,7 +716,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Handles all complete packets. Returns the number of bytes consumed.
     fn work(&mut self, bytes: &[u8]) -> Result<usize, ConnectionEnd> {
         let hub = Arc::clone(&self.hub);
-        let mut batch = Batch::for_read(&hub, Arc::clone(&self.identity), bytes);
+        let mut batch = PublishBatch::for_read(&hub, Arc::clone(&self.identity), bytes);
         let admission = self.admit_to_links(&mut batch, bytes.len());
         self.session.set_last_heard(batch.now_ms);
         self.has_heard = true;
@@ -778,7 +779,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Updates the batch's patience after `new` QoS 1 and 2 publishes. This only matters if there is a store.
-    fn observe_pattern(&mut self, batch: &mut Batch<'_>, new: u64) {
+    fn observe_pattern(&mut self, batch: &mut PublishBatch<'_>, new: u64) {
         if new > 0 && self.hub.plane.storage().is_some() {
             let pattern = self.pattern.get_or_insert_default();
             batch.patience = pattern.on_publishes(batch.now_ms, self.activity.acks.len(), new as usize);
@@ -801,7 +802,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         state.ensure_buffer();
         let mut got_credit = false;
         let publishes = tally.publishes.iter().sum::<u64>();
-        let packets_max = Batch::packets_max(&self.hub);
+        let packets_max = PublishBatch::packets_max(&self.hub);
         while steps.len() < packets_max && !tally.fills_turn() {
             let (packet, len) = match codec::decode(bytes.get(parsed.used..).unwrap_or_default(), &self.rules) {
                 Ok(Decoded::Packet { packet, len }) => (packet, len),
@@ -883,7 +884,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Routes publishes and changes subscriptions without the session's lock, then writes the acknowledgements
     /// that are ready.
-    fn execute_steps(&mut self, batch: &mut Batch<'_>, steps: &[SessionStep<'_>]) -> Result<(), ConnectionEnd> {
+    fn execute_steps(&mut self, batch: &mut PublishBatch<'_>, steps: &[SessionStep<'_>]) -> Result<(), ConnectionEnd> {
         let mut ending = None;
         let mut rest = steps;
         let mut count = 0_usize;
@@ -899,7 +900,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     let mut arrivals = Vec::with_capacity(burst); // a filter hides the length
                     arrivals.extend(rest.iter().take(burst).filter_map(arrival));
                     let is_late = self.activity.last_bytes == 0 && self.hub.shutdown.is_stopping();
-                    let from = Publisher {
+                    let from = PublishingClient {
                         session: &self.session,
                         identity: &self.identity,
                         queue: self.queue,
@@ -956,7 +957,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
-    fn reauthenticate(&mut self, outcome: &Outcome<'_>) -> Result<(), ConnectionEnd> {
+    fn reauthenticate(&mut self, outcome: &ReasonPacket<'_>) -> Result<(), ConnectionEnd> {
         let ended = |reason| ConnectionEnd::told(reason, Some("re-authentication failed".to_owned()));
         let method =
             self.session.lock().active.machine.inspect().authentication_method().unwrap_or_default().to_owned();
@@ -971,8 +972,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let Some(exchange) = &mut self.activity.exchange else { return Ok(()) };
         let data = outcome.properties.authentication_data().unwrap_or_default();
         let (reason, data) = match exchange.step(&self.hub.access, data).map_err(ended)? {
-            Reply::Continue(data) => (ReasonCode::CONTINUE_AUTHENTICATION, data),
-            Reply::Done(username, data) => {
+            ScramReply::Continue(data) => (ReasonCode::CONTINUE_AUTHENTICATION, data),
+            ScramReply::Done(username, data) => {
                 if self.identity.username.as_ref() != Some(&username) {
                     return Err(ended(ReasonCode::NOT_AUTHORIZED)); // the user cannot change
                 }

@@ -6,7 +6,7 @@ use primer_mqtt::{Violation, codec::packet::Packet, session::SessionStep};
 
 use crate::{
     limits::{BURST_MAX, TOPIC_BYTES_PER_TURN_MAX},
-    publish::arrival::Arrival,
+    publish::arrival::ClientPublish,
     session::SessionState,
 };
 
@@ -22,9 +22,9 @@ pub(super) fn recycle<'b>(mut steps: Vec<SessionStep<'_>>) -> Vec<SessionStep<'b
     steps.into_iter().map(|_| SessionStep::Nothing).collect()
 }
 
-pub(super) const fn arrival<'s, 'a>(step: &'s SessionStep<'a>) -> Option<Arrival<'s, 'a>> {
+pub(super) const fn arrival<'s, 'a>(step: &'s SessionStep<'a>) -> Option<ClientPublish<'s, 'a>> {
     match step {
-        SessionStep::Publish { incoming, token } => Some(Arrival { incoming, token: *token }),
+        SessionStep::Publish { incoming, token } => Some(ClientPublish { incoming, token: *token }),
         _ => None,
     }
 }
@@ -35,7 +35,7 @@ pub(super) const fn arrival<'s, 'a>(step: &'s SessionStep<'a>) -> Option<Arrival
 pub(super) fn burst_len(steps: &[SessionStep<'_>]) -> usize {
     let Some(first) = steps.first().and_then(arrival).map(|arrival| arrival.incoming) else { return 1 };
     let goes_along = |step: &&SessionStep<'_>| {
-        arrival(step).is_some_and(|Arrival { incoming, .. }| {
+        arrival(step).is_some_and(|ClientPublish { incoming, .. }| {
             !incoming.retain && incoming.qos == first.qos && *incoming.topic == *first.topic
         })
     };

@@ -13,7 +13,7 @@ use primer::{drops::Reason, frontend::system::Clock};
 
 use super::model::{Incident, Kind, Severity, cut};
 use crate::{
-    access::{Action, Identity},
+    access::{Identity, TopicAction},
     limits::{INCIDENTS_MAX, SHOWN_BYTES_MAX},
 };
 
@@ -59,7 +59,7 @@ pub struct IncidentEntry {
     /// Time on the node's clock, which operators cannot set. `None` for an incident from an earlier process.
     at_ms: Option<u64>,
     /// The client and action that were denied, used to look up the rule later.
-    pub denied: Option<Box<(Identity, Action)>>,
+    pub denied: Option<Box<(Identity, TopicAction)>>,
 }
 
 impl IncidentEntry {
@@ -98,7 +98,7 @@ impl Incident {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Incidents {
+pub(crate) struct IncidentLog {
     rings: [Mutex<IncidentRing>; 4],
     hasher: foldhash::fast::RandomState,
 }
@@ -111,7 +111,7 @@ struct IncidentRing {
     fresh: HashMap<u64, usize, foldhash::fast::RandomState>,
 }
 
-impl Incidents {
+impl IncidentLog {
     /// Records an event, or counts it as a repeat. Every change is a separate incident.
     pub(crate) fn note(&self, now_ms: u64, unix_ms: impl FnOnce() -> u64, event: &IncidentEvent<'_>) {
         let IncidentEvent { kind, client, identity, topic, reason, detail, count } = *event;
@@ -140,8 +140,8 @@ impl Incidents {
         }
         ring.fresh.insert(key, ring.fresh.len());
         let action = match reason {
-            MAY_NOT_WRITE => Some(Action::Write),
-            MAY_NOT_SUBSCRIBE => Some(Action::Read),
+            MAY_NOT_WRITE => Some(TopicAction::Write),
+            MAY_NOT_SUBSCRIBE => Some(TopicAction::Read),
             _ => None,
         };
         let denied = action.zip(identity).filter(|(_, who)| who.names_len().max(topic.len()) <= SHOWN_BYTES_MAX);
@@ -198,7 +198,7 @@ impl Incidents {
 mod tests {
     use super::*;
 
-    fn note(incidents: &Incidents, now_ms: u64, kind: Kind, client: &str) {
+    fn note(incidents: &IncidentLog, now_ms: u64, kind: Kind, client: &str) {
         incidents.note(
             now_ms,
             || now_ms,
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn incident_flood_is_bounded_and_spares_other_kinds() {
-        let incidents = Incidents::default();
+        let incidents = IncidentLog::default();
         note(&incidents, 0, Kind::Refusal, &"é".repeat(30_000));
         (0..9_000).for_each(|number| note(&incidents, number / 3, Kind::Drop, &number.to_string()));
         for (now_ms, client) in [(5_000, "a"), (5_001, "b"), (5_999, "a"), (6_000, "a")] {

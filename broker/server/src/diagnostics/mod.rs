@@ -22,14 +22,14 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     Node, NodeId,
-    frontend::{storage::Report, system::Clock},
+    frontend::{storage::RecoveryReport, system::Clock},
 };
 
 pub use self::{arguments::format_arguments, packets::list};
 use self::{
     audit::AuditTrail,
     expiry::{CertificateExpiry, ClientExpiries},
-    incidents::{CONNECT_REFUSED, IncidentEvent, Incidents},
+    incidents::{CONNECT_REFUSED, IncidentEvent, IncidentLog},
     model::{AuditEntry, AuditKind, Kind, cut},
     sampled_alarm::SampledAlarm,
     topics::RecentTopics,
@@ -43,7 +43,7 @@ pub(crate) struct Diagnostics {
     clock: Clock,
     /// The node's name while it is standalone.
     lone_name: String,
-    pub(crate) incidents: Incidents,
+    pub(crate) incidents: IncidentLog,
     pub(crate) audit: AuditTrail,
     pub(crate) watch: TrafficMonitor,
     pub(crate) topics: RecentTopics,
@@ -51,7 +51,7 @@ pub(crate) struct Diagnostics {
     /// Certificate file expiry times, by listener.
     pub(crate) certificates: Mutex<BTreeMap<String, Vec<CertificateExpiry>>>,
     pub(crate) client_certificates: Mutex<ClientExpiries>,
-    report: OnceLock<Report>,
+    report: OnceLock<RecoveryReport>,
 }
 
 impl Diagnostics {
@@ -60,7 +60,7 @@ impl Diagnostics {
             node,
             clock,
             lone_name,
-            incidents: Incidents::default(),
+            incidents: IncidentLog::default(),
             audit: AuditTrail::default(),
             watch: TrafficMonitor::default(),
             topics: RecentTopics::default(),
@@ -140,11 +140,11 @@ impl Diagnostics {
     }
 
     /// Returns the report from opening the store.
-    pub(crate) fn report(&self) -> Option<&Report> {
+    pub(crate) fn report(&self) -> Option<&RecoveryReport> {
         self.report.get()
     }
 
-    pub(crate) fn set_report(&self, report: Report) {
+    pub(crate) fn set_report(&self, report: RecoveryReport) {
         // Only the first call has an effect.
         let _ = self.report.set(report);
     }

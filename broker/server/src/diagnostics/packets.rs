@@ -6,7 +6,7 @@ use primer_core::address::{CONTROL, PROVISION_REQUEST, PROVISION_RESPONSE};
 use primer_mqtt::{
     ReasonCode,
     codec::{
-        self, Decoded, Rules,
+        self, DecodeOptions, Decoded,
         packet::{Packet, Publish},
     },
 };
@@ -18,7 +18,7 @@ use crate::limits::SHOWN_BYTES_MAX;
 const ITEMS_MAX: usize = 4;
 
 /// Returns the complete packets at the beginning of `bytes`.
-pub(crate) fn all<'b>(mut bytes: &'b [u8], rules: &Rules) -> impl Iterator<Item = Packet<'b>> {
+pub(crate) fn all<'b>(mut bytes: &'b [u8], rules: &DecodeOptions) -> impl Iterator<Item = Packet<'b>> {
     std::iter::from_fn(move || {
         let Ok(Decoded::Packet { packet, len }) = codec::decode(bytes, rules) else { return None };
         bytes = bytes.get(len..)?;

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use primer_core::address::Address;
 use primer_mqtt::{
     codec::{
-        Role, Rules,
+        DecodeOptions, EndpointRole,
         packet::{Packet, PacketId, QoS},
     },
     session::SessionStep,
@@ -38,7 +38,7 @@ pub(crate) struct TrafficMonitor {
     /// Number of steps until the next sample.
     gap: AtomicI64,
     sampler: Mutex<Sampler>,
-    traces: RwLock<BTreeMap<u64, Trace>>,
+    traces: RwLock<BTreeMap<u64, ActiveTrace>>,
 }
 
 /// A sampled publish that represents `weight` publishes.
@@ -95,7 +95,7 @@ struct Sampler {
 }
 
 #[derive(Debug)]
-struct Trace {
+struct ActiveTrace {
     client: String,
     /// The topic to trace through to the client, or `None` to trace all of the client's packets.
     topic: Option<String>,
@@ -138,7 +138,7 @@ impl TrafficMonitor {
         now_ms: u64,
         client: &str,
         bytes: &[u8],
-        rules: &Rules,
+        rules: &DecodeOptions,
         steps: &[SessionStep<'_>],
     ) -> Option<(usize, AckSample)> {
         let mut last = None;
@@ -171,8 +171,8 @@ impl TrafficMonitor {
 
     /// Adds packets to a client's traces. The role in `rules` is the receiver's.
     #[cold]
-    pub(crate) fn trace(&self, now_ms: u64, client: &str, bytes: &[u8], rules: &Rules) {
-        let way = if rules.role == Role::Server { "from" } else { "to  " };
+    pub(crate) fn trace(&self, now_ms: u64, client: &str, bytes: &[u8], rules: &DecodeOptions) {
+        let way = if rules.role == EndpointRole::Server { "from" } else { "to  " };
         for trace in self.traces.read().values().filter(|trace| trace.client == client) {
             let mut lines = trace.lines.lock();
             for packet in packets::all(bytes, rules) {
@@ -186,7 +186,7 @@ impl TrafficMonitor {
     /// Adds a line to the traces for this client or this topic.
     pub(crate) fn tell(&self, now_ms: u64, client: &str, topic: &str, line: impl Fn() -> String) {
         if self.is_tracing() {
-            let is_its = |trace: &&Trace| trace.client == client || trace.topic.as_deref() == Some(topic);
+            let is_its = |trace: &&ActiveTrace| trace.client == client || trace.topic.as_deref() == Some(topic);
             self.traces.read().values().filter(is_its).for_each(|trace| trace.lines.lock().add(now_ms, &line));
         }
     }
@@ -233,7 +233,8 @@ impl TrafficMonitor {
             return None;
         }
         self.modes.fetch_or(TRACING, Relaxed);
-        let new = || Trace { client: client.to_owned(), topic: topic.map(str::to_owned), lines: Mutex::default() };
+        let new =
+            || ActiveTrace { client: client.to_owned(), topic: topic.map(str::to_owned), lines: Mutex::default() };
         let lines = traces.entry(number).or_insert_with(new).lines.get_mut();
         lines.until_ms = now_ms + WATCH_LEASE_MS;
         Some(TraceLines {
@@ -332,9 +333,9 @@ impl TraceLines {
     }
 
     /// Returns true for a message on the topic sent to the client, and for the client's acknowledgement of it.
-    fn follows(&mut self, topic: &str, packet: &Packet<'_>, receiver: Role) -> bool {
+    fn follows(&mut self, topic: &str, packet: &Packet<'_>, receiver: EndpointRole) -> bool {
         match (packet, receiver) {
-            (Packet::Publish(publish), Role::Client) => {
+            (Packet::Publish(publish), EndpointRole::Client) => {
                 let has_alias = publish.topic_alias == self.alias;
                 let is_it = publish.topic == topic || publish.topic.is_empty() && has_alias;
                 if is_it || has_alias {
@@ -344,7 +345,7 @@ impl TraceLines {
                 self.has_met |= is_it;
                 is_it
             }
-            (Packet::PubAck(ack) | Packet::PubRec(ack), Role::Server) => self.in_flight.remove(&ack.packet_id),
+            (Packet::PubAck(ack) | Packet::PubRec(ack), EndpointRole::Server) => self.in_flight.remove(&ack.packet_id),
             _ => false,
         }
     }

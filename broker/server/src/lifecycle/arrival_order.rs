@@ -26,7 +26,7 @@ impl ArrivalCounter {
 
 /// A connection's arrival sequence numbers. Later events have higher numbers.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct ConnectionArrival {
     order: Arc<ArrivalCounter>,
     /// The sequence number assigned when the connection was accepted.
     pub(crate) accepted: u64,
@@ -35,7 +35,7 @@ pub(crate) struct Arrival {
 
 /// A waker that records when it is called.
 struct RecordingWaker {
-    arrival: Arc<Arrival>,
+    arrival: Arc<ConnectionArrival>,
     task: Waker,
 }
 
@@ -50,7 +50,7 @@ impl Wake for RecordingWaker {
     }
 }
 
-impl Arrival {
+impl ConnectionArrival {
     /// Assigns a sequence number to a newly accepted connection.
     pub(crate) fn new(order: &Arc<ArrivalCounter>) -> Arc<Self> {
         let accepted = order.next();
@@ -109,7 +109,7 @@ mod tests {
         let mut readers = Vec::new();
         for _ in 0..5 {
             let (near, mut far) = duplex(16);
-            let arrival = Arrival::new(&order);
+            let arrival = ConnectionArrival::new(&order);
             writers.push(near);
             readers.push(tokio::spawn(async move {
                 arrival.record_arrivals_during(far.read_u8()).await.unwrap();

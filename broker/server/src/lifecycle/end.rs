@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use primer::{
     drops::Reason,
-    frontend::storage::{Change, CommitId, Draft},
+    frontend::storage::{CommitId, Draft, StoreChange},
 };
 
 use crate::{
     blocking,
     limits::{DELIVERIES_PER_TURN_MAX, FILTERS_PER_TURN_MAX},
-    publish::{batch::Batch, share_handover},
+    publish::{batch::PublishBatch, share_handover},
     replication::rows::SessionRows,
     schema,
     session::{
@@ -59,7 +59,7 @@ pub(crate) fn let_go(
     let is_over = will_action == WillAction::Clean || due.is_some();
     drop(guard);
     told();
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     if due.is_some() {
         // If the session ends too, do that in the same commit as the will.
         if expiry_s == 0 {
@@ -69,7 +69,7 @@ pub(crate) fn let_go(
             due::publish(DueWill::new(Arc::clone(&session.client_id), due, store), hub, &mut batch);
         }
     } else if let Some(queue) = queue.filter(|_| is_over) {
-        batch.draft.change(Change::Remove { queue, key: schema::WILL.into() });
+        batch.draft.change(StoreChange::Remove { queue, key: schema::WILL.into() });
     }
     batch.finish(hub);
     if expiry_s == 0 {
@@ -91,15 +91,15 @@ pub(crate) fn end_session(hub: &Hub, session: &Arc<SharedSession>) -> Option<Com
         let state = session.lock();
         state.active.queue.len() > DELIVERIES_PER_TURN_MAX || state.subscriptions.filters().len() > FILTERS_PER_TURN_MAX
     };
-    blocking::run(is_heavy, || end_session_in_batch(hub, session, Batch::for_task(hub)))
+    blocking::run(is_heavy, || end_session_in_batch(hub, session, PublishBatch::for_task(hub)))
 }
 
 /// Like [`end_session`], but safe to call from outside the broker's own tasks.
 pub(crate) fn end_session_now(hub: &Hub, session: &Arc<SharedSession>) -> Option<CommitId> {
-    end_session_in_batch(hub, session, Batch::begin(hub))
+    end_session_in_batch(hub, session, PublishBatch::begin(hub))
 }
 
-fn end_session_in_batch(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batch<'_>) -> Option<CommitId> {
+fn end_session_in_batch(hub: &Hub, session: &Arc<SharedSession>, mut batch: PublishBatch<'_>) -> Option<CommitId> {
     let rows = SessionRows::lock(hub);
     let (queue, (left, stored), subscriptions, will, will_queue) = {
         let mut state = session.lock();
@@ -123,7 +123,7 @@ fn end_session_in_batch(hub: &Hub, session: &Arc<SharedSession>, mut batch: Batc
         due::publish(DueWill::new(Arc::clone(&session.client_id), will, store), hub, &mut batch);
     } else if let (Some(queue), Some(storage)) = (will_queue, hub.plane.storage()) {
         let mut draft = Draft::default();
-        draft.change(Change::Drop(queue)); // the client has disconnected cleanly
+        draft.change(StoreChange::Drop(queue)); // the client has disconnected cleanly
         storage.store().note(draft);
     }
     rows.into_iter().for_each(|rows| rows.end(session));
@@ -157,7 +157,7 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     if let Some((mut stored, storage)) = stored.zip(hub.plane.storage()) {
         let mut draft = Draft::default();
         stored.durable.move_changes(&mut draft);
-        draft.change(Change::Drop(stored.durable.queue));
+        draft.change(StoreChange::Drop(stored.durable.queue));
         storage.store().note(draft);
     }
     unregister(hub, session, subscriptions);

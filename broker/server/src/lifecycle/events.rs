@@ -10,29 +10,29 @@ use std::{
 };
 
 use primer_diagnostic::Diagnostic;
-use primer_mqtt::{ReasonCode, session::Terms};
+use primer_mqtt::{ReasonCode, session::ConnectionTerms};
 use serde::Serialize;
 
 use crate::{
     access::{Identity, is_assigned},
     access_control::AccessControl,
-    device_service::Departure,
+    device_service::ClosedConnection,
     diagnostics::{
         Diagnostics,
         incidents::{IncidentEvent, TAKEN_OVER},
         model::{Kind, cut},
     },
-    publish::{batch::Batch, pipeline},
+    publish::{batch::PublishBatch, pipeline},
     replication::event_order,
     session::{
         SharedSession,
         disconnect_reason::{ConnectionEnd, WillAction},
         hub::Hub,
-        state::attachment::Connected,
+        state::attachment::ConnectedState,
     },
-    settings::Settings,
+    settings::BrokerSettings,
     shutdown::Shutdown,
-    stats::Stats,
+    stats::BrokerStats,
 };
 
 /// Reason for a connection that closed without a DISCONNECT.
@@ -64,14 +64,14 @@ struct DisconnectedEvent<'a> {
 }
 
 /// Reports that a client has opened its session.
-pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &Terms) {
+pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity, terms: &ConnectionTerms) {
     if let Some(service) = hub.access.devices.service() {
         let totals = session.lock().traffic.totals();
         service.handle_connect(identity, terms.version.level(), totals);
     }
     let Identity { client_id, username, peer, .. } = identity;
     hub.diagnostics.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
-        let Terms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
+        let ConnectionTerms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
         let level = version.level();
         let user = cut(username.as_deref().unwrap_or_default());
         format!(
@@ -98,7 +98,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
 pub(crate) fn republish_connected(hub: &Hub, client_id: &str) {
     let _order_guard = hub.replication.event_order.lock();
     let Some(session) = hub.registry.get(client_id) else { return };
-    let is_announced_and_open = |one: &Connected| one.is_announced && one.close.is_none();
+    let is_announced_and_open = |one: &ConnectedState| one.is_announced && one.close.is_none();
     let must_repeat = session.lock().attachment.connected().is_some_and(is_announced_and_open);
     if must_repeat {
         publish_connected(hub, &session);
@@ -188,12 +188,12 @@ pub(crate) fn notify_device_disconnect(
     let is_sent_away =
         [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|code| code.name() == reason);
     let is_interruption = is_moving || is_sent_away || shutdown.is_stopping() && reason != "normal";
-    service.handle_disconnect(identity, Departure { reason, is_interruption, totals });
+    service.handle_disconnect(identity, ClosedConnection { reason, is_interruption, totals });
 }
 
 /// Logs a connection that closed without opening a session, in the mosquitto format that fail2ban matches. A peer that
 /// sent nothing, such as a load balancer probe, is not logged as denied.
-pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why: &Diagnostic) {
+pub(crate) fn turned_away(stats: &BrokerStats, peer: SocketAddr, has_spoken: bool, why: &Diagnostic) {
     if !has_spoken {
         tracing::debug!(parent: None, %peer, "connection closed before any data was received");
     } else if stats.turned_away.count(&peer.ip()) {
@@ -202,7 +202,7 @@ pub(crate) fn turned_away(stats: &Stats, peer: SocketAddr, has_spoken: bool, why
 }
 
 /// Logs how many connection log lines were suppressed for each client and address in the last minute.
-pub(crate) fn log_suppressed_lines(stats: &Stats, now_ms: u64) {
+pub(crate) fn log_suppressed_lines(stats: &BrokerStats, now_ms: u64) {
     for (client_id, more) in stats.arrivals.end_minute(now_ms) {
         tracing::warn!(
             client = &*client_id,
@@ -224,7 +224,7 @@ pub(crate) fn is_watched_in_cluster(hub: &Hub, client_id: &str) -> bool {
 }
 
 /// Returns an event's topic, or `None` if no events are published for this client.
-fn event_topic(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
+fn event_topic(settings: &BrokerSettings, diagnostics: &Diagnostics, client_id: &str, what: &str) -> Option<String> {
     if settings.options().sys_interval.is_zero() {
         return None;
     }
@@ -237,7 +237,7 @@ fn event_topic(settings: &Settings, diagnostics: &Diagnostics, client_id: &str, 
 fn publish(hub: &Hub, client_id: &str, what: &str, event: &impl Serialize) {
     let Some(topic) = event_topic(&hub.settings, &hub.diagnostics, client_id, what) else { return };
     let payload = serde_json::to_vec(event).expect("texts and numbers have a JSON form");
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     pipeline::publish_text(hub, &mut batch, &topic, &payload, false);
     batch.finish(hub);
 }

@@ -15,30 +15,30 @@ use std::{sync::Arc, task::Poll, time::Duration};
 
 use primer::frontend::{
     cluster::Confirmation,
-    storage::{Change, CommitId, Draft, NodeStorage, QueueId},
+    storage::{CommitId, Draft, NodeStorage, QueueId, StoreChange},
 };
 use primer_core::{
     backlog::Backlog,
-    commit::{CommitNotifier, Committed, Outcome},
+    commit::{CommitNotifier, CommitOutcome, Committed},
 };
 use primer_mqtt::{
     ReasonCode,
-    session::{ConnAckOptions, Opening, ServerOptions, Session, Terms},
+    session::{ConnAckOptions, ConnectionTerms, OpenToken, ServerOptions, Session},
 };
 
-use super::{arrival_order::Arrival, end};
+use super::{arrival_order::ConnectionArrival, end};
 use crate::{
     access::Identity,
     replication::replicas,
     schema,
     session::{
         SessionState, SharedSession, authorization, consume,
-        delivery::Queued,
+        delivery::SessionItem,
         hub::{Hub, Plane},
         registry::SessionRegistry,
         shared::SessionGuard,
         state::{active::ActiveSession, attachment::Attachment, durable::DurableSession},
-        will::Will,
+        will::SessionWill,
     },
     stats::traffic::LastConnection,
     timers::{Timer, keep_alive::KeepAliveCheck},
@@ -75,15 +75,15 @@ const HELD: OpenSessionError = OpenSessionError::Refused(
 pub(crate) struct SessionRequest<'e> {
     pub(crate) hub: &'e Hub,
     pub(crate) identity: &'e Arc<Identity>,
-    pub(crate) terms: &'e Terms,
+    pub(crate) terms: &'e ConnectionTerms,
     /// The limits announced in the CONNACK.
     pub(crate) limits: &'e ServerOptions,
-    pub(crate) will: Option<&'e Will>,
+    pub(crate) will: Option<&'e SessionWill>,
     pub(crate) greeting: ConnAckOptions<'e>,
     /// How many unacknowledged messages the client wants from each queue, if it specified a number.
     pub(crate) prefetch: Option<u32>,
     /// Arrival order of the connection and its CONNECT.
-    pub(crate) arrival: &'e Arrival,
+    pub(crate) arrival: &'e ConnectionArrival,
     /// True if the client has sent more than the CONNECT.
     pub(crate) has_more: bool,
 }
@@ -368,8 +368,8 @@ fn store_opening(
     session: &Arc<SharedSession>,
     state: &mut SessionState,
     identity: &Identity,
-    terms: &Terms,
-    will: Option<&Will>,
+    terms: &ConnectionTerms,
+    will: Option<&SessionWill>,
 ) -> Option<CommitId> {
     let storage = plane.storage()?;
     replicas::ensure_stored(plane, registry, state);
@@ -411,12 +411,12 @@ fn store_opening(
 
 /// Stores the will of a session that ends with its connection, in case the process exits before the client disconnects.
 /// At QoS 0 nothing waits for the commit, because none of the client's publishes can become durable before it.
-fn store_transient_will(storage: &NodeStorage, identity: &Identity, will: &Will) -> QueueId {
+fn store_transient_will(storage: &NodeStorage, identity: &Identity, will: &SessionWill) -> QueueId {
     let queue = storage.store().new_queue();
     let mut draft = Draft::default();
-    draft.change(Change::Define { queue, name: schema::connection_name(&identity.client_id) });
-    draft.change(Change::Put { queue, key: schema::USER.into(), value: schema::identity(identity).into() });
-    draft.change(Change::Put { queue, key: schema::WILL.into(), value: will.to_stored() });
+    draft.change(StoreChange::Define { queue, name: schema::connection_name(&identity.client_id) });
+    draft.change(StoreChange::Put { queue, key: schema::USER.into(), value: schema::identity(identity).into() });
+    draft.change(StoreChange::Put { queue, key: schema::WILL.into(), value: will.to_stored() });
     storage.store().note(draft);
     queue
 }
@@ -425,7 +425,7 @@ fn store_transient_will(storage: &NodeStorage, identity: &Identity, will: &Will)
 /// does not cause the client to be rejected, and a hung disk does not delay it as long as another node has the will.
 pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
     let mut state = session.lock();
-    if !state.will.has_queue() || !state.will.get().is_some_and(Will::is_at_least_once) {
+    if !state.will.has_queue() || !state.will.get().is_some_and(SessionWill::is_at_least_once) {
         return;
     }
     let Some(commit) = hub.plane.storage().and_then(NodeStorage::flush_unless_background) else { return };
@@ -446,13 +446,13 @@ pub(crate) fn await_stored_will(hub: &Arc<Hub>, session: &SharedSession) {
 }
 
 /// Returns the proof required for CONNACK: the session's queue exists and accepts messages.
-fn commit_opening(session_present: bool, queue: &Backlog<Queued>) -> Committed<Opening> {
+fn commit_opening(session_present: bool, queue: &Backlog<SessionItem>) -> Committed<OpenToken> {
     let mut notifier = CommitNotifier::default();
-    let ack = notifier.open(Opening { session_present });
+    let ack = notifier.open(OpenToken { session_present });
     notifier.record(ack, Ok(queue.confirm()));
     notifier.close(ack);
     match notifier.release() {
-        Some(Outcome::Committed(proof)) => proof,
+        Some(CommitOutcome::Committed(proof)) => proof,
         outcome => unreachable!("a closed acknowledgement with one acceptance is committed: {outcome:?}"),
     }
 }

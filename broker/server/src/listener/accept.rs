@@ -11,7 +11,9 @@ use tokio::{
 };
 use tracing::Instrument;
 
-use super::{Acceptor, admission::CONNECTION_LIMIT, connect_packet::Refusal, handshake, overflow::HandshakeTicket};
+use super::{
+    Acceptor, admission::CONNECTION_LIMIT, connect_packet::ConnectFailure, handshake, overflow::HandshakeTicket,
+};
 use crate::{
     access::{AccessGuard, connection_span},
     connection::{Connection, admitted::AdmittedClient, task::ConnectionTask},
@@ -21,8 +23,8 @@ use crate::{
     replication::event_order,
     session::{authorization, hub::Hub},
     transport::{
-        Tls,
-        origin::{ConnectionSlot, Listener, Origin, Stream},
+        ListenerTls,
+        origin::{AsyncStream, ConnectionOrigin, ConnectionSlot, ListenerContext},
         silent_peers::{ActivityFlag, ActivityStream},
     },
 };
@@ -30,8 +32,8 @@ use crate::{
 const DAY_S: u64 = 24 * 3600;
 
 /// Logs a warning for each certificate of the listener that has expired or is about to.
-fn warn_about_expiry(hub: &Hub, listener: &Listener) {
-    for expiry in listener.tls().map(Tls::expiries).unwrap_or_default() {
+fn warn_about_expiry(hub: &Hub, listener: &ListenerContext) {
+    for expiry in listener.tls().map(ListenerTls::expiries).unwrap_or_default() {
         if let Some(alarm) = expiry.alarm(&format!("listener {}", listener.name()), hub.plane.clock.unix_ms()) {
             tracing::warn!(reason = alarm.text, hint = alarm.hint, "TLS certificate needs renewal");
         }
@@ -39,14 +41,14 @@ fn warn_about_expiry(hub: &Hub, listener: &Listener) {
 }
 
 /// Lets the host application renew the listeners' certificates. Returns the remaining problems, by listener name.
-async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<Listener>>) -> BTreeMap<String, Diagnostic> {
+async fn renew_certificates(hub: &Hub, listeners: Vec<Arc<ListenerContext>>) -> BTreeMap<String, Diagnostic> {
     let renewer = hub.certificate_renewal.renewer.get().cloned();
     let Some(renewer) = renewer.filter(|_| listeners.iter().any(|listener| listener.tls().is_some())) else {
         return BTreeMap::new();
     };
     let node = hub.plane.node.clone();
     let renew = move || {
-        let problem = |listener: &Arc<Listener>| {
+        let problem = |listener: &Arc<ListenerContext>| {
             let problem = listener.tls()?.renew(|path, certificate| renewer.check(&node, path, certificate))?;
             Some((listener.name().to_owned(), problem))
         };
@@ -69,7 +71,7 @@ fn report_problems(hub: &Hub, reported: &mut Vec<String>, current: BTreeMap<Stri
 }
 
 /// Reloads or renews changed certificates for use by new connections. `present` returns the current listeners.
-pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<Listener>>) {
+pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<Arc<ListenerContext>>) {
     let mut warn_at = Instant::now();
     let mut reported = Vec::new();
     loop {
@@ -82,7 +84,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
         report_problems(&hub, &mut reported, renew_certificates(&hub, present()).await);
         sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
         for listener in present() {
-            let Some(tls) = listener.tls().cloned().filter(Tls::files_changed) else { continue };
+            let Some(tls) = listener.tls().cloned().filter(ListenerTls::files_changed) else { continue };
             let outcome = primer::frontend::system::spawn_blocking(move || tls.reload()).await;
             match outcome {
                 Ok(Ok(true)) => {
@@ -106,7 +108,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
 }
 
 /// Starts a connection, first handling the listener's PROXY header, TLS and WebSocket layers, if any.
-pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
+pub(crate) fn enter<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: ConnectionOrigin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -139,7 +141,7 @@ where
 }
 
 /// Spawns the task for a byte stream. A stream that gets no [`HandshakeTicket`] is dropped unread.
-pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: Origin)
+pub(crate) fn admit<S>(acceptor: &Arc<Acceptor>, stream: S, mut origin: ConnectionOrigin)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -150,7 +152,7 @@ where
 }
 
 /// Counts a connection. At the connection limit, returns `None` unless the client may turn out to be an administrator.
-fn count(acceptor: &Acceptor, origin: &mut Origin) -> Option<HandshakeTicket> {
+fn count(acceptor: &Acceptor, origin: &mut ConnectionOrigin) -> Option<HandshakeTicket> {
     let hub = &acceptor.hub;
     hub.stats.counters.totals.accepted.add(1);
     if let Some(counted) = ConnectionSlot::new(hub, origin) {
@@ -164,10 +166,10 @@ fn count(acceptor: &Acceptor, origin: &mut Origin) -> Option<HandshakeTicket> {
 }
 
 /// Spawns the task that serves a byte stream from CONNECT until it closes.
-fn serve<S: Stream + 'static>(
+fn serve<S: AsyncStream + 'static>(
     acceptor: Arc<Acceptor>,
     stream: S,
-    origin: Origin,
+    origin: ConnectionOrigin,
     ticket: HandshakeTicket,
     deadline: Instant,
 ) {
@@ -177,10 +179,10 @@ fn serve<S: Stream + 'static>(
 }
 
 /// Opens the session for a byte stream. Returns `None` if the handshake fails or the connection moves to another task.
-async fn open<S: Stream + 'static>(
+async fn open<S: AsyncStream + 'static>(
     acceptor: Arc<Acceptor>,
     mut stream: S,
-    origin: Origin,
+    origin: ConnectionOrigin,
     ticket: HandshakeTicket,
     deadline: Instant,
 ) -> Option<Connection<S>> {
@@ -203,12 +205,12 @@ async fn open<S: Stream + 'static>(
     let shaken = tokio::select! {
         biased;
         shaken = timeout_at(deadline, handshake::perform_handshake(&acceptor, &mut stream, &origin, first)) => shaken,
-        () = ticket.evicted() => Ok(Err(Refusal::Refused(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT.into()))),
+        () = ticket.evicted() => Ok(Err(ConnectFailure::Refused(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT.into()))),
         () = hub.shutdown.begun() => return None,
     };
     let admitted = match shaken {
         Ok(Ok(admitted)) => admitted,
-        Ok(Err(Refusal::Overtaken)) => {
+        Ok(Err(ConnectFailure::Overtaken)) => {
             tracing::debug!("session taken over by a newer connection during handshake");
             return None;
         }
@@ -233,7 +235,7 @@ async fn open<S: Stream + 'static>(
     };
     // The connection will detect a failed stream on its own.
     let _ = timeout_at(deadline, async { stream.write_all(&[ACCEPTANCE]).await.and(stream.flush().await) }).await;
-    let stream: Box<dyn Stream> = Box::new(InflateStream::new(stream));
+    let stream: Box<dyn AsyncStream> = Box::new(InflateStream::new(stream));
     let task = ConnectionTask::Open(begin(hub, stream, admitted, counted).await);
     tokio::spawn(async move {
         task.await;
@@ -243,7 +245,7 @@ async fn open<S: Stream + 'static>(
 }
 
 /// Creates and announces the connection for an admitted client.
-pub(crate) async fn begin<S: Stream>(
+pub(crate) async fn begin<S: AsyncStream>(
     hub: &Arc<Hub>,
     stream: S,
     admitted: AdmittedClient,

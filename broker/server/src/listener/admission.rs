@@ -11,7 +11,7 @@ use crate::{
     diagnostics::model::cut,
     quotas::QuotaPermit,
     session::{authorization, hub::Hub, reserve},
-    transport::origin::Origin,
+    transport::origin::ConnectionOrigin,
 };
 
 pub(super) const CONNECTION_LIMIT: &str = "connection limit reached";
@@ -46,7 +46,7 @@ impl From<Denial> for ConnectRejection {
 pub(super) fn judge(
     hub: &Hub,
     request: &mut ConnectRequest,
-    origin: &Origin,
+    origin: &ConnectionOrigin,
     verification: Verification,
     mut grant: Option<Grant>,
 ) -> Result<(Arc<Identity>, Option<QuotaPermit>), ConnectRejection> {
@@ -100,7 +100,7 @@ fn check_memory(hub: &Hub, identity: &Arc<Identity>) -> Result<(), Denial> {
     if has_session || reserve::admit(hub, identity) { Ok(()) } else { Err(denial) }
 }
 
-pub(crate) fn identity(request: &ConnectRequest, origin: &Origin, verification: Verification) -> Identity {
+pub(crate) fn identity(request: &ConnectRequest, origin: &ConnectionOrigin, verification: Verification) -> Identity {
     Identity {
         client_id: Arc::clone(&request.client_id),
         username: request.username.clone(),
@@ -116,6 +116,6 @@ pub(crate) fn identity(request: &ConnectRequest, origin: &Origin, verification: 
 }
 
 /// An operator who provides a username gets that user's permissions instead.
-pub(crate) const fn is_operator(request: &ConnectRequest, origin: &Origin) -> bool {
+pub(crate) const fn is_operator(request: &ConnectRequest, origin: &ConnectionOrigin) -> bool {
     origin.is_operator && request.username.is_none()
 }

@@ -7,11 +7,11 @@ use primer_diagnostic::{Diagnostic, Hint};
 use primer_mqtt::{
     ReasonCode, Version, Violation,
     codec::{
-        self, Decoded, Role, Rules,
+        self, DecodeOptions, Decoded, EndpointRole,
         packet::Packet,
         properties::{Properties, Property},
     },
-    session::{ServerOptions, Terms, refuse_connect},
+    session::{ConnectionTerms, ServerOptions, refuse_connect},
 };
 
 use crate::{
@@ -23,7 +23,7 @@ use crate::{
     },
     limits::{ASSIGNED_ID_BYTES, CONNECT_BYTES_MAX},
     loops::{BrokerName, is_marked},
-    session::{hub::Hub, will::Will},
+    session::{hub::Hub, will::SessionWill},
     transport,
 };
 
@@ -31,7 +31,7 @@ pub(super) const NO_IDENTIFIER: &str = "failed to generate a client ID";
 
 /// Why a connection was not given a session. The client has been notified as far as its protocol allows.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum ConnectFailure {
     #[error("connection lost: {0}")]
     Lost(#[from] std::io::Error),
     #[error("connection closed before CONNECT was complete")]
@@ -50,7 +50,7 @@ pub(crate) enum Refusal {
     Overtaken,
 }
 
-impl Hint for Refusal {
+impl Hint for ConnectFailure {
     fn hint(&self) -> Option<String> {
         if let Self::NotMqtt(error) = self { error.hint.clone() } else { None }
     }
@@ -58,14 +58,15 @@ impl Hint for Refusal {
 
 /// Contents of a CONNECT packet, copied from the read buffer.
 pub(crate) struct ConnectRequest {
-    pub(super) terms: Terms,
+    pub(super) terms: ConnectionTerms,
     /// The connection's limits, taken from a single snapshot of the options.
     pub(crate) limits: ServerOptions,
-    /// Value of [`Settings::reloads`](crate::settings::Settings::reloads) before any option was read for the client.
+    /// Value of [`BrokerSettings::reloads`](crate::settings::BrokerSettings::reloads) before any option was read for
+    /// the client.
     pub(super) reloads: u16,
     pub(crate) client_id: Arc<str>,
     pub(crate) username: Option<Arc<str>>,
-    pub(super) will: Option<Box<Will>>,
+    pub(super) will: Option<Box<SessionWill>>,
     /// Enhanced authentication data.
     pub(crate) data: Option<Vec<u8>>,
     pub(crate) password: Option<Vec<u8>>,
@@ -82,24 +83,24 @@ pub(crate) struct ConnectRequest {
 /// A rejection, along with the bytes that report it to the client.
 pub(super) struct RejectionResponse {
     pub(crate) bytes: Vec<u8>,
-    pub(crate) refusal: Refusal,
+    pub(crate) refusal: ConnectFailure,
 }
 
 pub(super) fn parse_connect(hub: &Hub, buffer: &[u8]) -> Result<ConnectRequest, RejectionResponse> {
-    let rules = Rules { role: Role::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
+    let rules = DecodeOptions { role: EndpointRole::Server, version: None, max_packet_size: CONNECT_BYTES_MAX };
     if let Some(error) = transport::detect_other_protocol(buffer) {
-        return Err(RejectionResponse { bytes: Vec::new(), refusal: Refusal::NotMqtt(error) });
+        return Err(RejectionResponse { bytes: Vec::new(), refusal: ConnectFailure::NotMqtt(error) });
     }
     let connect = match codec::decode(buffer, &rules) {
         Ok(Decoded::Packet { packet: Packet::Connect(connect), .. }) => connect,
         Ok(_) => {
             let violation = Violation::protocol("MQTT-3.1.0-1", "first packet must be CONNECT");
-            return Err(RejectionResponse { bytes: Vec::new(), refusal: Refusal::Violation(violation) });
+            return Err(RejectionResponse { bytes: Vec::new(), refusal: ConnectFailure::Violation(violation) });
         }
         Err(violation) => {
             return Err(RejectionResponse {
                 bytes: malformed_connect_response(&violation, buffer),
-                refusal: Refusal::Violation(violation),
+                refusal: ConnectFailure::Violation(violation),
             });
         }
     };
@@ -118,14 +119,14 @@ pub(super) fn parse_connect(hub: &Hub, buffer: &[u8]) -> Result<ConnectRequest, 
         let told = connect.properties.request_problem_information().unwrap_or(true);
         let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
         refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
-        RejectionResponse { bytes, refusal: Refusal::Refused(reason, why.into()) }
+        RejectionResponse { bytes, refusal: ConnectFailure::Refused(reason, why.into()) }
     };
     if hub.shutdown.is_stopping() {
         return Err(refused(ReasonCode::SERVER_SHUTTING_DOWN, "broker is shutting down"));
     }
     let reloads = hub.settings.reloads();
     let limits = hub.settings.options().protocol.clone();
-    let terms = Terms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
+    let terms = ConnectionTerms::negotiate(&connect, &limits).map_err(|(reason, why)| refused(reason, why))?;
     let client_id = match connect.client_id {
         "" => assigned_id().map_err(|reason| refused(reason, NO_IDENTIFIER))?,
         given => given.into(),
@@ -136,7 +137,7 @@ pub(super) fn parse_connect(hub: &Hub, buffer: &[u8]) -> Result<ConnectRequest, 
         prefetch,
         client_id,
         username: connect.username.and_then(|given| user_name(&hub.access, given)).map(Into::into),
-        will: connect.will.as_ref().map(|will| Box::new(Will::from_connect(will))),
+        will: connect.will.as_ref().map(|will| Box::new(SessionWill::from_connect(will))),
         data: connect.properties.authentication_data().map(<[u8]>::to_vec),
         password: connect.password.map(<[u8]>::to_vec),
         credential: Credential::default(),

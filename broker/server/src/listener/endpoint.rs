@@ -26,15 +26,15 @@ use crate::{
     diagnostics::model::ListenerRow,
     limits,
     transport::{
-        origin::{Listener, Origin, Stream},
+        origin::{AsyncStream, ConnectionOrigin, ListenerContext},
         socket::Socket,
     },
 };
 
 /// A single lifetime of a socket. A closed endpoint is never reopened.
 #[derive(Debug)]
-pub(super) struct Endpoint {
-    listener: Mutex<Arc<Listener>>,
+pub(super) struct BoundEndpoint {
+    listener: Mutex<Arc<ListenerContext>>,
     state: Mutex<SocketState>,
     closed: Notify,
 }
@@ -53,11 +53,11 @@ enum AcceptedStream {
     Unix { stream: UnixStream, is_of_an_operator: bool },
 }
 
-impl Endpoint {
+impl BoundEndpoint {
     /// Starts accepting connections. If there is no socket, first waits for the address to become available.
     pub(super) fn start(
         acceptor: &Arc<Acceptor>,
-        listener: Arc<Listener>,
+        listener: Arc<ListenerContext>,
         socket: Option<ListeningSocket>,
     ) -> Arc<Self> {
         let state = Mutex::new(socket.map_or(SocketState::Awaited, SocketState::Open));
@@ -67,11 +67,11 @@ impl Endpoint {
     }
 
     /// Returns the listener that handles new connections.
-    pub(crate) fn listener(&self) -> Arc<Listener> {
+    pub(crate) fn listener(&self) -> Arc<ListenerContext> {
         Arc::clone(&self.listener.lock())
     }
 
-    pub(super) fn set_listener(&self, listener: Arc<Listener>) {
+    pub(super) fn set_listener(&self, listener: Arc<ListenerContext>) {
         *self.listener.lock() = listener;
     }
 
@@ -190,21 +190,21 @@ impl Endpoint {
 }
 
 impl AcceptedStream {
-    fn enter(self, acceptor: &Arc<Acceptor>, listener: Arc<Listener>) {
+    fn enter(self, acceptor: &Arc<Acceptor>, listener: Arc<ListenerContext>) {
         match self {
             Self::Tcp(stream, peer) => {
                 if let Err(error) = stream.set_nodelay(true) {
                     tracing::debug!(%error, %peer, "failed to set TCP_NODELAY");
                 }
-                let origin = Origin::new(&acceptor.order, peer, listener);
+                let origin = ConnectionOrigin::new(&acceptor.order, peer, listener);
                 origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
                 enter(acceptor, Socket::new(stream), origin);
             }
             Self::Unix { stream, is_of_an_operator } => {
-                let origin = Origin::from_unix_socket(&acceptor.order, is_of_an_operator, listener);
+                let origin = ConnectionOrigin::from_unix_socket(&acceptor.order, is_of_an_operator, listener);
                 origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
                 // Boxed like TLS and WebSocket streams, so they all share one instantiation of the connection code.
-                enter::<Box<dyn Stream>>(acceptor, Box::new(stream), origin);
+                enter::<Box<dyn AsyncStream>>(acceptor, Box::new(stream), origin);
             }
         }
     }

@@ -9,7 +9,7 @@ use primer_access::HashedCredentials;
 use primer_mqtt::{
     ReasonCode, Version,
     auth::scram::METHOD,
-    codec::{self, Decoded, Role, Rules, packet::Packet},
+    codec::{self, DecodeOptions, Decoded, EndpointRole, packet::Packet},
     session::{ConnAckOptions, refuse_connect, write_auth},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::{
     Acceptor,
     admission::{ConnectRejection, identity, is_operator, judge},
-    connect_packet::{ConnectRequest, NO_IDENTIFIER, Refusal, RejectionResponse, assigned_id, parse_connect},
+    connect_packet::{ConnectFailure, ConnectRequest, NO_IDENTIFIER, RejectionResponse, assigned_id, parse_connect},
     readiness,
 };
 use crate::{
@@ -26,8 +26,8 @@ use crate::{
     accounts::new_node,
     auth::{
         login_throttle::LoginAttempt,
-        password::{Admission, Login, is_device},
-        scram::{Reply, ScramExchange},
+        password::{AcceptedLogin, LoginRequest, is_device},
+        scram::{ScramExchange, ScramReply},
     },
     cluster::{client_ids, connecting},
     connection::admitted::AdmittedClient,
@@ -43,20 +43,20 @@ use crate::{
         SharedSession, authorization,
         hub::{Hub, Plane},
     },
-    stats::Stats,
+    stats::BrokerStats,
     transport::{
         linger::drain,
-        origin::{Origin, Stream},
+        origin::{AsyncStream, ConnectionOrigin},
     },
 };
 
 /// Performs the whole handshake. `buffer` holds the first bytes. The caller applies the timeout.
 pub(crate) async fn perform_handshake(
     acceptor: &Acceptor,
-    stream: &mut dyn Stream,
-    origin: &Origin,
+    stream: &mut dyn AsyncStream,
+    origin: &ConnectionOrigin,
     mut buffer: Vec<u8>,
-) -> Result<AdmittedClient, Refusal> {
+) -> Result<AdmittedClient, ConnectFailure> {
     let hub = &*acceptor.hub;
     let used = origin.arrival.record_arrivals_during(read_packet(acceptor, stream, &mut buffer, None)).await?;
     let mut request = match parse_connect(hub, &buffer) {
@@ -71,7 +71,7 @@ pub(crate) async fn perform_handshake(
     if hub.plane.node.cluster().is_some()
         && !Box::pin(connecting::await_nodes(&hub.plane, &hub.replication, stream, &mut buffer)).await
     {
-        return Err(Refusal::Abandoned);
+        return Err(ConnectFailure::Abandoned);
     }
     if !is_operator(&request, origin) && !new_node::has_accounts(&acceptor.hub).await {
         let rejection = ConnectRejection::new(ReasonCode::SERVER_UNAVAILABLE, new_node::REFUSAL);
@@ -99,7 +99,7 @@ pub(crate) async fn perform_handshake(
                 request.username = Some(username);
                 last_data = Some(data);
             }
-            Err(Refusal::Refused(reason, why)) => {
+            Err(ConnectFailure::Refused(reason, why)) => {
                 record_login_outcome(turn, Err(reason), ReasonCode::NOT_AUTHORIZED);
                 return refuse(hub, stream, &request, origin, ConnectRejection::new(reason, why)).await;
             }
@@ -124,19 +124,19 @@ pub(crate) async fn perform_handshake(
         }
         Err(OpenSessionError::Overtaken(will_action)) => {
             send_final_packet(stream, &will_action).await?;
-            Err(Refusal::Overtaken)
+            Err(ConnectFailure::Overtaken)
         }
     }
 }
 
 /// Responds to a first packet that is rejected before authentication.
 async fn reject_first_packet(
-    stats: &Stats,
-    stream: &mut dyn Stream,
+    stats: &BrokerStats,
+    stream: &mut dyn AsyncStream,
     answer: RejectionResponse,
-) -> Result<AdmittedClient, Refusal> {
+) -> Result<AdmittedClient, ConnectFailure> {
     let RejectionResponse { bytes, refusal } = answer;
-    let reason = if let Refusal::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR };
+    let reason = if let ConnectFailure::Refused(reason, _) = refusal { reason } else { ReasonCode::PROTOCOL_ERROR };
     stats.counters.refused_connects.add(reason.name());
     send_final_packet(stream, &bytes).await?;
     Err(refusal)
@@ -159,7 +159,7 @@ async fn open(
     hub: &Arc<Hub>,
     identity: &Arc<Identity>,
     request: &ConnectRequest,
-    origin: &Origin,
+    origin: &ConnectionOrigin,
     data: Option<&[u8]>,
     has_more: bool,
 ) -> Result<Arc<SharedSession>, OpenSessionError> {
@@ -194,11 +194,11 @@ async fn open(
 
 async fn refuse(
     hub: &Hub,
-    stream: &mut dyn Stream,
+    stream: &mut dyn AsyncStream,
     request: &ConnectRequest,
-    origin: &Origin,
+    origin: &ConnectionOrigin,
     ConnectRejection { reason, why, topic }: ConnectRejection,
-) -> Result<AdmittedClient, Refusal> {
+) -> Result<AdmittedClient, ConnectFailure> {
     let terms = &request.terms;
     let mut shown = identity(request, origin, Verification::Claimed);
     shown.client_id = without_secret(&shown.client_id).into();
@@ -212,12 +212,12 @@ async fn refuse(
     let reason_string = if terms.problem_information { &*why } else { "" };
     refuse_connect(terms.version, reason, reason_string, terms.packet_bytes_max, &mut bytes);
     send_final_packet(stream, &bytes).await?;
-    Err(Refusal::Refused(reason, why))
+    Err(ConnectFailure::Refused(reason, why))
 }
 
 /// Writes the final packet and waits for the client to close, because a TCP reset could discard the packet. The caller
 /// applies the timeout.
-async fn send_final_packet(stream: &mut dyn Stream, bytes: &[u8]) -> std::io::Result<()> {
+async fn send_final_packet(stream: &mut dyn AsyncStream, bytes: &[u8]) -> std::io::Result<()> {
     if bytes.is_empty() {
         return Ok(());
     }
@@ -230,11 +230,11 @@ async fn send_final_packet(stream: &mut dyn Stream, bytes: &[u8]) -> std::io::Re
 /// complete; the caller detects the error when decoding it.
 async fn read_packet(
     acceptor: &Acceptor,
-    stream: &mut dyn Stream,
+    stream: &mut dyn AsyncStream,
     buffer: &mut Vec<u8>,
     version: Option<Version>,
-) -> Result<usize, Refusal> {
-    let rules = Rules { role: Role::Server, version, max_packet_size: CONNECT_BYTES_MAX };
+) -> Result<usize, ConnectFailure> {
+    let rules = DecodeOptions { role: EndpointRole::Server, version, max_packet_size: CONNECT_BYTES_MAX };
     let mut gathered = HandshakeBufferCharge { acceptor, charges: Default::default() };
     loop {
         if !buffer.is_empty() {
@@ -245,11 +245,11 @@ async fn read_packet(
             }
         }
         if stream.read_buf(buffer).await? == 0 {
-            return Err(Refusal::Closed);
+            return Err(ConnectFailure::Closed);
         }
         if buffer.capacity() > STRANGER_BYTES_FREE {
             if acceptor.strangers.is_spent() {
-                return Err(Refusal::NoRoom);
+                return Err(ConnectFailure::NoRoom);
             }
             gathered.charge(buffer.capacity());
         }
@@ -284,7 +284,7 @@ impl Drop for HandshakeBufferCharge<'_> {
 async fn wait_for_login_slot<'h>(
     acceptor: &'h Acceptor,
     request: &ConnectRequest,
-    origin: &Origin,
+    origin: &ConnectionOrigin,
 ) -> Option<LoginAttempt<'h>> {
     let method = request.terms.authentication_method.as_deref();
     if method.is_some_and(|method| method != METHOD) {
@@ -330,7 +330,7 @@ pub(super) async fn admit(
     plane: &Plane,
     access: &AccessControl,
     request: &mut ConnectRequest,
-    origin: &Origin,
+    origin: &ConnectionOrigin,
     turn: Option<LoginAttempt<'_>>,
 ) -> Result<(Verification, Option<Grant>), Denial> {
     let username = request.username.clone();
@@ -341,13 +341,13 @@ pub(super) async fn admit(
         let password = request.password.as_deref().unwrap_or_default();
         request.credential = access.authenticator.credential(origin.listener.name(), username.as_deref(), password);
     }
-    let login = Login { client_id, username, password: request.password.take(), origin: origin.clone() };
+    let login = LoginRequest { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(plane, access, turn.as_ref()).await;
     let is_stranger =
         admitted.as_ref().is_ok_and(|login| login.grant.as_ref().is_some_and(Grant::is_provisioning_grant));
     let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
     record_login_outcome(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
-    let Admission { client_id, username, verification, grant } = admitted?;
+    let AcceptedLogin { client_id, username, verification, grant } = admitted?;
     request.username = username;
     if is_stranger {
         request.client_id = assigned_id().map_err(|reason| (reason, NO_IDENTIFIER))?;
@@ -362,19 +362,19 @@ pub(super) async fn admit(
 /// Exchanges AUTH packets between CONNECT and CONNACK.
 async fn authenticate(
     acceptor: &Acceptor,
-    stream: &mut dyn Stream,
+    stream: &mut dyn AsyncStream,
     buffer: &mut Vec<u8>,
     request: &ConnectRequest,
-) -> Result<(Arc<str>, Vec<u8>), Refusal> {
+) -> Result<(Arc<str>, Vec<u8>), ConnectFailure> {
     let hub = &*acceptor.hub;
-    let refused = |reason| Refusal::Refused(reason, "enhanced authentication failed".into());
+    let refused = |reason| ConnectFailure::Refused(reason, "enhanced authentication failed".into());
     let method = request.terms.authentication_method.as_deref().unwrap_or_default();
     let mut exchange = ScramExchange::begin(&hub.access, method).map_err(refused)?;
     let mut data = request.data.clone().unwrap_or_default();
     loop {
         match exchange.step(&hub.access, &data).map_err(refused)? {
-            Reply::Done(username, data) => return Ok((username, data)),
-            Reply::Continue(answer) => {
+            ScramReply::Done(username, data) => return Ok((username, data)),
+            ScramReply::Continue(answer) => {
                 let mut bytes = Vec::new();
                 write_auth(ReasonCode::CONTINUE_AUTHENTICATION, method, Some(&answer), Version::V5, &mut bytes);
                 stream.write_all(&bytes).await?;
@@ -382,7 +382,11 @@ async fn authenticate(
             }
         }
         let used = read_packet(acceptor, stream, buffer, Some(Version::V5)).await?;
-        let rules = Rules { role: Role::Server, version: Some(Version::V5), max_packet_size: CONNECT_BYTES_MAX };
+        let rules = DecodeOptions {
+            role: EndpointRole::Server,
+            version: Some(Version::V5),
+            max_packet_size: CONNECT_BYTES_MAX,
+        };
         data = match codec::decode(buffer, &rules) {
             Ok(Decoded::Packet { packet: Packet::Auth(auth), .. })
                 if auth.reason == ReasonCode::CONTINUE_AUTHENTICATION =>

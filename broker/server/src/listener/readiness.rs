@@ -13,7 +13,7 @@ use primer::{
     error::Refused,
     frontend::{
         cluster::{Cluster, Peer},
-        command::{CommandError, Router},
+        command::{CommandError, CommandRouter},
     },
 };
 use serde::{Deserialize, Serialize};
@@ -27,9 +27,9 @@ use crate::{
     options::{CertificateName, ListenerOptions},
     session::{
         hub::{Hub, Plane},
-        replication_state::Replication,
+        replication_state::NodeReplication,
     },
-    settings::Settings,
+    settings::BrokerSettings,
     shutdown::Shutdown,
     transport::origin::connections_max,
 };
@@ -48,7 +48,7 @@ const NO_LOGINS: &str = "no users are configured, so clients cannot log in (hint
 
 primer::frontend::command::commands! {
     handler "health";
-    Reads "check": CheckHealth => Health;
+    Reads "check": CheckHealth => ReadinessReport;
 }
 
 primer::frontend::command::requests! {
@@ -58,7 +58,7 @@ primer::frontend::command::requests! {
 
 /// The result of a readiness check.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Health {
+pub struct ReadinessReport {
     /// Reasons why the node is not ready; empty if it is.
     pub faults: Vec<String>,
 }
@@ -66,12 +66,12 @@ pub struct Health {
 /// Named checks, each with its failure reason if it failed.
 pub type ReadinessChecks = [(&'static str, Option<String>); 8];
 
-pub(crate) fn router(acceptor: Weak<Acceptor>) -> Router<Arc<Acceptor>> {
-    Router::new(move || acceptor.upgrade()).on(check_health)
+pub(crate) fn router(acceptor: Weak<Acceptor>) -> CommandRouter<Arc<Acceptor>> {
+    CommandRouter::new(move || acceptor.upgrade()).on(check_health)
 }
 
-async fn check_health(acceptor: Arc<Acceptor>, _: CheckHealth) -> Result<Health, CommandError> {
-    Ok(Health { faults: check(&acceptor).into_iter().filter_map(|(_, fault)| fault).collect() })
+async fn check_health(acceptor: Arc<Acceptor>, _: CheckHealth) -> Result<ReadinessReport, CommandError> {
+    Ok(ReadinessReport { faults: check(&acceptor).into_iter().filter_map(|(_, fault)| fault).collect() })
 }
 
 pub(crate) fn check(acceptor: &Acceptor) -> ReadinessChecks {
@@ -101,7 +101,7 @@ pub(crate) fn rejects_publishes(plane: &Plane, shutdown: &Shutdown) -> bool {
 }
 
 /// Returns true if no login can succeed, such as on a machine that kept its configuration but lost its data directory.
-fn rejects_all_logins(settings: &Settings, access: &AccessControl) -> bool {
+fn rejects_all_logins(settings: &BrokerSettings, access: &AccessControl) -> bool {
     let needs_no_user = |listener: &ListenerOptions| {
         listener.allow_anonymous == Some(true) || listener.certificate_name != CertificateName::Unused
     };
@@ -173,7 +173,7 @@ pub(crate) async fn watch(acceptor: Arc<Acceptor>) {
 }
 
 /// Returns true if this node's sessions, queues and logs are replicated to the right places.
-fn is_placed(plane: &Plane, replication: &Replication) -> bool {
+fn is_placed(plane: &Plane, replication: &NodeReplication) -> bool {
     let backend = plane.node.backend();
     let is_copied = replication.is_in_step() && backend.are_queues_in_sync() && backend.are_logs_placed();
     is_copied && !replication.view().skips_full_zone()

@@ -11,12 +11,12 @@ use primer_diagnostic::Hint;
 use super::{
     Acceptor,
     bind::{self, ListeningSocket, is_absent},
-    endpoint::Endpoint,
+    endpoint::BoundEndpoint,
 };
 use crate::{
     diagnostics::model::ListenerRow,
     options::{Bind, ListenerOptions, Options},
-    transport::{TlsError, origin::Listener},
+    transport::{TlsError, origin::ListenerContext},
 };
 
 /// An error setting up a listener. All listeners are left unchanged.
@@ -80,13 +80,13 @@ pub struct ListenerEndpoint {
 /// A broker's listeners, in configuration order.
 #[derive(Debug, Default)]
 pub(crate) struct Listeners {
-    endpoints: Mutex<Vec<Arc<Endpoint>>>,
+    endpoints: Mutex<Vec<Arc<BoundEndpoint>>>,
     /// Held during a change, which waits for the disk. A separate lock keeps readers of `endpoints` from blocking.
     changing: Mutex<()>,
 }
 
 impl Listeners {
-    pub(crate) fn all(&self) -> Vec<Arc<Listener>> {
+    pub(crate) fn all(&self) -> Vec<Arc<ListenerContext>> {
         self.endpoints.lock().iter().map(|endpoint| endpoint.listener()).collect()
     }
 
@@ -99,7 +99,7 @@ impl Listeners {
     }
 
     pub(crate) fn entrances(&self) -> Vec<ListenerEndpoint> {
-        let entrance = |endpoint: &Arc<Endpoint>| {
+        let entrance = |endpoint: &Arc<BoundEndpoint>| {
             let listener = endpoint.listener();
             Some(ListenerEndpoint { name: listener.name().to_owned(), place: endpoint.place()?, over: listener.over() })
         };
@@ -157,9 +157,9 @@ pub struct ListenerChange<'b> {
     acceptor: &'b Arc<Acceptor>,
     planned: Vec<PlannedListener>,
     /// Current endpoints that no planned listener keeps.
-    leaving: Vec<Arc<Endpoint>>,
+    leaving: Vec<Arc<BoundEndpoint>>,
     /// Outgoing endpoints that were closed early because a new socket needs their port, each with its former address.
-    displaced: Vec<(Arc<Endpoint>, Bind)>,
+    displaced: Vec<(Arc<BoundEndpoint>, Bind)>,
     _changing: MutexGuard<'b, ()>,
 }
 
@@ -167,9 +167,9 @@ pub struct ListenerChange<'b> {
 #[derive(Debug)]
 enum PlannedListener {
     /// The listener takes over an existing endpoint's socket.
-    Kept(Arc<Listener>, Arc<Endpoint>),
+    Kept(Arc<ListenerContext>, Arc<BoundEndpoint>),
     /// The listener has a new socket, or is waiting for its address.
-    New(Arc<Listener>, Option<ListeningSocket>),
+    New(Arc<ListenerContext>, Option<ListeningSocket>),
 }
 
 impl<'b> ListenerChange<'b> {
@@ -213,7 +213,7 @@ impl<'b> ListenerChange<'b> {
                 endpoint.set_listener(listener);
                 endpoint
             }
-            PlannedListener::New(listener, socket) => Endpoint::start(acceptor, listener, socket),
+            PlannedListener::New(listener, socket) => BoundEndpoint::start(acceptor, listener, socket),
         };
         let endpoints = std::mem::take(&mut self.planned).into_iter().map(start).collect();
         let before = acceptor.listeners.all();
@@ -231,8 +231,8 @@ impl<'b> ListenerChange<'b> {
     }
 
     /// Returns the existing endpoint with the same name and address as `wanted`, and marks it to be kept.
-    fn take_matching_endpoint(&mut self, wanted: &ListenerOptions) -> Option<Arc<Endpoint>> {
-        let is_same = |endpoint: &Arc<Endpoint>| {
+    fn take_matching_endpoint(&mut self, wanted: &ListenerOptions) -> Option<Arc<BoundEndpoint>> {
+        let is_same = |endpoint: &Arc<BoundEndpoint>| {
             let listener = endpoint.listener();
             listener.name() == wanted.name && listener.options().bind == wanted.bind
         };
@@ -286,17 +286,17 @@ impl Drop for ListenerChange<'_> {
             });
             let mut endpoints = self.acceptor.listeners.endpoints.lock();
             if let Some(endpoint) = endpoints.iter_mut().find(|endpoint| Arc::ptr_eq(endpoint, &closed)) {
-                *endpoint = Endpoint::start(self.acceptor, listener, socket);
+                *endpoint = BoundEndpoint::start(self.acceptor, listener, socket);
             }
         }
     }
 }
 
 /// Creates a listener, as the successor of `before` if there is one.
-fn load(options: &ListenerOptions, before: Option<&Listener>) -> Result<Listener, ListenerError> {
+fn load(options: &ListenerOptions, before: Option<&ListenerContext>) -> Result<ListenerContext, ListenerError> {
     let loaded = match before {
         Some(before) => before.successor(options.clone()),
-        None => Listener::new(options.clone()),
+        None => ListenerContext::new(options.clone()),
     };
     loaded.map_err(|source| ListenerError::Tls { listener: options.name.clone(), source })
 }

@@ -9,7 +9,7 @@
 
 use std::fmt;
 
-use primer_core::properties::{Properties, Property, put};
+use primer_core::properties::{MessageProperty, PropertyIter, put};
 use ring::digest::{Context, SHA256};
 
 /// Name of the user property.
@@ -96,7 +96,7 @@ impl<'a> LoopMark<'a> {
     /// Extracts the mark from a message's encoded properties. A malformed mark is treated as absent.
     #[must_use]
     pub fn of(properties: &'a [u8]) -> Option<Self> {
-        let text = Properties::of(properties).user(VIA)?;
+        let text = PropertyIter::of(properties).user(VIA)?;
         let (origin, rest) = text.split_at_checked(NAME_CHARS)?;
         let rest = rest.strip_prefix('.')?;
         let (number, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
@@ -135,7 +135,9 @@ impl<'a> LoopMark<'a> {
 
     /// Appends `properties` to `out`, without any mark.
     pub fn strip(properties: &[u8], out: &mut Vec<u8>) {
-        for property in Properties::of(properties).filter(|property| !matches!(property, Property::User(VIA, _))) {
+        for property in
+            PropertyIter::of(properties).filter(|property| !matches!(property, MessageProperty::User(VIA, _)))
+        {
             // The property was already encoded once, so it fits.
             let _ = put(out, property);
         }
@@ -154,7 +156,7 @@ impl<'a> LoopMark<'a> {
         // Write the value in place, then fill in its length.
         let before = out.len();
         // An empty value always fits.
-        let _ = put(out, Property::User(VIA, ""));
+        let _ = put(out, MessageProperty::User(VIA, ""));
         let begin = out.len();
         let mut digits = itoa::Buffer::new();
         for part in [&self.origin.0[..], b".", digits.format(self.number).as_bytes()] {
@@ -185,7 +187,7 @@ mod tests {
 
     fn properties(pairs: &[(&str, &str)]) -> Vec<u8> {
         let mut all = Vec::new();
-        assert!(pairs.iter().all(|(name, value)| put(&mut all, Property::User(name, value))));
+        assert!(pairs.iter().all(|(name, value)| put(&mut all, MessageProperty::User(name, value))));
         all
     }
 

@@ -20,7 +20,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::Node;
-use primer_core::{message::Parts, stable_hash::stable_hash};
+use primer_core::{message::MessageParts, stable_hash::stable_hash};
 use primer_mqtt::codec::properties::Properties;
 
 pub use self::mark::{BrokerName, LoopMark, VIA};
@@ -166,7 +166,7 @@ fn hash(value: impl Hash) -> u64 {
 
 /// Returns the number for a mark: a counter followed by check digits over the local topic and the payload. These let
 /// the origin detect that a mark has come back on a different message, even after a restart or on another node.
-fn bound(count: u64, message: &Parts<'_>) -> u64 {
+fn bound(count: u64, message: &MessageParts<'_>) -> u64 {
     let mut sum = crc32fast::Hasher::new(); // unlike `hash`, the same in every version and on every machine
     sum.update(message.topic.as_bytes());
     sum.update(message.payload);
@@ -212,7 +212,7 @@ impl LoopDetector {
         now_ms: u64,
         own: BrokerName,
         source: MessageSender<'_>,
-        message: &Parts<'_>,
+        message: &MessageParts<'_>,
         is_acknowledged: bool,
     ) -> Result<(BridgeOrigin, u8, Option<DedupReservation>), DuplicateReason> {
         let mut mark = LoopMark::of(message.properties);
@@ -265,7 +265,7 @@ impl LoopDetector {
     }
 
     /// Appends the properties for a message being sent to other brokers.
-    pub(crate) fn handle_exit(&self, exit: EgressContext, message: &Parts<'_>, out: &mut Vec<u8>) {
+    pub(crate) fn handle_exit(&self, exit: EgressContext, message: &MessageParts<'_>, out: &mut Vec<u8>) {
         let EgressContext { now_ms, own, passage, rules, exits } = exit;
         let came_from = passage.came_from.filter(|_| !passage.is_anew);
         let known = LoopMark::of(message.properties).filter(|_| !passage.is_anew);
@@ -305,12 +305,12 @@ impl LoopDetector {
 }
 
 impl LoopState {
-    fn content(mark: &LoopMark<'_>, message: &Parts<'_>) -> (usize, [u32; 3]) {
+    fn content(mark: &LoopMark<'_>, message: &MessageParts<'_>) -> (usize, [u32; 3]) {
         let id = hash((mark.origin, mark.number, mark.path));
         (id as usize % CONTENTS, [id >> 32, hash(message.topic), hash(message.payload)].map(|hash| hash as u32))
     }
 
-    fn remember(&mut self, mark: &LoopMark<'_>, message: &Parts<'_>) {
+    fn remember(&mut self, mark: &LoopMark<'_>, message: &MessageParts<'_>) {
         let (slot, content) = Self::content(mark, message);
         self.contents.resize(CONTENTS, [0; 3]);
         self.contents[slot] = content;
@@ -318,7 +318,7 @@ impl LoopState {
 
     /// Returns true if the same mark was already seen on a different message. Some applications, such as Node-RED, copy
     /// a request's user properties into the reply.
-    fn is_answer(&self, mark: &LoopMark<'_>, message: &Parts<'_>, knows_topic: bool) -> bool {
+    fn is_answer(&self, mark: &LoopMark<'_>, message: &MessageParts<'_>, knows_topic: bool) -> bool {
         let (slot, [id, topic, payload]) = Self::content(mark, message);
         let known = self.contents.get(slot).filter(|known| known[0] == id);
         known.is_some_and(|known| known[2] != payload || knows_topic && known[1] != topic)

@@ -13,7 +13,7 @@ use primer_core::topic;
 
 /// A broker's cluster options.
 #[derive(Debug, Clone)]
-pub struct ClusterOptions {
+pub struct BrokerClusterOptions {
     /// The secret shared by all nodes in the cluster, or an invitation token. `None` for a standalone broker.
     pub secret: Option<Secret>,
     /// True if the broker persists its membership, so later starts don't need the secret.
@@ -23,7 +23,7 @@ pub struct ClusterOptions {
     /// The node's name, replication settings, addresses and seeds. The name defaults to the host name.
     pub node: primer::ClusterOptions,
     /// How to handle under-replicated session messages, by topic filter. The strictest matching entry applies.
-    pub short_by_topic: Vec<(String, UnderReplicated)>,
+    pub under_replicated_by_topic: Vec<(String, UnderReplicated)>,
     /// Topic filters for which session replicas only count once they are on disk.
     pub synced_topics: Vec<String>,
     /// How long a node must be silent before another publishes its clients' wills. The default and minimum is 3
@@ -31,31 +31,34 @@ pub struct ClusterOptions {
     pub failover_timeout: Duration,
 }
 
-impl Default for ClusterOptions {
+impl Default for BrokerClusterOptions {
     fn default() -> Self {
         Self {
             secret: None,
             is_remembered: false,
             bind: (Ipv6Addr::UNSPECIFIED, CLUSTER_PORT).into(),
             node: Default::default(),
-            short_by_topic: Vec::new(),
+            under_replicated_by_topic: Vec::new(),
             synced_topics: Vec::new(),
             failover_timeout: Duration::from_millis(LOST_MS),
         }
     }
 }
 
-impl ClusterOptions {
-    pub(crate) fn short(&self, topic: &str) -> UnderReplicated {
-        let matching = self.short_by_topic.iter().filter(|(filter, _)| topic::matches(filter, topic));
-        matching.map(|(_, short)| *short).max().unwrap_or(self.node.redundancy.under_replicated)
+impl BrokerClusterOptions {
+    pub(crate) fn under_replicated(&self, topic: &str) -> UnderReplicated {
+        let matching = self.under_replicated_by_topic.iter().filter(|(filter, _)| topic::matches(filter, topic));
+        matching.map(|(_, under_replicated)| *under_replicated).max().unwrap_or(self.node.redundancy.under_replicated)
     }
 
     /// Returns true if any topic has the policy [`UnderReplicated::Wait`].
     pub(crate) fn may_wait_for_copies(&self) -> bool {
-        let mut policies =
-            self.short_by_topic.iter().map(|(_, short)| short).chain([&self.node.redundancy.under_replicated]);
-        policies.any(|short| *short == UnderReplicated::Wait)
+        let mut policies = self
+            .under_replicated_by_topic
+            .iter()
+            .map(|(_, under_replicated)| under_replicated)
+            .chain([&self.node.redundancy.under_replicated]);
+        policies.any(|under_replicated| *under_replicated == UnderReplicated::Wait)
     }
 
     pub(crate) fn syncs_copies(&self, topic: &str) -> bool {

@@ -16,10 +16,10 @@ pub use primer::{Definition, StoreOptions, frontend::NodeOptions};
 pub use primer_core::backlog::{BacklogBounds, OverflowPolicy};
 pub use primer_mqtt::{codec::packet::QoS, session::ServerOptions};
 
-pub use self::cluster::ClusterOptions;
+pub use self::cluster::BrokerClusterOptions;
 pub use self::listener::{ANY_PATH, Bind, CertificateName, ListenerOptions, TlsOptions, WebSocketOptions};
 
-pub use primer_core::address::Dialect;
+pub use primer_core::address::FilterDialect;
 
 pub use self::quota::{Quota, QuotaScope};
 
@@ -60,8 +60,8 @@ pub struct DataOptions {
 pub struct Ports {
     /// Disk to use for the store instead of [`DataOptions::directory`]. Has no effect without [`Options::data`].
     pub disk: Option<Arc<dyn storage::Disk>>,
-    /// Transport to use between nodes instead of TLS over TCP. Has no effect without [`ClusterOptions::secret`], and
-    /// does not check that secret.
+    /// Transport to use between nodes instead of TLS over TCP. Has no effect without [`BrokerClusterOptions::secret`],
+    /// and does not check that secret.
     pub transport: Option<Arc<dyn Transport>>,
 }
 
@@ -86,7 +86,7 @@ pub struct Options {
     /// Queue definitions, by name pattern.
     pub queues: Vec<(String, Definition)>,
     /// How filters that name queues and logs are interpreted, and which topics their deliveries use.
-    pub dialect: Dialect,
+    pub dialect: FilterDialect,
     /// Logs to create or update at startup, by name.
     pub logs: Vec<(String, LogDefinition)>,
     /// The listeners to open.
@@ -132,7 +132,7 @@ pub struct Options {
     /// Interval between `$SYS` updates; zero disables them.
     pub sys_interval: Duration,
     /// Cluster settings.
-    pub cluster: ClusterOptions,
+    pub cluster: BrokerClusterOptions,
 }
 
 impl Default for Options {
@@ -144,7 +144,7 @@ impl Default for Options {
             drops_denied: false,
             reveals_denials: true,
             queues: Vec::new(),
-            dialect: Dialect::Standard,
+            dialect: FilterDialect::Standard,
             logs: Vec::new(),
             listeners: ListenerOptions::local(1883),
             node_name: "primer".to_owned(),
@@ -166,7 +166,7 @@ impl Default for Options {
             overlap: OverlapPolicy::OneCopy,
             share: ShareStrategy::RoundRobin,
             sys_interval: Duration::from_secs(10),
-            cluster: ClusterOptions::default(),
+            cluster: BrokerClusterOptions::default(),
         }
     }
 }

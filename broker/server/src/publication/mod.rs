@@ -5,7 +5,7 @@ pub(crate) mod targets;
 use std::sync::Arc;
 
 use primer::frontend::routing::SubscriberKey;
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 use primer_mqtt::codec::packet::QoS;
 
 use crate::loops::BridgeOrigin;
@@ -130,8 +130,13 @@ impl<'a> Publication<'a> {
         self.topic.len() + self.forward.len() + self.payload.len()
     }
 
-    pub(crate) const fn parts(&self) -> Parts<'a> {
-        Parts { topic: self.topic, properties: self.forward, payload: self.payload, expires_at_ms: self.expires_at_ms }
+    pub(crate) const fn parts(&self) -> MessageParts<'a> {
+        MessageParts {
+            topic: self.topic,
+            properties: self.forward,
+            payload: self.payload,
+            expires_at_ms: self.expires_at_ms,
+        }
     }
 }
 

@@ -1,11 +1,11 @@
 //! Parses publish topic names into destinations and delays.
 
-use primer_core::{address::Target, commit::Refused};
+use primer_core::{address::TopicTarget, commit::Refused};
 
 use crate::limits::DELAY_MAX_S;
 
-pub(crate) fn target(topic: &str) -> Result<Target<'_>, Refused> {
-    Target::parse(topic, DELAY_MAX_S).map_err(|_| Refused::InvalidTopic)
+pub(crate) fn target(topic: &str) -> Result<TopicTarget<'_>, Refused> {
+    TopicTarget::parse(topic, DELAY_MAX_S).map_err(|_| Refused::InvalidTopic)
 }
 
 /// Returns the topic name without the delay prefix, if any.

@@ -5,11 +5,11 @@ use primer::{StoreSync, frontend::storage::CommitId};
 use primer_core::commit::{Accepted, CommitNotifier, PendingAck, Refused};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
-use super::batch::Batch;
+use super::batch::PublishBatch;
 use crate::{
     publication::{Burst, targets},
     session::{delivery::DeliveryResult, hub::Plane},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// A connection's notifier, which acknowledges one client's publishes.
@@ -145,7 +145,13 @@ impl<'v> AckCollector<'v> {
 
     /// Finishes the burst after its last destination. The store's result arrives when the batch is durable, or
     /// immediately if the topic doesn't wait for the store.
-    pub(crate) fn close(&mut self, settings: &Settings, plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>) {
+    pub(crate) fn close(
+        &mut self,
+        settings: &BrokerSettings,
+        plane: &Plane,
+        batch: &mut PublishBatch<'_>,
+        burst: Burst<'_, '_>,
+    ) {
         let Some(first) = self.first else { return };
         if self.has_duplicate {
             batch.await_earlier_drafts();

@@ -1,7 +1,7 @@
 //! The last step of a publish: writes the acknowledgements whose outcomes the notifier has released.
 
 use primer::drops::reason_of;
-use primer_core::commit::Outcome;
+use primer_core::commit::CommitOutcome;
 use primer_mqtt::Violation;
 
 use super::{ack_collector::Acks, refusal::code_of};
@@ -23,8 +23,8 @@ pub(crate) fn write_acks(hub: &Hub, acks: &mut Acks, state: &mut SessionState) -
         let active = &mut *state.active;
         active.settle_mark(&outcome);
         match outcome {
-            Outcome::Committed(proof) => active.machine.acknowledge(proof, &mut active.outbox),
-            Outcome::Refused { token, why } => {
+            CommitOutcome::Committed(proof) => active.machine.acknowledge(proof, &mut active.outbox),
+            CommitOutcome::Refused { token, why } => {
                 if let Some(timer) = state.attachment.connected_mut().and_then(|connected| connected.ack_timer.as_mut())
                 {
                     timer.refuse(before - acks.len(), reason_of(why));

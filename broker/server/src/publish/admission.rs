@@ -5,18 +5,18 @@ use std::borrow::Cow;
 
 use primer::{
     drops::reason_of,
-    frontend::storage::{Change, QueueId},
+    frontend::storage::{QueueId, StoreChange},
 };
 use primer_core::{
-    address::{Address, Target},
+    address::{Address, TopicTarget},
     commit::Refused,
 };
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
     ack_collector::{AckCollector, Acks},
-    arrival::{Arrival, Publisher, forwarded},
-    batch::Batch,
+    arrival::{ClientPublish, PublishingClient, forwarded},
+    batch::PublishBatch,
     delay_intake::PublishDelay,
     destinations, ingress,
     refusal::{log_rejected_publish, note_refusal},
@@ -33,19 +33,19 @@ use crate::{
     },
     schema,
     session::{delivery::DeliveryResult, hub::Hub},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// Routes a burst to its destinations. Returns true if a destination rejected a message immediately.
 pub(super) fn route(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     acks: &mut Acks,
-    from: &Publisher<'_>,
+    from: &PublishingClient<'_>,
     provenance: &Provenance,
-    arrivals: &[Arrival<'_, '_>],
+    arrivals: &[ClientPublish<'_, '_>],
 ) -> bool {
-    let Publisher { session, identity, queue, is_late, .. } = *from;
+    let PublishingClient { session, identity, queue, is_late, .. } = *from;
     let mut ack = None;
     for token in arrivals.iter().filter_map(|arrival| arrival.token) {
         let opened = acks.open(token);
@@ -78,11 +78,11 @@ pub(super) fn route(
             }
             (0..burst.len()).for_each(|index| collector.count(index, DeliveryResult::Queued(Err(why))));
         }
-        Ok(Target { address: Address::Control, .. }) => {
+        Ok(TopicTarget { address: Address::Control, .. }) => {
             handle_control_requests(hub, from, &publications, &mut collector);
         }
-        Ok(Target { address: Address::Lease(token), .. }) => take_answers(hub, from, token, burst, &mut collector),
-        Ok(Target { address: Address::Queue(_), delay_s: None, .. })
+        Ok(TopicTarget { address: Address::Lease(token), .. }) => take_answers(hub, from, token, burst, &mut collector),
+        Ok(TopicTarget { address: Address::Queue(_), delay_s: None, .. })
             if publications.iter().any(|publication| to_queue::shown_topic(publication).is_some()) =>
         {
             enqueue_with_shown_topic(hub, batch, from, &publications, &mut collector);
@@ -91,8 +91,8 @@ pub(super) fn route(
         Ok(_) if identity.is_provisioning() => {
             destinations::deliver_via_device_service(hub, batch, burst, &mut collector)
         }
-        Ok(Target { delay_s: None, .. }) => ingress::route(hub, batch, &publications, &mut collector, None),
-        Ok(Target { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
+        Ok(TopicTarget { delay_s: None, .. }) => ingress::route(hub, batch, &publications, &mut collector, None),
+        Ok(TopicTarget { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {
             to_queue::push_delayed(
                 &hub.plane,
                 &hub.registry,
@@ -102,7 +102,7 @@ pub(super) fn route(
                 &mut collector,
             );
         }
-        Ok(Target { delay_s: Some(seconds), .. }) => {
+        Ok(TopicTarget { delay_s: Some(seconds), .. }) => {
             let delay = PublishDelay { seconds, by: Some(identity) };
             ingress::route(hub, batch, &without_delay(&publications), &mut collector, Some(delay));
         }
@@ -120,9 +120,9 @@ pub(super) fn route(
 
 fn publication<'p>(
     now_ms: u64,
-    from: &Publisher<'p>,
+    from: &PublishingClient<'p>,
     provenance: &'p Provenance,
-    arrival: &Arrival<'p, '_>,
+    arrival: &ClientPublish<'p, '_>,
     forward: &'p [u8],
 ) -> Publication<'p> {
     let session = from.session;
@@ -152,9 +152,9 @@ fn strip_stamps(properties: &mut Cow<'_, [u8]>) {
 /// Stores the packet identifiers of QoS 2 publishes, so a retransmission before the PUBREL is recognized even after a
 /// restart.
 fn record_qos2_packet_ids(
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     queue: QueueId,
-    arrivals: &[Arrival<'_, '_>],
+    arrivals: &[ClientPublish<'_, '_>],
     collector: &mut AckCollector<'_>,
 ) {
     for (index, token) in arrivals.iter().map(|arrival| arrival.token).enumerate() {
@@ -163,7 +163,7 @@ fn record_qos2_packet_ids(
         {
             let key = schema::by_packet_id(schema::INBOUND, packet_id);
             let value = token.fingerprint().to_le_bytes().into();
-            batch.draft.change(Change::Put { queue, key, value });
+            batch.draft.change(StoreChange::Put { queue, key, value });
             collector.await_store(index);
         }
     }
@@ -171,12 +171,12 @@ fn record_qos2_packet_ids(
 
 /// Checks permission to publish to a topic, and returns the destination.
 fn admit<'a>(
-    settings: &Settings,
+    settings: &BrokerSettings,
     access: &AccessControl,
     identity: &Identity,
     publication: &Publication<'a>,
     is_late: bool,
-) -> Result<Target<'a>, Refused> {
+) -> Result<TopicTarget<'a>, Refused> {
     let Publication { topic, qos, retain, .. } = *publication;
     let target = target(topic)?;
     // A worker can only respond to its own deliveries, and a stopping broker waits for those responses.
@@ -199,8 +199,8 @@ fn admit<'a>(
 /// that topic.
 fn enqueue_with_shown_topic(
     hub: &Hub,
-    batch: &mut Batch<'_>,
-    &Publisher { identity, session, .. }: &Publisher<'_>,
+    batch: &mut PublishBatch<'_>,
+    &PublishingClient { identity, session, .. }: &PublishingClient<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
 ) {

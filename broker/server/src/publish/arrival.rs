@@ -3,20 +3,20 @@
 use std::{borrow::Cow, sync::Arc};
 
 use primer::frontend::storage::QueueId;
-use primer_mqtt::session::{Incoming, PublishToken};
+use primer_mqtt::session::{InboundPublish, PublishToken};
 
 use crate::{access::Identity, loops::BrokerName, session::SharedSession};
 
 /// A client's publish, as returned by the session state machine.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Arrival<'s, 'a> {
-    pub(crate) incoming: &'s Incoming<'a>,
+pub(crate) struct ClientPublish<'s, 'a> {
+    pub(crate) incoming: &'s InboundPublish<'a>,
     pub(crate) token: Option<PublishToken>,
 }
 
 /// The publishing client.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Publisher<'p> {
+pub(crate) struct PublishingClient<'p> {
     pub(crate) session: &'p Arc<SharedSession>,
     pub(crate) identity: &'p Arc<Identity>,
     /// The session's queue in the store, if the session is stored.
@@ -28,7 +28,7 @@ pub(crate) struct Publisher<'p> {
 }
 
 #[inline(always)]
-pub(crate) fn forwarded<'a>(incoming: &Incoming<'a>) -> Cow<'a, [u8]> {
+pub(crate) fn forwarded<'a>(incoming: &InboundPublish<'a>) -> Cow<'a, [u8]> {
     if incoming.forwards_unchanged {
         return Cow::Borrowed(incoming.properties.as_bytes());
     }

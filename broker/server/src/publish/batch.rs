@@ -12,14 +12,14 @@ use arc_swap::Guard;
 use primer::{
     UnderReplicated,
     frontend::{
-        cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, LinkShare, Receivers},
+        cluster::{Cluster, Confirmation, DeliveryScope, ForwardedMessage, LinkShare, Receivers},
         publish::JointCommit,
-        storage::{CommitId, Destinations, Draft, Patience, QueueId, Store, Ticket},
+        storage::{CommitId, Draft, DraftDestinations, Patience, QueueId, Store, Ticket},
     },
 };
 use primer_core::{
     commit::PendingAck,
-    message::{Message, Run},
+    message::{Message, MessageFactory},
     time::SteadyTime,
 };
 use primer_mqtt::codec::packet::QoS;
@@ -36,13 +36,13 @@ use crate::{
     session::{
         delivery::{DeliveryOptions, DeliveryResult},
         hub::{Hub, Plane},
-        uncommitted::{Moved, UncommittedMoves},
+        uncommitted::{PendingSessionMove, UncommittedMoves},
     },
 };
 
 /// The work produced by one read from a connection. New messages borrow the read's bytes.
 #[derive(Debug)]
-pub(crate) struct Batch<'b> {
+pub(crate) struct PublishBatch<'b> {
     pub(crate) now_ms: u64,
     /// Options in effect when the batch began.
     pub(crate) options: Guard<Arc<Options>>,
@@ -58,7 +58,7 @@ pub(crate) struct Batch<'b> {
     unwritten_entries: usize,
     /// True if the current burst may have several destinations, so its messages are worth caching.
     has_many: bool,
-    run: Run<'b>,
+    run: MessageFactory<'b>,
     /// Owned copies of the current burst's messages, created when a destination needs them.
     own: Vec<Option<Message>>,
     sent: u64,
@@ -106,7 +106,7 @@ struct RemoteDeliveries {
 #[derive(Debug, Default)]
 struct PendingStoreEntry {
     ticket: Option<Arc<Ticket>>,
-    destinations: Destinations,
+    destinations: DraftDestinations,
 }
 
 /// Returns the most entries that one batch may add. Large batches use only the lower half of the memory limit, which
@@ -116,7 +116,7 @@ fn unwritten_entries_max(plane: &Plane) -> usize {
     (spare_bytes / SPARE_BYTES_PER_UNWRITTEN_ENTRY).max(UNWRITTEN_ENTRIES_MIN)
 }
 
-impl<'b> Batch<'b> {
+impl<'b> PublishBatch<'b> {
     /// Begins a batch in code that the host application may call.
     pub(crate) fn begin(hub: &'b Hub) -> Self {
         let mut batch = Self::for_task(hub);
@@ -158,7 +158,7 @@ impl<'b> Batch<'b> {
             may_step_aside: true,
             deliveries: 0,
             unwritten_entries: 0,
-            run: Run::of(bytes),
+            run: MessageFactory::of(bytes),
             own: Vec::new(),
             sent: 0,
             sent_bytes: 0,
@@ -174,8 +174,8 @@ impl<'b> Batch<'b> {
     }
 
     /// Returns the under-replication policy for a session message on `topic`.
-    pub(crate) fn short(&self, topic: &str) -> UnderReplicated {
-        if self.has_publisher() { self.options.cluster.short(topic) } else { UnderReplicated::Accept }
+    pub(crate) fn under_replicated(&self, topic: &str) -> UnderReplicated {
+        if self.has_publisher() { self.options.cluster.under_replicated(topic) } else { UnderReplicated::Accept }
     }
 
     /// Returns false for wills, delayed messages and rule outputs, which no client would retry.
@@ -333,7 +333,7 @@ impl<'b> Batch<'b> {
     }
 
     /// Records a move that depends on the commit of the batch's draft.
-    pub(crate) fn moves(&mut self, uncommitted: &UncommittedMoves, moved: Moved) {
+    pub(crate) fn moves(&mut self, uncommitted: &UncommittedMoves, moved: PendingSessionMove) {
         let id = uncommitted.lock().add(moved);
         self.moved.push(id);
     }
@@ -369,12 +369,12 @@ impl<'b> Batch<'b> {
         reach: &DeliveryScope,
         mut answer: impl FnMut(usize, DeliveryResult),
     ) {
-        let forwarded = burst.iter().enumerate().map(|(index, Publication { qos, retain, .. })| Forwarded {
+        let forwarded = burst.iter().enumerate().map(|(index, Publication { qos, retain, .. })| ForwardedMessage {
             message: self.own_message(burst, index),
             qos: *qos as u8,
             retain: *retain,
         });
-        let forwarded: Vec<Forwarded> = forwarded.collect();
+        let forwarded: Vec<ForwardedMessage> = forwarded.collect();
         let receivers = cluster.publish(&forwarded, reach, self.link_share.as_deref(), &mut self.wakers);
         for (index, receivers) in receivers.into_iter().enumerate() {
             answer(index, self.elsewhere(receivers));
@@ -475,7 +475,7 @@ impl<'b> Batch<'b> {
     }
 }
 
-impl Drop for Batch<'_> {
+impl Drop for PublishBatch<'_> {
     /// Wakes the connections that received something, even if a panic ended the batch early.
     fn drop(&mut self) {
         self.wakers.drain(..).for_each(Waker::wake);

@@ -7,14 +7,14 @@ use primer::drops::reason_of;
 use primer_core::{backlog::OverflowPolicy, commit::Refused};
 use primer_mqtt::codec::packet::QoS;
 
-use super::{batch::Batch, session_queue};
+use super::{batch::PublishBatch, session_queue};
 use crate::{
     publication::{Burst, Publication},
     session::hub::Hub,
 };
 
 /// Checks that the whole burst fits. A rejection is counted only for a single message.
-pub(super) fn check(hub: &Hub, batch: &Batch<'_>, burst: Burst<'_, '_>) -> Result<(), Refused> {
+pub(super) fn check(hub: &Hub, batch: &PublishBatch<'_>, burst: Burst<'_, '_>) -> Result<(), Refused> {
     let refusals = u64::from(burst.len() == 1);
     check_queues(hub, burst).inspect_err(|why| hub.plane.drops.add(reason_of(*why), refusals))?;
     if batch.options.queue.overflow != OverflowPolicy::Reject || batch.options.overflow_to_dead_letters {

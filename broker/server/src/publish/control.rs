@@ -16,11 +16,11 @@
 
 use std::sync::Arc;
 
-use primer::frontend::command::{self, Caller, CommandError, Commands};
+use primer::frontend::command::{self, CommandCaller, CommandError, Commands};
 use primer_core::{
     address::{CONTROL, rule_topic},
     commit::Refused,
-    properties::{Properties, Property, put},
+    properties::{MessageProperty, PropertyIter, put},
 };
 use serde_json::{Value, json};
 
@@ -116,7 +116,7 @@ struct CallerPermissions {
     topic: String,
 }
 
-impl Caller for CallerPermissions {
+impl CommandCaller for CallerPermissions {
     fn may_read(&self, topic: &str) -> bool {
         self.hub.access.decider.may_read(&self.identity, &rule_topic(topic))
     }
@@ -185,7 +185,7 @@ struct ResponseTarget {
 
 impl ResponseTarget {
     fn new(hub: &Arc<Hub>, session: &Arc<SharedSession>, publication: &Publication<'_>) -> Self {
-        let asked = Properties::of(publication.forward);
+        let asked = PropertyIter::of(publication.forward);
         let default_topic = || format!("{}/response", publication.topic);
         let topic = asked.response_topic().map_or_else(default_topic, str::to_owned);
         let mut properties = Vec::new();
@@ -193,10 +193,10 @@ impl ResponseTarget {
             // A property that arrived in a packet always fits in one.
             let _ = put(&mut properties, property);
         };
-        add(Property::IsText(true));
-        add(Property::ContentType("application/json"));
+        add(MessageProperty::IsText(true));
+        add(MessageProperty::ContentType("application/json"));
         if let Some(data) = asked.correlation_data() {
-            add(Property::CorrelationData(data));
+            add(MessageProperty::CorrelationData(data));
         }
         Self { direct: DirectSender::to(hub, session), topic, properties }
     }

@@ -25,20 +25,20 @@ use primer::{
     },
 };
 use primer_core::{
-    commit::{Durable as _, Refused},
+    commit::{DurableStore as _, Refused},
     message::Message,
-    row::Writer,
+    row::RowWriter,
 };
 use primer_mqtt::codec::packet::QoS;
 use primer_sessions::{
-    DeliveryPath, Report, ReportPurpose,
+    DeliveryPath, ReplicaReport, ReportPurpose,
     admission::NOT_HELD,
     bundles::{self, AddressedRange, Bundles, BurstSegment},
     wire::{Addressee, Addressees, Message as _, Notice, SessionReport},
 };
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     holder::{self, HeldMessage},
 };
 use crate::{
@@ -49,7 +49,7 @@ use crate::{
     schema,
     session::{
         SessionState,
-        delivery::{DeliveryOptions, DeliveryResult, Source},
+        delivery::{DeliveryOptions, DeliveryResult, DeliverySource},
         hub::{Hub, Plane},
     },
 };
@@ -60,7 +60,7 @@ use crate::{
 #[inline(never)]
 pub(crate) fn address(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
@@ -73,9 +73,9 @@ pub(crate) fn address(
     let queues_qos0 = batch.options.queue_qos0;
     let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
     let is_addressed =
-        is_kept(first.qos) && options.source != Source::Direct && !access::is_node_local_sys_topic(first.topic);
+        is_kept(first.qos) && options.source != DeliverySource::Direct && !access::is_node_local_sys_topic(first.topic);
     // The other node addressed the session directly, and only routed this message here for other subscribers.
-    let is_foreign = options.source == Source::OtherNode;
+    let is_foreign = options.source == DeliverySource::OtherNode;
     let is_elsewhere = if is_addressed { is_foreign && options.share.is_none() } else { !is_leader };
     if is_elsewhere {
         which.for_each(|index| answer(index, DeliveryResult::Gone));
@@ -104,7 +104,7 @@ pub(crate) fn address(
             if is_under_replicated
                 && !matches!(delivered, DeliveryResult::Queued(Err(_)))
                 && first.qos != QoS::AtMostOnce
-                && batch.short(first.topic) == UnderReplicated::Wait
+                && batch.under_replicated(first.topic) == UnderReplicated::Wait
             {
                 answer(index, batch.elsewhere(Receivers::Awaited(hub.replication.await_copies())));
             }
@@ -126,7 +126,7 @@ pub(crate) fn address(
 /// Numbers a message, holds a copy if the local node is a holder, and adds it to the other holders' bundles.
 fn number(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     burst: Burst<'_, '_>,
     index: usize,
@@ -137,8 +137,8 @@ fn number(
         return DeliveryResult::Gone;
     };
     let own = cluster.node();
-    let short = batch.short(burst.first().topic);
-    let mut message = match replica.messages.address(&hub.replication.view(), short) {
+    let under_replicated = batch.under_replicated(burst.first().topic);
+    let mut message = match replica.messages.address(&hub.replication.view(), under_replicated) {
         Ok(message) => message,
         Err(why) => {
             state.count_drops(hub, Reason::TooFewCopies, 1);
@@ -181,7 +181,7 @@ fn number(
 #[cold]
 pub(crate) fn send(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     copies: Vec<AddressedRange>,
     answer: &mut dyn FnMut(usize, DeliveryResult),
@@ -192,7 +192,7 @@ pub(crate) fn send(
         // copy.
         let may_refuse = || {
             all.iter().any(|addressee| addressee.is_first)
-                || batch.short(burst.first().topic) == UnderReplicated::Reject
+                || batch.under_replicated(burst.first().topic) == UnderReplicated::Reject
         };
         let is_bundled = end - start > 1 && !may_refuse();
         let mut index = start;
@@ -215,7 +215,7 @@ pub(crate) fn send(
 /// first.
 fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) {
     let first = burst.get(indexes.start);
-    let mut payloads = Writer::default();
+    let mut payloads = RowWriter::default();
     payloads.0.reserve(BUNDLE_BYTES_MAX.min((indexes.len() - 1) * first.len()));
     let mut count = 1;
     for next in indexes.skip(1).map(|index| burst.get(index)) {
@@ -233,20 +233,21 @@ fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) 
 /// Sends a message or a bundle. Returns the confirmation that their publishers wait for.
 fn send_bundle(
     hub: &Arc<Hub>,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     node: NodeId,
     message: Message,
     addressees: Addressees,
 ) -> Arc<Confirmation> {
     let Some(cluster) = hub.plane.node.cluster() else { return Confirmation::of(0) };
-    let short = batch.short(message.topic());
+    let under_replicated = batch.under_replicated(message.topic());
     let sent = cluster.send_copy(node, message.clone(), addressees.encode_to_vec(), &mut batch.wakers);
     let hub = Arc::clone(hub);
     let confirmation = Confirmation::of(1);
     let settled = Arc::clone(&confirmation);
     sent.then(move |answer| {
-        let reaction = HolderReplyAction::to(answer, short, addressees.all.iter().any(Addressee::needs_copy));
-        settle(&hub, reaction, SentBundle { node, message, addressees, short }, settled);
+        let reaction =
+            HolderReplyAction::to(answer, under_replicated, addressees.all.iter().any(Addressee::needs_copy));
+        settle(&hub, reaction, SentBundle { node, message, addressees, under_replicated }, settled);
     });
     confirmation
 }
@@ -256,7 +257,7 @@ struct SentBundle {
     node: NodeId,
     message: Message,
     addressees: Addressees,
-    short: UnderReplicated,
+    under_replicated: UnderReplicated,
 }
 
 /// What the publisher's node does after a holder replies.
@@ -278,11 +279,11 @@ impl HolderReplyAction {
     ///
     /// Only the first holder can reject a message. No reply and [`NOT_HELD`] both leave a copy missing. If an
     /// unresponsive holder has the message after all, the copies are deduplicated by ID.
-    fn to(answer: Option<Result<(), Refused>>, short: UnderReplicated, needs_copy: bool) -> Self {
+    fn to(answer: Option<Result<(), Refused>>, under_replicated: UnderReplicated, needs_copy: bool) -> Self {
         match answer {
             Some(Ok(())) => Self::Confirm,
             Some(Err(why)) if why != NOT_HELD => Self::Withdraw(why),
-            _ if short == UnderReplicated::Reject && needs_copy => Self::Reject,
+            _ if under_replicated == UnderReplicated::Reject && needs_copy => Self::Reject,
             _ => Self::StandIn,
         }
     }
@@ -290,7 +291,7 @@ impl HolderReplyAction {
 
 /// Responds to a bundle's publishers once the holder has replied or stopped responding.
 fn settle(hub: &Arc<Hub>, reaction: HolderReplyAction, bundle: SentBundle, settled: Arc<Confirmation>) {
-    let SentBundle { node, message, addressees, short } = bundle;
+    let SentBundle { node, message, addressees, under_replicated } = bundle;
     if matches!(reaction, HolderReplyAction::Reject | HolderReplyAction::StandIn) {
         let undelivered = addressees.all.iter().filter(|addressee| !addressee.needs_copy()).count();
         hub.plane.drops.add(Reason::NodeBehind, undelivered as u64);
@@ -305,7 +306,7 @@ fn settle(hub: &Arc<Hub>, reaction: HolderReplyAction, bundle: SentBundle, settl
             hub.plane.drops.add(Reason::TooFewCopies, 1);
             settled.confirm(Err(Refused::TooFewCopies));
         }
-        HolderReplyAction::StandIn => stand_in(hub, &message, addressees, short, settled),
+        HolderReplyAction::StandIn => stand_in(hub, &message, addressees, under_replicated, settled),
     }
 }
 
@@ -313,7 +314,7 @@ fn settle(hub: &Arc<Hub>, reaction: HolderReplyAction, bundle: SentBundle, settl
 fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
     let report = |one: &Addressee| {
         let held = MessageId { writer: one.writer, number: one.number }.into();
-        let report = Report { held, ..Report::empty(ReportPurpose::Withdraw) };
+        let report = ReplicaReport { held, ..ReplicaReport::empty(ReportPurpose::Withdraw) };
         SessionReport::new(&one.client_id, one.epoch, &report, None)
     };
     let reports = addressees.all.iter().filter(|addressee| addressee.is_first).map(report).collect();
@@ -328,15 +329,15 @@ fn stand_in(
     hub: &Arc<Hub>,
     message: &Message,
     mut addressees: Addressees,
-    short: UnderReplicated,
+    under_replicated: UnderReplicated,
     mut settled: Arc<Confirmation>,
 ) {
     addressees.all.retain(Addressee::needs_copy);
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     let holding = holder::hold_all(hub, &mut batch, message, &addressees, DeliveryPath::Spare);
     let commit = if holding.awaits_store { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
-    if holding.awaits_copies(short) {
+    if holding.awaits_copies(under_replicated) {
         let stored = Confirmation::of(1);
         let outer = settled;
         let both = Confirmation::all([Arc::clone(&stored), hub.replication.await_copies()]).unwrap_or_default();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use primer::frontend::publish::OfferOptions;
 use primer_core::commit::Refused;
 
-use super::{batch::Batch, to_queue};
+use super::{batch::PublishBatch, to_queue};
 use crate::{
     access::Identity,
     publication::Publication,
@@ -27,19 +27,19 @@ pub(crate) struct PublishDelay<'p> {
 /// Holds a publication until it is due, unless its publisher has exhausted its share.
 pub(super) fn hold(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     delay: PublishDelay<'_>,
-) -> to_queue::Answers {
+) -> to_queue::DeliveryResults {
     hold_within_share(hub, batch, publication, delay).unwrap_or_else(|why| to_queue::refusal(&hub.plane, why))
 }
 
 fn hold_within_share(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     delay: PublishDelay<'_>,
-) -> Result<to_queue::Answers, Refused> {
+) -> Result<to_queue::DeliveryResults, Refused> {
     let account = KeptAccount::of(&hub.tenants, delay.by.map(|by| &**by));
     let pool =
         account.as_ref().map_or(Ok(KeptPool::Share), |account| account.find_pool_to_delay(hub, publication.len()))?;

@@ -15,7 +15,7 @@ use primer_core::{commit::Refused, queue::name, time::SteadyTime};
 use tokio::time::{sleep, timeout};
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     pipeline::{self, PublishRoute},
 };
 use crate::{
@@ -137,7 +137,7 @@ fn by_due_time(due: Vec<Delivery>) -> Vec<Delivery> {
 /// Publishes up to one turn's worth of messages. The returned transaction removes them from the queue.
 pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) -> Transaction {
     let mut transaction = hub.plane.node.transaction();
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     for delivery in due.take(BATCH_MAX) {
         publish(hub, &mut batch, &delivery);
         transaction.ack(delivery);
@@ -151,7 +151,7 @@ pub(crate) fn publish_turn(hub: &Arc<Hub>, due: impl Iterator<Item = Delivery>) 
 }
 
 /// Publishes a message, unless it has expired or its publisher is no longer authorized.
-fn publish(hub: &Hub, batch: &mut Batch<'_>, delivery: &Delivery) {
+fn publish(hub: &Hub, batch: &mut PublishBatch<'_>, delivery: &Delivery) {
     let Some((qos, retain, by)) = delivery.key().and_then(schema::read_delayed_note) else {
         return hub.plane.drops.add(Reason::Damaged, 1);
     };

@@ -6,7 +6,7 @@ use primer_core::{address::Address, commit::Refused};
 
 use super::{
     ack_collector::AckCollector,
-    batch::Batch,
+    batch::PublishBatch,
     capacity,
     delay_intake::{PublishDelay, hold},
     share_groups::ServedGroups,
@@ -22,14 +22,14 @@ use crate::{
         delivery::DeliveryResult,
         hub::{Hub, Plane},
         registry::SessionRegistry,
-        replication_state::Replication,
+        replication_state::NodeReplication,
     },
 };
 
 /// Delivers publications with one topic and QoS to their destinations, or holds them until the delay has elapsed.
 pub(super) fn commit_now_or_later(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
     delay: Option<PublishDelay<'_>>,
@@ -46,7 +46,7 @@ pub(super) fn commit_now_or_later(
 }
 
 /// Delivers a burst to its topic's destinations.
-pub(super) fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+pub(super) fn commit(hub: &Hub, batch: &mut PublishBatch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     batch.next_burst();
     match Address::of(burst.first().topic) {
         Address::Topic if hub.access.devices.serves(burst.first().topic) => {
@@ -67,7 +67,7 @@ pub(super) fn commit(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, col
 #[cold]
 pub(super) fn deliver_via_device_service(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
@@ -90,7 +90,7 @@ pub(super) fn deliver_via_device_service(
 }
 
 /// Delivers a burst to all of its topic's destinations. A publish rejected for lack of space reaches none of them.
-fn deliver_to_topic(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+fn deliver_to_topic(hub: &Hub, batch: &mut PublishBatch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     // At QoS 0 the publisher never learns of a rejection, so only the full destination misses the message.
     let room = if collector.is_awaited() { capacity::check(hub, batch, burst) } else { Ok(()) };
     match room {
@@ -121,7 +121,7 @@ pub(super) enum DestinationScope {
 /// Delivers a burst to each of a plain topic's destinations in turn. Every result counts toward the acknowledgement.
 pub(super) fn deliver_to_destinations(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
     wanted: DestinationScope,
@@ -171,7 +171,7 @@ fn record_order(hub: &Hub, burst: Burst<'_, '_>) {
 fn deliver_to_queues_and_logs(
     plane: &Plane,
     registry: &SessionRegistry,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
@@ -182,7 +182,12 @@ fn deliver_to_queues_and_logs(
 }
 
 /// Delivers a burst to the host application's subscribers.
-fn deliver_to_host_app(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+fn deliver_to_host_app(
+    plane: &Plane,
+    batch: &mut PublishBatch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
     if plane.node.backend().has_subscribers() {
         for index in 0..burst.len() {
             let message = batch.own_message(burst, index);
@@ -196,9 +201,9 @@ fn deliver_to_host_app(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_
 /// Delivers a burst to subscribers on other nodes. Most of `$SYS` is local to this node.
 fn deliver_to_other_nodes(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     cluster: &Cluster,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     groups: ServedGroups,
     collector: &mut AckCollector<'_>,
@@ -217,7 +222,12 @@ fn deliver_to_other_nodes(
 }
 
 /// Delivers replies to the host application's calls.
-fn deliver_call_replies(plane: &Plane, batch: &mut Batch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
+fn deliver_call_replies(
+    plane: &Plane,
+    batch: &mut PublishBatch<'_>,
+    burst: Burst<'_, '_>,
+    collector: &mut AckCollector<'_>,
+) {
     for index in 0..burst.len() {
         let message = batch.own_message(burst, index);
         if plane.node.backend().answer(&message) {

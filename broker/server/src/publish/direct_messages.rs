@@ -6,12 +6,12 @@ use std::{sync::Arc, time::Duration};
 use primer_core::message::NEVER_MS;
 use primer_mqtt::codec::packet::QoS;
 
-use super::{batch::Batch, session_delivery};
+use super::{batch::PublishBatch, session_delivery};
 use crate::{
     publication::{Burst, Provenance, Publication},
     session::{
         SharedSession,
-        delivery::{DeliveryOptions, Source},
+        delivery::{DeliveryOptions, DeliverySource},
         hub::Hub,
     },
 };
@@ -86,14 +86,14 @@ impl DirectSender {
             shared_retain: false,
             provenance: &Provenance::DIRECT,
         };
-        let mut batch = Batch::begin(&self.hub);
+        let mut batch = PublishBatch::begin(&self.hub);
         batch.next_burst();
         let options = DeliveryOptions {
             qos: QoS::AtMostOnce,
             retain: false,
             ids: &[],
             share: None,
-            source: Source::Direct,
+            source: DeliverySource::Direct,
             shares_frames: false,
             message_id: None,
         };

@@ -7,22 +7,22 @@ use primer_core::trie::{self, Subscribers};
 use primer_mqtt::codec::packet::QoS;
 use primer_sessions::bundles::AddressedRange;
 
-use super::{batch::Batch, copies, fanout_check, session_delivery};
+use super::{batch::PublishBatch, copies, fanout_check, session_delivery};
 use crate::{
     limits::COPIES_EACH_MAX,
     loops::WANTS_MARKS,
     options::OverlapPolicy,
     publication::Burst,
     session::{
-        SharedSession, Subscription,
-        delivery::{DeliveryOptions, DeliveryResult, Source},
+        RoutedSubscription, SharedSession,
+        delivery::{DeliveryOptions, DeliveryResult, DeliverySource},
         hub::Hub,
     },
 };
 
-type Node = Subscribers<SubscriberKey, Subscription>;
+type FilterSubscribers = Subscribers<SubscriberKey, RoutedSubscription>;
 
-pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, Subscription>;
+pub(super) type ShareGroup = trie::ShareGroup<SubscriberKey, RoutedSubscription>;
 
 /// Sessions belonging to other brokers' bridges, which the fan-out skipped.
 #[derive(Debug)]
@@ -35,12 +35,12 @@ pub(crate) struct BridgeSubscribers {
 /// The routing table nodes whose filters match a topic. Allocates only if filters overlap.
 #[derive(Default)]
 pub(super) struct MatchingNodes<'n> {
-    first: Option<&'n Node>,
-    others: Vec<&'n Node>,
+    first: Option<&'n FilterSubscribers>,
+    others: Vec<&'n FilterSubscribers>,
 }
 
 impl<'n> MatchingNodes<'n> {
-    pub(super) fn add(&mut self, node: &'n Node) {
+    pub(super) fn add(&mut self, node: &'n FilterSubscribers) {
         match self.first {
             None => self.first = Some(node),
             Some(_) => self.others.push(node),
@@ -51,7 +51,7 @@ impl<'n> MatchingNodes<'n> {
         self.first.is_none()
     }
 
-    fn nodes(&self) -> impl Iterator<Item = &'n Node> + Clone {
+    fn nodes(&self) -> impl Iterator<Item = &'n FilterSubscribers> + Clone {
         self.first.into_iter().chain(self.others.iter().copied())
     }
 
@@ -64,9 +64,9 @@ impl<'n> MatchingNodes<'n> {
 /// table.
 pub(super) struct FanOut<'f, 'b> {
     pub(crate) hub: &'f Hub,
-    pub(crate) batch: &'f mut Batch<'b>,
+    pub(crate) batch: &'f mut PublishBatch<'b>,
     pub(super) burst: Burst<'f, 'f>,
-    source: Source,
+    source: DeliverySource,
     /// True if several subscribers receive the burst, so its encoded frames are worth caching.
     shares_frames: bool,
     pub(super) marking: Option<BridgeSubscribers>,
@@ -75,7 +75,12 @@ pub(super) struct FanOut<'f, 'b> {
 }
 
 impl<'f, 'b> FanOut<'f, 'b> {
-    pub(crate) const fn new(hub: &'f Hub, batch: &'f mut Batch<'b>, burst: Burst<'f, 'f>, source: Source) -> Self {
+    pub(crate) const fn new(
+        hub: &'f Hub,
+        batch: &'f mut PublishBatch<'b>,
+        burst: Burst<'f, 'f>,
+        source: DeliverySource,
+    ) -> Self {
         Self { hub, batch, burst, source, shares_frames: false, marking: None, copies: Vec::new() }
     }
 
@@ -83,7 +88,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
     pub(super) fn deliver_to_subscription(
         &mut self,
         which: impl ExactSizeIterator<Item = usize> + Clone,
-        subscription: &Subscription,
+        subscription: &RoutedSubscription,
         answer: impl FnMut(usize, DeliveryResult),
     ) {
         let options = DeliveryOptions {
@@ -127,7 +132,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
         }
     }
 
-    fn deliver_per_subscription(&mut self, node: &Node, answer: &mut impl FnMut(usize, DeliveryResult)) {
+    fn deliver_per_subscription(&mut self, node: &FilterSubscribers, answer: &mut impl FnMut(usize, DeliveryResult)) {
         self.shares_frames = node.direct_len() > 1;
         for (key, subscription) in node.direct() {
             if subscription.options.no_local && self.skips_no_local(key, subscription) {
@@ -157,7 +162,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
 
     pub(super) fn deliver_to_sessions(
         &mut self,
-        mut matches: Vec<(SubscriberKey, &Subscription)>,
+        mut matches: Vec<(SubscriberKey, &RoutedSubscription)>,
         answer: &mut impl FnMut(usize, DeliveryResult),
     ) {
         let first = self.burst.first();
@@ -197,12 +202,12 @@ impl<'f, 'b> FanOut<'f, 'b> {
 
     /// Returns true if a subscription with No Local is the publisher's own, or gets the marked copy instead.
     #[inline(never)]
-    fn skips_no_local(&mut self, key: SubscriberKey, subscription: &Subscription) -> bool {
+    fn skips_no_local(&mut self, key: SubscriberKey, subscription: &RoutedSubscription) -> bool {
         let is_for_all = match &self.marking {
             Some(marking) => marking.is_for_all,
             None => self.hub.outlets.is_any() || self.burst.first().provenance.passage.is_marked,
         };
-        if self.source == Source::ThisNode && needs_marked_copy(self.burst, key, subscription, is_for_all) {
+        if self.source == DeliverySource::ThisNode && needs_marked_copy(self.burst, key, subscription, is_for_all) {
             self.hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
             self.marking
                 .get_or_insert(BridgeSubscribers { is_for_all, subscribers: BTreeSet::new() })
@@ -219,7 +224,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
 pub(super) fn needs_marked_copy(
     burst: Burst<'_, '_>,
     key: SubscriberKey,
-    Subscription { options, id, .. }: &Subscription,
+    RoutedSubscription { options, id, .. }: &RoutedSubscription,
     is_for_all: bool,
 ) -> bool {
     let asks = *id == Some(WANTS_MARKS);
@@ -232,8 +237,8 @@ pub(super) fn needs_marked_copy(
 /// Node-RED gives each subscription an identifier, and acknowledges but discards any message that has several. It is
 /// recognized by its default client ID or its default of Retain As Published. A client mistaken for it gets the same
 /// copies that mosquitto would send.
-fn needs_separate_copies(matching: &[(SubscriberKey, &Subscription)]) -> bool {
-    let is_like_node_red = |Subscription { id, options, session, .. }: &Subscription| {
+fn needs_separate_copies(matching: &[(SubscriberKey, &RoutedSubscription)]) -> bool {
+    let is_like_node_red = |RoutedSubscription { id, options, session, .. }: &RoutedSubscription| {
         let has_sign = options.retain_as_published || session.client_id.starts_with("nodered");
         // No Local indicates a bridge, which would forward every copy.
         id.is_some() && has_sign && !options.no_local

@@ -11,10 +11,10 @@ use primer_core::trie::Subscribers;
 use crate::{
     diagnostics::model::{Finding, Severity, cut},
     limits::IDLE_MATCHES_MIN,
-    session::{SharedSession, Subscription, hub::Hub},
+    session::{RoutedSubscription, SharedSession, hub::Hub},
 };
 
-type Node = Subscribers<SubscriberKey, Subscription>;
+type FilterSubscribers = Subscribers<SubscriberKey, RoutedSubscription>;
 
 /// One user's matching subscriptions.
 #[derive(Default)]
@@ -28,8 +28,13 @@ struct MatchTally<'n> {
 
 /// Raises the `subscription_load` alarm if `topic` has too many idle matches. Checks at most one topic per second.
 #[inline]
-pub(super) fn sample<'n>(hub: &Hub, now_ms: u64, topic: &str, nodes: impl Iterator<Item = &'n Node> + Clone) {
-    let members = |node: &Node| node.groups().map(|(_, group)| group.members().len()).sum::<usize>();
+pub(super) fn sample<'n>(
+    hub: &Hub,
+    now_ms: u64,
+    topic: &str,
+    nodes: impl Iterator<Item = &'n FilterSubscribers> + Clone,
+) {
+    let members = |node: &FilterSubscribers| node.groups().map(|(_, group)| group.members().len()).sum::<usize>();
     let matches: usize = nodes.clone().map(|node| node.direct_len() + members(node)).sum();
     if matches >= IDLE_MATCHES_MIN
         && hub.diagnostics.subscription_load.try_start_sample(now_ms)
@@ -40,7 +45,7 @@ pub(super) fn sample<'n>(hub: &Hub, now_ms: u64, topic: &str, nodes: impl Iterat
 }
 
 #[cold]
-fn inspect<'n>(hub: &Hub, topic: &str, nodes: impl Iterator<Item = &'n Node>) -> Option<Finding> {
+fn inspect<'n>(hub: &Hub, topic: &str, nodes: impl Iterator<Item = &'n FilterSubscribers>) -> Option<Finding> {
     // The flag marks the subscriptions that get a copy: every direct one, and one member of each share group.
     let mut matches: Vec<(&SharedSession, bool)> = Vec::new();
     for node in nodes {

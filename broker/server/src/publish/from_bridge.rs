@@ -1,13 +1,13 @@
 //! Screens messages that may have passed through other brokers, and passes the new ones on to [`admission`].
 
-use primer_core::message::{NEVER_MS, Parts};
+use primer_core::message::{MessageParts, NEVER_MS};
 use primer_mqtt::{codec::packet::QoS, session::PublishToken};
 
 use super::{
     ack_collector::Acks,
     admission,
-    arrival::{Arrival, Publisher, forwarded},
-    batch::Batch,
+    arrival::{ClientPublish, PublishingClient, forwarded},
+    batch::PublishBatch,
 };
 use crate::{
     access::Identity,
@@ -45,11 +45,11 @@ pub(crate) fn trust(access: &AccessControl, identity: &Identity) -> MarkTrust {
 #[inline(never)]
 pub(crate) fn publish(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     acks: &mut Acks,
-    from: &Publisher<'_>,
+    from: &PublishingClient<'_>,
     trust: MarkTrust,
-    arrivals: &[Arrival<'_, '_>],
+    arrivals: &[ClientPublish<'_, '_>],
 ) -> ScreeningResult {
     let source = MessageSender { client_id: &from.identity.client_id, came_from: from.bridge, trust };
     let own = hub.loops.name(&hub.plane.node, batch.now_ms);
@@ -61,7 +61,7 @@ pub(crate) fn publish(
     for (index, arrival) in arrivals.iter().enumerate() {
         let incoming = arrival.incoming;
         let properties = forwarded(arrival.incoming);
-        let parts = Parts {
+        let parts = MessageParts {
             topic: &incoming.topic,
             properties: &properties,
             payload: incoming.payload,

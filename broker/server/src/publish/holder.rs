@@ -25,11 +25,11 @@ use primer_core::{
 use primer_mqtt::codec::packet::QoS;
 use primer_sessions::{
     DeliveryPath,
-    admission::{Arrival, HoldResult, IntakeAction, StorageTarget},
+    admission::{HoldResult, HolderArrival, IntakeAction, StorageTarget},
     wire::{Addressee, Addressees, Message as _},
 };
 
-use super::{batch::Batch, retained_in_cluster, session_queue};
+use super::{batch::PublishBatch, retained_in_cluster, session_queue};
 use crate::{
     limits::{BUNDLE_BYTES_MAX, READY_KEPT_MAX},
     publication::{Burst, Publication},
@@ -37,16 +37,16 @@ use crate::{
     schema::{self, SubscriptionIds},
     session::{
         SessionState,
-        delivery::{self, DeliveryOptions, DeliveryResult, Queued, Source},
+        delivery::{self, DeliveryOptions, DeliveryResult, DeliverySource, SessionItem},
         hub::{Hub, Plane},
         loading::ids_of,
         state::durable::disk_health,
     },
-    stats::Stats,
+    stats::BrokerStats,
 };
 
 /// Holds a message from another node for the sessions that node named.
-pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addressees: &[u8]) -> HoldResult {
+pub(crate) fn receive(hub: &Hub, batch: &mut PublishBatch<'_>, message: &Message, addressees: &[u8]) -> HoldResult {
     let Ok(addressees) = Addressees::decode(addressees) else {
         return HoldResult { is_partial: true, ..HoldResult::default() };
     };
@@ -61,7 +61,7 @@ pub(crate) fn receive(hub: &Hub, batch: &mut Batch<'_>, message: &Message, addre
 /// Holds a message, or a bundle, for each addressed session.
 pub(super) fn hold_all(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     message: &Message,
     addressees: &Addressees,
     path: DeliveryPath,
@@ -112,7 +112,7 @@ impl BundleIntake<'_> {
     ///
     /// A session that is unknown here, or has a different epoch, makes the result partial rather than a rejection.
     /// Either node may be missing the latest row, so the sender keeps the messages.
-    fn hold_for_session(&mut self, batch: &mut Batch<'_>, one: &Addressee) {
+    fn hold_for_session(&mut self, batch: &mut PublishBatch<'_>, one: &Addressee) {
         let Self { hub, burst, path, ref mut holding } = *self;
         let stands_in = path == DeliveryPath::Spare;
         let topic = burst.first().topic;
@@ -130,7 +130,7 @@ impl BundleIntake<'_> {
             retain: note.retain,
             ids,
             share,
-            source: Source::OtherNode,
+            source: DeliverySource::OtherNode,
             shares_frames: false,
             message_id: None,
         };
@@ -194,16 +194,19 @@ pub(super) struct HeldMessage<'h> {
 /// Adds a message to the queue, unless it is already held or complete.
 pub(super) fn hold(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     held: &HeldMessage<'_>,
 ) -> DeliveryResult {
     replicas::ensure_stored(&hub.plane, &hub.registry, state);
     state.page_out_if_offline(&hub.plane);
-    let arrival = Arrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
-    let short = || hub.settings.options().cluster.short(held.burst.first().topic);
-    let storage =
-        arrival.storage(disk_health(hub.plane.storage(), state.durable.as_deref()), state.is_connected(), short);
+    let arrival = HolderArrival { message_id: held.message_id, path: held.path, is_first: held.is_first };
+    let under_replicated = || hub.settings.options().cluster.under_replicated(held.burst.first().topic);
+    let storage = arrival.storage(
+        disk_health(hub.plane.storage(), state.durable.as_deref()),
+        state.is_connected(),
+        under_replicated,
+    );
     let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
         StorageTarget::Disk => check_disk(&hub.plane, state, held),
         StorageTarget::Memory(_) => Ok(()),
@@ -271,7 +274,7 @@ fn check_disk(plane: &Plane, state: &SessionState, held: &HeldMessage<'_>) -> Re
 /// Queues a message the way a standalone broker would.
 fn hold_by_policy(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     held: &HeldMessage<'_>,
     position: Position,
@@ -297,8 +300,8 @@ fn hold_by_policy(
 /// Queues a message that is known to fit.
 fn hold_copy(
     plane: &Plane,
-    stats: &Stats,
-    batch: &mut Batch<'_>,
+    stats: &BrokerStats,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     held: &HeldMessage<'_>,
     position: Position,
@@ -314,7 +317,7 @@ fn hold_copy(
     let retain = options.retain;
     let share = options.share.map(Arc::clone);
     let was_retained = publication.retain;
-    let mut item = Queued { qos, retain, was_retained, ids, share, cost, expires_at_ms, ..Queued::blank() };
+    let mut item = SessionItem { qos, retain, was_retained, ids, share, cost, expires_at_ms, ..SessionItem::blank() };
     if is_stored {
         let ticket = batch.ticket(index);
         ticket.add();

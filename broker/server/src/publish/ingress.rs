@@ -6,11 +6,11 @@ use std::sync::Arc;
 use primer::{
     Message,
     drops::Reason,
-    frontend::publish::{Admission, Arriving, Ingress, IngressOutput},
+    frontend::publish::{Ingress, IngressDecision, IngressMessage, IngressOutput},
 };
-use primer_core::{address::Target, commit::Refused};
+use primer_core::{address::TopicTarget, commit::Refused};
 
-use super::{ack_collector::AckCollector, batch::Batch, delay_intake::PublishDelay, destinations, to_queue};
+use super::{ack_collector::AckCollector, batch::PublishBatch, delay_intake::PublishDelay, destinations, to_queue};
 use crate::{
     blocking,
     diagnostics::{incidents::IncidentEvent, model::Kind},
@@ -18,7 +18,7 @@ use crate::{
     session::{
         delivery::DeliveryResult,
         hub::{Hub, Plane},
-        uncommitted::Moved,
+        uncommitted::PendingSessionMove,
     },
 };
 
@@ -26,7 +26,7 @@ use crate::{
 /// destinations.
 pub(super) fn route(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
     delay: Option<PublishDelay<'_>>,
@@ -41,7 +41,7 @@ pub(super) fn route(
 /// Passes publications on one topic through the ingress and on to their destinations, after any delay.
 fn apply_rules(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     ingress: &Arc<dyn Ingress>,
     publications: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
@@ -51,16 +51,16 @@ fn apply_rules(
     let mut passed = 0;
     for (index, publication) in publications.iter().enumerate() {
         let admission = blocking::run(batch.is_overdue(&hub.plane), || ingress.admit(&arriving(publication)));
-        if matches!(admission, Admission::Pass) {
+        if matches!(admission, IngressDecision::Pass) {
             continue;
         }
         route_unchanged(hub, batch, publications, passed..index, collector, delay);
         passed = index + 1;
         collector.base = index;
         match admission {
-            Admission::Pass => {}
-            Admission::Refused(why) => refuse(&hub.plane, collector, why),
-            Admission::Changed { message, products, draft, undo } => {
+            IngressDecision::Pass => {}
+            IngressDecision::Refused(why) => refuse(&hub.plane, collector, why),
+            IngressDecision::Changed { message, products, draft, undo } => {
                 let refused = collector.refused;
                 if let Err(why) = check_room(&hub.plane, message.as_ref(), &products) {
                     refuse(&hub.plane, collector, why); // no destination has a message yet
@@ -95,7 +95,7 @@ fn apply_rules(
                 } else {
                     batch.draft.append(draft);
                     if !undo.is_nothing() && hub.plane.storage().is_some() {
-                        batch.moves(&hub.uncommitted, Moved::Remembered(undo));
+                        batch.moves(&hub.uncommitted, PendingSessionMove::Remembered(undo));
                     }
                 }
             }
@@ -123,7 +123,7 @@ fn check_room(plane: &Plane, message: Option<&Message>, products: &[IngressOutpu
 
 fn route_unchanged(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publications: &[Publication<'_>],
     range: std::ops::Range<usize>,
     collector: &mut AckCollector<'_>,
@@ -133,8 +133,8 @@ fn route_unchanged(
     destinations::commit_now_or_later(hub, batch, &publications[range], collector, delay);
 }
 
-fn arriving<'a>(publication: &Publication<'a>) -> Arriving<'a> {
-    Arriving {
+fn arriving<'a>(publication: &Publication<'a>) -> IngressMessage<'a> {
+    IngressMessage {
         topic: publication.topic,
         properties: publication.forward,
         payload: publication.payload,
@@ -154,7 +154,7 @@ fn refuse(plane: &Plane, collector: &mut AckCollector<'_>, why: Refused) {
 /// Delivers a message created by a rule to its topic or queue.
 fn produce(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     source: &Publication<'_>,
     provenance: &Provenance,
     product: &IngressOutput,
@@ -171,8 +171,8 @@ fn produce(
     };
     let before = delay.map(|delay| delay.seconds);
     let (topic, seconds) = match target(built.topic()) {
-        Ok(Target { topic, delay_s: None, .. }) => (topic, before),
-        Ok(Target { topic, delay_s: Some(more), .. }) => (topic, Some(before.unwrap_or(0).saturating_add(more))),
+        Ok(TopicTarget { topic, delay_s: None, .. }) => (topic, before),
+        Ok(TopicTarget { topic, delay_s: Some(more), .. }) => (topic, Some(before.unwrap_or(0).saturating_add(more))),
         Err(why) => return refuse(&hub.plane, collector, why),
     };
     // The client's permissions are checked only for the topic it published to. Other topics are chosen by the rule.

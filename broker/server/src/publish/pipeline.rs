@@ -1,14 +1,14 @@
 //! The entry points of the publish path: [`publish`] for clients, and [`publish_unacknowledged`] for messages that no
 //! connection is waiting for. The [parent module](super) lists the steps that follow.
 
-use primer_core::{address::Target, message::NEVER_MS};
+use primer_core::{address::TopicTarget, message::NEVER_MS};
 use primer_mqtt::codec::packet::QoS;
 
 use super::{
     ack_collector::{AckCollector, Acks},
     admission,
-    arrival::{Arrival, Publisher},
-    batch::Batch,
+    arrival::{ClientPublish, PublishingClient},
+    batch::PublishBatch,
     delay_intake::{PublishDelay, hold},
     destinations::{self, DestinationScope},
     from_bridge, ingress,
@@ -22,10 +22,10 @@ use crate::{
 /// Processes a burst of publishes from a client. Their outcomes are released through `acks`.
 pub(crate) fn publish(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     acks: &mut Acks,
-    from: &Publisher<'_>,
-    arrivals: &[Arrival<'_, '_>],
+    from: &PublishingClient<'_>,
+    arrivals: &[ClientPublish<'_, '_>],
 ) {
     if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
         hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
@@ -52,7 +52,7 @@ pub(crate) enum PublishRoute {
 /// message.
 pub(crate) fn publish_unacknowledged(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     via: PublishRoute,
 ) -> bool {
@@ -62,7 +62,7 @@ pub(crate) fn publish_unacknowledged(
         PublishRoute::Ingress => ingress::route(hub, batch, std::slice::from_ref(publication), &mut collector, None),
         PublishRoute::Destinations => destinations::commit(hub, batch, Burst::one(publication), &mut collector),
         PublishRoute::Program => {
-            let Ok(Target { topic, address, delay_s }) = target(publication.topic) else { return false };
+            let Ok(TopicTarget { topic, address, delay_s }) = target(publication.topic) else { return false };
             if address.needs_connection() {
                 return false; // the program calls the node directly
             }
@@ -86,7 +86,7 @@ pub(crate) fn publish_unacknowledged(
 }
 
 /// Publishes a QoS 0 message as the broker itself.
-pub(crate) fn publish_text(hub: &Hub, batch: &mut Batch, topic: &str, payload: &[u8], retain: bool) {
+pub(crate) fn publish_text(hub: &Hub, batch: &mut PublishBatch, topic: &str, payload: &[u8], retain: bool) {
     let publication = Publication {
         topic,
         forward: &[],

@@ -9,12 +9,12 @@ use crate::{
     access::Identity,
     diagnostics::{Diagnostics, incidents::IncidentEvent, model::Kind},
     publication::{Burst, Publication},
-    settings::Settings,
-    stats::Stats,
+    settings::BrokerSettings,
+    stats::BrokerStats,
 };
 
 /// Returns the reason code for a rejection.
-pub(crate) fn code_of(settings: &Settings, why: Refused) -> ReasonCode {
+pub(crate) fn code_of(settings: &BrokerSettings, why: Refused) -> ReasonCode {
     match why {
         Refused::ByRule(code) | Refused::ByNode(code) => ReasonCode(code),
         Refused::NotAuthorized => settings.denial(),
@@ -47,7 +47,7 @@ pub(super) fn note_refusal(
 }
 
 pub(super) fn log_rejected_publish(
-    stats: &Stats,
+    stats: &BrokerStats,
     now_ms: u64,
     identity: &Identity,
     publication: &Publication<'_>,

@@ -5,7 +5,7 @@ use primer_mqtt::Version;
 
 use super::{
     ack_collector::AckCollector,
-    arrival::Publisher,
+    arrival::PublishingClient,
     control,
     refusal::{log_rejected_publish, note_refusal},
 };
@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) fn handle_control_requests(
     hub: &Hub,
-    from: &Publisher<'_>,
+    from: &PublishingClient<'_>,
     requests: &[Publication<'_>],
     collector: &mut AckCollector<'_>,
 ) {
@@ -33,7 +33,7 @@ pub(super) fn handle_control_requests(
 #[inline(never)]
 pub(super) fn take_answers(
     hub: &Hub,
-    from: &Publisher<'_>,
+    from: &PublishingClient<'_>,
     token: &str,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,

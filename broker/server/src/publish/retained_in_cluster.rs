@@ -6,18 +6,18 @@
 use std::sync::Arc;
 
 use primer::frontend::cluster::{
-    Cluster, Confirmation, Forwarded,
+    Cluster, Confirmation, ForwardedMessage,
     retained::{Recipient, Replacement},
 };
 use primer_core::{
     commit::Refused,
-    message::{Message, NEVER_MS, Parts},
+    message::{Message, MessageParts, NEVER_MS},
 };
 use primer_mqtt::codec::packet::QoS;
 use serde_json::json;
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     retained_store::{self, RetainTerms},
 };
 use crate::{
@@ -26,13 +26,13 @@ use crate::{
     publication::{Burst, Publication, RetainedChange, qos_of},
     schema,
     session::{
-        Subscription,
+        RoutedSubscription,
         delivery::DeliveryResult,
         hub::{Hub, Plane},
-        replication_state::Replication,
+        replication_state::NodeReplication,
         retained_notes::RetainedRetries,
     },
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// Maximum number of rejected messages retried at a time.
@@ -55,7 +55,7 @@ pub(crate) struct RetainResult {
 pub(crate) fn retain(
     hub: &Hub,
     cluster: &Cluster,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     change: RetainedChange,
 ) -> RetainResult {
@@ -85,7 +85,7 @@ pub(crate) fn retain(
         }
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
     }
-    let forwarded = Forwarded { message, qos: publication.qos as u8, retain: true };
+    let forwarded = ForwardedMessage { message, qos: publication.qos as u8, retain: true };
     let confirmation = cluster.retained().put(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
     RetainResult { kept, has_row: true, confirmation }
 }
@@ -106,7 +106,7 @@ fn retains_despite_rejection(plane: &Plane, cluster: &Cluster, notes: &RetainedR
 /// Applies retained messages that other nodes have changed.
 pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<str>>) {
     let Some(cluster) = hub.plane.node.cluster() else { return };
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     topics.into_iter().for_each(|topic| apply_retained_row(hub, cluster, &mut batch, topic));
     batch.finish(hub);
     if hub.plane.budget.is_short() {
@@ -118,7 +118,7 @@ pub(crate) fn take_over<'t>(hub: &Hub, topics: impl IntoIterator<Item = &'t Box<
 ///
 /// The feed has already picked the last writer, so there is no need to compare stamps. Local publishes update the store
 /// and the feed under the same lock, so the row is never older than the store, and late or repeated calls are harmless.
-fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic: &str) {
+fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut PublishBatch<'_>, topic: &str) {
     let recipients = live_recipients(&hub.settings, &hub.plane, cluster, topic); // the routing table is locked before the notes
     let mut notes = hub.replication.retained_notes.lock();
     let present = hub.plane.retained.get(topic);
@@ -157,7 +157,7 @@ fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic
     let before = refused.or_else(|| present.as_ref().map(|kept| (kept.message.clone(), qos_of(kept.qos))));
     if is_late {
         let (before, qos) = before.unwrap_or_else(|| (tombstone_message(topic), qos));
-        let before = Forwarded { message: before, qos: qos as u8, retain: true };
+        let before = ForwardedMessage { message: before, qos: qos as u8, retain: true };
         hub.replication.retained_wills.lock().handle_late_row(before, &message);
     }
     let publication = Publication::of_message(&message, qos, true, batch.now_ms);
@@ -177,7 +177,7 @@ fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut Batch<'_>, topic
 /// locked.
 pub(crate) fn after_arrival(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     now_ms: u64,
     recipients: &[Recipient],
     topic: &str,
@@ -192,7 +192,7 @@ pub(crate) fn after_arrival(
 }
 
 /// Returns the local subscribers that receive a topic row's message live rather than through a queue.
-fn live_recipients(settings: &Settings, plane: &Plane, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
+fn live_recipients(settings: &BrokerSettings, plane: &Plane, cluster: &Cluster, topic: &str) -> Vec<Recipient> {
     let qos =
         cluster.retained().get(topic).and_then(|(value, _)| value).map_or(QoS::AtMostOnce, |value| qos_of(value.qos));
     let routes = plane.routes.read();
@@ -208,8 +208,8 @@ fn live_recipients(settings: &Settings, plane: &Plane, cluster: &Cluster, topic:
 }
 
 /// Returns true if a subscription belongs to the recipient and may be sent a message at this QoS again.
-pub(crate) fn matches_recipient(recipient: &Recipient, subscription: &Subscription, qos: QoS) -> bool {
-    let Subscription { session, options, .. } = subscription;
+pub(crate) fn matches_recipient(recipient: &Recipient, subscription: &RoutedSubscription, qos: QoS) -> bool {
+    let RoutedSubscription { session, options, .. } = subscription;
     let qos = options.qos.min(qos);
     // With No Local, the value may be the client's own [MQTT-3.8.3-3]. At QoS 2, the client must never get a duplicate.
     if options.no_local || qos == QoS::ExactlyOnce || !session.is_online() {
@@ -239,21 +239,21 @@ pub(crate) fn of_cluster(cluster: &Cluster, topic: &str) -> Option<(Message, QoS
     cluster.retained().get(topic).map(|(value, _)| message_or_tombstone(topic, value))
 }
 
-fn message_or_tombstone(topic: &str, value: Option<Forwarded>) -> (Message, QoS) {
+fn message_or_tombstone(topic: &str, value: Option<ForwardedMessage>) -> (Message, QoS) {
     match value {
-        Some(Forwarded { message, qos, .. }) => (message, qos_of(qos)),
+        Some(ForwardedMessage { message, qos, .. }) => (message, qos_of(qos)),
         None => (tombstone_message(topic), QoS::AtMostOnce),
     }
 }
 
 pub(super) fn tombstone_message(topic: &str) -> Message {
-    Message::new(&Parts { topic, properties: &[], payload: &[], expires_at_ms: NEVER_MS })
+    Message::new(&MessageParts { topic, properties: &[], payload: &[], expires_at_ms: NEVER_MS })
 }
 
 /// Updates a topic's retained message on this node.
 fn keep(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     terms: RetainTerms,
     notes: &mut RetainedRetries,
@@ -281,7 +281,7 @@ pub(crate) fn restore(plane: &Plane, message: &Message, qos: u8, note: &[u8]) {
     };
     let stamp = schema::retained_stamp(note).or_else(after_deletion).unwrap_or_else(|| cluster.rows().first_stamp());
     // No acknowledgement depends on the confirmation.
-    let _ = cluster.retained().put(&Forwarded { message: message.clone(), qos, retain: true }, stamp);
+    let _ = cluster.retained().put(&ForwardedMessage { message: message.clone(), qos, retain: true }, stamp);
 }
 
 /// Announces all retained messages of a node that joins at runtime. The cluster's messages count as newer.
@@ -295,7 +295,7 @@ pub(crate) fn announce(plane: &Plane) {
 ///
 /// The row is left in place on the other nodes. Writing the local message back would overwrite what they have
 /// acknowledged since this disk failed.
-pub(crate) fn store_later(plane: &Plane, replication: &Replication, topic: &str) {
+pub(crate) fn store_later(plane: &Plane, replication: &NodeReplication, topic: &str) {
     if let Some(refused) = plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
         replication.retained_notes.lock().refused.insert(topic.into(), refused);
     }
@@ -305,14 +305,14 @@ pub(crate) fn store_later(plane: &Plane, replication: &Replication, topic: &str)
 ///
 /// The deletion is stamped just after the message rather than with the current time, so a later publish survives even
 /// if this node hasn't seen it.
-pub(crate) fn expire(plane: &Plane, replication: &Replication, now_ms: u64, topic: &str) {
+pub(crate) fn expire(plane: &Plane, replication: &NodeReplication, now_ms: u64, topic: &str) {
     let Some(cluster) = plane.node.cluster() else { return };
     let _order_guard = replication.retained_notes.lock();
     if let Some((Some(present), stamp)) = cluster.retained().get(topic)
         && present.message.is_expired(now_ms)
         && stamp.is_by(cluster.node())
     {
-        let forwarded = Forwarded { message: tombstone_message(topic), qos: 0, retain: true };
+        let forwarded = ForwardedMessage { message: tombstone_message(topic), qos: 0, retain: true };
         // No acknowledgement depends on the confirmation.
         let _ = cluster.retained().put(&forwarded, stamp.after(stamp));
     }

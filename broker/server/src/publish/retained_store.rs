@@ -9,7 +9,7 @@ use primer::{
 use primer_core::{address::SYS, commit::Refused};
 use primer_mqtt::codec::packet::QoS;
 
-use super::batch::Batch;
+use super::batch::PublishBatch;
 use crate::{
     limits::SHOWN_BYTES_MAX,
     publication::Publication,
@@ -18,7 +18,7 @@ use crate::{
         delivery::DeliveryResult,
         hub::{Hub, Plane},
         kept_messages::{KeptAccount, KeptPool},
-        uncommitted::{Moved, RetainedReplacement},
+        uncommitted::{PendingSessionMove, RetainedReplacement},
     },
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct RetainTerms {
 /// Updates a topic's retained message. On disk, retained messages live in one of the node's internal queues.
 pub(crate) fn keep(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     terms: RetainTerms,
 ) -> DeliveryResult {
@@ -55,7 +55,7 @@ pub(crate) fn answer(plane: &Plane, kept: Result<DeliveryResult, Refused>) -> De
 /// Fails if the store or memory is full, or the disk is overloaded. The previous message is kept.
 pub(crate) fn try_store_retained(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     RetainTerms { is_vital, stamp }: RetainTerms,
 ) -> Result<DeliveryResult, Refused> {
@@ -112,7 +112,7 @@ pub(crate) fn try_store_retained(
     if let Some(moving) = moving.as_mut().filter(|_| has_changed) {
         let topic = publication.topic.into();
         let replaced = RetainedReplacement { topic, position, before, inherits: false };
-        batch.moved.push(moving.add(Moved::Retained(replaced)));
+        batch.moved.push(moving.add(PendingSessionMove::Retained(replaced)));
     }
     // The topic may have just been cleared at QoS 0, without a sync. In a cluster, the deletion is a row that must
     // survive a restart, because another node may have a message.

@@ -5,7 +5,7 @@ use primer_mqtt::codec::packet::QoS;
 use primer_sessions::bundles::AddressedRange;
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     copies,
     session_queue::{enqueue, send_now},
 };
@@ -13,7 +13,7 @@ use crate::{
     publication::Burst,
     session::{
         SharedSession,
-        delivery::{DeliveryOptions, DeliveryResult, Source},
+        delivery::{DeliveryOptions, DeliveryResult, DeliverySource},
         hub::Hub,
     },
 };
@@ -25,7 +25,7 @@ use crate::{
 #[must_use]
 pub(crate) fn deliver(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     session: &SharedSession,
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
@@ -36,8 +36,8 @@ pub(crate) fn deliver(
     guard.stay_awake();
     let state = &mut *guard;
     let is_subscriber = match options.source {
-        Source::Direct => !state.has_ended(),
-        Source::ThisNode | Source::OtherNode => state.takes(&hub.access, burst.first().topic),
+        DeliverySource::Direct => !state.has_ended(),
+        DeliverySource::ThisNode | DeliverySource::OtherNode => state.takes(&hub.access, burst.first().topic),
     };
     if !is_subscriber {
         drop(guard);

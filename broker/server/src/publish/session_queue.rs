@@ -14,17 +14,17 @@ use primer_core::{
 use primer_mqtt::{
     ReasonCode,
     codec::packet::QoS,
-    session::{Delivery, Sent},
+    session::{OutboundMessage, SendOutcome},
 };
 
-use super::{batch::Batch, to_queue::dead_letter};
+use super::{batch::PublishBatch, to_queue::dead_letter};
 use crate::{
     limits::{PUMP_BYTES_MAX, READY_KEPT_MAX},
     publication::{Burst, Publication},
     schema::SubscriptionIds,
     session::{
         SessionState,
-        delivery::{self, DeliveryOptions, DeliveryResult, Queued},
+        delivery::{self, DeliveryOptions, DeliveryResult, SessionItem},
         hub::{Hub, Plane},
     },
 };
@@ -32,7 +32,7 @@ use crate::{
 /// Writes QoS 0 messages to the connection's buffer, or drops them if the client is offline.
 pub(crate) fn send_now(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
@@ -64,14 +64,14 @@ pub(crate) fn send_now(
 }
 
 /// Returns true if `bytes` more fit within the limits, so messages needn't be checked individually.
-fn has_capacity_for(plane: &Plane, batch: &Batch<'_>, state: &SessionState, bytes: usize) -> bool {
+fn has_capacity_for(plane: &Plane, batch: &PublishBatch<'_>, state: &SessionState, bytes: usize) -> bool {
     let bytes = state.backlog() + bytes;
     bytes <= batch.options.outbox_bytes_max && (bytes <= PUMP_BYTES_MAX || !state.memory.is_exhausted(&plane.budget))
 }
 
 fn send_one_now(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     options: &DeliveryOptions<'_>,
     publication: &Publication<'_>,
@@ -88,7 +88,7 @@ fn send_one_now(
         }
         return;
     }
-    let delivery = Delivery {
+    let delivery = OutboundMessage {
         topic: publication.topic,
         forward: publication.forward,
         payload: publication.payload,
@@ -98,9 +98,9 @@ fn send_one_now(
         subscription_ids: options.ids,
     };
     match state.active.send_at_most_once(&delivery) {
-        Sent::Written => batch.count_sent(1, publication.payload.len()),
-        Sent::TooLarge => drop_unsent(hub, state, Reason::TooLarge, publication),
-        Sent::Offline => drop_unsent(hub, state, Reason::Offline, publication),
+        SendOutcome::Written => batch.count_sent(1, publication.payload.len()),
+        SendOutcome::TooLarge => drop_unsent(hub, state, Reason::TooLarge, publication),
+        SendOutcome::Offline => drop_unsent(hub, state, Reason::Offline, publication),
     }
 }
 
@@ -113,7 +113,7 @@ fn drop_unsent(hub: &Hub, state: &mut SessionState, reason: Reason, publication:
 /// Queues QoS 1 and 2 messages, and sends them immediately as far as the client's window allows.
 pub(crate) fn enqueue(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     options: &DeliveryOptions<'_>,
     burst: Burst<'_, '_>,
@@ -161,12 +161,13 @@ pub(crate) fn enqueue(
         }
         let answered = if state.durable.is_none() {
             let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
-            let mut item = Queued::new(message, options.qos, options.retain, ids, share);
+            let mut item = SessionItem::new(message, options.qos, options.retain, ids, share);
             item.was_retained = publication.retain;
             DeliveryResult::Queued(state.active.queue.push(batch.now_ms, item))
         } else {
             let message = goes_at_once.then(|| batch.message(publication));
-            let item = Queued { message, qos: options.qos, retain: options.retain, ids, share, ..Queued::blank() };
+            let item =
+                SessionItem { message, qos: options.qos, retain: options.retain, ids, share, ..SessionItem::blank() };
             store(hub, batch, state, options, publication, index, item)
         };
         if !goes_at_once && matches!(answered, DeliveryResult::Queued(Ok(_)) | DeliveryResult::Stored) {
@@ -222,12 +223,12 @@ fn evict_oldest_messages(state: &mut SessionState, bytes: usize) {
 /// is sent immediately.
 fn store(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     state: &mut SessionState,
     options: &DeliveryOptions<'_>,
     publication: &Publication<'_>,
     index: usize,
-    mut item: Queued,
+    mut item: SessionItem,
 ) -> DeliveryResult {
     let (Some(durable), Some(storage)) = (&mut state.durable, hub.plane.storage()) else { return DeliveryResult::Gone };
     if let Err(why) = storage.admits() {

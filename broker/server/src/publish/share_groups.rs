@@ -13,7 +13,7 @@ use primer::{
 };
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     fanout::{FanOut, ShareGroup},
     share_dispatch,
 };
@@ -22,10 +22,10 @@ use crate::{
     limits::SHARE_LOOKS_MAX,
     options::ShareStrategy,
     publication::Burst,
-    schema::Share,
+    schema::ShareRef,
     session::{
-        Subscription,
-        delivery::{DeliveryResult, Source},
+        RoutedSubscription,
+        delivery::{DeliveryResult, DeliverySource},
         hub::Hub,
     },
 };
@@ -109,10 +109,15 @@ pub(super) fn deliver_peer_burst<'g>(
 }
 
 /// Hands a message that its session could not deliver over to another member of the same share group, on any node.
-pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, share: &Share) -> DeliveryResult {
+pub(crate) fn hand_on(
+    hub: &Hub,
+    batch: &mut PublishBatch<'_>,
+    burst: Burst<'_, '_>,
+    share: &ShareRef,
+) -> DeliveryResult {
     batch.next_burst();
     let trie = hub.plane.routes.read();
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    let mut fan_out = FanOut::new(hub, batch, burst, DeliverySource::ThisNode);
     let mut delivered = DeliveryResult::Gone;
     trie.matching(burst.first().topic, |node| {
         if let Some(group) = node.group(&share.group).filter(|group| group_share(group) == Some(share)) {
@@ -130,13 +135,13 @@ pub(crate) fn hand_on(hub: &Hub, batch: &mut Batch<'_>, burst: Burst<'_, '_>, sh
     delivered
 }
 
-fn group_share(group: &ShareGroup) -> Option<&Share> {
+fn group_share(group: &ShareGroup) -> Option<&ShareRef> {
     group.members().first().and_then(|(_, member)| member.share.as_deref())
 }
 
 /// Returns `$share/GROUP/FILTER`.
 fn group_full_name(group: &ShareGroup) -> String {
-    group_share(group).map(Share::whole).unwrap_or_default()
+    group_share(group).map(ShareRef::whole).unwrap_or_default()
 }
 
 /// Delivers a burst to a share group's local members, unless they are full and `may_pass_on` is set.
@@ -148,8 +153,9 @@ fn deliver_to_group(
 ) -> GroupDispatch {
     let FanOut { hub, burst, .. } = *fan_out;
     let members = group.members();
-    let counts = |member: &Subscription| member.session.lock().takes(&hub.access, burst.first().topic);
-    let has_room = |member: &Subscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
+    let counts = |member: &RoutedSubscription| member.session.lock().takes(&hub.access, burst.first().topic);
+    let has_room =
+        |member: &RoutedSubscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
     if let Some(cluster) = hub.plane.node.cluster().filter(|cluster| may_pass_on && cluster.has_routes())
         && !members.values().take(SHARE_LOOKS_MAX).any(has_room)
         && cluster.routes().has_members(&group_full_name(group), burst.first().topic)
@@ -166,7 +172,7 @@ fn deliver_to_group(
         choose(strategy, burst, start, members.len(), |at| members.get_index(at).map(|(_, member)| member));
     // Usually all members are eligible, so check only the chosen ones.
     if !shares(&chosen).all(|(member, _)| counts(member)) {
-        let counting: Vec<&Subscription> = members.values().filter(|member| counts(member)).collect();
+        let counting: Vec<&RoutedSubscription> = members.values().filter(|member| counts(member)).collect();
         chosen = choose(strategy, burst, start, counting.len(), |at| counting.get(at).copied());
     }
     if chosen.is_empty() {
@@ -199,7 +205,7 @@ fn deliver_to_group(
     GroupDispatch::Served
 }
 
-fn room(member: &Subscription, burst: Burst<'_, '_>) -> usize {
+fn room(member: &RoutedSubscription, burst: Burst<'_, '_>) -> usize {
     member.session.room(member.options.qos.min(burst.first().qos))
 }
 
@@ -210,8 +216,8 @@ fn choose<'g>(
     burst: Burst<'_, '_>,
     start: usize,
     count: usize,
-    member: impl Fn(usize) -> Option<&'g Subscription>,
-) -> Vec<(&'g Subscription, usize)> {
+    member: impl Fn(usize) -> Option<&'g RoutedSubscription>,
+) -> Vec<(&'g RoutedSubscription, usize)> {
     let is_online = |at: usize| member(at).is_some_and(|member| member.session.is_online());
     let pair = |(at, index)| Some((member(at)?, index));
     let mut chosen: Vec<_> = match strategy {
@@ -230,8 +236,8 @@ fn choose<'g>(
 
 /// Returns each chosen member with its publications.
 fn shares<'c>(
-    chosen: &'c [(&Subscription, usize)],
-) -> impl Iterator<Item = (&'c Subscription, impl ExactSizeIterator<Item = usize> + Clone)> {
+    chosen: &'c [(&RoutedSubscription, usize)],
+) -> impl Iterator<Item = (&'c RoutedSubscription, impl ExactSizeIterator<Item = usize> + Clone)> {
     let by_member = chosen.chunk_by(|(member, _), (next, _)| member.session.key == next.session.key);
     by_member.filter_map(|same| Some((same.first()?.0, same.iter().map(|(_, index)| *index))))
 }

@@ -6,20 +6,20 @@
 
 use primer::{
     drops::Reason,
-    frontend::storage::{Change, Draft, Loaded, LoadedMessage, Location, Move, QueueId, want},
+    frontend::storage::{Draft, LoadResult, LoadedMessage, Location, Move, QueueId, StoreChange, want},
 };
 use primer_core::backlog::Stub;
 use primer_mqtt::codec::packet::QoS;
 
-use super::{batch::Batch, share_groups};
+use super::{batch::PublishBatch, share_groups};
 use crate::{
     publication::{Burst, Publication},
     schema,
     session::{
         StoredRemnant,
-        delivery::{DeliveryResult, Queued},
+        delivery::{DeliveryResult, SessionItem},
         hub::{Hub, Plane},
-        uncommitted::{Moved, ReassignedMessage, ShareHandover},
+        uncommitted::{PendingSessionMove, ReassignedMessage, ShareHandover},
     },
 };
 
@@ -40,18 +40,18 @@ pub(crate) fn end(
     plane.drops.add(Reason::SessionEnded, stubs.len() as u64);
     durable.move_changes(draft);
     if !has_will {
-        draft.change(Change::Drop(queue));
+        draft.change(StoreChange::Drop(queue));
     }
     None
 }
 
 /// Marks a stored session as expired, in case a later process finds it before its queue is deleted.
 pub(crate) fn mark_ended(draft: &mut Draft, queue: QueueId) {
-    draft.change(Change::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
-    draft.change(Change::Put { queue, key: schema::GONE_AT.into(), value: schema::ENDED.to_le_bytes().into() });
+    draft.change(StoreChange::Put { queue, key: schema::EXPIRY.into(), value: 0_u32.to_le_bytes().into() });
+    draft.change(StoreChange::Put { queue, key: schema::GONE_AT.into(), value: schema::ENDED.to_le_bytes().into() });
 }
 
-fn reassign_stored(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
+fn reassign_stored(hub: &Hub, batch: &mut PublishBatch<'_>, stub: &Stub, loaded: &LoadedMessage) -> bool {
     let message = hub.plane.storage().and_then(|storage| schema::loaded_message(storage, stub, loaded));
     let (Some(note), Some(message)) = (schema::read_note(&loaded.note), message) else { return false };
     let Some(share) = note.share.filter(|_| note.qos != QoS::ExactlyOnce) else { return false };
@@ -63,13 +63,13 @@ fn reassign_stored(hub: &Hub, batch: &mut Batch<'_>, stub: &Stub, loaded: &Loade
 
 /// Test helper that hands over stored messages in a batch that will be rejected.
 #[cfg(test)]
-pub(crate) fn reassign_in_batch(hub: &Hub, batch: Batch<'_>, mut rest: ShareHandover, loaded: Vec<Loaded>) {
+pub(crate) fn reassign_in_batch(hub: &Hub, batch: PublishBatch<'_>, mut rest: ShareHandover, loaded: Vec<LoadResult>) {
     assert!(rest.take_next());
     reassign_loaded(rest, hub, batch, loaded);
 }
 
 /// Hands over the messages that an ended session had in memory.
-pub(crate) fn reassign_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Queued>) {
+pub(crate) fn reassign_from_memory(hub: &Hub, batch: &mut PublishBatch<'_>, left: Vec<SessionItem>) {
     let mut undeliverable = 0;
     let mut handed_on = Vec::new();
     for item in left {
@@ -85,7 +85,7 @@ pub(crate) fn reassign_from_memory(hub: &Hub, batch: &mut Batch<'_>, left: Vec<Q
 }
 
 /// Retries a handover whose commit failed, using the group's current members.
-pub(crate) fn retry_reassign(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<ReassignedMessage>) {
+pub(crate) fn retry_reassign(hub: &Hub, batch: &mut PublishBatch<'_>, handed_on: Vec<ReassignedMessage>) {
     tracing::warn!(
         count = handed_on.len(),
         "failed to reassign shared subscription messages from ended session; retrying"
@@ -93,7 +93,7 @@ pub(crate) fn retry_reassign(hub: &Hub, batch: &mut Batch<'_>, handed_on: Vec<Re
     reassign_all(hub, batch, handed_on);
 }
 
-fn reassign_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<ReassignedMessage>) {
+fn reassign_all(hub: &Hub, batch: &mut PublishBatch<'_>, mut handed_on: Vec<ReassignedMessage>) {
     let mut undeliverable = 0;
     handed_on.retain(|message| {
         let len = batch.draft.len();
@@ -102,7 +102,7 @@ fn reassign_all(hub: &Hub, batch: &mut Batch<'_>, mut handed_on: Vec<ReassignedM
     });
     hub.plane.drops.add(Reason::SessionEnded, undeliverable);
     if !handed_on.is_empty() {
-        batch.moves(&hub.uncommitted, Moved::Shared(handed_on));
+        batch.moves(&hub.uncommitted, PendingSessionMove::Shared(handed_on));
     }
 }
 
@@ -138,11 +138,11 @@ fn load_next(mut handover: ShareHandover, hub: &Hub) {
         if loaded.iter().any(|entry| entry.is_unreadable) {
             return go_on(handover, &taker, false); // once more: the store has paused before it gave up
         }
-        reassign_loaded(handover, &taker, Batch::begin(&taker), loaded);
+        reassign_loaded(handover, &taker, PublishBatch::begin(&taker), loaded);
     });
 }
 
-fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: Batch<'_>, loaded: Vec<Loaded>) {
+fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: PublishBatch<'_>, loaded: Vec<LoadResult>) {
     for (stub, loaded) in handover.taken.iter().zip(loaded) {
         let message = loaded.message;
         let is_handed_on = message.is_some_and(|it| reassign_stored(hub, &mut batch, stub, &it));
@@ -155,11 +155,11 @@ fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: Batch<'_>,
     if handover.rest.is_empty() {
         batch.draft.when_durable(Move::Drop(handover.queue));
     }
-    batch.moves(&hub.uncommitted, Moved::Leftover(handover));
+    batch.moves(&hub.uncommitted, PendingSessionMove::Leftover(handover));
     batch.finish(hub); // the new copies and the removals are one commit
 }
 
-fn hand_on(one: &ReassignedMessage, hub: &Hub, batch: &mut Batch<'_>) -> bool {
+fn hand_on(one: &ReassignedMessage, hub: &Hub, batch: &mut PublishBatch<'_>) -> bool {
     let publication = Publication::of_message(&one.message, one.qos, one.retain, batch.now_ms);
     !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &one.share), DeliveryResult::Gone)
 }

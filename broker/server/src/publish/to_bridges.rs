@@ -11,7 +11,7 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::{
     ack_collector::{AckCollector, Acks},
-    batch::Batch,
+    batch::PublishBatch,
     fanout::BridgeSubscribers,
     to_queue, to_subscribers,
 };
@@ -27,7 +27,7 @@ use crate::{
 #[inline(never)]
 pub(crate) fn deliver_to_bridges(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     marking: Option<BridgeSubscribers>,
     collector: &mut AckCollector<'_>,
@@ -53,7 +53,7 @@ pub(crate) fn deliver_to_bridges(
 /// Enqueues a retained message in one outlet as a new message. Returns true if the outlet accepts it.
 pub(crate) fn enqueue_retained_in_outlet(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     outlet: &Outlet,
 ) -> bool {
@@ -76,10 +76,10 @@ pub(crate) fn enqueue_retained_in_outlet(
 fn with_marks(
     plane: &Plane,
     loops: &LoopDetector,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     exits: u32,
-    give: impl FnOnce(&mut Batch<'_>, Burst<'_, '_>),
+    give: impl FnOnce(&mut PublishBatch<'_>, Burst<'_, '_>),
 ) {
     let own = loops.name(&plane.node, batch.now_ms);
     let Provenance { passage, hops, .. } = *burst.first().provenance;
@@ -124,7 +124,7 @@ fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&
 
 fn enqueue_in_outbox(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     outlet: &Outlet,
     route: &OutletRoute,

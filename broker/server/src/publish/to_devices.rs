@@ -3,7 +3,7 @@
 use primer::{drops::reason_of, frontend::cluster::Receivers};
 use primer_core::commit::Refused;
 
-use super::batch::Batch;
+use super::batch::PublishBatch;
 use crate::{
     access_control::AccessControl,
     blocking,
@@ -19,7 +19,7 @@ use crate::{
 pub(super) fn handle(
     plane: &Plane,
     access: &AccessControl,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     one: &Publication<'_>,
 ) -> Result<Option<Vec<u8>>, DeliveryResult> {
     let Some(service) = access.devices.service() else { return Err(DeliveryResult::Queued(Err(Refused::Stopping))) };

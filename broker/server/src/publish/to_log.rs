@@ -8,13 +8,13 @@ use primer::{
     drops::reason_of,
     frontend::{
         cluster::Receivers,
-        publish::{Appender, Origin},
+        publish::{Appender, RecordOrigin},
     },
 };
-use primer_core::{commit::Refused, message::Parts};
+use primer_core::{commit::Refused, message::MessageParts};
 use primer_mqtt::codec::packet::QoS;
 
-use super::{ack_collector::AckCollector, batch::Batch};
+use super::{ack_collector::AckCollector, batch::PublishBatch};
 use crate::{
     publication::Burst,
     session::{delivery::DeliveryResult, hub::Plane},
@@ -24,7 +24,7 @@ use crate::{
 #[inline(never)]
 pub(crate) fn deliver_to_logs(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
 ) {
@@ -37,7 +37,7 @@ pub(crate) fn deliver_to_logs(
     {
         let one = burst.get(index);
         let parts = one.parts();
-        let origin = Origin {
+        let origin = RecordOrigin {
             publisher: one.publisher.map(|client| &**client),
             user: one.user.map(|user| &**user),
             key: None,
@@ -55,7 +55,7 @@ pub(crate) fn deliver_to_logs(
 /// Appends a message created by a rule to `$log/NAME`. `qos` is the QoS of the original publish.
 pub(crate) fn append_product(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     address: &str,
     message: &Message,
     qos: QoS,
@@ -69,10 +69,10 @@ pub(crate) fn append_product(
 
 fn append(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     appender: &Arc<Appender>,
-    parts: &Parts<'_>,
-    origin: Origin<'_>,
+    parts: &MessageParts<'_>,
+    origin: RecordOrigin<'_>,
     qos: QoS,
 ) -> DeliveryResult {
     let patience = (qos != QoS::AtMostOnce).then_some(batch.patience);
@@ -94,10 +94,10 @@ fn append(
 /// Appends a will or delayed message, which is removed from its old location in the batch's commit.
 fn append_through_outbox(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     appender: &Arc<Appender>,
-    parts: &Parts<'_>,
-    origin: Origin<'_>,
+    parts: &MessageParts<'_>,
+    origin: RecordOrigin<'_>,
     qos: QoS,
 ) -> DeliveryResult {
     let node = &plane.node;

@@ -16,12 +16,12 @@ use primer::{
 use primer_core::{
     address::{Address, LOG, queue_topic},
     commit::Refused,
-    properties::Properties,
+    properties::PropertyIter,
     topic,
 };
 use primer_mqtt::codec::packet::QoS;
 
-use super::{ack_collector::AckCollector, batch::Batch, to_log};
+use super::{ack_collector::AckCollector, batch::PublishBatch, to_log};
 use crate::{
     publication::{Burst, Publication, from_app_message},
     session::{
@@ -47,7 +47,7 @@ pub(crate) fn is_queue(topic: &str) -> bool {
 pub(crate) fn enqueue(
     plane: &Plane,
     registry: &SessionRegistry,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     delay_ms: Option<u64>,
     collector: &mut AckCollector<'_>,
@@ -102,7 +102,7 @@ pub(crate) fn enqueue(
 /// Enqueues a burst in a bridge's outbox.
 pub(crate) fn enqueue_in_transit(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     queue: &Queue,
     terms: TransitOptions,
@@ -129,7 +129,7 @@ pub(crate) fn enqueue_in_transit(
 }
 
 /// Returns a result that holds the acknowledgement until the queue's latest messages are replicated.
-fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -> DeliveryResult {
+fn await_copies(batch: &mut PublishBatch<'_>, qos: QoS, queue: &Queue, messages: u64) -> DeliveryResult {
     let copied = (qos != QoS::AtMostOnce && messages > 0)
         .then(|| {
             if batch.has_publisher() {
@@ -143,10 +143,10 @@ fn await_copies(batch: &mut Batch<'_>, qos: QoS, queue: &Queue, messages: u64) -
 }
 
 /// The results for one message, from its queue and from the other nodes.
-pub(crate) type Answers = [DeliveryResult; 2];
+pub(crate) type DeliveryResults = [DeliveryResult; 2];
 
 /// Counts a rejection and converts it into results.
-pub(crate) fn refusal(plane: &Plane, why: Refused) -> Answers {
+pub(crate) fn refusal(plane: &Plane, why: Refused) -> DeliveryResults {
     [refused(plane, why), DeliveryResult::Gone]
 }
 
@@ -158,10 +158,10 @@ fn refused(plane: &Plane, why: Refused) -> DeliveryResult {
 /// Enqueues a delayed publish in `$delayed`. `how` carries the delay and a note with the publish options.
 pub(crate) fn enqueue_delayed(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
     how: OfferOptions<'_>,
-) -> Result<Answers, Refused> {
+) -> Result<DeliveryResults, Refused> {
     batch.next_burst();
     let queue = hub
         .plane
@@ -188,7 +188,7 @@ fn may_create_queue(plane: &Plane, registry: &SessionRegistry, publication: &Pub
 
 /// Returns the topic that consumers should see for a message, if the publisher set a valid one.
 pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> {
-    let topic = Properties::of(publication.forward).user(TOPIC)?;
+    let topic = PropertyIter::of(publication.forward).user(TOPIC)?;
     (topic::check_topic(topic).is_ok() && !topic.starts_with('$')).then_some(topic)
 }
 
@@ -196,10 +196,10 @@ pub(crate) fn shown_topic<'a>(publication: &Publication<'a>) -> Option<&'a str> 
 pub(crate) fn enqueue_shown(
     plane: &Plane,
     registry: &SessionRegistry,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     address: &str,
     publication: &Publication<'_>,
-) -> Answers {
+) -> DeliveryResults {
     batch.next_burst();
     let burst = Burst::one(publication);
     let queue = plane.node.backend().queues_of(address).ok().and_then(|mut queues| queues.pop());
@@ -224,11 +224,11 @@ pub(crate) fn enqueue_shown(
 /// original publish.
 pub(crate) fn enqueue_product(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     queue: &str,
     message: &Message,
     qos: QoS,
-) -> Answers {
+) -> DeliveryResults {
     let offered = if queue.starts_with(LOG) {
         to_log::append_product(plane, batch, queue, message, qos).map(|answer| [answer, DeliveryResult::Gone])
     } else {
@@ -239,11 +239,11 @@ pub(crate) fn enqueue_product(
 
 fn offer_product(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     queue: &str,
     message: &Message,
     qos: QoS,
-) -> Result<Answers, Refused> {
+) -> Result<DeliveryResults, Refused> {
     batch.next_burst();
     let queue = plane.node.queue(queue).map_err(|_| Refused::InvalidTopic)?;
     let default_topic = queue_topic(queue.name());
@@ -257,7 +257,7 @@ fn offer_product(
 }
 
 /// Converts a queue's response, and adds the queue to the stored destinations if the message needs writing.
-fn take(batch: &mut Batch<'_>, index: usize, offered: OfferOutcome) -> DeliveryResult {
+fn take(batch: &mut PublishBatch<'_>, index: usize, offered: OfferOutcome) -> DeliveryResult {
     match offered {
         OfferOutcome::Accepted(accepted) => DeliveryResult::Queued(Ok(accepted)),
         // The original message was submitted earlier or belongs to this batch, so the batch's commit covers it.
@@ -274,7 +274,7 @@ fn take(batch: &mut Batch<'_>, index: usize, offered: OfferOutcome) -> DeliveryR
 /// client ID.
 pub(crate) fn dead_letter(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
     client_id: &Arc<str>,
@@ -292,7 +292,7 @@ pub(crate) fn dead_letter(
 
 fn offer_to_queue(
     plane: &Plane,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     index: usize,
     queue: &Queue,
@@ -305,7 +305,7 @@ fn offer_to_queue(
 }
 
 /// Adds a publication's sender and publish options to an offer.
-fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: OfferOptions<'a>) -> OfferOptions<'a> {
+fn with_sender<'a>(batch: &PublishBatch<'_>, publication: &Publication<'a>, how: OfferOptions<'a>) -> OfferOptions<'a> {
     let Publication { publisher, user, qos, retain, provenance, .. } = *publication;
     let sent = Sent { qos: qos as u8, retain, hops: provenance.hops };
     OfferOptions { publisher, user, sent, accepts_under_replication: !batch.has_publisher(), ..how }
@@ -315,7 +315,7 @@ fn with_sender<'a>(batch: &Batch<'_>, publication: &Publication<'a>, how: OfferO
 pub(crate) fn push_delayed(
     plane: &Plane,
     registry: &SessionRegistry,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     publications: &[Publication<'_>],
     seconds: u32,
     collector: &mut AckCollector<'_>,

@@ -5,7 +5,7 @@ use primer_core::{address::DEVICE, commit::Refused};
 
 use super::{
     ack_collector::AckCollector,
-    batch::Batch,
+    batch::PublishBatch,
     retained_in_cluster::{self, RetainResult},
     retained_store::{self, RetainTerms},
 };
@@ -28,7 +28,7 @@ pub(crate) enum RetainedOutcome {
 /// Stores a retained publication locally and on the other nodes.
 pub(crate) fn deliver_to_retained(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     collector: &mut AckCollector<'_>,
     change: RetainedChange,

@@ -9,7 +9,7 @@ use primer::frontend::{
 };
 
 use super::{
-    batch::Batch,
+    batch::PublishBatch,
     fanout::{BridgeSubscribers, FanOut, MatchingNodes, needs_marked_copy},
     share_groups::{self, ServedGroups},
 };
@@ -19,8 +19,8 @@ use crate::{
     options::OverlapPolicy,
     publication::Burst,
     session::{
-        SharedSession, Subscription,
-        delivery::{DeliveryResult, Source},
+        RoutedSubscription, SharedSession,
+        delivery::{DeliveryResult, DeliverySource},
         hub::Hub,
     },
 };
@@ -33,11 +33,11 @@ pub(super) struct FanOutResult {
     pub(super) groups: ServedGroups,
 }
 
-/// Delivers a local burst, which the batch has [begun](Batch::next_burst), to every session subscribed to its topic.
-/// Calls `answer` with the result for each publication and session.
+/// Delivers a local burst, which the batch has [begun](PublishBatch::next_burst), to every session subscribed to its
+/// topic. Calls `answer` with the result for each publication and session.
 pub(super) fn route(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     mut answer: impl FnMut(usize, DeliveryResult),
 ) -> FanOutResult {
@@ -47,7 +47,7 @@ pub(super) fn route(
     if matching.is_empty() {
         return FanOutResult::default();
     }
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    let mut fan_out = FanOut::new(hub, batch, burst, DeliverySource::ThisNode);
     let is_heavy = fan_out.count_deliveries(&matching);
     let groups = blocking::run(is_heavy, || {
         fan_out.deliver_to_subscribers(&matching, &mut answer);
@@ -63,7 +63,7 @@ pub(super) fn route(
 /// the audience indices of the share groups that a result applies to.
 pub(crate) fn route_from_peer(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     audience: &Audience,
     mut answer: impl FnMut(usize, &[usize], DeliveryResult),
@@ -74,7 +74,7 @@ pub(crate) fn route_from_peer(
     if matching.is_empty() {
         return;
     }
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::OtherNode);
+    let mut fan_out = FanOut::new(hub, batch, burst, DeliverySource::OtherNode);
     let is_heavy = fan_out.count_deliveries(&matching);
     blocking::run(is_heavy, || {
         if audience.has_subscribers {
@@ -89,7 +89,7 @@ pub(crate) fn route_from_peer(
 /// Delivers a burst's marked copy to the sessions that [`route`] skipped, even if their options have since changed.
 pub(crate) fn route_to_bridges(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
     marking: &BridgeSubscribers,
     mut answer: impl FnMut(usize, DeliveryResult),
@@ -101,7 +101,7 @@ pub(crate) fn route_to_bridges(
     });
     if batch.options.overlap == OverlapPolicy::CopyEach {
         // The session's other subscriptions have already received their copies.
-        let is_marked = |&(key, subscription): &(SubscriberKey, &Subscription)| {
+        let is_marked = |&(key, subscription): &(SubscriberKey, &RoutedSubscription)| {
             needs_marked_copy(burst, key, subscription, marking.is_for_all)
         };
         let marked: BTreeSet<SubscriberKey> =
@@ -112,7 +112,7 @@ pub(crate) fn route_to_bridges(
         matches.iter().for_each(|(_, subscription)| hold_output(&hub.loops, &subscription.session, batch.now_ms));
     }
     let is_heavy = batch.is_heavy_with(0);
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    let mut fan_out = FanOut::new(hub, batch, burst, DeliverySource::ThisNode);
     blocking::run(is_heavy, || fan_out.deliver_to_sessions(matches, &mut answer));
     drop(trie);
     fan_out.send_copies(answer);
@@ -133,9 +133,9 @@ fn hold_output(loops: &LoopDetector, session: &SharedSession, now_ms: u64) {
 /// Delivers a burst to the matching subscriptions selected by `is_wanted`, skipping share groups.
 pub(crate) fn route_to_selected(
     hub: &Hub,
-    batch: &mut Batch<'_>,
+    batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,
-    is_wanted: impl Fn(&Subscription) -> bool,
+    is_wanted: impl Fn(&RoutedSubscription) -> bool,
 ) {
     batch.next_burst();
     let trie = hub.plane.routes.read();
@@ -145,7 +145,7 @@ pub(crate) fn route_to_selected(
     });
     // No publisher is waiting for the results.
     let mut ignore = |_, _| ();
-    let mut fan_out = FanOut::new(hub, batch, burst, Source::ThisNode);
+    let mut fan_out = FanOut::new(hub, batch, burst, DeliverySource::ThisNode);
     fan_out.deliver_to_sessions(matches, &mut ignore);
     drop(trie);
     fan_out.send_copies(ignore);

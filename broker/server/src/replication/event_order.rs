@@ -10,12 +10,12 @@ use crate::{
     replication::send_notice,
     session::{
         hub::{Hub, Plane},
-        replication_state::Replication,
+        replication_state::NodeReplication,
     },
 };
 
 /// If the client was previously connected to another node, waits until all nodes have seen that connection end.
-pub(crate) async fn await_predecessor(plane: &Plane, replication: &Replication, client_id: &str) {
+pub(crate) async fn await_predecessor(plane: &Plane, replication: &NodeReplication, client_id: &str) {
     let Some(cluster) = plane.node.cluster() else { return };
     let notice = Notice { taken_over: Some(client_id.to_owned()), ..Notice::default() };
     let view = replication.view();

@@ -7,7 +7,7 @@
 //!
 //! *Orphans* are PUBRELs owed to a client whose current leader never received the PUBREC.
 
-use primer::frontend::{cluster::MessageId, storage::Change};
+use primer::frontend::{cluster::MessageId, storage::StoreChange};
 use primer_core::{backlog::Position, time::SteadyTime};
 use primer_mqtt::{
     codec::packet::{PacketId, QoS},
@@ -24,7 +24,7 @@ use crate::{
     session::{
         SessionState,
         hub::Plane,
-        replication_state::Replication,
+        replication_state::NodeReplication,
         state::replica::{ReplicaState, packet_id},
     },
 };
@@ -69,7 +69,7 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
 }
 
 /// Keeps another node's exchanges if they are the latest. Returns true if the ones they replace left orphans.
-pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut SessionState, new: Exchanges) -> bool {
+pub(crate) fn learn(plane: &Plane, replication: &NodeReplication, state: &mut SessionState, new: Exchanges) -> bool {
     let Some(replica) = &mut state.replica else { return false };
     let before = replica.exchanges.left_behind();
     let membership = replication.membership();
@@ -89,7 +89,7 @@ pub(crate) fn learn(plane: &Plane, replication: &Replication, state: &mut Sessio
 
 /// Replaces this node's exchanges with those from a later connection on another node. The packet identifiers skip
 /// ahead, because the client may hold some from a node that lost its disk.
-pub(crate) fn adopt(plane: &Plane, replication: &Replication, state: &mut SessionState) {
+pub(crate) fn adopt(plane: &Plane, replication: &NodeReplication, state: &mut SessionState) {
     let own_orphans = orphans(state);
     if let Some(later) = state.replica.as_mut().and_then(|replica| replica.exchanges.adopt_later()) {
         replace(state, &later);
@@ -129,9 +129,9 @@ fn clear(state: &mut SessionState) {
     state.replica.iter_mut().for_each(|replica| replica.messages.sending().handle_all_unsent());
     if let Some(durable) = &mut state.durable {
         let queue = durable.queue;
-        leased
-            .into_iter()
-            .for_each(|Position(position)| durable.change(Change::Lease { queue, position, tag: 0, ticket: None }));
+        leased.into_iter().for_each(|Position(position)| {
+            durable.change(StoreChange::Lease { queue, position, tag: 0, ticket: None });
+        });
         state.active.machine.inspect().released().into_iter().for_each(|id| durable.remove(by_packet_id(OUTBOUND, id)));
         state.active.machine.inspect().received().for_each(|(id, _)| durable.remove(by_packet_id(INBOUND, id)));
     }
@@ -154,7 +154,7 @@ pub(crate) fn orphans(state: &mut SessionState) -> Vec<u32> {
 }
 
 /// Schedules a report to the leader if the local node has orphans.
-pub(crate) fn offer_orphans(replication: &Replication, state: &mut SessionState) {
+pub(crate) fn offer_orphans(replication: &NodeReplication, state: &mut SessionState) {
     if !orphans(state).is_empty() {
         state.replica.iter_mut().for_each(|replica| replica.messages.offer(0));
         state.schedule(replication);

@@ -7,11 +7,11 @@ use primer::{
     drops::Reason,
     frontend::{
         cluster::{MessageId, MessageIdSet},
-        storage::{Loaded, QueueId, RangeSet},
+        storage::{LoadResult, QueueId, RangeSet},
     },
 };
 use primer_core::{
-    backlog::{Left, Position, Stub},
+    backlog::{Position, RemovedItem, Stub},
     message::Message,
 };
 use primer_sessions::{
@@ -25,7 +25,7 @@ use crate::{
     limits::{FETCH_BYTES_MAX, FETCH_TRIES_MAX, REPLICA_TICK},
     replication::send_notice,
     schema,
-    session::{SessionState, SharedSession, delivery::Queued, hub::Hub},
+    session::{SessionState, SharedSession, delivery::SessionItem, hub::Hub},
 };
 
 /// Where a requested message is held.
@@ -104,16 +104,23 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
         let stored =
             || Some(FetchSource::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
         let (source, cost) = match state.active.queue.inspect().peek(Position(position)) {
-            Some(Left::Item(Queued {
-                message: Some(message), qos, retain, was_retained, ids, share, cost, ..
+            Some(RemovedItem::Item(SessionItem {
+                message: Some(message),
+                qos,
+                retain,
+                was_retained,
+                ids,
+                share,
+                cost,
+                ..
             })) => {
                 let mut note = Vec::new();
                 schema::note(&mut note, *qos, *retain, ids.as_slice(), share.as_deref());
                 schema::set_was_retained(&mut note, *was_retained);
                 (Some(FetchSource::Memory(message.clone(), note)), *cost)
             }
-            Some(Left::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
-            Some(Left::Stub(stub)) => (stored(), stub.cost),
+            Some(RemovedItem::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
+            Some(RemovedItem::Stub(stub)) => (stored(), stub.cost),
             _ => continue,
         };
         let Some(source) = source else { return Some(page).filter(|page| !page.is_empty()) };
@@ -148,7 +155,7 @@ async fn read(hub: &Hub, session: &SharedSession, page: Vec<(MessageId, FetchSou
             }
             FetchSource::Store(_, stub) => {
                 let Position(position) = stub.position;
-                let Some(Loaded { message, is_unreadable: false, .. }) = loaded.next() else { break };
+                let Some(LoadResult { message, is_unreadable: false, .. }) = loaded.next() else { break };
                 match message.and_then(|record| {
                     let message = schema::loaded_message(hub.plane.storage()?, &stub, &record)?;
                     Some(FetchedMessage {

@@ -10,17 +10,17 @@ use primer::{
     NodeId,
     frontend::{
         cluster::{Confirmation, MessageId, MessageIdSet, new_writer},
-        storage::Change,
+        storage::StoreChange,
     },
     limits::COPIES_DISK_PERCENT,
 };
 use primer_core::{
     address::SHARE,
-    backlog::{Left, OverflowPolicy, Position},
+    backlog::{OverflowPolicy, Position, RemovedItem},
 };
 use primer_mqtt::{ReasonCode, session::Session};
 use primer_sessions::{
-    FetchMode, Report, ReportPurpose, SessionReplica,
+    FetchMode, ReplicaReport, ReportPurpose, SessionReplica,
     admission::DiskHealth,
     claim,
     ownership::{MoveStage, Ownership},
@@ -34,10 +34,10 @@ use crate::{
     schema::{self, ReplicaNote},
     session::{
         SessionState,
-        delivery::Queued,
+        delivery::SessionItem,
         hub::{Hub, Plane},
         registry::SessionRegistry,
-        replication_state::Replication,
+        replication_state::NodeReplication,
         state::{
             durable::{DurableSession, disk_health},
             replica::{ReplicaState, store_done},
@@ -73,7 +73,10 @@ pub(crate) fn replicate(
     let mut replica = ReplicaState::new(SessionReplica::new(writer(), done), note, Ownership::new(cluster.node()));
     let message_id = |position: u64| message_id_of(position).unwrap_or(first(position));
     let is_leased = |position: &Position| {
-        matches!(state.active.queue.inspect().peek(*position), Some(Left::Item(Queued { lease: Some(_), .. })))
+        matches!(
+            state.active.queue.inspect().peek(*position),
+            Some(RemovedItem::Item(SessionItem { lease: Some(_), .. }))
+        )
     };
     let own =
         state.active.queue.inspect().positions().filter(|position| !is_leased(position)).map(|position| position.0);
@@ -127,7 +130,7 @@ pub(crate) fn store_note(state: &mut SessionState) {
 }
 
 /// Merges a report from another node.
-pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &Report) {
+pub(crate) fn merge(hub: &Hub, state: &mut SessionState, from: NodeId, report: &ReplicaReport) {
     place(hub, state);
     if report.done.run_count() > SCATTERED_RUNS_MIN {
         // Remove expired messages in one pass, rather than one by one from the middle of the queue.
@@ -191,7 +194,7 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
 }
 
 /// Encodes a report, adding the session's client ID and exchanges.
-pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &Report) -> SessionReport {
+pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &ReplicaReport) -> SessionReport {
     let open =
         exchanges::report(plane, state, matches!(report.purpose, ReportPurpose::Answer(_) | ReportPurpose::Offer));
     SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |replica| replica.note.epoch), report, open)
@@ -230,7 +233,7 @@ fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
 ///
 /// While any member is unreachable, the node keeps everything. That member may hold messages that only this node knows
 /// are complete, and this node may have to stand in again.
-pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut SessionState) {
+pub(crate) fn retire(plane: &Plane, replication: &NodeReplication, state: &mut SessionState) {
     let is_whole = || plane.node.cluster().is_some_and(|cluster| cluster.rows().is_whole());
     if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
         return;
@@ -241,7 +244,7 @@ pub(crate) fn retire(plane: &Plane, replication: &Replication, state: &mut Sessi
     }
     state.active.machine = Session::default();
     if let Some((mut durable, storage)) = state.durable.take().zip(plane.storage()) {
-        durable.change(Change::Drop(durable.queue));
+        durable.change(StoreChange::Drop(durable.queue));
         durable.note(storage);
     }
     state.account(plane);
@@ -267,7 +270,7 @@ pub(crate) fn yield_to_newer_connection(hub: &Hub, state: &mut SessionState) {
 /// Returns true if an expired session must be kept because its client may be connected on the other side of a
 /// partition. That client would otherwise miss messages that this side has acknowledged. A session is also kept while a
 /// CONNECT is waiting for it to move.
-pub(crate) fn outlives_expiry(plane: &Plane, replication: &Replication, state: &SessionState, now_ms: u64) -> bool {
+pub(crate) fn outlives_expiry(plane: &Plane, replication: &NodeReplication, state: &SessionState, now_ms: u64) -> bool {
     let Some(replica) = &state.replica else { return false };
     if replica.ownership.moving().is_some() {
         return true;

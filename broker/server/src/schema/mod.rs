@@ -64,7 +64,7 @@ use crate::access::Identity;
 pub(crate) use self::identity::{CorruptIdentity, read_publisher};
 pub use self::{
     identity::{IdentityRecord, identity, read_identity},
-    subscription::{LogPosition, SubscriptionRecord},
+    subscription::{SubscriptionPosition, SubscriptionRecord},
     will::WillRecord,
 };
 pub use primer_core::message_bytes::{head as content_head, message, parts};
@@ -246,14 +246,14 @@ impl SubscriptionIds {
 /// The shared subscription that a message was delivered through. If the session ends, the message goes to another
 /// member.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Share {
+pub struct ShareRef {
     /// Name of the group.
     pub group: Box<str>,
     /// Topic filter, without the `$share/GROUP/` prefix.
     pub filter: Box<str>,
 }
 
-impl Share {
+impl ShareRef {
     /// Returns the full filter, `$share/GROUP/FILTER`.
     #[must_use]
     pub fn whole(&self) -> String {
@@ -263,7 +263,7 @@ impl Share {
 
 /// The metadata stored with a message in a session's queue.
 #[derive(Debug, Clone)]
-pub struct Note {
+pub struct SessionNote {
     /// QoS of the delivery.
     pub qos: QoS,
     /// Retain flag of the delivery.
@@ -271,11 +271,11 @@ pub struct Note {
     /// Subscription identifiers. Empty if there were too many to store ([`has_many_ids`]).
     pub ids: SubscriptionIds,
     /// The shared subscription that the message was delivered through.
-    pub share: Option<Arc<Share>>,
+    pub share: Option<Arc<ShareRef>>,
 }
 
 /// Encodes a session message's note into `out`, which is cleared first.
-pub fn note(out: &mut Vec<u8>, qos: QoS, retain: bool, ids: &[u32], share: Option<&Share>) {
+pub fn note(out: &mut Vec<u8>, qos: QoS, retain: bool, ids: &[u32], share: Option<&ShareRef>) {
     out.clear();
     let mut flags = qos as u8 | if retain { RETAIN } else { 0 };
     flags |= match ids.len() {
@@ -297,10 +297,11 @@ pub fn note(out: &mut Vec<u8>, qos: QoS, retain: bool, ids: &[u32], share: Optio
 
 /// Decodes a session message's note.
 #[must_use]
-pub fn read_note(note: &[u8]) -> Option<Note> {
+pub fn read_note(note: &[u8]) -> Option<SessionNote> {
     let mut reader = ValueReader(note);
     let flags = reader.u8()?;
-    let mut note = Note { qos: qos_of(flags)?, retain: flags & RETAIN != 0, ids: SubscriptionIds::None, share: None };
+    let mut note =
+        SessionNote { qos: qos_of(flags)?, retain: flags & RETAIN != 0, ids: SubscriptionIds::None, share: None };
     if flags & HAS_IDS != 0 {
         let count = reader.u32()?;
         let ids: Option<Vec<u32>> = (0..count).map(|_| reader.u32()).collect();
@@ -309,7 +310,7 @@ pub fn read_note(note: &[u8]) -> Option<Note> {
     if flags & HAS_SHARE != 0 {
         let group = reader.text()?;
         let filter = reader.text()?;
-        note.share = Some(Arc::new(Share { group: group.into(), filter: filter.into() }));
+        note.share = Some(Arc::new(ShareRef { group: group.into(), filter: filter.into() }));
     }
     Some(note)
 }
@@ -451,7 +452,7 @@ mod tests {
 
     #[test]
     fn note_round_trips() {
-        let share = Share { group: "workers".into(), filter: "jobs/#".into() };
+        let share = ShareRef { group: "workers".into(), filter: "jobs/#".into() };
         for (ids, share) in [(&[][..], None), (&[7][..], Some(&share)), (&[1, 2, 3][..], None)] {
             let mut bytes = Vec::new();
             note(&mut bytes, QoS::ExactlyOnce, true, ids, share);

@@ -31,9 +31,9 @@ pub struct SubscriptionRecord {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<u32>,
     /// The next log record to read, or `None` if this is not a log subscription.
-    #[prost(oneof = "LogPosition", tags = "6, 7, 8, 9")]
+    #[prost(oneof = "SubscriptionPosition", tags = "6, 7, 8, 9")]
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub position: Option<LogPosition>,
+    pub position: Option<SubscriptionPosition>,
     /// See [`Bookmark::log`]. Omitted from dumps, because a restored log is a new log.
     #[prost(fixed64, optional, tag = "10")]
     #[serde(skip)]
@@ -47,7 +47,7 @@ pub struct SubscriptionRecord {
 /// A subscription's position in its log.
 #[derive(Clone, Copy, PartialEq, Eq, Oneof, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum LogPosition {
+pub enum SubscriptionPosition {
     /// The record with this offset.
     #[prost(uint64, tag = "6")]
     Offset(u64),
@@ -67,11 +67,11 @@ impl SubscriptionRecord {
     #[must_use]
     pub fn new(options: SubscribeOptions, id: Option<u32>, bookmark: Option<Bookmark>) -> Self {
         let position = bookmark.map(|bookmark| match bookmark.start {
-            Start::Offset(offset) => LogPosition::Offset(offset),
-            Start::Time(unix_ms) => LogPosition::TimeUnixMs(unix_ms),
-            Start::Last => LogPosition::Last(()),
+            Start::Offset(offset) => SubscriptionPosition::Offset(offset),
+            Start::Time(unix_ms) => SubscriptionPosition::TimeUnixMs(unix_ms),
+            Start::Last => SubscriptionPosition::Last(()),
             // A start relative to the current time would skip records if it were resolved later.
-            Start::Earliest | Start::Latest | Start::Ago(_) => LogPosition::Earliest(()),
+            Start::Earliest | Start::Latest | Start::Ago(_) => SubscriptionPosition::Earliest(()),
         });
         Self {
             qos: options.qos as u32,
@@ -118,10 +118,10 @@ impl SubscriptionRecord {
     #[must_use]
     pub fn bookmark(&self) -> Option<Bookmark> {
         let start = match self.position? {
-            LogPosition::Offset(offset) => Start::Offset(offset),
-            LogPosition::TimeUnixMs(unix_ms) => Start::Time(unix_ms),
-            LogPosition::Earliest(()) => Start::Earliest,
-            LogPosition::Last(()) => Start::Last,
+            SubscriptionPosition::Offset(offset) => Start::Offset(offset),
+            SubscriptionPosition::TimeUnixMs(unix_ms) => Start::Time(unix_ms),
+            SubscriptionPosition::Earliest(()) => Start::Earliest,
+            SubscriptionPosition::Last(()) => Start::Last,
         };
         Some(Bookmark { log: self.log, start, anchor: self.anchor })
     }

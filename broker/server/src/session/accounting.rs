@@ -6,7 +6,7 @@ use primer_mqtt::ReasonCode;
 
 use super::{
     hub::{Hub, Plane},
-    state::{SessionState, attachment::Connected},
+    state::{SessionState, attachment::ConnectedState},
 };
 use crate::limits::{PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX};
 
@@ -41,7 +41,7 @@ impl SessionState {
     /// batch.
     pub(crate) fn touch(&mut self, plane: &Plane, wakers: &mut Vec<Waker>) {
         // A connection with a full socket is woken by the socket.
-        let can_act = |connected: &&mut Connected| !connected.is_blocked || connected.close.is_some();
+        let can_act = |connected: &&mut ConnectedState| !connected.is_blocked || connected.close.is_some();
         let Some(connected) = self.attachment.connected_mut().filter(can_act) else { return self.account(plane) };
         if let Some(waker) = connected.waker.take() {
             self.account(plane);

@@ -9,9 +9,9 @@ use super::{
     consume,
     hub::{Hub, Plane},
     state::SessionState,
-    will::Will,
+    will::SessionWill,
 };
-use crate::{access::Identity, publication::targets, schema, stats::Stats};
+use crate::{access::Identity, publication::targets, schema, stats::BrokerStats};
 
 /// Restores the identity of the last client connected before a restart.
 pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: Identity) {
@@ -97,7 +97,7 @@ fn check_will(hub: &Hub, state: &mut SessionState) {
 
 /// Checks a connecting client's will. Returns false if the client must be rejected. If denied publishes are
 /// dropped, only the will is dropped and the client is accepted.
-pub(crate) fn admit_will(hub: &Hub, identity: &Identity, will: &mut Option<Box<Will>>) -> bool {
+pub(crate) fn admit_will(hub: &Hub, identity: &Identity, will: &mut Option<Box<SessionWill>>) -> bool {
     will.iter_mut().for_each(|will| will.set_user(identity));
     let Some(denied) = will.as_ref().filter(|will| !will.is_allowed(&hub.access, identity)) else { return true };
     let topic = denied.topic();
@@ -118,7 +118,7 @@ pub(crate) fn admit_will(hub: &Hub, identity: &Identity, will: &mut Option<Box<W
 
 /// Counts a will as dropped, because its client may no longer publish to the topic and is not connected to be
 /// notified.
-pub(crate) fn drop_denied_will(plane: &Plane, stats: &Stats, will: &Will, client_id: &str) {
+pub(crate) fn drop_denied_will(plane: &Plane, stats: &BrokerStats, will: &SessionWill, client_id: &str) {
     stats.denials.log(plane.clock.now_ms(), || {
         tracing::info!(
             parent: None,

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     limits::{PASSED_OVER_MAX, PREFETCH_MAX, PUMP_BYTES_MAX},
-    timers::Timers,
+    timers::BrokerTimers,
 };
 
 /// Sets the prefetch requested by a new connection, and starts consuming from the subscribed queues and logs.
@@ -112,7 +112,7 @@ pub(crate) fn has_room(state: &SessionState) -> bool {
 
 impl SessionState {
     /// Leaves all queues and logs, and releases their messages to other consumers.
-    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &Timers, leaving: DisconnectCause) {
+    pub(crate) fn leave_queues(&mut self, plane: &Plane, timers: &BrokerTimers, leaving: DisconnectCause) {
         self.store_positions(plane, timers);
         if let Some(consuming) = &mut self.consuming {
             consuming.leave(&mut self.active.queue, leaving);
@@ -120,7 +120,7 @@ impl SessionState {
     }
 
     /// Stores the log positions that acknowledgements have advanced.
-    fn store_positions(&mut self, plane: &Plane, timers: &Timers) {
+    fn store_positions(&mut self, plane: &Plane, timers: &BrokerTimers) {
         if let Some(consuming) = &mut self.consuming {
             consuming.store_positions(
                 &plane.node,

@@ -7,16 +7,16 @@ use primer::frontend::{
     storage::{Location, Ticket},
 };
 use primer_core::{
-    backlog::Item,
+    backlog::BacklogItem,
     commit::{Accepted, Refused},
     message::{Message, NEVER_MS},
 };
-use primer_mqtt::{codec::packet::QoS, session::Delivery};
+use primer_mqtt::{codec::packet::QoS, session::OutboundMessage};
 
 use crate::{
     limits::QUEUED_OVERHEAD_BYTES,
-    schema::{Note, Share, SubscriptionIds},
-    session::feed::lease::Lease,
+    schema::{SessionNote, ShareRef, SubscriptionIds},
+    session::feed::lease::SessionLease,
 };
 
 /// Options for delivering a message to a subscription.
@@ -25,8 +25,8 @@ pub(crate) struct DeliveryOptions<'s> {
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
     pub(crate) ids: &'s [u32],
-    pub(crate) share: Option<&'s Arc<Share>>,
-    pub(crate) source: Source,
+    pub(crate) share: Option<&'s Arc<ShareRef>>,
+    pub(crate) source: DeliverySource,
     /// True if several subscribers receive the burst, so its encoded frames are worth caching.
     pub(crate) shares_frames: bool,
     /// The message's ID in a replicated session, which is stored with it.
@@ -35,7 +35,7 @@ pub(crate) struct DeliveryOptions<'s> {
 
 /// How a message reached a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Source {
+pub(crate) enum DeliverySource {
     /// A publish on this node.
     ThisNode,
     /// A publish forwarded by another node.
@@ -65,7 +65,7 @@ pub(crate) enum DeliveryResult {
 
 /// A message in a session's queue.
 #[derive(Debug)]
-pub(crate) struct Queued {
+pub(crate) struct SessionItem {
     /// The content, or `None` while the message is only in the store.
     pub(crate) message: Option<Message>,
     /// Location in the store, if the session is persistent.
@@ -75,22 +75,22 @@ pub(crate) struct Queued {
     /// True if the publisher set the retain flag. Only needed in a cluster.
     pub(crate) was_retained: bool,
     pub(crate) ids: SubscriptionIds,
-    pub(crate) share: Option<Arc<Share>>,
+    pub(crate) share: Option<Arc<ShareRef>>,
     /// The lease, if the message came from a queue or a log.
-    pub(crate) lease: Option<Box<Lease>>,
+    pub(crate) lease: Option<Box<SessionLease>>,
     /// Bytes charged for the message.
     pub(crate) cost: u32,
     pub(crate) expires_at_ms: u64,
 }
 
-impl Queued {
+impl SessionItem {
     /// Creates an in-memory message.
     pub(crate) fn new(
         message: Message,
         qos: QoS,
         retain: bool,
         ids: SubscriptionIds,
-        share: Option<Arc<Share>>,
+        share: Option<Arc<ShareRef>>,
     ) -> Self {
         let cost = cost(message.len(), &ids);
         let expires_at_ms = message.expires_at_ms();
@@ -116,14 +116,14 @@ impl Queued {
     }
 
     /// Creates a message with no content and the options from a stored note.
-    pub(crate) fn from_note(Note { qos, retain, ids, share }: Note) -> Self {
+    pub(crate) fn from_note(SessionNote { qos, retain, ids, share }: SessionNote) -> Self {
         Self { qos, retain, ids, share, ..Self::blank() }
     }
 
     /// Returns the message ready for sending, or `None` if its content is not in memory.
-    pub(crate) fn as_delivery(&self, now_ms: u64) -> Option<Delivery<'_>> {
+    pub(crate) fn as_delivery(&self, now_ms: u64) -> Option<OutboundMessage<'_>> {
         let message = self.message.as_ref()?;
-        Some(Delivery {
+        Some(OutboundMessage {
             topic: message.topic(),
             forward: message.properties(),
             payload: message.payload(),
@@ -162,7 +162,7 @@ pub(crate) fn cost(len: usize, ids: &SubscriptionIds) -> u32 {
     u32::try_from(len + ids + QUEUED_OVERHEAD_BYTES).unwrap_or(u32::MAX)
 }
 
-impl Item for Queued {
+impl BacklogItem for SessionItem {
     fn cost(&self) -> usize {
         self.cost as usize
     }
@@ -190,7 +190,7 @@ impl Item for Queued {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::Parts;
+    use primer_core::message::MessageParts;
 
     use super::*;
 
@@ -198,10 +198,11 @@ mod tests {
     /// message large.
     #[test]
     fn cost_includes_subscription_identifiers() {
-        let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"x", expires_at_ms: NEVER_MS });
+        let message =
+            Message::new(&MessageParts { topic: "t", properties: &[], payload: b"x", expires_at_ms: NEVER_MS });
         let with = |ids: &[u32]| {
             let ids = SubscriptionIds::from_slice(ids);
-            Queued::new(message.clone(), QoS::AtLeastOnce, false, ids, None).cost()
+            SessionItem::new(message.clone(), QoS::AtLeastOnce, false, ids, None).cost()
         };
         assert_eq!(with(&vec![1; 1000]) - with(&[]), 4000);
     }

@@ -1,12 +1,12 @@
 //! Counts the messages that a session drops or loses, and passes their removal on to its replica and the store.
 
 use primer::drops::Reason;
-use primer_core::backlog::{Item, Left, Position};
-use primer_sessions::admission::Dropped;
+use primer_core::backlog::{BacklogItem, Position, RemovedItem};
+use primer_sessions::admission::DropReason;
 
 use super::{
     hub::{Hub, Plane},
-    replication_state::Replication,
+    replication_state::NodeReplication,
     state::{SessionState, durable},
 };
 use crate::diagnostics::{incidents::IncidentEvent, model::Kind};
@@ -19,18 +19,18 @@ impl SessionState {
     }
 
     /// Records that a message was lost on this node only.
-    pub(crate) fn lose(&mut self, plane: &Plane, replication: &Replication, position: Position) {
+    pub(crate) fn lose(&mut self, plane: &Plane, replication: &NodeReplication, position: Position) {
         self.replica.iter_mut().for_each(|replica| replica.messages.lose(plane.clock.now_ms(), position.0));
         self.schedule(replication);
     }
 
     /// Forgets the messages from failed commits, so other nodes resend them.
     #[cold]
-    pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &Replication) {
+    pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &NodeReplication) {
         let Some(replica) = &self.replica else { return };
         let is_lost = |position: &Position| match self.active.queue.inspect().peek(*position) {
-            Some(Left::Item(item)) => item.is_withdrawn(),
-            Some(Left::Stub(_)) => false,
+            Some(RemovedItem::Item(item)) => item.is_withdrawn(),
+            Some(RemovedItem::Stub(_)) => false,
             None => true,
         };
         let lost: Vec<Position> =
@@ -82,16 +82,16 @@ impl SessionState {
             let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
             let (expires_at_ms, sequence) = match &left {
-                Left::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
-                Left::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
+                RemovedItem::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
+                RemovedItem::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
             };
             let at = durable::location(left);
             let dropped = match now_ms > expires_at_ms {
                 true => {
-                    Dropped::Expired { is_in_doubt: is_evicted || predates_uncertain_downtime(&hub.plane, sequence) }
+                    DropReason::Expired { is_in_doubt: is_evicted || predates_uncertain_downtime(&hub.plane, sequence) }
                 }
-                false if is_evicted => Dropped::Evicted,
-                false => Dropped::ByPolicy,
+                false if is_evicted => DropReason::Evicted,
+                false => DropReason::ByPolicy,
             };
             let is_under_replicated =
                 replica.messages.handle_drop(now_ms, &hub.replication.view(), position.0, dropped);

@@ -15,7 +15,7 @@ use primer::{
     log::LogError,
 };
 use primer_core::{
-    address::{DeliveryForm, Dialect, FilterAddress, rule_topic},
+    address::{DeliveryForm, FilterAddress, FilterDialect, rule_topic},
     message::Message,
 };
 use primer_diagnostic::Diagnostic;
@@ -25,9 +25,9 @@ use primer_mqtt::{
 };
 
 use self::{
-    lease::{Lease, LeaseKind},
-    log_feed::{LogFeed, NextRecord, Selection},
-    presentation::{DeliveryTarget, Origin, OutgoingDelivery},
+    lease::{LeaseKind, SessionLease},
+    log_feed::{LogFeed, NextRecord, RecordSelection},
+    presentation::{ConsumeSource, DeliveryTarget, OutgoingDelivery},
 };
 use crate::{
     access::{Authorizer, Identity},
@@ -72,7 +72,7 @@ pub(crate) struct WorkerContext<'a> {
     pub(crate) clock: &'a Clock,
     pub(crate) decider: &'a dyn Authorizer,
     pub(crate) denials: &'a DenialLog,
-    pub(crate) dialect: Dialect,
+    pub(crate) dialect: FilterDialect,
     pub(crate) is_stopping: bool,
     pub(crate) account: &'a TenantAccount,
     /// The client's identity, if its permissions must be checked.
@@ -84,7 +84,7 @@ pub(crate) struct WorkerContext<'a> {
 /// The result of polling a subscription for a message.
 #[derive(Debug)]
 pub(crate) enum FeedPoll {
-    Message(Message, Lease),
+    Message(Message, SessionLease),
     /// The client may not read the next record.
     Withheld,
     Nothing,
@@ -135,7 +135,7 @@ impl SubscriptionFeed {
                 let log = match &mut self.log {
                     Some(log) => log,
                     new => {
-                        let selection = Selection { log: name, group, filter: form.suffix };
+                        let selection = RecordSelection { log: name, group, filter: form.suffix };
                         new.insert(Box::new(LogFeed::new(node, selection, start)?))
                     }
                 };
@@ -184,7 +184,7 @@ impl SubscriptionFeed {
             attempt: delivery.attempt(),
             is_redelivered: delivery.is_redelivered(),
             is_doubtful: delivery.is_doubtful(),
-            origin: Origin::Queue(delivery.dead_letter()),
+            origin: ConsumeSource::Queue(delivery.dead_letter()),
         };
         let message = self.build(&outgoing, worker, is_explicit.then_some(number));
         Ok(FeedPoll::Message(message, group_lease(number, delivery.into(), is_explicit)))
@@ -274,7 +274,7 @@ impl SubscriptionFeed {
                 Ok(FeedPoll::Withheld)
             }
             Some(NextRecord::Read { record, skipped, unacknowledged, position }) => {
-                let origin = Origin::Log(&record, skipped);
+                let origin = ConsumeSource::Log(&record, skipped);
                 let outgoing = OutgoingDelivery {
                     message: record.message(),
                     attempt: 1,
@@ -282,7 +282,7 @@ impl SubscriptionFeed {
                     is_doubtful: false,
                     origin,
                 };
-                let lease = Lease { number, kind: LeaseKind::Position(unacknowledged, position) };
+                let lease = SessionLease { number, kind: LeaseKind::Position(unacknowledged, position) };
                 Ok(FeedPoll::Message(self.build(&outgoing, worker, None), lease))
             }
             Some(NextRecord::Dispatched { delivery, needs_explicit_ack }) => {
@@ -298,7 +298,7 @@ impl SubscriptionFeed {
                     attempt: delivery.attempt(),
                     is_redelivered: delivery.is_redelivered(),
                     is_doubtful: delivery.is_doubtful(),
-                    origin: Origin::Log(&delivery, Some(delivery.skipped()).filter(|count| *count > 0)),
+                    origin: ConsumeSource::Log(&delivery, Some(delivery.skipped()).filter(|count| *count > 0)),
                 };
                 let message = self.build(&outgoing, worker, is_explicit.then_some(number));
                 Ok(FeedPoll::Message(message, group_lease(number, delivery.into(), is_explicit)))
@@ -358,8 +358,11 @@ impl From<LogError> for FeedError {
     }
 }
 
-fn group_lease(number: u64, lease: delivery::Lease, is_explicit: bool) -> Lease {
-    Lease { number, kind: if is_explicit { LeaseKind::Explicit(Some(lease)) } else { LeaseKind::Implicit(lease) } }
+fn group_lease(number: u64, lease: delivery::Lease, is_explicit: bool) -> SessionLease {
+    SessionLease {
+        number,
+        kind: if is_explicit { LeaseKind::Explicit(Some(lease)) } else { LeaseKind::Implicit(lease) },
+    }
 }
 
 /// Joins one of a queue's consumer groups.

@@ -17,8 +17,8 @@ use primer::frontend::{
 use primer_core::queue::name;
 
 use super::{
-    recent_packets::RecentPackets, registry::SessionRegistry, replication_state::Replication,
-    reserve_state::OverloadReserve, shared::Subscription, uncommitted::UncommittedMoves, user_budget::Tenants,
+    recent_packets::RecentPackets, registry::SessionRegistry, replication_state::NodeReplication,
+    reserve_state::OverloadReserve, shared::RoutedSubscription, uncommitted::UncommittedMoves, user_budget::Tenants,
     will::WaitingWills,
 };
 use crate::{
@@ -30,31 +30,31 @@ use crate::{
     http_leases::OpenPulls,
     loops::LoopDetector,
     options::Options,
-    settings::Settings,
+    settings::BrokerSettings,
     shutdown::Shutdown,
-    stats::Stats,
-    timers::Timers,
+    stats::BrokerStats,
+    timers::BrokerTimers,
 };
 
 /// The node with its clock and memory budget, the routing table, and the retained messages.
-pub(crate) type Plane = DataPlane<Subscription>;
+pub(crate) type Plane = DataPlane<RoutedSubscription>;
 
 /// State shared by all of a broker's connections.
 pub(crate) struct Hub {
-    pub(crate) settings: Settings,
+    pub(crate) settings: BrokerSettings,
     pub(crate) plane: Plane,
     pub(crate) access: AccessControl,
-    pub(crate) stats: Stats,
+    pub(crate) stats: BrokerStats,
     pub(crate) diagnostics: Diagnostics,
     pub(crate) certificate_renewal: CertificateRenewal,
-    pub(crate) timers: Timers,
+    pub(crate) timers: BrokerTimers,
     pub(crate) shutdown: Shutdown,
     pub(crate) registry: SessionRegistry,
     /// Users and addresses that share the budgets.
     pub(crate) tenants: Tenants,
     pub(crate) reserve: OverloadReserve,
     pub(crate) recent_packets: RecentPackets,
-    pub(crate) replication: Replication,
+    pub(crate) replication: NodeReplication,
     /// Data moves that depend on pending commits.
     pub(crate) uncommitted: UncommittedMoves,
     pub(crate) waiting_wills: WaitingWills,
@@ -79,14 +79,14 @@ impl Hub {
         let plane = DataPlane::new(&options.node);
         Self {
             loops: Arc::new(LoopDetector::new(&secret, options.data.as_ref().map(|data| &*data.directory))),
-            replication: Replication::new(&options.cluster),
+            replication: NodeReplication::new(&options.cluster),
             access: AccessControl::new(plane.node.clone(), authenticator, decider, secret),
             diagnostics: Diagnostics::new(plane.node.clone(), plane.clock.clone(), options.node_name.clone()),
-            settings: Settings::new(options),
+            settings: BrokerSettings::new(options),
             plane,
-            stats: Stats::default(),
+            stats: BrokerStats::default(),
             certificate_renewal: CertificateRenewal::default(),
-            timers: Timers::new(),
+            timers: BrokerTimers::new(),
             shutdown: Shutdown::default(),
             registry: SessionRegistry::default(),
             tenants: Tenants::default(),
@@ -131,7 +131,7 @@ impl Hub {
 
     /// Counts under-replicated session messages.
     pub(crate) fn count_under_replicated(&self, messages: u64) {
-        self.stats.counters.short.add(messages);
+        self.stats.counters.under_replicated.add(messages);
         if messages > 0 && self.replication.expects_copies() {
             self.plane.node.backend().set_frontend_under_replicated(true);
         }

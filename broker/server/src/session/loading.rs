@@ -1,13 +1,13 @@
 //! Loads queued messages whose content is only in the store, and handles those that cannot be read.
 
-use primer::frontend::storage::{Loaded, LoadedMessage, Location, Positions, want};
+use primer::frontend::storage::{LoadResult, LoadedMessage, Location, Positions, want};
 use primer_core::{
-    backlog::{Left, Position, Stub},
+    backlog::{Position, RemovedItem, Stub},
     message::NEVER_MS,
 };
 
 use super::{
-    delivery::{self, Queued},
+    delivery::{self, SessionItem},
     hub::{Hub, Plane},
     shared::SharedSession,
     state::SessionState,
@@ -19,14 +19,14 @@ use crate::{
 
 /// A message to load from the store.
 #[derive(Debug, Clone, Copy)]
-enum Wanted {
+enum WantedMessage {
     /// One of the next messages to send.
     Ready(Stub),
     /// An in-flight message that must be retransmitted.
     Leased(Stub),
 }
 
-impl Wanted {
+impl WantedMessage {
     const fn stub(&self) -> &Stub {
         match self {
             Self::Ready(stub) | Self::Leased(stub) => stub,
@@ -41,13 +41,13 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
         return;
     }
     let messages_max = messages_max.clamp(1, LOAD_MESSAGES_MAX);
-    let mut wanted: Vec<Wanted> = Vec::new();
+    let mut wanted: Vec<WantedMessage> = Vec::new();
     if state.active.machine.has_resends() {
         let leased = state.active.queue.inspect().leased().filter(|(_, item)| item.message.is_none());
-        let place = |(position, item): (Position, &Queued)| match item.at {
+        let place = |(position, item): (Position, &SessionItem)| match item.at {
             // A message in flight does not expire.
             Location::At { sequence, len } => {
-                Some(Wanted::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
+                Some(WantedMessage::Leased(Stub::exact(position, (sequence, len), item.cost, NEVER_MS)))
             }
             _ => None,
         };
@@ -60,7 +60,7 @@ pub(super) fn load(hub: &Hub, state: &mut SessionState, messages_max: usize) {
             bytes += stub.len as usize;
             fits
         });
-        wanted.extend(fitting.map(Wanted::Ready));
+        wanted.extend(fitting.map(WantedMessage::Ready));
     }
     if wanted.is_empty() {
         return;
@@ -97,7 +97,7 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
 pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
     for position in lost.numbers().map(Position) {
-        if let Some(Left::Stub(_)) = state.active.queue.inspect().peek(position) {
+        if let Some(RemovedItem::Stub(_)) = state.active.queue.inspect().peek(position) {
             state.lose(&hub.plane, &hub.replication, position);
             let was_there = state.active.queue.storage().handle_load_failure(position);
             count_damaged(state, was_there);
@@ -107,12 +107,13 @@ pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
 }
 
 /// Puts loaded messages into the queue and wakes the connection. Runs on the store's thread.
-fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: Vec<Loaded>) {
+fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[WantedMessage], loaded: Vec<LoadResult>) {
     // Messages that cannot be read now stay in the store and are requested again.
     let read = wanted.iter().zip(loaded).filter(|(_, loaded)| !loaded.is_unreadable).map(|(wanted, loaded)| {
         (wanted, loaded.message.and_then(|message| read(hub, session, wanted.stub(), &message)))
     });
-    let read: Vec<(&Wanted, Option<Queued>)> = read.collect(); // locks the routing table: before the session
+    // Collecting locks the routing table, which must happen before the session is locked.
+    let read: Vec<(&WantedMessage, Option<SessionItem>)> = read.collect();
     let mut guard = session.lock();
     let state = &mut *guard;
     for (wanted, item) in read {
@@ -120,17 +121,17 @@ fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[Wanted], loaded: V
             state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have a sound copy
         }
         match (wanted, item) {
-            (Wanted::Ready(stub), Some(item)) => state.active.queue.storage().handle_loaded(stub.position, item),
-            (Wanted::Ready(stub), None) => {
+            (WantedMessage::Ready(stub), Some(item)) => state.active.queue.storage().handle_loaded(stub.position, item),
+            (WantedMessage::Ready(stub), None) => {
                 let was_there = state.active.queue.storage().handle_load_failure(stub.position);
                 count_damaged(state, was_there);
             }
-            (Wanted::Leased(Stub { position, .. }), Some(item)) => {
+            (WantedMessage::Leased(Stub { position, .. }), Some(item)) => {
                 if let Some(leased) = state.active.queue.get_mut(*position) {
                     *leased = item;
                 }
             }
-            (Wanted::Leased(Stub { position, .. }), None) => {
+            (WantedMessage::Leased(Stub { position, .. }), None) => {
                 let was_there = state.take_out(*position).is_some();
                 count_damaged(state, was_there);
             }
@@ -148,9 +149,9 @@ fn count_damaged(state: &mut SessionState, was_there: bool) {
     }
 }
 
-fn read(hub: &Hub, session: &SharedSession, stub: &Stub, loaded: &LoadedMessage) -> Option<Queued> {
+fn read(hub: &Hub, session: &SharedSession, stub: &Stub, loaded: &LoadedMessage) -> Option<SessionItem> {
     let note = &loaded.note[..];
-    let mut item = Queued::from_note(schema::read_note(note)?);
+    let mut item = SessionItem::from_note(schema::read_note(note)?);
     let message = schema::loaded_message(hub.plane.storage()?, stub, loaded)?;
     if schema::has_many_ids(note) {
         item.ids = SubscriptionIds::from_slice(&ids_of(&hub.plane, session, message.topic()));

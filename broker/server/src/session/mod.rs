@@ -52,7 +52,7 @@ pub(crate) mod user_budget;
 pub(crate) mod will;
 
 pub(crate) use self::{
-    shared::{SharedSession, Subscription},
+    shared::{RoutedSubscription, SharedSession},
     state::{SessionState, StoredRemnant},
 };
 

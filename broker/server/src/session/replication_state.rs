@@ -15,7 +15,7 @@ use primer::{
     Node, NodeId,
     frontend::{
         cluster::{
-            Cluster, Confirmation, LOST_MS, LinkShare, Membership, View,
+            Cluster, ClusterView, Confirmation, LOST_MS, LinkShare, Membership,
             retained::{LastValues, Recipient, RetainedWills, UNKNOWN_PAYLOAD},
         },
         storage::CommitId,
@@ -30,7 +30,7 @@ use super::retained_notes::RetainedNotes;
 use crate::{
     inbound_order::InboundOrder,
     limits::{CONFLICTS_MAX, FETCHES_MAX, REPLICA_TICK},
-    options::cluster::ClusterOptions,
+    options::cluster::BrokerClusterOptions,
 };
 
 /// What a published will is waiting for.
@@ -46,7 +46,7 @@ pub(crate) struct WillConfirmations {
 
 /// One node's replication state.
 #[derive(Debug)]
-pub(crate) struct Replication {
+pub(crate) struct NodeReplication {
     /// Ensures that session rows and the sessions themselves change in the same order. Taken before all other locks.
     pub(crate) order: ReentrantMutex<()>,
     pub(crate) agenda: Mutex<PendingWork<Arc<Confirmation>>>,
@@ -81,8 +81,8 @@ pub(crate) struct Replication {
     pub(crate) yields_clients: AtomicBool,
 }
 
-impl Replication {
-    pub(crate) fn new(options: &ClusterOptions) -> Self {
+impl NodeReplication {
+    pub(crate) fn new(options: &BrokerClusterOptions) -> Self {
         Self {
             order: ReentrantMutex::new(()),
             agenda: Mutex::default(),
@@ -129,7 +129,7 @@ impl Replication {
     }
 
     /// Returns the responsive nodes.
-    pub(crate) fn view(&self) -> Arc<View> {
+    pub(crate) fn view(&self) -> Arc<ClusterView> {
         Arc::clone(self.membership().sessions())
     }
 

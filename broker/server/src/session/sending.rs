@@ -4,20 +4,20 @@ use primer::{
     drops::Reason,
     frontend::{
         cluster::retained::Recipient,
-        storage::{Change, CommitId},
+        storage::{CommitId, StoreChange},
     },
 };
-use primer_core::backlog::{Item, Left, Position};
+use primer_core::backlog::{BacklogItem, Position, RemovedItem};
 use primer_mqtt::{
     ReasonCode,
     codec::packet::{PacketId, QoS},
-    session::{Sent, WriteOrder},
+    session::{SendOutcome, WriteOrder},
 };
 
 use super::{
     hub::{Hub, Plane},
     loading,
-    replication_state::Replication,
+    replication_state::NodeReplication,
     state::{SessionState, active::ActiveSession},
 };
 use crate::limits::PUMP_BYTES_MAX;
@@ -59,7 +59,7 @@ impl SessionState {
                 order.handle_sent(&hub.plane.node, &self.client_id, delivery.topic, delivery.forward);
             }
             tally.add(delivery.qos, delivery.payload);
-            if sent == Sent::TooLarge {
+            if sent == SendOutcome::TooLarge {
                 self.take_out(resend.position);
                 self.count_drops(hub, Reason::TooLarge, 1);
             }
@@ -123,12 +123,12 @@ impl SessionState {
                 _ if replica
                     .is_some_and(|replica_state| !replica_state.choose_id(&hub.replication, item.qos, machine)) =>
                 {
-                    Sent::Offline
+                    SendOutcome::Offline
                 }
                 _ => machine.send(&delivery, position, order, out),
             };
             match sent {
-                Sent::Written => {
+                SendOutcome::Written => {
                     holds |= is_held;
                     tally.add(delivery.qos, delivery.payload);
                     if item.was_retained && replica.is_some() {
@@ -151,17 +151,17 @@ impl SessionState {
                         replica.messages.sending().handle_sent(position.0);
                     }
                 }
-                Sent::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
-                Sent::Offline => {
+                SendOutcome::TooLarge => self.count_drops(hub, Reason::TooLarge, 1),
+                SendOutcome::Offline => {
                     queue.unlease(position);
                     break;
                 }
             }
-            if at_most_once || sent == Sent::TooLarge {
+            if at_most_once || sent == SendOutcome::TooLarge {
                 self.finish_without_ack(position, sent);
             } else if let Some(durable) = self.durable.as_mut().filter(|_| is_durable) {
                 let tag = resumed.map_or(self.active.machine.inspect().last_packet_id(), PacketId::get);
-                durable.change(Change::Lease { queue: durable.queue, position: position.0, tag, ticket });
+                durable.change(StoreChange::Lease { queue: durable.queue, position: position.0, tag, ticket });
             }
         }
         self.hold_packets(&hub.plane, held);
@@ -186,11 +186,11 @@ impl SessionState {
             self.collect_dropped(hub); // later messages must not wait for these
             let position = self.replica.as_mut()?.next_to_send(&self.active.queue, now_ms)?;
             match self.active.queue.inspect().peek(position) {
-                Some(Left::Item(item)) if now_ms > item.expires_at_ms => {
+                Some(RemovedItem::Item(item)) if now_ms > item.expires_at_ms => {
                     self.active.queue.replication().expire_at(position);
                 }
-                Some(Left::Item(_)) => return Some(position),
-                Some(Left::Stub(_)) => return None,
+                Some(RemovedItem::Item(_)) => return Some(position),
+                Some(RemovedItem::Stub(_)) => return None,
                 None => self.lose(&hub.plane, &hub.replication, position), // the store has refused the message
             }
         }
@@ -223,9 +223,9 @@ impl SessionState {
     }
 
     /// Finishes a message that won't be acknowledged, because it was sent at QoS 0 or is too large.
-    fn finish_without_ack(&mut self, position: Position, sent: Sent) {
+    fn finish_without_ack(&mut self, position: Position, sent: SendOutcome) {
         match self.take_out(position).and_then(|item| item.lease) {
-            Some(lease) if sent == Sent::Written => self.leases().acknowledge(*lease, ReasonCode::SUCCESS),
+            Some(lease) if sent == SendOutcome::Written => self.leases().acknowledge(*lease, ReasonCode::SUCCESS),
             Some(lease) => lease.pass_on(),
             None => {}
         }
@@ -250,7 +250,7 @@ impl SendTally {
 #[cold]
 fn record_last_value(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     now_ms: u64,
     client_id: &str,
     topic: &str,

@@ -22,8 +22,8 @@ use primer_core::backlog::Backlog;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 use tokio::sync::Notify;
 
-use super::{delivery::Queued, state::SessionState};
-use crate::{limits::PUMP_BYTES_MAX, schema::Share};
+use super::{delivery::SessionItem, state::SessionState};
+use crate::{limits::PUMP_BYTES_MAX, schema::ShareRef};
 
 /// A session, shared by its own connection and every connection that delivers to it.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) struct SharedSession {
 }
 
 impl SharedSession {
-    pub(crate) fn new(key: SubscriberKey, client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+    pub(crate) fn new(key: SubscriberKey, client_id: Arc<str>, queue: Backlog<SessionItem>) -> Self {
         let state = SessionState::new(Arc::clone(&client_id), queue);
         Self {
             key,
@@ -162,11 +162,11 @@ impl Drop for SessionGuard<'_> {
 
 /// A subscription's entry in the routing table.
 #[derive(Debug)]
-pub(crate) struct Subscription {
+pub(crate) struct RoutedSubscription {
     pub(crate) session: Arc<SharedSession>,
     pub(crate) options: SubscribeOptions,
     pub(crate) id: Option<u32>,
-    pub(crate) share: Option<Arc<Share>>,
+    pub(crate) share: Option<Arc<ShareRef>>,
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
     use crate::{
         access::{Identity, Verification},
-        session::state::attachment::{Attachment, Connected},
+        session::state::attachment::{Attachment, ConnectedState},
     };
 
     fn offline_session() -> SharedSession {
@@ -220,7 +220,7 @@ mod tests {
             grant: None,
             credential: Default::default(),
         };
-        let mut connected = Connected::new(Arc::new(identity), 90_000);
+        let mut connected = ConnectedState::new(Arc::new(identity), 90_000);
         connected.is_idle = true;
         session.lock().attachment = Attachment::Connected(Box::new(connected));
         session
@@ -236,7 +236,7 @@ mod tests {
         let before = format!("{:?}", *state);
         drop(state);
         assert!(is_hibernated(&session));
-        assert!(size_of::<Connected>() <= 72, "{} bytes", size_of::<Connected>());
+        assert!(size_of::<ConnectedState>() <= 72, "{} bytes", size_of::<ConnectedState>());
         assert_eq!(format!("{:?}", *session.lock()), before);
     }
 

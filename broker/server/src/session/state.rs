@@ -35,13 +35,13 @@ use primer_mqtt::{ReasonCode, session::Session};
 use self::{
     active::ActiveSlot, attachment::Attachment, connections::ConnectionOrder, consuming::ConsumerSet,
     durable::DurableSession, lifetime::SessionLifetime, memory::MemoryAccount, replica::ReplicaState,
-    rights::ReadPermissions, subscriptions::Subscriptions, will_slot::WillSlot,
+    rights::ReadPermissions, subscriptions::SessionSubscriptions, will_slot::WillSlot,
 };
-use super::{buffers, delivery::Queued, feed::lease::OpenLeases, replication_state::Replication};
+use super::{buffers, delivery::SessionItem, feed::lease::OpenLeases, replication_state::NodeReplication};
 use crate::{
     access_control::AccessControl,
     limits::ANSWERS_BYTES_MAX,
-    settings::Settings,
+    settings::BrokerSettings,
     shutdown::Shutdown,
     stats::traffic::{LastConnection, Traffic},
 };
@@ -56,7 +56,7 @@ pub(crate) struct SessionState {
     pub(crate) attachment: Attachment,
     pub(crate) connections: ConnectionOrder,
     pub(crate) rights: ReadPermissions,
-    pub(crate) subscriptions: Subscriptions,
+    pub(crate) subscriptions: SessionSubscriptions,
     /// Queue and log subscriptions, if any.
     pub(crate) consuming: Option<Box<ConsumerSet>>,
     pub(crate) will: WillSlot,
@@ -73,7 +73,7 @@ pub(crate) struct SessionState {
 }
 
 impl SessionState {
-    pub(crate) fn new(client_id: Arc<str>, queue: Backlog<Queued>) -> Self {
+    pub(crate) fn new(client_id: Arc<str>, queue: Backlog<SessionItem>) -> Self {
         Self {
             client_id,
             active: ActiveSlot::new(queue),
@@ -81,7 +81,7 @@ impl SessionState {
             attachment: Attachment::Free,
             connections: ConnectionOrder::default(),
             rights: ReadPermissions::default(),
-            subscriptions: Subscriptions::default(),
+            subscriptions: SessionSubscriptions::default(),
             consuming: None,
             will: WillSlot::default(),
             memory: MemoryAccount::default(),
@@ -121,7 +121,7 @@ impl SessionState {
 
     /// Permanently removes a message from the queue.
     #[inline(always)]
-    pub(super) fn take_out(&mut self, position: Position) -> Option<Queued> {
+    pub(super) fn take_out(&mut self, position: Position) -> Option<SessionItem> {
         let item = self.active.queue.ack(position)?;
         if let Some(replica) = &mut self.replica {
             replica.messages.finish(position.0);
@@ -160,7 +160,7 @@ impl SessionState {
     }
 
     /// Schedules a replicated session for the next turn if its replica has work to do.
-    pub(crate) fn schedule(&mut self, replication: &Replication) {
+    pub(crate) fn schedule(&mut self, replication: &NodeReplication) {
         if let Some(replica) = &mut self.replica {
             replica.schedule(replication, &self.client_id);
         }
@@ -263,7 +263,7 @@ impl SessionState {
     }
 
     /// Returns true if the client keeps triggering responses without reading them.
-    pub(crate) fn has_unread_overflow(&self, settings: &Settings) -> bool {
+    pub(crate) fn has_unread_overflow(&self, settings: &BrokerSettings) -> bool {
         self.backlog() > settings.unread_bytes_max().saturating_add(ANSWERS_BYTES_MAX)
     }
 

@@ -2,7 +2,7 @@
 
 use primer::Node;
 use primer_core::{
-    address::{self, Dialect, FilterAddress},
+    address::{self, FilterAddress, FilterDialect},
     queue::name::is_for_operators,
     topic,
 };
@@ -64,14 +64,14 @@ pub(crate) fn reading(
 
 /// Returns true if the client may read all of a subscription's messages. A filter that may become a shared subscription
 /// is checked both ways.
-pub(crate) fn is_readable(decider: &dyn Authorizer, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
+pub(crate) fn is_readable(decider: &dyn Authorizer, dialect: FilterDialect, identity: &Identity, whole: &str) -> bool {
     let address = FilterAddress::of(whole, dialect);
     let may_be_routed = !matches!(address, Some(FilterAddress::Queue { may_be_shared: false, .. }));
     reading(decider, identity, whole, address, may_be_routed) == ReadCoverage::All
 }
 
 /// Returns true if the client may consume from the queue that a filter names.
-pub(crate) fn may_consume(decider: &dyn Authorizer, dialect: Dialect, identity: &Identity, whole: &str) -> bool {
+pub(crate) fn may_consume(decider: &dyn Authorizer, dialect: FilterDialect, identity: &Identity, whole: &str) -> bool {
     let address = FilterAddress::of(whole, dialect);
     reading(decider, identity, whole, address, false) == ReadCoverage::All
 }

@@ -4,32 +4,32 @@ use std::sync::Arc;
 
 use primer::frontend::storage::{self, Location};
 use primer_core::{
-    backlog::{DrainedBacklog, Item},
+    backlog::{BacklogItem, DrainedBacklog},
     message::Message,
 };
-use primer_mqtt::session::Terms;
+use primer_mqtt::session::ConnectionTerms;
 
 use super::{
-    delivery::Queued,
+    delivery::SessionItem,
     feed::lease::DisconnectCause,
     hub::Hub,
-    replication_state::Replication,
+    replication_state::NodeReplication,
     state::{
         SessionState, StoredRemnant,
-        attachment::{Attachment, Connected},
+        attachment::{Attachment, ConnectedState},
         subscriptions::SubscriberStatus,
     },
-    will::Will,
+    will::SessionWill,
 };
 use crate::{access::Identity, schema, timers::keep_alive};
 
 impl SessionState {
     /// Starts a connection.
-    pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &Terms, will: Option<Box<Will>>) {
+    pub(crate) fn attach(&mut self, identity: Arc<Identity>, terms: &ConnectionTerms, will: Option<Box<SessionWill>>) {
         if let Some(durable) = &mut self.durable {
             durable.attach();
         }
-        let connected = Connected::new(identity, keep_alive::silence_ms_max(terms.keep_alive_s));
+        let connected = ConnectedState::new(identity, keep_alive::silence_ms_max(terms.keep_alive_s));
         self.attachment = Attachment::Connected(Box::new(connected));
         self.claim = None;
         self.will.set(will);
@@ -75,7 +75,7 @@ impl SessionState {
 
     /// Ends the session. Returns the queued messages that were in memory, and the stored part, which
     /// [`share_handover::end`](crate::publish::share_handover::end) removes from the store.
-    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<Queued>, Option<StoredRemnant>) {
+    pub(crate) fn end(&mut self, hub: &Hub) -> (Vec<SessionItem>, Option<StoredRemnant>) {
         let mut rest = None;
         self.lifetime.end();
         self.announce_all(hub);
@@ -97,12 +97,12 @@ impl SessionState {
     }
 
     /// Drops a connected client's will.
-    pub(crate) fn cancel_will(&mut self, replication: &Replication) {
+    pub(crate) fn cancel_will(&mut self, replication: &NodeReplication) {
         self.forget_retained_will(replication);
         self.will.set(None);
     }
 
-    fn forget_retained_will(&self, replication: &Replication) {
+    fn forget_retained_will(&self, replication: &NodeReplication) {
         if let Some(will) = self.will.get().and_then(|will| will.retained()).filter(|_| self.claim.is_some()) {
             replication.forget_will(&self.client_id, will);
         }

@@ -11,19 +11,19 @@ use primer::frontend::{
     memory::Budget,
     publish::Undo,
     routing::{RetainedMessage, RetainedStore},
-    storage::{Change, CommitId, Draft, Location, NodeStorage, QueueId},
+    storage::{CommitId, Draft, Location, NodeStorage, QueueId, StoreChange},
 };
 use primer_core::{
     backlog::{Stub, Stubs},
     message::Message,
-    pending::{Pending, ResolvedCommit},
+    pending::{CommitQueue, ResolvedCommit},
 };
 use primer_mqtt::codec::packet::QoS;
 
 use super::will::DueWill;
 use crate::{
     limits::{FETCH_BYTES_MAX, LOAD_MESSAGES_MAX},
-    schema::Share,
+    schema::ShareRef,
 };
 
 /// Moves whose commits have not finished, in the order they began.
@@ -34,14 +34,14 @@ pub(crate) struct UncommittedMoves(Mutex<MoveList>);
 pub(crate) struct MoveList {
     next: u64,
     /// Moves by ID, each with its commit's result (true if durable).
-    open: BTreeMap<u64, (Option<bool>, Moved)>,
+    open: BTreeMap<u64, (Option<bool>, PendingSessionMove)>,
     /// IDs of the moves whose commits have not finished.
-    pending: Pending<CommitId, Vec<u64>>,
+    pending: CommitQueue<CommitId, Vec<u64>>,
 }
 
 /// A move whose commit has not finished.
 #[derive(Debug)]
-pub(crate) enum Moved {
+pub(crate) enum PendingSessionMove {
     Retained(RetainedReplacement),
     Will(DueWill),
     /// Messages handed over from an ended session's memory.
@@ -65,7 +65,7 @@ pub(crate) struct RetainedReplacement {
 }
 
 impl MoveList {
-    pub(crate) fn add(&mut self, moved: Moved) -> u64 {
+    pub(crate) fn add(&mut self, moved: PendingSessionMove) -> u64 {
         self.next += 1;
         self.open.insert(self.next, (None, moved));
         self.next
@@ -89,13 +89,13 @@ impl MoveList {
     }
 
     /// Takes a move whose commit has finished, along with whether that commit is durable.
-    pub(crate) fn take(&mut self, id: u64) -> Option<(bool, Moved)> {
+    pub(crate) fn take(&mut self, id: u64) -> Option<(bool, PendingSessionMove)> {
         let (is_durable, moved) = self.open.remove(&id)?;
         Some((is_durable.unwrap_or(false), moved))
     }
 
     /// Puts back a move from a failed commit, to be processed later.
-    pub(crate) fn postpone(&mut self, id: u64, moved: Moved) {
+    pub(crate) fn postpone(&mut self, id: u64, moved: PendingSessionMove) {
         self.open.insert(id, (Some(false), moved));
     }
 
@@ -103,7 +103,9 @@ impl MoveList {
     /// rejected replacement if there is no next one.
     pub(crate) fn inherit(&mut self, refused: RetainedReplacement) -> Option<RetainedReplacement> {
         let next = self.open.values_mut().find_map(|(_, moved)| match moved {
-            Moved::Retained(next) if next.before_position() == refused.position && next.topic == refused.topic => {
+            PendingSessionMove::Retained(next)
+                if next.before_position() == refused.position && next.topic == refused.topic =>
+            {
                 Some(next)
             }
             _ => None,
@@ -140,7 +142,7 @@ impl RetainedReplacement {
         let queue = storage.retained.id;
         if let Some(position) = position {
             // The rejected message may have reached the file anyway.
-            draft.change(Change::Gone { queue, position, floor: 0, at: Location::Nowhere });
+            draft.change(StoreChange::Gone { queue, position, floor: 0, at: Location::Nowhere });
         }
         match retained.put_back(budget, &topic, position, before) {
             Ok(()) => {
@@ -175,7 +177,7 @@ impl UncommittedMoves {
     /// which continues when the commit finishes.
     pub(super) fn track_commit(&self, storage: &NodeStorage, moved: Vec<u64>, commit: CommitId) -> bool {
         let mut moves = self.0.lock();
-        let is_leftover = |id: &u64| matches!(moves.open.get(id), Some((_, Moved::Leftover(_))));
+        let is_leftover = |id: &u64| matches!(moves.open.get(id), Some((_, PendingSessionMove::Leftover(_))));
         let has_leftover = moved.iter().any(is_leftover);
         moves.pending.add(commit, moved);
         moves.decide(storage);
@@ -194,17 +196,18 @@ impl UncommittedMoves {
     pub(crate) fn roll_back_rule_state(&self, storage: &NodeStorage) {
         let mut moves = self.0.lock();
         moves.decide(storage);
-        let is_refused = |one: &(Option<bool>, Moved)| matches!(one, (Some(false), Moved::Remembered(_)));
+        let is_refused =
+            |one: &(Option<bool>, PendingSessionMove)| matches!(one, (Some(false), PendingSessionMove::Remembered(_)));
         let ids: Vec<u64> = moves.open.iter().rev().filter(|(_, entry)| is_refused(entry)).map(|(id, _)| *id).collect();
         for id in ids {
-            if let Some((_, Moved::Remembered(undo))) = moves.open.remove(&id) {
+            if let Some((_, PendingSessionMove::Remembered(undo))) = moves.open.remove(&id) {
                 undo.run();
             }
         }
     }
 }
 
-impl Moved {
+impl PendingSessionMove {
     /// Returns true if the move needs more work after its commit is durable.
     const fn needs_follow_up(&self) -> bool {
         matches!(self, Self::Leftover(_) | Self::Retained(RetainedReplacement { inherits: true, .. }))
@@ -245,5 +248,5 @@ pub(crate) struct ReassignedMessage {
     pub(crate) message: Message,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
-    pub(crate) share: Arc<Share>,
+    pub(crate) share: Arc<ShareRef>,
 }

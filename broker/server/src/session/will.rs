@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use primer::frontend::{cluster::Stamp, routing::SubscriberKey, storage::QueueId};
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 use primer_mqtt::codec::packet::{self, QoS};
 use primer_sessions::{claim, wire::SessionRow};
 
@@ -33,10 +33,10 @@ pub(crate) enum StoredWill {
 ///
 /// A waiting will stays in the store and in its row, where the next process or another node can find it.
 #[derive(Debug, Default)]
-pub(crate) struct WaitingWills(Mutex<Waiting>);
+pub(crate) struct WaitingWills(Mutex<WaitingWillsState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct WaitingWillsState {
     by_client: BTreeMap<Arc<str>, DueWill>,
     bytes: usize,
 }
@@ -86,7 +86,7 @@ fn cost(due: &DueWill) -> usize {
 
 /// A will that is ready to be published.
 #[derive(Debug, Clone)]
-pub(crate) struct Will {
+pub(crate) struct SessionWill {
     message: Message,
     expiry_s: Option<u32>,
     pub(super) qos: QoS,
@@ -98,7 +98,7 @@ pub(crate) struct Will {
     provenance: &'static Provenance,
 }
 
-impl Will {
+impl SessionWill {
     /// Encodes the will as a store entry.
     pub(crate) fn to_stored(&self) -> Box<[u8]> {
         let Self { qos, retain, delay_s, expiry_s, ref message, .. } = *self;
@@ -138,7 +138,7 @@ impl Will {
         let properties = will.properties.forwardable().collect::<Vec<_>>().concat();
         let properties = without_stamps(&properties).unwrap_or(properties);
         let parts =
-            Parts { topic: will.topic, properties: &properties, payload: will.payload, expires_at_ms: NEVER_MS };
+            MessageParts { topic: will.topic, properties: &properties, payload: will.payload, expires_at_ms: NEVER_MS };
         Self {
             message: Message::new(&parts),
             expiry_s: will.properties.message_expiry(),
@@ -204,14 +204,14 @@ impl Will {
 pub(crate) struct DueWill {
     pub(crate) client_id: Arc<str>,
     /// The will, or `None` if publishing it stored nothing.
-    pub(crate) will: Option<Box<Will>>,
+    pub(crate) will: Option<Box<SessionWill>>,
     pub(crate) store: StoredWill,
     /// In a cluster, the stamp of the row that held the will when it was first published.
     pub(crate) row: Option<Stamp>,
 }
 
 impl DueWill {
-    pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<Will>>, store: StoredWill) -> Self {
+    pub(crate) const fn new(client_id: Arc<str>, will: Option<Box<SessionWill>>, store: StoredWill) -> Self {
         Self { client_id, will, store, row: None }
     }
 }
@@ -226,10 +226,10 @@ mod tests {
     fn will_with_corrupt_identity_is_dropped() {
         let properties = Properties::default();
         let will = packet::Will { topic: "gone", payload: b"1", qos: QoS::AtLeastOnce, retain: false, properties };
-        let stored = Will::from_connect(&will).to_stored();
+        let stored = SessionWill::from_connect(&will).to_stored();
         let client = Identity::remote("c-1".into(), None, "10.0.0.7:0".parse().unwrap());
-        assert!(Will::from_stored_with(&stored, &schema::identity(&client)).is_some());
-        assert!(Will::from_stored_with(&stored, &[]).is_some());
-        assert!(Will::from_stored_with(&stored, b"no identity").is_none());
+        assert!(SessionWill::from_stored_with(&stored, &schema::identity(&client)).is_some());
+        assert!(SessionWill::from_stored_with(&stored, &[]).is_some());
+        assert!(SessionWill::from_stored_with(&stored, b"no identity").is_none());
     }
 }

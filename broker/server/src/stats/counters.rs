@@ -17,50 +17,50 @@ use serde::Serialize;
 /// `primer_NAME_total` with its comment as the help.
 #[derive(Debug, Clone, Default, Serialize, DocumentedFields)]
 #[non_exhaustive]
-pub struct Totals {
+pub struct BrokerTotals {
     /// Packets received from clients.
-    pub packets_received: Count,
+    pub packets_received: Counter,
     /// Packets sent to clients.
-    pub packets_sent: Count,
+    pub packets_sent: Counter,
     /// Bytes received from clients.
-    pub received_bytes: Count,
+    pub received_bytes: Counter,
     /// Bytes sent to clients.
-    pub sent_bytes: Count,
+    pub sent_bytes: Counter,
     /// Payload bytes received from clients.
-    pub payload_received_bytes: Count,
+    pub payload_received_bytes: Counter,
     /// Payload bytes sent to clients.
-    pub payload_sent_bytes: Count,
+    pub payload_sent_bytes: Counter,
     /// Network connections accepted.
-    pub accepted: Count,
+    pub accepted: Counter,
     /// Connections closed immediately because the connection limit was reached.
-    pub shed: Count,
+    pub shed: Counter,
     /// Successful MQTT connections.
-    pub logins: Count,
+    pub logins: Counter,
     /// Successful MQTT connections without an authenticated user.
-    pub anonymous_logins: Count,
+    pub anonymous_logins: Counter,
     /// Connections closed because another connection used the same client ID.
-    pub taken_over: Count,
+    pub taken_over: Counter,
     /// Connections closed because of a protocol violation.
-    pub violations: Count,
+    pub violations: Counter,
     /// Connections closed because the client stopped reading.
-    pub slow_closed: Count,
+    pub slow_closed: Counter,
     /// Sessions that expired.
-    pub sessions_expired: Count,
+    pub sessions_expired: Counter,
     /// SUBSCRIBE packets received.
-    pub subscribes: Count,
+    pub subscribes: Counter,
     /// Subscriptions rejected for any reason.
-    pub subscribes_refused: Count,
+    pub subscribes_refused: Counter,
     /// Subscriptions rejected because the client was not authorized.
-    pub subscribes_denied: Count,
+    pub subscribes_denied: Counter,
     /// UNSUBSCRIBE packets received.
-    pub unsubscribes: Count,
+    pub unsubscribes: Counter,
     /// Incoming bridge messages that reached this node after a newer message on the same topic.
-    pub inbound_stale: Count,
+    pub inbound_stale: Counter,
     /// Incoming bridge messages that were resent so that subscribers end on the newest one.
-    pub inbound_resent: Count,
+    pub inbound_resent: Counter,
 }
 
-impl Totals {
+impl BrokerTotals {
     /// Returns the name, the help and the value of each counter.
     pub fn each(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         let values = serde_json::json!(self);
@@ -71,9 +71,9 @@ impl Totals {
 
 /// All counters of a broker.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct BrokerCounters {
     /// `packets_sent` lacks the PUBLISH packets here, which spares the hot path a second counter.
-    pub(crate) totals: Totals,
+    pub(crate) totals: BrokerTotals,
     pub(crate) publishes_received: ByQos,
     pub(crate) publishes_sent: ByQos,
     pub(crate) refused_connects: ByReason,
@@ -81,26 +81,26 @@ pub(crate) struct Counters {
     /// Times from the read of a publish to the acknowledgement, at QoS 1 and 2.
     pub(crate) ack_times: Mutex<[Histogram; 2]>,
     /// Messages of sessions that were accepted with too few copies.
-    pub(crate) short: Count,
+    pub(crate) under_replicated: Counter,
     /// Messages of sessions that this node has taken in after their publish.
-    pub(crate) repaired: Count,
+    pub(crate) repaired: Counter,
     /// Sessions that have followed their clients to this node.
-    pub(crate) sessions_moved: Count,
+    pub(crate) sessions_moved: Counter,
     /// Sessions taken over from a lost or draining node.
-    pub(crate) sessions_adopted: Count,
+    pub(crate) sessions_adopted: Counter,
     /// Wills taken over from a lost or draining node.
-    pub(crate) wills_adopted: Count,
+    pub(crate) wills_adopted: Counter,
     /// Retained wills of connected clients that were replaced by the earlier message.
-    pub(crate) wills_withdrawn: Count,
+    pub(crate) wills_withdrawn: Counter,
     /// Connections closed after a partition because their client had connected on the other side.
-    pub(crate) conflicts: Count,
+    pub(crate) conflicts: Counter,
 }
 
-impl Counters {
+impl BrokerCounters {
     /// Returns the counters of the replication, with their public names.
     pub(crate) fn of_cluster(&self, queues: &QueueReplicationStats) -> [(&'static str, u64); 8] {
         [
-            ("under_replicated", self.short.get() + queues.short),
+            ("under_replicated", self.under_replicated.get() + queues.under_replicated),
             ("merged", self.repaired.get() + queues.merged.values().sum::<u64>()),
             ("queues_adopted", queues.adopted),
             ("sessions_moved", self.sessions_moved.get()),
@@ -114,16 +114,16 @@ impl Counters {
 
 /// One counter.
 #[derive(Debug, Default, Serialize)]
-pub struct Count(AtomicU64);
+pub struct Counter(AtomicU64);
 
 /// A clone keeps the present value.
-impl Clone for Count {
+impl Clone for Counter {
     fn clone(&self) -> Self {
         Self(self.get().into())
     }
 }
 
-impl Count {
+impl Counter {
     pub(crate) fn add(&self, n: u64) {
         if n > 0 {
             self.0.fetch_add(n, Ordering::Relaxed);
@@ -166,7 +166,7 @@ impl Gauge {
 
 /// Counter for each QoS.
 #[derive(Debug, Default)]
-pub(crate) struct ByQos([Count; 3]);
+pub(crate) struct ByQos([Counter; 3]);
 
 impl ByQos {
     #[inline]
@@ -175,7 +175,7 @@ impl ByQos {
     }
 
     pub(crate) fn each(&self) -> [u64; 3] {
-        self.0.each_ref().map(Count::get)
+        self.0.each_ref().map(Counter::get)
     }
 
     pub(crate) fn get(&self) -> u64 {

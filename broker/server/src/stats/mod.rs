@@ -7,7 +7,7 @@ pub(crate) mod session_drops;
 pub(crate) mod traffic;
 
 use self::{
-    counters::{Counters, Gauge},
+    counters::{BrokerCounters, Gauge},
     denial_log::DenialLog,
     log_limits::RepeatLimiter,
     session_drops::SessionDrops,
@@ -15,8 +15,8 @@ use self::{
 
 /// All of a broker's statistics.
 #[derive(Default)]
-pub(crate) struct Stats {
-    pub(crate) counters: Counters,
+pub(crate) struct BrokerStats {
+    pub(crate) counters: BrokerCounters,
     pub(crate) connections: Gauge,
     pub(crate) session_drops: SessionDrops,
     pub(crate) denials: DenialLog,

@@ -10,11 +10,11 @@ use std::{
 use primer::drops::Reason;
 use primer_mqtt::{
     codec::packet::QoS,
-    session::{SessionStep, Terms},
+    session::{ConnectionTerms, SessionStep},
 };
 use tokio::time::Instant;
 
-use super::counters::Counters;
+use super::counters::BrokerCounters;
 
 /// Maximum number of age marks per backlog.
 const MARKS_MAX: usize = 8;
@@ -29,8 +29,8 @@ pub(crate) struct Traffic {
 }
 
 impl Traffic {
-    pub(crate) const fn totals(&self) -> Totals {
-        Totals { messages: self.received, bytes: self.bytes }
+    pub(crate) const fn totals(&self) -> TrafficTotals {
+        TrafficTotals { messages: self.received, bytes: self.bytes }
     }
 
     pub(crate) const fn add_read(&mut self, bytes: usize, publishes: u64) {
@@ -74,7 +74,7 @@ pub(crate) struct LastConnection {
 }
 
 impl LastConnection {
-    pub(crate) const fn begin(unix_ms: u64, terms: &Terms) -> Self {
+    pub(crate) const fn begin(unix_ms: u64, terms: &ConnectionTerms) -> Self {
         Self {
             connected_unix_ms: unix_ms,
             left_unix_ms: unix_ms,
@@ -135,7 +135,7 @@ impl AckTimer {
     }
 
     /// Counts written acknowledgements. Returns true when the measurement is complete.
-    pub(crate) fn advance(&mut self, counters: &Counters, written: usize) -> bool {
+    pub(crate) fn advance(&mut self, counters: &BrokerCounters, written: usize) -> bool {
         if written <= self.ahead {
             self.ahead -= written;
             return false;
@@ -157,7 +157,7 @@ const fn acknowledged(step: &SessionStep<'_>) -> Option<QoS> {
 
 /// A session's cumulative traffic.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct TrafficTotals {
     /// Number of messages that the client has published.
     pub messages: u64,
     /// Bytes sent and received.

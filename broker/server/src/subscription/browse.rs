@@ -12,7 +12,7 @@ use primer::{
 };
 use primer_core::{
     address::{BROWSE, BrowseStart, DeliveryForm, FilterAddress},
-    properties::{Property, put},
+    properties::{MessageProperty, put},
 };
 
 use crate::{
@@ -67,10 +67,10 @@ fn send(direct: &DirectSender, name: &str, form: DeliveryForm<'_>, seen: &Seen, 
     describe(&mut properties, envelope, *state);
     if let Some(next) = last {
         // The value is short, so it always fits.
-        let _ = put(&mut properties, Property::User("primer-last", "true"));
+        let _ = put(&mut properties, MessageProperty::User("primer-last", "true"));
         if let Some(BrowseFrom::Position(position)) = next {
             // The value is short, so it always fits.
-            let _ = put(&mut properties, Property::User("primer-next", &position.0.to_string()));
+            let _ = put(&mut properties, MessageProperty::User("primer-next", &position.0.to_string()));
         }
     }
     let position = envelope.position().0;
@@ -85,7 +85,7 @@ fn send(direct: &DirectSender, name: &str, form: DeliveryForm<'_>, seen: &Seen, 
 fn describe(properties: &mut Vec<u8>, envelope: &Envelope, state: DeliveryState) {
     let mut add = |name: &str, value: &str| {
         // A value that is too long for a property is omitted.
-        let _ = put(properties, Property::User(name, value));
+        let _ = put(properties, MessageProperty::User(name, value));
     };
     add("primer-topic", envelope.topic());
     add("primer-position", &envelope.position().0.to_string());

@@ -11,13 +11,13 @@ use primer::{
     frontend::{
         cluster::MessageId,
         routing::{RetainedMessage, RetainedPage},
-        storage::{Destinations, Draft, Location, Ticket},
+        storage::{Draft, DraftDestinations, Location, Ticket},
     },
 };
 use primer_core::time::SteadyTime;
 use primer_mqtt::{
     codec::packet::QoS,
-    session::{Delivery, Sent},
+    session::{OutboundMessage, SendOutcome},
 };
 
 use crate::{
@@ -25,7 +25,7 @@ use crate::{
     schema::{self, SubscriptionIds},
     session::{
         SessionState, SharedSession,
-        delivery::Queued,
+        delivery::SessionItem,
         hub::{Hub, Plane},
         state::retained_lookups::RetainedLookup,
     },
@@ -97,7 +97,7 @@ fn deliver_retained(
         state.pump(hub, now_ms);
         return true;
     }
-    let delivery = Delivery {
+    let delivery = OutboundMessage {
         topic: kept.message.topic(),
         forward: kept.message.properties(),
         payload: kept.message.payload(),
@@ -107,12 +107,12 @@ fn deliver_retained(
         subscription_ids: ids.as_slice(),
     };
     match state.active.send_at_most_once(&delivery) {
-        Sent::Written => {
+        SendOutcome::Written => {
             hub.stats.counters.publishes_sent.add([1, 0, 0]);
             hub.stats.counters.totals.payload_sent_bytes.add(delivery.payload.len() as u64);
         }
-        Sent::TooLarge => hub.plane.drops.add(Reason::TooLarge, 1),
-        Sent::Offline => return false,
+        SendOutcome::TooLarge => hub.plane.drops.add(Reason::TooLarge, 1),
+        SendOutcome::Offline => return false,
     }
     true
 }
@@ -127,7 +127,7 @@ fn push_retained(
     ids: SubscriptionIds,
     now_ms: u64,
 ) -> bool {
-    let mut item = Queued::new(kept.message.clone(), qos, true, ids, None);
+    let mut item = SessionItem::new(kept.message.clone(), qos, true, ids, None);
     let (Some(queue), Some(storage)) = (state.durable.as_ref().map(|durable| durable.queue), plane.storage()) else {
         return state.active.queue.push(now_ms, item).map(|_| number_last(state, now_ms)).is_ok();
     };
@@ -145,7 +145,7 @@ fn push_retained(
     }
     number_last(state, now_ms).into_iter().for_each(|message_id| schema::add_message_id(&mut note, message_id));
     let mut draft = Draft::default();
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     destinations.push(queue, state.active.queue.last_position().0, &note);
     let message = &kept.message;
     let head = schema::content_head(message.topic(), message.properties());

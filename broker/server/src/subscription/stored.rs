@@ -7,10 +7,10 @@ use primer_mqtt::codec::packet::QoS;
 
 use super::subscribe;
 use crate::{
-    schema::{self, Share, SubscriptionRecord},
+    schema::{self, ShareRef, SubscriptionRecord},
     session::{
-        SharedSession, Subscription,
-        feed::log_feed::{LogFeed, Selection},
+        RoutedSubscription, SharedSession,
+        feed::log_feed::{LogFeed, RecordSelection},
         hub::{Hub, Plane},
         subscription_rights::{self, split},
     },
@@ -40,8 +40,10 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         (Some(FilterAddress::Log { name, group, form, .. }), Some(bookmark)) => {
             let feed = state.consuming.get_or_insert_default().add(whole, form, options.qos.min(QoS::AtLeastOnce), id);
             if !feed.is_open() {
-                feed.log =
-                    Some(Box::new(LogFeed::stored(Selection { log: name, group, filter: form.suffix }, bookmark)));
+                feed.log = Some(Box::new(LogFeed::stored(
+                    RecordSelection { log: name, group, filter: form.suffix },
+                    bookmark,
+                )));
             }
         }
         (Some(FilterAddress::Invalid(advice)), _) => {
@@ -61,8 +63,8 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
     state.rights.check_filter(&hub.settings, &hub.access, whole);
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {
-        let share = group.map(|group| Arc::new(Share { group: group.into(), filter: filter.into() }));
-        let entry = Subscription { session: Arc::clone(session), options, id, share };
+        let share = group.map(|group| Arc::new(ShareRef { group: group.into(), filter: filter.into() }));
+        let entry = RoutedSubscription { session: Arc::clone(session), options, id, share };
         hub.plane.routes.subscribe(session.key, std::iter::once((filter, group, entry)));
         session.lock().announce(hub, whole);
     }

@@ -28,12 +28,12 @@ use crate::{
     },
     limits::{FILTERS_PER_LOCK_MAX, SHARE_NAME_BYTES_MAX, SUBSCRIPTIONS_MAX},
     replication::rows::SessionRows,
-    schema::{self, Share, SubscriptionRecord},
+    schema::{self, ShareRef, SubscriptionRecord},
     session::{
-        SessionState, SharedSession, Subscription, authorization, consume,
+        RoutedSubscription, SessionState, SharedSession, authorization, consume,
         feed::FeedError,
         hub::{Hub, Plane},
-        replication_state::Replication,
+        replication_state::NodeReplication,
         reserve,
         state::{
             active::ActiveSession, cluster_routes::route_cost, consuming::NewFeed, retained_lookups::RetainedLookup,
@@ -42,7 +42,7 @@ use crate::{
         subscription_rights::{is_routed, reading, split},
         user_budget::{BrowseTurn, filter_quota::NewFilter},
     },
-    stats::Stats,
+    stats::BrokerStats,
 };
 
 struct RequestedFilter<'a> {
@@ -273,7 +273,7 @@ fn begin_browsing(hub: &Hub, session: &Arc<SharedSession>, wanted: &[RequestedFi
 /// unaffected.
 fn reject_new_filters_if_unwritable(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     session: &SharedSession,
     wanted: &mut [RequestedFilter<'_>],
 ) {
@@ -332,7 +332,7 @@ pub(crate) fn unsubscribe(hub: &Hub, session: &Arc<SharedSession>, packet: &Unsu
 /// rejected.
 fn reject_unsubscribe_if_unwritable(
     plane: &Plane,
-    stats: &Stats,
+    stats: &BrokerStats,
     state: &mut SessionState,
     packet: &Unsubscribe<'_>,
 ) -> bool {
@@ -496,16 +496,16 @@ fn insert(
     wanted: &mut [RequestedFilter<'_>],
 ) {
     check_memory(hub, session, identity, wanted);
-    let entries: Vec<(&str, Option<&str>, Subscription)> = wanted
+    let entries: Vec<(&str, Option<&str>, RoutedSubscription)> = wanted
         .iter()
         .filter(|request| request.refused.is_none() && request.is_routed)
         .map(|request| {
             let share =
-                request.group.map(|group| Arc::new(Share { group: group.into(), filter: request.filter.into() }));
+                request.group.map(|group| Arc::new(ShareRef { group: group.into(), filter: request.filter.into() }));
             (
                 request.filter,
                 request.group,
-                Subscription { session: Arc::clone(session), options: request.options, id, share },
+                RoutedSubscription { session: Arc::clone(session), options: request.options, id, share },
             )
         })
         .collect();

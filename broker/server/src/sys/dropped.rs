@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use primer::drops::Reason;
 use tokio::time::Instant;
 
-use crate::{session::hub::Plane, stats::Stats};
+use crate::{session::hub::Plane, stats::BrokerStats};
 
 /// Minimum time between two lines.
 const PAUSE: Duration = Duration::from_secs(60);
@@ -27,14 +27,14 @@ const UNTOLD: &[Reason] = &[
 
 /// The counters as of the last check, and the time of the last line.
 #[derive(Debug, Default)]
-pub(crate) struct Dropped {
+pub(crate) struct DropReporter {
     told: Vec<u64>,
     last: Option<Instant>,
 }
 
-impl Dropped {
+impl DropReporter {
     /// Logs new drops, unless the last line is too recent.
-    pub(crate) fn tell(&mut self, plane: &Plane, stats: &Stats, now: Instant) {
+    pub(crate) fn tell(&mut self, plane: &Plane, stats: &BrokerStats, now: Instant) {
         if self.last.is_some_and(|last| now.duration_since(last) < PAUSE) {
             return;
         }
@@ -58,7 +58,7 @@ impl Dropped {
 }
 
 /// Returns the client ID of the session that has lost the most messages, if any.
-fn most_affected_client_id(stats: &Stats) -> Option<String> {
+fn most_affected_client_id(stats: &BrokerStats) -> Option<String> {
     let mut sums = BTreeMap::new();
     for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|entry| !UNTOLD.contains(&entry.1)) {
         *sums.entry(client_id).or_insert(0) += messages;

@@ -3,10 +3,10 @@
 
 use primer::info::QueueInfo;
 
-use super::snapshot::Snapshot;
+use super::snapshot::SysSnapshot;
 use crate::limits::QUEUES_SHOWN_MAX;
 
-pub(crate) fn values(snapshot: &Snapshot) -> Vec<(String, String)> {
+pub(crate) fn values(snapshot: &SysSnapshot) -> Vec<(String, String)> {
     let infos = &snapshot.queues;
     let total = |of: fn(&QueueInfo) -> u64| infos.iter().map(of).sum::<u64>().to_string();
     let mut values = vec![

@@ -7,19 +7,19 @@ use primer::{drops::Reason, frontend::storage::StoreStats, info::QueueInfo};
 use super::store;
 use crate::{
     session::hub::Hub,
-    stats::counters::{Histogram, Totals},
+    stats::counters::{BrokerTotals, Histogram},
 };
 
 /// A broker's statistics. Counters start at zero when the process starts.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
-pub struct Snapshot {
+pub struct SysSnapshot {
     /// Time since the broker started.
     pub uptime: Duration,
     /// Wall-clock time in Unix milliseconds.
     pub unix_ms: u64,
     /// Counters without labels.
-    pub totals: Totals,
+    pub totals: BrokerTotals,
     /// Sessions, both connected and offline.
     pub sessions: u64,
     /// Connected sessions.
@@ -85,7 +85,7 @@ struct ServedCounts {
     shared_subscriptions: u64,
 }
 
-impl Snapshot {
+impl SysSnapshot {
     /// Reads all statistics. Locks each session in turn.
     pub(crate) fn of(hub: &Hub) -> Self {
         let sessions = hub.registry.all();

@@ -7,18 +7,22 @@ use primer::{
 use primer_core::commit::Refused;
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 
-use super::snapshot::Snapshot;
+use super::snapshot::SysSnapshot;
 use crate::{
     diagnostics::Diagnostics,
     session::hub::{Hub, Plane},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// Maximum number of queues listed in a corruption alarm.
 const LOSSES_NAMED_MAX: usize = 5;
 
 /// Returns the values by topic under `$SYS/`. Empty for an in-memory broker.
-pub(crate) fn values(settings: &Settings, diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
+pub(crate) fn values(
+    settings: &BrokerSettings,
+    diagnostics: &Diagnostics,
+    snapshot: &SysSnapshot,
+) -> Vec<(String, String)> {
     let Some(stats) = snapshot.store else { return Vec::new() };
     let StoreStats { written_bytes, payload_bytes, commits, messages, .. } = stats;
     let drops = |reason| snapshot.dropped_for(reason).to_string();
@@ -132,7 +136,7 @@ fn losses(plane: &Plane) -> Option<String> {
 }
 
 /// Describes the store's location, and its limit if that is the cause.
-fn rejection_details(settings: &Settings, refusal: Refused) -> String {
+fn rejection_details(settings: &BrokerSettings, refusal: Refused) -> String {
     let Some(data) = &settings.options().data else { return String::new() };
     let directory = data.directory.display();
     match refusal {
@@ -145,11 +149,11 @@ fn rejection_details(settings: &Settings, refusal: Refused) -> String {
     }
 }
 
-pub(crate) fn daily_budget(settings: &Settings) -> u64 {
+pub(crate) fn daily_budget(settings: &BrokerSettings) -> u64 {
     settings.options().data.as_ref().map_or(0, |data| data.store.daily_write_budget_bytes)
 }
 
-fn is_over_budget(settings: &Settings, stats: &StoreStats) -> bool {
+fn is_over_budget(settings: &BrokerSettings, stats: &StoreStats) -> bool {
     let budget = daily_budget(settings);
     budget > 0 && stats.written_today_bytes > budget
 }

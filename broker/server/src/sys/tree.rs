@@ -8,12 +8,12 @@ use std::{
 use primer::frontend::cluster::Cluster;
 use tokio::time::Instant;
 
-use super::{queues, snapshot::Snapshot, store};
+use super::{queues, snapshot::SysSnapshot, store};
 use crate::{
     diagnostics::Diagnostics,
-    publish::{batch::Batch, pipeline},
+    publish::{batch::PublishBatch, pipeline},
     session::hub::{Hub, Plane},
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// Minimum interval over a WAN for the statistics that are sent to all nodes, in milliseconds. The uptime changes every
@@ -55,7 +55,7 @@ impl SysPublisher {
     }
 
     /// Returns the time of the next turn. Changing the interval triggers one immediately.
-    pub(crate) fn next(&self, settings: &Settings) -> Instant {
+    pub(crate) fn next(&self, settings: &BrokerSettings) -> Instant {
         const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
         match self.last.filter(|(_, interval)| *interval == settings.options().sys_interval) {
             Some((at, Duration::ZERO)) => at + YEAR,
@@ -65,7 +65,7 @@ impl SysPublisher {
     }
 
     /// Publishes the values that have changed. If `$SYS` is disabled, clears the values so they don't go stale.
-    pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut Batch) {
+    pub(crate) fn publish(&mut self, hub: &Hub, batch: &mut PublishBatch) {
         let interval = hub.settings.options().sys_interval;
         self.last = Some((Instant::now(), interval));
         if interval.is_zero() {
@@ -74,7 +74,7 @@ impl SysPublisher {
             }
             return;
         }
-        let snapshot = Snapshot::of(hub);
+        let snapshot = SysSnapshot::of(hub);
         let mut values = totals(&snapshot);
         values.extend(store::values(&hub.settings, &hub.diagnostics, &snapshot));
         values.extend(queues::values(&snapshot));
@@ -98,7 +98,7 @@ impl SysPublisher {
     }
 
     /// Clears the topics of queues and sessions that no longer appear in `values`.
-    fn remove_ended(&mut self, hub: &Hub, batch: &mut Batch, values: &[(String, String)]) {
+    fn remove_ended(&mut self, hub: &Hub, batch: &mut PublishBatch, values: &[(String, String)]) {
         let present: BTreeSet<&String> = values.iter().map(|(topic, _)| topic).collect();
         let has_ended = |topic: &String, _: &mut String| queues::is_own(topic) && !present.contains(topic);
         for (topic, _) in self.published.extract_if(.., has_ended) {
@@ -106,7 +106,7 @@ impl SysPublisher {
         }
     }
 
-    fn loads(&mut self, snapshot: &Snapshot, now_ms: u64) -> Vec<(String, String)> {
+    fn loads(&mut self, snapshot: &SysSnapshot, now_ms: u64) -> Vec<(String, String)> {
         let minutes = (now_ms.saturating_sub(self.loaded_at_ms)) as f64 / 60_000.0;
         self.loaded_at_ms = now_ms;
         if minutes <= 0.0 {
@@ -140,7 +140,7 @@ impl SysPublisher {
     }
 }
 
-fn totals(s: &Snapshot) -> Vec<(String, String)> {
+fn totals(s: &SysSnapshot) -> Vec<(String, String)> {
     let disconnected = s.sessions - s.connected;
     let stats = [
         ("clients/total", s.sessions),
@@ -192,7 +192,7 @@ fn node_name_list(plane: &Plane, diagnostics: &Diagnostics) -> String {
 }
 
 /// Returns the statistics that are visible to subscribers on all cluster nodes.
-fn emqx_values(diagnostics: &Diagnostics, snapshot: &Snapshot) -> Vec<(String, String)> {
+fn emqx_values(diagnostics: &Diagnostics, snapshot: &SysSnapshot) -> Vec<(String, String)> {
     let node = diagnostics.node_name();
     vec![
         (format!("brokers/{node}/version"), env!("CARGO_PKG_VERSION").to_owned()),

@@ -29,7 +29,7 @@ pub(crate) enum Timer {
 }
 
 /// The housekeeper's schedule.
-pub(crate) struct Timers {
+pub(crate) struct BrokerTimers {
     deadlines: Mutex<Deadlines<Timer>>,
     /// Checks for clients that have been silent for too long.
     keep_alives: Mutex<KeepAliveSchedule>,
@@ -38,7 +38,7 @@ pub(crate) struct Timers {
     last_turn_ms: AtomicU64,
 }
 
-impl Timers {
+impl BrokerTimers {
     pub(crate) fn new() -> Self {
         Self {
             deadlines: Mutex::new(Deadlines::new()),

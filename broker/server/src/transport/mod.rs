@@ -1,10 +1,10 @@
 //! The layers between the socket and MQTT: the PROXY header, TLS and WebSocket. Also detects other protocols from their
 //! first bytes.
 //!
-//! [`Tls::accept`] and [`websocket::accept`] each wrap one stream in another, so they can be combined and used on any
-//! stream. Both bound their memory use; the caller applies the timeout. The same task must both read and write such a
-//! stream, and must call `poll_flush` after its last write, because both layers may buffer bytes that the socket did
-//! not accept.
+//! [`ListenerTls::accept`] and [`websocket::accept`] each wrap one stream in another, so they can be combined and used
+//! on any stream. Both bound their memory use; the caller applies the timeout. The same task must both read and write
+//! such a stream, and must call `poll_flush` after its last write, because both layers may buffer bytes that the socket
+//! did not accept.
 
 mod certificates;
 mod first_bytes;
@@ -24,6 +24,6 @@ pub use self::{
     certificates::TlsError,
     first_bytes::detect_other_protocol,
     subject::ClientName,
-    tls::{Tls, TlsStream},
+    tls::{ListenerTls, TlsStream},
     websocket::{WebSocket, WebSocketError},
 };

@@ -14,7 +14,7 @@ use primer_diagnostic::Diagnostic;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{
-    ClientName, Tls, TlsError, proxy,
+    ClientName, ListenerTls, TlsError, proxy,
     silent_peers::ActivityFlag,
     tls::{ALPN_HTTP, ALPN_MQTT},
     websocket,
@@ -23,7 +23,7 @@ use crate::{
     access::{Credential, Identity, is_loopback},
     access_control::AccessControl,
     diagnostics::{expiry::CertificateExpiry, model::ListenerRow},
-    lifecycle::arrival_order::{Arrival, ArrivalCounter},
+    lifecycle::arrival_order::{ArrivalCounter, ConnectionArrival},
     options::{Bind, CertificateName, ListenerOptions},
     session::{hub::Hub, reserve_state::OPERATOR_CONNECTIONS},
 };
@@ -32,16 +32,16 @@ use crate::{
 const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
 /// A byte stream of any kind.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
+pub(crate) trait AsyncStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> AsyncStream for S {}
 
 /// Options and state shared by a listener's connections. A reload replaces the listener with a successor, and each
 /// connection keeps the one that admitted it.
 #[derive(Debug)]
-pub(crate) struct Listener {
+pub(crate) struct ListenerContext {
     options: ListenerOptions,
-    tls: Option<Tls>,
+    tls: Option<ListenerTls>,
     lineage: Arc<ListenerLineage>,
 }
 
@@ -53,7 +53,7 @@ struct ListenerLineage {
     present: Mutex<Option<ListenerOptions>>,
 }
 
-impl Listener {
+impl ListenerContext {
     /// Creates a listener and reads its TLS files.
     pub(crate) fn new(options: ListenerOptions) -> Result<Self, TlsError> {
         let tls = load_tls(&options)?;
@@ -65,7 +65,7 @@ impl Listener {
         Self::first(ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into())), None)
     }
 
-    fn first(options: ListenerOptions, tls: Option<Tls>) -> Self {
+    fn first(options: ListenerOptions, tls: Option<ListenerTls>) -> Self {
         let lineage = ListenerLineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
         Self { options, tls, lineage: Arc::new(lineage) }
     }
@@ -121,7 +121,7 @@ impl Listener {
             bind: place.unwrap_or_else(|| bind.to_string()),
             connections: self.lineage.connections.load(Ordering::Relaxed) as u64,
             connections_max: *connections_max as u64,
-            certificate_ends_unix_s: self.tls().map(Tls::expires_at_s),
+            certificate_ends_unix_s: self.tls().map(ListenerTls::expires_at_s),
         }
     }
 
@@ -134,7 +134,7 @@ impl Listener {
         Some((self.name().to_owned(), self.tls()?.expiries()))
     }
 
-    pub(crate) fn tls(&self) -> Option<&Tls> {
+    pub(crate) fn tls(&self) -> Option<&ListenerTls> {
         self.tls.as_ref()
     }
 
@@ -177,15 +177,15 @@ const fn alpn(options: &ListenerOptions) -> &'static str {
     if options.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT }
 }
 
-fn load_tls(options: &ListenerOptions) -> Result<Option<Tls>, TlsError> {
-    options.tls.as_ref().map(|tls| Tls::load(tls, alpn(options))).transpose()
+fn load_tls(options: &ListenerOptions) -> Result<Option<ListenerTls>, TlsError> {
+    options.tls.as_ref().map(|tls| ListenerTls::load(tls, alpn(options))).transpose()
 }
 
 /// Where a connection came from.
 #[derive(Debug, Clone)]
-pub(crate) struct Origin {
+pub(crate) struct ConnectionOrigin {
     pub(crate) peer: SocketAddr,
-    pub(crate) listener: Arc<Listener>,
+    pub(crate) listener: Arc<ListenerContext>,
     /// The username from a client certificate, if the listener authenticates with certificates.
     pub(crate) certified: Option<Arc<str>>,
     /// The client's certificate, whether or not it provides the username.
@@ -195,14 +195,14 @@ pub(crate) struct Origin {
     /// True if the client is a local process.
     pub(crate) is_local: bool,
     /// Arrival order of the connection and its bytes.
-    pub(crate) arrival: Arc<Arrival>,
+    pub(crate) arrival: Arc<ConnectionArrival>,
     /// True if the client is a broker operator on a listener that trusts operators.
     pub(crate) is_operator: bool,
     /// True if the connection exceeds a connection limit, so that only an administrator may log in.
     pub(crate) is_over_limit: bool,
 }
 
-impl Origin {
+impl ConnectionOrigin {
     /// Returns the address that failed logins are counted against. Unix socket clients have their own, so guesses over
     /// local TCP, or through a local proxy, don't throttle the operator.
     pub(crate) fn throttle_address(&self) -> IpAddr {
@@ -212,8 +212,8 @@ impl Origin {
         }
     }
 
-    pub(crate) fn new(order: &Arc<ArrivalCounter>, peer: SocketAddr, listener: Arc<Listener>) -> Self {
-        let arrival = Arrival::new(order);
+    pub(crate) fn new(order: &Arc<ArrivalCounter>, peer: SocketAddr, listener: Arc<ListenerContext>) -> Self {
+        let arrival = ConnectionArrival::new(order);
         Self {
             peer,
             listener,
@@ -231,19 +231,19 @@ impl Origin {
     pub(crate) fn from_unix_socket(
         order: &Arc<ArrivalCounter>,
         is_of_an_operator: bool,
-        listener: Arc<Listener>,
+        listener: Arc<ListenerContext>,
     ) -> Self {
         let is_operator = is_of_an_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
         Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
     }
 
     /// Negotiates the layers that precede MQTT. The caller applies the timeout.
-    pub(crate) async fn pass<S: Stream + 'static>(
+    pub(crate) async fn pass<S: AsyncStream + 'static>(
         mut self,
         stream: S,
         heard: &ActivityFlag,
-    ) -> Result<(Box<dyn Stream>, Self), Diagnostic> {
-        let mut stream: Box<dyn Stream> = Box::new(stream);
+    ) -> Result<(Box<dyn AsyncStream>, Self), Diagnostic> {
+        let mut stream: Box<dyn AsyncStream> = Box::new(stream);
         let options = &self.listener.options;
         if !options.proxies.is_empty() {
             if !self.listener.trusts(self.peer) {
@@ -310,7 +310,7 @@ pub(crate) enum ConnectionSlot {
 #[derive(Debug)]
 pub(crate) struct ConnectionCount {
     hub: Arc<Hub>,
-    listener: Arc<Listener>,
+    listener: Arc<ListenerContext>,
 }
 
 /// An operator's or remote administrator's connection beyond the limits.
@@ -322,7 +322,7 @@ pub(crate) struct OperatorCount {
 
 impl ConnectionSlot {
     /// Returns `None` if the broker or the listener is at its connection limit, unless an operator can use the reserve.
-    pub(crate) fn new(hub: &Arc<Hub>, origin: &Origin) -> Option<Self> {
+    pub(crate) fn new(hub: &Arc<Hub>, origin: &ConnectionOrigin) -> Option<Self> {
         let listener = &origin.listener;
         let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
         let of_all = hub.stats.connections.up();
@@ -337,7 +337,7 @@ impl ConnectionSlot {
     }
 
     /// Counts the connection of an administrator who has been admitted beyond the limits.
-    pub(crate) fn reserved(hub: &Arc<Hub>, origin: &Origin) -> Self {
+    pub(crate) fn reserved(hub: &Arc<Hub>, origin: &ConnectionOrigin) -> Self {
         hub.reserve.administrators.fetch_add(1, Ordering::Relaxed);
         origin.listener.lineage.connections.fetch_add(1, Ordering::Relaxed);
         hub.stats.connections.up();
@@ -345,7 +345,7 @@ impl ConnectionSlot {
         Self::Reserved(Box::new(OperatorCount { count, is_remote: true }))
     }
 
-    pub(crate) fn listener(&self) -> &Listener {
+    pub(crate) fn listener(&self) -> &ListenerContext {
         match self {
             Self::Regular(count) => &count.listener,
             Self::Reserved(operator) => &operator.count.listener,

@@ -8,26 +8,26 @@ use std::sync::Arc;
 
 use super::due;
 use crate::{
-    publish::batch::Batch,
+    publish::batch::PublishBatch,
     replication::rows::SessionRows,
     session::{
         SessionState, SharedSession,
         disconnect_reason::WillAction,
         hub::Hub,
-        will::{DueWill, Will},
+        will::{DueWill, SessionWill},
     },
-    timers::Timers,
+    timers::BrokerTimers,
 };
 
 /// Handles the will when a connection closes, and returns it if it is due now. A delayed will is scheduled, and a clean
 /// disconnect drops it.
 pub(crate) fn take_or_schedule(
-    timers: &Timers,
+    timers: &BrokerTimers,
     state: &mut SessionState,
     client_id: &Arc<str>,
     will_action: WillAction,
     now_ms: u64,
-) -> Option<Box<Will>> {
+) -> Option<Box<SessionWill>> {
     let expiry_s = state.lifetime.expiry_s();
     let mut due = None;
     if will_action == WillAction::Clean {
@@ -45,7 +45,7 @@ pub(crate) fn take_or_schedule(
 /// published early if its session ends with the process.
 pub(crate) fn publish_will_if_due(
     hub: &Hub,
-    batch: &mut Batch,
+    batch: &mut PublishBatch,
     session: &SharedSession,
     is_due: impl FnOnce(u64) -> bool,
 ) {

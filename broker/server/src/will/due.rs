@@ -8,7 +8,7 @@ use primer_sessions::claim;
 use super::in_cluster;
 use crate::{
     publish::{
-        batch::Batch,
+        batch::PublishBatch,
         pipeline::{self, PublishRoute, may_publish},
         share_handover,
     },
@@ -17,7 +17,7 @@ use crate::{
     session::{
         SessionState,
         hub::Hub,
-        uncommitted::{Moved, UncommittedMoves},
+        uncommitted::{PendingSessionMove, UncommittedMoves},
         will::{DueWill, StoredWill},
     },
 };
@@ -26,7 +26,7 @@ use crate::{
 const TURN_MAX: usize = 1024;
 
 /// Republishes wills that became due while the store was rejecting messages, up to one turn's worth of work.
-pub(crate) fn publish_waiting_wills(hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn publish_waiting_wills(hub: &Hub, batch: &mut PublishBatch<'_>) {
     for _ in 0..TURN_MAX {
         if batch.is_heavy() {
             break;
@@ -49,7 +49,7 @@ fn is_connected(hub: &Hub, client_id: &str) -> bool {
 
 /// Publishes the will, and removes the stored will or session in the same commit. In a cluster, the will is also
 /// [kept](crate::will::in_cluster) until it is confirmed.
-pub(crate) fn publish(mut due: DueWill, hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn publish(mut due: DueWill, hub: &Hub, batch: &mut PublishBatch<'_>) {
     let len = batch.draft.len();
     let was_admitting = may_publish(&hub.plane);
     let mut is_refused = false;
@@ -77,14 +77,14 @@ pub(crate) fn publish(mut due: DueWill, hub: &Hub, batch: &mut Batch<'_>) {
     if confirmations.is_empty() || !matches!(due.store, StoredWill::Will(_)) {
         remove_stored_will(due, &hub.uncommitted, batch);
     } else if is_stored {
-        batch.moves(&hub.uncommitted, Moved::Will(due));
+        batch.moves(&hub.uncommitted, PendingSessionMove::Will(due));
     }
     let own_commit = batch.submit(hub).filter(|_| is_stored).map(|(commit, _)| commit);
     in_cluster::keep(&hub.plane, &hub.replication, &client_id, stamp, confirmations, own_commit);
 }
 
 /// Postpones a rejected will until a disk can accept it. In the meantime, it stays in the store and in its row.
-pub(crate) fn postpone(due: DueWill, hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn postpone(due: DueWill, hub: &Hub, batch: &mut PublishBatch<'_>) {
     if let StoredWill::Session(queue) = due.store {
         share_handover::mark_ended(&mut batch.draft, queue);
     }
@@ -104,19 +104,19 @@ pub(crate) fn is_outdated(due: &DueWill, hub: &Hub) -> bool {
 }
 
 /// Removes the stored will or session in the batch's commit.
-fn remove_stored_will(due: DueWill, uncommitted: &UncommittedMoves, batch: &mut Batch<'_>) {
+fn remove_stored_will(due: DueWill, uncommitted: &UncommittedMoves, batch: &mut PublishBatch<'_>) {
     match due.store {
         StoredWill::Nothing => {}
         StoredWill::Will(queue) => batch.draft.when_durable(Move::Remove { queue, key: schema::WILL.into() }),
         StoredWill::Session(queue) => batch.draft.when_durable(Move::Drop(queue)),
     }
     if due.will.is_some() || due.store != StoredWill::Nothing {
-        batch.moves(uncommitted, Moved::Will(due));
+        batch.moves(uncommitted, PendingSessionMove::Will(due));
     }
 }
 
 /// Republishes a rejected will, or just removes it from the store.
-pub(crate) fn republish_will(mut due: DueWill, hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn republish_will(mut due: DueWill, hub: &Hub, batch: &mut PublishBatch<'_>) {
     if let StoredWill::Will(queue) = due.store
         && let Some(session) = hub.registry.get(&due.client_id)
     {

@@ -11,11 +11,11 @@ use prost::Message;
 
 use super::{due, in_cluster};
 use crate::{
-    publish::{batch::Batch, pipeline},
+    publish::{batch::PublishBatch, pipeline},
     replication::rows::SessionRows,
     session::{
         hub::Hub,
-        will::{DueWill, StoredWill, Will},
+        will::{DueWill, SessionWill, StoredWill},
     },
 };
 
@@ -34,7 +34,7 @@ pub(crate) const TAKE_WILL: &str = "$cluster/will";
 
 /// Sends the waiting wills to a node with a healthy disk if the local disk is unwritable, or if this node is about to
 /// stop and cannot publish them.
-pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
+pub(crate) fn hand_over(hub: &Hub, batch: &mut PublishBatch<'_>) {
     let has_failed = hub.plane.storage().is_some_and(|storage| storage.check_writable().is_err());
     let needs_help = has_failed || hub.replication.is_draining() && !pipeline::may_publish(&hub.plane);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
@@ -66,7 +66,7 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut Batch<'_>) {
     }
 }
 
-async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, will: Box<Will>) {
+async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, will: Box<SessionWill>) {
     // Otherwise the request could overtake the row that released the will, and the other node would drop it.
     if let Some(known) = cluster.routes_known() {
         // Nodes never reject a row.
@@ -81,7 +81,7 @@ async fn send(hub: Arc<Hub>, cluster: Cluster, to: NodeId, client_id: Arc<str>, 
 /// Takes over a will, which the housekeeper then publishes.
 pub(crate) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
     let RefusedWill { client_id, will } = RefusedWill::decode(request).ok()?;
-    keep(hub, client_id.into(), Box::new(Will::from_stored(&will)?));
+    keep(hub, client_id.into(), Box::new(SessionWill::from_stored(&will)?));
     hub.timers.wake_housekeeper();
     Some(Vec::new())
 }
@@ -90,7 +90,7 @@ pub(crate) fn handle(hub: &Hub, request: &[u8]) -> Option<Vec<u8>> {
 ///
 /// After a takeover, the same will can be waiting on both nodes. The sender has removed it from the row, which makes
 /// the local one outdated.
-fn keep(hub: &Hub, client_id: Arc<str>, will: Box<Will>) {
+fn keep(hub: &Hub, client_id: Arc<str>, will: Box<SessionWill>) {
     let _order = SessionRows::lock(hub);
     let due = match hub.waiting_wills.remove(&client_id) {
         Some(local) if local.will.is_some() && !due::is_outdated(&local, hub) => local,

@@ -6,7 +6,7 @@ use primer::frontend::{
     cluster::{Confirmation, Stamp},
     storage::{CommitId, NodeStorage},
 };
-use primer_core::commit::Durable as _;
+use primer_core::commit::DurableStore as _;
 use primer_sessions::{
     claim,
     wills::{self, UnconfirmedWill, WillRelease},
@@ -15,15 +15,15 @@ use primer_sessions::{
 use super::due;
 use crate::{
     limits::REPLICA_TICK,
-    publish::{batch::Batch, pipeline},
+    publish::{batch::PublishBatch, pipeline},
     replication::rows::SessionRows,
     schema,
     session::{
         SharedSession,
         hub::{Hub, Plane},
-        replication_state::{Replication, WillConfirmations},
+        replication_state::{NodeReplication, WillConfirmations},
         state::attachment::Attachment,
-        will::{DueWill, StoredWill, Will},
+        will::{DueWill, SessionWill, StoredWill},
     },
 };
 
@@ -37,7 +37,7 @@ pub(crate) fn row_with_will(hub: &Hub, client_id: &str) -> Option<Stamp> {
 /// Keeps a will in its [row](row_with_will) until the other nodes have replied and all submitted drafts are durable.
 pub(crate) fn keep(
     plane: &Plane,
-    replication: &Replication,
+    replication: &NodeReplication,
     client_id: &Arc<str>,
     stamp: Stamp,
     confirmations: Vec<Arc<Confirmation>>,
@@ -54,7 +54,7 @@ pub(crate) fn keep(
 }
 
 /// Waits until every published will has been removed from its row.
-pub(crate) async fn all_released(replication: &Replication) {
+pub(crate) async fn all_released(replication: &NodeReplication) {
     while !replication.kept_wills.lock().is_empty() {
         tokio::time::sleep(REPLICA_TICK).await;
     }
@@ -102,9 +102,9 @@ fn settle(rows: &SessionRows<'_>, will: &UnconfirmedWill<WillConfirmations>) {
 fn postpone(rows: &SessionRows<'_>, will: &UnconfirmedWill<WillConfirmations>) {
     let hub = rows.hub;
     let row = rows.session(&will.client_id).filter(|(_, stamp)| claim::of(*stamp) == claim::of(will.stamp));
-    let Some(in_row) = row.and_then(|(row, _)| Will::from_row(&row?)) else { return };
+    let Some(in_row) = row.and_then(|(row, _)| SessionWill::from_row(&row?)) else { return };
     let due = DueWill::new(Arc::clone(&will.client_id), Some(Box::new(in_row)), StoredWill::Nothing);
-    let mut batch = Batch::for_task(hub);
+    let mut batch = PublishBatch::for_task(hub);
     due::postpone(DueWill { row: Some(will.stamp), ..due }, hub, &mut batch);
     batch.finish(hub);
     hub.timers.wake_housekeeper();

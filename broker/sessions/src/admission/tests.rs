@@ -1,7 +1,7 @@
 //! Tests for message admission.
 
 use primer_mesh::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     message_id::MessageIdSet,
 };
 
@@ -12,15 +12,16 @@ const OWN: NodeId = NodeId(1);
 const OTHER: NodeId = NodeId(2);
 const FAILED: Refused = Refused::DiskFailed;
 
-fn arrival(number: u64, is_first: bool) -> Arrival {
+fn arrival(number: u64, is_first: bool) -> HolderArrival {
     let path = DeliveryPath::Published { is_merging: false };
-    Arrival { message_id: MessageId { writer: 9, number }, path, is_first }
+    HolderArrival { message_id: MessageId { writer: 9, number }, path, is_first }
 }
 
 /// Returns the replica on a session's leader, whose disk has failed.
-fn replica_on_failed_leader() -> (SessionReplica, View) {
+fn replica_on_failed_leader() -> (SessionReplica, ClusterView) {
     let candidate = |node| Candidate { node, is_unwritable: node == OWN, ..Candidate::default() };
-    let view = View { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2, ..View::default() };
+    let view =
+        ClusterView { own: OWN, nodes: vec![candidate(OWN), candidate(OTHER)], copies: 2, ..ClusterView::default() };
     let mut replica = SessionReplica::new(1, MessageIdSet::default());
     replica.place(&view, "pump", OWN);
     (replica, view)
@@ -43,7 +44,9 @@ fn failed_leader_rejects_only_if_all_copies_are_required() {
 
 #[test]
 fn non_deciding_holder_uses_memory_for_connected_client() {
-    let storage = |is_first, disk, is_connected, short| arrival(1, is_first).storage(disk, is_connected, || short);
+    let storage = |is_first, disk, is_connected, under_replicated| {
+        arrival(1, is_first).storage(disk, is_connected, || under_replicated)
+    };
     let failed = DiskHealth::Refusing(FAILED);
     assert_eq!(storage(false, failed, true, UnderReplicated::Accept), StorageTarget::Memory(FAILED));
     assert_eq!(storage(false, DiskHealth::Hung, true, UnderReplicated::Accept), StorageTarget::Memory(FAILED));

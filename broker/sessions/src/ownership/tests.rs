@@ -24,8 +24,11 @@ fn exactly_one_of_two_connections_yields() {
         let at_a = connection(A, at_a_ms);
         let at_b = connection(B, at_b_ms);
         let verdicts = [at_a.judge(Some(&row(B, true)), at_b.claim), at_b.judge(Some(&row(A, true)), at_a.claim)];
-        assert!(verdicts.contains(&Verdict::Yield) && verdicts.contains(&Verdict::Replace), "{verdicts:?}");
-        assert_eq!(verdicts[1] == Verdict::Yield, at_a_ms > at_b_ms);
+        assert!(
+            verdicts.contains(&OwnershipDecision::Yield) && verdicts.contains(&OwnershipDecision::Replace),
+            "{verdicts:?}"
+        );
+        assert_eq!(verdicts[1] == OwnershipDecision::Yield, at_a_ms > at_b_ms);
     }
 }
 
@@ -33,10 +36,10 @@ fn exactly_one_of_two_connections_yields() {
 fn leader_reclaims_session_only_for_live_connection() {
     let living = connection(A, 5);
     let judge = |connection: LocalConnection| connection.judge(Some(&row(B, false)), claim::revise(living.claim, B));
-    assert_eq!(judge(living), Verdict::TakeBack);
-    assert_eq!(judge(LocalConnection { is_waking: true, ..living }), Verdict::Wait);
-    assert_eq!(judge(LocalConnection { is_waking: true, is_closing: true, ..living }), Verdict::CancelWill);
-    assert_eq!(living.judge(Some(&row(A, true)), living.claim), Verdict::Keep);
+    assert_eq!(judge(living), OwnershipDecision::TakeBack);
+    assert_eq!(judge(LocalConnection { is_waking: true, ..living }), OwnershipDecision::Wait);
+    assert_eq!(judge(LocalConnection { is_waking: true, is_closing: true, ..living }), OwnershipDecision::CancelWill);
+    assert_eq!(living.judge(Some(&row(A, true)), living.claim), OwnershipDecision::Keep);
 }
 
 #[test]

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use primer_mesh::{
-    copies::placement::View,
+    copies::placement::ClusterView,
     id::NodeId,
     message_id::{MessageId, MessageIdSet},
 };
 use primer_sessions::{
     DeliveryPath, SessionReplica,
-    admission::{Arrival, IntakeAction},
+    admission::{HolderArrival, IntakeAction},
 };
 
 /// A message: its publisher's node and its number among all messages.
@@ -26,7 +26,7 @@ pub(super) struct Node {
     pub(super) is_up: bool,
     pub(super) term: u64,
     pub(super) replica: SessionReplica,
-    pub(super) view: View,
+    pub(super) view: ClusterView,
     /// The number and node of the latest known claim.
     pub(super) claim: (u64, usize),
     pub(super) memory: Stored,
@@ -42,7 +42,7 @@ impl Node {
         let mut memory = disk.clone();
         memory.queue.retain(|position, (message_id, _)| replica.insert(*position, *message_id));
         let next = memory.queue.keys().last().map_or(0, |last| last + 1);
-        let view = View { own: NodeId(at as u64), copies: 2, ..View::default() };
+        let view = ClusterView { own: NodeId(at as u64), copies: 2, ..ClusterView::default() };
         Self { is_up: true, term: 0, replica, view, claim, memory, disk, next }
     }
 
@@ -55,7 +55,7 @@ impl Node {
     }
 
     pub(super) fn hold(&mut self, now_ms: u64, message: (MessageId, Content), path: DeliveryPath) {
-        let arrival = Arrival { message_id: message.0, path, is_first: false };
+        let arrival = HolderArrival { message_id: message.0, path, is_first: false };
         let IntakeAction::Keep(position) = self.replica.take_in(now_ms, arrival, Ok(()), self.next) else { return };
         self.next = self.next.max(position + 1);
         assert!(self.replica.insert(position, message.0));

@@ -8,7 +8,7 @@ use primer_mesh::{
     message_id::MessageId,
 };
 use primer_random::Random;
-use primer_sessions::{DeliveryPath, Report, ReportPurpose, admission::AddressedMessage};
+use primer_sessions::{DeliveryPath, ReplicaReport, ReportPurpose, admission::AddressedMessage};
 
 use super::node::{Content, Node, Stored};
 
@@ -50,7 +50,7 @@ impl Faults {
 enum Frame {
     Copy { message: (MessageId, Content), path: DeliveryPath, is_first: bool, placement: u32 },
     Held(Content),
-    Report(Report),
+    Report(ReplicaReport),
     Claim((u64, usize)),
     Claimed(u64),
 }
@@ -408,7 +408,7 @@ impl World {
         true
     }
 
-    fn merge(&mut self, from: usize, at: usize, report: &Report) {
+    fn merge(&mut self, from: usize, at: usize, report: &ReplicaReport) {
         let node = &mut self.nodes[at];
         let done = node.replica.handle_report(&node.view, NodeId(from as u64), report);
         if self.mutant != Some(Mutant::MergeOnlyAdds) {

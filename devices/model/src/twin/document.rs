@@ -7,7 +7,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     json::reply,
-    tree::{Register, ShadowStamp, difference},
+    tree::{ShadowStamp, TwinRegister, difference},
 };
 use crate::limits::{SHADOW_DELETED_MS, SHADOW_STAMP_LEAD_MS_MAX, SHADOW_WRITERS_MAX};
 
@@ -16,7 +16,7 @@ use crate::limits::{SHADOW_DELETED_MS, SHADOW_STAMP_LEAD_MS_MAX, SHADOW_WRITERS_
 pub struct ShadowDocument {
     /// Holds the `desired` and `reported` sections. `assigned` is the stamp of the last delete, and `opened` that of
     /// the last update.
-    pub(super) root: Register,
+    pub(super) root: TwinRegister,
     /// Update counts per node, forming a grow-only counter whose sum is the version. Devices discard deltas with a
     /// version they have already seen, so merging concurrent updates must produce a higher version than either.
     pub(super) updates: BTreeMap<u64, u64>,
@@ -24,7 +24,7 @@ pub struct ShadowDocument {
 
 impl ShadowDocument {
     pub(super) fn missing() -> Self {
-        Self { root: Register::default(), updates: BTreeMap::new() }
+        Self { root: TwinRegister::default(), updates: BTreeMap::new() }
     }
 
     /// Applies an update's sections and returns the stamp of the write.

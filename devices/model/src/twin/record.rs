@@ -9,7 +9,7 @@
 //! | message | fields |
 //! |---|---|
 //! | `ShadowRecord` | 1 stamps, ascending; 2 updates by node; 3 root register |
-//! | `StampRecord` | 1 node (fixed64); 2 cluster time; 3 milliseconds since 1970, if they differ from field 2 |
+//! | `TwinStampRecord` | 1 node (fixed64); 2 cluster time; 3 milliseconds since 1970, if they differ from field 2 |
 //! | `NodeNumber` | 1 node (fixed64); 2 number of updates |
 //! | `RegisterRecord` | 1 key; 2 `assigned`; 3 leaf as JSON; 4 `opened`; 5 children |
 //!
@@ -26,7 +26,7 @@ use serde_json::Value;
 use super::{
     document::ShadowDocument,
     json,
-    tree::{Register, ShadowStamp},
+    tree::{ShadowStamp, TwinRegister},
 };
 use crate::limits::SHADOW_LEVELS_MAX;
 
@@ -73,7 +73,7 @@ impl ShadowDocument {
         collect_stamps(&self.root, &mut stamps);
         let stamps = Vec::from_iter(stamps);
         let record = ShadowRecord {
-            stamps: stamps.iter().map(StampRecord::new).collect(),
+            stamps: stamps.iter().map(TwinStampRecord::new).collect(),
             updates: self.updates.iter().map(|(&node, &number)| NodeNumber { node, number }).collect(),
             root: Some(RegisterRecord::new("", &self.root, &stamps)),
         };
@@ -84,7 +84,7 @@ impl ShadowDocument {
 #[derive(Message)]
 struct ShadowRecord {
     #[prost(message, repeated, tag = "1")]
-    stamps: Vec<StampRecord>,
+    stamps: Vec<TwinStampRecord>,
     #[prost(message, repeated, tag = "2")]
     updates: Vec<NodeNumber>,
     #[prost(message, optional, tag = "3")]
@@ -92,7 +92,7 @@ struct ShadowRecord {
 }
 
 #[derive(Message)]
-struct StampRecord {
+struct TwinStampRecord {
     #[prost(fixed64, tag = "1")]
     node: u64,
     #[prost(uint64, tag = "2")]
@@ -123,7 +123,7 @@ struct RegisterRecord {
     children: Vec<RegisterRecord>,
 }
 
-impl StampRecord {
+impl TwinStampRecord {
     fn new(&ShadowStamp { time, node, unix_ms }: &ShadowStamp) -> Self {
         let cluster_ms = time.as_ms();
         Self { node, cluster_ms, unix_ms: (unix_ms != cluster_ms).then_some(unix_ms) }
@@ -139,7 +139,7 @@ impl StampRecord {
 }
 
 impl RegisterRecord {
-    fn new(key: &str, register: &Register, stamps: &[ShadowStamp]) -> Self {
+    fn new(key: &str, register: &TwinRegister, stamps: &[ShadowStamp]) -> Self {
         let position = |stamp: Option<ShadowStamp>| stamps.partition_point(|known| Some(*known) <= stamp) as u64;
         Self {
             key: key.to_owned(),
@@ -150,7 +150,7 @@ impl RegisterRecord {
         }
     }
 
-    fn into_register(self, stamps: &[StampRecord], levels_max: usize) -> Option<Register> {
+    fn into_register(self, stamps: &[TwinStampRecord], levels_max: usize) -> Option<TwinRegister> {
         let stamp = |position: u64| {
             let Some(index) = position.checked_sub(1) else { return Some(None) };
             let stamp = stamps.get(usize::try_from(index).ok()?)?;
@@ -167,11 +167,11 @@ impl RegisterRecord {
             Some((std::mem::take(&mut child.key), child.into_register(stamps, levels_max.checked_sub(1)?)?))
         };
         let children = self.children.into_iter().map(child).collect::<Option<_>>()?;
-        Some(Register { assigned: stamp(self.assigned)?, leaf, opened: stamp(self.opened)?, children })
+        Some(TwinRegister { assigned: stamp(self.assigned)?, leaf, opened: stamp(self.opened)?, children })
     }
 }
 
-fn collect_stamps(register: &Register, stamps: &mut BTreeSet<ShadowStamp>) {
+fn collect_stamps(register: &TwinRegister, stamps: &mut BTreeSet<ShadowStamp>) {
     stamps.extend(register.assigned.into_iter().chain(register.opened));
     for child in register.children.values() {
         collect_stamps(child, stamps);

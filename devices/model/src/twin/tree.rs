@@ -31,16 +31,16 @@ pub struct ShadowStamp {
 
 /// A key in the state, along with its descendants.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Register {
+pub(super) struct TwinRegister {
     pub(super) assigned: Option<ShadowStamp>,
     /// The value written at `assigned`. `None` after a removal, or if an object hides the value.
     pub(super) leaf: Option<Value>,
     /// Set only if higher than `assigned`, in which case the key holds an object.
     pub(super) opened: Option<ShadowStamp>,
-    pub(super) children: BTreeMap<String, Register>,
+    pub(super) children: BTreeMap<String, TwinRegister>,
 }
 
-impl Register {
+impl TwinRegister {
     /// Applies a JSON merge patch (RFC 7396). `stamp` must be higher than every stamp in the tree.
     pub(super) fn write(&mut self, patch: &Value, stamp: ShadowStamp) {
         match patch {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use primer::frontend::{cluster::Call, command::CommandError};
 use serde::{Deserialize, Serialize};
 
-use crate::service::Service;
+use crate::service::RegistryService;
 
 /// A device's counters since each node started.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -25,22 +25,22 @@ struct ActivityRequest {
 
 impl Call for ActivityRequest {
     const CHANNEL: &'static str = "$cluster/devices/activity";
-    type State = Service;
+    type State = RegistryService;
     type Reply = DeviceActivity;
 
-    async fn answer(self, service: &Arc<Service>) -> Option<Self::Reply> {
+    async fn answer(self, service: &Arc<RegistryService>) -> Option<Self::Reply> {
         Some(local_activity(service, &self.id))
     }
 }
 
 /// Registers the handler for requests from other nodes.
-pub(crate) fn serve(service: &Arc<Service>) {
+pub(crate) fn serve(service: &Arc<RegistryService>) {
     service.host.node().backend().channels().serve_call::<ActivityRequest>(service);
 }
 
 /// Returns the counters summed over all nodes, or those of a single `node`, along with the nodes that did not respond.
 pub(super) async fn of_cluster(
-    service: &Arc<Service>,
+    service: &Arc<RegistryService>,
     id: &str,
     node: Option<&str>,
 ) -> Result<(DeviceActivity, Vec<String>), CommandError> {
@@ -56,7 +56,7 @@ pub(super) async fn of_cluster(
     Ok((sums, replies.missing))
 }
 
-fn local_activity(service: &Service, id: &str) -> DeviceActivity {
+fn local_activity(service: &RegistryService, id: &str) -> DeviceActivity {
     let totals = service.host.totals(id);
     let mut counters = service.presences.counters(id);
     if let Some(totals) = totals.filter(|_| counters.is_connected) {

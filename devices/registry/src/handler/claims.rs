@@ -15,14 +15,14 @@ use crate::{
     commands::{ClaimList, CreateClaim, DeleteClaim, ListClaims},
     limits::{CLAIM_SECRET_CHARS_MIN, CLAIMS_MAX},
     registry::{check_disk, random},
-    service::Service,
+    service::RegistryService,
     status::ClaimRow,
 };
 
 /// The example secret from the guide.
 const PUBLISHED_SECRET: &str = "0f6e3c1d9a8b47e2b5c4d3a291807f6e";
 
-pub(super) async fn list(service: Arc<Service>, _: ListClaims) -> Result<ClaimList, CommandError> {
+pub(super) async fn list(service: Arc<RegistryService>, _: ListClaims) -> Result<ClaimList, CommandError> {
     let mut claims = Vec::new();
     service
         .claims
@@ -31,7 +31,7 @@ pub(super) async fn list(service: Arc<Service>, _: ListClaims) -> Result<ClaimLi
     Ok(ClaimList { claims: claims.into_iter().map(|(key, claim)| row(&service, key, claim)).collect() })
 }
 
-pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Result<ClaimRow, CommandError> {
+pub(super) async fn create(service: Arc<RegistryService>, request: CreateClaim) -> Result<ClaimRow, CommandError> {
     check_disk(&service.host).map_err(CommandError::unavailable)?;
     let key = request.key.map_or_else(|| random_text(6), Ok)?;
     let secret = request.secret.map_or_else(|| random_text(16), Ok)?;
@@ -84,7 +84,7 @@ pub(super) async fn create(service: Arc<Service>, request: CreateClaim) -> Resul
     Ok(created)
 }
 
-pub(super) async fn delete(service: Arc<Service>, request: DeleteClaim) -> Result<DeleteClaim, CommandError> {
+pub(super) async fn delete(service: Arc<RegistryService>, request: DeleteClaim) -> Result<DeleteClaim, CommandError> {
     let key = &request.key;
     if service.claims.table.get(key, |_| Some(())).is_none() {
         return Err(CommandError::not_found(format!("claim {:?} not found", truncated(key, 300))));
@@ -98,7 +98,7 @@ fn random_text(bytes: usize) -> Result<String, CommandError> {
     Ok(hexadecimal(&random()?[..bytes]))
 }
 
-fn row(service: &Service, key: String, claim: Claim) -> ClaimRow {
+fn row(service: &RegistryService, key: String, claim: Claim) -> ClaimRow {
     let Claim { names, count, until_unix_ms: until, groups, is_manual, .. } = claim;
     let approve = if is_manual { "manual" } else { "auto" }.to_owned();
     ClaimRow { used: service.registry.claimed(&key), key, secret: None, names, count, until, groups, approve }

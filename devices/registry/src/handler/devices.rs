@@ -24,7 +24,7 @@ use crate::{
     commands::{AddDevices, AddedDevices, ApproveDevice, RemoveDevice, RemovedDevice, UpdateDevice},
     limits::PAGE_MAX,
     registry::{check_disk, renew},
-    service::Service,
+    service::RegistryService,
     sparkplug,
     status::DeviceSecret,
 };
@@ -71,12 +71,12 @@ pub(crate) fn check_id(id: &str) -> Result<(), Diagnostic> {
     Ok(())
 }
 
-fn files(service: &Service) -> DefinitionFiles<'_> {
+fn files(service: &RegistryService) -> DefinitionFiles<'_> {
     service.host.node().backend().definition_files()
 }
 
 /// Adds either all of the devices or none of them.
-pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<AddedDevices, CommandError> {
+pub(super) async fn add(service: Arc<RegistryService>, request: AddDevices) -> Result<AddedDevices, CommandError> {
     let AddDevices { ids, user, groups, tags, secret } = request;
     let changes = RegistrationChanges { user, groups, tags: tags.unwrap_or_default(), secret: secret.or(Some(true)) };
     if !(1..=PAGE_MAX).contains(&ids.len()) {
@@ -105,7 +105,7 @@ pub(super) async fn add(service: Arc<Service>, request: AddDevices) -> Result<Ad
     Ok(AddedDevices { devices })
 }
 
-pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Result<DeviceSecret, CommandError> {
+pub(super) async fn update(service: Arc<RegistryService>, request: UpdateDevice) -> Result<DeviceSecret, CommandError> {
     let UpdateDevice { id, user, groups, tags, secret } = request;
     let changes = RegistrationChanges { user, groups, tags: tags.unwrap_or_default(), secret };
     let key = DefinitionKind::Device.key(&id);
@@ -124,7 +124,10 @@ pub(super) async fn update(service: Arc<Service>, request: UpdateDevice) -> Resu
     Ok(DeviceSecret { id, secret })
 }
 
-pub(super) async fn approve(service: Arc<Service>, request: ApproveDevice) -> Result<ApproveDevice, CommandError> {
+pub(super) async fn approve(
+    service: Arc<RegistryService>,
+    request: ApproveDevice,
+) -> Result<ApproveDevice, CommandError> {
     let id = &request.id;
     check_registered(&service, id)?;
     service.registry.update(id, |known| match known.filter(|known| known.stage == ProvisioningStage::Pending) {
@@ -136,7 +139,10 @@ pub(super) async fn approve(service: Arc<Service>, request: ApproveDevice) -> Re
 }
 
 /// Removes everything the broker knows about a device: its registration, session, presence, twins and announcements.
-pub(super) async fn remove(service: Arc<Service>, request: RemoveDevice) -> Result<RemovedDevice, CommandError> {
+pub(super) async fn remove(
+    service: Arc<RegistryService>,
+    request: RemoveDevice,
+) -> Result<RemovedDevice, CommandError> {
     let id = request.id.as_str();
     if !is_id(id) {
         return Err(unknown(id));
@@ -174,10 +180,10 @@ struct RemovePresence {
 
 impl Call for RemovePresence {
     const CHANNEL: &'static str = "$cluster/devices/remove-presence";
-    type State = Service;
+    type State = RegistryService;
     type Reply = ();
 
-    async fn answer(self, service: &Arc<Service>) -> Option<Self::Reply> {
+    async fn answer(self, service: &Arc<RegistryService>) -> Option<Self::Reply> {
         service.host.end_session(&self.id).await;
         service.presences.remove(&self.id);
         saved(service).await.ok()
@@ -185,11 +191,11 @@ impl Call for RemovePresence {
 }
 
 /// Registers the handler for removals started on other nodes.
-pub(crate) fn serve_removals(service: &Arc<Service>) {
+pub(crate) fn serve_removals(service: &Arc<RegistryService>) {
     service.host.node().backend().channels().serve_call::<RemovePresence>(service);
 }
 
-fn check_registered(service: &Service, id: &str) -> Result<(), CommandError> {
+fn check_registered(service: &RegistryService, id: &str) -> Result<(), CommandError> {
     match service.registry.get(id) {
         Some(_) => check_disk(&service.host).map_err(CommandError::unavailable),
         None if service.presences.get(id).is_some() => {

@@ -22,19 +22,19 @@ use crate::{
     commands::{GetDevice, ListDevices, StatDevices},
     home_assistant,
     limits::{PAGE_MAX, PRODUCTS_MAX},
-    service::Service,
+    service::RegistryService,
     status::{DeviceCounts, DeviceDetails, DevicePage, DeviceRow, Enrolment, Product},
 };
 
 /// A device's decoded rows.
-type Known = (Option<Registration>, Option<Presence>);
+type DecodedDeviceRows = (Option<Registration>, Option<Presence>);
 
 /// A device's raw rows.
-type Rows<'r> = (Option<&'r [u8]>, Option<&'r [u8]>);
+type RawDeviceRows<'r> = (Option<&'r [u8]>, Option<&'r [u8]>);
 
 impl ListDevices {
     /// Returns true if a device matches all filters. Rows are only decoded if a filter needs them.
-    fn has(&self, id: &str, (registration, presence): Rows<'_>, unix_ms: u64) -> bool {
+    fn has(&self, id: &str, (registration, presence): RawDeviceRows<'_>, unix_ms: u64) -> bool {
         let asks_registration = self.pending == Some(true) || self.group.is_some() || self.tag.is_some();
         let asks_presence = self.online.is_some() || self.seen_within_s.is_some() || self.silent_for_s.is_some();
         self.r#match.as_ref().is_none_or(|pattern| matches(pattern, id))
@@ -112,7 +112,7 @@ impl<'t> TableCursor<'t> {
 }
 
 pub(super) async fn list(
-    service: Arc<Service>,
+    service: Arc<RegistryService>,
     request: ListDevices,
     context: CommandContext,
 ) -> Result<DevicePage, CommandError> {
@@ -158,8 +158,8 @@ pub(super) async fn list(
     Ok(DevicePage { devices, next: None })
 }
 
-pub(super) async fn counts(service: Arc<Service>, _: StatDevices) -> Result<DeviceCounts, CommandError> {
-    let Service { registry, presences, twins, .. } = &*service;
+pub(super) async fn counts(service: Arc<RegistryService>, _: StatDevices) -> Result<DeviceCounts, CommandError> {
+    let RegistryService { registry, presences, twins, .. } = &*service;
     let pending = registry.pending();
     let online = presences.online();
     Ok(DeviceCounts {
@@ -171,7 +171,7 @@ pub(super) async fn counts(service: Arc<Service>, _: StatDevices) -> Result<Devi
     })
 }
 
-pub(super) async fn details(service: Arc<Service>, request: GetDevice) -> Result<DeviceDetails, CommandError> {
+pub(super) async fn details(service: Arc<RegistryService>, request: GetDevice) -> Result<DeviceDetails, CommandError> {
     let id = request.id.as_str();
     let known = (service.registry.get(id), service.presences.get(id));
     let mut products = products(&service, id);
@@ -194,16 +194,21 @@ pub(super) async fn details(service: Arc<Service>, request: GetDevice) -> Result
     })
 }
 
-pub(super) fn products(service: &Service, id: &str) -> Vec<Product> {
+pub(super) fn products(service: &RegistryService, id: &str) -> Vec<Product> {
     let born = service.sparkplug.as_ref().and_then(|aware| aware.product(id));
     born.into_iter().chain(home_assistant::products(&service.host, id)).collect()
 }
 
-fn peers(service: &Service) -> Vec<Peer> {
+fn peers(service: &RegistryService) -> Vec<Peer> {
     service.host.node().cluster().map(Cluster::peers).unwrap_or_default()
 }
 
-fn row(service: &Service, peers: &[Peer], id: String, (registration, presence): Known) -> DeviceRow {
+fn row(
+    service: &RegistryService,
+    peers: &[Peer],
+    id: String,
+    (registration, presence): DecodedDeviceRows,
+) -> DeviceRow {
     let node = service.host.node();
     let mut row = DeviceRow { banned: bans::get(node, BanKind::ClientId, &id).is_some(), id, ..DeviceRow::default() };
     if let Some(Presence { number, is_online, since_unix_ms, first_seen_unix_ms, last_seen_unix_ms, link, reason }) =

@@ -7,7 +7,7 @@ mod list;
 
 use std::sync::{Arc, Weak};
 
-use primer::frontend::command::{CommandError, Router, stored, within};
+use primer::frontend::command::{CommandError, CommandRouter, stored, within};
 use primer_broker::{
     bans::{self, Ban, BanKind},
     commands::ban::CreateBan,
@@ -22,7 +22,7 @@ use crate::{
         AddBan, BanList, DeleteTwin, EndBan, EndedBan, GetTwin, ListAlarms, ListBans, ListTwins, Rebirth, RebirthAsked,
         UpdateTwin,
     },
-    service::Service,
+    service::RegistryService,
     status::TwinAnswer,
     twins::Twins,
 };
@@ -30,8 +30,8 @@ use crate::{
 /// Maximum duration of a ban or claim, in seconds.
 const CENTURY_S: u64 = 100 * 366 * 86_400;
 
-pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
-    Router::new(move || service.upgrade())
+pub(crate) fn router(service: Weak<RegistryService>) -> CommandRouter<Arc<RegistryService>> {
+    CommandRouter::new(move || service.upgrade())
         .on_with_context(list::list)
         .on(list::counts)
         .on(list::details)
@@ -54,18 +54,18 @@ pub(crate) fn router(service: Weak<Service>) -> Router<Arc<Service>> {
 }
 
 /// Waits until the registry's changes are on disk. Commands that revoke access also work without a disk.
-pub(crate) async fn saved(service: &Service) -> Result<(), CommandError> {
+pub(crate) async fn saved(service: &RegistryService) -> Result<(), CommandError> {
     if !service.saver.durable().await {
         return Err(CommandError::not_stored());
     }
     stored(service.host.node()).await
 }
 
-async fn list_bans(service: Arc<Service>, _: ListBans) -> Result<BanList, CommandError> {
+async fn list_bans(service: Arc<RegistryService>, _: ListBans) -> Result<BanList, CommandError> {
     Ok(BanList { bans: bans::all(service.host.node()) })
 }
 
-async fn ban(service: Arc<Service>, request: AddBan) -> Result<Ban, CommandError> {
+async fn ban(service: Arc<RegistryService>, request: AddBan) -> Result<Ban, CommandError> {
     let now_unix_ms = service.host.node().backend().clock().common_unix_ms();
     let ban = service.host.create_ban(CreateBan {
         r#as: request.r#as.unwrap_or(BanKind::ClientId),
@@ -79,25 +79,25 @@ async fn ban(service: Arc<Service>, request: AddBan) -> Result<Ban, CommandError
     Ok(ban)
 }
 
-async fn unban(service: Arc<Service>, EndBan { r#as, who }: EndBan) -> Result<EndedBan, CommandError> {
+async fn unban(service: Arc<RegistryService>, EndBan { r#as, who }: EndBan) -> Result<EndedBan, CommandError> {
     let ban = service.host.delete_ban(r#as.unwrap_or(BanKind::ClientId), &who)?;
     let ban = ban.ok_or_else(|| CommandError::not_found(format!("no ban found for {who:?}")))?;
     saved(&service).await?;
     Ok(EndedBan { who: ban.who })
 }
 
-fn twins(service: &Service) -> Result<&Twins, CommandError> {
+fn twins(service: &RegistryService) -> Result<&Twins, CommandError> {
     service
         .twins
         .as_ref()
         .ok_or_else(|| CommandError::not_found("device twins are disabled").with_hint("set `devices.twin = true`"))
 }
 
-async fn get_twin(service: Arc<Service>, GetTwin { id, name }: GetTwin) -> Result<TwinAnswer, CommandError> {
+async fn get_twin(service: Arc<RegistryService>, GetTwin { id, name }: GetTwin) -> Result<TwinAnswer, CommandError> {
     twin(&service, ShadowOperation::Get, &id, name.as_deref(), "").await
 }
 
-async fn update_twin(service: Arc<Service>, request: UpdateTwin) -> Result<TwinAnswer, CommandError> {
+async fn update_twin(service: Arc<RegistryService>, request: UpdateTwin) -> Result<TwinAnswer, CommandError> {
     // Strings are passed through unchanged, so that a frontend can leave all validation to the shadow service.
     let payload = match request.document {
         Some(Value::String(text)) => text,
@@ -106,12 +106,15 @@ async fn update_twin(service: Arc<Service>, request: UpdateTwin) -> Result<TwinA
     twin(&service, ShadowOperation::Update, &request.id, request.name.as_deref(), &payload).await
 }
 
-async fn delete_twin(service: Arc<Service>, DeleteTwin { id, name }: DeleteTwin) -> Result<TwinAnswer, CommandError> {
+async fn delete_twin(
+    service: Arc<RegistryService>,
+    DeleteTwin { id, name }: DeleteTwin,
+) -> Result<TwinAnswer, CommandError> {
     twin(&service, ShadowOperation::Delete, &id, name.as_deref(), "").await
 }
 
 async fn twin(
-    service: &Service,
+    service: &RegistryService,
     operation: ShadowOperation,
     thing: &str,
     name: Option<&str>,
@@ -122,7 +125,7 @@ async fn twin(
     Ok(twin_response(outcome.rejection.as_ref(), &outcome.reply.payload))
 }
 
-async fn list_twins(service: Arc<Service>, request: ListTwins) -> Result<TwinAnswer, CommandError> {
+async fn list_twins(service: Arc<RegistryService>, request: ListTwins) -> Result<TwinAnswer, CommandError> {
     let size = request.max.map(|size| size as usize);
     let names = twins(&service)?.names(&request.id);
     let unix_ms = service.host.node().backend().clock().common_unix_ms();
@@ -141,7 +144,7 @@ fn twin_response(rejection: Option<&ShadowRejection>, body: &[u8]) -> TwinAnswer
     }
 }
 
-async fn rebirth(service: Arc<Service>, Rebirth { id }: Rebirth) -> Result<RebirthAsked, CommandError> {
+async fn rebirth(service: Arc<RegistryService>, Rebirth { id }: Rebirth) -> Result<RebirthAsked, CommandError> {
     let aware = service.sparkplug.as_ref().ok_or_else(|| {
         CommandError::invalid("Sparkplug support is disabled").with_hint("set `devices.sparkplug = true`")
     })?;
@@ -152,7 +155,7 @@ async fn rebirth(service: Arc<Service>, Rebirth { id }: Rebirth) -> Result<Rebir
     Ok(RebirthAsked { id, topic })
 }
 
-async fn alarms(service: Arc<Service>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
+async fn alarms(service: Arc<RegistryService>, _: ListAlarms) -> Result<Vec<Finding>, CommandError> {
     const ALARMS_MAX: usize = 20;
     let now_ms = service.host.node().backend().clock().now_ms();
     let flapping = service.flapping.lock();

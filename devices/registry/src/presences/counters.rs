@@ -1,26 +1,26 @@
 //! Per-device counters, local to this node and this process.
 
 use primer::frontend::storage::PackedMap;
-use primer_broker::devices::Totals;
-use primer_core::row::{Reader, Writer};
+use primer_broker::devices::TrafficTotals;
+use primer_core::row::{RowReader, RowWriter};
 
 /// A device's counters on this node since startup. An active session's initial totals are subtracted up front.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counters {
+pub(crate) struct DeviceCounters {
     pub(crate) is_connected: bool,
     pub(crate) connects: u64,
     pub(crate) refusals: u64,
-    pub(crate) totals: Totals,
+    pub(crate) totals: TrafficTotals,
 }
 
-impl Counters {
-    pub(crate) fn add(&mut self, totals: Totals, add: fn(u64, u64) -> u64) {
-        let Totals { messages, bytes } = self.totals;
-        self.totals = Totals { messages: add(messages, totals.messages), bytes: add(bytes, totals.bytes) };
+impl DeviceCounters {
+    pub(crate) fn add(&mut self, totals: TrafficTotals, add: fn(u64, u64) -> u64) {
+        let TrafficTotals { messages, bytes } = self.totals;
+        self.totals = TrafficTotals { messages: add(messages, totals.messages), bytes: add(bytes, totals.bytes) };
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut row = Reader(bytes);
+        let mut row = RowReader(bytes);
         let is_connected = row.number()? == 1;
         let connects = row.number()?;
         let refusals = row.number()?;
@@ -28,7 +28,7 @@ impl Counters {
             is_connected,
             connects,
             refusals,
-            totals: Totals { messages: row.number()?, bytes: row.number()? },
+            totals: TrafficTotals { messages: row.number()?, bytes: row.number()? },
         })
     }
 }
@@ -42,13 +42,13 @@ pub(super) struct DeviceCounterTable {
 }
 
 impl DeviceCounterTable {
-    pub(super) fn get(&self, id: &str) -> Counters {
-        self.rows.get(id.as_bytes()).and_then(Counters::decode).unwrap_or_default()
+    pub(super) fn get(&self, id: &str) -> DeviceCounters {
+        self.rows.get(id.as_bytes()).and_then(DeviceCounters::decode).unwrap_or_default()
     }
 
-    pub(super) fn change(&mut self, id: &str, change: impl FnOnce(&mut Counters)) {
+    pub(super) fn change(&mut self, id: &str, change: impl FnOnce(&mut DeviceCounters)) {
         let mut counters = self.get(id);
-        let mut row = Writer::default();
+        let mut row = RowWriter::default();
         self.connected -= usize::from(counters.is_connected);
         change(&mut counters);
         self.connected += usize::from(counters.is_connected);

@@ -26,26 +26,26 @@ use primer::{
         storage::{KeyedTable, PendingSave},
     },
 };
-use primer_broker::devices::{Departure, DeviceHost, RetainedVisitor, Totals};
+use primer_broker::devices::{ClosedConnection, DeviceHost, RetainedVisitor, TrafficTotals};
 use primer_core::{
-    message::{Message, NEVER_MS, Parts},
+    message::{Message, MessageParts, NEVER_MS},
     shares::{Shares, TenantId},
     topic,
 };
 use primer_devices::{
-    presence::{self, Link, Presence},
+    presence::{self, DeviceConnection, Presence},
     sparkplug,
 };
 
 pub(crate) use self::outbox::count_refusal;
 use self::{
-    counters::{Counters, DeviceCounterTable},
-    outbox::{Outbox, PresenceEvent},
+    counters::{DeviceCounterTable, DeviceCounters},
+    outbox::{PresenceEvent, PresenceOutbox},
 };
 use crate::{
     limits::{DISPLACED_MS, EVENTS_PER_COMMIT_MAX, share},
     options::RegistryOptions,
-    registry::Registry,
+    registry::RegisteredDevices,
     write_requests::SaveQueue,
 };
 
@@ -68,14 +68,14 @@ enum Suspicion {
 }
 
 /// A row change made by another node: identifier, previous row, new row.
-type Foreign = (Box<str>, Option<Presence>, Option<Presence>);
+type RemotePresenceChange = (Box<str>, Option<Presence>, Option<Presence>);
 
 #[derive(Debug)]
 struct State {
     counters: DeviceCounterTable,
     /// Pending suspicions, each with the deadline at which it is resolved.
     suspicions: HashMap<Box<str>, (u64, Suspicion)>,
-    outbox: Outbox,
+    outbox: PresenceOutbox,
     /// This node's identifier, and those of the reachable nodes in ascending order. Outside a cluster, these are 0 and
     /// empty.
     node: u64,
@@ -109,7 +109,7 @@ pub(crate) struct PresenceTracker {
     pub(crate) options: ArcSwap<RegistryOptions>,
     pub(crate) table: KeyedTable,
     state: Mutex<State>,
-    foreign: Arc<Mutex<Vec<Foreign>>>,
+    foreign: Arc<Mutex<Vec<RemotePresenceChange>>>,
     /// Number of rows that say "online". Only modified while the table is locked.
     online: Arc<AtomicUsize>,
     /// True once any client has read, or could have received, a presence message.
@@ -120,8 +120,8 @@ impl PresenceTracker {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, options: &RegistryOptions) -> Self {
         let table = host.node().backend().keyed_table("devices/presence");
         table.skip_saving_deletions(); // each client with a random identifier leaves one
-        let (outbox, events) = Outbox::open(host.node());
-        let foreign = Arc::<Mutex<Vec<Foreign>>>::default();
+        let (outbox, events) = PresenceOutbox::open(host.node());
+        let foreign = Arc::<Mutex<Vec<RemotePresenceChange>>>::default();
         let is_started = Arc::new(AtomicBool::new(false));
         let observed = Arc::clone(&foreign);
         let observes = Arc::clone(&is_started);
@@ -169,7 +169,7 @@ impl PresenceTracker {
         self.online.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn counters(&self, id: &str) -> Counters {
+    pub(crate) fn counters(&self, id: &str) -> DeviceCounters {
         self.state.lock().counters.get(id)
     }
 
@@ -184,14 +184,14 @@ impl PresenceTracker {
         Some((presence.link.address.filter(|_| is_there)?.ip(), presence.link.user))
     }
 
-    pub(crate) fn connect(&self, id: &str, link: Link, totals: Totals) {
+    pub(crate) fn connect(&self, id: &str, link: DeviceConnection, totals: TrafficTotals) {
         let mut state = self.state.lock();
         state.counters.change(id, |counters| {
             counters.is_connected = true;
             counters.connects += 1;
             counters.add(totals, u64::wrapping_sub);
         });
-        let link = Link { node: state.node, ..link };
+        let link = DeviceConnection { node: state.node, ..link };
         let unix_ms = self.unix_ms();
         let known = match state.suspicions.remove(id) {
             Some((_, Suspicion::Displaced(own))) => *own,
@@ -200,7 +200,11 @@ impl PresenceTracker {
         self.change(&mut state, id, |row| Some(row.get_or_insert(known).connect(unix_ms, link)));
     }
 
-    pub(crate) fn disconnect(&self, id: &str, Departure { reason, is_interruption, totals }: Departure<'_>) {
+    pub(crate) fn disconnect(
+        &self,
+        id: &str,
+        ClosedConnection { reason, is_interruption, totals }: ClosedConnection<'_>,
+    ) {
         let mut state = self.state.lock();
         let unix_ms = self.unix_ms();
         if !state.is_connected(id) {
@@ -409,7 +413,7 @@ impl PresenceTracker {
         state.node = own;
         state.reachable = reachable;
         let mut from_before = Vec::new();
-        self.for_each_online(|id, Presence { link: Link { node, .. }, .. }| {
+        self.for_each_online(|id, Presence { link: DeviceConnection { node, .. }, .. }| {
             if node == 0 {
                 from_before.extend(state.is_connected(id).then(|| id.to_owned()));
             } else if !state.reachable.contains(&node) && !state.suspicions.contains_key(id) {
@@ -480,7 +484,7 @@ impl PresenceTracker {
         let unix_ms = self.unix_ms();
         state.suspicions.remove(id);
         if state.is_connected(id) {
-            let link = Link { node: state.node, ..own.link.clone() };
+            let link = DeviceConnection { node: state.node, ..own.link.clone() };
             self.change(state, id, |row| Some(row.is_none() | row.get_or_insert(*own).connect(unix_ms, link)));
         }
     }
@@ -521,12 +525,12 @@ impl PresenceTracker {
 
     /// Returns true if a client may add a row that is not backed by a connection. While one user has most of the rows,
     /// a full table still accepts rows from other users.
-    pub(crate) fn has_capacity_for(&self, link: &Link) -> bool {
+    pub(crate) fn has_capacity_for(&self, link: &DeviceConnection) -> bool {
         !self.is_full() || self.state.lock().greedy.is_some_and(|greedy| greedy != tenant_of(link))
     }
 
     /// Evicts the unregistered devices that have been offline longest, if there are too many.
-    pub(crate) fn forget(&self, registry: &Registry) {
+    pub(crate) fn forget(&self, registry: &RegisteredDevices) {
         let rows = self.table.len();
         let remembered = self.options.load().remembered_max;
         let mut state = self.state.lock();
@@ -552,7 +556,7 @@ impl PresenceTracker {
 
     /// Returns the offline unregistered devices, longest offline first. If one user has more than four fifths of them,
     /// that user's devices come first. Also records which user has that share of the whole table.
-    fn eviction_order(&self, registry: &Registry) -> Vec<String> {
+    fn eviction_order(&self, registry: &RegisteredDevices) -> Vec<String> {
         let mut offline = Vec::new();
         let mut of_table = Shares::new();
         self.table.for_each(|id, row| {
@@ -592,9 +596,9 @@ fn count_online(count: &AtomicUsize, was_online: bool, is_online: bool) {
 
 /// Returns a retained message of the registry.
 pub(crate) fn message(topic: &str, payload: &[u8]) -> Message {
-    Message::new(&Parts { topic, properties: &[], payload, expires_at_ms: NEVER_MS })
+    Message::new(&MessageParts { topic, properties: &[], payload, expires_at_ms: NEVER_MS })
 }
 
-fn tenant_of(link: &Link) -> TenantId {
+fn tenant_of(link: &DeviceConnection) -> TenantId {
     TenantId::of_user(link.user.as_deref())
 }

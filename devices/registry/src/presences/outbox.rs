@@ -54,7 +54,7 @@ pub(super) struct PresenceEvent {
 
 /// Pending events, in the order they occurred.
 #[derive(Debug)]
-pub(super) struct Outbox {
+pub(super) struct PresenceOutbox {
     pub(super) table: KeyedTable,
     /// Sequence number of the oldest unpublished event.
     first: u64,
@@ -64,7 +64,7 @@ pub(super) struct Outbox {
     pub(super) next: u64,
 }
 
-impl Outbox {
+impl PresenceOutbox {
     /// Opens the outbox and returns the events left by the previous process.
     pub(super) fn open(node: &Node) -> (Self, Vec<PresenceEvent>) {
         let table = node.backend().keyed_table("devices/events");
@@ -170,7 +170,7 @@ mod tests {
     #[ignore = "slow"]
     async fn full_outbox_drops_and_counts_new_events() {
         let node = Node::builder().start().await.expect("a node");
-        let (mut outbox, _) = Outbox::open(&node);
+        let (mut outbox, _) = PresenceOutbox::open(&node);
         (0..EVENTS_MAX + 2).for_each(|number| outbox.push(&node, &number.to_string(), None));
         assert_eq!((outbox.next, node.drops().get(Reason::Overloaded)), (EVENTS_MAX as u64, 2));
         outbox.durable = outbox.next;

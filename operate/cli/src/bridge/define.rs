@@ -7,14 +7,14 @@ use std::{
 
 use anyhow::bail;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
-use primer::frontend::definitions::{Setting, Settings};
+use primer::frontend::definitions::{DefinitionSettings, SettingInfo};
 use primer_bridge::BridgeDefinition;
 use primer_config::bridges::check_key;
 use primer_diagnostic::{Context, Diagnostic};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use crate::control::Target;
+use crate::control::TargetArgs;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -52,7 +52,7 @@ pub(crate) const OF_REMOTE: [&str; 17] = [
 /// Settings of a bridge on the command line.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true, after_help = EXAMPLES)]
-pub(crate) struct Define {
+pub(crate) struct DefineBridgeArgs {
     /// Name of the bridge.
     pub(super) name: String,
     /// URL of the remote. Additional URLs are used as fallbacks.
@@ -76,7 +76,7 @@ pub(crate) struct Define {
     #[command(flatten)]
     settings: RawSettings,
     #[command(flatten)]
-    pub(super) target: Target,
+    pub(super) target: TargetArgs,
 }
 
 /// Names and texts of the given settings. They are checked later, because an error of clap would show a secret.
@@ -85,7 +85,7 @@ struct RawSettings(Vec<(&'static str, String)>);
 
 impl Args for RawSettings {
     fn augment_args(command: Command) -> Command {
-        let option = |Setting { name, help, default }| {
+        let option = |SettingInfo { name, help, default }| {
             let option =
                 Arg::new(option_name_for(name)).long(option_name_for(name)).help(help).help_heading("Settings");
             match default {
@@ -106,7 +106,7 @@ impl Args for RawSettings {
 
 impl FromArgMatches for RawSettings {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let given = |Setting { name, .. }| Some((name, matches.get_one::<String>(&option_name_for(name))?.clone()));
+        let given = |SettingInfo { name, .. }| Some((name, matches.get_one::<String>(&option_name_for(name))?.clone()));
         Ok(Self(settings().filter_map(given).collect()))
     }
 
@@ -116,7 +116,7 @@ impl FromArgMatches for RawSettings {
     }
 }
 
-impl Define {
+impl DefineBridgeArgs {
     /// Returns the given keys; `null` stands for the default.
     pub(super) fn keys(&self) -> anyhow::Result<Map<String, Value>> {
         let mut given = Map::new();
@@ -155,7 +155,7 @@ impl Define {
 }
 
 /// Returns the settings that get their options from the definition.
-fn settings() -> impl Iterator<Item = Setting> {
+fn settings() -> impl Iterator<Item = SettingInfo> {
     BridgeDefinition::describe().into_iter().filter(|setting| !SPECIAL.contains(&setting.name))
 }
 

@@ -6,7 +6,7 @@ use std::fs;
 use primer_bridge::BridgeDefinition;
 use primer_config::{Problem, Settings};
 use primer_diagnostic::Diagnostic;
-use primer_dial::{Server, Tls};
+use primer_dial::{ClientTlsOptions, Server};
 
 /// The `primer pub` options that appear in TLS errors, and the corresponding bridge keys.
 const KEYS: [(&str, &str); 5] = [
@@ -42,7 +42,16 @@ fn find_tls_error(definition: &BridgeDefinition) -> Option<(&'static str, Diagno
     let BridgeDefinition { cafile, capath, certfile, keyfile, ciphers, .. } = definition.clone();
     let is_off = cafile.is_none() && capath.is_none() && certfile.is_none() && ciphers.is_none();
     let os_certs = definition.tls_use_os_certs || cafile.is_none() && capath.is_none();
-    let tls = Tls { is_off, cafile, capath, os_certs, cert: certfile, key: keyfile, ciphers, ..Tls::default() };
+    let tls = ClientTlsOptions {
+        is_off,
+        cafile,
+        capath,
+        os_certs,
+        cert: certfile,
+        key: keyfile,
+        ciphers,
+        ..ClientTlsOptions::default()
+    };
     let Diagnostic { message, hint } = primer_dial::tls::config(&Server { tls, ..Server::default() }).err()?.into();
     let named = KEYS.iter().filter_map(|(option, key)| Some((message.find(option)?, *key))).min();
     let in_keys = |text: String| KEYS.iter().fold(text, |text, (option, key)| text.replace(option, key));

@@ -19,38 +19,38 @@ use primer_bridge::{
 use primer_diagnostic::Diagnostic;
 use serde_json::{Map, Value};
 
-use self::define::Define;
+use self::define::DefineBridgeArgs;
 pub(crate) use self::define::OF_REMOTE;
-use crate::control::{self, Target, missing_nodes};
+use crate::control::{self, TargetArgs, missing_nodes};
 
 /// Manage bridges.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BridgeCommand {
     /// List bridges with their state and backlog.
-    Ls(Ls),
+    Ls(ListBridgesArgs),
     /// Show a bridge's state, lanes, counters and settings.
-    Show(Show),
+    Show(ShowBridgeArgs),
     /// Create a bridge. It persists across restarts if the broker has a data directory.
-    Create(Define),
+    Create(DefineBridgeArgs),
     /// Update a bridge's settings. Bridges defined in the configuration file must be edited there.
-    Update(Define),
+    Update(DefineBridgeArgs),
     /// Delete a bridge. Unsent messages are kept for a new bridge with the same name.
-    Rm(Named),
+    Rm(BridgeNameArgs),
     /// Pause a bridge. Messages are queued in its outbox until it is resumed.
-    Pause(Named),
+    Pause(BridgeNameArgs),
     /// Resume a paused bridge.
-    Resume(Named),
+    Resume(BridgeNameArgs),
     /// Retry immediately instead of waiting for the backoff delay.
     Retry(Retry),
     /// Resend the retained messages that match the `out` mappings.
-    Sync(Named),
+    Sync(BridgeNameArgs),
     /// Test the connection to each address, step by step. Takes up to 24 seconds. Exits with status 3 if a step fails.
-    Test(Named),
+    Test(BridgeNameArgs),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ls {
+pub(crate) struct ListBridgesArgs {
     /// Exit with status 3 if any bridge is disconnected, has a problem or has dead letters. Paused, idle and disabled
     /// bridges are ignored.
     #[arg(long)]
@@ -59,21 +59,21 @@ pub(crate) struct Ls {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Named {
+pub(crate) struct BridgeNameArgs {
     /// Name of the bridge.
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Show {
+pub(crate) struct ShowBridgeArgs {
     /// Exit with status 3 if the bridge is disconnected, has a problem or has dead letters.
     #[arg(long)]
     check: bool,
@@ -81,7 +81,7 @@ pub(crate) struct Show {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    bridge: Named,
+    bridge: BridgeNameArgs,
 }
 
 #[derive(Debug, Args)]
@@ -91,20 +91,20 @@ pub(crate) struct Retry {
     #[arg(long)]
     dead_letters: bool,
     #[command(flatten)]
-    bridge: Named,
+    bridge: BridgeNameArgs,
 }
 
 pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match command {
-        BridgeCommand::Ls(Ls { check, node, target }) => {
+        BridgeCommand::Ls(ListBridgesArgs { check, node, target }) => {
             let list = control::call(&target, &ListBridges { node })?;
             is_in_trouble = check && list.bridges.iter().any(is_unhealthy);
             control::print(&target, &list, |list| {
                 format!("{}{}", show::list(&list.bridges), missing_nodes(&list.missing))
             })
         }
-        BridgeCommand::Show(Show { check, node, bridge: Named { name, target } }) => {
+        BridgeCommand::Show(ShowBridgeArgs { check, node, bridge: BridgeNameArgs { name, target } }) => {
             let bridge = control::call(&target, &GetBridge { name, node })?;
             let definition = control::read(bridge.definition.clone().into())?;
             is_in_trouble = check && is_unhealthy(&bridge.status);
@@ -130,7 +130,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
             |name| SyncBridge { name },
             |answer| format!("is syncing; retained messages queued: {}", answer.outcome.queued),
         ),
-        BridgeCommand::Test(Named { name, target }) => {
+        BridgeCommand::Test(BridgeNameArgs { name, target }) => {
             let trial = control::call(&target, &TestBridge { name })?;
             is_in_trouble = trial.steps.iter().any(|step| !step.is_fine);
             control::print(&target, &trial, |trial| show::steps(&trial.steps))
@@ -139,7 +139,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
     Ok(control::exit_code(is_in_trouble))
 }
 
-impl Named {
+impl BridgeNameArgs {
     /// Sends a command, and prints the answer or a sentence about the bridge.
     fn tell<C: Command>(
         &self,
@@ -151,7 +151,7 @@ impl Named {
     }
 }
 
-impl Define {
+impl DefineBridgeArgs {
     fn send<C: Command>(&self, request: fn(String, Map<String, Value>) -> C, predicate: &str) -> anyhow::Result<()> {
         let name = &self.name;
         self.target.check_login("use `--remote-password` to set the password for the remote")?;
@@ -167,7 +167,7 @@ impl Define {
         });
         let given = &self.target.given;
         let may_mean_remote = given.username.is_some() || given.server().is_tls();
-        done.map_err(|error| match may_mean_remote && !error.is::<control::Refusal>() {
+        done.map_err(|error| match may_mean_remote && !error.is::<control::CommandRejection>() {
             true => {
                 let hint = "`--username` and `--cafile` apply to the local broker; for the bridge's remote, use \
                             `--remote-username` and `--remote-cafile`";

@@ -10,7 +10,7 @@ use primer_bridge::{
 use crate::{
     table::{
         Align::{Left, Right},
-        Table, plain,
+        TextTable, plain,
     },
     units::{bytes, count, span},
 };
@@ -20,7 +20,7 @@ pub(crate) fn list(all: &[BridgeStatus]) -> String {
     if all.is_empty() {
         return "no bridges; create one with `primer bridge create NAME URL --out FILTER`\n".to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("BRIDGE", Left),
         ("STATE", Left),
         ("BACKLOG", Right),
@@ -149,7 +149,7 @@ fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
 }
 
 fn lanes(lanes: &[LaneStatus]) -> String {
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("LANE", Left),
         ("PRIORITY", Right),
         ("MESSAGES", Right),

@@ -14,7 +14,7 @@ use std::{
 use primer_broker::{
     options::Bind,
     transport::{
-        Tls,
+        ListenerTls,
         tls::{ALPN_HTTP, ALPN_MQTT},
     },
 };
@@ -32,7 +32,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     let mut seen = BTreeSet::new();
     for listener in settings.broker.listeners.iter().filter(|listener| seen.insert(&listener.name)) {
         let alpn = if listener.websocket.is_some() { ALPN_HTTP } else { ALPN_MQTT };
-        if let Some(Err(error)) = listener.tls.as_ref().map(|tls| Tls::load(tls, alpn)) {
+        if let Some(Err(error)) = listener.tls.as_ref().map(|tls| ListenerTls::load(tls, alpn)) {
             faults.push(with_inline_hint(&Diagnostic::from(error).context(format!("listener {:?}", listener.name))));
         }
     }
@@ -42,7 +42,7 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
     faults.extend(serve::authority(settings).err().map(describe));
     #[cfg(feature = "http")]
     if settings.http.bind.is_some() {
-        let tls = settings.http.tls.as_ref().and_then(|tls| Tls::load(tls, ALPN_HTTP).err());
+        let tls = settings.http.tls.as_ref().and_then(|tls| ListenerTls::load(tls, ALPN_HTTP).err());
         faults.extend(tls.map(|error| with_inline_hint(&Diagnostic::from(error).context("http"))));
         faults.extend(serve::http::policy(settings, settings).err().map(describe));
     }

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use primer_config::{FileKind, Flags, Machine, Origin, Settings, site::NODE_NAME};
+use primer_config::{FileKind, Flags, Machine, Settings, ValueOrigin, site::NODE_NAME};
 use primer_dump::{Configuration, SavedFile};
 
 use crate::{config, machine::ThisMachine, units};
@@ -99,7 +99,8 @@ pub(crate) fn relative_to(path: &Path, directory: &Path) -> PathBuf {
 /// file.
 fn overrides(settings: &Settings, flags: &Flags) -> Vec<String> {
     let entries = settings.effective.entries();
-    let overridden = entries.filter(|(_, entry)| matches!(entry.origin, Origin::Variable(_) | Origin::Flag(_)));
+    let overridden =
+        entries.filter(|(_, entry)| matches!(entry.origin, ValueOrigin::Variable(_) | ValueOrigin::Flag(_)));
     let names = overridden.map(|(name, _)| name).filter(|name| !["node.name", "storage.directory"].contains(&&**name));
     let variables = settings.used_variables.iter().filter(|name| *name != NODE_NAME).map(|name| format!("${{{name}}}"));
     names.chain(variables).chain(flags.queues.as_ref().map(|_| "--queues".to_owned())).collect()

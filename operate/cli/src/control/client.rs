@@ -13,7 +13,7 @@ use primer_core::humanize::describe_reason;
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
-    client::{Event, Message, Options, Outgoing, Session},
+    client::{ClientMessage, ClientSession, OutgoingMessage, SessionEvent, SessionOptions},
     codec::{
         packet::{PacketId, QoS, SubscribeOptions},
         properties::{Properties, PropertiesBuf, Property},
@@ -21,8 +21,8 @@ use primer_mqtt::{
 };
 
 use super::{
-    Connection, Target,
-    stream::{BrokerRoute, Link},
+    ConnectionArgs, TargetArgs,
+    stream::{BlockingStream, BrokerRoute},
 };
 
 /// How long to wait without a packet before sending PINGREQ, and then how long to wait for the response.
@@ -51,40 +51,40 @@ pub(crate) struct ReceivedMessage {
     pub(crate) packet_id: Option<PacketId>,
 }
 
-pub(crate) struct Client {
-    stream: Link,
+pub(crate) struct ControlClient {
+    stream: BlockingStream,
     address: String,
-    session: Session,
+    session: ClientSession,
     arrived: VecDeque<ReceivedMessage>,
     /// Number of publishes that the broker rejected.
     refused: usize,
 }
 
-impl Client {
+impl ControlClient {
     /// Connects to the broker, which will send at most `receive_max` unacknowledged messages and prefetch that many
     /// from a queue.
-    pub(crate) fn connect(target: &Target, receive_max: Option<u16>) -> anyhow::Result<Self> {
+    pub(crate) fn connect(target: &TargetArgs, receive_max: Option<u16>) -> anyhow::Result<Self> {
         let (connection, context) = target.connection()?;
         let client = Self::open(connection, receive_max);
         let Some(name) = context else { return client };
         client.map_err(|error| crate::context::add_context_to_error(&name, error))
     }
 
-    fn open(connection: Connection, receive_max: Option<u16>) -> anyhow::Result<Self> {
-        let (stream, BrokerRoute { address, needs_login }) = Link::open(&connection)?;
+    fn open(connection: ConnectionArgs, receive_max: Option<u16>) -> anyhow::Result<Self> {
+        let (stream, BrokerRoute { address, needs_login }) = BlockingStream::open(&connection)?;
         let mut connect_properties = PropertiesBuf::new();
         if let Some(receive_max) = receive_max {
             connect_properties.push(&Property::ReceiveMaximum(receive_max));
             connect_properties.push(&Property::UserProperty("primer-prefetch", &receive_max.to_string()));
         }
-        let session = Session::new(Options {
+        let session = ClientSession::new(SessionOptions {
             client_id: Some(format!("{COMMAND_LINE_PREFIX}{:016x}", primer::frontend::system::random())),
             keep_alive: 0, // `put` may read its standard input for hours
             username: connection.username.filter(|_| needs_login),
             password: connection.password.filter(|_| needs_login).map(String::into_bytes),
             inflight_max: WINDOW_MAX,
             connect_properties,
-            ..Options::default()
+            ..SessionOptions::default()
         });
         let mut client = Self { stream, address, session, arrived: VecDeque::new(), refused: 0 };
         client.session.begin()?;
@@ -108,7 +108,7 @@ impl Client {
         let payload = payload.to_vec();
         let properties = properties.clone();
         let qos = if self.has_acks() { QoS::AtLeastOnce } else { QoS::AtMostOnce };
-        self.session.publish(Outgoing { topic, payload, qos, retain: false, properties })?;
+        self.session.publish(OutgoingMessage { topic, payload, qos, retain: false, properties })?;
         self.flush()?;
         while self.session.is_window_full() {
             self.hear(None)?;
@@ -133,7 +133,7 @@ impl Client {
     pub(crate) fn subscribe(&mut self, filter: &str, options: SubscribeOptions) -> anyhow::Result<()> {
         self.session.subscribe(&[filter], options, Properties::EMPTY)?;
         self.flush()?;
-        while !matches!(self.hear(None)?, Some(Event::Subscribed { .. })) {}
+        while !matches!(self.hear(None)?, Some(SessionEvent::Subscribed { .. })) {}
         Ok(())
     }
 
@@ -141,7 +141,7 @@ impl Client {
     pub(crate) fn unsubscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         self.session.unsubscribe(filter, Properties::EMPTY)?;
         self.flush()?;
-        while !matches!(self.hear(None)?, Some(Event::Unsubscribed)) {}
+        while !matches!(self.hear(None)?, Some(SessionEvent::Unsubscribed)) {}
         Ok(())
     }
 
@@ -177,12 +177,12 @@ impl Client {
 
     /// Waits for the next event. Returns `None` if a message arrives or `end` is reached. Without a deadline, the
     /// client sends PINGREQ when nothing arrives for a while.
-    fn hear(&mut self, end: Option<Instant>) -> anyhow::Result<Option<Event>> {
+    fn hear(&mut self, end: Option<Instant>) -> anyhow::Result<Option<SessionEvent>> {
         let mut is_asked = false;
         loop {
             if let Some(event) = self.next_event()? {
                 return Ok(match event {
-                    Event::Message(message) => {
+                    SessionEvent::Message(message) => {
                         self.arrived.push_back(arrived(message));
                         None
                     }
@@ -207,14 +207,14 @@ impl Client {
     }
 
     /// Returns the next event, treating a rejection by the broker as an error.
-    fn next_event(&mut self) -> anyhow::Result<Option<Event>> {
+    fn next_event(&mut self) -> anyhow::Result<Option<SessionEvent>> {
         let address = &self.address;
         let event = match self.session.next_event() {
             Ok(event) => event,
             Err(error) => bail!("protocol violation by broker at {address}: {} [{}]", error.detail, error.clause),
         };
         match &event {
-            Some(Event::Refused { code, why }) => {
+            Some(SessionEvent::Refused { code, why }) => {
                 let reason = ReasonCode(*code);
                 let mut error = refusal(&format!("broker at {address} refused the connection"), reason, why.as_deref());
                 if matches!(reason, ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::NOT_AUTHORIZED) {
@@ -222,16 +222,16 @@ impl Client {
                 }
                 bail!(error);
             }
-            Some(Event::Published { reason, why, .. }) if reason.is_error() => {
+            Some(SessionEvent::Published { reason, why, .. }) if reason.is_error() => {
                 self.refused += 1;
                 bail!(refusal("broker rejected the message", *reason, why.as_deref()));
             }
-            Some(Event::Subscribed { codes, why, .. }) => {
+            Some(SessionEvent::Subscribed { codes, why, .. }) => {
                 if let Some(code) = codes.iter().map(|code| ReasonCode(*code)).find(|code| code.is_error()) {
                     bail!(refusal("broker rejected the subscription", code, why.as_deref()));
                 }
             }
-            Some(Event::Ended { reason, why }) => {
+            Some(SessionEvent::Ended { reason, why }) => {
                 bail!(refusal(&format!("broker at {address} closed the connection"), *reason, why.as_deref()));
             }
             _ => {}
@@ -270,8 +270,8 @@ impl Client {
     }
 }
 
-fn arrived(message: Message) -> ReceivedMessage {
-    let Message { topic, payload, qos, retain, properties, mid } = message;
+fn arrived(message: ClientMessage) -> ReceivedMessage {
+    let ClientMessage { topic, payload, qos, retain, properties, mid } = message;
     let properties = properties.as_properties();
     let pair = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
     ReceivedMessage {

@@ -3,13 +3,13 @@
 use std::{env, ops::Not, path::PathBuf};
 
 use clap::Args;
-use primer_dial::{Server, Tls};
+use primer_dial::{ClientTlsOptions, Server};
 use serde::{Deserialize, Serialize};
 
 /// Address of a broker, and the login there.
 #[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub(crate) struct Connection {
+pub(crate) struct ConnectionArgs {
     /// Broker hostname or IP address [default: from the current context, otherwise localhost].
     #[arg(short = 'h', long, env = "PRIMER_HOST", value_parser = host, help_heading = "Broker")]
     pub(crate) host: Option<String>,
@@ -52,7 +52,7 @@ pub(crate) struct Connection {
     is_local: bool,
 }
 
-impl Connection {
+impl ConnectionArgs {
     /// Returns the connection to the broker that `primer init` has set up at this machine.
     pub(crate) fn to_local_broker(cafile: PathBuf, login: Option<(String, String)>) -> Self {
         let (username, password) = login.unzip();
@@ -124,7 +124,15 @@ impl Connection {
 
     pub(crate) fn server(&self) -> Server {
         let Self { host, port, unix, cafile, capath, tls_use_os_certs, cert, cert_key, insecure, .. } = self.clone();
-        let tls = Tls { cafile, capath, os_certs: tls_use_os_certs, cert, key: cert_key, insecure, ..Tls::default() };
+        let tls = ClientTlsOptions {
+            cafile,
+            capath,
+            os_certs: tls_use_os_certs,
+            cert,
+            key: cert_key,
+            insecure,
+            ..ClientTlsOptions::default()
+        };
         Server { host, port, unix, tls, ..Server::default() }
     }
 }

@@ -23,8 +23,8 @@ use primer_mqtt::{
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
-use self::client::Client;
-pub(crate) use self::connection::Connection;
+use self::client::ControlClient;
+pub(crate) use self::connection::ConnectionArgs;
 use crate::{context::Contexts, table::plain};
 
 /// Maximum time to wait for an answer; enough to move millions of messages.
@@ -32,9 +32,9 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Options for the connection to the broker and for the output.
 #[derive(Debug, Args)]
-pub(crate) struct Target {
+pub(crate) struct TargetArgs {
     #[command(flatten)]
-    pub(crate) given: Connection,
+    pub(crate) given: ConnectionArgs,
     /// Context to use [default: the current context, unless -h, -p or --unix is specified].
     #[arg(long, value_name = "NAME", env = "PRIMER_CONTEXT", help_heading = "Broker")]
     context: Option<String>,
@@ -46,9 +46,9 @@ pub(crate) struct Target {
     help: Option<bool>,
 }
 
-impl Target {
+impl TargetArgs {
     /// Returns the options of the connection, and the name of the context that has completed them.
-    pub(crate) fn connection(&self) -> anyhow::Result<(Connection, Option<String>)> {
+    pub(crate) fn connection(&self) -> anyhow::Result<(ConnectionArgs, Option<String>)> {
         let mut given = self.given.clone();
         if self.context.is_some() {
             given = given.without_env_address();
@@ -77,22 +77,22 @@ impl Target {
 
 /// Refusal of a command by the broker.
 #[derive(Debug)]
-pub(crate) struct Refusal {
+pub(crate) struct CommandRejection {
     /// Stable name of the kind, such as `NOT_FOUND`.
     pub(crate) code: String,
     message: String,
     hint: Option<String>,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for CommandRejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.message)
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for CommandRejection {}
 
-impl Hint for Refusal {
+impl Hint for CommandRejection {
     fn hint(&self) -> Option<String> {
         self.hint.clone()
     }
@@ -106,19 +106,19 @@ pub(crate) struct NodeScope {
     #[arg(long, value_name = "NAME")]
     pub(crate) node: Option<String>,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: TargetArgs,
 }
 
 /// Connection to the broker for commands.
 pub(crate) struct ControlConnection {
-    client: Client,
+    client: ControlClient,
     asked: u64,
 }
 
 impl ControlConnection {
     /// Connects to the broker, for commands of any handler.
-    pub(crate) fn open(target: &Target) -> anyhow::Result<Self> {
-        Ok(Self { client: Client::connect(target, None)?, asked: 0 })
+    pub(crate) fn open(target: &TargetArgs) -> anyhow::Result<Self> {
+        Ok(Self { client: ControlClient::connect(target, None)?, asked: 0 })
     }
 
     /// Sends one command to the broker, and returns the answer.
@@ -152,7 +152,7 @@ impl ControlConnection {
             let Some(first) = answer.pointer_mut("/responses/0") else { bail!("broker response is empty") };
             if let Some(why) = first.get("error").and_then(Value::as_str) {
                 let hint = first["hint"].as_str().map(str::to_owned);
-                bail!(Refusal { code: text(&first["code"]).to_owned(), message: why.to_owned(), hint });
+                bail!(CommandRejection { code: text(&first["code"]).to_owned(), message: why.to_owned(), hint });
             }
             return Ok(first.get_mut("data").map(Value::take).unwrap_or_default());
         }
@@ -201,12 +201,17 @@ fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
 }
 
 /// Sends one command to the broker, and returns the answer.
-pub(crate) fn call<C: Command>(target: &Target, request: &C) -> anyhow::Result<C::Answer> {
+pub(crate) fn call<C: Command>(target: &TargetArgs, request: &C) -> anyhow::Result<C::Answer> {
     let fields = serde_json::to_value(request)?;
     read(send_single_command(target, C::HANDLER, C::NAME, fields)?)
 }
 
-fn send_single_command(target: &Target, handler: &'static str, command: &str, fields: Value) -> anyhow::Result<Value> {
+fn send_single_command(
+    target: &TargetArgs,
+    handler: &'static str,
+    command: &str,
+    fields: Value,
+) -> anyhow::Result<Value> {
     let mut control = ControlConnection::open(target)?;
     let answer = control.ask(handler, command, fields)?;
     control.end()?;
@@ -215,7 +220,7 @@ fn send_single_command(target: &Target, handler: &'static str, command: &str, fi
 
 /// Sends one command to the broker, and prints the answer like [`print`].
 pub(crate) fn show<C: Command>(
-    target: &Target,
+    target: &TargetArgs,
     request: &C,
     people: impl FnOnce(&C::Answer) -> String,
 ) -> anyhow::Result<()> {
@@ -235,7 +240,11 @@ pub(crate) fn exit_code(is_in_trouble: bool) -> ExitCode {
 }
 
 /// Prints the data as JSON with `--json`, and otherwise as the text that `people` returns.
-pub(crate) fn print<T: Serialize>(target: &Target, data: &T, people: impl FnOnce(&T) -> String) -> anyhow::Result<()> {
+pub(crate) fn print<T: Serialize>(
+    target: &TargetArgs,
+    data: &T,
+    people: impl FnOnce(&T) -> String,
+) -> anyhow::Result<()> {
     let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { people(data) };
     write(text.as_bytes())
 }
@@ -247,15 +256,15 @@ pub(crate) fn missing_nodes(missing: &[String]) -> String {
 
 /// Error of a write to a closed standard output.
 #[derive(Debug)]
-pub(crate) struct Unread;
+pub(crate) struct StdoutClosed;
 
-impl fmt::Display for Unread {
+impl fmt::Display for StdoutClosed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("standard output is closed")
     }
 }
 
-impl std::error::Error for Unread {}
+impl std::error::Error for StdoutClosed {}
 
 /// Writes to standard output. Escapes control characters for a terminal; pipes and files get the exact bytes.
 pub(crate) fn write(bytes: &[u8]) -> anyhow::Result<()> {
@@ -263,7 +272,7 @@ pub(crate) fn write(bytes: &[u8]) -> anyhow::Result<()> {
     let escaped = io::IsTerminal::is_terminal(&out).then(|| primer_diagnostic::escape::multiline(bytes));
     let bytes = escaped.as_ref().map_or(bytes, String::as_bytes);
     match out.write_all(bytes).and_then(|()| out.flush()) {
-        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(Unread.into()),
+        Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(StdoutClosed.into()),
         result => Ok(result?),
     }
 }

@@ -14,15 +14,15 @@ use tokio::{
     time::timeout,
 };
 
-use super::Connection;
+use super::ConnectionArgs;
 use crate::{operator_socket, system_service};
 
 const HOST: &str = "127.0.0.1";
 
 /// An open connection, and the runtime that drives its IO.
-pub(super) struct Link {
+pub(super) struct BlockingStream {
     runtime: Runtime,
-    stream: primer_dial::Link,
+    stream: primer_dial::DialedStream,
 }
 
 /// How the broker was reached.
@@ -32,9 +32,9 @@ pub(super) struct BrokerRoute {
     pub(super) needs_login: bool,
 }
 
-impl Link {
+impl BlockingStream {
     /// Connects, and returns the stream and the route that it took.
-    pub(super) fn open(connection: &Connection) -> anyhow::Result<(Self, BrokerRoute)> {
+    pub(super) fn open(connection: &ConnectionArgs) -> anyhow::Result<(Self, BrokerRoute)> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()

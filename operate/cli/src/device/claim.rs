@@ -7,7 +7,7 @@ use primer_registry::commands::{CreateClaim, DeleteClaim, ListClaims};
 
 use super::show;
 use crate::{
-    control::{self, Target},
+    control::{self, TargetArgs},
     units,
 };
 
@@ -15,23 +15,23 @@ use crate::{
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClaimCommand {
     /// Create a provisioning claim and print the key and secret to use in device firmware.
-    Create(Create),
+    Create(CreateClaimArgs),
     /// List claims.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Delete a claim. Devices that registered with it are kept.
     #[command(disable_help_flag = true)]
     Rm {
         /// Claim key.
         key: String,
         #[command(flatten)]
-        target: Target,
+        target: TargetArgs,
     },
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Create {
+pub(crate) struct CreateClaimArgs {
     /// Pattern that device names must match, with * as a wildcard, such as 'pump-*'.
     #[arg(long, value_name = "PATTERN")]
     names: String,
@@ -54,12 +54,12 @@ pub(crate) struct Create {
     #[arg(long, env = "PRIMER_CLAIM_SECRET", hide_env_values = true)]
     secret: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 pub(super) fn run(command: ClaimCommand) -> anyhow::Result<()> {
     match command {
-        ClaimCommand::Create(Create { names, count, duration, groups, approve, key, secret, target }) => {
+        ClaimCommand::Create(CreateClaimArgs { names, count, duration, groups, approve, key, secret, target }) => {
             let seconds = Some(duration.as_secs());
             let request =
                 CreateClaim { names, count, seconds, groups: Some(groups), approve: Some(approve), key, secret };

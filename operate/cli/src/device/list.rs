@@ -8,7 +8,7 @@ use primer_registry::{commands::ListDevices, status::DevicePage};
 
 use super::show;
 use crate::{
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     report, units,
 };
 
@@ -17,7 +17,7 @@ const PAGE_MAX: usize = 1_000;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ls {
+pub(crate) struct ListDevicesArgs {
     /// Only list devices whose ID matches this pattern, with * as a wildcard.
     pattern: Option<String>,
     /// Only list online devices.
@@ -51,10 +51,10 @@ pub(crate) struct Ls {
     #[arg(long, conflicts_with = "max")]
     all: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-impl Ls {
+impl ListDevicesArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         let mut request = ListDevices {
             r#match: self.pattern.clone(),

@@ -11,9 +11,9 @@ use primer_registry::{
     status::DeviceSecret,
 };
 
-use super::Named;
+use super::DeviceIdArgs;
 use crate::{
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     report,
 };
 
@@ -54,7 +54,7 @@ impl Labels {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Add {
+pub(crate) struct AddDevicesArgs {
     /// Device IDs (MQTT client IDs).
     #[arg(value_name = "ID", required_unless_present = "file")]
     ids: Vec<String>,
@@ -64,10 +64,10 @@ pub(crate) struct Add {
     #[command(flatten)]
     labels: Labels,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-impl Add {
+impl AddDevicesArgs {
     pub(super) fn run(mut self) -> anyhow::Result<()> {
         if let Some(path) = &self.file {
             let text =
@@ -110,19 +110,19 @@ impl Add {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Update {
+pub(crate) struct UpdateDeviceArgs {
     #[command(flatten)]
     labels: Labels,
     /// Generate a new secret and print it.
     #[arg(long, conflicts_with = "no_secret")]
     new_secret: bool,
     #[command(flatten)]
-    device: Named,
+    device: DeviceIdArgs,
 }
 
-impl Update {
+impl UpdateDeviceArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
-        let Named { id, target } = &self.device;
+        let DeviceIdArgs { id, target } = &self.device;
         let request = UpdateDevice {
             id: id.clone(),
             user: self.labels.user.clone(),

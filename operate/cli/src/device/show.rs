@@ -6,7 +6,7 @@ use primer_registry::status::{ClaimRow, DeviceDetails, DeviceRow, Enrolment, Pro
 use crate::{
     table::{
         Align::{Left, Right},
-        Table, plain, terminal_width,
+        TextTable, plain, terminal_width,
     },
     units::{self, age, now_unix_ms, span},
 };
@@ -17,7 +17,7 @@ pub(super) fn list(devices: &[DeviceRow]) -> String {
     }
     let columns =
         [("ID", Left), ("STATE", Left), ("DURATION", Right), ("ADDRESS", Left), ("KIND", Left), ("GROUPS", Left)];
-    let mut table = Table::new(&columns);
+    let mut table = TextTable::new(&columns);
     for device in devices {
         let address = device.address.as_deref().unwrap_or("-");
         let cells = [&device.id, state(device), &age(device.since), address, kind(device), &device.groups.join(",")];
@@ -86,7 +86,7 @@ const fn kind(device: &DeviceRow) -> &'static str {
 pub(super) fn claims(claims: &[ClaimRow]) -> String {
     let columns =
         [("KEY", Left), ("NAMES", Left), ("USED", Right), ("EXPIRES IN", Right), ("APPROVAL", Left), ("GROUPS", Left)];
-    let mut table = Table::new(&columns);
+    let mut table = TextTable::new(&columns);
     for ClaimRow { key, names, count, used, until, groups, approve, .. } in claims {
         let cells = [key, names, &format!("{used}/{count}"), &left(Some(*until)), approve, &groups.join(",")];
         table.row(cells.map(|cell| plain(cell)).into());
@@ -95,7 +95,7 @@ pub(super) fn claims(claims: &[ClaimRow]) -> String {
 }
 
 pub(crate) fn bans(bans: &[Ban]) -> String {
-    let mut table = Table::new(&[("KIND", Left), ("SUBJECT", Left), ("EXPIRES IN", Right), ("REASON", Left)]);
+    let mut table = TextTable::new(&[("KIND", Left), ("SUBJECT", Left), ("EXPIRES IN", Right), ("REASON", Left)]);
     for ban in bans {
         let kind = match ban.kind {
             BanKind::ClientId => "client",

@@ -8,7 +8,7 @@ use primer_registry::{
 };
 use serde_json::{Map, Value, json};
 
-use super::Named;
+use super::DeviceIdArgs;
 use crate::control::{self, text};
 
 #[derive(Debug, Args)]
@@ -30,7 +30,7 @@ pub(crate) struct Twin {
     #[arg(long, conflicts_with_all = ["desired", "reported", "if_version"])]
     delete: bool,
     #[command(flatten)]
-    device: Named,
+    device: DeviceIdArgs,
 }
 
 fn parse(text: &str) -> serde_json::Result<Value> {
@@ -41,7 +41,7 @@ impl Twin {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let sections = [("desired", self.desired), ("reported", self.reported)].into_iter();
         let state: Map<String, Value> = sections.filter_map(|(name, part)| Some((name.to_owned(), part?))).collect();
-        let Named { id, target } = self.device;
+        let DeviceIdArgs { id, target } = self.device;
         let mut document = json!({"state": state});
         self.if_version.into_iter().for_each(|version| document["version"] = json!(version));
         let name = self.name;

@@ -11,7 +11,7 @@ use anyhow::Context;
 use primer::StoreOptions;
 use primer_config::mosquitto::{BridgeSession, bridge_sessions};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{ConvertedDatabase, ExistingData, Restore, Source};
+use primer_dump::{ConvertedDatabase, DumpSource, ExistingData, RestoreOptions};
 
 use crate::{
     data_dir::{budget_bytes, restore_file_ownership},
@@ -45,8 +45,9 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
 
     let store = StoreOptions { budget_bytes: budget_bytes(directory), ..StoreOptions::default() };
     let existing = if merge { ExistingData::Merge } else { ExistingData::Refuse };
-    let what = Restore { directory: directory.to_owned(), store, existing, holds: false, redact: |_, _, _| None };
-    let restored = primer_dump::restore(what, Source::Stream(Box::new(Cursor::new(dump))), &mut |_| {});
+    let what =
+        RestoreOptions { directory: directory.to_owned(), store, existing, holds: false, redact: |_, _, _| None };
+    let restored = primer_dump::restore(what, DumpSource::Stream(Box::new(Cursor::new(dump))), &mut |_| {});
     restore_file_ownership(directory);
     restored.with_context(nothing_imported)?;
 

@@ -9,7 +9,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use primer_config::mosquitto::{self, FileCopy, Service};
+use primer_config::mosquitto::{self, FileCopy, ServicePaths};
 use primer_diagnostic::Diagnostic;
 
 use crate::{
@@ -25,7 +25,7 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
             directory.display()
         )));
     };
-    let service = Service { configuration: directory.to_owned(), ..Service::default() };
+    let service = ServicePaths { configuration: directory.to_owned(), ..ServicePaths::default() };
     let imported = mosquitto::import_for(file, &ThisMachine, Some(&service))?;
     // All files are read before any file is written.
     let read = |copy: &FileCopy| {

@@ -14,7 +14,7 @@ use crate::machine::ThisMachine;
 
 /// Options of `primer import`.
 #[derive(Debug, Args)]
-pub(crate) struct Import {
+pub(crate) struct ImportArgs {
     /// A mosquitto.conf (included files are read too) or mosquitto.db. Exits with status 3 if the converted
     /// configuration would change the behavior that clients see.
     #[arg(value_name = "FILE")]
@@ -42,7 +42,7 @@ pub(crate) struct Import {
     merge: bool,
 }
 
-pub(crate) fn run(arguments: &Import) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(arguments: &ImportArgs) -> anyhow::Result<ExitCode> {
     if let Some(output) = arguments.output.as_ref().filter(|output| output.symlink_metadata().is_ok()) {
         bail!(
             Diagnostic::new(format!("{} already exists", output.display()))

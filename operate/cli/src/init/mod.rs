@@ -17,17 +17,17 @@ use primer::frontend::{
     cluster::tls::{CLUSTER_PORT, Invitation, own_ips},
     system::host_name,
 };
-use primer_config::{Flags, Origin, Settings, mosquitto::Service};
+use primer_config::{Flags, Settings, ValueOrigin, mosquitto::ServicePaths};
 use primer_diagnostic::Diagnostic;
 
 use self::{
     certificates::SiteCa,
-    site::{InitialPasswords, Site},
+    site::{InitialPasswords, NewSite},
 };
 pub(crate) use self::{renewal::SiteCertRenewer, site::share_site_ca};
 use crate::{
-    atomic_write, config, context::Contexts, control::Connection, data_dir, operator_socket::SERVICE_SOCKET, report,
-    system_service,
+    atomic_write, config, context::Contexts, control::ConnectionArgs, data_dir, operator_socket::SERVICE_SOCKET,
+    report, system_service,
 };
 
 /// Configuration, with placeholders in braces.
@@ -45,7 +45,7 @@ const PORT_OFFSETS: u16 = 100;
 
 /// Options of `primer init`.
 #[derive(Debug, Args)]
-pub(crate) struct Init {
+pub(crate) struct InitArgs {
     /// Directory for the configuration, keys and data. Created if it does not exist [default: the current directory].
     directory: Option<PathBuf>,
     /// Join an existing cluster, using the invitation printed by `primer cluster invite` on one of its nodes. If
@@ -73,7 +73,7 @@ pub(crate) struct Init {
 
 /// Box that is being set up.
 struct NodeSetup<'i> {
-    init: &'i Init,
+    init: &'i InitArgs,
     directory: PathBuf,
     name: String,
     /// Data directory, as the configuration names it.
@@ -82,7 +82,7 @@ struct NodeSetup<'i> {
     port_offset: u16,
 }
 
-pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
+pub(crate) fn run(init: &InitArgs) -> anyhow::Result<()> {
     init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
     let mut setup = NodeSetup::of(init);
     setup.check_directory()?;
@@ -96,7 +96,7 @@ pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
 
     let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
     let outcome = runtime.block_on(async {
-        let site = Site::open(options)?;
+        let site = NewSite::open(options)?;
         let outcome = setup.carry_out(&site, &settings).await;
         site.stop().await;
         outcome
@@ -106,7 +106,7 @@ pub(crate) fn run(init: &Init) -> anyhow::Result<()> {
 }
 
 impl<'i> NodeSetup<'i> {
-    fn of(init: &'i Init) -> Self {
+    fn of(init: &'i InitArgs) -> Self {
         let name = init.node.clone().unwrap_or_else(|| match init.join {
             // Machines built from the same image share a hostname, and a new node with a lost node's name would replace
             // it.
@@ -114,7 +114,7 @@ impl<'i> NodeSetup<'i> {
             None => host_name(),
         });
         if init.install {
-            let Service { configuration, data, .. } = Service::default();
+            let ServicePaths { configuration, data, .. } = ServicePaths::default();
             return Self { init, directory: configuration, name, data, port_offset: 0 };
         }
         // The variable overrides the file on every start, as in the container image.
@@ -166,7 +166,7 @@ impl<'i> NodeSetup<'i> {
         config::load(&flags)
     }
 
-    async fn carry_out(&self, site: &Site, settings: &Settings) -> anyhow::Result<()> {
+    async fn carry_out(&self, site: &NewSite, settings: &Settings) -> anyhow::Result<()> {
         if let Some(line) = &self.init.join {
             site.join(line).await?;
         }
@@ -224,11 +224,11 @@ impl<'i> NodeSetup<'i> {
     fn save_context(&self, logins: Option<InitialPasswords>) -> anyhow::Result<String> {
         let cafile = std::path::absolute(self.directory.join("ca.crt"))?;
         let login = logins.map(|logins| ("admin".to_owned(), logins.admin));
-        Contexts::load()?.add_as_current(&self.name, Connection::to_local_broker(cafile, login))
+        Contexts::load()?.add_as_current(&self.name, ConnectionArgs::to_local_broker(cafile, login))
     }
 
     /// Returns the authority of the site, which is created if needed.
-    async fn authority(&self, site: &Site) -> anyhow::Result<SiteCa> {
+    async fn authority(&self, site: &NewSite) -> anyhow::Result<SiteCa> {
         if !self.init.new_ca
             && let Some(known) = site.authority()?
         {
@@ -290,7 +290,7 @@ impl<'i> NodeSetup<'i> {
 /// Checks that the system service can be set up with `--install`, and that it is not overlooked otherwise.
 pub(crate) fn check_target(install: bool, directory: Option<&Path>) -> anyhow::Result<()> {
     if install {
-        let Service { configuration, data, .. } = Service::default();
+        let ServicePaths { configuration, data, .. } = ServicePaths::default();
         let is_ready = configuration.is_dir() && data.is_dir() && rustix::process::geteuid().is_root();
         ensure!(is_ready, "`--install` requires root privileges and the directories created by the Debian package");
     } else if system_service::is_installed() && directory.is_none() {
@@ -343,7 +343,7 @@ fn cluster_table(settings: &Settings) -> String {
 }
 
 fn is_default(settings: &Settings, key: &str) -> bool {
-    settings.effective.get(key).is_none_or(|entry| entry.origin == Origin::Default)
+    settings.effective.get(key).is_none_or(|entry| entry.origin == ValueOrigin::Default)
 }
 
 /// Returns the ports for MQTT, MQTT over TLS, the dashboard and the cluster.

@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::Node;
 use primer_broker::{CertificateRenewer, RenewalResult};
-use primer_config::mosquitto::Service;
+use primer_config::mosquitto::ServicePaths;
 use primer_diagnostic::Diagnostic;
 use primer_dump::{AUTHORITY_KEY, AUTHORITY_TABLE};
 use x509_parser::{certificate::X509Certificate, parse_x509_certificate};
@@ -151,7 +151,7 @@ fn former_addresses(node: &Node, hosts: &[String], own: &[String]) -> Vec<String
 fn renew_hint(authority: &SiteCa, path: &Path, hosts: &[String], own: &[String], needs_ca: bool) -> String {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let directory = path.parent().unwrap_or(&path);
-    let mut command = if directory == Service::default().configuration {
+    let mut command = if directory == ServicePaths::default().configuration {
         "sudo primer init --install --renew".to_owned()
     } else {
         format!("primer init {} --renew", quoted(directory))

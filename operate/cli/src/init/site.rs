@@ -16,7 +16,7 @@ use primer_broker::{
     cluster::{Invitation, Secret},
     commands::{
         access::{CreateUser, GetAccess, Preset, Requirement, SetRequirement},
-        cluster::{GetSecret, Join},
+        cluster::{GetSecret, JoinCluster},
     },
 };
 use primer_diagnostic::Diagnostic;
@@ -29,7 +29,7 @@ use super::certificates::SiteCa;
 /// Long enough for a cluster's tables to arrive over a slow link.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-pub(super) struct Site(Broker);
+pub(super) struct NewSite(Broker);
 
 /// Passwords of the first two users.
 pub(super) struct InitialPasswords {
@@ -37,7 +37,7 @@ pub(super) struct InitialPasswords {
     pub(super) device: String,
 }
 
-impl Site {
+impl NewSite {
     pub(super) fn open(options: Options) -> anyhow::Result<Self> {
         let guard = AccessGuard::load(AccessOptions::default())?;
         let options = Options { listeners: Vec::new(), ..options };
@@ -55,7 +55,7 @@ impl Site {
     /// Joins a cluster and waits for its tables to arrive.
     pub(super) async fn join(&self, line: &str) -> anyhow::Result<()> {
         if self.0.node().cluster().is_none() {
-            self.call(Join { join: Some(line.to_owned()), with_messages: false, with_accounts: false }).await?;
+            self.call(JoinCluster { join: Some(line.to_owned()), with_messages: false, with_accounts: false }).await?;
         } else {
             // An earlier attempt may have gotten this far.
             let known: Invitation = self.call(GetSecret {}).await?.join.parse()?;

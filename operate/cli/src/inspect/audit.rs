@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::json;
 
 use crate::{
-    control::{ControlConnection, Target, print},
+    control::{ControlConnection, TargetArgs, print},
     report,
-    table::{Align, Table},
+    table::{Align, TextTable},
 };
 
 /// Number of entries that one command asks for.
@@ -20,7 +20,7 @@ const PAGE: usize = 500;
 /// Options of `primer audit`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Audit {
+pub(crate) struct AuditArgs {
     /// Only show entries of this kind.
     #[arg(long, value_parser = ["change", "sign_in", "refusal"])]
     kind: Option<String>,
@@ -34,10 +34,10 @@ pub(crate) struct Audit {
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 50)]
     limit: usize,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(audit: &AuditArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(&audit.target)?;
     let kind = Option::<AuditKind>::deserialize(json!(audit.kind))?;
     let mut entries = Vec::new();
@@ -67,7 +67,8 @@ pub(crate) fn run(audit: &Audit) -> anyhow::Result<ExitCode> {
 
 /// Returns a table with the newest entry at its end.
 fn text(entries: &[AuditEntry]) -> String {
-    let mut table = Table::new(&["TIME", "NODE", "KIND", "USER", "ADDRESS", "EVENT"].map(|title| (title, Align::Left)));
+    let mut table =
+        TextTable::new(&["TIME", "NODE", "KIND", "USER", "ADDRESS", "EVENT"].map(|title| (title, Align::Left)));
     for AuditEntry { unix_ms, kind, node, user, client, from, what, count } in entries.iter().rev() {
         let time = jiff::Timestamp::from_second((unix_ms / 1_000).cast_signed()).unwrap_or_default();
         let kind = json!(kind).as_str().unwrap_or_default().to_owned();

@@ -9,13 +9,13 @@ use serde_json::json;
 use super::top_pages;
 use crate::{
     bridge,
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
 };
 
 /// Maximum number of queues to show, longest first.
 const QUEUES_MAX: usize = 8;
 
-pub(crate) fn run(target: &Target) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(target)?;
     let all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
     let bridges = control.call(&ListBridges { node: None })?.bridges;

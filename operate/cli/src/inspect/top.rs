@@ -22,12 +22,12 @@ use ratatui::{
 };
 
 use super::{
-    top_pages::{self, Page},
+    top_pages::{self, TopPage},
     trace::{self, TraceReader},
     why,
 };
 use crate::{
-    control::{ControlConnection, Target, print},
+    control::{ControlConnection, TargetArgs, print},
     report,
     table::plain,
 };
@@ -43,10 +43,10 @@ const LINES_MAX: usize = 200;
 /// Options of `primer top`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Top {
+pub(crate) struct TopArgs {
     /// Page to show first.
     #[arg(value_enum, default_value = "clients")]
-    page: Page,
+    page: TopPage,
     /// Sort order for clients.
     #[arg(long, value_parser = SORTS, default_value = "in")]
     sort: String,
@@ -63,11 +63,11 @@ pub(crate) struct Top {
     #[arg(long)]
     once: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug)]
-enum Mode {
+enum InputMode {
     Table,
     Filter,
     /// Question before a client is disconnected.
@@ -77,27 +77,27 @@ enum Mode {
     Trace(TraceReader, VecDeque<String>),
 }
 
-struct Screen<'t> {
-    top: &'t Top,
+struct TopScreen<'t> {
+    top: &'t TopArgs,
     control: ControlConnection,
-    page: Page,
+    page: TopPage,
     sort: &'t str,
     filter: String,
-    mode: Mode,
+    mode: InputMode,
     is_paused: bool,
     cursor: ListState,
     overview: Overview,
     stats: StatusByRule,
 }
 
-pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
-    let mut screen = Screen {
+pub(crate) fn run(top: &TopArgs) -> anyhow::Result<ExitCode> {
+    let mut screen = TopScreen {
         top,
         control: ControlConnection::open(&top.target)?,
         page: top.page,
         sort: &top.sort,
         filter: top.filter.clone().unwrap_or_default(),
-        mode: Mode::Table,
+        mode: InputMode::Table,
         is_paused: false,
         cursor: ListState::default(),
         overview: Overview::default(),
@@ -109,7 +109,7 @@ pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
         let alarms: String = all.alarms.iter().map(top_pages::alarm).collect();
         let text = format!("{}{alarms}\n{}", top_pages::summary(all), top.page.text(all, &screen.stats));
         match top.page {
-            Page::Rules => print(&top.target, &screen.stats, |_| text),
+            TopPage::Rules => print(&top.target, &screen.stats, |_| text),
             _ => print(&top.target, all, |_| text),
         }?;
     } else {
@@ -120,7 +120,7 @@ pub(crate) fn run(top: &Top) -> anyhow::Result<ExitCode> {
     screen.control.end().map(|()| ExitCode::SUCCESS)
 }
 
-impl Screen<'_> {
+impl TopScreen<'_> {
     fn show(&mut self, terminal: &mut DefaultTerminal) -> anyhow::Result<()> {
         loop {
             terminal.draw(|frame| self.draw(frame))?;
@@ -128,12 +128,12 @@ impl Screen<'_> {
                 && let Some(key) = event::read()?.as_key_press_event()
             {
                 let is_interrupt = (key.code, key.modifiers) == (KeyCode::Char('c'), KeyModifiers::CONTROL);
-                if is_interrupt || matches!((&self.mode, key.code), (Mode::Table, KeyCode::Char('q'))) {
+                if is_interrupt || matches!((&self.mode, key.code), (InputMode::Table, KeyCode::Char('q'))) {
                     return Ok(());
                 }
                 self.mode = self
                     .press(key.code)
-                    .unwrap_or_else(|error| Mode::Notice(plain(&with_inline_hint(&report::diagnose(&error)))));
+                    .unwrap_or_else(|error| InputMode::Notice(plain(&with_inline_hint(&report::diagnose(&error)))));
             }
             self.refresh()?;
         }
@@ -147,10 +147,10 @@ impl Screen<'_> {
             limit: Some(self.top.limit.into()),
             node: self.top.node.clone(),
         })?;
-        if self.page == Page::Rules && (!self.is_paused || self.stats.rules.is_empty()) {
+        if self.page == TopPage::Rules && (!self.is_paused || self.stats.rules.is_empty()) {
             self.stats = self.control.call(&GetStats { rule: None, node: self.top.node.clone() })?;
         }
-        if let Mode::Trace(tracer, lines) = &mut self.mode {
+        if let InputMode::Trace(tracer, lines) = &mut self.mode {
             lines.extend(tracer.poll(&mut self.control)?.iter().map(trace::line));
             lines.drain(..lines.len().saturating_sub(LINES_MAX));
         }
@@ -166,38 +166,38 @@ impl Screen<'_> {
     fn selected(&self) -> Option<String> {
         self.overview
             .clients
-            .get(self.cursor.selected().filter(|_| self.page == Page::Clients)?)
+            .get(self.cursor.selected().filter(|_| self.page == TopPage::Clients)?)
             .map(|row| row.id.clone())
     }
 
     /// Carries out a key, and returns the next mode.
-    fn press(&mut self, key: KeyCode) -> anyhow::Result<Mode> {
+    fn press(&mut self, key: KeyCode) -> anyhow::Result<InputMode> {
         Ok(match (&self.mode, key, self.selected()) {
-            (Mode::Filter, KeyCode::Char(letter), _) => {
+            (InputMode::Filter, KeyCode::Char(letter), _) => {
                 self.filter.push(letter);
-                Mode::Filter
+                InputMode::Filter
             }
-            (Mode::Filter, KeyCode::Backspace, _) => {
+            (InputMode::Filter, KeyCode::Backspace, _) => {
                 self.filter.pop();
-                Mode::Filter
+                InputMode::Filter
             }
-            (Mode::Confirm(client), KeyCode::Char('y'), _) => {
-                self.control.call(&Disconnect { client: client.clone() }).map(|_| Mode::Table)?
+            (InputMode::Confirm(client), KeyCode::Char('y'), _) => {
+                self.control.call(&Disconnect { client: client.clone() }).map(|_| InputMode::Table)?
             }
-            (Mode::Table, KeyCode::Char('/'), _) => Mode::Filter,
-            (Mode::Table, KeyCode::Char('k'), Some(client)) => Mode::Confirm(client),
-            (Mode::Table, KeyCode::Char('t'), Some(client)) => {
-                Mode::Trace(TraceReader::new(&client, None), VecDeque::new())
+            (InputMode::Table, KeyCode::Char('/'), _) => InputMode::Filter,
+            (InputMode::Table, KeyCode::Char('k'), Some(client)) => InputMode::Confirm(client),
+            (InputMode::Table, KeyCode::Char('t'), Some(client)) => {
+                InputMode::Trace(TraceReader::new(&client, None), VecDeque::new())
             }
-            (Mode::Table, KeyCode::Enter, Some(client)) => {
+            (InputMode::Table, KeyCode::Enter, Some(client)) => {
                 let answer = self.control.call(&AskWhy { client: client.clone(), topic: None, publish: None })?;
-                Mode::Notice(why::text(None, &answer))
+                InputMode::Notice(why::text(None, &answer))
             }
-            (Mode::Table, key, _) => {
+            (InputMode::Table, key, _) => {
                 self.navigate(key);
-                Mode::Table
+                InputMode::Table
             }
-            _ => Mode::Table,
+            _ => InputMode::Table,
         })
     }
 
@@ -211,7 +211,7 @@ impl Screen<'_> {
                 self.sort = SORTS.into_iter().skip_while(|sort| *sort != self.sort).nth(1).unwrap_or(SORTS[0]);
             }
             KeyCode::Char(key) => {
-                if let Some((_, page)) = ('1'..).zip(Page::value_variants()).find(|(digit, _)| *digit == key) {
+                if let Some((_, page)) = ('1'..).zip(TopPage::value_variants()).find(|(digit, _)| *digit == key) {
                     self.page = *page;
                     self.cursor = ListState::default();
                 }
@@ -228,11 +228,11 @@ impl Screen<'_> {
         frame.render_widget(alarms.red(), second);
         frame.render_widget(Text::from(self.help()).reversed(), last);
         match &self.mode {
-            Mode::Notice(text) => frame.render_widget(Paragraph::new(&**text).wrap(Wrap { trim: false }), body),
-            Mode::Trace(_, lines) => {
+            InputMode::Notice(text) => frame.render_widget(Paragraph::new(&**text).wrap(Wrap { trim: false }), body),
+            InputMode::Trace(_, lines) => {
                 frame.render_widget(List::new(lines.iter().rev().take(body.height.into()).rev().cloned()), body);
             }
-            Mode::Table | Mode::Filter | Mode::Confirm(_) => {
+            InputMode::Table | InputMode::Filter | InputMode::Confirm(_) => {
                 let text = self.page.text(&self.overview, &self.stats);
                 let mut lines = text.lines();
                 frame.render_widget(lines.next().unwrap_or_default().bold(), head);
@@ -250,13 +250,13 @@ impl Screen<'_> {
         let filter = plain(&self.filter);
         let pause = if self.is_paused { "PAUSED" } else { "pause" };
         match &self.mode {
-            Mode::Table => format!(
+            InputMode::Table => format!(
                 "1 clients  2 flows  3 queues  4 rules  5 store  p {pause}  q quit\n\
                  Down select  Enter details  t trace  k disconnect  s sort: {sort}  / filter {filter}"
             ),
-            Mode::Filter => format!("Filter: {filter}_"),
-            Mode::Confirm(client) => format!("Disconnect {}? y/n", plain(client)),
-            Mode::Notice(_) | Mode::Trace(..) => "Press any key to go back".to_owned(),
+            InputMode::Filter => format!("Filter: {filter}_"),
+            InputMode::Confirm(client) => format!("Disconnect {}? y/n", plain(client)),
+            InputMode::Notice(_) | InputMode::Trace(..) => "Press any key to go back".to_owned(),
         }
     }
 }

@@ -8,13 +8,13 @@ use primer_mapping::commands::StatusByRule;
 use crate::{
     table::{
         Align::{Left, Right},
-        Table, plain,
+        TextTable, plain,
     },
     units::{bytes, count, span},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Page {
+pub(super) enum TopPage {
     Clients,
     Flows,
     Queues,
@@ -22,7 +22,7 @@ pub(super) enum Page {
     Store,
 }
 
-impl Page {
+impl TopPage {
     /// Returns the page, beginning with a header. `stats` are the figures of the rules.
     pub(super) fn text(self, all: &Overview, stats: &StatusByRule) -> String {
         match self {
@@ -70,7 +70,7 @@ fn time(ms: Option<u64>) -> String {
 fn table<const N: usize>(header: &'static str, rows: impl Iterator<Item = [String; N]>) -> String {
     let columns: Vec<_> =
         header.split(", ").map(|name| name.strip_prefix('<').map_or((name, Right), |name| (name, Left))).collect();
-    let mut table = Table::new(&columns);
+    let mut table = TextTable::new(&columns);
     rows.for_each(|row| table.row(row.into()));
     table.print(None)
 }

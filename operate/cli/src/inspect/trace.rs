@@ -11,7 +11,7 @@ use primer_inspect::{commands, model::TraceOutput};
 use serde_json::json;
 
 use crate::{
-    control::{ControlConnection, Target, print},
+    control::{ControlConnection, TargetArgs, print},
     report,
     table::plain,
     units,
@@ -23,17 +23,17 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Options of `primer trace`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Trace {
+pub(crate) struct TraceArgs {
     /// Client ID. The client does not have to be connected yet.
     client: String,
     /// How long to trace, such as 30s or 5m.
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
     duration: Duration,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(trace: &Trace) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(trace: &TraceArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(&trace.target)?;
     warn_if_unknown_client(&mut control, &trace.client)?;
     TraceReader::new(&trace.client, None).print(&mut control, &trace.target, trace.duration)?;
@@ -89,7 +89,7 @@ impl TraceReader {
     pub(super) fn print(
         mut self,
         control: &mut ControlConnection,
-        target: &Target,
+        target: &TargetArgs,
         duration: Duration,
     ) -> anyhow::Result<()> {
         let begun = Instant::now();

@@ -8,7 +8,7 @@ use primer_inspect::{commands::AskWhy, model};
 
 use super::trace::TraceReader;
 use crate::{
-    control::{ControlConnection, Target, print},
+    control::{ControlConnection, TargetArgs, print},
     table::plain,
     units,
 };
@@ -16,7 +16,7 @@ use crate::{
 /// Options of `primer why`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Why {
+pub(crate) struct WhyArgs {
     /// Client ID or user name.
     client: String,
     /// Topic that the client should receive.
@@ -31,10 +31,10 @@ pub(crate) struct Why {
     #[arg(long = "for", value_name = "TIME", value_parser = units::time, default_value = "10m")]
     duration: Duration,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(why: &Why) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(why: &WhyArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(&why.target)?;
     let topic = why.topic.as_deref();
     let answer =

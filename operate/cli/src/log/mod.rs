@@ -7,14 +7,14 @@ use clap::{Args, Subcommand};
 use primer::{
     LogDefinition,
     frontend::command::logs::{
-        self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveGroup, ResetGroup, TrimLog, UpdateLog,
+        self, CreateLog, DeleteLog, GetLog, LogPosition, RemoveLogGroup, ResetGroup, TrimLog, UpdateLog,
     },
 };
 
 pub(crate) use self::show::nodes;
 use crate::{
-    confirmation::Destructive,
-    control::{self, Target},
+    confirmation::DestructiveArgs,
+    control::{self, TargetArgs},
     settings,
 };
 
@@ -23,61 +23,61 @@ use crate::{
 pub(crate) enum LogCommand {
     /// List logs.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Show a log's details, replicas and consumer groups.
-    Show(One),
+    Show(SingleLogArgs),
     /// Create a log.
-    Create(Define),
+    Create(DefineLogArgs),
     /// Update a log's settings. Logs defined in the configuration file must be edited there.
-    Update(Define),
+    Update(DefineLogArgs),
     /// Append records and print their offsets.
-    Append(records::Append),
+    Append(records::AppendArgs),
     /// Print records up to the end of the log. With --json, print one object per line.
-    Read(records::Read),
+    Read(records::ReadArgs),
     /// Print records as they are appended.
-    Follow(records::Read),
+    Follow(records::ReadArgs),
     /// Print the latest record for each topic.
-    Last(records::Last),
+    Last(records::LastArgs),
     /// Delete the oldest records.
-    Trim(Destructive<Trim>),
+    Trim(DestructiveArgs<Trim>),
     /// Manage consumer groups.
     #[command(subcommand)]
-    Group(GroupCommand),
+    Group(LogGroupCommand),
     /// Delete a log and all its records.
-    Rm(Destructive<One>),
+    Rm(DestructiveArgs<SingleLogArgs>),
     /// Resume a log after all its replicas have been permanently lost.
-    ForceClose(ForceClose),
+    ForceClose(ForceCloseArgs),
 }
 
 /// Commands of `primer log group`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum GroupCommand {
+pub(crate) enum LogGroupCommand {
     /// List a log's consumer groups and their lag.
-    Ls(One),
+    Ls(SingleLogArgs),
     /// Set a consumer group's offset, creating the group if necessary.
-    Reset(Reset),
+    Reset(ResetGroupArgs),
     /// Delete a consumer group and its offset.
-    Rm(Destructive<GroupRm>),
+    Rm(DestructiveArgs<RemoveLogGroupArgs>),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct One {
+pub(crate) struct SingleLogArgs {
     /// Log name.
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Define {
+pub(crate) struct DefineLogArgs {
     /// Log name.
     name: String,
     #[command(flatten)]
-    settings: settings::Given<LogDefinition>,
+    settings: settings::SettingOverrides<LogDefinition>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
@@ -89,12 +89,12 @@ pub(crate) struct Trim {
     #[arg(long, value_name = "START")]
     before: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Reset {
+pub(crate) struct ResetGroupArgs {
     /// Log name.
     name: String,
     /// Consumer group name.
@@ -112,12 +112,12 @@ pub(crate) struct Reset {
     #[arg(long)]
     at_most_once: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct GroupRm {
+pub(crate) struct RemoveLogGroupArgs {
     /// Log name.
     name: String,
     /// Consumer group name.
@@ -126,26 +126,26 @@ pub(crate) struct GroupRm {
     #[arg(short, long, value_name = "FILTER")]
     topic: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct ForceClose {
+pub(crate) struct ForceCloseArgs {
     /// Log name.
     name: String,
     /// Confirm that records stored only on the missing replicas will be lost.
     #[arg(long, required = true)]
     accept_loss: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
     match command {
         LogCommand::Ls(target) => show::list(&target),
-        LogCommand::Show(One { name, target }) => control::show(&target, &GetLog { name }, show::log),
-        LogCommand::Group(GroupCommand::Ls(One { name, target })) => {
+        LogCommand::Show(SingleLogArgs { name, target }) => control::show(&target, &GetLog { name }, show::log),
+        LogCommand::Group(LogGroupCommand::Ls(SingleLogArgs { name, target })) => {
             control::show(&target, &GetLog { name }, show::groups)
         }
         LogCommand::Create(define) => {
@@ -165,23 +165,31 @@ pub(crate) fn run(command: LogCommand) -> anyhow::Result<()> {
                 asking.confirm(|args| format!("Delete all records in log {:?} before {}?", args.name, args.before))?;
             control::show(&target, &TrimLog { name, before: LogPosition::Text(before) }, show::log)
         }
-        LogCommand::Group(GroupCommand::Reset(Reset { name, group, topic, to, by_key, at_most_once, target })) => {
+        LogCommand::Group(LogGroupCommand::Reset(ResetGroupArgs {
+            name,
+            group,
+            topic,
+            to,
+            by_key,
+            at_most_once,
+            target,
+        })) => {
             let to = LogPosition::Text(to);
             control::show(&target, &ResetGroup { name, group, topic, to, by_key, at_most_once }, show::groups)
         }
-        LogCommand::Group(GroupCommand::Rm(asking)) => {
-            let GroupRm { name, group, topic, target } =
+        LogCommand::Group(LogGroupCommand::Rm(asking)) => {
+            let RemoveLogGroupArgs { name, group, topic, target } =
                 asking.confirm(|args| format!("Delete consumer group {:?} and its offset?", args.group))?;
-            control::show(&target, &RemoveGroup { name, group, topic }, show::groups)
+            control::show(&target, &RemoveLogGroup { name, group, topic }, show::groups)
         }
         LogCommand::Rm(asking) => {
-            let One { name, target } =
+            let SingleLogArgs { name, target } =
                 asking.confirm(|args| format!("Delete log {:?} and all its records?", args.name))?;
             control::show(&target, &DeleteLog { name }, |log| {
                 format!("deleted log {:?} ({})\n", log.name, crate::units::count_of(log.messages, "record"))
             })
         }
-        LogCommand::ForceClose(ForceClose { name, accept_loss, target }) => {
+        LogCommand::ForceClose(ForceCloseArgs { name, accept_loss, target }) => {
             control::show(&target, &logs::ForceClose { name, accept_loss }, show::log)
         }
     }

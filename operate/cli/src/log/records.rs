@@ -12,7 +12,7 @@ use primer_dump::CsvExport;
 
 use super::show;
 use crate::{
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     report,
     table::plain,
 };
@@ -25,7 +25,7 @@ const PAGE: usize = 1_000;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Append {
+pub(crate) struct AppendArgs {
     /// Log name.
     name: String,
     /// Payloads to append. If omitted, each line of standard input becomes a record.
@@ -47,12 +47,12 @@ pub(crate) struct Append {
     #[arg(long, requires = "producer", value_name = "TEXT")]
     epoch: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Read {
+pub(crate) struct ReadArgs {
     /// Where to start: `earliest`, `latest`, an offset, a UTC timestamp such as 2026-12-01, or an age such as 1h.
     /// `last` starts with the latest record for each topic [default: earliest for `read`, latest for `follow`].
     #[arg(long, value_name = "START")]
@@ -61,13 +61,13 @@ pub(crate) struct Read {
     #[arg(long, value_name = "START")]
     to: Option<String>,
     #[command(flatten)]
-    listing: Last,
+    listing: LastArgs,
 }
 
 /// Options of `primer log last`, which `read` and `follow` have too.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Last {
+pub(crate) struct LastArgs {
     /// Log name.
     name: String,
     /// Only print records whose topic matches this filter.
@@ -83,7 +83,7 @@ pub(crate) struct Last {
     #[arg(long, conflicts_with_all = ["json", "raw"])]
     csv: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Records to read.
@@ -101,7 +101,7 @@ struct Range {
 /// Connection that reads pages of records.
 struct RecordPager<'l> {
     control: ControlConnection,
-    listing: &'l Last,
+    listing: &'l LastArgs,
     /// Number of records that are still wanted.
     left: usize,
     /// Number of records that the user may not read.
@@ -111,7 +111,7 @@ struct RecordPager<'l> {
     until_unix_ms: Option<u64>,
 }
 
-impl Append {
+impl AppendArgs {
     pub(super) fn run(self) -> anyhow::Result<()> {
         let Self { name, payloads, message, topic, producer, seq: sequence, epoch, target } = self;
         let mut control = ControlConnection::open(&target)?;
@@ -142,7 +142,7 @@ impl Append {
     }
 }
 
-impl Read {
+impl ReadArgs {
     pub(super) fn run(&self, follows: bool) -> anyhow::Result<()> {
         anyhow::ensure!(
             !follows || self.to.is_none(),
@@ -180,7 +180,7 @@ impl RecordPager<'_> {
         }
         let mut after = None;
         while range.has_last && self.left > 0 {
-            let Last { name, topic, .. } = self.listing;
+            let LastArgs { name, topic, .. } = self.listing;
             let max = Some(self.left.min(PAGE));
             let request = ReadLastRecords { name: name.clone(), topic: topic.clone(), after, max, payload_max: None };
             let page = self.control.call(&request)?;
@@ -241,7 +241,7 @@ impl RecordPager<'_> {
     }
 }
 
-impl Last {
+impl LastArgs {
     pub(super) fn run(&self) -> anyhow::Result<()> {
         self.print(Range { has_last: true, between: None, follows: false, is_open: false })
     }

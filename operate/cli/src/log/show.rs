@@ -7,10 +7,10 @@ use primer::{
 use serde::Serialize;
 
 use crate::{
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     table::{
         Align::{Left, Right},
-        Table, plain,
+        TextTable, plain,
     },
     units,
 };
@@ -38,7 +38,7 @@ pub(crate) fn nodes(list: &[ReplicaInfo]) -> String {
 }
 
 /// Fetches all logs, one page at a time, and prints them.
-pub(super) fn list(target: &Target) -> anyhow::Result<()> {
+pub(super) fn list(target: &TargetArgs) -> anyhow::Result<()> {
     let mut control = ControlConnection::open(target)?;
     let mut logs = Vec::new();
     let mut after = Some(String::new());
@@ -55,7 +55,7 @@ fn log_table(AllLogs { logs }: &AllLogs) -> String {
     if logs.is_empty() {
         return "no logs found; create one with `primer log create NAME --bind FILTER`\n".to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("LOG", Left),
         ("RECORDS", Right),
         ("SIZE", Right),
@@ -101,7 +101,7 @@ pub(super) fn log(log: &LogInfo) -> String {
 
 pub(super) fn groups(log: &LogInfo) -> String {
     let mut table =
-        Table::new(&[("GROUP", Left), ("OFFSET", Right), ("LAG", Right), ("CONSUMERS", Right), ("DELIVERY", Left)]);
+        TextTable::new(&[("GROUP", Left), ("OFFSET", Right), ("LAG", Right), ("CONSUMERS", Right), ("DELIVERY", Left)]);
     for group in &log.groups {
         let mode = if group.at_most_once { "at most once" } else { "at least once" };
         let order = if group.by_key { ", by key" } else { "" };

@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use clap::{Args, ValueEnum};
 use primer_access::{
     limits::{ITERATIONS, ITERATIONS_MAX},
-    passwords::{self, Hash, HashError, Kind},
+    passwords::{self, Hash, HashAlgorithm, HashError},
 };
 use primer_diagnostic::Diagnostic;
 
@@ -32,7 +32,7 @@ enum Function {
 
 /// Options for the hash of a password.
 #[derive(Debug, Args)]
-pub(crate) struct Hashing {
+pub(crate) struct HashArgs {
     /// Password hashing algorithm.
     #[arg(long, value_name = "NAME", value_enum, default_value_t = Function::Argon2id)]
     hash_function: Function,
@@ -41,7 +41,7 @@ pub(crate) struct Hashing {
     iterations: Option<u32>,
 }
 
-impl Hashing {
+impl HashArgs {
     /// Asks for a password, and returns its hash.
     pub(crate) fn ask(&self) -> anyhow::Result<Hash> {
         let kind = self.kind()?;
@@ -52,12 +52,14 @@ impl Hashing {
         hash(kind, &password)
     }
 
-    fn kind(&self) -> anyhow::Result<Kind> {
+    fn kind(&self) -> anyhow::Result<HashAlgorithm> {
         Ok(match (self.hash_function, self.iterations) {
-            (Function::Sha512Pbkdf2, iterations) => Kind::Pbkdf2 { iterations: iterations.unwrap_or(ITERATIONS) },
+            (Function::Sha512Pbkdf2, iterations) => {
+                HashAlgorithm::Pbkdf2 { iterations: iterations.unwrap_or(ITERATIONS) }
+            }
             (_, Some(_)) => bail!("`--iterations` requires `--hash-function sha512-pbkdf2`"),
-            (Function::Argon2id, None) => Kind::DEFAULT,
-            (Function::Sha512, None) => Kind::Sha512,
+            (Function::Argon2id, None) => HashAlgorithm::DEFAULT,
+            (Function::Sha512, None) => HashAlgorithm::Sha512,
         })
     }
 }
@@ -70,7 +72,7 @@ pub(crate) fn names(path: &Path) -> anyhow::Result<Vec<String>> {
 }
 
 /// Adds a user to a file, which is created if it is missing.
-pub(crate) fn create(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
+pub(crate) fn create(path: &Path, user: &str, hashing: &HashArgs) -> anyhow::Result<()> {
     ensure!(
         passwords::is_name(user),
         "invalid username {user:?}: must not be empty, contain colons or control characters, start with \"#\", or \
@@ -88,7 +90,7 @@ pub(crate) fn create(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Resu
 }
 
 /// Changes the password of a user in a file.
-pub(crate) fn change(path: &Path, user: &str, hashing: &Hashing) -> anyhow::Result<()> {
+pub(crate) fn change(path: &Path, user: &str, hashing: &HashArgs) -> anyhow::Result<()> {
     let before = file::read(path)?;
     // Report errors in the file before prompting for a password.
     without(&before, user, path)?;
@@ -102,7 +104,7 @@ pub(crate) fn remove(path: &Path, user: &str) -> anyhow::Result<()> {
 }
 
 /// Replaces the plain passwords in a file with their hashes.
-pub(crate) fn hash_plain(path: &Path, hashing: &Hashing) -> anyhow::Result<()> {
+pub(crate) fn hash_plain(path: &Path, hashing: &HashArgs) -> anyhow::Result<()> {
     let kind = hashing.kind()?;
     let made = passwords::hash_plain(&file::read(path)?, |password| {
         hash(kind, password).map_err(|error| HashError::Failed(error.to_string()))
@@ -127,7 +129,7 @@ fn save(path: &Path, text: &str, done: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-pub(crate) fn hash(kind: Kind, password: &[u8]) -> anyhow::Result<Hash> {
+pub(crate) fn hash(kind: HashAlgorithm, password: &[u8]) -> anyhow::Result<Hash> {
     let mut salt = vec![0; kind.salt_bytes()];
     getrandom::fill(&mut salt).map_err(|_| anyhow::anyhow!("failed to generate a random salt"))?;
     Ok(Hash::new(kind, password, &salt)?)

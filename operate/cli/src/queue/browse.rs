@@ -10,11 +10,11 @@ use primer::{
     info::Position,
 };
 
-use super::Named;
+use super::QueueNameArgs;
 use crate::{
-    control::{ControlConnection, Target, print},
+    control::{ControlConnection, TargetArgs, print},
     report,
-    table::{Align, Table, cut, plain, terminal_width},
+    table::{Align, TextTable, cut, plain, terminal_width},
     units,
 };
 
@@ -32,7 +32,7 @@ const ERROR_SHOWN: usize = 80;
 #[command(disable_help_flag = true)]
 pub(crate) struct BrowseArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     /// Maximum number of messages to show.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 20,
         value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
@@ -56,7 +56,7 @@ pub(crate) struct BrowseArgs {
     #[arg(long)]
     full: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 fn from(text: &str) -> Result<BrowseFrom, &'static str> {
@@ -129,7 +129,7 @@ fn format_messages(messages: &[QueuedMessage], full: bool) -> String {
     if has_errors {
         columns.insert(columns.len() - 1, ("ERROR", Align::Left));
     }
-    let mut table = Table::new(&columns);
+    let mut table = TextTable::new(&columns);
     for message in messages {
         let mut row = vec![
             message.position.to_string(),

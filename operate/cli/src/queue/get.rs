@@ -15,11 +15,11 @@ use primer_mqtt::{
 };
 use serde::Serialize;
 
-use super::Named;
+use super::QueueNameArgs;
 use crate::{
     control::{
-        Target,
-        client::{Client, ReceivedMessage},
+        TargetArgs,
+        client::{ControlClient, ReceivedMessage},
         write,
     },
     report, units,
@@ -31,9 +31,9 @@ const NACKED_MAX: u64 = 500;
 /// Options of `primer queue get`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Get {
+pub(crate) struct GetArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     /// Maximum number of messages to consume.
     #[arg(short = 'n', long = "count", value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u64).range(1..))]
@@ -57,7 +57,7 @@ pub(crate) struct Get {
     #[arg(short, long)]
     verbose: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Message that has not been answered.
@@ -67,7 +67,7 @@ struct UnackedMessage {
     answer_topic: Option<String>,
 }
 
-impl Get {
+impl GetArgs {
     /// Returns the answer as the reason code of a PUBACK, and as the word of an explicit acknowledgement.
     const fn answer(&self) -> (ReasonCode, &'static str) {
         match (self.nack, self.reject) {
@@ -78,13 +78,13 @@ impl Get {
     }
 }
 
-pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
+pub(super) fn run(get: &GetArgs) -> anyhow::Result<ExitCode> {
     if get.nack && get.count > NACKED_MAX {
         bail!("`--count` must be at most {NACKED_MAX} with `--nack`, got {}", get.count);
     }
     // A message that is nacked immediately would be redelivered, so `--nack` holds them all until the end.
     let window = if get.nack { u16::try_from(get.count)? } else { 1 };
-    let mut client = Client::connect(&get.target, Some(window))?;
+    let mut client = ControlClient::connect(&get.target, Some(window))?;
     let filter = format!("$share/{}/{}", get.group, address(&get.named.name()));
     client.subscribe(&filter, SubscribeOptions::from_qos(QoS::AtLeastOnce))?;
     let mut held: Vec<UnackedMessage> = Vec::new();
@@ -125,7 +125,7 @@ pub(super) fn run(get: &Get) -> anyhow::Result<ExitCode> {
 }
 
 /// Answers all held messages as the options say.
-fn answer(client: &mut Client, get: &Get, held: &mut Vec<UnackedMessage>) -> anyhow::Result<()> {
+fn answer(client: &mut ControlClient, get: &GetArgs, held: &mut Vec<UnackedMessage>) -> anyhow::Result<()> {
     let (reason, word) = get.answer();
     for UnackedMessage { packet_id, answer_topic } in held.drain(..) {
         if let Some(id) = packet_id {

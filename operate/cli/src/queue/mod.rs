@@ -12,14 +12,14 @@ use clap::{Args, Subcommand, builder::RangedU64ValueParser};
 use primer::{
     Definition,
     frontend::command::queues::{
-        CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveGroup, ResumeQueue,
-        UpdateQueue,
+        CreateQueue, DeleteQueue, GetQueue, GetTotals, MoveMessages, PauseQueue, PurgeQueue, RemoveQueueGroup,
+        ResumeQueue, UpdateQueue,
     },
 };
 
 use crate::{
-    confirmation::Destructive,
-    control::{self, NodeScope, Target},
+    confirmation::DestructiveArgs,
+    control::{self, NodeScope, TargetArgs},
     settings,
 };
 
@@ -28,55 +28,55 @@ const DEAD: &str = "$dead/";
 
 /// Commands of `primer queue`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Queue {
+pub(crate) enum QueueCommand {
     /// List queues with their message count, size, consumers and dead letters.
     #[command(disable_help_flag = true)]
-    Ls(Target),
+    Ls(TargetArgs),
     /// Show a queue's settings, consumer groups and counters.
-    Show(Show),
+    Show(ShowQueueArgs),
     /// Create a queue. Succeeds if the queue already exists with the same settings.
     ///
     /// Omitted settings are taken from the closest matching pattern in the configuration, or from the defaults.
-    Create(Create),
+    Create(CreateQueueArgs),
     /// Update a queue's settings. Existing messages are kept.
-    Update(Create),
+    Update(CreateQueueArgs),
     /// Delete a queue and its messages. Its dead letters are kept.
-    Rm(Destructive<One>),
+    Rm(DestructiveArgs<SingleQueueArgs>),
     /// Add messages to a queue from arguments, a file or standard input (the default).
-    Put(put::Put),
+    Put(put::PutArgs),
     /// Consume messages from a queue and print them. Exits with status 1 if no message arrives.
-    Get(get::Get),
+    Get(get::GetArgs),
     /// Show the messages in a queue without consuming them.
     Browse(browse::BrowseArgs),
     /// Delete all messages in a queue, except those leased to a consumer.
-    Purge(Destructive<One>),
+    Purge(DestructiveArgs<SingleQueueArgs>),
     /// Move messages to another queue, except those leased to a consumer. By default, dead letters are moved back to
     /// their original queue.
-    Move(Move),
+    Move(MoveArgs),
     /// Pause delivery from a queue until it is resumed, even across restarts. The queue still accepts messages.
-    Pause(One),
+    Pause(SingleQueueArgs),
     /// Resume delivery from a paused queue.
-    Resume(One),
+    Resume(SingleQueueArgs),
     /// Manage consumer groups.
     #[command(subcommand)]
-    Group(GroupCommand),
+    Group(QueueGroupCommand),
     /// Show totals across all queues.
     Stats(NodeScope),
 }
 
 /// Commands of `primer queue group`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum GroupCommand {
+pub(crate) enum QueueGroupCommand {
     /// List a queue's consumer groups.
-    Ls(One),
+    Ls(SingleQueueArgs),
     /// Delete a consumer group and cancel its subscriptions. Messages that no other group needs are deleted, unless
     /// this is the last group.
-    Rm(Destructive<GroupRm>),
+    Rm(DestructiveArgs<RemoveQueueGroupArgs>),
 }
 
 /// Queue that a command applies to.
 #[derive(Debug, Args)]
-struct Named {
+struct QueueNameArgs {
     /// Queue name.
     #[arg(value_name = "QUEUE")]
     name: String,
@@ -85,7 +85,7 @@ struct Named {
     dead: bool,
 }
 
-impl Named {
+impl QueueNameArgs {
     fn name(&self) -> String {
         if self.dead && !self.name.starts_with(DEAD) { format!("{DEAD}{}", self.name) } else { self.name.clone() }
     }
@@ -93,41 +93,41 @@ impl Named {
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct One {
+pub(crate) struct SingleQueueArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Show {
+pub(crate) struct ShowQueueArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     /// Show counters for this node only instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Create {
+pub(crate) struct CreateQueueArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     #[command(flatten)]
-    define: settings::Given<Definition>,
+    define: settings::SettingOverrides<Definition>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Move {
+pub(crate) struct MoveArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     /// Destination queue. Required unless moving dead letters.
     #[arg(value_name = "TO")]
     to: Option<String>,
@@ -136,45 +136,47 @@ pub(crate) struct Move {
     #[arg(value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     max: Option<usize>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct GroupRm {
+pub(crate) struct RemoveQueueGroupArgs {
     #[command(flatten)]
-    named: Named,
+    named: QueueNameArgs,
     /// Consumer group name.
     group: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(queue: QueueCommand) -> anyhow::Result<ExitCode> {
     match queue {
-        Queue::Ls(target) => show::list(&target)?,
-        Queue::Stats(NodeScope { node, target }) => control::show(&target, &GetTotals { node }, show::totals)?,
-        Queue::Show(Show { named, node, target }) => {
+        QueueCommand::Ls(target) => show::list(&target)?,
+        QueueCommand::Stats(NodeScope { node, target }) => control::show(&target, &GetTotals { node }, show::totals)?,
+        QueueCommand::Show(ShowQueueArgs { named, node, target }) => {
             control::show(&target, &GetQueue { name: named.name(), node }, show::queue)?;
         }
-        Queue::Group(GroupCommand::Ls(One { named, target })) => show::groups(&target, named.name())?,
-        Queue::Create(Create { named, define, target }) => {
+        QueueCommand::Group(QueueGroupCommand::Ls(SingleQueueArgs { named, target })) => {
+            show::groups(&target, named.name())?;
+        }
+        QueueCommand::Create(CreateQueueArgs { named, define, target }) => {
             let request = CreateQueue { name: named.name(), definition: Some(define.changes) };
             control::show(&target, &request, |_| format!("created queue {:?}\n", request.name))?;
         }
-        Queue::Update(Create { named, define, target }) => {
+        QueueCommand::Update(CreateQueueArgs { named, define, target }) => {
             let request = UpdateQueue { name: named.name(), definition: define.changes };
             control::show(&target, &request, |_| format!("updated queue {:?}\n", request.name))?;
         }
-        Queue::Rm(asking) => {
-            let One { named, target } =
+        QueueCommand::Rm(asking) => {
+            let SingleQueueArgs { named, target } =
                 asking.confirm(|args| format!("Delete queue {:?} and all its messages?", args.named.name()))?;
             control::show(&target, &DeleteQueue { name: named.name() }, |gone| {
                 format!("deleted queue {:?} ({})\n", gone.name, show::messages(gone.messages))
             })?;
         }
-        Queue::Purge(asking) => {
-            let One { named, target } =
+        QueueCommand::Purge(asking) => {
+            let SingleQueueArgs { named, target } =
                 asking.confirm(|args| format!("Delete all messages in queue {:?}?", args.named.name()))?;
             control::show(&target, &PurgeQueue { name: named.name() }, |gone| {
                 let bridge = gone.name.strip_prefix("bridge/").and_then(|name| name.split('/').next());
@@ -189,26 +191,30 @@ pub(crate) fn run(queue: Queue) -> anyhow::Result<ExitCode> {
                 )
             })?;
         }
-        Queue::Pause(One { named, target }) => control::show(&target, &PauseQueue { name: named.name() }, |queue| {
-            let quoted = primer_diagnostic::escape::shell_word(&queue.name);
-            format!("paused queue {:?}; run `primer queue resume {quoted}` to resume delivery\n", queue.name)
-        })?,
-        Queue::Resume(One { named, target }) => control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
-            format!("resumed queue {:?}\n", queue.name)
-        })?,
-        Queue::Move(Move { named, to, max, target }) => {
+        QueueCommand::Pause(SingleQueueArgs { named, target }) => {
+            control::show(&target, &PauseQueue { name: named.name() }, |queue| {
+                let quoted = primer_diagnostic::escape::shell_word(&queue.name);
+                format!("paused queue {:?}; run `primer queue resume {quoted}` to resume delivery\n", queue.name)
+            })?
+        }
+        QueueCommand::Resume(SingleQueueArgs { named, target }) => {
+            control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
+                format!("resumed queue {:?}\n", queue.name)
+            })?
+        }
+        QueueCommand::Move(MoveArgs { named, to, max, target }) => {
             control::show(&target, &MoveMessages { from: named.name(), to, max }, show::moved)?;
         }
-        Queue::Group(GroupCommand::Rm(asking)) => {
-            let GroupRm { named, group, target } =
+        QueueCommand::Group(QueueGroupCommand::Rm(asking)) => {
+            let RemoveQueueGroupArgs { named, group, target } =
                 asking.confirm(|args| format!("Delete consumer group {:?} and its pending messages?", args.group))?;
-            control::show(&target, &RemoveGroup { name: named.name(), group }, |gone| {
+            control::show(&target, &RemoveQueueGroup { name: named.name(), group }, |gone| {
                 format!("deleted consumer group {:?} from queue {:?}\n", gone.group, gone.name)
             })?;
         }
-        Queue::Put(put) => put::run(&put)?,
-        Queue::Get(get) => return get::run(&get),
-        Queue::Browse(look) => return browse::run(&look),
+        QueueCommand::Put(put) => put::run(&put)?,
+        QueueCommand::Get(get) => return get::run(&get),
+        QueueCommand::Browse(look) => return browse::run(&look),
     }
     Ok(ExitCode::SUCCESS)
 }

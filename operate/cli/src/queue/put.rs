@@ -16,14 +16,14 @@ use serde::Serialize;
 
 use super::show;
 use crate::{
-    control::{Target, client::Client, print},
+    control::{TargetArgs, client::ControlClient, print},
     units,
 };
 
 /// Options of `primer queue put`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Put {
+pub(crate) struct PutArgs {
     /// Queue name. The queue is created if it does not exist.
     #[arg(value_name = "QUEUE")]
     name: String,
@@ -64,7 +64,7 @@ pub(crate) struct Put {
     #[arg(short, long, value_name = "TOPIC")]
     topic: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 fn header(text: &str) -> Result<(String, String), String> {
@@ -75,7 +75,7 @@ fn header(text: &str) -> Result<(String, String), String> {
 
 /// Publisher of the messages, one after another.
 struct QueuePublisher {
-    client: Client,
+    client: ControlClient,
     topic: String,
     properties: PropertiesBuf,
     sent: usize,
@@ -88,9 +88,9 @@ struct PutResult<'p> {
     messages: u64,
 }
 
-pub(super) fn run(put: &Put) -> anyhow::Result<()> {
+pub(super) fn run(put: &PutArgs) -> anyhow::Result<()> {
     let properties = properties(put)?;
-    let client = Client::connect(&put.target, None)?;
+    let client = ControlClient::connect(&put.target, None)?;
     let topic = format!("$queue/{}", put.name);
     let mut putting = QueuePublisher { client, topic, properties, sent: 0 };
     let result = send(put, &mut putting).and_then(|()| putting.client.await_acks());
@@ -105,7 +105,7 @@ pub(super) fn run(put: &Put) -> anyhow::Result<()> {
     })
 }
 
-fn send(put: &Put, putting: &mut QueuePublisher) -> anyhow::Result<()> {
+fn send(put: &PutArgs, putting: &mut QueuePublisher) -> anyhow::Result<()> {
     let given = [&put.payloads[..], &put.messages].concat();
     if !given.is_empty() {
         return given.iter().try_for_each(|message| putting.publish(message.as_bytes()));
@@ -146,7 +146,7 @@ impl QueuePublisher {
     }
 }
 
-fn properties(put: &Put) -> anyhow::Result<PropertiesBuf> {
+fn properties(put: &PutArgs) -> anyhow::Result<PropertiesBuf> {
     let mut all = PropertiesBuf::new();
     let mut is_whole = true;
     let mut add = |property: Property<'_>| is_whole &= all.push(&property);

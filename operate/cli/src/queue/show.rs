@@ -11,8 +11,8 @@ use primer::{
 use serde::Serialize;
 
 use crate::{
-    control::{self, ControlConnection, Target, missing_nodes, print},
-    table::{Align, Table, plain},
+    control::{self, ControlConnection, TargetArgs, missing_nodes, print},
+    table::{Align, TextTable, plain},
     units,
 };
 
@@ -30,13 +30,13 @@ struct AllQueues {
 
 /// The output of `primer queue group ls`.
 #[derive(Serialize)]
-struct Groups {
+struct GroupList {
     name: String,
     groups: Vec<ConsumerGroup>,
 }
 
 /// Fetches all queues, one page at a time, and prints them.
-pub(super) fn list(target: &Target) -> anyhow::Result<()> {
+pub(super) fn list(target: &TargetArgs) -> anyhow::Result<()> {
     let mut control = ControlConnection::open(target)?;
     let mut queues = Vec::new();
     let mut missing = Vec::new();
@@ -60,7 +60,7 @@ fn queue_table(AllQueues { queues, .. }: &AllQueues) -> String {
     if queues.is_empty() {
         return "no queues found; create one with `primer queue create NAME`, or publish to $queue/NAME\n".to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("NAME", Align::Left),
         ("MESSAGES", Align::Right),
         ("SIZE", Align::Right),
@@ -120,16 +120,16 @@ fn yes_or_no(is_so: bool) -> String {
 }
 
 /// Prints a queue's consumer groups.
-pub(super) fn groups(target: &Target, name: String) -> anyhow::Result<()> {
+pub(super) fn groups(target: &TargetArgs, name: String) -> anyhow::Result<()> {
     let QueueSummary { name, groups, .. } = control::call(target, &GetQueue { name, node: None })?.summary;
-    print(target, &Groups { name, groups }, |queue| group_table(&queue.groups))
+    print(target, &GroupList { name, groups }, |queue| group_table(&queue.groups))
 }
 
 fn group_table(groups: &[ConsumerGroup]) -> String {
     if groups.is_empty() {
         return "no consumer groups; the first consumer creates one and receives all queued messages\n".to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("GROUP", Align::Left),
         ("PENDING", Align::Right),
         ("LEASED", Align::Right),

@@ -15,18 +15,18 @@ use crate::{
 };
 
 /// A set of new files and directories that is rolled back when dropped, unless it has been [committed](Self::commit).
-pub(super) struct Batch {
+pub(super) struct FileTransaction {
     group: Option<u32>,
-    changes: Vec<Change>,
+    changes: Vec<FileChange>,
 }
 
-enum Change {
+enum FileChange {
     CreatedDirectory(PathBuf),
     CreatedFile(PathBuf),
     Renamed { from: PathBuf, to: PathBuf },
 }
 
-impl Batch {
+impl FileTransaction {
     /// Starts a batch. If `group_of` is given, new files and directories are assigned that path's group.
     pub(super) fn new(group_of: Option<&Path>) -> io::Result<Self> {
         let group = group_of.map(fs::metadata).transpose()?.map(|metadata| metadata.gid());
@@ -51,24 +51,24 @@ impl Batch {
         path.parent().map_or(Ok(()), |parent| self.create_directory(parent))?;
         let failed = || format!("failed to write {}", path.display());
         let new = write_temp_file(path, bytes, mode, self.group).with_context(failed)?;
-        self.changes.push(Change::CreatedFile(new.clone()));
+        self.changes.push(FileChange::CreatedFile(new.clone()));
         if path.symlink_metadata().is_ok() {
             let mut old = with_suffix_appended(path, ".old");
             while old.symlink_metadata().is_ok() {
                 old = with_suffix_appended(&old, ".old");
             }
             fs::rename(path, &old).with_context(failed)?;
-            self.changes.push(Change::Renamed { from: path.to_owned(), to: old });
+            self.changes.push(FileChange::Renamed { from: path.to_owned(), to: old });
         }
-        self.changes.push(Change::CreatedFile(path.to_owned()));
+        self.changes.push(FileChange::CreatedFile(path.to_owned()));
         rename(&new, path).with_context(failed)
     }
 
     /// Keeps the changes. Returns the new names of the files that were replaced.
     pub(super) fn commit(mut self) -> Vec<PathBuf> {
         let new_name = |change| match change {
-            Change::Renamed { to, .. } => Some(to),
-            Change::CreatedDirectory(_) | Change::CreatedFile(_) => None,
+            FileChange::Renamed { to, .. } => Some(to),
+            FileChange::CreatedDirectory(_) | FileChange::CreatedFile(_) => None,
         };
         self.changes.drain(..).filter_map(new_name).collect()
     }
@@ -80,18 +80,18 @@ impl Batch {
         path.parent().map_or(Ok(()), |parent| self.create_directory(parent))?;
         let failed = || format!("failed to create {}", path.display());
         DirBuilder::new().mode(mode).create(path).with_context(failed)?;
-        self.changes.push(Change::CreatedDirectory(path.to_owned()));
+        self.changes.push(FileChange::CreatedDirectory(path.to_owned()));
         chown(path, None, self.group).with_context(failed)
     }
 }
 
-impl Drop for Batch {
+impl Drop for FileTransaction {
     fn drop(&mut self) {
         for change in self.changes.iter().rev() {
             let (path, undone) = match change {
-                Change::CreatedDirectory(path) => (path, fs::remove_dir_all(path)),
-                Change::CreatedFile(path) => (path, fs::remove_file(path)),
-                Change::Renamed { from, to } => (from, fs::rename(to, from)),
+                FileChange::CreatedDirectory(path) => (path, fs::remove_dir_all(path)),
+                FileChange::CreatedFile(path) => (path, fs::remove_file(path)),
+                FileChange::Renamed { from, to } => (from, fs::rename(to, from)),
             };
             if let Some(error) = undone.err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
                 report::warning(format!("failed to roll back {}: {error}", path.display()));

@@ -35,7 +35,7 @@ pub(super) struct NewFile {
 
 /// Returns the files to create in `directory`, which must be normalized. The main file becomes `primer.toml`.
 pub(super) fn relocate(saved: &Configuration, main: &Path, directory: &Path) -> anyhow::Result<Vec<NewFile>> {
-    let layout = Layout { files: &saved.files, main, directory };
+    let layout = SiteLayout { files: &saved.files, main, directory };
     let mut files = Vec::new();
     for file in &saved.files {
         let Some(path) = layout.target(&file.path) else { continue };
@@ -52,13 +52,13 @@ pub(super) fn relocate(saved: &Configuration, main: &Path, directory: &Path) -> 
     Ok(files)
 }
 
-struct Layout<'a> {
+struct SiteLayout<'a> {
     files: &'a [SavedFile],
     main: &'a Path,
     directory: &'a Path,
 }
 
-impl Layout<'_> {
+impl SiteLayout<'_> {
     /// Returns the new path of a saved file, or `None` if the configuration keeps using the original path.
     fn target(&self, path: &Path) -> Option<PathBuf> {
         if path == self.main {

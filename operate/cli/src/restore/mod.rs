@@ -16,13 +16,13 @@ use anyhow::Context;
 use clap::Args;
 use primer::StoreOptions;
 use primer_broker::DataOptions;
-use primer_config::{Flags, mosquitto::Service};
+use primer_config::{Flags, mosquitto::ServicePaths};
 use primer_diagnostic::Diagnostic;
-use primer_dump::{BackupReader, Configuration, ExistingData, RestoreSummary, Source, StagedRestore};
+use primer_dump::{BackupReader, Configuration, DumpSource, ExistingData, RestoreSummary, StagedRestore};
 
 use self::{
-    batch::Batch,
-    site::{CaSource, ConfigSource, RebuiltSite, Site},
+    batch::FileTransaction,
+    site::{CaSource, ConfigSource, RebuiltSite, RestoreSite},
 };
 use crate::{
     config,
@@ -35,7 +35,7 @@ use crate::{
 
 /// Options of `primer restore`.
 #[derive(Debug, Args)]
-pub(crate) struct Restore {
+pub(crate) struct RestoreArgs {
     /// Backup file, optionally gzip-compressed, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -62,18 +62,18 @@ pub(crate) struct Restore {
     disk_limit: Option<u64>,
 }
 
-pub(crate) fn run(options: &Restore) -> anyhow::Result<()> {
+pub(crate) fn run(options: &RestoreArgs) -> anyhow::Result<()> {
     options.restore().with_context(|| format!("nothing was restored from {}", options.file.display()))
 }
 
-impl Restore {
+impl RestoreArgs {
     fn restore(&self) -> anyhow::Result<()> {
         if let Some(data) = &self.data {
             return self.restore_data(data, None);
         }
         init::check_target(self.install, self.directory.as_deref())?;
         let directory = match &self.directory {
-            _ if self.install => Service::default().configuration,
+            _ if self.install => ServicePaths::default().configuration,
             directory => normalize(directory.as_deref().unwrap_or(Path::new(".")))?,
         };
         let configured = configured_data(&directory)?;
@@ -113,12 +113,12 @@ impl Restore {
         let saved = backup.configuration().cloned();
         let data = match configured {
             Some(data) => normalize(&data.directory)?,
-            None if self.install => Service::default().data,
+            None if self.install => ServicePaths::default().data,
             None => default_data(&directory, saved.as_ref()),
         };
-        let site = Site { directory, data, is_service: self.install, saved };
+        let site = RestoreSite { directory, data, is_service: self.install, saved };
 
-        let mut batch = Batch::new(self.install.then_some(&*site.directory))?;
+        let mut batch = FileTransaction::new(self.install.then_some(&*site.directory))?;
         batch.create_directory(&site.directory)?;
         batch.create_private_directory(&site.data)?;
         let limit = configured.map(|data| data.store.budget_bytes);
@@ -149,7 +149,8 @@ impl Restore {
 
     fn open(&self) -> anyhow::Result<BackupReader> {
         let is_stdin = self.file == Path::new("-");
-        let source = if is_stdin { Source::Stream(Box::new(io::stdin())) } else { Source::File(self.file.clone()) };
+        let source =
+            if is_stdin { DumpSource::Stream(Box::new(io::stdin())) } else { DumpSource::File(self.file.clone()) };
         Ok(BackupReader::open(source)?)
     }
 
@@ -161,7 +162,7 @@ impl Restore {
         existing: ExistingData,
     ) -> anyhow::Result<StagedRestore> {
         let budget_bytes = self.disk_limit.or(configured_limit).unwrap_or_else(|| budget_bytes(data));
-        let what = primer_dump::Restore {
+        let what = primer_dump::RestoreOptions {
             directory: data.to_owned(),
             store: StoreOptions { budget_bytes, ..StoreOptions::default() },
             existing,
@@ -197,7 +198,7 @@ fn default_data(directory: &Path, saved: Option<&Configuration>) -> PathBuf {
     original.and_then(|saved| normalize(&saved.data).ok()).unwrap_or_else(|| directory.join("data"))
 }
 
-fn print_site(site: &Site, rebuilt: &RebuiltSite, restored: &RestoreSummary, renamed: &[PathBuf]) {
+fn print_site(site: &RestoreSite, rebuilt: &RebuiltSite, restored: &RestoreSummary, renamed: &[PathBuf]) {
     println!("  Data:           {} in {}", summary(&restored.progress), site.data.display());
     let config = match rebuilt.config {
         ConfigSource::Backup => "primer.toml and the files that it refers to, from the backup",
@@ -240,7 +241,7 @@ fn print_merge(restored: &RestoreSummary) {
     );
 }
 
-fn warn_about_site(site: &Site, rebuilt: &RebuiltSite, has_secrets: bool) {
+fn warn_about_site(site: &RestoreSite, rebuilt: &RebuiltSite, has_secrets: bool) {
     let copy_ca = format!("copy {} to them", site.directory.join("ca.crt").display());
     match rebuilt.ca {
         CaSource::New if has_secrets => report::warning(

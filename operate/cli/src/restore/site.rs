@@ -12,7 +12,7 @@ use primer_diagnostic::Diagnostic;
 use primer_dump::{Configuration, StagedRestore};
 
 use super::{
-    batch::Batch,
+    batch::FileTransaction,
     layout::{self, NewFile},
 };
 use crate::{
@@ -33,7 +33,7 @@ const REPLACED_STORE: &str = "replaced-site.jsonl";
 const OPERATORS: [&str; 3] = ["listeners", "unix", "operators"];
 
 /// The site to rebuild. Both paths are normalized.
-pub(super) struct Site {
+pub(super) struct RestoreSite {
     pub(super) directory: PathBuf,
     pub(super) data: PathBuf,
     pub(super) is_service: bool,
@@ -57,7 +57,7 @@ pub(super) enum CaSource {
     Unchanged,
 }
 
-/// The result of [`Site::rebuild`].
+/// The result of [`RestoreSite::rebuild`].
 pub(super) struct RebuiltSite {
     pub(super) settings: Settings,
     pub(super) config: ConfigSource,
@@ -68,9 +68,13 @@ pub(super) struct RebuiltSite {
     pub(super) replaced_store: Option<PathBuf>,
 }
 
-impl Site {
+impl RestoreSite {
     /// Writes the site's files through `batch`, and checks that the broker accepts the configuration.
-    pub(super) fn rebuild(&self, staged: &mut StagedRestore, batch: &mut Batch) -> anyhow::Result<RebuiltSite> {
+    pub(super) fn rebuild(
+        &self,
+        staged: &mut StagedRestore,
+        batch: &mut FileTransaction,
+    ) -> anyhow::Result<RebuiltSite> {
         let main = self.directory.join(config::FILE);
         let saved = self.saved.as_ref().and_then(|saved| Some((saved, saved.file.as_deref()?)));
         // The configuration that the Debian package installs only accepts local clients, so it is not worth keeping.

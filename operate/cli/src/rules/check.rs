@@ -10,18 +10,18 @@ use std::{
 use anyhow::{Context, bail};
 use clap::Args;
 use primer_diagnostic::Diagnostic;
-use primer_mapping::{Host, LoadError, LoadErrors, Rule, Ruleset, SCRIPT_BYTES_MAX, Stage};
+use primer_mapping::{Host, LoadError, LoadErrors, Rule, RuleStage, Ruleset, SCRIPT_BYTES_MAX};
 use serde_json::{Value, json};
 
 use crate::{
     control::write,
-    table::{Align, Table, plain},
+    table::{Align, TextTable, plain},
     units,
 };
 
 /// Options of `primer rule check`.
 #[derive(Debug, Args)]
-pub(crate) struct Check {
+pub(crate) struct CheckRuleArgs {
     /// Script files, or directories of .rhai files. All scripts are checked together.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
@@ -30,7 +30,7 @@ pub(crate) struct Check {
     json: bool,
 }
 
-pub(super) fn run(check: &Check) -> anyhow::Result<ExitCode> {
+pub(super) fn run(check: &CheckRuleArgs) -> anyhow::Result<ExitCode> {
     let files = read(&check.files)?;
     let checked = Ruleset::load(&Host::new(), &files);
     if check.json {
@@ -144,7 +144,7 @@ fn table(set: &Ruleset) -> String {
         return "no errors, but no rules are defined\nexample: rule(\"id\", \"topic/filter\", |msg| { ... });\n"
             .to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("RULE", Align::Left),
         ("STAGE", Align::Left),
         ("SOURCE", Align::Left),
@@ -168,10 +168,10 @@ fn silence_ms(rule: &Rule) -> Option<u64> {
     rule.silence().map(|silence| units::millis(silence.after))
 }
 
-pub(super) const fn stage(stage: Stage) -> &'static str {
+pub(super) const fn stage(stage: RuleStage) -> &'static str {
     match stage {
-        Stage::Queued => "queued",
-        Stage::Ingress => "ingress",
+        RuleStage::Queued => "queued",
+        RuleStage::Ingress => "ingress",
     }
 }
 

@@ -10,7 +10,7 @@ const CHANGES_MAX: usize = 60;
 
 /// A difference in a single field of a message.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Change {
+pub(super) struct FieldDifference {
     /// The field's path, such as `topic`, `headers.unit`, `payload.celsius` or `payload.all[2]`.
     pub(super) at: String,
     /// The old value, or `None` if the field was added.
@@ -20,7 +20,7 @@ pub(super) struct Change {
 }
 
 /// Compares two messages in the JSON format used by `primer rule`.
-pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
+pub(super) fn messages(old: &Value, new: &Value) -> Vec<FieldDifference> {
     let mut changes = Vec::new();
     let (Some(before), Some(after)) = (old.as_object(), new.as_object()) else {
         values("message", Some(old), Some(new), &mut changes);
@@ -33,7 +33,7 @@ pub(super) fn messages(old: &Value, new: &Value) -> Vec<Change> {
             continue;
         }
         match (name, one.and_then(parsed), other.and_then(parsed)) {
-            ("payload", Some(one), Some(other)) if one == other => changes.push(Change {
+            ("payload", Some(one), Some(other)) if one == other => changes.push(FieldDifference {
                 at: "payload (same JSON, different formatting)".to_owned(),
                 old: before.get(name).cloned(),
                 new: after.get(name).cloned(),
@@ -58,7 +58,7 @@ fn names<'v>(one: &'v Map<String, Value>, other: &'v Map<String, Value>) -> Vec<
     names
 }
 
-fn values(at: &str, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<Change>) {
+fn values(at: &str, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<FieldDifference>) {
     if old == new {
         return;
     }
@@ -73,7 +73,7 @@ fn values(at: &str, old: Option<&Value>, new: Option<&Value>, changes: &mut Vec<
                 values(&format!("{at}[{index}]"), old.get(index), new.get(index), changes);
             }
         }
-        _ => changes.push(Change { at: at.to_owned(), old: old.cloned(), new: new.cloned() }),
+        _ => changes.push(FieldDifference { at: at.to_owned(), old: old.cloned(), new: new.cloned() }),
     }
 }
 
@@ -83,9 +83,9 @@ fn member(at: &str, name: &str) -> String {
 }
 
 /// Formats the changes as `- at: old` and `+ at: new` lines.
-pub(super) fn lines(changes: &[Change]) -> Vec<String> {
+pub(super) fn lines(changes: &[FieldDifference]) -> Vec<String> {
     let mut lines = Vec::new();
-    for Change { at, old, new } in changes.iter().take(CHANGES_MAX) {
+    for FieldDifference { at, old, new } in changes.iter().take(CHANGES_MAX) {
         lines.extend(old.iter().map(|old| format!("- {at}: {}", shown(old))));
         lines.extend(new.iter().map(|new| format!("+ {at}: {}", shown(new))));
     }

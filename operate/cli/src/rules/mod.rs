@@ -14,55 +14,55 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::{confirmation::Destructive, control::Target, table::plain, units};
+use crate::{confirmation::DestructiveArgs, control::TargetArgs, table::plain, units};
 
 /// Commands of `primer rule`.
 #[derive(Debug, Subcommand)]
-pub(crate) enum Rules {
+pub(crate) enum RuleCommand {
     /// Check scripts for syntax errors, unknown functions, invalid options and message loops. Runs offline.
-    Check(check::Check),
+    Check(check::CheckRuleArgs),
     /// Dry-run scripts against sample or real messages and show what the rules would do.
     Test(Box<test::Test>),
     /// List rules and scripts.
-    Ls(show::Ls),
+    Ls(show::ListRulesArgs),
     /// Print a script's source.
-    Show(script::Show),
+    Show(script::ShowRuleArgs),
     /// Upload and activate a script. If it has errors, the current version stays active.
-    Apply(script::Apply),
+    Apply(script::ApplyRuleArgs),
     /// Roll a script back to an earlier version.
     Rollback(script::Rollback),
     /// Delete a script and its rules. Unprocessed messages stay in their queues.
-    Rm(Destructive<script::Rm>),
+    Rm(DestructiveArgs<script::RemoveRuleArgs>),
     /// Reload the rules directory. Exits with status 1 if any script has errors.
-    Reload(Plain),
+    Reload(RuleTargetArgs),
     /// Show call counts, failures, outputs and timing for each rule.
-    Stats(show::Stats),
+    Stats(show::RuleStatsArgs),
     /// Trace upcoming rule calls, including their variables and outputs.
-    Trace(trace::Watch),
+    Trace(trace::TraceRuleArgs),
     /// Show or reset a rule's stored state.
-    State(Destructive<state::StateArgs>),
+    State(DestructiveArgs<state::StateArgs>),
 }
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Plain {
+pub(crate) struct RuleTargetArgs {
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(crate) fn run(rules: Rules) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(rules: RuleCommand) -> anyhow::Result<ExitCode> {
     match rules {
-        Rules::Check(check) => return check::run(&check),
-        Rules::Test(test) => return test::run(&test),
-        Rules::Ls(ls) => show::rules(ls)?,
-        Rules::Show(show) => script::show(&show)?,
-        Rules::Apply(apply) => script::apply(&apply)?,
-        Rules::Rollback(rollback) => script::rollback(&rollback)?,
-        Rules::Rm(rm) => script::rm(rm)?,
-        Rules::Reload(Plain { target }) => return script::reload(&target),
-        Rules::Stats(stats) => show::stats(&stats)?,
-        Rules::Trace(watch) => return trace::run(&watch),
-        Rules::State(look) => state::run(look)?,
+        RuleCommand::Check(check) => return check::run(&check),
+        RuleCommand::Test(test) => return test::run(&test),
+        RuleCommand::Ls(ls) => show::rules(ls)?,
+        RuleCommand::Show(show) => script::show(&show)?,
+        RuleCommand::Apply(apply) => script::apply(&apply)?,
+        RuleCommand::Rollback(rollback) => script::rollback(&rollback)?,
+        RuleCommand::Rm(rm) => script::rm(rm)?,
+        RuleCommand::Reload(RuleTargetArgs { target }) => return script::reload(&target),
+        RuleCommand::Stats(stats) => show::stats(&stats)?,
+        RuleCommand::Trace(watch) => return trace::run(&watch),
+        RuleCommand::State(look) => state::run(look)?,
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -17,28 +17,28 @@ use primer_mapping::{
 
 use super::names;
 use crate::{
-    confirmation::Destructive,
-    control::{self, Target, print},
+    confirmation::DestructiveArgs,
+    control::{self, TargetArgs, print},
     table::plain,
 };
 
 /// Options of `primer rule show`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Show {
+pub(crate) struct ShowRuleArgs {
     /// Script name.
     name: String,
     /// Version to print. Defaults to the active version.
     #[arg(long, value_name = "N")]
     version: Option<u32>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer rule apply`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Apply {
+pub(crate) struct ApplyRuleArgs {
     /// Script file, or `-` for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -49,7 +49,7 @@ pub(crate) struct Apply {
     #[arg(long)]
     check: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer rule rollback`.
@@ -62,26 +62,26 @@ pub(crate) struct Rollback {
     #[arg(long, value_name = "N")]
     version: Option<u32>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer rule rm`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Rm {
+pub(crate) struct RemoveRuleArgs {
     /// Script name.
     name: String,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(super) fn show(show: &Show) -> anyhow::Result<()> {
+pub(super) fn show(show: &ShowRuleArgs) -> anyhow::Result<()> {
     control::show(&show.target, &GetScript { name: show.name.clone(), version: show.version }, |script| {
         format!("{}{}", script.text, if script.text.ends_with('\n') { "" } else { "\n" })
     })
 }
 
-pub(super) fn apply(apply: &Apply) -> anyhow::Result<()> {
+pub(super) fn apply(apply: &ApplyRuleArgs) -> anyhow::Result<()> {
     let is_stdin = apply.file == Path::new("-");
     let name = match (&apply.name, apply.file.file_name()) {
         (Some(name), _) => name.clone(),
@@ -128,7 +128,7 @@ pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn rm(asking: Destructive<Rm>) -> anyhow::Result<()> {
+pub(super) fn rm(asking: DestructiveArgs<RemoveRuleArgs>) -> anyhow::Result<()> {
     let rm = asking.confirm(|args| format!("Delete script {:?} and its rules?", args.name))?;
     control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
         format!("deleted script {:?} and its rules\n", rm.name)
@@ -136,7 +136,7 @@ pub(super) fn rm(asking: Destructive<Rm>) -> anyhow::Result<()> {
 }
 
 /// Makes the broker reload its directory of scripts. Returns a failure if a script has errors.
-pub(super) fn reload(target: &Target) -> anyhow::Result<ExitCode> {
+pub(super) fn reload(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     let report = control::call(target, &Reload {})?;
     print(target, &report, reloaded)?;
     Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })

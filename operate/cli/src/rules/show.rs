@@ -11,30 +11,30 @@ use serde::Serialize;
 
 use super::micros;
 use crate::{
-    control::{self, Target, missing_nodes},
-    table::{Align, Table, plain},
+    control::{self, TargetArgs, missing_nodes},
+    table::{Align, TextTable, plain},
     units,
 };
 
 /// Options of `primer rule ls`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Ls {
+pub(crate) struct ListRulesArgs {
     /// Show one node instead of the whole cluster.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer rule stats`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Stats {
+pub(crate) struct RuleStatsArgs {
     /// Rule ID. Defaults to all rules.
     rule: Option<String>,
     #[command(flatten)]
-    scope: Ls,
+    scope: ListRulesArgs,
 }
 
 /// JSON of `primer rule stats`.
@@ -55,7 +55,7 @@ struct FlatStatus<'f> {
     missing_fields: &'f [primer_mapping::MissingField],
 }
 
-pub(super) fn rules(Ls { node, target }: Ls) -> anyhow::Result<()> {
+pub(super) fn rules(ListRulesArgs { node, target }: ListRulesArgs) -> anyhow::Result<()> {
     control::show(&target, &ListRules { node }, list_rules)
 }
 
@@ -86,7 +86,7 @@ fn rules_table(rules: &[RuleRow]) -> String {
         return "no rules loaded\nhint: run `primer rule apply FILE`, or start the broker with `--rules DIR`\n"
             .to_owned();
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("RULE", Align::Left),
         ("STAGE", Align::Left),
         ("SOURCE", Align::Left),
@@ -110,7 +110,7 @@ fn rules_table(rules: &[RuleRow]) -> String {
 }
 
 fn scripts_table(scripts: &[Script]) -> String {
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("SCRIPT", Align::Left),
         ("ACTIVE", Align::Right),
         ("FROM", Align::Left),
@@ -132,7 +132,7 @@ fn scripts_table(scripts: &[Script]) -> String {
 }
 
 /// Prints the statistics of rules.
-pub(super) fn stats(Stats { rule, scope }: &Stats) -> anyhow::Result<()> {
+pub(super) fn stats(RuleStatsArgs { rule, scope }: &RuleStatsArgs) -> anyhow::Result<()> {
     let all = control::call(&scope.target, &GetStats { rule: rule.clone(), node: scope.node.clone() })?;
     let flat = all.rules.iter().map(|(id, RuleStatus { waiting, is_resting, stats, last_failure, missing_fields })| {
         let last_failure = last_failure.as_deref();
@@ -151,7 +151,7 @@ fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
     if rules.is_empty() {
         return rules_table(&[]);
     }
-    let mut table = Table::new(&[
+    let mut table = TextTable::new(&[
         ("RULE", Align::Left),
         ("CALLS", Align::Right),
         ("FAILED", Align::Right),

@@ -4,9 +4,9 @@ use clap::Args;
 use primer_mapping::commands::{GetState, ResetState, StateEntries};
 
 use crate::{
-    confirmation::Destructive,
-    control::{Target, missing_nodes, show},
-    table::{Align, Table, plain, terminal_width},
+    confirmation::DestructiveArgs,
+    control::{TargetArgs, missing_nodes, show},
+    table::{Align, TextTable, plain, terminal_width},
     units,
 };
 
@@ -23,10 +23,10 @@ pub(crate) struct StateArgs {
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(super) fn run(asking: Destructive<StateArgs>) -> anyhow::Result<()> {
+pub(super) fn run(asking: DestructiveArgs<StateArgs>) -> anyhow::Result<()> {
     let question = |look: &StateArgs| format!("Delete all state of rule {:?}?", look.rule);
     let look = if asking.options.reset { asking.confirm(question)? } else { asking.options };
     let rule = look.rule.clone();
@@ -59,7 +59,7 @@ fn entries(state: &StateEntries) -> String {
     if state.entries.is_empty() && state.left_out == 0 {
         return "no stored state\n".to_owned();
     }
-    let mut table = Table::new(&[("KEY", Align::Left), ("VALUE", Align::Left)]);
+    let mut table = TextTable::new(&[("KEY", Align::Left), ("VALUE", Align::Left)]);
     for (key, value) in &state.entries {
         table.row(vec![plain(key), plain(&value.to_string())]);
     }
@@ -67,7 +67,7 @@ fn entries(state: &StateEntries) -> String {
 }
 
 fn entries_by_node(state: &StateEntries) -> String {
-    let mut table = Table::new(&[("NODE", Align::Left), ("KEY", Align::Left), ("VALUE", Align::Left)]);
+    let mut table = TextTable::new(&[("NODE", Align::Left), ("KEY", Align::Left), ("VALUE", Align::Left)]);
     for (node, entries) in std::iter::once((&state.node, &state.entries)).chain(&state.other_nodes) {
         for (key, value) in entries {
             table.row(vec![plain(node), plain(key), plain(&value.to_string())]);

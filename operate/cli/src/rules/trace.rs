@@ -9,7 +9,7 @@ use primer_mapping::commands::TraceRules;
 
 use super::call;
 use crate::{
-    control::{self, Target, print},
+    control::{self, TargetArgs, print},
     units,
 };
 
@@ -19,7 +19,7 @@ const SECONDS_MAX: u64 = 300;
 /// Options of `primer rule trace`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Watch {
+pub(crate) struct TraceRuleArgs {
     /// Rule ID. Defaults to all rules.
     rule: Option<String>,
     /// Trace only messages whose topic matches this filter.
@@ -33,10 +33,10 @@ pub(crate) struct Watch {
     #[arg(long, value_name = "TIME", value_parser = units::time, default_value = "30")]
     seconds: Duration,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
-pub(super) fn run(watch: &Watch) -> anyhow::Result<ExitCode> {
+pub(super) fn run(watch: &TraceRuleArgs) -> anyhow::Result<ExitCode> {
     let seconds = watch.seconds.as_millis().div_ceil(1000);
     let Some(seconds) = u64::try_from(seconds).ok().filter(|seconds| (1..=SECONDS_MAX).contains(seconds)) else {
         bail!("`--seconds` must be between 1 and {SECONDS_MAX}, got {seconds}");

@@ -8,13 +8,13 @@ use primer_broker::{
     SCRAM_ITERATIONS,
     access::{AccessGuard, AccessOptions, Authority},
 };
-use primer_config::{Access, Settings};
+use primer_config::{AccessSettings, Settings};
 use primer_login::{AuthHook, JwtAuthority, LoginCache};
 use primer_mqtt::auth::scram::{Credentials, SALT_BYTES};
 use primer_registry::CertificateAuthority;
 
 /// Loads the configured password file, ACL file, users and authentication providers.
-pub(crate) fn guard(access: &Access, memory: &LoginCache) -> anyhow::Result<AccessGuard> {
+pub(crate) fn guard(access: &AccessSettings, memory: &LoginCache) -> anyhow::Result<AccessGuard> {
     AccessGuard::load(options(access, memory)?).map_err(anyhow::Error::from)
 }
 
@@ -24,7 +24,7 @@ pub(crate) fn authority(settings: &Settings) -> anyhow::Result<Option<Certificat
     Ok(files.map(|(certfile, keyfile)| CertificateAuthority::load(certfile, keyfile)).transpose()?)
 }
 
-pub(super) fn options(access: &Access, memory: &LoginCache) -> anyhow::Result<AccessOptions> {
+pub(super) fn options(access: &AccessSettings, memory: &LoginCache) -> anyhow::Result<AccessOptions> {
     let users = access.users.iter().map(|(name, password)| Ok((name.clone(), credentials(name, password)?)));
     Ok(AccessOptions {
         allow_anonymous: access.allow_anonymous,
@@ -39,7 +39,7 @@ pub(super) fn options(access: &Access, memory: &LoginCache) -> anyhow::Result<Ac
 }
 
 /// Returns the authentication providers in the order they are consulted.
-fn authorities(access: &Access, memory: &LoginCache) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
+fn authorities(access: &AccessSettings, memory: &LoginCache) -> anyhow::Result<Vec<Arc<dyn Authority>>> {
     let mut all: Vec<Arc<dyn Authority>> = Vec::new();
     if let Some(options) = &access.jwt {
         all.push(Arc::new(JwtAuthority::load(options)?));

@@ -9,7 +9,7 @@ use std::{
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches};
 use primer_config::{
     Flags,
-    schema::{Default, Flag, FlagArgument, Given, Key, sections},
+    schema::{ConfigKey, Flag, FlagArgument, KeyDefault, RawKeyValue, sections},
 };
 
 use crate::config::FILE;
@@ -34,7 +34,7 @@ pub(crate) struct ConfigFlags {
     #[arg(long, value_name = "FILE")]
     queues: Option<PathBuf>,
     #[command(flatten)]
-    keys: Keys,
+    keys: KeyFlags,
     /// Override any setting, such as mqtt.max_qos=1. Can be repeated. Run `primer config explain KEY` for help on a
     /// setting.
     #[arg(long, value_name = "KEY=VALUE", value_parser = assignment)]
@@ -48,7 +48,7 @@ fn assignment(text: &str) -> Result<(String, String), &'static str> {
 
 /// Options that stand for a key: the full name of each key, and the given values.
 #[derive(Debug)]
-struct Keys(Vec<(String, Vec<String>)>);
+struct KeyFlags(Vec<(String, Vec<String>)>);
 
 impl ConfigFlags {
     pub(crate) fn into_flags(self) -> Flags {
@@ -60,7 +60,7 @@ impl ConfigFlags {
     }
 }
 
-impl FromArgMatches for Keys {
+impl FromArgMatches for KeyFlags {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let mut flags = Vec::new();
         for (_, flag) in all() {
@@ -82,7 +82,7 @@ impl FromArgMatches for Keys {
     }
 }
 
-impl Args for Keys {
+impl Args for KeyFlags {
     fn augment_args(command: Command) -> Command {
         all().fold(command, |command, (key, flag)| command.arg(argument(key, flag)))
     }
@@ -93,11 +93,11 @@ impl Args for Keys {
 }
 
 /// Returns every key that has an option.
-fn all() -> impl Iterator<Item = (&'static Key, &'static Flag)> {
+fn all() -> impl Iterator<Item = (&'static ConfigKey, &'static Flag)> {
     sections().iter().flat_map(|section| &section.keys).filter_map(|key| Some((key, key.flag?)))
 }
 
-fn argument(key: &'static Key, flag: &Flag) -> Arg {
+fn argument(key: &'static ConfigKey, flag: &Flag) -> Arg {
     let argument = Arg::new(flag.long).long(flag.long).help(help(key, flag));
     let argument = if let Some(short) = flag.short { argument.short(short) } else { argument };
     match flag.argument {
@@ -105,20 +105,20 @@ fn argument(key: &'static Key, flag: &Flag) -> Arg {
         // Validation errors echo the value, so secrets are validated later.
         FlagArgument::Value(name) if key.is_secret() => argument.value_name(name).action(ArgAction::Append),
         FlagArgument::Value(name) => {
-            let check = |text: &str| key.read(Given::Word(text), "".as_ref()).map(|_| text.to_owned());
+            let check = |text: &str| key.read(RawKeyValue::Word(text), "".as_ref()).map(|_| text.to_owned());
             argument.value_name(name).value_parser(check)
         }
     }
 }
 
 /// Returns the description of the key, with its default.
-fn help(key: &Key, flag: &Flag) -> String {
+fn help(key: &ConfigKey, flag: &Flag) -> String {
     let doc = if let FlagArgument::Nothing { doc, .. } = flag.argument { doc } else { &key.doc };
     let mut text = doc.trim_end_matches('.').to_owned();
     match (flag.argument, &key.default) {
         (FlagArgument::Nothing { .. }, _) => {}
-        (_, Default::Value(value)) => text.extend(value.as_str().map(|word| format!(" [default: {word}]"))),
-        (_, Default::Nothing { means, .. }) => text.push_str(&format!(" [default: {means}]")),
+        (_, KeyDefault::Value(value)) => text.extend(value.as_str().map(|word| format!(" [default: {word}]"))),
+        (_, KeyDefault::Nothing { means, .. }) => text.push_str(&format!(" [default: {means}]")),
     }
     if let Some(variable) = key.variable {
         text.push_str(&format!(" [env: {variable}]"));

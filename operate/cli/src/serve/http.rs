@@ -4,8 +4,8 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::Context;
 use primer_broker::{Broker, access::AccessGuard};
-use primer_config::{Entry, Machine, Origin, Settings};
-use primer_http::{Admin, KeyFile, Options, Policy, Role, Setting, StartError};
+use primer_config::{EffectiveEntry, Machine, Settings, ValueOrigin};
+use primer_http::{Admin, HttpStartError, KeyFile, Options, Policy, Role, Setting};
 use primer_inspect::Inspector;
 
 use crate::{machine::ThisMachine, report};
@@ -33,7 +33,7 @@ pub(super) fn start(
             tracing::info!(%url, hint, "dashboard started");
             Ok(Some(admin))
         }
-        Err(StartError::Bind(_, error)) if settings.http.has_default_address => {
+        Err(HttpStartError::Bind(_, error)) if settings.http.has_default_address => {
             tracing::warn!(
                 address = %bind,
                 %error,
@@ -70,6 +70,10 @@ pub(crate) fn policy(started: &Settings, now: &Settings) -> anyhow::Result<Polic
 }
 
 /// Converts a configuration entry to its REST API representation.
-pub(super) fn setting(key: String, entry: &Entry) -> Setting {
-    Setting { key, value: entry.to_toml(), origin: (entry.origin != Origin::Default).then(|| entry.origin.to_string()) }
+pub(super) fn setting(key: String, entry: &EffectiveEntry) -> Setting {
+    Setting {
+        key,
+        value: entry.to_toml(),
+        origin: (entry.origin != ValueOrigin::Default).then(|| entry.origin.to_string()),
+    }
 }

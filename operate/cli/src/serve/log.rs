@@ -4,7 +4,7 @@
 use std::{io::IsTerminal, time::Duration};
 
 use anyhow::Context;
-use primer_config::Log;
+use primer_config::LoggingSettings;
 use primer_diagnostic::{Diagnostic, escape};
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::{
@@ -15,7 +15,7 @@ use tracing_subscriber::{
     util::SubscriberInitExt,
 };
 
-use super::log_level::{LogLevel, parse_filter};
+use super::log_level::{LogLevelControl, parse_filter};
 
 /// Environment variable that sets per-module log levels. Overrides the configuration.
 const VARIABLE: &str = "PRIMER_LOG";
@@ -28,7 +28,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A handle to the running logger. Dropping it flushes the buffered lines.
 pub(super) struct LogOutput {
-    pub(super) level: LogLevel,
+    pub(super) level: LogLevelControl,
     /// True if the environment variable overrides the configuration.
     is_fixed: bool,
     lost: ErrorCounter,
@@ -47,7 +47,7 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 }
 
 /// Initializes logging.
-pub(super) fn start(log: &Log) -> anyhow::Result<LogOutput> {
+pub(super) fn start(log: &LoggingSettings) -> anyhow::Result<LogOutput> {
     let named = std::env::var(VARIABLE).ok().filter(|text| !text.is_empty());
     let text = named.as_ref().unwrap_or(&log.level);
     let filter = parse_filter(text).with_context(|| {
@@ -66,7 +66,7 @@ pub(super) fn start(log: &Log) -> anyhow::Result<LogOutput> {
     }
     Ok(LogOutput {
         is_fixed: named.is_some(),
-        level: LogLevel::new(handle, named.unwrap_or_else(|| log.level.clone())),
+        level: LogLevelControl::new(handle, named.unwrap_or_else(|| log.level.clone())),
         lost,
         _writer: writer,
     })
@@ -74,7 +74,7 @@ pub(super) fn start(log: &Log) -> anyhow::Result<LogOutput> {
 
 impl LogOutput {
     /// Applies the configured level, unless the environment variable overrides it.
-    pub(super) fn set(&self, log: &Log) {
+    pub(super) fn set(&self, log: &LoggingSettings) {
         if !self.is_fixed {
             self.level.configure(&log.level);
         }

@@ -7,7 +7,7 @@ use primer::{
     Node,
     frontend::{
         cluster::{Call, Replies},
-        command::{CommandError, Router, within},
+        command::{CommandError, CommandRouter, within},
     },
 };
 use primer_broker::commands::logging::{self, GetLevel, LogLevels, SetLevel};
@@ -33,7 +33,7 @@ pub(super) fn parse_filter(text: &str) -> anyhow::Result<Targets> {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct LogLevel(Arc<Mutex<Levels>>);
+pub(super) struct LogLevelControl(Arc<Mutex<Levels>>);
 
 #[derive(Debug)]
 struct Levels {
@@ -57,7 +57,7 @@ impl Levels {
     }
 }
 
-impl LogLevel {
+impl LogLevelControl {
     pub(super) fn new(handle: Handle<Targets, Registry>, configured: String) -> Self {
         Self(Arc::new(Mutex::new(Levels { handle, configured, passing: None })))
     }
@@ -73,7 +73,7 @@ impl LogLevel {
         let service = Arc::new(LevelService { log: self.clone(), node: node.clone() });
         node.backend().channels().serve_call::<LogLevelCall>(&service);
         let weak = Arc::downgrade(&service);
-        let router = Router::new(move || weak.upgrade()).on(get_level).on(set_level);
+        let router = CommandRouter::new(move || weak.upgrade()).on(get_level).on(set_level);
         node.backend().set_commands("logging", Arc::new(router));
         service
     }
@@ -139,7 +139,7 @@ impl Call for LogLevelCall {
 /// Shared state for the commands. Dropping it disables them.
 #[derive(Debug)]
 pub(super) struct LevelService {
-    log: LogLevel,
+    log: LogLevelControl,
     node: Node,
 }
 

@@ -25,7 +25,7 @@ use primer::{
     frontend::definitions::{Catalog, DefinitionKey, DefinitionKind},
 };
 use primer_bridge::Bridges;
-use primer_broker::{Broker, bridging::Bridging, commands::site::Action};
+use primer_broker::{Broker, bridging::BridgeHandle, commands::site::ChangeAction};
 use primer_config::{Flags, Settings, site::SiteDefinitions};
 use primer_diagnostic::Diagnostic;
 use primer_dump::backup::Backups;
@@ -48,8 +48,8 @@ use self::{
 use crate::{
     config, config_files, features, report,
     site::{
-        Site,
-        plan::{self, ApplyTrigger, Plan},
+        SiteService,
+        plan::{self, ApplyTrigger, SitePlan},
     },
     systemd,
 };
@@ -66,7 +66,7 @@ const ACCOUNTS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Options of `primer serve`.
 #[derive(Debug, Args)]
-pub(crate) struct Serve {
+pub(crate) struct ServeArgs {
     /// Validate the configuration and exit, like `primer config check`.
     #[arg(long)]
     test_config: bool,
@@ -75,23 +75,23 @@ pub(crate) struct Serve {
 }
 
 /// Parts of the program that run beside the broker. Dropping the value ends them.
-struct Services {
+struct RunningServices {
     bridges: Bridges,
     #[cfg(feature = "rules")]
     mapping: Mapping,
     registry: Option<DeviceRegistry>,
     #[cfg(feature = "http")]
     admin: Option<primer_http::Admin>,
-    site: Arc<Site>,
+    site: Arc<SiteService>,
     /// True if part of the configuration can only be applied by a reload, once the node has its cluster's accounts.
     needs_reload: bool,
     _levels: Arc<log_level::LevelService>,
 }
 
-impl Services {
+impl RunningServices {
     /// Starts the services and applies the configuration's definitions, before any client can connect.
     fn start(
-        bridging: &Bridging,
+        bridging: &BridgeHandle,
         settings: &Settings,
         authority: Option<CertificateAuthority>,
         levels: Arc<log_level::LevelService>,
@@ -126,7 +126,7 @@ impl Services {
             registry,
             #[cfg(feature = "http")]
             admin: None,
-            site: Site::serve(node, catalogs, settings.variables.clone()),
+            site: SiteService::serve(node, catalogs, settings.variables.clone()),
             needs_reload,
             _levels: levels,
         })
@@ -135,7 +135,7 @@ impl Services {
 
 /// Applies definitions at startup. Returns true if any was removed.
 fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefinitions) -> Result<bool, Diagnostic> {
-    let plan = Plan::for_configuration(node, catalogs, all, ApplyTrigger::Startup)?;
+    let plan = SitePlan::for_configuration(node, catalogs, all, ApplyTrigger::Startup)?;
     plan.commit()?;
     for Diagnostic { message, hint } in &plan.conflicts {
         tracing::error!(error = message, hint, "failed to apply definition; keeping the stored one, if any");
@@ -143,7 +143,7 @@ fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefin
     let mut has_removal = false;
     for change in &plan.report.changes {
         let summary = plan::summarize(change);
-        if change.action == Action::Delete {
+        if change.action == ChangeAction::Delete {
             tracing::warn!(definition = %change.key, change = summary, "definition is no longer in the configuration");
             has_removal = true;
         } else {
@@ -161,7 +161,7 @@ fn apply_definitions(node: &Node, catalogs: &[Arc<dyn Catalog>], all: &SiteDefin
 }
 
 /// Runs the broker until SIGINT or SIGTERM.
-pub(crate) fn run(arguments: Serve) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(arguments: ServeArgs) -> anyhow::Result<ExitCode> {
     let flags = arguments.flags.into_flags();
     if arguments.test_config {
         return config::check(&flags);
@@ -201,14 +201,14 @@ async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::R
     let authority = authority(settings).context("failed to start broker")?;
     let (reload_router, mut reload_requests) = reload::router();
     let mut parts = None;
-    let prepare = |bridging: &Bridging| {
+    let prepare = |bridging: &BridgeHandle| {
         let node = bridging.node();
         let inspector = Inspector::serve(bridging);
         crate::init::share_site_ca(node);
         bridging.set_certificate_renewer(Arc::new(crate::init::SiteCertRenewer::default()));
         let levels = log.level.serve(node);
         node.backend().set_commands("config", Arc::new(reload_router));
-        parts = Some((inspector, Services::start(bridging, settings, authority, levels)?));
+        parts = Some((inspector, RunningServices::start(bridging, settings, authority, levels)?));
         Ok(())
     };
     let options = process.options(settings)?;
@@ -220,7 +220,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::R
     startup_log::tell(settings, &guard, &broker, begun);
     #[cfg(feature = "http")]
     let services = match http::start(&broker, inspector, &guard, settings) {
-        Ok(admin) => Services { admin, ..services },
+        Ok(admin) => RunningServices { admin, ..services },
         Err(error) => {
             broker.shutdown(Duration::ZERO).await;
             return Err(error);
@@ -260,7 +260,7 @@ fn start_backups(broker: &Broker, flags: Flags) -> Backups {
 }
 
 /// Stops the broker. Returns the number of connections that were cut.
-async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
+async fn stop(broker: Broker, services: RunningServices, drain: Duration) -> u64 {
     systemd::notify_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
     tracing::info!(timeout = ?drain, "shutting down; delivering pending messages to clients");
     let last = async {
@@ -278,8 +278,8 @@ async fn stop(broker: Broker, services: Services, drain: Duration) -> u64 {
 
 #[cfg(feature = "rules")]
 fn build_rule_host(limits: primer_config::RuleLimits) -> Host {
-    use primer_mapping::{Limits, Stage};
+    use primer_mapping::{Limits, RuleStage};
     let group = Limits { timeout: limits.timeout, memory_bytes: limits.memory_bytes, ..Limits::QUEUED };
     let ingress = Limits { timeout: limits.ingress_timeout, memory_bytes: limits.memory_bytes, ..Limits::INGRESS };
-    Host::new().limits(Stage::Queued, group).limits(Stage::Ingress, ingress)
+    Host::new().limits(RuleStage::Queued, group).limits(RuleStage::Ingress, ingress)
 }

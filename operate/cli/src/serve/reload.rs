@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::bail;
 use primer::frontend::{
-    command::{CommandError, Router},
+    command::{CommandError, CommandRouter},
     definitions::DefinitionKind,
 };
 use primer_broker::{
@@ -15,30 +15,30 @@ use primer_broker::{
     access::{AccessFiles, AccessGuard},
     commands::config::{KeyChange, Reload, Reloaded},
 };
-use primer_config::{Access, Flags, SettingChange, Settings};
+use primer_config::{AccessSettings, Flags, SettingChange, Settings};
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use primer_login::LoginCache;
 use tokio::sync::{mpsc, oneshot};
 
 #[cfg(feature = "http")]
 use super::http;
-use super::{Services, access, log::LogOutput, options::ProcessResources, startup_log};
+use super::{RunningServices, access, log::LogOutput, options::ProcessResources, startup_log};
 use crate::{
     config, report,
-    site::plan::{self, ApplyTrigger, Plan},
+    site::plan::{self, ApplyTrigger, SitePlan},
     systemd,
 };
 
 /// The channel for replying to the command's caller.
-pub(super) type Reply = oneshot::Sender<Result<Reloaded, CommandError>>;
+pub(super) type ReloadReplySender = oneshot::Sender<Result<Reloaded, CommandError>>;
 
 /// Returns the command handler and a receiver for the requests it forwards. Reloads run one at a time.
-pub(super) fn router() -> (Router<mpsc::Sender<Reply>>, mpsc::Receiver<Reply>) {
+pub(super) fn router() -> (CommandRouter<mpsc::Sender<ReloadReplySender>>, mpsc::Receiver<ReloadReplySender>) {
     let (sender, requests) = mpsc::channel(1);
-    (Router::new(move || Some(sender.clone())).on(request_reload), requests)
+    (CommandRouter::new(move || Some(sender.clone())).on(request_reload), requests)
 }
 
-async fn request_reload(requests: mpsc::Sender<Reply>, _: Reload) -> Result<Reloaded, CommandError> {
+async fn request_reload(requests: mpsc::Sender<ReloadReplySender>, _: Reload) -> Result<Reloaded, CommandError> {
     let (reply, answer) = oneshot::channel();
     requests.send(reply).await.map_err(|_| CommandError::stopping())?;
     answer.await.map_err(|_| CommandError::stopping())?
@@ -129,7 +129,7 @@ pub(super) struct ReloadContext<'b> {
     pub(super) broker: &'b Broker,
     pub(super) guard: &'b AccessGuard,
     pub(super) memory: &'b LoginCache,
-    pub(super) services: &'b Services,
+    pub(super) services: &'b RunningServices,
     pub(super) log: &'b LogOutput,
     pub(super) process: &'b ProcessResources,
     pub(super) flags: &'b Flags,
@@ -137,7 +137,7 @@ pub(super) struct ReloadContext<'b> {
 
 impl ReloadContext<'_> {
     /// Reloads the configuration and reports the outcome to the log and the caller. `reply` is `None` for a signal.
-    pub(super) async fn reload(&self, in_effect: &mut ActiveSettings, cause: &str, reply: Option<Reply>) {
+    pub(super) async fn reload(&self, in_effect: &mut ActiveSettings, cause: &str, reply: Option<ReloadReplySender>) {
         systemd::notify_reloading();
         let guard = self.services.site.lock.lock().await;
         let outcome = tokio::task::block_in_place(|| self.apply(in_effect));
@@ -172,12 +172,12 @@ impl ReloadContext<'_> {
     }
 
     /// Reads the configuration and the files it refers to, and applies the changes. Blocks on disk I/O.
-    fn apply(&self, in_effect: &mut ActiveSettings) -> anyhow::Result<(Reloaded, Plan)> {
+    fn apply(&self, in_effect: &mut ActiveSettings) -> anyhow::Result<(Reloaded, SitePlan)> {
         let new = Arc::new(config::load(self.flags)?);
         reject_accidental_open_access(in_effect.of(SettingsGroup::Admission), &new, self.guard)?;
         #[cfg(feature = "http")]
         let policy = self.services.admin.as_ref().map(|_| http::policy(&in_effect.started, &new)).transpose()?;
-        let plan = Plan::for_configuration(
+        let plan = SitePlan::for_configuration(
             &self.broker.node(),
             &self.services.site.catalogs,
             &new.effective.definitions,
@@ -262,7 +262,7 @@ impl ReloadContext<'_> {
         true
     }
 
-    fn reload_access(&self, new: &Access, reloaded: &mut Reloaded) -> bool {
+    fn reload_access(&self, new: &AccessSettings, reloaded: &mut Reloaded) -> bool {
         let options = access::options(new, self.memory);
         let loaded = options.and_then(|options| self.guard.reload_with(options).map_err(anyhow::Error::from));
         if let Err(error) = loaded {
@@ -336,7 +336,7 @@ fn reject_accidental_open_access(old: &Settings, new: &Settings, guard: &AccessG
 /// Returns `new` plus the per-listener rules of listeners that are being removed, so those rules apply until their
 /// clients are gone. Files that have already been deleted cannot be read; in that case the broker stops reading packets
 /// from those clients.
-fn with_removed_listener_realms(old: &Access, new: &Access) -> Access {
+fn with_removed_listener_realms(old: &AccessSettings, new: &AccessSettings) -> AccessSettings {
     let exist = |files: &AccessFiles| {
         let paths = [&files.password_file, &files.acl_file, &files.dynamic_security_file];
         paths.into_iter().flatten().all(|path| path.is_file())

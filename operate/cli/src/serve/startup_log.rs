@@ -8,7 +8,7 @@ use primer_broker::{
     options::CertificateName,
     options::MEMORY_PER_BUDGET_BYTE,
 };
-use primer_config::{Access, Settings};
+use primer_config::{AccessSettings, Settings};
 
 use crate::operator_socket;
 
@@ -67,7 +67,7 @@ pub(super) fn log_listener(settings: &Settings, guard: &AccessGuard, entrance: &
 
 /// Describes the clients that a listener accepts.
 fn who(settings: &Settings, guard: &AccessGuard, listener: &str) -> &'static str {
-    let Access { allow_anonymous, .. } = &settings.access;
+    let AccessSettings { allow_anonymous, .. } = &settings.access;
     let options = settings.broker.listeners.iter().find(|options| options.name == listener);
     let is_certified = options.is_some_and(|options| {
         options.certificate_name != CertificateName::Unused

@@ -17,15 +17,15 @@ use clap::Args;
 use primer::frontend::definitions::{DefinitionKey, DefinitionKind};
 use primer_broker::commands::{
     access::GetAccess,
-    site::{self, Action, Change, Changes, ExportedDefinition, FieldChange, GetVariables},
+    site::{self, ChangeAction, DefinitionChange, DefinitionDiff, ExportedDefinition, FieldChange, GetVariables},
 };
 use primer_config::site::{SiteFile, escape, format_value, to_toml};
 use primer_diagnostic::Diagnostic;
 
-pub(crate) use self::service::Site;
+pub(crate) use self::service::SiteService;
 use crate::{
     atomic_write, confirmation,
-    control::{self, ControlConnection, Target},
+    control::{self, ControlConnection, TargetArgs},
     machine::{self, ThisMachine},
     report,
     units::count_of,
@@ -34,40 +34,40 @@ use crate::{
 /// Options of `primer export`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Export {
+pub(crate) struct ExportArgs {
     /// Write the secrets of bridges to files in this directory, and refer to those files instead of environment
     /// variables. Save the output in the current directory, because the paths are relative to it.
     #[arg(long, value_name = "DIR")]
     secrets: Option<PathBuf>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer diff`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Diff {
+pub(crate) struct DiffArgs {
     /// TOML file with definitions, in the format that `primer export` prints.
     file: PathBuf,
     /// Delete definitions that are not in the file. Those in a node's own configuration are kept.
     #[arg(long)]
     prune: bool,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 /// Options of `primer apply`.
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true)]
-pub(crate) struct Apply {
+pub(crate) struct ApplyArgs {
     /// Do not ask before discarding messages. Required when not running in a terminal.
     #[arg(short, long)]
     yes: bool,
     #[command(flatten)]
-    options: Diff,
+    options: DiffArgs,
 }
 
-pub(crate) fn export(Export { secrets, target }: &Export) -> anyhow::Result<()> {
+pub(crate) fn export(ExportArgs { secrets, target }: &ExportArgs) -> anyhow::Result<()> {
     let mut control = ControlConnection::open(target)?;
     let exported = control.call(&site::Export { secrets: secrets.is_some() })?;
     // A user who is allowed to export is not necessarily allowed to use the access commands.
@@ -122,19 +122,19 @@ fn write_secret(directory: &Path, name: &str, secret: &str) -> anyhow::Result<Pa
 }
 
 /// Exits with status 3 if there are differences.
-pub(crate) fn diff(options: &Diff) -> anyhow::Result<ExitCode> {
+pub(crate) fn diff(options: &DiffArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(&options.target)?;
     let file = options.load(&mut control)?;
     if let Some((key, origin)) = file.node_settings.first() {
         report::warning(format!("{origin}: ignoring {key} and any other node settings; only definitions are compared"));
     }
-    let changes = control.call(&site::Diff(options.request(&file)))?;
+    let changes = control.call(&site::DiffDefinitions(options.request(&file)))?;
     control.end()?;
     options.print(&changes, ["to create", "to update", "to delete"])?;
     Ok(control::exit_code(!changes.changes.is_empty()))
 }
 
-pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
+pub(crate) fn apply(ApplyArgs { yes, options }: &ApplyArgs) -> anyhow::Result<()> {
     let mut control = ControlConnection::open(&options.target)?;
     let file = options.load(&mut control)?;
     if let Some((key, origin)) = file.node_settings.first() {
@@ -145,7 +145,7 @@ pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
     }
     let mut request = options.request(&file);
     if options.prune && (*yes || confirmation::is_interactive()) {
-        let mut changes = control.call(&site::Diff(request.clone()))?.changes;
+        let mut changes = control.call(&site::DiffDefinitions(request.clone()))?.changes;
         changes.retain(|change| change.discards.is_some());
         if !yes && !changes.is_empty() {
             control.end()?; // the answer may take longer than the keep alive
@@ -161,7 +161,7 @@ pub(crate) fn apply(Apply { yes, options }: &Apply) -> anyhow::Result<()> {
     options.print(&changes, ["created", "updated", "deleted"])
 }
 
-impl Diff {
+impl DiffArgs {
     /// Reads the file, with this process's environment and the broker's built-in variables.
     fn load(&self, control: &mut ControlConnection) -> anyhow::Result<SiteFile> {
         let mut variables = machine::environment()?;
@@ -172,8 +172,8 @@ impl Diff {
         Ok(file)
     }
 
-    fn request(&self, file: &SiteFile) -> site::Apply {
-        site::Apply {
+    fn request(&self, file: &SiteFile) -> site::ApplyDefinitions {
+        site::ApplyDefinitions {
             file: self.file.display().to_string(),
             definitions: plan::inputs(&file.definitions),
             prune: self.prune,
@@ -181,8 +181,8 @@ impl Diff {
         }
     }
 
-    fn print(&self, changes: &Changes, verbs: [&str; 3]) -> anyhow::Result<()> {
-        control::print(&self.target, changes, |Changes { changes, unlisted, warnings, missing }| {
+    fn print(&self, changes: &DefinitionDiff, verbs: [&str; 3]) -> anyhow::Result<()> {
+        control::print(&self.target, changes, |DefinitionDiff { changes, unlisted, warnings, missing }| {
             for warning in warnings {
                 report::warning(warning.clone());
             }
@@ -191,7 +191,8 @@ impl Diff {
                 report::warning(warning.with_hint("a node applies them once it is reachable"));
             }
             let count = |(action, verb)| format!("{} {verb}", changes.iter().filter(|it| it.action == action).count());
-            let counts = [Action::Create, Action::Update, Action::Delete].into_iter().zip(verbs).map(count);
+            let counts =
+                [ChangeAction::Create, ChangeAction::Update, ChangeAction::Delete].into_iter().zip(verbs).map(count);
             let mut text = match changes.is_empty() {
                 true => "No changes.\n".to_owned(),
                 false => format!(
@@ -209,11 +210,11 @@ impl Diff {
     }
 }
 
-fn describe(Change { key, action, fields, discards }: &Change) -> String {
+fn describe(DefinitionChange { key, action, fields, discards }: &DefinitionChange) -> String {
     let sign = match action {
-        Action::Create => '+',
-        Action::Update => '~',
-        Action::Delete => '-',
+        ChangeAction::Create => '+',
+        ChangeAction::Update => '~',
+        ChangeAction::Delete => '-',
     };
     let discards = discards.as_ref().map(|data| format!(" (discards {data})")).unwrap_or_default();
     let mut text = format!("{sign} {key}{discards}\n");
@@ -223,7 +224,7 @@ fn describe(Change { key, action, fields, discards }: &Change) -> String {
             _ if key.kind == DefinitionKind::Rule => {
                 write!(text, "{}", changed_lines(control::text(before), control::text(after)))
             }
-            Action::Create => writeln!(text, "    {name} = {new}"),
+            ChangeAction::Create => writeln!(text, "    {name} = {new}"),
             _ if old == new => writeln!(text, "    {name}: (secret changed)"),
             _ => writeln!(text, "    {name}: {old} -> {new}"),
         };

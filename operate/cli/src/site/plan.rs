@@ -16,8 +16,8 @@ use primer::{
         },
     },
 };
-use primer_broker::commands::site::{Action, Change, Changes, FieldChange, SiteDefinition};
-use primer_config::{Origin, site::SiteDefinitions};
+use primer_broker::commands::site::{ChangeAction, DefinitionChange, DefinitionDiff, FieldChange, SiteDefinition};
+use primer_config::{ValueOrigin, site::SiteDefinitions};
 use primer_core::queue::name;
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use serde_json::{Map, Value};
@@ -26,14 +26,14 @@ use serde_json::{Map, Value};
 const ERRORS_SHOWN_MAX: usize = 20;
 
 /// Validated changes that have not been stored yet.
-pub(crate) struct Plan {
+pub(crate) struct SitePlan {
     node: Node,
-    batches: Vec<Batch>,
+    batches: Vec<CatalogPlan>,
     /// When applying a configuration, the file that each definition comes from.
     files: Option<BTreeMap<DefinitionKey, DefinitionFile>>,
     /// Changes that cannot be applied, even though the rest are valid.
     pub(crate) conflicts: Vec<Diagnostic>,
-    pub(crate) report: Changes,
+    pub(crate) report: DefinitionDiff,
 }
 
 /// The point at which a node applies its configuration.
@@ -47,7 +47,7 @@ pub(crate) enum ApplyTrigger {
 }
 
 /// The part of a plan that belongs to a single catalog.
-struct Batch {
+struct CatalogPlan {
     catalog: Arc<dyn Catalog>,
     stored: Definitions,
     changes: CatalogChanges,
@@ -72,7 +72,7 @@ pub(super) fn inputs(definitions: &SiteDefinitions) -> Vec<SiteDefinition> {
         .collect()
 }
 
-impl Plan {
+impl SitePlan {
     /// Builds a plan to apply this node's configuration. Definitions that it no longer contains are removed.
     pub(crate) fn for_configuration(
         node: &Node,
@@ -92,7 +92,7 @@ impl Plan {
                 }
                 plan.report.warnings.extend(remote_file_warning(key, &file).filter(|_| is_changed));
             }
-            let Origin::File { file, .. } = &defined.origin else { continue };
+            let ValueOrigin::File { file, .. } = &defined.origin else { continue };
             let path = std::path::absolute(file).unwrap_or_else(|_| file.clone()).display().to_string();
             own_files.insert(
                 key.clone(),
@@ -115,7 +115,7 @@ impl Plan {
         }
         plan.files = Some(own_files);
         if occasion == ApplyTrigger::Startup {
-            plan.conflicts = plan.batches.iter_mut().flat_map(Batch::skip_rejected).collect();
+            plan.conflicts = plan.batches.iter_mut().flat_map(CatalogPlan::skip_rejected).collect();
         }
         plan.finish()
     }
@@ -130,7 +130,7 @@ impl Plan {
         let mut plan = Self::resolve(node, catalogs, definitions, DefinitionAuthor::Client)?;
         let files = node.backend().definition_files();
         let listed: BTreeSet<_> = definitions.iter().map(|definition| &definition.key).collect();
-        for Batch { stored, changes, .. } in &mut plan.batches {
+        for CatalogPlan { stored, changes, .. } in &mut plan.batches {
             for (key, value) in &*changes {
                 let fields = changed_fields(stored.get(key), value.as_ref());
                 let checked = match fields.iter().all(|field| is_hash(field)) && !fields.is_empty() {
@@ -158,12 +158,12 @@ impl Plan {
         definitions: &[SiteDefinition],
         author: DefinitionAuthor,
     ) -> Result<Self, Diagnostic> {
-        let batch = |catalog: &Arc<dyn Catalog>| Batch {
+        let batch = |catalog: &Arc<dyn Catalog>| CatalogPlan {
             catalog: Arc::clone(catalog),
             stored: catalog.list(),
             changes: CatalogChanges::new(),
         };
-        let mut batches: Vec<Batch> = catalogs.iter().map(batch).collect();
+        let mut batches: Vec<CatalogPlan> = catalogs.iter().map(batch).collect();
         let mut errors = Vec::new();
         for SiteDefinition { key, value, origin } in definitions {
             let batch = batches.iter_mut().find(|batch| batch.catalog.kinds().contains(&key.kind));
@@ -178,14 +178,14 @@ impl Plan {
             errors.extend(resolved.err().map(|error| error.context(key).context(origin)));
         }
         combine(errors)?;
-        Ok(Self { node: node.clone(), batches, files: None, conflicts: Vec::new(), report: Changes::default() })
+        Ok(Self { node: node.clone(), batches, files: None, conflicts: Vec::new(), report: DefinitionDiff::default() })
     }
 
     /// Validates the changes as a whole and builds the report.
     fn finish(mut self) -> Result<Self, Diagnostic> {
         let changed = self.batches.iter().filter(|batch| !batch.changes.is_empty());
         combine(changed.filter_map(|batch| batch.catalog.check(&batch.changes).err()).collect())?;
-        self.report.changes = self.batches.iter().flat_map(Batch::describe).collect();
+        self.report.changes = self.batches.iter().flat_map(CatalogPlan::describe).collect();
         self.report.changes.sort_by(|a, b| a.key.cmp(&b.key));
         self.report.unlisted.sort();
         Ok(self)
@@ -193,7 +193,7 @@ impl Plan {
 
     /// Runs the checks that involve other nodes.
     pub(crate) async fn check_cluster(&self) -> Result<(), CommandError> {
-        for Batch { catalog, changes, .. } in &self.batches {
+        for CatalogPlan { catalog, changes, .. } in &self.batches {
             catalog.check_cluster(changes).await?;
         }
         Ok(())
@@ -206,7 +206,7 @@ impl Plan {
 
     /// Stores the changes for which `is_wanted` returns true.
     pub(super) fn store(&self, is_wanted: impl Fn(&DefinitionKey, Option<&Value>) -> bool) -> Result<(), Diagnostic> {
-        for Batch { catalog, changes, .. } in &self.batches {
+        for CatalogPlan { catalog, changes, .. } in &self.batches {
             let mut changes = changes.clone();
             changes.retain(|key, value| is_wanted(key, value.as_ref()));
             if !changes.is_empty() {
@@ -239,7 +239,7 @@ impl Plan {
     }
 }
 
-impl Batch {
+impl CatalogPlan {
     /// Removes the changes to devices, queues and scripts that the catalog rejects, and returns the reasons.
     fn skip_rejected(&mut self) -> Vec<Diagnostic> {
         let &[kind @ (DefinitionKind::Device | DefinitionKind::Queue | DefinitionKind::Rule)] = self.catalog.kinds()
@@ -265,13 +265,13 @@ impl Batch {
         errors
     }
 
-    fn describe(&self) -> impl Iterator<Item = Change> {
+    fn describe(&self) -> impl Iterator<Item = DefinitionChange> {
         self.changes.iter().map(|(key, after)| {
             let before = self.stored.get(key);
             let action = match (before, after) {
-                (None, _) => Action::Create,
-                (_, None) => Action::Delete,
-                _ => Action::Update,
+                (None, _) => ChangeAction::Create,
+                (_, None) => ChangeAction::Delete,
+                _ => ChangeAction::Update,
             };
             let [old, new] = [before, after.as_ref()].map(|value| fields(value.map(|it| self.catalog.redact(it))));
             let field = |name: String| {
@@ -281,8 +281,14 @@ impl Batch {
                 };
                 FieldChange { before: shown(&old), after: shown(&new), name }
             };
-            let names = if action == Action::Delete { Vec::new() } else { changed_fields(before, after.as_ref()) };
-            Change { key: key.clone(), action, fields: names.into_iter().map(field).collect(), discards: None }
+            let names =
+                if action == ChangeAction::Delete { Vec::new() } else { changed_fields(before, after.as_ref()) };
+            DefinitionChange {
+                key: key.clone(),
+                action,
+                fields: names.into_iter().map(field).collect(),
+                discards: None,
+            }
         })
     }
 }
@@ -325,24 +331,26 @@ pub(super) fn combine(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostic> {
 }
 
 /// Briefly describes a change made by a reload.
-pub(crate) fn summarize(Change { key, action, fields, .. }: &Change) -> String {
+pub(crate) fn summarize(DefinitionChange { key, action, fields, .. }: &DefinitionChange) -> String {
     let name = primer_diagnostic::escape::shell_word(&key.name);
     match (action, key.kind) {
-        (Action::Create, _) => "added".to_owned(),
-        (Action::Update, DefinitionKind::Requirement) => {
+        (ChangeAction::Create, _) => "added".to_owned(),
+        (ChangeAction::Update, DefinitionKind::Requirement) => {
             if fields.iter().any(|field| field.after == true) { "enabled" } else { "disabled" }.to_owned()
         }
-        (Action::Update, _) => format!("changed {}", Vec::from_iter(fields.iter().map(|it| &*it.name)).join(", ")),
-        (Action::Delete, DefinitionKind::Queue) if holds_data(key) => {
+        (ChangeAction::Update, _) => {
+            format!("changed {}", Vec::from_iter(fields.iter().map(|it| &*it.name)).join(", "))
+        }
+        (ChangeAction::Delete, DefinitionKind::Queue) if holds_data(key) => {
             format!("removed its bindings; the queue is kept until you run `primer queue rm {name}`")
         }
-        (Action::Delete, DefinitionKind::Log) => {
+        (ChangeAction::Delete, DefinitionKind::Log) => {
             format!("removed its bindings; the log is kept until you run `primer log rm {name}`")
         }
-        (Action::Delete, DefinitionKind::Device) => {
+        (ChangeAction::Delete, DefinitionKind::Device) => {
             format!("removed its secret, user and groups; its data is kept until you run `primer device rm {name}`")
         }
-        (Action::Delete, DefinitionKind::Bridge) => "removed; unsent messages remain in its queues".to_owned(),
-        (Action::Delete, _) => "removed".to_owned(),
+        (ChangeAction::Delete, DefinitionKind::Bridge) => "removed; unsent messages remain in its queues".to_owned(),
+        (ChangeAction::Delete, _) => "removed".to_owned(),
     }
 }

@@ -7,7 +7,7 @@ use primer::{
     frontend::{
         cluster::Call,
         command::{
-            CommandContext, CommandError, Router, call,
+            CommandContext, CommandError, CommandRouter, call,
             logs::{DeleteLog, GetLog},
             queues::{DeleteQueue, GetQueue},
         },
@@ -17,7 +17,10 @@ use primer::{
 };
 use primer_broker::commands::{
     access::DeleteUser,
-    site::{Action, Apply, Changes, Diff, Export, Exported, ExportedDefinition, GetVariables},
+    site::{
+        ApplyDefinitions, ChangeAction, DefinitionDiff, DiffDefinitions, Export, ExportedDefinition,
+        ExportedDefinitions, GetVariables,
+    },
 };
 use primer_diagnostic::{Diagnostic, with_inline_hint};
 use primer_registry::commands::RemoveDevice;
@@ -25,14 +28,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::sync::Mutex;
 
-use super::plan::{self, Plan, holds_data};
+use super::plan::{self, SitePlan, holds_data};
 use crate::units::count_of;
 
 /// Maximum size of a request. The packet size limit applies too.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 
 /// The definitions of a running broker.
-pub(crate) struct Site {
+pub(crate) struct SiteService {
     node: Node,
     pub(crate) catalogs: Vec<Arc<dyn Catalog>>,
     variables: BTreeMap<String, String>,
@@ -46,15 +49,15 @@ struct ConfirmDurableCall;
 
 impl Call for ConfirmDurableCall {
     const CHANNEL: &'static str = "$cluster/site/confirm";
-    type State = Site;
+    type State = SiteService;
     type Reply = ();
 
-    async fn answer(self, site: &Arc<Site>) -> Option<()> {
+    async fn answer(self, site: &Arc<SiteService>) -> Option<()> {
         site.node.sync().await.ok()
     }
 }
 
-impl Site {
+impl SiteService {
     /// Serves the commands until the returned value is dropped.
     pub(crate) fn serve(
         node: &Node,
@@ -63,7 +66,7 @@ impl Site {
     ) -> Arc<Self> {
         let site = Arc::new(Self { node: node.clone(), catalogs, variables, lock: Mutex::new(()) });
         let weak = Arc::downgrade(&site);
-        let router = Router::new(move || weak.upgrade())
+        let router = CommandRouter::new(move || weak.upgrade())
             .with_request_bytes_max(REQUEST_BYTES_MAX)
             .on(get_variables)
             .on(export)
@@ -74,15 +77,22 @@ impl Site {
         site
     }
 
-    async fn plan(self: &Arc<Self>, request: Apply, context: &CommandContext) -> Result<Plan, CommandError> {
+    async fn plan(
+        self: &Arc<Self>,
+        request: ApplyDefinitions,
+        context: &CommandContext,
+    ) -> Result<SitePlan, CommandError> {
         let site = Arc::clone(self);
-        let mut plan =
-            blocking(move || Plan::for_apply_command(&site.node, &site.catalogs, &request.definitions, request.prune))
-                .await??;
+        let mut plan = blocking(move || {
+            SitePlan::for_apply_command(&site.node, &site.catalogs, &request.definitions, request.prune)
+        })
+        .await??;
         plan.check_cluster().await?;
         let caller = context.caller.as_ref().and_then(|caller| caller.user()).map(|it| DefinitionKind::User.key(it));
         let mut changes = std::mem::take(&mut plan.report.changes);
-        for change in changes.iter_mut().filter(|change| change.action == Action::Delete && holds_data(&change.key)) {
+        for change in
+            changes.iter_mut().filter(|change| change.action == ChangeAction::Delete && holds_data(&change.key))
+        {
             if caller.as_ref() == Some(&change.key) {
                 let error =
                     Diagnostic::new(format!("cannot delete {} because you are logged in as that user", change.key));
@@ -96,7 +106,7 @@ impl Site {
     }
 
     /// Describes the data that deleting a definition would discard.
-    async fn discards(&self, plan: &Plan, key: &DefinitionKey) -> Result<Option<String>, CommandError> {
+    async fn discards(&self, plan: &SitePlan, key: &DefinitionKey) -> Result<Option<String>, CommandError> {
         let name = key.name.clone();
         Ok(match key.kind {
             DefinitionKind::Queue => {
@@ -117,7 +127,7 @@ impl Site {
     }
 
     /// Deletes a definition and its data, like the corresponding `rm` command.
-    async fn delete(&self, plan: &Plan, key: &DefinitionKey) -> Result<(), CommandError> {
+    async fn delete(&self, plan: &SitePlan, key: &DefinitionKey) -> Result<(), CommandError> {
         let name = key.name.clone();
         match key.kind {
             DefinitionKind::Queue => call(&self.node, DeleteQueue { name }, usize::MAX).await.map(drop),
@@ -129,7 +139,7 @@ impl Site {
     }
 }
 
-fn has_password(plan: &Plan, user: &DefinitionKey) -> bool {
+fn has_password(plan: &SitePlan, user: &DefinitionKey) -> bool {
     plan.stored(user).is_some_and(|user| user["password_hash"].is_string())
 }
 
@@ -138,11 +148,11 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     spawn_blocking(work).await.map_err(|_| CommandError::stopping())
 }
 
-async fn get_variables(site: Arc<Site>, _: GetVariables) -> Result<BTreeMap<String, String>, CommandError> {
+async fn get_variables(site: Arc<SiteService>, _: GetVariables) -> Result<BTreeMap<String, String>, CommandError> {
     Ok(site.variables.clone())
 }
 
-async fn export(site: Arc<Site>, request: Export) -> Result<Exported, CommandError> {
+async fn export(site: Arc<SiteService>, request: Export) -> Result<ExportedDefinitions, CommandError> {
     let _guard = site.lock.lock().await;
     let catalogs = site.catalogs.clone();
     blocking(move || {
@@ -156,7 +166,7 @@ async fn export(site: Arc<Site>, request: Export) -> Result<Exported, CommandErr
             }
         }
         definitions.sort_by(|a, b| a.key.cmp(&b.key));
-        Exported { definitions }
+        ExportedDefinitions { definitions }
     })
     .await
 }
@@ -177,7 +187,11 @@ fn masked(pointer: &str, full: &Value, redacted: &Value) -> Vec<(String, String)
     }
 }
 
-async fn diff(site: Arc<Site>, Diff(request): Diff, context: CommandContext) -> Result<Changes, CommandError> {
+async fn diff(
+    site: Arc<SiteService>,
+    DiffDefinitions(request): DiffDefinitions,
+    context: CommandContext,
+) -> Result<DefinitionDiff, CommandError> {
     let _guard = site.lock.lock().await;
     let mut plan = site.plan(request, &context).await?;
     plan.report
@@ -186,7 +200,11 @@ async fn diff(site: Arc<Site>, Diff(request): Diff, context: CommandContext) -> 
     Ok(plan.report)
 }
 
-async fn apply(site: Arc<Site>, mut request: Apply, context: CommandContext) -> Result<Changes, CommandError> {
+async fn apply(
+    site: Arc<SiteService>,
+    mut request: ApplyDefinitions,
+    context: CommandContext,
+) -> Result<DefinitionDiff, CommandError> {
     let _guard = site.lock.lock().await;
     let confirmed = std::mem::take(&mut request.discard);
     let mut plan = site.plan(request, &context).await?;
@@ -203,7 +221,7 @@ async fn apply(site: Arc<Site>, mut request: Apply, context: CommandContext) -> 
     // unbound.
     let stored = blocking(move || plan.store(|key, value| value.is_some() || !holds_data(key)).map(|()| plan));
     let mut plan = stored.await??;
-    for change in plan.report.changes.iter().filter(|it| it.action == Action::Delete && holds_data(&it.key)) {
+    for change in plan.report.changes.iter().filter(|it| it.action == ChangeAction::Delete && holds_data(&it.key)) {
         site.delete(&plan, &change.key).await.map_err(|error| CommandError {
             message: format!("definitions were only partly applied: failed to delete {}: {error}", change.key),
             ..error

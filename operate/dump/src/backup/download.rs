@@ -11,14 +11,14 @@ use tokio::time::{Instant, sleep};
 use super::{
     BackupStarted, Chunk,
     limits::{KEEP_INTERVAL, NODE_RETRY_PAUSE, NODE_TIMEOUT, PAUSE_ATTEMPTS},
-    part::{BackupStep, PartCall, Parts, Reply},
+    part::{BackupParts, BackupStep, PartCall, PartReply},
 };
 use crate::{Configuration, format::PartHeader};
 
 /// A backup that is being read. Dropping it releases the images on all nodes.
 #[derive(Debug)]
-pub(super) struct Download {
-    parts: Arc<Parts>,
+pub(super) struct BackupDownload {
+    parts: Arc<BackupParts>,
     backup: String,
     with_secrets: bool,
     /// Configuration of the local node.
@@ -34,9 +34,9 @@ pub(super) struct Download {
     kept_at: Instant,
 }
 
-impl Download {
+impl BackupDownload {
     pub(super) async fn start(
-        parts: &Arc<Parts>,
+        parts: &Arc<BackupParts>,
         with_secrets: bool,
         configuration: Result<Configuration, Diagnostic>,
     ) -> Result<(Self, BackupStarted), CommandError> {
@@ -115,7 +115,7 @@ impl Download {
                     .into());
             }
             match reply {
-                Ok(Reply::Image { total_bytes }) => self.nodes.push((node, total_bytes)),
+                Ok(PartReply::Image { total_bytes }) => self.nodes.push((node, total_bytes)),
                 Ok(_) => self.missing.push(node),
                 Err(why) => {
                     return Err(CommandError::unavailable(why.context(format!("failed to back up node {node:?}"))));
@@ -137,7 +137,7 @@ impl Download {
     async fn resume(&self) -> bool {
         let Replies { by_node, .. } = call_all_nodes(&self.parts, self.call(BackupStep::Resume)).await;
         let has_paused =
-            |name: &String| by_node.iter().any(|(node, reply)| node == name && matches!(reply, Ok(Reply::Done)));
+            |name: &String| by_node.iter().any(|(node, reply)| node == name && matches!(reply, Ok(PartReply::Done)));
         self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| has_paused(name))
     }
 
@@ -160,12 +160,12 @@ impl Download {
             self.call_with_retries(node, &call).await?
         };
         match reply {
-            Reply::Chunk(chunk) => Ok(chunk),
+            PartReply::Chunk(chunk) => Ok(chunk),
             _ => Err("unexpected reply to a read request".into()),
         }
     }
 
-    async fn call_with_retries(&self, node: &str, call: &PartCall) -> Result<Reply, Diagnostic> {
+    async fn call_with_retries(&self, node: &str, call: &PartCall) -> Result<PartReply, Diagnostic> {
         let end = Instant::now() + NODE_TIMEOUT;
         while Instant::now() < end {
             let mut replies = self.parts.console.node().backend().call_others(call, |name| name == node).await;
@@ -191,14 +191,14 @@ impl Download {
     }
 }
 
-impl Drop for Download {
+impl Drop for BackupDownload {
     fn drop(&mut self) {
         self.send_to_all_nodes(BackupStep::End);
     }
 }
 
 /// Calls all brokers concurrently. The local node's reply comes first.
-async fn call_all_nodes(parts: &Arc<Parts>, call: PartCall) -> Replies<Result<Reply, Diagnostic>> {
+async fn call_all_nodes(parts: &Arc<BackupParts>, call: PartCall) -> Replies<Result<PartReply, Diagnostic>> {
     // Only a call to a single node can fail.
     parts.console.node().backend().gather(call, parts, None).await.unwrap_or_default()
 }

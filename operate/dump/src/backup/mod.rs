@@ -11,15 +11,15 @@ mod slots;
 
 use std::{fmt, path::PathBuf, sync::Arc};
 
-use primer::frontend::command::{CommandError, Router};
+use primer::frontend::command::{CommandError, CommandRouter};
 use primer_broker::admin::console::Console;
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 
 use self::{
-    download::Download,
-    part::{PartCall, Parts},
+    download::BackupDownload,
+    part::{BackupParts, PartCall},
     slots::BackupSlots,
 };
 use super::{Configuration, Redact, format::Base64};
@@ -99,18 +99,18 @@ pub struct EndBackup {
 /// The backup service. Dropping this stops it.
 #[derive(Debug)]
 pub struct Backups {
-    _service: Arc<Service>,
+    _service: Arc<BackupService>,
 }
 
-struct Service {
-    parts: Arc<Parts>,
-    downloads: BackupSlots<tokio::sync::Mutex<Download>>,
+struct BackupService {
+    parts: Arc<BackupParts>,
+    downloads: BackupSlots<tokio::sync::Mutex<BackupDownload>>,
     read_configuration: Box<dyn Fn() -> Result<Configuration, Diagnostic> + Send + Sync>,
 }
 
-impl fmt::Debug for Service {
+impl fmt::Debug for BackupService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Service").field("parts", &self.parts).finish_non_exhaustive()
+        f.debug_struct("BackupService").field("parts", &self.parts).finish_non_exhaustive()
     }
 }
 
@@ -124,30 +124,30 @@ impl Backups {
         read_configuration: impl Fn() -> Result<Configuration, Diagnostic> + Send + Sync + 'static,
     ) -> Self {
         let node = console.node().clone();
-        let parts = Arc::new(Parts::new(console, redact));
+        let parts = Arc::new(BackupParts::new(console, redact));
         node.backend().channels().serve_call::<PartCall>(&parts);
-        let service = Arc::new(Service {
+        let service = Arc::new(BackupService {
             parts,
             downloads: BackupSlots::default(),
             read_configuration: Box::new(read_configuration),
         });
         let weak = Arc::downgrade(&service);
-        let router = Router::new(move || weak.upgrade()).on(start).on(read).on(end);
+        let router = CommandRouter::new(move || weak.upgrade()).on(start).on(read).on(end);
         node.backend().set_commands(HANDLER, Arc::new(router));
         Self { _service: service }
     }
 }
 
-async fn start(service: Arc<Service>, request: StartBackup) -> Result<BackupStarted, CommandError> {
+async fn start(service: Arc<BackupService>, request: StartBackup) -> Result<BackupStarted, CommandError> {
     let reader = Arc::clone(&service);
     let configuration = spawn_blocking(move || (reader.read_configuration)()).await;
     let configuration = configuration.unwrap_or_else(|error| Err(error.to_string().into()));
-    let (download, started) = Download::start(&service.parts, !request.without_secrets, configuration).await?;
+    let (download, started) = BackupDownload::start(&service.parts, !request.without_secrets, configuration).await?;
     service.downloads.insert(&started.backup, download.into()).map_err(CommandError::unavailable)?;
     Ok(started)
 }
 
-async fn read(service: Arc<Service>, ReadBackup { backup }: ReadBackup) -> Result<Chunk, CommandError> {
+async fn read(service: Arc<BackupService>, ReadBackup { backup }: ReadBackup) -> Result<Chunk, CommandError> {
     let download = service.downloads.get(&backup).map_err(CommandError::not_found)?;
     let chunk = download.lock().await.read().await;
     let has_more = chunk.as_ref().is_ok_and(|chunk| !chunk.is_last);
@@ -157,7 +157,7 @@ async fn read(service: Arc<Service>, ReadBackup { backup }: ReadBackup) -> Resul
     chunk.map_err(CommandError::unavailable)
 }
 
-async fn end(service: Arc<Service>, EndBackup { backup }: EndBackup) -> Result<(), CommandError> {
+async fn end(service: Arc<BackupService>, EndBackup { backup }: EndBackup) -> Result<(), CommandError> {
     service.downloads.remove(&backup);
     Ok(())
 }

@@ -64,7 +64,7 @@ pub(super) enum BackupStep {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Reply {
+pub(super) enum PartReply {
     Image {
         total_bytes: u64,
     },
@@ -78,53 +78,56 @@ pub(super) enum Reply {
 
 impl Call for PartCall {
     const CHANNEL: &'static str = "$cluster/backup";
-    type State = Parts;
-    type Reply = Result<Reply, Diagnostic>;
+    type State = BackupParts;
+    type Reply = Result<PartReply, Diagnostic>;
 
-    async fn answer(self, parts: &Arc<Parts>) -> Option<Self::Reply> {
+    async fn answer(self, parts: &Arc<BackupParts>) -> Option<Self::Reply> {
         Some(Arc::clone(parts).carry_out(self).await)
     }
 }
 
 /// This node's parts of the running backups.
 #[derive(Debug)]
-pub(super) struct Parts {
+pub(super) struct BackupParts {
     pub(super) console: Console,
     redact: Redact,
-    running: BackupSlots<Part>,
+    running: BackupSlots<BackupPart>,
 }
 
 #[derive(Debug)]
-struct Part {
+struct BackupPart {
     handle: ImageHandle,
     time: SystemTime,
     dumping: Mutex<DumpState>,
 }
 
 /// The dump's chunks, and the task that produces them and returns the number of omitted records.
-type Output = (mpsc::Receiver<Vec<u8>>, JoinHandle<Result<u64, DumpError>>);
+type DumpChunks = (mpsc::Receiver<Vec<u8>>, JoinHandle<Result<u64, DumpError>>);
 
 #[derive(Debug, Default)]
 struct DumpState {
     /// The image, until the first read.
     image: Option<Image>,
-    output: Option<Output>,
+    output: Option<DumpChunks>,
     /// The last chunk and its offset, kept in case the reply was lost.
     last: Option<(u64, Chunk)>,
 }
 
-impl Parts {
+impl BackupParts {
     pub(super) fn new(console: Console, redact: Redact) -> Self {
         Self { console, redact, running: BackupSlots::default() }
     }
 
-    pub(super) async fn carry_out(self: Arc<Self>, PartCall { backup, step }: PartCall) -> Result<Reply, Diagnostic> {
+    pub(super) async fn carry_out(
+        self: Arc<Self>,
+        PartCall { backup, step }: PartCall,
+    ) -> Result<PartReply, Diagnostic> {
         match step {
-            BackupStep::Sync => with_disk_timeout(self.sync()).await.map(|()| Reply::Done),
-            BackupStep::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(Reply::NoImage),
+            BackupStep::Sync => with_disk_timeout(self.sync()).await.map(|()| PartReply::Done),
+            BackupStep::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(PartReply::NoImage),
             BackupStep::TakeImage { .. } => with_disk_timeout(self.take_image(&backup)).await?,
             BackupStep::Resume => {
-                Ok(if self.running.get(&backup)?.handle.resume() { Reply::Done } else { Reply::Late })
+                Ok(if self.running.get(&backup)?.handle.resume() { PartReply::Done } else { PartReply::Late })
             }
             BackupStep::Read { offset, with_secrets, header, configuration } => {
                 let part = self.running.get(&backup)?;
@@ -136,12 +139,12 @@ impl Parts {
                     part: header,
                     configuration,
                 };
-                part.read(offset, terms).await.map(Reply::Chunk)
+                part.read(offset, terms).await.map(PartReply::Chunk)
             }
-            BackupStep::Keep => self.running.get(&backup).map(|_| Reply::Done),
+            BackupStep::Keep => self.running.get(&backup).map(|_| PartReply::Done),
             BackupStep::End => {
                 self.running.remove(&backup);
-                Ok(Reply::Done)
+                Ok(PartReply::Done)
             }
         }
     }
@@ -155,20 +158,20 @@ impl Parts {
         let _ = node.sync().await;
     }
 
-    async fn take_image(&self, backup: &str) -> Result<Reply, Diagnostic> {
+    async fn take_image(&self, backup: &str) -> Result<PartReply, Diagnostic> {
         let node = self.console.node().clone();
         let pause = if node.cluster().is_some() { PAUSE_MAX } else { Duration::ZERO };
         let taken = spawn_blocking(move || node.backend().storage().map(|storage| storage.store().image(pause))).await;
-        let Some(taken) = taken.map_err(|error| error.to_string())? else { return Ok(Reply::NoImage) };
+        let Some(taken) = taken.map_err(|error| error.to_string())? else { return Ok(PartReply::NoImage) };
         let (image, handle) = taken.map_err(|error| format!("failed to snapshot store: {error}"))?;
         let (_, total_bytes) = handle.progress();
         let dumping = Mutex::new(DumpState { image: Some(image), ..DumpState::default() });
-        self.running.insert(backup, Part { handle, time: SystemTime::now(), dumping })?;
-        Ok(Reply::Image { total_bytes })
+        self.running.insert(backup, BackupPart { handle, time: SystemTime::now(), dumping })?;
+        Ok(PartReply::Image { total_bytes })
     }
 }
 
-impl Part {
+impl BackupPart {
     async fn read(&self, offset: u64, terms: DumpOptions<'static>) -> Result<Chunk, Diagnostic> {
         let mut dumping = self.dumping.lock().await;
         if let Some(image) = dumping.image.take() {

@@ -27,7 +27,7 @@ use primer_core::{text, topic};
 use primer_diagnostic::Hint;
 use primer_mqtt::{codec::properties, limits::VARINT_MAX};
 
-use crate::format::Properties;
+use crate::format::DumpedProperties;
 
 const MAGIC: &[u8] = b"\x00\xB5\x00mosquitto db";
 const SQLITE_MAGIC: &[u8] = b"SQLite format 3\0";
@@ -60,37 +60,37 @@ pub enum DatabaseError {
 
 /// The parsed contents of a database file.
 #[derive(Debug, Default)]
-pub(super) struct Database<'f> {
+pub(super) struct MosquittoDatabase<'f> {
     /// False if mosquitto wrote the file while running, rather than at shutdown.
     pub(super) is_of_clean_stop: bool,
-    pub(super) messages: BTreeMap<u64, Message<'f>>,
+    pub(super) messages: BTreeMap<u64, MosquittoMessage<'f>>,
     /// Numbers of the retained messages.
     pub(super) retained: Vec<u64>,
-    pub(super) sessions: BTreeMap<&'f str, Session<'f>>,
+    pub(super) sessions: BTreeMap<&'f str, MosquittoSession<'f>>,
     /// For each kind of problem, the number of affected chunks and the offset of the first one.
     pub(super) problems: BTreeMap<&'static str, (usize, usize)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Message<'f> {
+pub(super) struct MosquittoMessage<'f> {
     pub(super) topic: &'f str,
     pub(super) payload: &'f [u8],
-    pub(super) properties: Properties<'f>,
+    pub(super) properties: DumpedProperties<'f>,
     pub(super) qos: u8,
     pub(super) expires_unix_s: Option<u64>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Session<'f> {
+pub(super) struct MosquittoSession<'f> {
     pub(super) expiry_s: u32,
     pub(super) ends_unix_s: Option<u64>,
-    pub(super) subscriptions: Vec<Subscription<'f>>,
+    pub(super) subscriptions: Vec<MosquittoSubscription<'f>>,
     /// Messages to and from the client, in order within each direction.
-    pub(super) deliveries: Vec<Delivery>,
+    pub(super) deliveries: Vec<MosquittoDelivery>,
 }
 
 #[derive(Debug)]
-pub(super) struct Subscription<'f> {
+pub(super) struct MosquittoSubscription<'f> {
     pub(super) filter: &'f str,
     pub(super) qos: u8,
     /// Option bits, encoded as in SUBSCRIBE (MQTT 5.0, 3.8.3.1).
@@ -98,7 +98,7 @@ pub(super) struct Subscription<'f> {
     pub(super) id: Option<u32>,
 }
 
-impl Subscription<'_> {
+impl MosquittoSubscription<'_> {
     pub(super) const fn no_local(&self) -> bool {
         self.options & 0b100 != 0
     }
@@ -109,7 +109,7 @@ impl Subscription<'_> {
 }
 
 #[derive(Debug)]
-pub(super) struct Delivery {
+pub(super) struct MosquittoDelivery {
     pub(super) message: u64,
     pub(super) packet_id: u16,
     pub(super) qos: u8,
@@ -145,49 +145,49 @@ impl Hint for DatabaseError {
 }
 
 /// Result of parsing part of a chunk. The error describes the problem.
-type Read<T> = Result<T, &'static str>;
+type ChunkResult<T> = Result<T, &'static str>;
 
 /// The remaining unparsed bytes.
 struct ChunkReader<'f>(&'f [u8]);
 
 impl<'f> ChunkReader<'f> {
-    fn take(&mut self, len: usize) -> Read<&'f [u8]> {
+    fn take(&mut self, len: usize) -> ChunkResult<&'f [u8]> {
         self.0.split_off(..len).ok_or("truncated record")
     }
 
-    fn array<const N: usize>(&mut self) -> Read<[u8; N]> {
+    fn array<const N: usize>(&mut self) -> ChunkResult<[u8; N]> {
         Ok(self.take(N)?.try_into().expect("N bytes were taken"))
     }
 
-    fn u16(&mut self) -> Read<u16> {
+    fn u16(&mut self) -> ChunkResult<u16> {
         self.array().map(u16::from_be_bytes)
     }
 
-    fn u32(&mut self) -> Read<u32> {
+    fn u32(&mut self) -> ChunkResult<u32> {
         self.array().map(u32::from_be_bytes)
     }
 
     /// Reads a number or a time. Both are far below 2^56, so the byte order can be inferred.
-    fn u64(&mut self) -> Read<u64> {
+    fn u64(&mut self) -> ChunkResult<u64> {
         let bytes = self.array()?;
         Ok(if bytes[7] == 0 { u64::from_le_bytes(bytes) } else { u64::from_be_bytes(bytes) })
     }
 
-    fn time(&mut self) -> Read<Option<u64>> {
+    fn time(&mut self) -> ChunkResult<Option<u64>> {
         Ok(Some(self.u64()?).filter(|time| *time > 0))
     }
 
-    fn qos(&mut self) -> Read<u8> {
+    fn qos(&mut self) -> ChunkResult<u8> {
         let [qos] = self.array()?;
         if qos <= 2 { Ok(qos) } else { Err("QoS above 2") }
     }
 
-    fn text(&mut self, len: u16) -> Read<&'f str> {
+    fn text(&mut self, len: u16) -> ChunkResult<&'f str> {
         std::str::from_utf8(self.take(len.into())?).map_err(|_| "name or topic that is not valid UTF-8")
     }
 
     /// Reads a chunk's type and body.
-    fn chunk(&mut self) -> Read<(u32, Self)> {
+    fn chunk(&mut self) -> ChunkResult<(u32, Self)> {
         let kind = self.u32()?;
         let len = self.u32()?;
         // No version has ever used these types. They indicate a zeroed or overwritten page.
@@ -198,7 +198,7 @@ impl<'f> ChunkReader<'f> {
     }
 
     /// Reads a Variable Byte Integer (MQTT 5.0, 1.5.5).
-    fn varint(&mut self) -> Read<u32> {
+    fn varint(&mut self) -> ChunkResult<u32> {
         let mut value = 0;
         for shift in [0, 7, 14, 21] {
             let [byte] = self.array()?;
@@ -211,13 +211,13 @@ impl<'f> ChunkReader<'f> {
     }
 
     /// Reads the chunk's trailing properties, if any.
-    fn properties(mut self) -> Read<&'f [u8]> {
+    fn properties(mut self) -> ChunkResult<&'f [u8]> {
         let is_whole = self.0.is_empty() || self.varint()? as usize == self.0.len();
         if is_whole { Ok(self.0) } else { Err("inconsistent lengths") }
     }
 
     /// Reads one encoded message property (MQTT 5.0, 2.2.2.2).
-    fn property(&mut self) -> Read<&'f [u8]> {
+    fn property(&mut self) -> ChunkResult<&'f [u8]> {
         let all = self.0;
         match self.array()? {
             [0x01] => drop(self.take(1)?),
@@ -231,25 +231,25 @@ impl<'f> ChunkReader<'f> {
         Ok(&all[..all.len() - self.0.len()])
     }
 
-    fn skip_string(&mut self) -> Read<()> {
+    fn skip_string(&mut self) -> ChunkResult<()> {
         let len = self.u16()?;
         self.take(len.into()).map(drop)
     }
 
-    fn client_id(&mut self, len: u16) -> Read<&'f str> {
+    fn client_id(&mut self, len: u16) -> ChunkResult<&'f str> {
         Some(self.text(len)?).filter(|id| !id.is_empty() && text::is_clean(id)).ok_or("invalid client identifier")
     }
 }
 
 /// Adds the properties that are forwarded to subscribers. mosquitto stores some that MQTT forbids, such as a response
 /// topic with a wildcard. Those are skipped, and an error is returned at the end.
-fn add_properties<'f>(all: &mut Properties<'f>, encoded: &'f [u8]) -> Read<()> {
+fn add_properties<'f>(all: &mut DumpedProperties<'f>, encoded: &'f [u8]) -> ChunkResult<()> {
     const INVALID: &str = "invalid property in a message";
     let mut rest = ChunkReader(encoded);
     let mut result = Ok(());
     while !rest.0.is_empty() {
         let property = rest.property().map_err(|_| INVALID)?;
-        match properties::Properties::of_message(property).map(Properties::of) {
+        match properties::Properties::of_message(property).map(DumpedProperties::of) {
             Ok(one) => all.extend(one),
             Err(_) if matches!(property[0], SUBSCRIPTION_IDENTIFIER | 0x18 | 0x23) => {} // never forwarded
             Err(_) => result = Err(INVALID),
@@ -258,7 +258,7 @@ fn add_properties<'f>(all: &mut Properties<'f>, encoded: &'f [u8]) -> Read<()> {
     result
 }
 
-impl<'f> Database<'f> {
+impl<'f> MosquittoDatabase<'f> {
     pub(super) fn read(file: &'f [u8]) -> Result<Self, DatabaseError> {
         if file.starts_with(SQLITE_MAGIC) {
             return Err(DatabaseError::Sqlite);
@@ -281,7 +281,7 @@ impl<'f> Database<'f> {
 
     // mosquitto omits some `$SYS` messages and some sessions, but still writes chunks that refer to them. Like
     // mosquitto, the reader ignores a reference to a missing message, and creates a missing session.
-    fn read_chunk(&mut self, kind: u32, mut body: ChunkReader<'f>, format: u32) -> Read<()> {
+    fn read_chunk(&mut self, kind: u32, mut body: ChunkReader<'f>, format: u32) -> ChunkResult<()> {
         match kind {
             1 => self.is_of_clean_stop = body.array::<9>()?[8] != 0,
             2 => self.read_message(body)?,
@@ -294,7 +294,7 @@ impl<'f> Database<'f> {
         Ok(())
     }
 
-    fn read_message(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
+    fn read_message(&mut self, mut body: ChunkReader<'f>) -> ChunkResult<()> {
         let number = body.u64()?;
         let expires_unix_s = body.time()?;
         let payload_len = body.u32()?;
@@ -307,13 +307,13 @@ impl<'f> Database<'f> {
         let topic = body.text(topic_len)?;
         topic::check_topic(topic).map_err(|_| "message with an invalid topic")?;
         let payload = body.take(payload_len as usize)?;
-        let mut properties = Properties::default();
+        let mut properties = DumpedProperties::default();
         let result = add_properties(&mut properties, body.properties()?);
-        self.messages.insert(number, Message { topic, payload, properties, qos, expires_unix_s });
+        self.messages.insert(number, MosquittoMessage { topic, payload, properties, qos, expires_unix_s });
         result
     }
 
-    fn read_delivery(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
+    fn read_delivery(&mut self, mut body: ChunkReader<'f>) -> ChunkResult<()> {
         let message = body.u64()?;
         let packet_id = body.u16()?;
         let client_len = body.u16()?;
@@ -334,14 +334,15 @@ impl<'f> Database<'f> {
             (_, 2 | 4 | 11) if is_duplicate => DeliveryPhase::Sent,
             _ => DeliveryPhase::Unsent,
         };
-        let delivery = Delivery { message, packet_id, qos, retain: retain_and_dup >> 4 != 0, phase, subscription_id };
+        let delivery =
+            MosquittoDelivery { message, packet_id, qos, retain: retain_and_dup >> 4 != 0, phase, subscription_id };
         if self.messages.contains_key(&message) {
             self.sessions.entry(client_id).or_default().deliveries.push(delivery);
         }
         Ok(())
     }
 
-    fn read_subscription(&mut self, mut body: ChunkReader<'f>) -> Read<()> {
+    fn read_subscription(&mut self, mut body: ChunkReader<'f>) -> ChunkResult<()> {
         let id = Some(body.u32()?).filter(|id| (1..=VARINT_MAX).contains(id));
         let client_len = body.u16()?;
         let filter_len = body.u16()?;
@@ -350,11 +351,16 @@ impl<'f> Database<'f> {
         let client_id = body.client_id(client_len)?;
         let filter = body.text(filter_len)?;
         topic::check_filter(filter).map_err(|_| "subscription with an invalid topic filter")?;
-        self.sessions.entry(client_id).or_default().subscriptions.push(Subscription { filter, qos, options, id });
+        self.sessions.entry(client_id).or_default().subscriptions.push(MosquittoSubscription {
+            filter,
+            qos,
+            options,
+            id,
+        });
         Ok(())
     }
 
-    fn read_session(&mut self, mut body: ChunkReader<'f>, format: u32) -> Read<()> {
+    fn read_session(&mut self, mut body: ChunkReader<'f>, format: u32) -> ChunkResult<()> {
         let ends_unix_s = body.time()?;
         let expiry_s = body.u32()?;
         body.take(2)?;

@@ -18,11 +18,11 @@ use primer_broker::schema::SubscriptionRecord;
 use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
 
 pub use self::file::DatabaseError;
-use self::file::{Database, Delivery, DeliveryPhase};
+use self::file::{DeliveryPhase, MosquittoDatabase, MosquittoDelivery};
 use super::{
-    dump::{DumpOptions, Secrets, Writer},
-    format::{Base64, Destination, Message, Session},
-    queue_lines::{Queue, QueuePlacement, Sent, Text},
+    dump::{DumpOptions, DumpWriter, Secrets},
+    format::{Base64, DumpDestination, DumpedMessage, DumpedSession},
+    queue_lines::{DumpedPublishOptions, DumpedQueue, QueuePlacement, TextOrBytes},
 };
 
 /// A mosquitto database converted to a dump.
@@ -70,15 +70,15 @@ pub fn convert_mosquitto<'b>(
     program: &str,
     now: SystemTime,
 ) -> Result<ConvertedDatabase, DatabaseError> {
-    let database = Database::read(file)?;
+    let database = MosquittoDatabase::read(file)?;
     let mut converted = ConvertedDatabase { omissions: omissions(&database), ..ConvertedDatabase::default() };
     let mut dump = Vec::new();
-    let mut unseen = |_: &super::Progress| {};
-    let mut writer = Writer::new(&mut dump, &mut unseen);
+    let mut unseen = |_: &super::DumpProgress| {};
+    let mut writer = DumpWriter::new(&mut dump, &mut unseen);
     writer.begin(DumpOptions { program, time: now, secrets: Secrets::Included, part: None, configuration: None }, 0);
 
     let now_unix_s = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let mut destinations = BTreeMap::<MessageOrder, Vec<Destination>>::new();
+    let mut destinations = BTreeMap::<MessageOrder, Vec<DumpDestination>>::new();
     for (client_id, session) in &database.sessions {
         let is_like_bridge = session.subscriptions.iter().all(|sub| sub.no_local() && sub.retain_as_published());
         if let Some(bridge) = bridge_of(client_id, is_like_bridge) {
@@ -107,17 +107,21 @@ pub fn convert_mosquitto<'b>(
     }
     converted.outboxes.retain(|_, count| *count > 0);
     for (bridge, count) in &converted.outboxes {
-        writer.queue(Queue { name: format!("{OF_BRIDGES}{bridge}"), next: *count as u64, ..Queue::default() });
+        writer.queue(DumpedQueue {
+            name: format!("{OF_BRIDGES}{bridge}"),
+            next: *count as u64,
+            ..DumpedQueue::default()
+        });
     }
     for (position, message) in (0..).zip(database.retained.iter().copied()) {
-        let retained = Destination::Retained { position, qos: database.messages[&message].qos, stamp: None };
+        let retained = DumpDestination::Retained { position, qos: database.messages[&message].qos, stamp: None };
         destinations.entry(MessageOrder { behind: message, position: 0, message }).or_default().push(retained);
     }
     converted.retained = database.retained.len();
 
     for (sequence, (turn, to)) in (1..).zip(destinations) {
         let message = &database.messages[&turn.message];
-        writer.message(Message {
+        writer.message(DumpedMessage {
             sequence,
             topic: Cow::Borrowed(message.topic),
             payload: Base64(Cow::Borrowed(message.payload)),
@@ -131,7 +135,7 @@ pub fn convert_mosquitto<'b>(
 }
 
 /// Returns a warning for each thing in the database that cannot be imported.
-fn omissions(database: &Database<'_>) -> Vec<String> {
+fn omissions(database: &MosquittoDatabase<'_>) -> Vec<String> {
     let mut all = Vec::new();
     if !database.is_of_clean_stop {
         let text = "mosquitto was still running when it wrote this file, so later changes are missing\n\
@@ -155,8 +159,13 @@ fn omissions(database: &Database<'_>) -> Vec<String> {
 
 /// Returns a warning if a bridge's session has messages that the remote may receive twice. `imported` is the number of
 /// messages from the bridge's other sessions.
-fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>, imported: usize) -> Option<String> {
-    let is_exchange = |delivery: &Delivery| {
+fn duplicates_warning(
+    bridge: &str,
+    client_id: &str,
+    session: &file::MosquittoSession<'_>,
+    imported: usize,
+) -> Option<String> {
+    let is_exchange = |delivery: &MosquittoDelivery| {
         delivery.qos == 2 && matches!(delivery.phase, DeliveryPhase::Sent | DeliveryPhase::Released)
     };
     let reason = if imported > 0 && !session.deliveries.is_empty() {
@@ -167,11 +176,11 @@ fn duplicates_warning(bridge: &str, client_id: &str, session: &file::Session<'_>
     Some(format!("bridge {bridge:?} may send duplicate messages: {reason}"))
 }
 
-fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -> Session<'static> {
+fn session_line(client_id: &str, session: &file::MosquittoSession<'_>, now_unix_s: u64) -> DumpedSession<'static> {
     // Sessions from an older format have an expiry of 0, and mosquitto keeps them forever.
     let expiry_s = Some(session.expiry_s).filter(|seconds| (1..u32::MAX).contains(seconds));
     let gone_unix_s = session.ends_unix_s.zip(expiry_s).map(|(end, expiry_s)| end.saturating_sub(expiry_s.into()));
-    let subscription = |one: &file::Subscription<'_>| {
+    let subscription = |one: &file::MosquittoSubscription<'_>| {
         let record = SubscriptionRecord {
             qos: one.qos.into(),
             no_local: one.no_local(),
@@ -182,7 +191,7 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
         (one.filter.to_owned(), record)
     };
     let released = session.deliveries.iter().filter(|delivery| delivery.phase == DeliveryPhase::Released);
-    Session {
+    DumpedSession {
         client_id: client_id.to_owned(),
         expiry_s,
         gone_unix_ms: Some(gone_unix_s.unwrap_or(now_unix_s).min(now_unix_s) * 1000),
@@ -197,9 +206,9 @@ fn session_line(client_id: &str, session: &file::Session<'_>, now_unix_s: u64) -
 
 /// Returns a session's deliveries whose phase matches `is_wanted`, each with its sort key in the dump.
 fn ordered_deliveries<'s>(
-    session: &'s file::Session<'_>,
+    session: &'s file::MosquittoSession<'_>,
     is_wanted: fn(DeliveryPhase) -> bool,
-) -> impl Iterator<Item = (MessageOrder, &'s Delivery)> {
+) -> impl Iterator<Item = (MessageOrder, &'s MosquittoDelivery)> {
     let wanted = session.deliveries.iter().filter(move |delivery| is_wanted(delivery.phase));
     let mut youngest = 0;
     (0..).zip(wanted).map(move |(position, delivery)| {
@@ -213,8 +222,8 @@ fn ordered_deliveries<'s>(
 /// Adds the session as a destination of each message queued for it. Returns the number of messages.
 fn add_queued_messages(
     client_id: &str,
-    session: &file::Session<'_>,
-    all: &mut BTreeMap<MessageOrder, Vec<Destination>>,
+    session: &file::MosquittoSession<'_>,
+    all: &mut BTreeMap<MessageOrder, Vec<DumpDestination>>,
 ) -> usize {
     // mosquitto assigns packet IDs as it queues messages, so they repeat in a long queue.
     let released = session.deliveries.iter().filter(|delivery| delivery.phase == DeliveryPhase::Released);
@@ -223,8 +232,8 @@ fn add_queued_messages(
     for (turn, delivery) in
         ordered_deliveries(session, |phase| matches!(phase, DeliveryPhase::Unsent | DeliveryPhase::Sent))
     {
-        let Delivery { packet_id, qos, retain, phase, subscription_id, .. } = *delivery;
-        all.entry(turn).or_default().push(Destination::Session {
+        let MosquittoDelivery { packet_id, qos, retain, phase, subscription_id, .. } = *delivery;
+        all.entry(turn).or_default().push(DumpDestination::Session {
             client_id: client_id.to_owned(),
             position: count as u64,
             qos,
@@ -239,8 +248,14 @@ fn add_queued_messages(
     count
 }
 
-fn outbox_destination(bridge: &str, position: usize, topic: &str, delivery: &Delivery, now_unix_s: u64) -> Destination {
-    Destination::Queue(QueuePlacement {
+fn outbox_destination(
+    bridge: &str,
+    position: usize,
+    topic: &str,
+    delivery: &MosquittoDelivery,
+    now_unix_s: u64,
+) -> DumpDestination {
+    DumpDestination::Queue(QueuePlacement {
         name: format!("{OF_BRIDGES}{bridge}"),
         position: position as u64,
         priority: PRIORITY_DEFAULT,
@@ -248,11 +263,11 @@ fn outbox_destination(bridge: &str, position: usize, topic: &str, delivery: &Del
         due_unix_ms: None,
         expires_unix_ms: None,
         publisher: None,
-        key: Some(Text(topic.as_bytes().into())),
+        key: Some(TextOrBytes(topic.as_bytes().into())),
         id: None,
         dead: None,
         user: None,
-        sent: Some(Sent { qos: delivery.qos, retain: delivery.retain, hops: 0 }),
+        sent: Some(DumpedPublishOptions { qos: delivery.qos, retain: delivery.retain, hops: 0 }),
         message_id: None,
     })
 }

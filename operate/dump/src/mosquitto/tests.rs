@@ -36,14 +36,14 @@ fn import(more: &[Vec<u8>]) -> ConvertedDatabase {
     let converted = convert_mosquitto(&file, |_, _| None, "test", SystemTime::now()).unwrap();
     let directory = primer_scratch::ScratchDir::new("mosquitto");
     let store = primer::StoreOptions::default();
-    let restore = crate::Restore {
+    let restore = crate::RestoreOptions {
         directory: directory.join("d"),
         store,
         existing: crate::ExistingData::Refuse,
         holds: false,
         redact: |_, _, _| None,
     };
-    let dump = crate::Source::Stream(Box::new(std::io::Cursor::new(converted.dump.clone())));
+    let dump = crate::DumpSource::Stream(Box::new(std::io::Cursor::new(converted.dump.clone())));
     crate::restore(restore, dump, &mut |_| {}).unwrap();
     converted
 }

@@ -15,11 +15,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     permission_sets::{self, PermissionSet},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
-use crate::{app::AppState, error::Answer, guard::Audit, options::Role};
+use crate::{app::AppState, error::ApiResult, guard::AuditDetail, options::Role};
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(
         Role::Administrator,
         [
@@ -47,7 +47,7 @@ struct Accounts {
 
 /// Lists the users, their permission sets, and the active ACL rules.
 #[utoipa::path(get, path = "/api/v5/access", responses((status = 200, body = Accounts)))]
-async fn get_access(app: AppState) -> Answer<Accounts> {
+async fn get_access(app: AppState) -> ApiResult<Accounts> {
     let Json(list) = app.call(GetAccess {}).await?;
     Ok(app.console.scan(|_| Json(Accounts { permission_sets: permission_sets::by_user(&list.rules), list })).await?)
 }
@@ -59,7 +59,7 @@ async fn get_access(app: AppState) -> Answer<Accounts> {
     params(GetRights),
     responses((status = 200, body = EffectiveRights))
 )]
-async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<EffectiveRights> {
+async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> ApiResult<EffectiveRights> {
     app.call(request).await
 }
 
@@ -72,7 +72,7 @@ async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> Answer<E
 )]
 async fn create_user(app: AppState, Json(request): Json<CreateUser>) -> impl IntoResponse {
     let preset = request.permissions.map(|preset| format!(" {preset:?}").to_lowercase()).unwrap_or_default();
-    (Extension(Audit::Detail(format!("{}{preset}", request.name))), app.call(request).await)
+    (Extension(AuditDetail::Detail(format!("{}{preset}", request.name))), app.call(request).await)
 }
 
 /// Either a password or its hash.
@@ -91,7 +91,11 @@ struct NewPassword {
     request_body = NewPassword,
     responses((status = 200, body = AccessChanged))
 )]
-async fn set_password(app: AppState, Path(name): Path<String>, Json(new): Json<NewPassword>) -> Answer<AccessChanged> {
+async fn set_password(
+    app: AppState,
+    Path(name): Path<String>,
+    Json(new): Json<NewPassword>,
+) -> ApiResult<AccessChanged> {
     let NewPassword { password, password_hash } = new;
     app.call(SetPassword(CreateUser { name, password, password_hash, permissions: None, topic: None })).await
 }
@@ -115,7 +119,7 @@ struct NewRights {
 )]
 async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<NewRights>) -> impl IntoResponse {
     let NewRights { permissions, topic } = new;
-    let detail = Audit::Detail(format!("{permissions:?}").to_lowercase());
+    let detail = AuditDetail::Detail(format!("{permissions:?}").to_lowercase());
     (Extension(detail), app.call(SetRights { name, permissions, topic }).await)
 }
 
@@ -123,7 +127,7 @@ async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<New
 #[utoipa::path(
     delete, path = "/api/v5/access/users/{name}", responses((status = 200, body = AccessChanged))
 )]
-async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessChanged> {
+async fn delete_user(app: AppState, Path(name): Path<String>) -> ApiResult<AccessChanged> {
     app.call(DeleteUser { name }).await
 }
 
@@ -135,7 +139,7 @@ async fn delete_user(app: AppState, Path(name): Path<String>) -> Answer<AccessCh
     responses((status = 200, body = AccessChanged))
 )]
 async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResponse {
-    (Extension(Audit::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
+    (Extension(AuditDetail::Detail(rule.to_string())), app.call(AddAclRule(rule)).await)
 }
 
 /// Deletes the ACL rule that matches all parameters exactly.
@@ -151,7 +155,7 @@ async fn add_acl_rule(app: AppState, Json(rule): Json<AclRule>) -> impl IntoResp
     responses((status = 200, body = AccessChanged))
 )]
 async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl IntoResponse {
-    (Extension(Audit::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
+    (Extension(AuditDetail::Detail(rule.to_string())), app.call(RemoveAclRule(rule)).await)
 }
 
 /// Enables or disables mandatory authentication or ACL enforcement for all clients.
@@ -163,5 +167,5 @@ async fn remove_acl_rule(app: AppState, Query(rule): Query<AclRule>) -> impl Int
 )]
 async fn set_requirement(app: AppState, Json(request): Json<SetRequirement>) -> impl IntoResponse {
     let detail = format!("{:?} {}", request.name, if request.is_on { "on" } else { "off" });
-    (Extension(Audit::Detail(detail.to_lowercase())), app.call(request).await)
+    (Extension(AuditDetail::Detail(detail.to_lowercase())), app.call(request).await)
 }

@@ -21,7 +21,7 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 /// Nodes that an answer is about.
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Scope {
+pub(super) struct ScopeParam {
     /// Restricts the response to one node. By default, it covers the whole cluster, and the `x-missing-nodes` header
     /// lists any nodes that did not respond.
     pub(super) node: Option<String>,
@@ -35,7 +35,7 @@ pub(super) struct ClusterResponse<T> {
 
 pub(super) type ClusterAnswer<T> = Result<ClusterResponse<T>, ApiError>;
 
-impl Scope {
+impl ScopeParam {
     /// Returns the reply of this node, and then the others by name. Fails if a single node is wanted, and is unknown or
     /// silent.
     pub(super) async fn ask<R: Call<State = App>>(

@@ -15,17 +15,17 @@ use serde::Deserialize;
 
 use super::{
     aggregate::missing_header,
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    auth::caller::Caller,
+    auth::caller::HttpCaller,
     error::ApiError,
     limits::BODY_BYTES_MAX,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Administrator, [routes!(download_backup)]);
 }
 
@@ -47,12 +47,12 @@ struct BackupOptions {
 )]
 async fn download_backup(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     Query(options): Query<BackupOptions>,
 ) -> Result<impl IntoResponse, ApiError> {
     let without_secrets = options.without_secrets.unwrap_or(false);
     let Json(started) = app.call(StartBackup { without_secrets }).await?;
-    let download = Download { app: Arc::clone(&app), backup: started.backup };
+    let download = BackupResponse { app: Arc::clone(&app), backup: started.backup };
     // The guard does not audit GET requests, but this one exposes every message.
     let kind = if without_secrets { "without" } else { "with" };
     app.console.record_change(&caller.actor, &format!("GET /backup {kind} secrets"));
@@ -61,17 +61,17 @@ async fn download_backup(
     let lack = if started.missing.is_empty() && started.configuration_error.is_none() { "" } else { "-incomplete" };
     let disposition = format!("attachment; filename=\"primer-{time}-{kind}-secrets{lack}.jsonl.gz\"");
     let headers = [(CONTENT_TYPE, "application/gzip".to_owned()), (CONTENT_DISPOSITION, disposition)];
-    let chunks = futures_util::stream::try_unfold(Some(download), Download::next_chunk);
+    let chunks = futures_util::stream::try_unfold(Some(download), BackupResponse::next_chunk);
     Ok((headers, missing_header(&started.missing), Body::from_stream(chunks)))
 }
 
 /// Backup that is being sent. Dropping the value ends the backup, as when the caller hangs up.
-struct Download {
+struct BackupResponse {
     app: Arc<App>,
     backup: String,
 }
 
-impl Download {
+impl BackupResponse {
     /// Returns the next bytes, and the download unless they are the last. An error cuts the connection.
     async fn next_chunk(download: Option<Self>) -> Result<Option<(Vec<u8>, Option<Self>)>, CommandError> {
         let Some(download) = download else { return Ok(None) };
@@ -82,7 +82,7 @@ impl Download {
     }
 }
 
-impl Drop for Download {
+impl Drop for BackupResponse {
     fn drop(&mut self) {
         let app = Arc::clone(&self.app);
         let request = EndBackup { backup: std::mem::take(&mut self.backup) };

@@ -13,17 +13,17 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     pagination::{Page, Paging, read_time, time},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::AppState,
-    auth::caller::Caller,
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    auth::caller::HttpCaller,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_bans)]);
     all.add(Role::Operator, [routes!(create_ban), routes!(delete_ban)]);
 }
@@ -70,7 +70,7 @@ struct NewBan {
 }
 
 /// Operators ban single clients. The ban of a user or an address can shut out many, and needs an administrator.
-fn check_role(caller: &Caller, kind: BanKind) -> Result<(), ApiError> {
+fn check_role(caller: &HttpCaller, kind: BanKind) -> Result<(), ApiError> {
     caller.require(if matches!(kind, BanKind::ClientId) { Role::Operator } else { Role::Administrator })
 }
 
@@ -78,7 +78,7 @@ fn check_role(caller: &Caller, kind: BanKind) -> Result<(), ApiError> {
 #[utoipa::path(
     get, path = "/api/v5/banned", params(Paging), responses((status = 200, body = Page<Banned>))
 )]
-async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>> {
+async fn list_bans(app: AppState, paging: Query<Paging>) -> ApiResult<Page<Banned>> {
     let request = ListActiveBans { skip: Some(paging.skip()), limit: Some(paging.limit()) };
     Ok(Json(paging.of_listing(app.list(request).await?)))
 }
@@ -89,7 +89,7 @@ async fn list_bans(app: AppState, paging: Query<Paging>) -> Answer<Page<Banned>>
 )]
 async fn create_ban(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     Json(new): Json<NewBan>,
 ) -> Result<impl IntoResponse, ApiError> {
     check_role(&caller, new.r#as)?;
@@ -109,12 +109,16 @@ async fn create_ban(
     let by = Some(new.by.unwrap_or_else(|| caller.actor.name.to_string()));
     let request = CreateBan { r#as: new.r#as, who: new.who, by, reason: new.reason, until_unix_ms, replace: None };
     let Json(ban) = app.call(request).await?;
-    Ok((Extension(Audit::Detail(ban.who.clone())), Json(Banned::from(ban))))
+    Ok((Extension(AuditDetail::Detail(ban.who.clone())), Json(Banned::from(ban))))
 }
 
 /// Deletes a ban. Operators can only delete `clientid` bans.
 #[utoipa::path(delete, path = "/api/v5/banned/{as}/{who}", responses((status = 204)))]
-async fn delete_ban(app: AppState, caller: Extension<Caller>, Path((kind, who)): Path<(BanKind, String)>) -> Done {
+async fn delete_ban(
+    app: AppState,
+    caller: Extension<HttpCaller>,
+    Path((kind, who)): Path<(BanKind, String)>,
+) -> EmptyResult {
     check_role(&caller, kind)?;
     app.run(DeleteBan { r#as: kind, who }).await
 }

@@ -19,18 +19,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
-    routes::{Routes, routes},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{AppState, this_node},
-    auth::caller::Caller,
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    auth::caller::HttpCaller,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_bridges), routes!(get_bridge), routes!(get_bridge_metrics)]);
     all.add(
         Role::Operator,
@@ -89,9 +89,9 @@ fn bare(id: &str) -> String {
 
 /// Lists bridges, sorted by name, with counters aggregated across all nodes.
 #[utoipa::path(
-    get, path = "/api/v5/bridges", params(Scope), responses((status = 200, body = Vec<BridgeRow>))
+    get, path = "/api/v5/bridges", params(ScopeParam), responses((status = 200, body = Vec<BridgeRow>))
 )]
-async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<BridgeRow>> {
+async fn list_bridges(app: AppState, query: Query<ScopeParam>) -> ClusterAnswer<Vec<BridgeRow>> {
     if app.console.node().backend().commands("bridge").is_none() {
         return Ok(ClusterResponse { body: Vec::new(), missing: Vec::new() });
     }
@@ -101,13 +101,13 @@ async fn list_bridges(app: AppState, query: Query<Scope>) -> ClusterAnswer<Vec<B
 
 /// Returns a bridge, with counters aggregated across all nodes.
 #[utoipa::path(
-    get, path = "/api/v5/bridges/{name}", params(Scope), responses((status = 200, body = BridgeDetails))
+    get, path = "/api/v5/bridges/{name}", params(ScopeParam), responses((status = 200, body = BridgeDetails))
 )]
 async fn get_bridge(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     name: Path<String>,
-    query: Query<Scope>,
+    query: Query<ScopeParam>,
 ) -> ClusterAnswer<BridgeDetails> {
     let Json(mut bridge) = app.call(GetBridge { name: bare(&name), node: query.0.node }).await?;
     if caller.require(Role::Administrator).is_err() {
@@ -120,7 +120,7 @@ async fn get_bridge(
 #[utoipa::path(
     get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
 )]
-async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeMetrics> {
+async fn get_bridge_metrics(app: AppState, name: Path<String>) -> ApiResult<BridgeMetrics> {
     let request = GetBridge { name: bare(&name), node: this_node(app.console.node()) };
     let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } = app.call(request).await?.0.status;
     let metrics = BTreeMap::from([
@@ -142,7 +142,7 @@ async fn get_bridge_metrics(app: AppState, name: Path<String>) -> Answer<BridgeM
     responses((status = 201, body = BridgeDetails))
 )]
 async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<impl IntoResponse, ApiError> {
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(new.name.clone())), app.call(new).await?))
+    Ok((StatusCode::CREATED, Extension(AuditDetail::Detail(new.name.clone())), app.call(new).await?))
 }
 
 /// Updates the given fields of a bridge. Set a field to `null` to restore its default.
@@ -152,25 +152,25 @@ async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<i
     request_body = BTreeMap<String, Value>,
     responses((status = 200, body = BridgeDetails))
 )]
-async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> Answer<BridgeDetails> {
+async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> ApiResult<BridgeDetails> {
     app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
 }
 
 /// Deletes a bridge. Lanes that still contain messages are kept as queues.
 #[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
-async fn delete_bridge(app: AppState, name: Path<String>) -> Done {
+async fn delete_bridge(app: AppState, name: Path<String>) -> EmptyResult {
     app.run(DeleteBridge { name: bare(&name) }).await
 }
 
 /// Pauses a bridge and closes its connection. Messages continue to accumulate in the outbox.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
-async fn pause_bridge(app: AppState, name: Path<String>) -> Done {
+async fn pause_bridge(app: AppState, name: Path<String>) -> EmptyResult {
     app.run(PauseBridge { name: bare(&name) }).await
 }
 
 /// Resumes a paused bridge.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
-async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
+async fn resume_bridge(app: AppState, name: Path<String>) -> EmptyResult {
     app.run(ResumeBridge { name: bare(&name) }).await
 }
 
@@ -179,7 +179,7 @@ async fn resume_bridge(app: AppState, name: Path<String>) -> Done {
     post, path = "/api/v5/bridges/{name}/retry", params(RetryParams),
     responses((status = 200, body = BridgeRetried))
 )]
-async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParams>) -> Answer<BridgeRetried> {
+async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParams>) -> ApiResult<BridgeRetried> {
     let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
     Ok(Json(answer.outcome))
 }
@@ -188,7 +188,7 @@ async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParam
 #[utoipa::path(
     post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
 )]
-async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> {
+async fn sync_bridge(app: AppState, name: Path<String>) -> ApiResult<BridgeSynced> {
     Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
 }
 
@@ -196,6 +196,6 @@ async fn sync_bridge(app: AppState, name: Path<String>) -> Answer<BridgeSynced> 
 #[utoipa::path(
     post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
 )]
-async fn test_bridge(app: AppState, name: Path<String>) -> Answer<BridgeTrial> {
+async fn test_bridge(app: AppState, name: Path<String>) -> ApiResult<BridgeTrial> {
     app.call(TestBridge { name: bare(&name) }).await
 }

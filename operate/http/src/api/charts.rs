@@ -8,19 +8,19 @@ use primer_broker::admin::console::Replies;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
-    routes::{Routes, routes},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
     monitor::{
-        charts::{Slot, Slots, Window},
+        charts::{ChartSlot, ChartWindow, Slots},
         readings::Subject,
     },
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(get_history), routes!(get_chart)]);
 }
 
@@ -28,7 +28,7 @@ pub(super) fn add(all: &mut Routes) {
 pub(super) struct GetChart {
     subject: Subject,
     name: String,
-    window: Window,
+    window: ChartWindow,
 }
 
 impl Call for GetChart {
@@ -51,12 +51,15 @@ struct TimeRangeParams {
 }
 
 impl TimeRangeParams {
-    fn window(&self, app: &App) -> Window {
-        Window { now_unix_ms: app.console.node().backend().clock().unix_ms(), seconds: self.latest.unwrap_or(3_600) }
+    fn window(&self, app: &App) -> ChartWindow {
+        ChartWindow {
+            now_unix_ms: app.console.node().backend().clock().unix_ms(),
+            seconds: self.latest.unwrap_or(3_600),
+        }
     }
 }
 
-async fn gather(app: &Arc<App>, scope: &Scope, request: GetChart) -> ClusterAnswer<Slots> {
+async fn gather(app: &Arc<App>, scope: &ScopeParam, request: GetChart) -> ClusterAnswer<Slots> {
     let subject = request.subject;
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let by_node: Vec<Slots> = by_node.into_iter().map(|(_, slots)| slots).collect();
@@ -74,7 +77,7 @@ fn merge(subject: Subject, by_node: &[Slots], has_missing_nodes: bool) -> Slots 
         slot.interval_ms = slot.interval_ms.max(part.interval_ms);
         slot.values = subject.join(slot.values, part.values);
     }
-    all.retain(|end_unix_ms, Slot { values, .. }| {
+    all.retain(|end_unix_ms, ChartSlot { values, .. }| {
         // A node's own session counts say nothing about the traffic on other nodes.
         let has_levels = subject != Subject::Node && values.levels != [0; 3];
         let is_complete = !has_missing_nodes && by_node.iter().all(|slots| slots.contains_key(end_unix_ms));
@@ -101,12 +104,16 @@ struct Point {
 
 /// Returns message traffic over time, oldest first. The latest data point is 10 to 20 seconds old.
 #[utoipa::path(
-    get, path = "/api/v5/monitor", params(TimeRangeParams, Scope), responses((status = 200, body = Vec<Point>))
+    get, path = "/api/v5/monitor", params(TimeRangeParams, ScopeParam), responses((status = 200, body = Vec<Point>))
 )]
-async fn get_history(app: AppState, query: Query<TimeRangeParams>, scope: Query<Scope>) -> ClusterAnswer<Vec<Point>> {
+async fn get_history(
+    app: AppState,
+    query: Query<TimeRangeParams>,
+    scope: Query<ScopeParam>,
+) -> ClusterAnswer<Vec<Point>> {
     let request = GetChart { subject: Subject::Node, name: String::new(), window: query.window(&app) };
     let ClusterResponse { body, missing } = gather(&app, &scope, request).await?;
-    let point = |(time_stamp, Slot { interval_ms, values }): (u64, Slot)| {
+    let point = |(time_stamp, ChartSlot { interval_ms, values }): (u64, ChartSlot)| {
         let [received, sent, dropped] = values.counts;
         let [connections, live_connections, subscriptions] = values.levels;
         Point { time_stamp, interval_ms, received, sent, dropped, connections, live_connections, subscriptions }
@@ -134,19 +141,19 @@ struct ChartPoint {
 #[utoipa::path(
     get,
     path = "/api/v5/charts/{kind}/{name}",
-    params(TimeRangeParams, Scope),
+    params(TimeRangeParams, ScopeParam),
     responses((status = 200, body = Vec<ChartPoint>))
 )]
 async fn get_chart(
     app: AppState,
     Path((subject, name)): Path<(Subject, String)>,
     query: Query<TimeRangeParams>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Vec<ChartPoint>> {
     let request = GetChart { subject, name, window: query.window(&app) };
     let ClusterResponse { body, missing } = gather(&app, &scope, request).await?;
     let (counts, levels) = subject.names();
-    let point = |(time_stamp, Slot { interval_ms, values }): (u64, Slot)| ChartPoint {
+    let point = |(time_stamp, ChartSlot { interval_ms, values }): (u64, ChartSlot)| ChartPoint {
         time_stamp,
         interval_ms,
         counts: counts.iter().copied().zip(values.counts).collect(),
@@ -161,7 +168,7 @@ mod tests {
     use crate::monitor::readings::ChartValues;
 
     fn slots(counts: &[(u64, u64)]) -> Slots {
-        let slot = |count| Slot { interval_ms: 1, values: ChartValues { counts: [count, 0, 0], levels: [0; 3] } };
+        let slot = |count| ChartSlot { interval_ms: 1, values: ChartValues { counts: [count, 0, 0], levels: [0; 3] } };
         counts.iter().map(|(end, count)| (*end, slot(*count))).collect()
     }
 

@@ -17,18 +17,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope, missing_header},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam, missing_header},
     pagination::{Page, Paging, check_bulk, read_time, time},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    error::{Answer, ApiError},
-    guard::Audit,
+    error::{ApiError, ApiResult},
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_clients), routes!(scroll_clients), routes!(get_client)]);
     all.add(
         Role::Operator,
@@ -104,7 +104,7 @@ enum ConnState {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Filter {
+struct ClientFilter {
     clientid: Option<String>,
     username: Option<String>,
     /// Substring of the client ID.
@@ -126,8 +126,8 @@ struct Filter {
     cursor: Option<String>,
 }
 
-impl Filter {
-    fn into_request(self, paging: Paging, scope: Scope) -> Result<ListClients, ApiError> {
+impl ClientFilter {
+    fn into_request(self, paging: Paging, scope: ScopeParam) -> Result<ListClients, ApiError> {
         let bound = |name, text: Option<String>| text.map(|text| read_time(name, &text, 1)).transpose();
         Ok(ListClients {
             client: self.clientid,
@@ -162,14 +162,14 @@ fn read_cursor(text: &str) -> Result<ClientCursor, ApiError> {
 #[utoipa::path(
     get,
     path = "/api/v5/clients",
-    params(Paging, Filter, Scope),
+    params(Paging, ClientFilter, ScopeParam),
     responses((status = 200, body = Page<Client>))
 )]
 async fn list_clients(
     app: AppState,
     paging: Query<Paging>,
-    filter: Query<Filter>,
-    scope: Query<Scope>,
+    filter: Query<ClientFilter>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Value>> {
     let Query(mut filter) = filter;
     let fields = filter.fields.take();
@@ -193,21 +193,21 @@ async fn list_clients(
 #[utoipa::path(
     get,
     path = "/api/v5/clients_v2",
-    params(Paging, Filter, Scope),
+    params(Paging, ClientFilter, ScopeParam),
     responses((status = 200, body = Page<Client>))
 )]
 async fn scroll_clients(
     app: AppState,
     paging: Query<Paging>,
-    filter: Query<Filter>,
-    scope: Query<Scope>,
+    filter: Query<ClientFilter>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Value>> {
     list_clients(app, paging, filter, scope).await
 }
 
 /// Returns a client, regardless of which node it is connected to.
 #[utoipa::path(get, path = "/api/v5/clients/{clientid}", responses((status = 200, body = Client)))]
-async fn get_client(app: AppState, Path(client): Path<String>) -> Answer<Client> {
+async fn get_client(app: AppState, Path(client): Path<String>) -> ApiResult<Client> {
     Ok(Json(app.call_for_client(GetClient { client }).await?.into()))
 }
 
@@ -227,7 +227,7 @@ async fn disconnect(
 ) -> Result<impl IntoResponse, ApiError> {
     let discards = query.discard == Some(true);
     app.call_for_client(DisconnectClient { client: id.0, discard: query.discard }).await?;
-    Ok((discards.then(|| Extension(Audit::Detail("(session deleted)".to_owned()))), StatusCode::NO_CONTENT))
+    Ok((discards.then(|| Extension(AuditDetail::Detail("(session deleted)".to_owned()))), StatusCode::NO_CONTENT))
 }
 
 /// Disconnects multiple clients.
@@ -237,7 +237,7 @@ async fn disconnect(
 async fn disconnect_all(app: AppState, ids: Json<Vec<String>>) -> Result<impl IntoResponse, ApiError> {
     check_bulk(&ids)?;
     let Json(disconnected) = app.call(DisconnectClients { ids: ids.to_vec(), wait: None }).await?;
-    Ok((Extension(Audit::Detail(ids.join(", "))), missing_header(&disconnected.missing), StatusCode::NO_CONTENT))
+    Ok((Extension(AuditDetail::Detail(ids.join(", "))), missing_header(&disconnected.missing), StatusCode::NO_CONTENT))
 }
 
 #[derive(PartialEq, Deserialize, utoipa::ToSchema)]
@@ -286,7 +286,7 @@ async fn list_messages(
     in_flight: bool,
     paging: Paging,
     query: SessionMessageParams,
-) -> Answer<HeldPage> {
+) -> ApiResult<HeldPage> {
     const END: &str = "end_of_data";
     let from = match query.position.as_deref() {
         None | Some("none") => 0,
@@ -332,7 +332,7 @@ async fn list_waiting(
     id: Path<String>,
     paging: Query<Paging>,
     query: Query<SessionMessageParams>,
-) -> Answer<HeldPage> {
+) -> ApiResult<HeldPage> {
     list_messages(&app, id.0, false, *paging, query.0).await
 }
 
@@ -348,6 +348,6 @@ async fn list_in_flight(
     id: Path<String>,
     paging: Query<Paging>,
     query: Query<SessionMessageParams>,
-) -> Answer<HeldPage> {
+) -> ApiResult<HeldPage> {
     list_messages(&app, id.0, true, *paging, query.0).await
 }

@@ -21,18 +21,18 @@ use primer_registry::{
 use serde_json::{Map, Value};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
-    routes::{Routes, routes},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState, with_path},
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     limits::{AUDITED_NAMES_MAX, ROWS_MAX},
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_devices), routes!(count_devices), routes!(get_device), routes!(list_claims)]);
     all.add(Role::Operator, [routes!(approve_device), routes!(rebirth_device)]);
     all.add(Role::Administrator, [routes!(add_devices), routes!(update_device), routes!(remove_device)]);
@@ -40,14 +40,14 @@ pub(super) fn add(all: &mut Routes) {
 }
 
 /// Carries out a command of the registry.
-pub(super) async fn call<C: Command>(app: &App, request: C) -> Answer<C::Answer> {
+pub(super) async fn call<C: Command>(app: &App, request: C) -> ApiResult<C::Answer> {
     if app.console.node().backend().commands(C::HANDLER).is_none() {
         return Err(ApiError::missing("device registry is disabled").with_hint("set `devices.registry = true`"));
     }
     app.call(request).await
 }
 
-async fn run(app: &App, request: impl Command) -> Done {
+async fn run(app: &App, request: impl Command) -> EmptyResult {
     call(app, request).await.map(|_| StatusCode::NO_CONTENT)
 }
 
@@ -55,21 +55,25 @@ async fn run(app: &App, request: impl Command) -> Done {
 #[utoipa::path(
     get, path = "/api/v5/devices", params(ListDevices), responses((status = 200, body = DevicePage))
 )]
-async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> Answer<DevicePage> {
+async fn list_devices(app: AppState, Query(request): Query<ListDevices>) -> ApiResult<DevicePage> {
     call(&app, ListDevices { max: request.max.map(|max| max.clamp(1, ROWS_MAX)), ..request }).await
 }
 
 /// Returns device counts by state.
 #[utoipa::path(get, path = "/api/v5/devices_count", responses((status = 200, body = DeviceCounts)))]
-async fn count_devices(app: AppState) -> Answer<DeviceCounts> {
+async fn count_devices(app: AppState) -> ApiResult<DeviceCounts> {
     call(&app, StatDevices {}).await
 }
 
 /// Returns a device with its counters, its products and the names of its twins.
 #[utoipa::path(
-    get, path = "/api/v5/devices/{id}", params(Scope), responses((status = 200, body = DeviceDetails))
+    get, path = "/api/v5/devices/{id}", params(ScopeParam), responses((status = 200, body = DeviceDetails))
 )]
-async fn get_device(app: AppState, Path(id): Path<String>, Query(scope): Query<Scope>) -> ClusterAnswer<DeviceDetails> {
+async fn get_device(
+    app: AppState,
+    Path(id): Path<String>,
+    Query(scope): Query<ScopeParam>,
+) -> ClusterAnswer<DeviceDetails> {
     let Json(body) = call(&app, GetDevice { id, node: scope.node }).await?;
     Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
@@ -84,7 +88,7 @@ async fn add_devices(app: AppState, Json(new): Json<AddDevices>) -> Result<impl 
         Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
         _ => new.ids.join(", "),
     };
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(detail)), call(&app, new).await?))
+    Ok((StatusCode::CREATED, Extension(AuditDetail::Detail(detail)), call(&app, new).await?))
 }
 
 /// Updates a registered device. The device is disconnected unless only its tags change.
@@ -100,30 +104,30 @@ async fn update_device(
     let change: UpdateDevice = with_path(body, "id", id)?;
     let detail = change.secret.map(|is_new| if is_new { "new secret" } else { "secret removed" });
     let changed = call(&app, change).await?;
-    Ok((detail.map(|detail| Extension(Audit::Detail(detail.to_owned()))), changed))
+    Ok((detail.map(|detail| Extension(AuditDetail::Detail(detail.to_owned()))), changed))
 }
 
 /// Deletes a device, including its secret, session, presence, twins and Home Assistant entities.
 #[utoipa::path(delete, path = "/api/v5/devices/{id}", responses((status = 204)))]
-async fn remove_device(app: AppState, Path(id): Path<String>) -> Done {
+async fn remove_device(app: AppState, Path(id): Path<String>) -> EmptyResult {
     run(&app, RemoveDevice { id }).await
 }
 
 /// Approves a pending device. It receives its credentials on its next provisioning request.
 #[utoipa::path(post, path = "/api/v5/devices/{id}/approve", responses((status = 204)))]
-async fn approve_device(app: AppState, Path(id): Path<String>) -> Done {
+async fn approve_device(app: AppState, Path(id): Path<String>) -> EmptyResult {
     run(&app, ApproveDevice { id }).await
 }
 
 /// Sends a rebirth request to the Sparkplug edge node `GROUP/NODE`.
 #[utoipa::path(post, path = "/api/v5/devices/{id}/rebirth", responses((status = 204)))]
-async fn rebirth_device(app: AppState, Path(id): Path<String>) -> Done {
+async fn rebirth_device(app: AppState, Path(id): Path<String>) -> EmptyResult {
     run(&app, Rebirth { id }).await
 }
 
 /// Lists the claims, without their secrets.
 #[utoipa::path(get, path = "/api/v5/claims", responses((status = 200, body = ClaimList)))]
-async fn list_claims(app: AppState) -> Answer<ClaimList> {
+async fn list_claims(app: AppState) -> ApiResult<ClaimList> {
     call(&app, ListClaims {}).await
 }
 
@@ -133,11 +137,11 @@ async fn list_claims(app: AppState) -> Answer<ClaimList> {
 )]
 async fn create_claim(app: AppState, Json(new): Json<CreateClaim>) -> Result<impl IntoResponse, ApiError> {
     let claim = call(&app, new).await?;
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(claim.key.clone())), claim))
+    Ok((StatusCode::CREATED, Extension(AuditDetail::Detail(claim.key.clone())), claim))
 }
 
 /// Deletes a claim. Devices that registered with it are not affected.
 #[utoipa::path(delete, path = "/api/v5/claims/{key}", responses((status = 204)))]
-async fn delete_claim(app: AppState, Path(key): Path<String>) -> Done {
+async fn delete_claim(app: AppState, Path(key): Path<String>) -> EmptyResult {
     run(&app, DeleteClaim { key }).await
 }

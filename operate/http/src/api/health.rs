@@ -9,17 +9,17 @@ use axum::{
 use serde::Deserialize;
 use serde_json::json;
 
-use super::routes::{Routes, routes};
+use super::routes::{ApiRoutes, routes};
 use crate::{
     app::AppState,
     error::ApiError,
-    guard::Access,
+    guard::RouteAccess,
     metrics::{self, emqx, mosquitto},
 };
 
-pub(super) fn add(all: &mut Routes) {
-    all.add(Access::Open, [routes!(livez), routes!(readyz), routes!(clusterz), routes!(status)]);
-    all.add(Access::Metrics, [routes!(prometheus), routes!(prometheus_as_emqx)]);
+pub(super) fn add(all: &mut ApiRoutes) {
+    all.add(RouteAccess::Open, [routes!(livez), routes!(readyz), routes!(clusterz), routes!(status)]);
+    all.add(RouteAccess::Metrics, [routes!(prometheus), routes!(prometheus_as_emqx)]);
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
@@ -85,7 +85,7 @@ async fn clusterz(app: AppState, query: Query<VerboseParam>) -> String {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-pub(super) struct Format {
+pub(super) struct FormatParam {
     /// Set to `json` for a JSON response. Defaults to plain text.
     format: Option<String>,
 }
@@ -94,10 +94,10 @@ pub(super) struct Format {
 #[utoipa::path(
     get,
     path = "/api/v5/status",
-    params(Format),
+    params(FormatParam),
     responses((status = 200, content((String = "text/plain"), (Object = "application/json"))))
 )]
-pub(super) async fn status(app: AppState, query: Query<Format>) -> Result<Response, ApiError> {
+pub(super) async fn status(app: AppState, query: Query<FormatParam>) -> Result<Response, ApiError> {
     if !app.console.is_live() {
         return Err(ApiError::unavailable("broker is unresponsive: its timers have stalled"));
     }

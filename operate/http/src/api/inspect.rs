@@ -13,25 +13,25 @@ use primer_broker::{
 };
 use primer_inspect::{
     commands::{AskWhy, ListIncidents},
-    model::{AuditPage, AuditSelection, ClientSort, Flow, LiveTopics, Overview, Selection, Why},
+    model::{AuditPage, AuditSelection, ClientSort, Flow, LiveTopics, Overview, OverviewSelection, Why},
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
     pagination::{Page, Paging},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    auth::caller::Caller,
+    auth::caller::HttpCaller,
     error::ApiError,
     limits::ROWS_MAX,
     monitor::process::flash_wear,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(
         Role::Viewer,
         [routes!(get_overview), routes!(list_live_topics), routes!(why), routes!(list_incidents), routes!(get_store)],
@@ -41,7 +41,7 @@ pub(super) fn add(all: &mut Routes) {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct View {
+struct ViewParams {
     #[param(inline)]
     sort: Option<ClientSort>,
     /// Substring to search for in names.
@@ -52,19 +52,23 @@ struct View {
 ///
 /// The first request takes about a second while rates are measured.
 #[utoipa::path(
-    get, path = "/api/v5/overview", params(Paging, View, Scope), responses((status = 200, body = Overview))
+    get, path = "/api/v5/overview", params(Paging, ViewParams, ScopeParam), responses((status = 200, body = Overview))
 )]
 async fn get_overview(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     paging: Query<Paging>,
-    view: Query<View>,
-    scope: Query<Scope>,
+    view: Query<ViewParams>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Overview> {
-    let View { sort, filter } = view.0;
+    let ViewParams { sort, filter } = view.0;
     let node = scope.0.node;
-    let selection =
-        Selection { sort: sort.unwrap_or_default(), filter: filter.unwrap_or_default(), limit: paging.limit(), node };
+    let selection = OverviewSelection {
+        sort: sort.unwrap_or_default(),
+        filter: filter.unwrap_or_default(),
+        limit: paging.limit(),
+        node,
+    };
     let mut page = app.inspector.overview(&selection).await?;
     if !caller.can_view_payloads() {
         hide_payloads(&mut page.flows);
@@ -85,15 +89,15 @@ struct TopicSearch {
 #[utoipa::path(
     get,
     path = "/api/v5/live/topics",
-    params(Paging, TopicSearch, Scope),
+    params(Paging, TopicSearch, ScopeParam),
     responses((status = 200, body = LiveTopics))
 )]
 async fn list_live_topics(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     paging: Query<Paging>,
     search: Query<TopicSearch>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<LiveTopics> {
     let mut all =
         app.inspector.live_topics(search.0.filter.unwrap_or_default(), paging.limit(), scope.node.as_deref()).await?;
@@ -118,7 +122,7 @@ struct WhyParams {
 
 /// Diagnoses why a client cannot connect, publish or receive messages. Stops at the first failed check.
 #[utoipa::path(get, path = "/api/v5/why", params(WhyParams), responses((status = 200, body = Why)))]
-async fn why(app: AppState, caller: Extension<Caller>, question: Query<WhyParams>) -> ClusterAnswer<Why> {
+async fn why(app: AppState, caller: Extension<HttpCaller>, question: Query<WhyParams>) -> ClusterAnswer<Why> {
     let WhyParams { client, topic, publish } = question.0;
     let mut why = app.call(AskWhy { client, topic, publish }).await?.0;
     for step in why.steps.iter_mut().filter(|step| step.name == "rule" && !caller.can_view_payloads()) {
@@ -149,14 +153,14 @@ struct IncidentFilter {
 #[utoipa::path(
     get,
     path = "/api/v5/incidents",
-    params(Paging, IncidentFilter, Scope),
+    params(Paging, IncidentFilter, ScopeParam),
     responses((status = 200, body = Page<Incident>))
 )]
 async fn list_incidents(
     app: AppState,
     paging: Query<Paging>,
     query: Query<IncidentFilter>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Incident>> {
     let IncidentFilter { kind, client } = query.0;
     let limit = Some(paging.rows_needed().min(ROWS_MAX as u64) as usize);
@@ -176,14 +180,14 @@ struct AuditQuery {
 #[utoipa::path(
     get,
     path = "/api/v5/audit",
-    params(Paging, AuditQuery, Scope),
+    params(Paging, AuditQuery, ScopeParam),
     responses((status = 200, body = Page<AuditEntry>))
 )]
 async fn list_audit(
     app: AppState,
     paging: Query<Paging>,
     query: Query<AuditQuery>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<AuditEntry>> {
     let AuditQuery { kind, user } = query.0;
     let skip = usize::try_from(paging.skip()).unwrap_or(usize::MAX);
@@ -267,8 +271,8 @@ impl Call for GetStore {
 }
 
 /// Returns storage statistics.
-#[utoipa::path(get, path = "/api/v5/store", params(Scope), responses((status = 200, body = Store)))]
-async fn get_store(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Store> {
+#[utoipa::path(get, path = "/api/v5/store", params(ScopeParam), responses((status = 200, body = Store)))]
+async fn get_store(app: AppState, scope: Query<ScopeParam>) -> ClusterAnswer<Store> {
     let Replies { by_node, missing } = scope.ask(&app, GetStore).await?;
     let all = by_node.into_iter().filter_map(|(_, store)| store).reduce(Store::joined);
     let body = all.ok_or_else(|| {

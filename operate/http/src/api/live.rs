@@ -15,7 +15,7 @@ use axum::{
 use futures_util::{StreamExt, stream};
 use primer_inspect::{
     commands::Trace,
-    model::{Flow, Overview, Selection, TraceOutput},
+    model::{Flow, Overview, OverviewSelection, TraceOutput},
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -24,19 +24,19 @@ use tokio::{
 };
 
 use super::{
-    aggregate::Scope,
+    aggregate::ScopeParam,
     inspect::hide_payloads,
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    auth::caller::Caller,
-    error::{Answer, ApiError},
+    auth::caller::HttpCaller,
+    error::{ApiError, ApiResult},
     limits::{FRAME_BYTES_MAX, LIVE_VIEWS_MAX},
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(live)]);
 }
 
@@ -53,11 +53,11 @@ pub(super) struct Frames(parking_lot::Mutex<BTreeMap<Option<String>, Weak<LastFr
 #[derive(Default)]
 struct LastFrame {
     node: Option<String>,
-    frame: Mutex<Arc<Frame>>,
+    frame: Mutex<Arc<LiveFrame>>,
 }
 
 #[derive(Default)]
-struct Frame {
+struct LiveFrame {
     uptime_ms: u64,
     made: Option<Instant>,
     figures: String,
@@ -78,7 +78,7 @@ impl Frames {
 }
 
 impl LastFrame {
-    async fn latest(&self, app: &App) -> Arc<Frame> {
+    async fn latest(&self, app: &App) -> Arc<LiveFrame> {
         let mut last = self.frame.lock().await;
         // A slow node can delay a frame for seconds. Viewers that waited for it must not trigger another request.
         if last.made.is_some_and(|made| made.elapsed() < FRESH) {
@@ -86,7 +86,8 @@ impl LastFrame {
         }
         let uptime_ms = app.inspector.overview_ms().await;
         if uptime_ms != last.uptime_ms {
-            let selection = Selection { limit: LANES_MAX, node: self.node.clone(), ..Selection::default() };
+            let selection =
+                OverviewSelection { limit: LANES_MAX, node: self.node.clone(), ..OverviewSelection::default() };
             // If the selected node is unresponsive, keep streaming and report it as missing.
             let page = app.inspector.overview(&selection).await.unwrap_or_else(|_| Overview {
                 missing: Vec::from_iter(self.node.clone()),
@@ -95,14 +96,15 @@ impl LastFrame {
             });
             // Viewers order frames by uptime, so always use this node's.
             let page = Overview { node: app.console.node_name(), uptime_ms, ..page };
-            *last =
-                primer::frontend::system::spawn_blocking(move || Arc::new(Frame::of(page))).await.unwrap_or_default();
+            *last = primer::frontend::system::spawn_blocking(move || Arc::new(LiveFrame::of(page)))
+                .await
+                .unwrap_or_default();
         }
         Arc::clone(&last)
     }
 }
 
-impl Frame {
+impl LiveFrame {
     fn of(mut page: Overview) -> Self {
         let uptime_ms = page.uptime_ms;
         let flows = std::mem::take(&mut page.flows);
@@ -137,15 +139,15 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Watch {
+struct WatchParam {
     /// Comma-separated list of streams: `figures` (default), `flows` and `trace:CLIENT`, which must come last.
     watch: Option<String>,
 }
 
-struct View {
+struct LiveView {
     app: Arc<App>,
     last: Arc<LastFrame>,
-    caller: Caller,
+    caller: HttpCaller,
     wants_figures: bool,
     wants_flows: bool,
     /// Client, and number of the trace.
@@ -155,7 +157,7 @@ struct View {
     _permit: OwnedSemaphorePermit,
 }
 
-impl View {
+impl LiveView {
     /// Returns the events of the next second; `None` at the end of the stream.
     async fn next(mut self) -> Option<(Vec<Event>, Self)> {
         sleep(std::mem::replace(&mut self.pause, Duration::from_secs(1))).await;
@@ -182,7 +184,7 @@ impl View {
     }
 }
 
-async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<TraceOutput> {
+async fn trace(app: &App, client: &str, number: Option<u64>) -> ApiResult<TraceOutput> {
     app.call(Trace { client: client.to_owned(), topic: None, trace: number }).await
 }
 
@@ -193,16 +195,16 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> Answer<TraceOutp
 #[utoipa::path(
     get,
     path = "/api/v5/live",
-    params(Watch, Scope),
+    params(WatchParam, ScopeParam),
     responses((status = 200, content_type = "text/event-stream"))
 )]
 async fn live(
     app: AppState,
     frames: Extension<Arc<Frames>>,
 
-    caller: Extension<Caller>,
-    query: Query<Watch>,
-    scope: Query<Scope>,
+    caller: Extension<HttpCaller>,
+    query: Query<WatchParam>,
+    scope: Query<ScopeParam>,
 ) -> Result<Response, ApiError> {
     let watch = query.watch.as_deref().unwrap_or("figures");
     let (names, client) = watch.split_once("trace:").map_or((watch, None), |(names, client)| (names, Some(client)));
@@ -217,7 +219,7 @@ async fn live(
         ApiError::busy(format!("live stream limit reached ({LIVE_VIEWS_MAX})"))
             .with_hint("close another dashboard tab or event stream")
     })?;
-    let mut view = View {
+    let mut view = LiveView {
         app: app.0,
         last: frames.of(scope.0.node),
         caller: caller.0,
@@ -232,6 +234,6 @@ async fn live(
         view.caller.require(Role::Operator)?;
         view.trace = Some((client.to_owned(), trace(&view.app, client, None).await?.trace));
     }
-    let events = stream::unfold(view, View::next).flat_map(stream::iter).map(Ok::<_, Infallible>);
+    let events = stream::unfold(view, LiveView::next).flat_map(stream::iter).map(Ok::<_, Infallible>);
     Ok(([("x-accel-buffering", "no")], Sse::new(events)).into_response())
 }

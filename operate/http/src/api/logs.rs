@@ -14,7 +14,7 @@ use primer::{
     frontend::{
         command::logs::{
             CreateLog, DeleteLog, GetLog, LastRecords, LogPosition, LogRecords, ReadLastRecords, ReadRecords,
-            RemoveGroup, ResetGroup, TrimLog, UpdateLog,
+            RemoveLogGroup, ResetGroup, TrimLog, UpdateLog,
         },
         definitions::DefinitionChanges,
         system::unix_ms_of,
@@ -26,17 +26,17 @@ use serde::Deserialize;
 
 use super::{
     pagination::{Page, Paging},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::AppState,
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     limits::CSV_CHUNK_BYTES,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_logs), routes!(get_log)]);
     all.add(
         Role::Operator,
@@ -63,7 +63,7 @@ struct NewPosition {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Reading {
+struct ReadParams {
     /// Start position: `earliest`, an offset, an RFC 3339 timestamp, or an age such as `1h`.
     from: Option<String>,
     /// End position, in the same format as `from`.
@@ -97,7 +97,7 @@ struct LastRecordsParams {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Export {
+struct ExportParams {
     /// Start position: `earliest`, an offset, an RFC 3339 timestamp, or an age such as `1h`. Use `last` to export the
     /// latest record of each topic.
     from: Option<String>,
@@ -119,14 +119,14 @@ struct GroupFilter {
     post, path = "/api/v5/logs", request_body = CreateLog, responses((status = 201, body = LogInfo))
 )]
 async fn create_log(app: AppState, Json(request): Json<CreateLog>) -> Result<impl IntoResponse, ApiError> {
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
+    Ok((StatusCode::CREATED, Extension(AuditDetail::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Lists logs, sorted by name.
 #[utoipa::path(
     get, path = "/api/v5/logs", params(Paging), responses((status = 200, body = Page<LogInfo>))
 )]
-async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>> {
+async fn list_logs(app: AppState, paging: Query<Paging>) -> ApiResult<Page<LogInfo>> {
     let Page { data: names, meta } = paging.of(app.console.node().log_infos(), |log| log.name);
     let mut data = Vec::new();
     for name in names {
@@ -137,7 +137,7 @@ async fn list_logs(app: AppState, paging: Query<Paging>) -> Answer<Page<LogInfo>
 
 /// Returns a log.
 #[utoipa::path(get, path = "/api/v5/logs/{name}", responses((status = 200, body = LogInfo)))]
-async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
+async fn get_log(app: AppState, Path(name): Path<String>) -> ApiResult<LogInfo> {
     app.call(GetLog { name }).await
 }
 
@@ -146,13 +146,13 @@ async fn get_log(app: AppState, Path(name): Path<String>) -> Answer<LogInfo> {
     put, path = "/api/v5/logs/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = LogInfo))
 )]
-async fn update_log(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<LogInfo> {
+async fn update_log(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> ApiResult<LogInfo> {
     app.call(UpdateLog { name, definition: body.0 }).await
 }
 
 /// Deletes a log and all its records.
 #[utoipa::path(delete, path = "/api/v5/logs/{name}", responses((status = 204)))]
-async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
+async fn delete_log(app: AppState, Path(name): Path<String>) -> EmptyResult {
     app.run(DeleteLog { name }).await
 }
 
@@ -161,17 +161,17 @@ async fn delete_log(app: AppState, Path(name): Path<String>) -> Done {
     post, path = "/api/v5/logs/{name}/trim", request_body = NewPosition,
     responses((status = 200, body = LogInfo))
 )]
-async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewPosition>) -> Answer<LogInfo> {
+async fn trim_log(app: AppState, Path(name): Path<String>, Json(body): Json<NewPosition>) -> ApiResult<LogInfo> {
     app.call(TrimLog { name, before: LogPosition::Text(body.to) }).await
 }
 
 /// Returns a page of records.
 #[utoipa::path(
-    get, path = "/api/v5/logs/{name}/records", params(Reading),
+    get, path = "/api/v5/logs/{name}/records", params(ReadParams),
     responses((status = 200, body = LogRecords))
 )]
-async fn read_records(app: AppState, Path(name): Path<String>, query: Query<Reading>) -> Answer<LogRecords> {
-    let Reading { from, to, since_unix_ms, until_unix_ms, topic, limit: max, last, payload_max } = query.0;
+async fn read_records(app: AppState, Path(name): Path<String>, query: Query<ReadParams>) -> ApiResult<LogRecords> {
+    let ReadParams { from, to, since_unix_ms, until_unix_ms, topic, limit: max, last, payload_max } = query.0;
     let from = from.map(LogPosition::Text);
     let to = to.map(LogPosition::Text);
     let last = last.unwrap_or(false);
@@ -200,20 +200,20 @@ async fn read_last_records(
     app: AppState,
     Path(name): Path<String>,
     query: Query<LastRecordsParams>,
-) -> Answer<LastRecords> {
+) -> ApiResult<LastRecords> {
     let LastRecordsParams { topic, after, limit: max, payload_max } = query.0;
     app.call(ReadLastRecords { name, topic, after, max, payload_max }).await
 }
 
 /// Exports records as CSV, with one column per JSON payload field.
 #[utoipa::path(
-    get, path = "/api/v5/logs/{name}/csv", params(Export),
+    get, path = "/api/v5/logs/{name}/csv", params(ExportParams),
     responses((status = 200, body = String, content_type = "text/csv"))
 )]
 async fn export_records(
     app: AppState,
     name: Path<String>,
-    query: Query<Export>,
+    query: Query<ExportParams>,
 ) -> Result<impl IntoResponse, ApiError> {
     let start = |given: &Option<String>, default| given.as_deref().map_or(Ok(default), str::parse);
     let from =
@@ -299,7 +299,7 @@ async fn reset_log_group(
     Path((name, group)): Path<(String, String)>,
     Query(GroupFilter { topic }): Query<GroupFilter>,
     Json(body): Json<NewPosition>,
-) -> Answer<LogInfo> {
+) -> ApiResult<LogInfo> {
     let to = LogPosition::Text(body.to);
     app.call(ResetGroup { name, group, topic, to, by_key: false, at_most_once: false }).await
 }
@@ -312,6 +312,6 @@ async fn delete_log_group(
     app: AppState,
     Path((name, group)): Path<(String, String)>,
     Query(GroupFilter { topic }): Query<GroupFilter>,
-) -> Done {
-    app.run(RemoveGroup { name, group, topic }).await
+) -> EmptyResult {
+    app.run(RemoveLogGroup { name, group, topic }).await
 }

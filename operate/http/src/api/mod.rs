@@ -34,8 +34,8 @@ use axum::{Extension, Router, middleware, routing::get};
 
 use crate::{app::App, guard, options::Role, web};
 
-fn all_routes() -> routes::Routes {
-    let mut all = routes::Routes::default();
+fn all_routes() -> routes::ApiRoutes {
+    let mut all = routes::ApiRoutes::default();
     for add in [
         access::add,
         backup::add,

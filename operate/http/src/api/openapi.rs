@@ -9,7 +9,7 @@ use axum::{
 use serde_json::{Value, json};
 use utoipa::{OpenApi, openapi::extensions::Extensions};
 
-use crate::{error::ApiError, guard::Access};
+use crate::{error::ApiError, guard::RouteAccess};
 
 #[derive(OpenApi)]
 #[openapi(
@@ -50,11 +50,11 @@ fn document() -> Value {
     document
 }
 
-fn role_name(access: Access) -> String {
+fn role_name(access: RouteAccess) -> String {
     match access {
-        Access::Open => "none".to_owned(),
-        Access::Metrics => "metrics".to_owned(),
-        Access::Role(role) => role.name(),
+        RouteAccess::Open => "none".to_owned(),
+        RouteAccess::Metrics => "metrics".to_owned(),
+        RouteAccess::Role(role) => role.name(),
     }
 }
 

@@ -10,7 +10,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use futures_util::{StreamExt, future::join_all};
-use primer_broker::admin::console::{Outgoing, PublishError};
+use primer_broker::admin::console::{ConsoleMessage, ConsolePublishError};
 use primer_core::{text, topic};
 use primer_mqtt::codec::{
     packet::QoS,
@@ -24,17 +24,17 @@ use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 
 use super::{
     pagination::check_bulk,
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    auth::{caller::Caller, tokens::secret},
+    auth::{caller::HttpCaller, tokens::secret},
     error::ApiError,
     limits::{GRACE, PARSE_ERROR_BYTES_MAX},
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Publisher, [routes!(publish), routes!(publish_all)]);
 }
 
@@ -125,14 +125,14 @@ impl Properties {
 }
 
 impl Publish {
-    fn decode(self) -> Result<Outgoing, ApiError> {
+    fn decode(self) -> Result<ConsoleMessage, ApiError> {
         let payload = match self.payload_encoding {
             PayloadEncoding::Plain => self.payload.into_bytes(),
             PayloadEncoding::Base64 => BASE64_STANDARD
                 .decode(self.payload)
                 .map_err(|error| ApiError::bad(format!("`payload` is not valid Base64: {error}")))?,
         };
-        Ok(Outgoing {
+        Ok(ConsoleMessage {
             properties: self.properties.encode(&payload)?,
             topic: self.topic,
             payload,
@@ -143,14 +143,14 @@ impl Publish {
     }
 }
 
-impl From<PublishError> for ApiError {
-    fn from(error: PublishError) -> Self {
+impl From<ConsolePublishError> for ApiError {
+    fn from(error: ConsolePublishError) -> Self {
         Self::of_node(error)
     }
 }
 
 impl Published {
-    fn of(outcome: Result<bool, PublishError>) -> Self {
+    fn of(outcome: Result<bool, ConsolePublishError>) -> Self {
         match outcome {
             Ok(true) => Self::Accepted { id: secret()[..32].to_uppercase() },
             Ok(false) => Self::Other { reason_code: 16, message: "no_matching_subscribers".to_owned() },
@@ -163,7 +163,7 @@ impl Published {
 const FREE_BYTES_MAX: usize = 64 << 10;
 
 /// Reads a body within the limits that all publishes share. Returns the bytes with their permits.
-async fn receive(app: &App, caller: &Caller, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
+async fn receive(app: &App, caller: &HttpCaller, body: Body) -> Result<(Vec<u8>, Vec<OwnedSemaphorePermit>), ApiError> {
     let busy = || {
         ApiError::busy("too many concurrent publish requests").with_hint("try again later, or use /api/v5/publish/bulk")
     };
@@ -196,7 +196,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     })
 }
 
-fn decode_all(bytes: &[u8]) -> Result<Vec<Outgoing>, ApiError> {
+fn decode_all(bytes: &[u8]) -> Result<Vec<ConsoleMessage>, ApiError> {
     check_bulk(&parse::<Vec<IgnoredAny>>(bytes)?)?; // before the items take memory
     let decode = |(at, one): (usize, Publish)| {
         one.decode().map_err(|error| ApiError::bad(format!("invalid message at index {at}: {}", error.message)))
@@ -207,19 +207,19 @@ fn decode_all(bytes: &[u8]) -> Result<Vec<Outgoing>, ApiError> {
 /// Publishes the messages of a body in order, and returns an outcome for each message.
 async fn send(
     app: &App,
-    caller: &Caller,
+    caller: &HttpCaller,
     body: Body,
-    decode: fn(&[u8]) -> Result<Vec<Outgoing>, ApiError>,
-) -> Result<Vec<Result<bool, PublishError>>, ApiError> {
+    decode: fn(&[u8]) -> Result<Vec<ConsoleMessage>, ApiError>,
+) -> Result<Vec<Result<bool, ConsolePublishError>>, ApiError> {
     if let Some(cluster) = app.console.node().cluster() {
         cluster.ready().await;
     }
     let (bytes, permits) = receive(app, caller, body).await?;
     caller.require_valid()?;
     let console = app.console.clone();
-    let Caller { actor, credential, .. } = caller.clone();
+    let HttpCaller { actor, credential, .. } = caller.clone();
     let begin = move || {
-        let publish = |message: &Outgoing| console.publish(&actor, &credential, message);
+        let publish = |message: &ConsoleMessage| console.publish(&actor, &credential, message);
         decode(&bytes).map(|all| (all.iter().map(publish).collect::<Vec<_>>(), permits))
     };
     let (begun, _permits) = primer::frontend::system::spawn_blocking(begin).await??;
@@ -235,7 +235,7 @@ async fn send(
     request_body = Publish,
     responses((status = 200, body = Published), (status = 202, body = Published))
 )]
-async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result<impl IntoResponse, ApiError> {
+async fn publish(app: AppState, caller: Extension<HttpCaller>, body: Body) -> Result<impl IntoResponse, ApiError> {
     let has_reached =
         send(&app, &caller, body, |bytes| Ok(vec![parse::<Publish>(bytes)?.decode()?])).await?.remove(0)?;
     Ok((if has_reached { StatusCode::OK } else { StatusCode::ACCEPTED }, Json(Published::of(Ok(has_reached)))))
@@ -250,7 +250,7 @@ async fn publish(app: AppState, caller: Extension<Caller>, body: Body) -> Result
     request_body = Vec<Publish>,
     responses((status = 200, body = Vec<Published>), (status = 202, body = Vec<Published>))
 )]
-async fn publish_all(app: AppState, caller: Extension<Caller>, body: Body) -> Result<Response, ApiError> {
+async fn publish_all(app: AppState, caller: Extension<HttpCaller>, body: Body) -> Result<Response, ApiError> {
     let outcomes = send(&app, &caller, body, decode_all).await?;
     let status =
         if outcomes.iter().all(|outcome| matches!(outcome, Ok(true))) { StatusCode::OK } else { StatusCode::ACCEPTED };

@@ -9,27 +9,27 @@ use axum::{
 use primer::frontend::{
     command::queues::{
         BrowseQueue, BrowsedMessages, ConsumerGroup, CreateQueue, DeleteQueue, GetQueue, MoveMessages, MovedMessages,
-        PauseQueue, PurgeQueue, QueueDetails, QueuedMessage, RemoveGroup, RemovedMessages, ResumeQueue, UpdateQueue,
-        gather_counts,
+        PauseQueue, PurgeQueue, QueueDetails, QueuedMessage, RemoveQueueGroup, RemovedMessages, ResumeQueue,
+        UpdateQueue, gather_counts,
     },
     definitions::DefinitionChanges,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
     pagination::{Page, Paging},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{AppState, this_node},
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     limits::ROWS_MAX,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_queues), routes!(get_queue), routes!(get_group)]);
     all.add(
         Role::Administrator,
@@ -43,10 +43,14 @@ pub(super) fn add(all: &mut Routes) {
 
 /// Lists queues, sorted by name.
 #[utoipa::path(
-    get, path = "/api/v5/queues", params(Paging, Scope),
+    get, path = "/api/v5/queues", params(Paging, ScopeParam),
     responses((status = 200, body = Page<QueueDetails>))
 )]
-async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) -> ClusterAnswer<Page<QueueDetails>> {
+async fn list_queues(
+    app: AppState,
+    paging: Query<Paging>,
+    scope: Query<ScopeParam>,
+) -> ClusterAnswer<Page<QueueDetails>> {
     let Page { data: names, meta } = app
         .console
         .scan(move |console| paging.of(console.node().queues(None, usize::MAX), |queue| queue.name().to_owned()))
@@ -61,15 +65,15 @@ async fn list_queues(app: AppState, paging: Query<Paging>, scope: Query<Scope>) 
     Ok(ClusterResponse { body: Page { data, meta }, missing })
 }
 
-async fn with_local_counts(app: &AppState, name: String) -> Answer<QueueDetails> {
+async fn with_local_counts(app: &AppState, name: String) -> ApiResult<QueueDetails> {
     app.call(GetQueue { name, node: this_node(app.console.node()) }).await
 }
 
 /// Returns a queue.
 #[utoipa::path(
-    get, path = "/api/v5/queues/{name}", params(Scope), responses((status = 200, body = QueueDetails))
+    get, path = "/api/v5/queues/{name}", params(ScopeParam), responses((status = 200, body = QueueDetails))
 )]
-async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>) -> ClusterAnswer<QueueDetails> {
+async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<ScopeParam>) -> ClusterAnswer<QueueDetails> {
     let Json(body) = app.call(GetQueue { name, node: scope.0.node }).await?;
     Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
@@ -80,7 +84,7 @@ async fn get_queue(app: AppState, Path(name): Path<String>, scope: Query<Scope>)
     responses((status = 201, body = QueueDetails))
 )]
 async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result<impl IntoResponse, ApiError> {
-    Ok((StatusCode::CREATED, Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
+    Ok((StatusCode::CREATED, Extension(AuditDetail::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Updates the given fields of a queue's definition.
@@ -88,7 +92,11 @@ async fn create_queue(app: AppState, Json(request): Json<CreateQueue>) -> Result
     put, path = "/api/v5/queues/{name}", request_body = DefinitionChanges,
     responses((status = 200, body = QueueDetails))
 )]
-async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<DefinitionChanges>) -> Answer<QueueDetails> {
+async fn update_queue(
+    app: AppState,
+    Path(name): Path<String>,
+    body: Json<DefinitionChanges>,
+) -> ApiResult<QueueDetails> {
     app.call(UpdateQueue { name, definition: body.0 }).await
 }
 
@@ -96,7 +104,7 @@ async fn update_queue(app: AppState, Path(name): Path<String>, body: Json<Defini
 #[utoipa::path(
     delete, path = "/api/v5/queues/{name}", responses((status = 200, body = RemovedMessages))
 )]
-async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
+async fn delete_queue(app: AppState, Path(name): Path<String>) -> ApiResult<RemovedMessages> {
     app.call(DeleteQueue { name }).await
 }
 
@@ -104,19 +112,19 @@ async fn delete_queue(app: AppState, Path(name): Path<String>) -> Answer<Removed
 #[utoipa::path(
     post, path = "/api/v5/queues/{name}/purge", responses((status = 200, body = RemovedMessages))
 )]
-async fn purge_queue(app: AppState, Path(name): Path<String>) -> Answer<RemovedMessages> {
+async fn purge_queue(app: AppState, Path(name): Path<String>) -> ApiResult<RemovedMessages> {
     app.call(PurgeQueue { name }).await
 }
 
 /// Pauses delivery from a queue.
 #[utoipa::path(post, path = "/api/v5/queues/{name}/pause", responses((status = 204)))]
-async fn pause_queue(app: AppState, Path(name): Path<String>) -> Done {
+async fn pause_queue(app: AppState, Path(name): Path<String>) -> EmptyResult {
     app.run(PauseQueue { name }).await
 }
 
 /// Resumes delivery from a queue.
 #[utoipa::path(post, path = "/api/v5/queues/{name}/resume", responses((status = 204)))]
-async fn resume_queue(app: AppState, Path(name): Path<String>) -> Done {
+async fn resume_queue(app: AppState, Path(name): Path<String>) -> EmptyResult {
     app.run(ResumeQueue { name }).await
 }
 
@@ -133,7 +141,7 @@ struct Move {
     post, path = "/api/v5/queues/{name}/move", request_body = Move,
     responses((status = 200, body = MovedMessages))
 )]
-async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json<Move>) -> Answer<MovedMessages> {
+async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json<Move>) -> ApiResult<MovedMessages> {
     app.call(MoveMessages { from, to: body.to, max: body.max }).await
 }
 
@@ -141,7 +149,7 @@ async fn move_messages(app: AppState, Path(from): Path<String>, Json(body): Json
 #[utoipa::path(
     get, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 200, body = ConsumerGroup))
 )]
-async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Answer<ConsumerGroup> {
+async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -> ApiResult<ConsumerGroup> {
     let Json(queue) = with_local_counts(&app, name.clone()).await?;
     let found = queue.summary.groups.into_iter().find(|candidate| candidate.name == group);
     found.map(Json).ok_or_else(|| ApiError::missing(format!("group {group:?} not found in queue {name:?}")))
@@ -149,13 +157,13 @@ async fn get_group(app: AppState, Path((name, group)): Path<(String, String)>) -
 
 /// Deletes a consumer group and its delivery state.
 #[utoipa::path(delete, path = "/api/v5/queues/{name}/groups/{group}", responses((status = 204)))]
-async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> Done {
-    app.run(RemoveGroup { name, group }).await
+async fn delete_group(app: AppState, Path((name, group)): Path<(String, String)>) -> EmptyResult {
+    app.run(RemoveQueueGroup { name, group }).await
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Browse {
+struct BrowseParams {
     /// `oldest` (default), `newest`, a position, or the value of `meta.cursor` from the previous page.
     from: Option<String>,
     /// Maximum number of messages to return. Defaults to 20.
@@ -186,11 +194,11 @@ struct BrowseMeta {
 #[utoipa::path(
     get,
     path = "/api/v5/queues/{name}/messages",
-    params(Browse),
+    params(BrowseParams),
     responses((status = 200, body = MessagePage))
 )]
-async fn browse(app: AppState, Path(name): Path<String>, query: Query<Browse>) -> Answer<MessagePage> {
-    let Browse { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
+async fn browse(app: AppState, Path(name): Path<String>, query: Query<BrowseParams>) -> ApiResult<MessagePage> {
+    let BrowseParams { from, limit, topic, since_unix_ms, until_unix_ms, payload_max } = query.0;
     // Cursors and positions are both valid JSON, but `oldest` and `newest` arrive without quotes.
     let from = from.map(|text| serde_json::from_str(&text).or_else(|_| serde_json::from_value(text.into())));
     let from = from.transpose().map_err(|why| ApiError::bad(format!("invalid `from` parameter: {why}")))?;

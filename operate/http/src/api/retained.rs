@@ -11,16 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     pagination::{Page, Paging, time},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::AppState,
-    auth::caller::Caller,
-    error::{Answer, Done},
+    auth::caller::HttpCaller,
+    error::{ApiResult, EmptyResult},
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_retained), routes!(get_level)]);
     all.add(Role::Operator, [routes!(get_retained), routes!(delete_retained)]);
 }
@@ -46,7 +46,7 @@ impl From<RetainedDetails> for Retained {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Filter {
+struct RetainedFilter {
     /// Topic filter. Defaults to `#`.
     topic: Option<String>,
     /// Case-insensitive substring of the topic. If set, operators also receive the first 256 bytes of each payload.
@@ -57,15 +57,15 @@ struct Filter {
 #[utoipa::path(
     get,
     path = "/api/v5/mqtt/retainer/messages",
-    params(Paging, Filter),
+    params(Paging, RetainedFilter),
     responses((status = 200, body = Page<Retained>))
 )]
 async fn list_retained(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     paging: Query<Paging>,
-    Query(query): Query<Filter>,
-) -> Answer<Page<Retained>> {
+    Query(query): Query<RetainedFilter>,
+) -> ApiResult<Page<Retained>> {
     let is_search = query.like_topic.as_ref().is_some_and(|part| !part.is_empty());
     let request = ListRetained {
         filter: query.topic,
@@ -81,13 +81,13 @@ async fn list_retained(
 #[utoipa::path(
     get, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 200, body = Retained))
 )]
-async fn get_retained(app: AppState, Path(topic): Path<String>) -> Answer<Retained> {
+async fn get_retained(app: AppState, Path(topic): Path<String>) -> ApiResult<Retained> {
     Ok(Json(app.call(GetRetained { topic }).await?.0.into()))
 }
 
 /// Deletes a retained message on all nodes, without sending an empty message to subscribers.
 #[utoipa::path(delete, path = "/api/v5/mqtt/retainer/message/{topic}", responses((status = 204)))]
-async fn delete_retained(app: AppState, Path(topic): Path<String>) -> Done {
+async fn delete_retained(app: AppState, Path(topic): Path<String>) -> EmptyResult {
     app.run(DeleteRetained { topic }).await
 }
 
@@ -113,7 +113,7 @@ struct Level {
 #[utoipa::path(
     get, path = "/api/v5/mqtt/retainer/tree", params(TreeParams), responses((status = 200, body = Level))
 )]
-async fn get_level(app: AppState, caller: Extension<Caller>, Query(query): Query<TreeParams>) -> Answer<Level> {
+async fn get_level(app: AppState, caller: Extension<HttpCaller>, Query(query): Query<TreeParams>) -> ApiResult<Level> {
     let request =
         ListRetainedLevel { prefix: query.prefix, from: query.from, preview: Some(caller.can_view_payloads()) };
     let RetainedLevel { prefixes, messages, next } = app.list(request).await?;

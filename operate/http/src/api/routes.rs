@@ -19,15 +19,15 @@ use utoipa::{
 
 use crate::{
     app::{App, AppState},
-    guard::{self, Access},
+    guard::{self, RouteAccess},
     limits::{BODY_BYTES_MAX, OPEN_BODY_BYTES_MAX},
     options::Role,
 };
 
-/// Creates the [`Route`] for a handler that has a `utoipa::path` attribute.
+/// Creates the [`ApiRoute`] for a handler that has a `utoipa::path` attribute.
 macro_rules! routes {
     ($handler:ident) => {
-        pastey::paste! { $crate::api::routes::Route::new::<[<__path_ $handler>], _>($handler) }
+        pastey::paste! { $crate::api::routes::ApiRoute::new::<[<__path_ $handler>], _>($handler) }
     };
 }
 pub(super) use routes;
@@ -39,7 +39,7 @@ type ErasedHandler = Arc<dyn Fn(Request, Arc<App>) -> BoxFuture<'static, Respons
 type NamedSchemas = Vec<(String, RefOr<Schema>)>;
 
 /// One operation of the API. Its description is built only when the OpenAPI document is requested.
-pub(super) struct Route {
+pub(super) struct ApiRoute {
     pub(super) path: fn() -> String,
     pub(super) methods: fn() -> Vec<HttpMethod>,
     pub(super) operation: fn() -> Operation,
@@ -48,7 +48,7 @@ pub(super) struct Route {
     handler: ErasedHandler,
 }
 
-impl Route {
+impl ApiRoute {
     /// `P` is the type that `utoipa::path` generates for the handler.
     pub(super) fn new<P: utoipa::Path + SchemaReferences, T>(
         handler: impl Handler<T, Arc<App>, Future = BoxFuture<'static, Response>>,
@@ -85,10 +85,10 @@ const fn method_filter(method: &HttpMethod) -> MethodFilter {
 
 /// All operations, each with the access that it needs.
 #[derive(Default)]
-pub(super) struct Routes(pub(super) Vec<(Access, Route)>);
+pub(super) struct ApiRoutes(pub(super) Vec<(RouteAccess, ApiRoute)>);
 
-impl Routes {
-    pub(super) fn add(&mut self, access: impl Into<Access>, routes: impl IntoIterator<Item = Route>) {
+impl ApiRoutes {
+    pub(super) fn add(&mut self, access: impl Into<RouteAccess>, routes: impl IntoIterator<Item = ApiRoute>) {
         let access = access.into();
         for route in routes {
             self.0.push((access, route));
@@ -99,7 +99,7 @@ impl Routes {
         let mut router = Router::new();
         for (access, route) in self.0 {
             let bytes_max = match access {
-                Access::Role(role) if role != Role::Worker => BODY_BYTES_MAX,
+                RouteAccess::Role(role) if role != Role::Worker => BODY_BYTES_MAX,
                 _ => OPEN_BODY_BYTES_MAX,
             };
             let guard = middleware::from_fn_with_state((Arc::clone(app), access), guard::route);

@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope, missing_header},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam, missing_header},
     pagination::{Page, Paging},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState, this_node, with_path},
-    auth::caller::Caller,
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    auth::caller::HttpCaller,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_rules), routes!(get_rule), routes!(get_rule_metrics), routes!(list_functions)]);
     all.add(
         Role::Operator,
@@ -56,7 +56,7 @@ struct Rule {
 }
 
 impl Rule {
-    fn of(mut row: RuleRow, caller: &Caller) -> Self {
+    fn of(mut row: RuleRow, caller: &HttpCaller) -> Self {
         if !caller.can_view_payloads() {
             row.status.last_failure = None;
             row.status.missing_fields.clear();
@@ -75,25 +75,25 @@ fn unknown(id: &str) -> ApiError {
 
 /// Lists active rules, with counters aggregated across all nodes.
 #[utoipa::path(
-    get, path = "/api/v5/rules", params(Paging, Scope), responses((status = 200, body = Page<Rule>))
+    get, path = "/api/v5/rules", params(Paging, ScopeParam), responses((status = 200, body = Page<Rule>))
 )]
 async fn list_rules(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     paging: Query<Paging>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Rule>> {
     let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
     Ok(ClusterResponse { body: paging.of(list.rules, |row| Rule::of(row, &caller)), missing: list.missing })
 }
 
 /// Returns a rule, with counters aggregated across all nodes.
-#[utoipa::path(get, path = "/api/v5/rules/{id}", params(Scope), responses((status = 200, body = Rule)))]
+#[utoipa::path(get, path = "/api/v5/rules/{id}", params(ScopeParam), responses((status = 200, body = Rule)))]
 async fn get_rule(
     app: AppState,
-    caller: Extension<Caller>,
+    caller: Extension<HttpCaller>,
     id: Path<String>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Rule> {
     let Json(list) = app.call(ListRules { node: scope.0.node }).await?;
     let row = list.rules.into_iter().find(|row| row.id == *id).ok_or_else(|| unknown(&id))?;
@@ -111,7 +111,7 @@ struct RuleMetrics {
 
 /// Returns a rule's metrics on this node, with EMQX-compatible names.
 #[utoipa::path(get, path = "/api/v5/rules/{id}/metrics", responses((status = 200, body = RuleMetrics)))]
-async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleMetrics> {
+async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> ApiResult<RuleMetrics> {
     let mut all = app.call(GetStats { rule: Some(id.clone()), node: this_node(app.console.node()) }).await?;
     let stats = all.rules.remove(&id).ok_or_else(|| unknown(&id))?.stats;
     let rate = app.monitor.history.lock().rules.get(&id).copied().unwrap_or_default();
@@ -134,31 +134,35 @@ async fn get_rule_metrics(app: AppState, Path(id): Path<String>) -> Answer<RuleM
 
 /// Returns the state of a rule.
 #[utoipa::path(
-    get, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 200, body = StateEntries))
+    get, path = "/api/v5/rules/{id}/state", params(ScopeParam), responses((status = 200, body = StateEntries))
 )]
-async fn get_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> ClusterAnswer<StateEntries> {
+async fn get_state(app: AppState, id: Path<String>, scope: Query<ScopeParam>) -> ClusterAnswer<StateEntries> {
     let Json(body) = app.call(GetState { rule: id.0, node: scope.0.node }).await?;
     Ok(ClusterResponse { missing: body.missing.clone(), body })
 }
 
 /// Clears the state of a rule.
-#[utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(Scope), responses((status = 204)))]
-async fn delete_state(app: AppState, id: Path<String>, scope: Query<Scope>) -> Result<impl IntoResponse, ApiError> {
+#[utoipa::path(delete, path = "/api/v5/rules/{id}/state", params(ScopeParam), responses((status = 204)))]
+async fn delete_state(
+    app: AppState,
+    id: Path<String>,
+    scope: Query<ScopeParam>,
+) -> Result<impl IntoResponse, ApiError> {
     let cleared = app.call(ResetState { rule: id.0, node: scope.0.node }).await?;
     Ok((StatusCode::NO_CONTENT, missing_header(&cleared.missing), ()))
 }
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Last {
+struct LastParam {
     last: Option<usize>,
 }
 
 /// Returns the messages that a rule processed most recently.
 #[utoipa::path(
-    get, path = "/api/v5/rules/{id}/history", params(Last), responses((status = 200, body = RuleHistory))
+    get, path = "/api/v5/rules/{id}/history", params(LastParam), responses((status = 200, body = RuleHistory))
 )]
-async fn get_rule_history(app: AppState, id: Path<String>, query: Query<Last>) -> Answer<RuleHistory> {
+async fn get_rule_history(app: AppState, id: Path<String>, query: Query<LastParam>) -> ApiResult<RuleHistory> {
     app.call(GetHistory { rule: id.0, last: query.last }).await
 }
 
@@ -175,7 +179,7 @@ struct Wanted {
 #[utoipa::path(
     get, path = "/api/v5/rules/{id}/trace", params(Wanted), responses((status = 200, body = RuleCalls))
 )]
-async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> Answer<RuleCalls> {
+async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> ApiResult<RuleCalls> {
     let Wanted { topic, calls, seconds } = query.0;
     app.call(TraceRules { rule: Some(id.0), topic, calls, seconds: Some(seconds.unwrap_or(5).min(25)) }).await
 }
@@ -184,7 +188,7 @@ async fn trace_rule(app: AppState, id: Path<String>, query: Query<Wanted>) -> An
 #[utoipa::path(
     get, path = "/api/v5/scripts", params(Paging), responses((status = 200, body = Page<Script>))
 )]
-async fn list_scripts(app: AppState, paging: Query<Paging>) -> Answer<Page<Script>> {
+async fn list_scripts(app: AppState, paging: Query<Paging>) -> ApiResult<Page<Script>> {
     Ok(Json(paging.of(scripts(&app).await?, |script| script)))
 }
 
@@ -201,13 +205,13 @@ struct WhichVersion {
     params(WhichVersion),
     responses((status = 200, body = ScriptText))
 )]
-async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion>) -> Answer<ScriptText> {
+async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion>) -> ApiResult<ScriptText> {
     app.call(GetScript { name: name.0, version: query.version }).await
 }
 
 /// Lists the versions of a script.
 #[utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))]
-async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
+async fn list_versions(app: AppState, name: Path<String>) -> ApiResult<Script> {
     let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
     script.map(Json).ok_or_else(|| ApiError::missing(format!("script {:?} not found", name.0)))
@@ -215,7 +219,7 @@ async fn list_versions(app: AppState, name: Path<String>) -> Answer<Script> {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Check {
+struct CheckParam {
     /// Validates the script without activating it. Any value other than `false` enables this.
     check: Option<String>,
 }
@@ -230,32 +234,32 @@ struct NewText {
 #[utoipa::path(
     put,
     path = "/api/v5/scripts/{name}",
-    params(Check),
+    params(CheckParam),
     request_body = NewText,
     responses((status = 200, body = Applied))
 )]
 async fn apply_script(
     app: AppState,
     name: Path<String>,
-    query: Query<Check>,
+    query: Query<CheckParam>,
     body: Json<NewText>,
 ) -> impl IntoResponse {
     let is_check = query.check.as_ref().is_some_and(|value| value != "false");
     let request = ApplyScript { name: name.0, text: body.0.text, check: Some(is_check) };
-    (is_check.then_some(Extension(Audit::Nothing)), app.call(request).await)
+    (is_check.then_some(Extension(AuditDetail::Nothing)), app.call(request).await)
 }
 
 /// Rolls a script back to the given version, or to the previous one by default.
 #[utoipa::path(
     post, path = "/api/v5/scripts/{name}/rollback", request_body = WhichVersion, responses((status = 204))
 )]
-async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> Done {
+async fn roll_back(app: AppState, name: Path<String>, body: Json<WhichVersion>) -> EmptyResult {
     app.run(RollbackScript { name: name.0, version: body.version }).await
 }
 
 /// Deletes a script and its rules.
 #[utoipa::path(delete, path = "/api/v5/scripts/{name}", responses((status = 204)))]
-async fn delete_script(app: AppState, name: Path<String>) -> Done {
+async fn delete_script(app: AppState, name: Path<String>) -> EmptyResult {
     app.run(RemoveScript { name: name.0 }).await
 }
 
@@ -272,7 +276,7 @@ async fn dry_run(
     body: Json<Map<String, Value>>,
 ) -> Result<impl IntoResponse, ApiError> {
     let request: TryScript = with_path(body.0, "name", name.0)?;
-    Ok((Extension(Audit::Nothing), app.call(request).await))
+    Ok((Extension(AuditDetail::Nothing), app.call(request).await))
 }
 
 /// Lists the functions that scripts can call.

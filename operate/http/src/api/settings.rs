@@ -16,8 +16,8 @@ use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
-    routes::{Routes, routes},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
@@ -25,13 +25,13 @@ use crate::{
         commands::{CreateKey, CreatedKey, DeleteKey, ListKeys},
         keys::KeyRow,
     },
-    error::{Answer, ApiError, Done},
-    guard::Audit,
+    error::{ApiError, ApiResult, EmptyResult},
+    guard::AuditDetail,
     limits::BODY_BYTES_MAX,
     options::{Role, Setting},
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(
         Role::Administrator,
         [
@@ -57,7 +57,7 @@ struct NodeParam {
 
 impl NodeParam {
     async fn ask<R: Call<State = App>>(self, app: &Arc<App>, request: R) -> Result<R::Reply, ApiError> {
-        let scope = Scope { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
+        let scope = ScopeParam { node: Some(self.node.unwrap_or_else(|| app.console.node_name())) };
         let first = scope.ask(app, request).await?.by_node.into_iter().next();
         first.map(|(_, reply)| reply).ok_or_else(|| ApiError::unavailable("node is not responding"))
     }
@@ -93,7 +93,7 @@ impl Call for ReloadNode {
 #[utoipa::path(
     get, path = "/api/v5/config", params(NodeParam), responses((status = 200, body = Vec<Setting>))
 )]
-async fn list_settings(app: AppState, Query(node): Query<NodeParam>) -> Answer<Vec<Setting>> {
+async fn list_settings(app: AppState, Query(node): Query<NodeParam>) -> ApiResult<Vec<Setting>> {
     node.ask(&app, ListSettings).await.map(Json)
 }
 
@@ -122,19 +122,19 @@ async fn reload(app: AppState, Query(node): Query<NodeParam>) -> Result<Response
 }
 
 /// Returns the log level of each node.
-#[utoipa::path(get, path = "/api/v5/log", params(Scope), responses((status = 200, body = LogLevels)))]
-async fn get_log_level(app: AppState, Query(Scope { node }): Query<Scope>) -> ClusterAnswer<LogLevels> {
+#[utoipa::path(get, path = "/api/v5/log", params(ScopeParam), responses((status = 200, body = LogLevels)))]
+async fn get_log_level(app: AppState, Query(ScopeParam { node }): Query<ScopeParam>) -> ClusterAnswer<LogLevels> {
     app.call(GetLevel { node }).await.map(gathered)
 }
 
 /// Temporarily changes the log level.
 #[utoipa::path(
-    put, path = "/api/v5/log", params(Scope), request_body = LogLevel,
+    put, path = "/api/v5/log", params(ScopeParam), request_body = LogLevel,
     responses((status = 200, body = LogLevels))
 )]
-async fn set_log_level(app: AppState, Query(scope): Query<Scope>, Json(new): Json<LogLevel>) -> impl IntoResponse {
+async fn set_log_level(app: AppState, Query(scope): Query<ScopeParam>, Json(new): Json<LogLevel>) -> impl IntoResponse {
     let request = SetLevel { level: new.level.clone(), seconds: new.seconds, node: scope.node };
-    (Extension(Audit::Detail(new.level)), app.call(request).await.map(gathered))
+    (Extension(AuditDetail::Detail(new.level)), app.call(request).await.map(gathered))
 }
 
 fn gathered(Json(body): Json<LogLevels>) -> ClusterResponse<LogLevels> {
@@ -155,7 +155,7 @@ async fn list_users(app: AppState) -> Json<Vec<User>> {
 
 /// Lists the API keys.
 #[utoipa::path(get, path = "/api/v5/keys", responses((status = 200, body = Vec<KeyRow>)))]
-async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
+async fn list_keys(app: AppState) -> ApiResult<Vec<KeyRow>> {
     let Json(list) = app.call(ListKeys {}).await?;
     Ok(Json(list.keys))
 }
@@ -165,11 +165,11 @@ async fn list_keys(app: AppState) -> Answer<Vec<KeyRow>> {
     post, path = "/api/v5/keys", request_body = CreateKey, responses((status = 200, body = CreatedKey))
 )]
 async fn create_key(app: AppState, Json(request): Json<CreateKey>) -> Result<impl IntoResponse, ApiError> {
-    Ok((Extension(Audit::Detail(request.name.clone())), app.call(request).await?))
+    Ok((Extension(AuditDetail::Detail(request.name.clone())), app.call(request).await?))
 }
 
 /// Deletes an API key.
 #[utoipa::path(delete, path = "/api/v5/keys/{name}", responses((status = 204)))]
-async fn delete_key(app: AppState, Path(name): Path<String>) -> Done {
+async fn delete_key(app: AppState, Path(name): Path<String>) -> EmptyResult {
     app.run(DeleteKey { name }).await
 }

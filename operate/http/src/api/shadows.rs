@@ -15,16 +15,16 @@ use serde::Deserialize;
 
 use super::{
     devices::call,
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
     error::ApiError,
-    guard::Audit,
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(Role::Viewer, [routes!(list_named_shadows)]);
     all.add(Role::Operator, [routes!(get_shadow), routes!(update_shadow), routes!(delete_shadow)]);
 }
@@ -50,7 +50,7 @@ struct ShadowPaging {
 }
 
 async fn answer(app: &App, name: Option<String>, request: impl Command<Answer = TwinAnswer>) -> ShadowAnswer {
-    let audit = name.map(|name| Extension(Audit::Detail(name)));
+    let audit = name.map(|name| Extension(AuditDetail::Detail(name)));
     let TwinAnswer { status, error_type, body } = call(app, request).await?.0;
     let status = StatusCode::from_u16(status).map_err(ApiError::internal)?;
     Ok((status, audit, error_type.map(|name| [("x-amzn-errortype", name)]), Json(body)).into_response())

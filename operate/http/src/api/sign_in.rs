@@ -12,23 +12,23 @@ use primer_broker::admin::console::Actor;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::routes::{Routes, routes};
+use super::routes::{ApiRoutes, routes};
 use crate::{
     app::{App, AppState},
     auth::{
-        caller::{AuthMethod, Caller, set_cookie},
+        caller::{AuthMethod, HttpCaller, set_cookie},
         commands,
         tokens::TokenHolder,
     },
     error::ApiError,
-    guard::{Access, Audit},
+    guard::{AuditDetail, RouteAccess},
     limits::HEAD_TIME,
     options::Role,
-    peer::Peer,
+    peer::HttpPeer,
 };
 
-pub(super) fn add(all: &mut Routes) {
-    all.add(Access::Open, [routes!(login)]);
+pub(super) fn add(all: &mut ApiRoutes) {
+    all.add(RouteAccess::Open, [routes!(login)]);
     all.add(Role::Viewer, [routes!(me), routes!(logout)]);
 }
 
@@ -64,7 +64,7 @@ fn role_of(app: &App, user: &Actor) -> Option<Role> {
 )]
 async fn login(
     app: AppState,
-    peer: Extension<Arc<Peer>>,
+    peer: Extension<Arc<HttpPeer>>,
     headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> Result<Response, ApiError> {
@@ -92,31 +92,31 @@ async fn login(
 
 /// Returns the authenticated user and their role.
 #[utoipa::path(get, path = "/api/v5/me", responses((status = 200, body = SignedIn)))]
-async fn me(caller: Extension<Caller>) -> Json<SignedIn> {
+async fn me(caller: Extension<HttpCaller>) -> Json<SignedIn> {
     signed_in(&caller.actor, caller.role, None)
 }
 
 /// Signs out and invalidates the session token.
 #[utoipa::path(post, path = "/api/v5/logout", responses((status = 204)))]
-async fn logout(app: AppState, caller: Extension<Caller>) -> impl IntoResponse {
+async fn logout(app: AppState, caller: Extension<HttpCaller>) -> impl IntoResponse {
     if let AuthMethod::Cookie(token) | AuthMethod::Bearer(token) = &caller.proof {
         app.sessions.take(token);
     }
-    (Extension(Audit::Nothing), StatusCode::NO_CONTENT)
+    (Extension(AuditDetail::Nothing), StatusCode::NO_CONTENT)
 }
 
 #[derive(Deserialize)]
-pub(super) struct Link {
+pub(super) struct SignInToken {
     token: Option<String>,
 }
 
 /// Trades a sign-in link for a session.
 pub(super) async fn by_link(
     app: AppState,
-    peer: Extension<Arc<Peer>>,
+    peer: Extension<Arc<HttpPeer>>,
     method: Method,
     headers: HeaderMap,
-    link: Query<Link>,
+    link: Query<SignInToken>,
 ) -> Response {
     let holder = link.token.as_ref().filter(|_| method == Method::GET).and_then(|token| app.links.take(token));
     let Some(holder) = holder.filter(|holder| holder.credential.holds()) else {

@@ -15,19 +15,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
     pagination::{Page, Paging, time},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::{App, AppState},
-    error::{Answer, ApiError},
+    error::{ApiError, ApiResult},
     metrics::emqx,
     monitor::history::RaisedAlarm,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(
         Role::Viewer,
         [
@@ -117,9 +117,9 @@ impl Call for GetNode {
 
 /// Lists the nodes, starting with the one that received the request.
 #[utoipa::path(
-    get, path = "/api/v5/nodes", params(Scope), responses((status = 200, body = Vec<NodeRow>))
+    get, path = "/api/v5/nodes", params(ScopeParam), responses((status = 200, body = Vec<NodeRow>))
 )]
-async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<NodeRow>> {
+async fn list_nodes(app: AppState, scope: Query<ScopeParam>) -> ClusterAnswer<Vec<NodeRow>> {
     let Replies { by_node, missing } = scope.ask(&app, GetNode).await?;
     let mut rows: Vec<NodeRow> = by_node.into_iter().map(|(_, row)| row).collect();
     for peer in app.console.node().cluster().into_iter().flat_map(Cluster::peers) {
@@ -133,8 +133,8 @@ async fn list_nodes(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Nod
 
 /// Returns a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}", responses((status = 200, body = NodeRow)))]
-async fn get_node(app: AppState, node: Path<String>) -> Answer<NodeRow> {
-    let rows = list_nodes(app, Query(Scope { node: None })).await?.body;
+async fn get_node(app: AppState, node: Path<String>) -> ApiResult<NodeRow> {
+    let rows = list_nodes(app, Query(ScopeParam { node: None })).await?.body;
     rows.into_iter().find(|row| row.node == *node).map(Json).ok_or_else(|| ApiError::unknown_node(&node))
 }
 
@@ -187,7 +187,7 @@ impl Call for GetMetricValues {
     }
 }
 
-async fn sum(app: &Arc<App>, scope: &Scope, request: GetMetricValues) -> ClusterAnswer<Numbers> {
+async fn sum(app: &Arc<App>, scope: &ScopeParam, request: GetMetricValues) -> ClusterAnswer<Numbers> {
     let Replies { by_node, missing } = scope.ask(app, request).await?;
     let mut all = BTreeMap::new();
     for (name, number) in by_node.into_iter().flat_map(|(_, part)| part) {
@@ -201,7 +201,7 @@ async fn sum(app: &Arc<App>, scope: &Scope, request: GetMetricValues) -> Cluster
 async fn per_node(
     app: &Arc<App>,
     query: &Aggregate,
-    scope: &Scope,
+    scope: &ScopeParam,
     request: GetMetricValues,
 ) -> ClusterAnswer<PerNode> {
     if query.aggregate == Some(true) {
@@ -215,37 +215,37 @@ async fn per_node(
 
 /// Returns gauges. Sessions and their subscriptions are counted on the node that serves them.
 #[utoipa::path(
-    get, path = "/api/v5/stats", params(Aggregate, Scope), responses((status = 200, body = PerNode))
+    get, path = "/api/v5/stats", params(Aggregate, ScopeParam), responses((status = 200, body = PerNode))
 )]
-async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
+async fn get_stats(app: AppState, query: Query<Aggregate>, scope: Query<ScopeParam>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetMetricValues::Gauges).await
 }
 
 /// Returns the counters.
 #[utoipa::path(
-    get, path = "/api/v5/metrics", params(Aggregate, Scope), responses((status = 200, body = PerNode))
+    get, path = "/api/v5/metrics", params(Aggregate, ScopeParam), responses((status = 200, body = PerNode))
 )]
-async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<Scope>) -> ClusterAnswer<PerNode> {
+async fn get_metrics(app: AppState, query: Query<Aggregate>, scope: Query<ScopeParam>) -> ClusterAnswer<PerNode> {
     per_node(&app, &query, &scope, GetMetricValues::Counters).await
 }
 
 /// Returns the gauges of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/stats", responses((status = 200, body = Numbers)))]
 async fn get_node_stats(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
-    sum(&app, &Scope { node: Some(node.0) }, GetMetricValues::Gauges).await
+    sum(&app, &ScopeParam { node: Some(node.0) }, GetMetricValues::Gauges).await
 }
 
 /// Returns the counters of a node.
 #[utoipa::path(get, path = "/api/v5/nodes/{node}/metrics", responses((status = 200, body = Numbers)))]
 async fn get_node_metrics(app: AppState, node: Path<String>) -> ClusterAnswer<Numbers> {
-    sum(&app, &Scope { node: Some(node.0) }, GetMetricValues::Counters).await
+    sum(&app, &ScopeParam { node: Some(node.0) }, GetMetricValues::Counters).await
 }
 
 /// Returns the main gauges, and message rates averaged over the last 10 to 20 seconds.
 #[utoipa::path(
-    get, path = "/api/v5/monitor_current", params(Scope), responses((status = 200, body = Numbers))
+    get, path = "/api/v5/monitor_current", params(ScopeParam), responses((status = 200, body = Numbers))
 )]
-async fn get_current(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Numbers> {
+async fn get_current(app: AppState, scope: Query<ScopeParam>) -> ClusterAnswer<Numbers> {
     sum(&app, &scope, GetMetricValues::Current).await
 }
 
@@ -283,9 +283,9 @@ impl Call for ListListeners {
 
 /// Lists listeners, with one entry per node and address.
 #[utoipa::path(
-    get, path = "/api/v5/listeners", params(Scope), responses((status = 200, body = Vec<Listener>))
+    get, path = "/api/v5/listeners", params(ScopeParam), responses((status = 200, body = Vec<Listener>))
 )]
-async fn list_listeners(app: AppState, scope: Query<Scope>) -> ClusterAnswer<Vec<Listener>> {
+async fn list_listeners(app: AppState, scope: Query<ScopeParam>) -> ClusterAnswer<Vec<Listener>> {
     let Replies { by_node, missing } = scope.ask(&app, ListListeners).await?;
     Ok(ClusterResponse { body: by_node.into_iter().flat_map(|(_, rows)| rows).collect(), missing })
 }
@@ -367,14 +367,14 @@ fn join_alarms(by_node: Vec<(String, Vec<RaisedAlarm>)>) -> Vec<RaisedAlarm> {
 #[utoipa::path(
     get,
     path = "/api/v5/alarms",
-    params(Paging, ListAlarms, Scope),
+    params(Paging, ListAlarms, ScopeParam),
     responses((status = 200, body = Page<Alarm>))
 )]
 async fn list_alarms(
     app: AppState,
     paging: Query<Paging>,
     query: Query<ListAlarms>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Alarm>> {
     let Replies { by_node, missing } = scope.ask(&app, query.0).await?;
     let now_unix_ms = app.console.node().backend().clock().unix_ms();

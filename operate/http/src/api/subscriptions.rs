@@ -14,18 +14,18 @@ use primer_broker::commands::client::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    aggregate::{ClusterAnswer, ClusterResponse, Scope},
+    aggregate::{ClusterAnswer, ClusterResponse, ScopeParam},
     pagination::{Page, Paging},
-    routes::{Routes, routes},
+    routes::{ApiRoutes, routes},
 };
 use crate::{
     app::AppState,
-    error::{Answer, ApiError},
-    guard::Audit,
+    error::{ApiError, ApiResult},
+    guard::AuditDetail,
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     all.add(
         Role::Viewer,
         [routes!(list_subscriptions), routes!(list_client_subscriptions), routes!(list_topics), routes!(get_topic)],
@@ -63,7 +63,7 @@ impl From<SubscriptionDetails> for Subscription {
 
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
-struct Filter {
+struct SubscriptionFilter {
     clientid: Option<String>,
     qos: Option<u8>,
     share_group: Option<String>,
@@ -77,16 +77,16 @@ struct Filter {
 #[utoipa::path(
     get,
     path = "/api/v5/subscriptions",
-    params(Paging, Filter, Scope),
+    params(Paging, SubscriptionFilter, ScopeParam),
     responses((status = 200, body = Page<Subscription>))
 )]
 async fn list_subscriptions(
     app: AppState,
     paging: Query<Paging>,
-    filter: Query<Filter>,
-    scope: Query<Scope>,
+    filter: Query<SubscriptionFilter>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Subscription>> {
-    let Filter { clientid: client, qos, share_group, topic, match_topic } = filter.0;
+    let SubscriptionFilter { clientid: client, qos, share_group, topic, match_topic } = filter.0;
     let (node, skip, limit) = (scope.0.node, Some(paging.skip()), Some(paging.limit()));
     let request = ListSubscriptions { client, qos, share_group, topic, match_topic, node, skip, limit };
     Ok(ClusterResponse::of_listing(*paging, app.list(request).await?))
@@ -98,7 +98,7 @@ async fn list_subscriptions(
     path = "/api/v5/clients/{clientid}/subscriptions",
     responses((status = 200, body = Vec<Subscription>))
 )]
-async fn list_client_subscriptions(app: AppState, id: Path<String>) -> Answer<Vec<Subscription>> {
+async fn list_client_subscriptions(app: AppState, id: Path<String>) -> ApiResult<Vec<Subscription>> {
     let listing = app.call_for_client(ListClientSubscriptions { client: id.0 }).await?;
     Ok(Json(listing.rows.into_iter().map(Subscription::from).collect()))
 }
@@ -144,7 +144,7 @@ async fn subscribe(
         retain_handling: body.rh,
     };
     let row = Subscription::from(app.call_for_client(request).await?);
-    Ok((Extension(Audit::Detail(body.topic)), Json(row)))
+    Ok((Extension(AuditDetail::Detail(body.topic)), Json(row)))
 }
 
 #[derive(Deserialize, utoipa::ToSchema)]
@@ -165,7 +165,7 @@ async fn unsubscribe(
     Json(body): Json<Unsubscribe>,
 ) -> Result<impl IntoResponse, ApiError> {
     app.call_for_client(RemoveSubscription { client: id.0, topic: body.topic.clone() }).await?;
-    Ok((Extension(Audit::Detail(body.topic)), StatusCode::NO_CONTENT))
+    Ok((Extension(AuditDetail::Detail(body.topic)), StatusCode::NO_CONTENT))
 }
 
 #[derive(Serialize, utoipa::ToSchema)]
@@ -190,14 +190,14 @@ struct ExactTopicFilter {
 #[utoipa::path(
     get,
     path = "/api/v5/topics",
-    params(Paging, ExactTopicFilter, Scope),
+    params(Paging, ExactTopicFilter, ScopeParam),
     responses((status = 200, body = Page<Route>))
 )]
 async fn list_topics(
     app: AppState,
     paging: Query<Paging>,
     query: Query<ExactTopicFilter>,
-    scope: Query<Scope>,
+    scope: Query<ScopeParam>,
 ) -> ClusterAnswer<Page<Route>> {
     let (skip, limit) = (Some(paging.skip()), Some(paging.limit()));
     let request = ListSubscribedTopics { topic: query.0.topic, node: scope.0.node, skip, limit };
@@ -206,9 +206,9 @@ async fn list_topics(
 
 /// Lists the nodes that have subscribers for a topic filter.
 #[utoipa::path(
-    get, path = "/api/v5/topics/{topic}", params(Scope), responses((status = 200, body = Vec<Route>))
+    get, path = "/api/v5/topics/{topic}", params(ScopeParam), responses((status = 200, body = Vec<Route>))
 )]
-async fn get_topic(app: AppState, topic: Path<String>, scope: Query<Scope>) -> ClusterAnswer<Vec<Route>> {
+async fn get_topic(app: AppState, topic: Path<String>, scope: Query<ScopeParam>) -> ClusterAnswer<Vec<Route>> {
     let query = Query(ExactTopicFilter { topic: Some(topic.clone()) });
     let ClusterResponse { body, missing } = list_topics(app, Query::default(), query, scope).await?;
     if body.data.is_empty() {

@@ -14,7 +14,7 @@ use primer::{
 };
 use primer_core::{
     message::Message,
-    properties::{Properties, Property},
+    properties::{MessageProperty, PropertyIter},
     queue::{
         Verdict,
         name::{GROUP_OF_RULE, is_for_operators},
@@ -24,16 +24,16 @@ use primer_core::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{sync::SemaphorePermit, time::timeout};
 
-use super::routes::{Routes, routes};
+use super::routes::{ApiRoutes, routes};
 use crate::{
     app::{App, AppState},
-    auth::caller::Caller,
-    error::{Answer, ApiError, Done},
+    auth::caller::HttpCaller,
+    error::{ApiError, ApiResult, EmptyResult},
     limits::{BODY_BYTES_MAX, PULL_WAIT, PULL_WAIT_MAX, ROWS_MAX},
     options::Role,
 };
 
-pub(super) fn add(all: &mut Routes) {
+pub(super) fn add(all: &mut ApiRoutes) {
     let answers = [routes!(ack), routes!(nack), routes!(reject), routes!(extend)];
     all.add(Role::Worker, [routes!(pull_messages), routes!(pull_records)].into_iter().chain(answers));
 }
@@ -139,7 +139,7 @@ impl PulledMessage {
     /// Returns a first delivery without a token, a position and a time.
     fn of(message: &Message) -> Self {
         let header = |property| match property {
-            Property::User(name, value) => Some(vec![String::from(name), String::from(value)]),
+            MessageProperty::User(name, value) => Some(vec![String::from(name), String::from(value)]),
             _ => None,
         };
         Self {
@@ -151,7 +151,7 @@ impl PulledMessage {
             is_redelivered: false,
             payload: BASE64_STANDARD.encode(message.payload()),
             text: std::str::from_utf8(message.payload()).ok().map(str::to_owned),
-            headers: Properties::of(message.properties()).filter_map(header).collect(),
+            headers: PropertyIter::of(message.properties()).filter_map(header).collect(),
         }
     }
 
@@ -183,7 +183,12 @@ impl PulledMessage {
     post, path = "/api/v5/queues/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
 )]
-async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
+async fn pull_messages(
+    app: AppState,
+    caller: Extension<HttpCaller>,
+    name: Path<String>,
+    body: Bytes,
+) -> ApiResult<Pulled> {
     let request: PullRequest = parsed(&body)?;
     if request.topic.is_some() {
         return Err(ApiError::bad("`topic` is only supported when pulling from a log"));
@@ -205,7 +210,12 @@ async fn pull_messages(app: AppState, caller: Extension<Caller>, name: Path<Stri
     post, path = "/api/v5/logs/{name}/pull", request_body = Option<PullRequest>,
     responses((status = 200, body = Pulled))
 )]
-async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<String>, body: Bytes) -> Answer<Pulled> {
+async fn pull_records(
+    app: AppState,
+    caller: Extension<HttpCaller>,
+    name: Path<String>,
+    body: Bytes,
+) -> ApiResult<Pulled> {
     let request: PullRequest = parsed(&body)?;
     let (wait, _place) = request.wait(&app)?;
     let log = app.console.node().log(&name).map_err(ApiError::of_node)?;
@@ -223,7 +233,7 @@ async fn pull_records(app: AppState, caller: Extension<Caller>, name: Path<Strin
 }
 
 /// Returns the tenant in whose share of the groups a new group counts.
-fn tenant_of(caller: &Caller) -> TenantId {
+fn tenant_of(caller: &HttpCaller) -> TenantId {
     TenantId::of_user(Some(&caller.actor.name))
 }
 
@@ -236,10 +246,10 @@ fn parsed<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
 /// Gives tokens to the messages that fit into an answer, and returns the others to their group.
 fn lend(
     app: &App,
-    caller: &Caller,
+    caller: &HttpCaller,
     pulled: impl Iterator<Item = (PulledMessage, Lease)>,
     lease: Option<Duration>,
-) -> Answer<Pulled> {
+) -> ApiResult<Pulled> {
     let mut data = Vec::new();
     let mut leases = Vec::new();
     let mut bytes = 0;
@@ -264,7 +274,7 @@ fn lend(
 
 /// Acknowledges a pulled message.
 #[utoipa::path(post, path = "/api/v5/leases/{token}/ack", responses((status = 204)))]
-async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> Done {
+async fn ack(app: AppState, caller: Extension<HttpCaller>, token: Path<String>) -> EmptyResult {
     answer(&app, &caller, &token, WorkerAnswer::Ack).await
 }
 
@@ -272,7 +282,7 @@ async fn ack(app: AppState, caller: Extension<Caller>, token: Path<String>) -> D
 #[utoipa::path(
     post, path = "/api/v5/leases/{token}/nack", request_body = Option<Nack>, responses((status = 204))
 )]
-async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+async fn nack(app: AppState, caller: Extension<HttpCaller>, token: Path<String>, body: Bytes) -> EmptyResult {
     let delay = parsed::<Nack>(&body)?.delay_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Nack(delay)).await
 }
@@ -282,7 +292,7 @@ async fn nack(app: AppState, caller: Extension<Caller>, token: Path<String>, bod
     post, path = "/api/v5/leases/{token}/reject", request_body = Option<Rejection>,
     responses((status = 204))
 )]
-async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+async fn reject(app: AppState, caller: Extension<HttpCaller>, token: Path<String>, body: Bytes) -> EmptyResult {
     let reason = parsed::<Rejection>(&body)?.reason.unwrap_or_default();
     answer(&app, &caller, &token, WorkerAnswer::Reject(reason)).await
 }
@@ -292,12 +302,12 @@ async fn reject(app: AppState, caller: Extension<Caller>, token: Path<String>, b
     post, path = "/api/v5/leases/{token}/extend", request_body = Option<LeaseExtension>,
     responses((status = 204))
 )]
-async fn extend(app: AppState, caller: Extension<Caller>, token: Path<String>, body: Bytes) -> Done {
+async fn extend(app: AppState, caller: Extension<HttpCaller>, token: Path<String>, body: Bytes) -> EmptyResult {
     let lease = parsed::<LeaseExtension>(&body)?.lease_ms.map(Duration::from_millis);
     answer(&app, &caller, &token, WorkerAnswer::Extend(lease)).await
 }
 
-async fn answer(app: &App, caller: &Caller, token: &str, answer: WorkerAnswer) -> Done {
+async fn answer(app: &App, caller: &HttpCaller, token: &str, answer: WorkerAnswer) -> EmptyResult {
     caller.require_valid()?;
     app.console.settle_pulled(&caller.actor, token, answer).await?;
     Ok(StatusCode::NO_CONTENT)

@@ -18,7 +18,7 @@ use crate::{app::App, error::ApiError, options::Role};
 
 /// The authenticated sender of a request.
 #[derive(Debug, Clone)]
-pub(crate) struct Caller {
+pub(crate) struct HttpCaller {
     pub(crate) actor: Actor,
     pub(crate) role: Role,
     pub(crate) proof: AuthMethod,
@@ -33,7 +33,7 @@ pub(crate) enum AuthMethod {
     Key,
 }
 
-impl Caller {
+impl HttpCaller {
     pub(crate) async fn of(app: &Arc<App>, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
         let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, AuthMethod::Cookie));

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use primer::frontend::command::{self, CommandContext, CommandError, Router};
+use primer::frontend::command::{self, CommandContext, CommandError, CommandRouter};
 use serde::{Deserialize, Serialize};
 
 use super::keys::{self, KeyRow};
@@ -12,10 +12,10 @@ pub(crate) const HANDLER: &str = "http";
 
 primer::frontend::command::commands! {
     handler HANDLER;
-    Changes "createLink": CreateLink => Link;
+    Changes "createLink": CreateLink => SignInLink;
     Changes "createKey": CreateKey => CreatedKey;
     Changes "deleteKey": DeleteKey => DeletedKey;
-    Reads "listKeys": ListKeys => Keys;
+    Reads "listKeys": ListKeys => KeyList;
 }
 
 /// Creates a link that signs in once.
@@ -28,7 +28,7 @@ pub struct CreateLink {
 
 /// Link that signs in once.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Link {
+pub struct SignInLink {
     /// URL.
     pub link: String,
 }
@@ -79,17 +79,17 @@ pub struct ListKeys {}
 
 /// All API keys.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Keys {
+pub struct KeyList {
     /// Generated keys, and then the keys of the file.
     pub keys: Vec<KeyRow>,
 }
 
-pub(crate) fn router(app: Weak<App>) -> Router<Arc<App>> {
-    Router::new(move || app.upgrade()).on_with_context(create_link).on(create_key).on(delete_key).on(list_keys)
+pub(crate) fn router(app: Weak<App>) -> CommandRouter<Arc<App>> {
+    CommandRouter::new(move || app.upgrade()).on_with_context(create_link).on(create_key).on(delete_key).on(list_keys)
 }
 
-async fn create_link(app: Arc<App>, request: CreateLink, context: CommandContext) -> Result<Link, CommandError> {
-    Ok(Link { link: app.sign_in_link(request.role, context.caller) })
+async fn create_link(app: Arc<App>, request: CreateLink, context: CommandContext) -> Result<SignInLink, CommandError> {
+    Ok(SignInLink { link: app.sign_in_link(request.role, context.caller) })
 }
 
 async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Result<CreatedKey, CommandError> {
@@ -107,6 +107,6 @@ async fn delete_key(app: Arc<App>, DeleteKey { name }: DeleteKey) -> Result<Dele
     Ok(DeletedKey { name, is_kept: node.backend().storage().is_some() })
 }
 
-async fn list_keys(app: Arc<App>, _: ListKeys) -> Result<Keys, CommandError> {
-    Ok(Keys { keys: keys::all(app.console.node(), &app.policy.read().keys) })
+async fn list_keys(app: Arc<App>, _: ListKeys) -> Result<KeyList, CommandError> {
+    Ok(KeyList { keys: keys::all(app.console.node(), &app.policy.read().keys) })
 }

@@ -12,7 +12,7 @@ use crate::options::Role;
 pub(crate) const TABLE: &str = primer_broker::accounts::KEYS_TABLE;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Key {
+pub(crate) struct StoredApiKey {
     pub(crate) role: Role,
     pub(crate) sha256: String,
     /// True if a person has chosen the secret.
@@ -20,7 +20,7 @@ pub(crate) struct Key {
     pub(crate) is_from_file: bool,
 }
 
-impl Key {
+impl StoredApiKey {
     /// Returns a reference to the key's entry in the table, or `None` for a key from the file.
     pub(crate) fn secret_ref(&self, name: &str) -> Option<SecretRef> {
         let entry = serde_json::to_vec(self).ok().filter(|_| !self.is_from_file)?;
@@ -41,7 +41,7 @@ pub struct KeyRow {
 
 /// Keys of a file.
 #[derive(Debug, Default)]
-pub struct KeyFile(BTreeMap<String, Key>);
+pub struct KeyFile(BTreeMap<String, StoredApiKey>);
 
 /// Fault in a file of keys. The text contains no secret.
 #[derive(Debug, thiserror::Error)]
@@ -70,7 +70,8 @@ impl KeyFile {
                 .ok_or_else(|| fault("expected KEY:SECRET or KEY:SECRET:ROLE"))?;
             let role =
                 parts.next().map_or(Ok(Role::Administrator), Role::parse).map_err(|error| fault(&error.message))?;
-            if keys.insert(name.to_owned(), Key { role, sha256: digest(secret), is_from_file: true }).is_some() {
+            if keys.insert(name.to_owned(), StoredApiKey { role, sha256: digest(secret), is_from_file: true }).is_some()
+            {
                 return Err(fault("duplicate key name"));
             }
         }
@@ -78,7 +79,7 @@ impl KeyFile {
     }
 }
 
-pub(crate) fn find(node: &Node, file: &KeyFile, name: &str) -> Option<Key> {
+pub(crate) fn find(node: &Node, file: &KeyFile, name: &str) -> Option<StoredApiKey> {
     file.0
         .get(name)
         .cloned()
@@ -91,10 +92,10 @@ pub(crate) fn all(node: &Node, file: &KeyFile) -> Vec<KeyRow> {
         .find_shared_table(TABLE)
         .into_iter()
         .flat_map(|table| table.entries(""))
-        .filter_map(|(name, value)| Some((name, serde_json::from_slice::<Key>(&value).ok()?)));
+        .filter_map(|(name, value)| Some((name, serde_json::from_slice::<StoredApiKey>(&value).ok()?)));
     stored
         .chain(file.0.clone())
-        .map(|(name, Key { role, is_from_file, .. })| KeyRow { name, role, is_from_file })
+        .map(|(name, StoredApiKey { role, is_from_file, .. })| KeyRow { name, role, is_from_file })
         .collect()
 }
 
@@ -112,7 +113,7 @@ pub(crate) fn add(node: &Node, file: &KeyFile, name: &str, role: Role) -> Result
             .with_hint(format!("choose another name, or delete the key with `primer key rm {name}`")));
     }
     let secret = secret();
-    let value = serde_json::to_vec(&Key { role, sha256: digest(&secret), is_from_file: false })
+    let value = serde_json::to_vec(&StoredApiKey { role, sha256: digest(&secret), is_from_file: false })
         .map_err(|error| error.to_string())?;
     node.shared_table(TABLE).set(name, Some(&value)).map_err(|error| format!("failed to save API key: {error}"))?;
     Ok(secret)

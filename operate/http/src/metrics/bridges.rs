@@ -8,9 +8,9 @@ use primer_bridge::{
 use super::scrape::{Sample, Scrape};
 
 /// Metric name, help text, and a function that reads the value from a bridge.
-type Column<T> = (&'static str, &'static str, fn(&BridgeStatus) -> T);
+type BridgeColumn<T> = (&'static str, &'static str, fn(&BridgeStatus) -> T);
 
-const COUNTS: [Column<u64>; 13] = [
+const COUNTS: [BridgeColumn<u64>; 13] = [
     ("primer_bridge_connected", "Whether any node is connected to the remote.", |bridge| bridge.is_connected.into()),
     ("primer_bridge_down", "Whether the bridge is unexpectedly disconnected.", |bridge| is_down(bridge).into()),
     ("primer_bridge_paused", "Whether the bridge is paused.", |bridge| (bridge.state == Phase::Paused).into()),
@@ -31,7 +31,7 @@ const COUNTS: [Column<u64>; 13] = [
 ];
 
 /// Durations in milliseconds. An unknown duration has no series.
-const TIMES: [Column<Option<f64>>; 5] = [
+const TIMES: [BridgeColumn<Option<f64>>; 5] = [
     ("primer_bridge_oldest_seconds", "Age of the oldest message in the outbox.", |bridge| {
         Some(bridge.oldest_ms.unwrap_or(0) as f64)
     }),

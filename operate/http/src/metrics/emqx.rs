@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use primer::drops::Reason;
-use primer_broker::{Snapshot, admin::console::Console};
+use primer_broker::{SysSnapshot, admin::console::Console};
 
 use super::scrape::Scrape;
 
-pub(crate) type Named = BTreeMap<&'static str, u64>;
+pub(crate) type CountersByName = BTreeMap<&'static str, u64>;
 
 /// Returns the number of running and stopped nodes.
 pub(crate) fn nodes(console: &Console) -> [u64; 2] {
@@ -16,7 +16,7 @@ pub(crate) fn nodes(console: &Console) -> [u64; 2] {
     [(peers.len() - stopped).max(1) as u64, stopped as u64]
 }
 
-pub(super) fn connects_denied(now: &Snapshot) -> u64 {
+pub(super) fn connects_denied(now: &SysSnapshot) -> u64 {
     ["bad_user_name_or_password", "not_authorized", "banned"]
         .iter()
         .filter_map(|reason| now.refusals.get(*reason))
@@ -24,8 +24,8 @@ pub(super) fn connects_denied(now: &Snapshot) -> u64 {
 }
 
 /// Returns the gauges. EMQX counts an offline session as a connection.
-pub(crate) fn stats(now: &Snapshot) -> Named {
-    Named::from([
+pub(crate) fn stats(now: &SysSnapshot) -> CountersByName {
+    CountersByName::from([
         ("connections.count", now.sessions),
         ("channels.count", now.sessions),
         ("sessions.count", now.sessions),
@@ -41,8 +41,8 @@ pub(crate) fn stats(now: &Snapshot) -> Named {
 }
 
 /// Returns selected gauges, and the rates of received, sent and dropped messages.
-pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Named {
-    Named::from([
+pub(crate) fn current(now: &SysSnapshot, [received, sent, dropped]: [u64; 3]) -> CountersByName {
+    CountersByName::from([
         ("connections", now.sessions),
         ("live_connections", now.connected),
         ("subscriptions", now.subscriptions),
@@ -54,12 +54,12 @@ pub(crate) fn current(now: &Snapshot, [received, sent, dropped]: [u64; 3]) -> Na
     ])
 }
 
-pub(crate) fn metrics(now: &Snapshot) -> Named {
+pub(crate) fn metrics(now: &SysSnapshot) -> CountersByName {
     let attempts = now.totals.logins.get() + now.connects_refused;
     let endings = now.disconnects.values().sum::<u64>();
     let [normal, closed] = ["normal", "tcp_closed"].map(|reason| now.disconnects.get(reason).copied().unwrap_or(0));
     let drops = |reasons: &[Reason]| reasons.iter().map(|reason| now.dropped_for(*reason)).sum();
-    Named::from([
+    CountersByName::from([
         ("bytes.received", now.totals.received_bytes.get()),
         ("bytes.sent", now.totals.sent_bytes.get()),
         ("client.connect", attempts),
@@ -111,7 +111,7 @@ pub(crate) fn metrics(now: &Snapshot) -> Named {
     ])
 }
 
-pub(crate) fn scrape(console: &Console, now: &Snapshot) -> Scrape {
+pub(crate) fn scrape(console: &Console, now: &SysSnapshot) -> Scrape {
     let mut all = Scrape::default();
     let nodes = std::iter::zip(["cluster.nodes.running", "cluster.nodes.stopped"], nodes(console));
     for (name, value) in stats(now).into_iter().chain(metrics(now)).chain(nodes) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, iter::zip, sync::atomic::Ordering::Relaxed};
 
 use primer::drops::Reason;
-use primer_broker::{Histogram, Snapshot};
+use primer_broker::{Histogram, SysSnapshot};
 use primer_registry::status::DeviceCounts;
 
 use super::scrape::{Sample, Scrape};
@@ -14,9 +14,9 @@ use crate::{
 
 /// Metric name, help text, and the value of an optional second label. Columns with `seconds` in the name hold
 /// microseconds.
-type Column = (&'static str, &'static str, Option<&'static str>);
+type MetricColumn = (&'static str, &'static str, Option<&'static str>);
 
-const QUEUES: [Column; 15] = [
+const QUEUES: [MetricColumn; 15] = [
     ("primer_queue_oldest_seconds", "Age of the oldest message in the queue.", None),
     ("primer_queue_messages", "Number of messages in the queue.", None),
     ("primer_queue_bytes", "Total size of messages in the queue.", None),
@@ -34,7 +34,7 @@ const QUEUES: [Column; 15] = [
     dropped(Reason::Damaged),
 ];
 
-const LOGS: [Column; 8] = [
+const LOGS: [MetricColumn; 8] = [
     ("primer_log_messages", "Number of records in the log (0 if this node is not a replica).", None),
     ("primer_log_bytes", "Total size of records stored on this node.", None),
     ("primer_log_next_offset", "Offset of the next record (0 if this node is not a replica).", None),
@@ -45,7 +45,7 @@ const LOGS: [Column; 8] = [
     ("primer_log_blocked", "Whether the log is unavailable.", None),
 ];
 
-const RULES: [Column; 9] = [
+const RULES: [MetricColumn; 9] = [
     calls("ok"),
     calls("drop"),
     calls("retry"),
@@ -93,11 +93,11 @@ const ALARMS: [&str; 32] = [
     "duplicate_client_id",
 ];
 
-const fn dropped(reason: Reason) -> Column {
+const fn dropped(reason: Reason) -> MetricColumn {
     ("primer_queue_dropped_total", "Total messages dropped or rejected, by reason.", Some(reason.name()))
 }
 
-const fn calls(verdict: &'static str) -> Column {
+const fn calls(verdict: &'static str) -> MetricColumn {
     (
         "primer_rule_calls_total",
         "Total rule executions by verdict; failures count under their on_error action.",
@@ -135,7 +135,7 @@ fn devices(all: &mut Scrape, counts: &DeviceCounts) {
         .by("state", [("registered", counts.registered), ("pending", counts.pending)]);
 }
 
-fn health(all: &mut Scrape, app: &App, now: &Snapshot) {
+fn health(all: &mut Scrape, app: &App, now: &SysSnapshot) {
     all.family("primer_build_info", "Build information. The value is always 1.")
         .by("version", [(env!("CARGO_PKG_VERSION"), 1)]);
     let mut alarms = BTreeMap::from(ALARMS.map(|name| (name.to_owned(), 0)));
@@ -170,7 +170,7 @@ fn cluster_label(app: &App) -> Option<String> {
     Some(format!("{}/{}", first.member.name, first.id))
 }
 
-fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {
+fn clients(all: &mut Scrape, app: &App, now: &SysSnapshot) {
     let mut listeners = BTreeMap::<_, u64>::new();
     app.console
         .listeners()
@@ -205,7 +205,7 @@ fn clients(all: &mut Scrape, app: &App, now: &Snapshot) {
     );
 }
 
-fn messages(all: &mut Scrape, now: &Snapshot) {
+fn messages(all: &mut Scrape, now: &SysSnapshot) {
     all.family("primer_publishes_received_total", "Total messages received from clients.")
         .by("qos", zip(["0", "1", "2"], now.received_by_qos));
     all.family("primer_publishes_sent_total", "Total messages sent to clients.")
@@ -227,7 +227,7 @@ fn messages(all: &mut Scrape, now: &Snapshot) {
 fn table<const N: usize>(
     all: &mut Scrape,
     [first, second]: [&'static str; 2],
-    columns: &[Column; N],
+    columns: &[MetricColumn; N],
     series: &Series<N>,
 ) {
     for (at, (name, help, kind)) in columns.iter().enumerate() {
@@ -242,7 +242,7 @@ fn table<const N: usize>(
     }
 }
 
-fn store(all: &mut Scrape, app: &App, now: &Snapshot) {
+fn store(all: &mut Scrape, app: &App, now: &SysSnapshot) {
     let options = app.console.options();
     let Some((store, data)) = now.store.zip(options.data.as_ref()) else { return };
     all.family("primer_store_commits_total", "Total storage commits, by outcome.")

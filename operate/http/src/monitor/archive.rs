@@ -13,12 +13,12 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_broker::admin::console::Console;
-use primer_core::row::Reader;
+use primer_core::row::RowReader;
 use tokio::time::sleep;
 
 use super::{
     Monitor,
-    record::{HEAD, Record},
+    record::{HEAD, MonitorRecord},
 };
 use crate::limits::{HISTORY_DAILY_BYTES_MAX, HISTORY_READ_BYTES_MAX, INCIDENTS_APPENDED_MAX, INCIDENTS_REWRITTEN_MAX};
 
@@ -36,10 +36,10 @@ const SLACK_BYTES: u64 = 128 << 10;
 
 /// Writes the history file. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct HistoryArchive(Arc<Mutex<HistoryFile>>);
+pub(crate) struct HistoryArchive(Arc<Mutex<MonitorArchive>>);
 
 #[derive(Debug)]
-struct HistoryFile {
+struct MonitorArchive {
     console: Console,
     monitor: Arc<Monitor>,
     path: PathBuf,
@@ -53,7 +53,7 @@ struct HistoryFile {
 impl HistoryArchive {
     /// Restores the history from the file. Returns `None` for an in-memory broker.
     pub(crate) fn open(console: &Console, monitor: &Arc<Monitor>) -> Option<Self> {
-        let mut file = HistoryFile {
+        let mut file = MonitorArchive {
             path: console.options().data.as_ref()?.directory.join(NAME),
             console: console.clone(),
             monitor: Arc::clone(monitor),
@@ -96,16 +96,16 @@ impl HistoryArchive {
     }
 }
 
-impl HistoryFile {
+impl MonitorArchive {
     /// Restores the records up to the first corrupt one.
     fn restore(&mut self) -> io::Result<()> {
         let mut bytes = Vec::new();
         File::open(&self.path)?.take(HISTORY_READ_BYTES_MAX).read_to_end(&mut bytes)?;
-        let mut rest = Reader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("unrecognized file format"))?);
+        let mut rest = RowReader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("unrecognized file format"))?);
         let mut incidents = Vec::new();
         let mut base_bytes = None;
         let mut sound_bytes = HEAD.len();
-        while let Some(record) = Record::decode(&mut rest) {
+        while let Some(record) = MonitorRecord::decode(&mut rest) {
             record.frames.into_iter().for_each(|frame| self.monitor.charts.lock().push(frame));
             self.monitor.history.lock().restore(record.alarms);
             incidents.push(record.incidents);
@@ -147,7 +147,7 @@ impl HistoryFile {
             OpenOptions::new().append(true).create(before == 0).mode(0o600).open(&self.path)?.write_all(&bytes)?;
             Ok(bytes.len() as u64)
         };
-        let appended = Record { incidents, alarms, frames }.encode().and_then(append);
+        let appended = MonitorRecord { incidents, alarms, frames }.encode().and_then(append);
         let len = appended.unwrap_or_else(|error| self.handle_failure(&error));
         let new_pages = (before + len).div_ceil(PAGE_BYTES) - before.div_ceil(PAGE_BYTES);
         self.appended_bytes += len;
@@ -174,7 +174,7 @@ impl HistoryFile {
             fs::rename(&draft, &self.path)?;
             Ok((HEAD.len() + bytes.len()) as u64)
         };
-        let replaced = Record { incidents, alarms, frames }.encode().and_then(replace);
+        let replaced = MonitorRecord { incidents, alarms, frames }.encode().and_then(replace);
         self.appended_bytes = 0;
         self.base_bytes = replaced.as_ref().ok().copied();
         replaced.unwrap_or_else(|error| {

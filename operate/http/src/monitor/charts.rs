@@ -11,8 +11,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    readings::{ChartKey, ChartValues, Reading},
-    record::Frame,
+    readings::{ChartKey, ChartReading, ChartValues},
+    record::ChartFrame,
 };
 use crate::limits::CHARTS_MAX;
 
@@ -26,8 +26,8 @@ const OLD_MAX: usize = 720;
 /// One node's frames, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Charts {
-    old: VecDeque<Frame>,
-    recent: VecDeque<Frame>,
+    old: VecDeque<ChartFrame>,
+    recent: VecDeque<ChartFrame>,
     /// The uptime, and each chart's epoch and counters, as of the last frame.
     uptime_ms: u64,
     totals: BTreeMap<ChartKey, (u64, [u64; 3])>,
@@ -39,28 +39,28 @@ pub(crate) struct Charts {
 
 /// The last `seconds` before the current time on the node that received the request.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Window {
+pub(crate) struct ChartWindow {
     pub(crate) now_unix_ms: u64,
     pub(crate) seconds: u64,
 }
 
 /// One interval of a window. All nodes divide a window identically, regardless of their own clocks.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Slot {
+pub(crate) struct ChartSlot {
     /// How much of the slot is covered by data.
     pub(crate) interval_ms: u64,
     pub(crate) values: ChartValues,
 }
 
 /// Slots keyed by end time, in milliseconds since the Unix epoch.
-pub(crate) type Slots = BTreeMap<u64, Slot>;
+pub(crate) type Slots = BTreeMap<u64, ChartSlot>;
 
 impl Charts {
     /// Adds a frame with the changes since the last one.
-    pub(super) fn add(&mut self, unix_ms: u64, uptime_ms: u64, readings: impl Iterator<Item = Reading>) {
+    pub(super) fn add(&mut self, unix_ms: u64, uptime_ms: u64, readings: impl Iterator<Item = ChartReading>) {
         let before = std::mem::take(&mut self.totals);
         let mut rows = BTreeMap::new();
-        for Reading { key, totals, epoch, levels, is_reported } in readings {
+        for ChartReading { key, totals, epoch, levels, is_reported } in readings {
             let (known_epoch, known) = before.get(&key).copied().unwrap_or_default();
             let known = if known_epoch == epoch { known } else { totals };
             let counts = std::array::from_fn(|at| totals[at].saturating_sub(known[at]));
@@ -77,7 +77,7 @@ impl Charts {
     }
 
     /// Adds a finished frame, such as one loaded from disk.
-    pub(super) fn push(&mut self, frame: Frame) {
+    pub(super) fn push(&mut self, frame: ChartFrame) {
         self.recent.push_back(frame);
         if self.recent.len() > RECENT_MAX
             && let Some(oldest) = self.recent.pop_front()
@@ -90,7 +90,7 @@ impl Charts {
     }
 
     /// Returns the frames added since the last save, merged into coarse frames.
-    pub(super) fn take_unsaved(&mut self) -> Vec<Frame> {
+    pub(super) fn take_unsaved(&mut self) -> Vec<ChartFrame> {
         let first = self.recent.len().saturating_sub(self.unsaved);
         let mut frames = VecDeque::new();
         self.recent.range(first..).for_each(|frame| push_coarse(&mut frames, frame.clone()));
@@ -99,7 +99,7 @@ impl Charts {
     }
 
     /// Returns all frames and marks them as saved.
-    pub(super) fn take_all(&mut self) -> Vec<Frame> {
+    pub(super) fn take_all(&mut self) -> Vec<ChartFrame> {
         self.mark_saved();
         self.old.iter().chain(&self.recent).cloned().collect()
     }
@@ -109,7 +109,7 @@ impl Charts {
     }
 
     /// Returns one chart, omitting slots that have no data. `own_unix_ms` is the current time on this node.
-    pub(crate) fn slots(&self, key: ChartKey, window: Window, own_unix_ms: u64) -> Slots {
+    pub(crate) fn slots(&self, key: ChartKey, window: ChartWindow, own_unix_ms: u64) -> Slots {
         let step = if window.seconds <= 3_600 { FINE_MS } else { COARSE_MS };
         // Every node has recorded its frames up to this time.
         let until = window.now_unix_ms.saturating_sub(FINE_MS) / FINE_MS * FINE_MS;
@@ -133,7 +133,7 @@ impl Charts {
             while begin < end.min(until) {
                 let slot_end = until.min((begin / step + 1) * step);
                 let part_end = slot_end.min(end);
-                let empty = Slot { interval_ms: 0, values: ChartValues { counts: [0; 3], levels } };
+                let empty = ChartSlot { interval_ms: 0, values: ChartValues { counts: [0; 3], levels } };
                 let slot = slots.entry(slot_end).or_insert(empty);
                 slot.interval_ms += part_end - begin;
                 for (sum, count) in slot.values.counts.iter_mut().zip(counts) {
@@ -152,8 +152,8 @@ impl Charts {
 }
 
 /// Appends a frame, or merges it into the last one if both end in the same two-minute period.
-fn push_coarse(frames: &mut VecDeque<Frame>, later: Frame) {
-    let period = |frame: &Frame| frame.end_unix_ms / COARSE_MS;
+fn push_coarse(frames: &mut VecDeque<ChartFrame>, later: ChartFrame) {
+    let period = |frame: &ChartFrame| frame.end_unix_ms / COARSE_MS;
     let Some(earlier) = frames.back_mut().filter(|last| period(last) == period(&later)) else {
         return frames.push_back(later);
     };
@@ -169,7 +169,7 @@ fn push_coarse(frames: &mut VecDeque<Frame>, later: Frame) {
 }
 
 /// Builds a frame from the busiest rows of each subject. All-zero rows are not stored.
-fn build_frame(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, ChartValues>) -> Frame {
+fn build_frame(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, ChartValues>) -> ChartFrame {
     let mut rows: Vec<_> = rows.into_iter().filter(|(_, values)| *values != ChartValues::default()).collect();
     let weight = |values: &ChartValues| values.counts.into_iter().fold(values.levels[0], u64::saturating_add);
     rows.sort_by_cached_key(|(key, values)| (key.subject_bit(), Reverse(weight(values))));
@@ -179,7 +179,7 @@ fn build_frame(end_unix_ms: u64, interval_ms: u64, rows: BTreeMap<ChartKey, Char
         kept.extend(same.iter().take(CHARTS_MAX).copied());
         cut_subjects |= same.get(CHARTS_MAX).map_or(0, |(key, _)| key.subject_bit());
     }
-    Frame::new(end_unix_ms, interval_ms, cut_subjects, &kept)
+    ChartFrame::new(end_unix_ms, interval_ms, cut_subjects, &kept)
 }
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
     fn run(charts: &mut Charts, from_unix_ms: u64, frames: u64) -> u64 {
         for at in 1..=frames {
             let uptime_ms = charts.uptime_ms + FINE_MS;
-            let reading = Reading::of_rule("a", [uptime_ms / 1_000, 0, 0]);
+            let reading = ChartReading::of_rule("a", [uptime_ms / 1_000, 0, 0]);
             charts.add(from_unix_ms + at * FINE_MS, uptime_ms, [reading].into_iter());
         }
         from_unix_ms + frames * FINE_MS
@@ -201,7 +201,7 @@ mod tests {
 
     fn calls(charts: &Charts, end_unix_ms: u64, seconds: u64) -> u64 {
         let now_unix_ms = end_unix_ms + FINE_MS;
-        let slots = charts.slots(Subject::Rule.key("a"), Window { now_unix_ms, seconds }, now_unix_ms);
+        let slots = charts.slots(Subject::Rule.key("a"), ChartWindow { now_unix_ms, seconds }, now_unix_ms);
         slots.values().map(|slot| slot.values.counts[0]).sum()
     }
 

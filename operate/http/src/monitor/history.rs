@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use primer_broker::{Snapshot, diagnostics::model::Finding};
+use primer_broker::{SysSnapshot, diagnostics::model::Finding};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of cleared alarms to keep.
@@ -29,7 +29,7 @@ pub(crate) struct CallRate {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(crate) struct MonitorHistory {
     /// Uptime and counts of received, sent and dropped messages, sampled 10 to 20 seconds ago and again 10 seconds
     /// later.
     older: [u64; 4],
@@ -39,7 +39,7 @@ pub(crate) struct History {
     pub(crate) ended: VecDeque<RaisedAlarm>,
 }
 
-fn totals(now: &Snapshot) -> [u64; 4] {
+fn totals(now: &SysSnapshot) -> [u64; 4] {
     [now.uptime.as_millis() as u64, now.publishes_received, now.publishes_sent, now.dropped()]
 }
 
@@ -52,8 +52,8 @@ impl RaisedAlarm {
     }
 }
 
-impl History {
-    pub(super) fn add(&mut self, now: &Snapshot, calls: impl Iterator<Item = (String, u64)>) {
+impl MonitorHistory {
+    pub(super) fn add(&mut self, now: &SysSnapshot, calls: impl Iterator<Item = (String, u64)>) {
         self.older = std::mem::replace(&mut self.newer, totals(now));
         let seconds = self.newer[0].saturating_sub(self.older[0]).max(1_000) as f64 / 1_000.0;
         let rate = |(id, calls): (String, u64)| {
@@ -112,7 +112,7 @@ impl History {
     }
 
     /// Returns the messages received, sent and dropped per second, over the last 10 to 20 seconds.
-    pub(crate) fn rates(&self, now: &Snapshot) -> [u64; 3] {
+    pub(crate) fn rates(&self, now: &SysSnapshot) -> [u64; 3] {
         let all = totals(now);
         let [interval_ms, received, sent, dropped] = std::array::from_fn(|at| all[at].saturating_sub(self.older[at]));
         [received, sent, dropped].map(|count| (count as f64 * 1e3 / interval_ms.max(1_000) as f64).round() as u64)
@@ -142,7 +142,7 @@ mod tests {
             bridge: Some(name.to_owned()),
             ..Finding::default()
         };
-        let mut history = History::default();
+        let mut history = MonitorHistory::default();
         history.set_alarms(1, vec![down("a", 10)]);
         history.set_alarms(2, vec![down("a", 20), down("b", 10)]);
         history.set_alarms(3, vec![down("b", 20)]);

@@ -13,7 +13,7 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::frontend::command;
 use primer_bridge::commands::{BridgeList, ListBridges};
-use primer_broker::{Snapshot, admin::console::Console};
+use primer_broker::{SysSnapshot, admin::console::Console};
 use primer_inspect::Inspector;
 use primer_mapping::{RuleStats, commands::GetStats};
 use primer_registry::{commands::StatDevices, status::DeviceCounts};
@@ -22,7 +22,7 @@ use tokio::{
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use self::{charts::Charts, history::History, process::Process, readings::Reading, series::Series};
+use self::{charts::Charts, history::MonitorHistory, process::Process, readings::ChartReading, series::Series};
 use crate::app::this_node;
 
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ const TIMEOUT: Duration = Duration::from_millis(10);
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     /// Totals only, without the session and queue lists.
-    pub(crate) sums: Snapshot,
+    pub(crate) sums: SysSnapshot,
     pub(crate) queues: Series<15>,
     pub(crate) rules: Series<9>,
     pub(crate) logs: Series<8>,
@@ -52,14 +52,14 @@ pub(crate) struct Census {
 pub(crate) struct Monitor {
     census: watch::Sender<Arc<Census>>,
     wanted: Notify,
-    pub(crate) history: Mutex<History>,
+    pub(crate) history: Mutex<MonitorHistory>,
     pub(crate) charts: Mutex<Charts>,
 }
 
 impl Monitor {
     /// Returns the current counters and the latest census. On a small broker, a fresh census completes within the
     /// timeout.
-    pub(crate) async fn read(&self, console: &Console) -> (Snapshot, Arc<Census>) {
+    pub(crate) async fn read(&self, console: &Console) -> (SysSnapshot, Arc<Census>) {
         let mut census = self.census.subscribe();
         let next = census.borrow().next;
         if next.is_none_or(|next| next <= Instant::now()) {
@@ -83,8 +83,8 @@ impl Monitor {
 
     pub(crate) async fn run(&self, console: &Console, inspector: &Inspector) {
         // Queue growth is measured against the older snapshot, so it spans 10 to 20 seconds.
-        let mut older = Snapshot::default();
-        let mut newer = Snapshot::default();
+        let mut older = SysSnapshot::default();
+        let mut newer = SysSnapshot::default();
         let mut due = Instant::now();
         let mut next = Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now);
         loop {
@@ -114,12 +114,12 @@ impl Monitor {
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if begun >= due {
                 due = begun + INTERVAL;
-                let readings = [Reading::of_node(&sums.clone().without_copies())]
+                let readings = [ChartReading::of_node(&sums.clone().without_copies())]
                     .into_iter()
-                    .chain(now.queues.iter().map(|queue| Reading::of_queue(console, now.unix_ms, queue)))
-                    .chain(log_infos.iter().filter_map(Reading::of_log))
-                    .chain(bridges.bridges.iter().map(|bridge| Reading::of_bridge(console, bridge)))
-                    .chain(rules.iter().map(|(id, rule)| Reading::of_rule(id, rule_totals(&rule.stats))));
+                    .chain(now.queues.iter().map(|queue| ChartReading::of_queue(console, now.unix_ms, queue)))
+                    .chain(log_infos.iter().filter_map(ChartReading::of_log))
+                    .chain(bridges.bridges.iter().map(|bridge| ChartReading::of_bridge(console, bridge)))
+                    .chain(rules.iter().map(|(id, rule)| ChartReading::of_rule(id, rule_totals(&rule.stats))));
                 self.charts.lock().add(now.unix_ms, now.uptime.as_millis() as u64, readings);
                 self.history.lock().add(&now, rules.into_iter().map(|(id, rule)| (id, rule.stats.calls)));
                 now.queues.retain(|queue| queue.messages > 0);

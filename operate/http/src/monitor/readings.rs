@@ -2,7 +2,7 @@
 
 use primer::{frontend::system::unix_ms_of, info::QueueInfo, log::LogInfo};
 use primer_bridge::status::BridgeStatus;
-use primer_broker::{Snapshot, admin::console::Console};
+use primer_broker::{SysSnapshot, admin::console::Console};
 use serde::{Deserialize, Serialize};
 
 /// What a chart is about. The discriminants are stored on disk.
@@ -31,7 +31,7 @@ pub(crate) struct ChartValues {
 
 /// A point-in-time sample for one chart.
 #[derive(Debug)]
-pub(super) struct Reading {
+pub(super) struct ChartReading {
     pub(super) key: ChartKey,
     /// Counters that never decrease within an epoch.
     pub(super) totals: [u64; 3],
@@ -80,12 +80,12 @@ impl ChartKey {
     }
 }
 
-impl Reading {
+impl ChartReading {
     fn new(subject: Subject, name: &str, totals: [u64; 3], levels: [u64; 3]) -> Self {
         Self { key: subject.key(name), totals, epoch: 0, levels, is_reported: true }
     }
 
-    pub(super) fn of_node(now: &Snapshot) -> Self {
+    pub(super) fn of_node(now: &SysSnapshot) -> Self {
         let totals = [now.publishes_received, now.publishes_sent, now.dropped()];
         Self::new(Subject::Node, "", totals, [now.sessions, now.connected, now.subscriptions])
     }

@@ -12,7 +12,7 @@ use std::io::{self, Read, Write};
 
 use flate2::{Compression, read::ZlibDecoder, write::ZlibEncoder};
 use primer_broker::diagnostics::model::Incident;
-use primer_core::row::{Reader, Writer};
+use primer_core::row::{RowReader, RowWriter};
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
@@ -27,16 +27,16 @@ pub(super) const HEAD: &[u8] = b"PrimerHi\x02";
 
 /// The data written by one save.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct MonitorRecord {
     pub(super) incidents: Vec<Incident>,
     pub(super) alarms: Vec<RaisedAlarm>,
     #[serde(skip)]
-    pub(super) frames: Vec<Frame>,
+    pub(super) frames: Vec<ChartFrame>,
 }
 
 /// The values of all charts for one interval. Rows are kept encoded in memory, at about 12 bytes each.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub(super) struct Frame {
+pub(super) struct ChartFrame {
     #[prost(uint64, tag = "1")]
     pub(super) end_unix_ms: u64,
     /// At least 1.
@@ -49,37 +49,37 @@ pub(super) struct Frame {
     rows: Vec<u8>,
 }
 
-impl Record {
+impl MonitorRecord {
     pub(super) fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut body = Writer::default();
+        let mut body = RowWriter::default();
         body.bytes(&serde_json::to_vec(self)?);
         for frame in &self.frames {
             body.bytes(&frame.encode_to_vec());
         }
         let mut encoder = ZlibEncoder::new(Vec::new(), Compression::default());
         encoder.write_all(&body.0)?;
-        let mut record = Writer::default();
+        let mut record = RowWriter::default();
         record.bytes(&encoder.finish()?);
         Ok(record.0)
     }
 
     /// Reads the next record. Returns `None` if it is torn or corrupt.
-    pub(super) fn decode(file: &mut Reader<'_>) -> Option<Self> {
+    pub(super) fn decode(file: &mut RowReader<'_>) -> Option<Self> {
         let mut body = Vec::new();
         ZlibDecoder::new(file.bytes()?).take(HISTORY_READ_BYTES_MAX).read_to_end(&mut body).ok()?;
-        let mut body = Reader(&body);
+        let mut body = RowReader(&body);
         let mut record: Self = serde_json::from_slice(body.bytes()?).ok()?;
         while !body.0.is_empty() {
-            let frame = Frame::decode(body.bytes()?).ok()?;
-            record.frames.push(Frame { interval_ms: frame.interval_ms.max(1), ..frame });
+            let frame = ChartFrame::decode(body.bytes()?).ok()?;
+            record.frames.push(ChartFrame { interval_ms: frame.interval_ms.max(1), ..frame });
         }
         Some(record)
     }
 }
 
-impl Frame {
+impl ChartFrame {
     pub(super) fn new(end_unix_ms: u64, interval_ms: u64, cut_subjects: u64, rows: &[(ChartKey, ChartValues)]) -> Self {
-        let mut bytes = Writer::default();
+        let mut bytes = RowWriter::default();
         for (key, values) in rows {
             for number in [key.0].into_iter().chain(values.counts).chain(values.levels) {
                 bytes.number(number);
@@ -90,7 +90,7 @@ impl Frame {
     }
 
     pub(super) fn rows(&self) -> impl Iterator<Item = (ChartKey, ChartValues)> {
-        let mut bytes = Reader(&self.rows);
+        let mut bytes = RowReader(&self.rows);
         std::iter::from_fn(move || {
             let key = ChartKey(bytes.number()?);
             let counts = [bytes.number()?, bytes.number()?, bytes.number()?];
@@ -113,13 +113,13 @@ mod tests {
     #[test]
     fn record_round_trips_and_rejects_truncation() {
         let row = (ChartKey(1 << 32), ChartValues { counts: [1, 2, u64::MAX], levels: [4, 5, 6] });
-        let frames = vec![Frame::new(7, 8, 2, &[row])];
-        let bytes = Record { frames: frames.clone(), ..Record::default() }.encode().expect("a record");
-        assert_eq!(Record::decode(&mut Reader(&bytes)).expect("a record").frames, frames);
+        let frames = vec![ChartFrame::new(7, 8, 2, &[row])];
+        let bytes = MonitorRecord { frames: frames.clone(), ..MonitorRecord::default() }.encode().expect("a record");
+        assert_eq!(MonitorRecord::decode(&mut RowReader(&bytes)).expect("a record").frames, frames);
         assert_eq!(
             [1 << 32, 5, 5 + (1 << 32)].map(|key| frames[0].values(ChartKey(key)).is_some()),
             [true, true, false]
         );
-        assert!((0..bytes.len()).all(|len| Record::decode(&mut Reader(&bytes[..len])).is_none()));
+        assert!((0..bytes.len()).all(|len| MonitorRecord::decode(&mut RowReader(&bytes[..len])).is_none()));
     }
 }

@@ -15,13 +15,13 @@
 //! - `$ack/+/` requests explicit acknowledgments. In each delivery, the `+` is replaced by a token.
 //! - `/#` appends the original topic to the topic of each delivery. For a log, any filter is accepted here.
 //!
-//! A delivery's topic always matches the filter [MQTT-3.3.2-3], except in [`Dialect::Emqx`].
+//! A delivery's topic always matches the filter [MQTT-3.3.2-3], except in [`FilterDialect::Emqx`].
 
 use std::borrow::Cow;
 
 use super::{
     ACK, Address, BROWSE, DEAD, LOG, QUEUE, STREAM,
-    start::{Start, StartError, unix_ms},
+    start::{ParseStartError, Start, unix_ms},
 };
 use crate::{
     queue::name::{self, DEFAULT_GROUP},
@@ -36,7 +36,7 @@ const EXPLICIT: &str = "$ack/+/";
 
 /// How to interpret filters that have neither `$ack/+/` nor a suffix.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Dialect {
+pub enum FilterDialect {
     /// `$queue/` always names a queue, and deliveries use the filter as their topic.
     #[default]
     Standard,
@@ -111,7 +111,7 @@ pub enum FilterAddress<'a> {
 impl<'a> FilterAddress<'a> {
     /// Parses a filter as the client wrote it. Returns `None` for an ordinary topic filter.
     #[must_use]
-    pub fn of(whole: &'a str, dialect: Dialect) -> Option<Self> {
+    pub fn of(whole: &'a str, dialect: FilterDialect) -> Option<Self> {
         let (group, filter) = match topic::split_shared(whole) {
             Ok(Some((group, filter))) => (Some(group), filter),
             _ => (None, whole),
@@ -121,8 +121,12 @@ impl<'a> FilterAddress<'a> {
         }
         let address = filter.strip_prefix(EXPLICIT).unwrap_or(filter);
         let is_explicit = address.len() < filter.len();
-        let form =
-            DeliveryForm { address, suffix: None, is_explicit, keeps_topic: dialect == Dialect::Emqx && !is_explicit };
+        let form = DeliveryForm {
+            address,
+            suffix: None,
+            is_explicit,
+            keeps_topic: dialect == FilterDialect::Emqx && !is_explicit,
+        };
         let is_of_rule = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
         let parsed = match Address::of(address) {
             Address::Log(_) | Address::Queue(_) if is_of_rule => {
@@ -221,7 +225,7 @@ fn log<'a>(form: DeliveryForm<'a>, group: Option<&'a str>) -> Result<FilterAddre
     )?;
     group.map_or(Ok(()), name::check_group).map_err(|_| "group name must be at most 255 bytes long")?;
     form.suffix.map_or(Ok(()), topic::check_filter).map_err(|_| "topic filter after /from/START/ must not be empty")?;
-    let from = start.map(str::parse).transpose().map_err(|_| StartError::MESSAGE)?;
+    let from = start.map(str::parse).transpose().map_err(|_| ParseStartError::MESSAGE)?;
     if form.is_explicit && group.is_none() {
         return Err("explicit acknowledgments on a log require a consumer group (hint: subscribe to \
              $share/GROUP/$ack/+/$log/NAME)");
@@ -261,7 +265,7 @@ mod tests {
     use super::*;
 
     /// Describes how a filter is parsed.
-    fn meaning(filter: &str, dialect: Dialect) -> String {
+    fn meaning(filter: &str, dialect: FilterDialect) -> String {
         match FilterAddress::of(filter, dialect) {
             None => "topics".to_owned(),
             Some(FilterAddress::Queue { name, group, may_be_shared: false, .. }) => format!("queue {name} in {group}"),
@@ -295,7 +299,7 @@ mod tests {
             ("$log/a/from/7/plant/from/#", r#"log a None Some(Offset(7)) Some("plant/from/#")"#),
             ("$share/g/$ack/+/$log/a/#", r##"log a Some("g") None Some("#")"##),
         ] {
-            assert_eq!(meaning(filter, Dialect::Standard), wanted, "{filter}");
+            assert_eq!(meaning(filter, FilterDialect::Standard), wanted, "{filter}");
         }
         for wrong in [
             "$queue/a/+",
@@ -311,7 +315,7 @@ mod tests {
             "$log/a/from/+",
             "$log/a/from/7/",
         ] {
-            assert_eq!(meaning(wrong, Dialect::Standard), "invalid", "{wrong}");
+            assert_eq!(meaning(wrong, FilterDialect::Standard), "invalid", "{wrong}");
         }
     }
 
@@ -327,7 +331,7 @@ mod tests {
             ("$share/g/$queue/a/#", "queue a in g"),
             ("$ack/+/$queue/a", "queue a in default"),
         ] {
-            assert_eq!(meaning(filter, Dialect::Emqx), wanted, "{filter}");
+            assert_eq!(meaning(filter, FilterDialect::Emqx), wanted, "{filter}");
         }
     }
 
@@ -346,11 +350,11 @@ mod tests {
             ("$log/t/from/1h/plant/+", "plant/7", "$log/t/from/1h/plant/7"),
             ("$log/t/+/t", "$log/t", "$log/t/$log/t"),
         ] {
-            let form = FilterAddress::of(filter, Dialect::Standard).and_then(FilterAddress::form).unwrap();
+            let form = FilterAddress::of(filter, FilterDialect::Standard).and_then(FilterAddress::form).unwrap();
             assert_eq!(form.topic("1f", original), wanted);
             assert!(topic::matches(filter, wanted), "{filter}");
         }
-        let form = FilterAddress::of("$queue/alarms", Dialect::Emqx).and_then(FilterAddress::form).unwrap();
+        let form = FilterAddress::of("$queue/alarms", FilterDialect::Emqx).and_then(FilterAddress::form).unwrap();
         assert_eq!(form.topic("1f", "plant/7"), "plant/7");
     }
 

@@ -24,17 +24,17 @@ pub enum Start {
 /// Error returned when a string is not a valid [`Start`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", Self::MESSAGE)]
-pub struct StartError;
+pub struct ParseStartError;
 
-impl StartError {
+impl ParseStartError {
     pub(super) const MESSAGE: &str = "position must be earliest, latest, last, an offset, a timestamp such as \
         2026-12-01T18:30:00Z, or an age such as 15m, 1h or 7d";
 }
 
 impl FromStr for Start {
-    type Err = StartError;
+    type Err = ParseStartError;
 
-    fn from_str(text: &str) -> Result<Self, StartError> {
+    fn from_str(text: &str) -> Result<Self, ParseStartError> {
         let date =
             || unix_ms(text).or_else(|| unix_ms(&format!("{text}T00:00:00Z"))).or_else(|| parse_zoned_time(text));
         let age = || duration_ms(text).map(Duration::from_millis);
@@ -43,9 +43,9 @@ impl FromStr for Start {
             "latest" => Ok(Self::Latest),
             "last" => Ok(Self::Last),
             _ if text.bytes().all(|byte| byte.is_ascii_digit()) => {
-                text.parse().map(Self::Offset).map_err(|_| StartError)
+                text.parse().map(Self::Offset).map_err(|_| ParseStartError)
             }
-            _ => age().map(Self::Ago).or_else(|| date().map(Self::Time)).ok_or(StartError),
+            _ => age().map(Self::Ago).or_else(|| date().map(Self::Time)).ok_or(ParseStartError),
         }
     }
 }
@@ -111,7 +111,7 @@ mod tests {
         }
         assert_eq!("1h30m".parse(), Ok(Start::Ago(Duration::from_secs(5_400))));
         for wrong in ["", "h", "-1", "1y", "yesterday", "2026-13-01", "2026-02-29", "99999999999999999999"] {
-            assert_eq!(wrong.parse::<Start>(), Err(StartError), "{wrong}");
+            assert_eq!(wrong.parse::<Start>(), Err(ParseStartError), "{wrong}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The paged-out part of a backlog: messages in a store, tracked as [spans](Span).
+//! The paged-out part of a backlog: messages in a store, tracked as [spans](StoredSpan).
 //!
 //! Unless messages are [inserted](super::BacklogReplicationView::insert), stored messages come after the in-memory
 //! entries and before newer messages ([`ColdBacklog::fresh`]), which stay in memory until they are stored too. When the
@@ -6,11 +6,11 @@
 
 use std::collections::VecDeque;
 
-use super::{Entry, Position, Stub, Stubs, span::Span};
+use super::{BacklogEntry, Position, Stub, Stubs, span::StoredSpan};
 
 /// A message that was removed from a queue, as either content or a reference. It must also be removed from the store.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Left<T> {
+pub enum RemovedItem<T> {
     /// The message was in memory.
     Item(T),
     /// The message was only in the store.
@@ -22,7 +22,7 @@ pub enum Left<T> {
 #[derive(Debug)]
 pub(super) struct ColdBacklog<T> {
     pub(super) stored: Stubs,
-    pub(super) fresh: VecDeque<Entry<T>>,
+    pub(super) fresh: VecDeque<BacklogEntry<T>>,
     pub(super) left: Vec<PendingRemoval<T>>,
 }
 
@@ -30,17 +30,17 @@ pub(super) struct ColdBacklog<T> {
 #[derive(Debug)]
 pub(super) enum PendingRemoval<T> {
     Item(Position, T),
-    Stored(Span),
+    Stored(StoredSpan),
 }
 
 impl<T> PendingRemoval<T> {
-    pub(super) fn each(self) -> impl Iterator<Item = (Position, Left<T>)> {
+    pub(super) fn each(self) -> impl Iterator<Item = (Position, RemovedItem<T>)> {
         let (item, span) = match self {
-            Self::Item(position, item) => (Some((position, Left::Item(item))), None),
+            Self::Item(position, item) => (Some((position, RemovedItem::Item(item))), None),
             Self::Stored(span) => (None, Some(span)),
         };
         let stubs = span.into_iter().flat_map(|span| span.stubs_from(0));
-        item.into_iter().chain(stubs.map(|stub| (stub.position, Left::Stub(stub))))
+        item.into_iter().chain(stubs.map(|stub| (stub.position, RemovedItem::Stub(stub))))
     }
 }
 

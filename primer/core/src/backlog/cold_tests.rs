@@ -20,7 +20,7 @@ impl PartialEq for Letter {
     }
 }
 
-impl Item for Letter {
+impl BacklogItem for Letter {
     fn cost(&self) -> usize {
         self.cost
     }
@@ -71,7 +71,7 @@ fn paged_out_backlog_reloads_in_order() {
         }
     }
     assert_eq!((queue.len(), queue.bytes(), queue.inspect().ready_len()), (1_000, 1_000, 0));
-    assert_eq!(queue.inspect().memory(), size_of::<Span>());
+    assert_eq!(queue.inspect().memory(), size_of::<StoredSpan>());
     let order: Vec<u64> = std::iter::from_fn(|| load_and_lease(&mut queue)).collect();
     assert_eq!(order, (0..1_000).collect::<Vec<_>>());
 }
@@ -277,7 +277,7 @@ proptest! {
                     queue.storage().handle_loaded(position, letters[&at].clone());
                 }
                 Change::LeaseAt => {
-                    let is_in_memory = matches!(queue.inspect().peek(position), Some(Left::Item(_)));
+                    let is_in_memory = matches!(queue.inspect().peek(position), Some(RemovedItem::Item(_)));
                     let is_ready = is_in_memory && model.get(&at) == Some(&false);
                     let leased = queue.replication().lease_at(position).map(|(_, letter)| letter.id);
                     prop_assert_eq!(leased, is_ready.then_some(at));

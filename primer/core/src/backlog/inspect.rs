@@ -1,6 +1,6 @@
 //! Read-only queries about a backlog's messages and memory use.
 
-use super::{Backlog, Entry, Item, Left, Position, index_of};
+use super::{Backlog, BacklogEntry, BacklogItem, Position, RemovedItem, index_of};
 
 /// Returned by [`Backlog::inspect`].
 #[derive(Debug)]
@@ -16,20 +16,20 @@ impl<T> Clone for BacklogInspectView<'_, T> {
 
 impl<T> Copy for BacklogInspectView<'_, T> {}
 
-impl<'b, T: Item> BacklogInspectView<'b, T> {
+impl<'b, T: BacklogItem> BacklogInspectView<'b, T> {
     /// Returns a message or its stub, whether or not it is leased.
     #[must_use]
-    pub fn peek(self, position: Position) -> Option<Left<&'b T>> {
+    pub fn peek(self, position: Position) -> Option<RemovedItem<&'b T>> {
         let backlog = self.backlog;
         if let Some(index) = backlog.ready_index(position).or_else(|| backlog.find(position)) {
-            return backlog.entries.get(index)?.item.as_ref().map(Left::Item);
+            return backlog.entries.get(index)?.item.as_ref().map(RemovedItem::Item);
         }
         let cold = backlog.cold.as_ref()?;
         if let Some(stub) = cold.stored.first_from(position).filter(|stub| stub.position == position) {
-            return Some(Left::Stub(stub));
+            return Some(RemovedItem::Stub(stub));
         }
         let index = index_of(&cold.fresh, 0..cold.fresh.len(), position)?;
-        cold.fresh.get(index)?.item.as_ref().map(Left::Item)
+        cold.fresh.get(index)?.item.as_ref().map(RemovedItem::Item)
     }
 
     /// Returns the leased messages, oldest first.
@@ -57,7 +57,7 @@ impl<'b, T: Item> BacklogInspectView<'b, T> {
     #[must_use]
     pub fn floor(self) -> Position {
         let backlog = self.backlog;
-        let position = |entry: Option<&Entry<T>>| entry.map_or(backlog.next, |entry| entry.position);
+        let position = |entry: Option<&BacklogEntry<T>>| entry.map_or(backlog.next, |entry| entry.position);
         let mut floor = position(backlog.entries.front()).min(position(backlog.entries.get(backlog.leased_entries)));
         if let Some(cold) = &backlog.cold {
             floor = floor.min(position(cold.fresh.front()));

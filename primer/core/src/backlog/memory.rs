@@ -1,6 +1,8 @@
 //! Ways to reduce a backlog's memory use.
 
-use super::{BUSY_CAPACITY_MAX, Backlog, Entry, IDLE_CAPACITY_MAX, Item, OverflowPolicy, Position, Stub, shrink};
+use super::{
+    BUSY_CAPACITY_MAX, Backlog, BacklogEntry, BacklogItem, IDLE_CAPACITY_MAX, OverflowPolicy, Position, Stub, shrink,
+};
 use crate::publishers::{Limit, Measure, PublisherIndex};
 
 /// Returned by [`Backlog::memory_mut`].
@@ -9,13 +11,13 @@ pub struct BacklogMemoryView<'b, T> {
     pub(super) backlog: &'b mut Backlog<T>,
 }
 
-impl<T: Item> BacklogMemoryView<'_, T> {
+impl<T: BacklogItem> BacklogMemoryView<'_, T> {
     /// Releases the memory of ready messages, up to the first one that is not stored yet. Drops messages that the store
     /// rejected.
     pub fn page_out(self) {
         let backlog = self.backlog;
         let is_stored =
-            |entry: &Entry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
+            |entry: &BacklogEntry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
         let leased = backlog.leased_entries;
         let Some(first) = backlog.entries.get(leased).or_else(|| backlog.cold.as_ref()?.fresh.front()) else {
             return;
@@ -30,7 +32,7 @@ impl<T: Item> BacklogMemoryView<'_, T> {
             cold.fresh = ready.collect();
         } else {
             // An inserted message may need to stay in memory.
-            let (leaving, staying): (Vec<Entry<T>>, Vec<Entry<T>>) = ready.partition(is_stored);
+            let (leaving, staying): (Vec<BacklogEntry<T>>, Vec<BacklogEntry<T>>) = ready.partition(is_stored);
             backlog.entries.extend(staying);
             for entry in leaving {
                 backlog.ready_bytes -= entry.item.as_ref().map_or(0, T::cost);
@@ -76,7 +78,7 @@ impl<T: Item> BacklogMemoryView<'_, T> {
 }
 
 /// Returns an entry's stub if its message is stored.
-fn stub_of<T: Item>(entry: &Entry<T>) -> Option<Stub> {
+fn stub_of<T: BacklogItem>(entry: &BacklogEntry<T>) -> Option<Stub> {
     let item = entry.item.as_ref()?;
     let cost = u32::try_from(item.cost()).ok()?;
     Some(Stub::exact(Position(entry.position), item.stub()?, cost, item.expires_at_ms()))

@@ -1,7 +1,7 @@
 //! Access by position, for a backlog whose messages are also delivered from other nodes. Such messages can arrive late
 //! and be sent out of position order.
 
-use super::{Backlog, Entry, Item, Left, Position, first_from};
+use super::{Backlog, BacklogEntry, BacklogItem, Position, RemovedItem, first_from};
 
 /// Returned by [`Backlog::replication`].
 #[derive(Debug)]
@@ -9,7 +9,7 @@ pub struct BacklogReplicationView<'b, T> {
     pub(super) backlog: &'b mut Backlog<T>,
 }
 
-impl<'b, T: Item> BacklogReplicationView<'b, T> {
+impl<'b, T: BacklogItem> BacklogReplicationView<'b, T> {
     /// Makes [`Backlog::poll_removed`] return every message that is removed without an acknowledgment, even if it is
     /// not durable.
     pub const fn report_all(self, reports_all: bool) {
@@ -28,7 +28,7 @@ impl<'b, T: Item> BacklogReplicationView<'b, T> {
         backlog.ready_bytes += item.cost();
         backlog.soonest_expiry_ms = backlog.soonest_expiry_ms.min(item.expires_at_ms());
         let index = first_from(&backlog.entries, backlog.leased_entries..backlog.entries.len(), position);
-        backlog.entries.insert(index, Entry { position: position.0, item: Some(item) });
+        backlog.entries.insert(index, BacklogEntry { position: position.0, item: Some(item) });
     }
 
     /// Leases the in-memory message at `position`, even if it has expired.
@@ -56,8 +56,8 @@ impl<'b, T: Item> BacklogReplicationView<'b, T> {
     }
 
     /// Removes a message, even if it is leased or paged out.
-    pub fn remove(self, position: Position) -> Option<Left<T>> {
-        let left = self.backlog.ack(position).map(Left::Item).or_else(|| self.backlog.remove_ready(position));
+    pub fn remove(self, position: Position) -> Option<RemovedItem<T>> {
+        let left = self.backlog.ack(position).map(RemovedItem::Item).or_else(|| self.backlog.remove_ready(position));
         self.backlog.warm_up();
         left
     }

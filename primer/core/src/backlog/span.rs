@@ -1,4 +1,4 @@
-//! The in-memory representation of stored messages: one [`Span`] covers many neighboring messages
+//! The in-memory representation of stored messages: one [`StoredSpan`] covers many neighboring messages
 //! (docs/design/storage.md#long-backlogs).
 //!
 //! A span keeps totals and bounds that are independent of message order. A single message's [`Stub`] is derived from
@@ -28,7 +28,7 @@ pub struct Stub {
 
 /// Stored messages at nearby positions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Span {
+pub struct StoredSpan {
     /// The messages' positions. Never empty, and no wider than [`Bitmap::WIDTH_MAX`].
     pub positions: Bitmap,
     /// Lower bound on the first message's location in the store. The bound increases by one with each position.
@@ -51,13 +51,13 @@ impl Stub {
     }
 }
 
-impl From<Stub> for Span {
+impl From<Stub> for StoredSpan {
     fn from(Stub { position, reference, slack, len, cost, expires_at_ms }: Stub) -> Self {
         Self { positions: Bitmap::run(position.0, 1), reference, slack, len, cost, expires_at_ms }
     }
 }
 
-impl Span {
+impl StoredSpan {
     /// Returns the stub for one of the span's positions. The sizes of all stubs add up to the span's totals.
     #[must_use]
     pub fn stub(&self, position: u64) -> Stub {
@@ -153,10 +153,10 @@ mod tests {
                 position += step;
                 Stub::exact(Position(position), (reference, cost), cost, expires_at_ms)
             }).collect();
-            let mut spans: Vec<Span> = Vec::new();
+            let mut spans: Vec<StoredSpan> = Vec::new();
             for stub in &exact {
-                if !spans.last_mut().is_some_and(|last| last.join(&Span::from(*stub), usize::MAX)) {
-                    spans.push(Span::from(*stub));
+                if !spans.last_mut().is_some_and(|last| last.join(&StoredSpan::from(*stub), usize::MAX)) {
+                    spans.push(StoredSpan::from(*stub));
                 }
             }
             let parts = spans.iter().flat_map(|span| <[_; 2]>::from(span.split_at(cut))).flatten();
@@ -173,8 +173,9 @@ mod tests {
 
     #[test]
     fn short_backlog_keeps_exact_deadlines() {
-        let stub =
-            |position, expires_at_ms| Span::from(Stub::exact(Position(position), (position, 5), 5, expires_at_ms));
+        let stub = |position, expires_at_ms| {
+            StoredSpan::from(Stub::exact(Position(position), (position, 5), 5, expires_at_ms))
+        };
         assert!(!stub(0, 8_000).join(&stub(1, 9_000), 2 * INEXACT_SPAN_PART - 1));
         assert!(stub(0, 8_000).join(&stub(1, 9_000), 2 * INEXACT_SPAN_PART));
         assert!(stub(0, 9_000).join(&stub(1, 9_000), 2));

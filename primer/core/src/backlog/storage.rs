@@ -2,7 +2,7 @@
 
 use primer_sets::RangeSet;
 
-use super::{Backlog, Entry, Item, Position, Stub, Stubs, cold::PendingRemoval};
+use super::{Backlog, BacklogEntry, BacklogItem, Position, Stub, Stubs, cold::PendingRemoval};
 use crate::{message::advanced_deadline, publishers::PublisherIndex};
 
 /// Returned by [`Backlog::storage`].
@@ -11,7 +11,7 @@ pub struct BacklogStorageView<'b, T> {
     pub(super) backlog: &'b mut Backlog<T>,
 }
 
-impl<T: Item> BacklogStorageView<'_, T> {
+impl<T: BacklogItem> BacklogStorageView<'_, T> {
     /// Returns the next stored messages to load, if no ready message is in memory. Pass the result of each read to
     /// [`handle_loaded`](Self::handle_loaded) or [`handle_load_failure`](Self::handle_load_failure).
     pub fn next_to_load(self) -> impl Iterator<Item = Stub> {
@@ -74,7 +74,7 @@ impl<T: Item> BacklogStorageView<'_, T> {
         backlog.leased_bytes += item.cost();
         backlog.leased_count += 1;
         backlog.leased_entries += 1;
-        backlog.entries.push_back(Entry { position: position.0, item: Some(item) });
+        backlog.entries.push_back(BacklogEntry { position: position.0, item: Some(item) });
     }
 
     /// Moves the expiry time of some stored messages earlier. `is_affected` selects them by their store reference.

@@ -8,17 +8,18 @@ use std::collections::VecDeque;
 
 use primer_sets::Bitmap;
 
-use super::{Position, Span, Stub};
+use super::{Position, StoredSpan, Stub};
 use crate::publishers::PublisherIndex;
 
 /// Number of spans at which a chunk is split (56 KiB).
 const CHUNK_LEN_MAX: usize = 1024;
 
-/// A set of stored messages, ordered by position. Memory use grows with the number of [spans](Span), not messages.
+/// A set of stored messages, ordered by position. Memory use grows with the number of [spans](StoredSpan), not
+/// messages.
 #[derive(Debug, Default)]
 pub struct Stubs {
     /// No chunk is empty, and span bounds never overlap.
-    chunks: VecDeque<VecDeque<Span>>,
+    chunks: VecDeque<VecDeque<StoredSpan>>,
     spans: usize,
     /// Lowest span count since the spans were last merged.
     folded: usize,
@@ -31,7 +32,7 @@ pub struct Stubs {
 
 impl Stubs {
     /// Adds a message or span, skipping positions that are already occupied.
-    pub fn insert(&mut self, messages: impl Into<Span>) {
+    pub fn insert(&mut self, messages: impl Into<StoredSpan>) {
         let mut rest = Some(messages.into());
         while let Some(span) = rest.take() {
             let first = span.positions.first();
@@ -103,8 +104,8 @@ impl Stubs {
     pub(super) fn remove_selected(
         &mut self,
         publishers: &PublisherIndex,
-        mut select: impl FnMut(&Span) -> Bitmap,
-    ) -> Vec<Span> {
+        mut select: impl FnMut(&StoredSpan) -> Bitmap,
+    ) -> Vec<StoredSpan> {
         let mut removed = Vec::new();
         let mut next = 0;
         while let Some((at, index)) = self.place_of(next) {
@@ -120,11 +121,11 @@ impl Stubs {
     }
 
     /// Returns the spans mutably. The caller must not change their positions or costs.
-    pub(super) fn spans_mut(&mut self) -> impl Iterator<Item = &mut Span> {
+    pub(super) fn spans_mut(&mut self) -> impl Iterator<Item = &mut StoredSpan> {
         self.chunks.iter_mut().flatten()
     }
 
-    pub(super) fn spans(&self) -> impl Iterator<Item = &Span> {
+    pub(super) fn spans(&self) -> impl Iterator<Item = &StoredSpan> {
         self.chunks.iter().flatten()
     }
 
@@ -133,13 +134,13 @@ impl Stubs {
     }
 
     pub(super) const fn memory(&self) -> usize {
-        self.spans * size_of::<Span>() + self.heap_bytes
+        self.spans * size_of::<StoredSpan>() + self.heap_bytes
     }
 
     /// Merges all adjacent spans that can be merged.
     fn fold(&mut self) {
         let Self { chunks, len, .. } = std::mem::take(self);
-        let mut open: Option<Span> = None;
+        let mut open: Option<StoredSpan> = None;
         for span in chunks.into_iter().flatten() {
             if !open.as_mut().is_some_and(|open| open.join(&span, len)) {
                 open.replace(span).into_iter().for_each(|closed| self.insert_span(None, closed));
@@ -151,7 +152,7 @@ impl Stubs {
 
     /// Adds a span that overlaps no other, merging it with its predecessor if possible. `next` is the location of its
     /// successor.
-    fn insert_disjoint(&mut self, next: Option<(usize, usize)>, span: Span) {
+    fn insert_disjoint(&mut self, next: Option<(usize, usize)>, span: StoredSpan) {
         let backlog_len = self.len + span.count();
         let before = match next {
             Some((at, index)) => index.checked_sub(1).map(|before| &mut self.chunks[at][before]),
@@ -168,7 +169,7 @@ impl Stubs {
     }
 
     /// Inserts a span before the one at `next`, or at the end.
-    fn insert_span(&mut self, next: Option<(usize, usize)>, span: Span) {
+    fn insert_span(&mut self, next: Option<(usize, usize)>, span: StoredSpan) {
         self.spans += 1;
         self.len += span.count();
         self.bytes += span.cost as usize;
@@ -187,7 +188,7 @@ impl Stubs {
         }
     }
 
-    fn remove_span(&mut self, at: usize, index: usize) -> Span {
+    fn remove_span(&mut self, at: usize, index: usize) -> StoredSpan {
         let span = self.chunks[at].remove(index).expect("the span was just found");
         if self.chunks[at].is_empty() {
             self.chunks.remove(at);
@@ -202,7 +203,7 @@ impl Stubs {
 
     /// Removes some positions from the span at `index` in chunk `at`. If `cost` is `None`, they are charged the mean
     /// cost.
-    fn remove_part(&mut self, at: usize, index: usize, positions: &Bitmap, cost: Option<u32>) -> Option<Span> {
+    fn remove_part(&mut self, at: usize, index: usize, positions: &Bitmap, cost: Option<u32>) -> Option<StoredSpan> {
         let span = &mut self.chunks[at][index];
         let (removed, rest) = span.partition(positions);
         let mut removed = removed?;
@@ -218,8 +219,8 @@ impl Stubs {
 
     /// Returns the chunk and index of the first span that contains a position at or after `position`.
     fn place_of(&self, position: u64) -> Option<(usize, usize)> {
-        let is_before = |span: &Span| span.positions.end() <= position;
-        let is_chunk_before = |chunk: &VecDeque<Span>| chunk.back().is_some_and(is_before);
+        let is_before = |span: &StoredSpan| span.positions.end() <= position;
+        let is_chunk_before = |chunk: &VecDeque<StoredSpan>| chunk.back().is_some_and(is_before);
         if self.chunks.back().is_none_or(is_chunk_before) {
             return None;
         }

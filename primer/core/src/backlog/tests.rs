@@ -9,7 +9,7 @@ struct Job {
     expires_at_ms: u64,
 }
 
-impl Item for Job {
+impl BacklogItem for Job {
     fn cost(&self) -> usize {
         self.cost
     }
@@ -49,7 +49,7 @@ fn reject_policy_keeps_existing_messages() {
     let _ = (queue.push(0, job(0)).unwrap(), queue.push(0, job(1)).unwrap());
     assert_eq!(queue.push(0, job(2)).unwrap_err(), Refused::QueueFull);
     assert_eq!(queue.lease(0).unwrap().1.id, 0);
-    assert_eq!(queue.poll_dropped(), Dropped { refused: 1, ..Dropped::default() });
+    assert_eq!(queue.poll_dropped(), DropCounts { refused: 1, ..DropCounts::default() });
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn expired_messages_are_dropped_before_live_ones() {
     let _ = queue.push(0, Job { expires_at_ms: 5, ..job(1) }).unwrap();
     let _ = queue.push(0, job(2)).unwrap();
     let _ = queue.push(10, job(3)).unwrap();
-    assert_eq!(queue.poll_dropped(), Dropped { expired: 1, ..Dropped::default() });
+    assert_eq!(queue.poll_dropped(), DropCounts { expired: 1, ..DropCounts::default() });
     let order: Vec<u32> = queue.drain().head.iter().map(|job| job.id).collect();
     assert_eq!(order, [0, 2, 3]);
 }
@@ -184,7 +184,7 @@ proptest! {
         let mut now = 0;
         let mut pushed = 0_u32;
         let mut acked = 0_usize;
-        let mut dropped = Dropped::default();
+        let mut dropped = DropCounts::default();
         let mut leased: Vec<Position> = Vec::new();
         let mut last_leased = None;
         for act in acts {
@@ -245,7 +245,7 @@ fn append_exceeds_bounds_without_trimming() {
     assert!(!queue.is_full());
     let _accepted = queue.append(Job { cost: 500, ..job(1) });
     assert!(queue.is_full(), "by bytes");
-    assert_eq!((queue.len(), queue.bytes(), queue.poll_dropped()), (2, 560, Dropped::default()));
+    assert_eq!((queue.len(), queue.bytes(), queue.poll_dropped()), (2, 560, DropCounts::default()));
 }
 
 /// Regression: one reload lowered the limit of a rejecting queue, and a second reload then let it trim down to that

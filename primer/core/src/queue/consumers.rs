@@ -1,8 +1,8 @@
 //! Commands that manage a queue's groups and consumers.
 
 use super::{
-    ConsumerId, Credit, EndReason, GroupId, GroupOptions, IdleGroup, LeaseId, Order, Queue, QueueItem, Verdict, Window,
-    group::ConsumerGroup,
+    ConsumerId, Credit, DeliveryWindow, EndReason, GroupId, GroupOptions, IdleGroup, LeaseId, Order, Queue, QueueItem,
+    Verdict, group::ConsumerGroupState,
 };
 use crate::time::SteadyTime;
 
@@ -23,8 +23,12 @@ impl<T: QueueItem> ConsumersView<'_, T> {
         }
         let is_first = self.queue.tracker.groups.mask() == 0;
         let slot = self.queue.tracker.groups.free_slot(name)?;
-        let mut group =
-            ConsumerGroup::new(name, options, self.queue.tracker.messages.lists.len(), LeaseId(self.queue.next_lease));
+        let mut group = ConsumerGroupState::new(
+            name,
+            options,
+            self.queue.tracker.messages.lists.len(),
+            LeaseId(self.queue.next_lease),
+        );
         if from_now {
             group.cursors.fill(self.queue.tracker.messages.next);
         } else {
@@ -122,13 +126,14 @@ impl<T: QueueItem> ConsumersView<'_, T> {
     /// Takes back all messages from a consumer that has not seen them, and stops delivering to it.
     pub fn release_all(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let Some(known) = self.queue.tracker.groups.get_mut(usize::from(group.0)) else { return };
-        let emptied = known.with_window(consumer, |window| std::mem::replace(window, Window::new(Credit::default())));
-        for assignment in emptied.iter().flat_map(Window::assignments) {
+        let emptied =
+            known.with_window(consumer, |window| std::mem::replace(window, DeliveryWindow::new(Credit::default())));
+        for assignment in emptied.iter().flat_map(DeliveryWindow::assignments) {
             self.queue.end_assignment(usize::from(group.0), now_ms, assignment, Verdict::Release);
         }
     }
 
-    /// Removes a consumer from its group. Its messages are redelivered as determined by [`Window::close`].
+    /// Removes a consumer from its group. Its messages are redelivered as determined by [`DeliveryWindow::close`].
     pub fn detach(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId) {
         let slot = usize::from(group.0);
         let Some(known) = self.queue.tracker.groups.get_mut(slot) else { return };

@@ -36,7 +36,7 @@ const fn bytes_of(id: &[u8]) -> usize {
 /// Message IDs, each with its message's position and an expiry time.
 #[derive(Debug, Default)]
 pub struct Dedupe {
-    known: HashMap<Box<[u8]>, Known, RandomState>,
+    known: HashMap<Box<[u8]>, DedupeEntry, RandomState>,
     /// IDs ordered by time. If an ID was forgotten and then reused, its earlier entry is ignored.
     order: VecDeque<(u64, Box<[u8]>)>,
     /// Memory used by the IDs in `order`, in bytes.
@@ -46,7 +46,7 @@ pub struct Dedupe {
 }
 
 #[derive(Debug)]
-struct Known {
+struct DedupeEntry {
     position: u64,
     until_ms: u64,
 }
@@ -54,7 +54,7 @@ struct Known {
 impl Dedupe {
     /// Remembers an ID until `until_ms`.
     pub(super) fn insert(&mut self, until_ms: u64, id: &[u8], position: Position) {
-        self.known.insert(id.into(), Known { position: position.0, until_ms });
+        self.known.insert(id.into(), DedupeEntry { position: position.0, until_ms });
         self.order.push_back((until_ms, id.into()));
         self.bytes += bytes_of(id);
         while self.order.len() > DEDUPE_IDS_MAX {

@@ -3,19 +3,19 @@
 use std::collections::VecDeque;
 
 use super::{
-    Assignment, Attempts, ConsumerId, DeadLetterReason, EndReason, Event, GroupId, LeaseId, Mode, Order, Position,
+    Assignment, Attempts, ConsumerId, DeadLetterReason, EndReason, GroupId, LeaseId, Mode, Order, Position, QueueEvent,
     QueueItem,
-    delays::Waiting,
-    group::{ConsumerGroup, Lease},
-    keys::{DispatchHistory, Keys},
-    priority_list::Slot,
+    group::{ConsumerGroupState, GroupLease},
+    keys::{DispatchHistory, KeyStates},
+    priority_list::MessageSlot,
     retries::Retries,
+    schedule::DelayedMessage,
     tracker::MessageTracker,
 };
 use crate::limits::{LOAD_WINDOW, WINDOW_BYTES_MIN};
 
 /// A message that can be delivered now.
-struct Ready<T> {
+struct ReadyMessage<T> {
     position: u64,
     attempts: Attempts,
     item: T,
@@ -23,7 +23,7 @@ struct Ready<T> {
 
 /// Delivery state of a message for one group.
 enum Deliverability<T> {
-    Ready(Ready<T>),
+    Ready(ReadyMessage<T>),
     /// The message must be read from the store first.
     Cold,
     /// The message was removed, is not due yet, or is only needed by other groups.
@@ -31,20 +31,20 @@ enum Deliverability<T> {
 }
 
 /// A single dispatch pass over one group.
-pub(super) struct Dispatcher<'q, T> {
+pub(super) struct DispatchPass<'q, T> {
     pub(super) tracker: &'q mut MessageTracker<T>,
     pub(super) next_lease: &'q mut u64,
     /// The group's slot.
     pub(super) slot: usize,
     pub(super) now_ms: u64,
-    /// See [`Terms::deliveries_max`](super::Terms::deliveries_max).
+    /// See [`QueueTerms::deliveries_max`](super::QueueTerms::deliveries_max).
     pub(super) deliveries_max: u32,
     /// See [`MemoryView::limit_keys`](super::MemoryView::limit_keys).
     pub(super) keys_bytes_max: usize,
     pub(super) windows_bytes_max: usize,
 }
 
-impl<T: QueueItem> Dispatcher<'_, T> {
+impl<T: QueueItem> DispatchPass<'_, T> {
     /// Dispatches until either messages or credit run out.
     pub(super) fn run(mut self) {
         while self.has_free_consumer() {
@@ -89,7 +89,7 @@ impl<T: QueueItem> Dispatcher<'_, T> {
 
     /// Returns the group's next message, by priority and then by position. Within a priority, returned messages precede
     /// those that were never dispatched.
-    fn next_ready(&mut self) -> Option<Ready<T>> {
+    fn next_ready(&mut self) -> Option<ReadyMessage<T>> {
         loop {
             let returned = self.group()?.returned.first_key_value().map(|(rank, _)| *rank);
             let fresh = self.next_fresh();
@@ -186,13 +186,13 @@ impl<T: QueueItem> Dispatcher<'_, T> {
         }
         let mut attempts = attempts;
         let item = match &entry.place {
-            Slot::Hot(item) if !item.is_void() => Some(item.clone()),
-            Slot::Hot(_) => {
+            MessageSlot::Hot(item) if !item.is_void() => Some(item.clone()),
+            MessageSlot::Hot(_) => {
                 self.tracker.end(position, EndReason::Void);
                 return Deliverability::Not;
             }
-            Slot::Stored { .. } => None,
-            Slot::Gone => return Deliverability::Not,
+            MessageSlot::Stored { .. } => None,
+            MessageSlot::Gone => return Deliverability::Not,
         };
         if is_expired {
             self.tracker.finish(self.slot, position, EndReason::Expired, attempts.failed);
@@ -216,16 +216,16 @@ impl<T: QueueItem> Dispatcher<'_, T> {
             let key = item.as_ref().and_then(T::key);
             if let Some(group) = self.group_mut() {
                 let key = key.filter(|_| group.order == Order::ByKey);
-                group.delays.insert(due_ms, position, Waiting { attempts, key });
+                group.delays.insert(due_ms, position, DelayedMessage { attempts, key });
             }
             return Deliverability::Not;
         }
-        item.map_or(Deliverability::Cold, |item| Deliverability::Ready(Ready { position, attempts, item }))
+        item.map_or(Deliverability::Cold, |item| Deliverability::Ready(ReadyMessage { position, attempts, item }))
     }
 
     /// Delivers a message to a consumer. A suspect is put back if the consumer holds other messages.
-    fn give(&mut self, consumer: ConsumerId, ready: Ready<T>, key: Option<u64>) {
-        let Ready { position, attempts, item } = ready;
+    fn give(&mut self, consumer: ConsumerId, ready: ReadyMessage<T>, key: Option<u64>) {
+        let ReadyMessage { position, attempts, item } = ready;
         let Some(group) = self.tracker.groups.get_mut(self.slot) else { return };
         let is_once = group.options.mode == Mode::AtMostOnce;
         // Without a delivery limit nothing is dead-lettered, so there is no culprit to isolate.
@@ -250,11 +250,11 @@ impl<T: QueueItem> Dispatcher<'_, T> {
             group.with_window(consumer, |window| window.extend(self.now_ms, lease, Some(u64::MAX)));
             self.tracker.finish(self.slot, position, EndReason::Acked, attempts.number());
         } else {
-            group.leases.insert(position, Lease { consumer, key });
+            group.leases.insert(position, GroupLease { consumer, key });
         }
         self.tracker.counts.delivered += 1;
         self.tracker.counts.redelivered += u64::from(attempts.is_redelivery());
-        self.tracker.events.push(Event::Deliver {
+        self.tracker.events.push(QueueEvent::Deliver {
             group: GroupId(self.slot as u8),
             consumer,
             lease: (!is_once).then_some(lease),
@@ -264,11 +264,11 @@ impl<T: QueueItem> Dispatcher<'_, T> {
         });
     }
 
-    fn group(&self) -> Option<&ConsumerGroup> {
+    fn group(&self) -> Option<&ConsumerGroupState> {
         self.tracker.groups.get(self.slot)
     }
 
-    fn group_mut(&mut self) -> Option<&mut ConsumerGroup> {
+    fn group_mut(&mut self) -> Option<&mut ConsumerGroupState> {
         self.tracker.groups.get_mut(self.slot)
     }
 
@@ -277,11 +277,11 @@ impl<T: QueueItem> Dispatcher<'_, T> {
     }
 }
 
-/// Dispatching for groups that keep [`Keys`] in order.
-impl<T: QueueItem> Dispatcher<'_, T> {
+/// Dispatching for groups that keep [`KeyStates`] in order.
+impl<T: QueueItem> DispatchPass<'_, T> {
     /// Dispatches one message in a key-ordered group. Returns false if none can be dispatched.
     fn dispatch_by_key(&mut self) -> bool {
-        if self.group_mut().is_some_and(ConsumerGroup::awaits_unordered_leases) {
+        if self.group_mut().is_some_and(ConsumerGroupState::awaits_unordered_leases) {
             return false;
         }
         // Returned messages are older than those that were set aside.
@@ -374,7 +374,7 @@ impl<T: QueueItem> Dispatcher<'_, T> {
     }
 
     /// Dispatches a message, or sets it aside if its key is busy. Returns true if it was dispatched.
-    fn route(&mut self, ready: Ready<T>, age: DispatchHistory) -> bool {
+    fn route(&mut self, ready: ReadyMessage<T>, age: DispatchHistory) -> bool {
         let Some(group) = self.group_mut() else { return false };
         let Some(key) = ready.item.key().filter(|_| group.order == Order::ByKey) else {
             let Some(consumer) = group.next_consumer() else { return false };
@@ -395,7 +395,7 @@ impl<T: QueueItem> Dispatcher<'_, T> {
     }
 
     /// Returns the next returned message whose key was not known.
-    fn next_returned(&mut self) -> Option<Ready<T>> {
+    fn next_returned(&mut self) -> Option<ReadyMessage<T>> {
         loop {
             match self.check_returned()? {
                 Deliverability::Ready(ready) => return Some(ready),
@@ -405,7 +405,7 @@ impl<T: QueueItem> Dispatcher<'_, T> {
         }
     }
 
-    fn deliver_keyed(&mut self, consumer: ConsumerId, ready: Ready<T>, key: u64) {
+    fn deliver_keyed(&mut self, consumer: ConsumerId, ready: ReadyMessage<T>, key: u64) {
         let Some(group) = self.group() else { return };
         let is_once = group.options.mode == Mode::AtMostOnce;
         // Messages that were set aside before ordering was turned off no longer wait for each other.
@@ -419,7 +419,7 @@ impl<T: QueueItem> Dispatcher<'_, T> {
         }
     }
 
-    fn keys_mut(&mut self) -> Option<&mut Keys> {
+    fn keys_mut(&mut self) -> Option<&mut KeyStates> {
         self.tracker.groups.keys_mut(self.slot)
     }
 }

@@ -2,11 +2,11 @@
 
 use primer_sets::Bitmap;
 
-use super::{Attempts, ConsumerId, GroupId, LeaseId, Left, Position};
+use super::{Attempts, ConsumerId, GroupId, LeaseId, Position, RemovedItem};
 
 /// An event that the queue's owner must handle. Events must be handled in order.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Event<T> {
+pub enum QueueEvent<T> {
     /// A message is delivered to a consumer.
     Deliver {
         /// The consumer's group.
@@ -33,7 +33,7 @@ pub enum Event<T> {
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The message, if it is being dead-lettered.
-        left: Option<Left<T>>,
+        left: Option<RemovedItem<T>>,
     },
     /// A message was removed from the queue.
     Gone {
@@ -46,7 +46,7 @@ pub enum Event<T> {
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The removed message, or its reference in the store.
-        left: Left<T>,
+        left: RemovedItem<T>,
     },
     /// Like [`Done`](Self::Done), but for several stored messages. These are never dead-lettered.
     AllDone {

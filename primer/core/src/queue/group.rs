@@ -8,8 +8,8 @@ use hashbrown::HashMap;
 use primer_sets::Bitmap;
 
 use super::{
-    Assignment, Attempts, ConsumerId, Credit, GroupId, LeaseId, OtherConsumers, Verdict, Window, delays::Delays,
-    keys::Keys, retries::Retries,
+    Assignment, Attempts, ConsumerId, Credit, DeliveryWindow, GroupId, LeaseId, OtherConsumers, Verdict,
+    keys::KeyStates, retries::Retries, schedule::Delays,
 };
 
 /// The delivery guarantee of a consumer group.
@@ -75,9 +75,9 @@ pub struct IdleGroup {
 }
 
 #[derive(Debug)]
-pub(super) struct Consumer {
+pub(super) struct ConsumerState {
     pub(super) id: ConsumerId,
-    pub(super) window: Window,
+    pub(super) window: DeliveryWindow,
     /// True while the consumer is in the ring.
     pub(super) is_free: bool,
     /// True while the consumer receives no messages, regardless of its credit.
@@ -86,7 +86,7 @@ pub(super) struct Consumer {
     pub(super) is_pipelined: bool,
 }
 
-impl Consumer {
+impl ConsumerState {
     pub(super) fn free(&self) -> u32 {
         if self.is_standby { 0 } else { self.window.free() }
     }
@@ -99,21 +99,21 @@ impl Consumer {
 
 /// A message held by a consumer. The rest of the lease state is in the consumer's window.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct GroupLease {
     pub(super) consumer: ConsumerId,
     /// The key that the message blocks, in a key-ordered group.
     pub(super) key: Option<u64>,
 }
 
 /// Sort key for a message awaiting redelivery: highest priority first, then by position.
-pub(super) type Rank = (u8, u64);
+pub(super) type RedeliveryRank = (u8, u64);
 
-pub(super) const fn rank(priority: u8, position: u64) -> Rank {
+pub(super) const fn rank(priority: u8, position: u64) -> RedeliveryRank {
     (u8::MAX - priority, position)
 }
 
 #[derive(Debug)]
-pub(super) struct ConsumerGroup {
+pub(super) struct ConsumerGroupState {
     pub(super) name: Box<str>,
     /// Options that the group was created with.
     pub(super) options: GroupOptions,
@@ -125,7 +125,7 @@ pub(super) struct ConsumerGroup {
     pub(super) cursors: Vec<u64>,
     pub(super) pending: usize,
     /// Messages to redeliver, with their previous attempts.
-    pub(super) returned: BTreeMap<Rank, Attempts>,
+    pub(super) returned: BTreeMap<RedeliveryRank, Attempts>,
     /// Due retries that are only in the store. They move to `returned` once loaded, so that no other message has to
     /// wait for the read.
     pub(super) unloaded: BTreeMap<u64, Attempts>,
@@ -134,17 +134,17 @@ pub(super) struct ConsumerGroup {
     /// Retries that have not yet moved to `unloaded` or `returned`. Boxed because most groups have none.
     pub(super) retries: Option<Box<Retries>>,
     /// Leases by position.
-    pub(super) leases: HashMap<u64, Lease, FixedState>,
+    pub(super) leases: HashMap<u64, GroupLease, FixedState>,
     /// No window has a deadline before this time.
     pub(super) soonest_ms: u64,
     /// This group's first lease ID. Older leases belong to a removed group with the same [`GroupId`] and are ignored.
     pub(super) first_lease: LeaseId,
-    pub(super) consumers: Vec<Consumer>,
+    pub(super) consumers: Vec<ConsumerState>,
     /// Consumers with free credit, in round-robin order.
     pub(super) ring: VecDeque<ConsumerId>,
     /// Consumers that receive nothing because a suspect message is waiting for the first of them to become idle.
     draining: Vec<ConsumerId>,
-    pub(super) keys: Option<Box<Keys>>,
+    pub(super) keys: Option<Box<KeyStates>>,
     /// Number of deliveries in previous runs, by position.
     pub(super) attempts_before: BTreeMap<u64, u32>,
     /// When the group was first seen without a consumer.
@@ -152,7 +152,7 @@ pub(super) struct ConsumerGroup {
     has_worked: bool,
 }
 
-impl ConsumerGroup {
+impl ConsumerGroupState {
     pub(super) fn new(name: &str, options: GroupOptions, lists: usize, first_lease: LeaseId) -> Self {
         Self {
             name: name.into(),
@@ -178,7 +178,7 @@ impl ConsumerGroup {
         }
     }
 
-    pub(super) fn consumer(&self, id: ConsumerId) -> Option<&Consumer> {
+    pub(super) fn consumer(&self, id: ConsumerId) -> Option<&ConsumerState> {
         self.consumers.get(self.index_of(id)?)
     }
 
@@ -204,12 +204,16 @@ impl ConsumerGroup {
     }
 
     pub(super) fn free_credit(&self, id: ConsumerId) -> u32 {
-        self.consumer(id).map_or(0, Consumer::free)
+        self.consumer(id).map_or(0, ConsumerState::free)
     }
 
     /// Modifies a consumer, then updates the ring, keys and deadline that depend on it.
     #[inline]
-    pub(super) fn with_consumer<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Consumer) -> R) -> Option<R> {
+    pub(super) fn with_consumer<R>(
+        &mut self,
+        id: ConsumerId,
+        change: impl FnOnce(&mut ConsumerState) -> R,
+    ) -> Option<R> {
         let index = self.index_of(id)?;
         let consumer = self.consumers.get_mut(index)?;
         let could_own = consumer.can_own();
@@ -232,11 +236,15 @@ impl ConsumerGroup {
 
     /// Like `with_consumer`, but modifies the consumer's window.
     #[inline]
-    pub(super) fn with_window<R>(&mut self, id: ConsumerId, change: impl FnOnce(&mut Window) -> R) -> Option<R> {
+    pub(super) fn with_window<R>(
+        &mut self,
+        id: ConsumerId,
+        change: impl FnOnce(&mut DeliveryWindow) -> R,
+    ) -> Option<R> {
         self.with_consumer(id, |consumer| change(&mut consumer.window))
     }
 
-    /// Assigns a message to a consumer using [`Window::assign`], and ends the consumer's turn.
+    /// Assigns a message to a consumer using [`DeliveryWindow::assign`], and ends the consumer's turn.
     pub(super) fn assign(&mut self, now_ms: u64, id: ConsumerId, assignment: Assignment, is_isolated: bool) -> bool {
         if self.with_window(id, |window| window.assign(now_ms, assignment, is_isolated)) != Some(true) {
             self.draining.push(id);
@@ -248,7 +256,7 @@ impl ConsumerGroup {
         }
         if is_isolated {
             while let Some(other) = self.draining.pop() {
-                self.with_window(other, Window::stop_draining);
+                self.with_window(other, DeliveryWindow::stop_draining);
             }
         }
         true
@@ -273,9 +281,9 @@ impl ConsumerGroup {
     pub(super) fn attach(&mut self, id: ConsumerId, credit: Credit) {
         self.idle_since = None;
         assert!(self.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
-        self.consumers.push(Consumer {
+        self.consumers.push(ConsumerState {
             id,
-            window: Window::new(Credit::default()),
+            window: DeliveryWindow::new(Credit::default()),
             is_free: false,
             is_standby: false,
             is_pipelined: false,
@@ -284,7 +292,7 @@ impl ConsumerGroup {
     }
 
     /// Removes a consumer and returns its window.
-    pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> Option<Window> {
+    pub(super) fn drop_consumer(&mut self, id: ConsumerId) -> Option<DeliveryWindow> {
         let gone = self.consumers.remove(self.index_of(id)?);
         leave_ring(&mut self.ring, id);
         self.draining.retain(|other| *other != id);
@@ -332,7 +340,7 @@ impl ConsumerGroup {
         self.consumers.shrink_to_fit();
         self.ring.shrink_to_fit();
         if let Some(keys) = self.keys.as_mut().filter(|keys| keys.busy.is_empty()) {
-            **keys = Keys::default();
+            **keys = KeyStates::default();
         }
     }
 
@@ -370,7 +378,7 @@ impl ConsumerGroup {
 }
 
 /// Key ownership in a key-ordered group.
-impl ConsumerGroup {
+impl ConsumerGroupState {
     pub(super) fn set_order(&mut self, order: Order) {
         if std::mem::replace(&mut self.order, order) == order {
             return;

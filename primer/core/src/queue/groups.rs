@@ -3,26 +3,26 @@
 
 use std::ops::Range;
 
-use super::{ConsumerId, Credit, GroupId, IdleGroup, group::ConsumerGroup, keys::Keys, name::DEFAULT_GROUP};
+use super::{ConsumerId, Credit, GroupId, IdleGroup, group::ConsumerGroupState, keys::KeyStates, name::DEFAULT_GROUP};
 use crate::{limits::GROUPS_MAX, time::SteadyTime};
 
 const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group has a bit in an entry");
 
 #[derive(Debug)]
-pub(super) struct Groups {
-    slots: Vec<Option<Box<ConsumerGroup>>>,
+pub(super) struct GroupSlots {
+    slots: Vec<Option<Box<ConsumerGroupState>>>,
     next_consumer: u32,
     /// True if removing a message has freed one of a group's keys since the last dispatch pass.
     pub(super) has_freed: bool,
 }
 
-impl Groups {
+impl GroupSlots {
     pub(super) const fn new() -> Self {
         Self { slots: Vec::new(), next_consumer: 0, has_freed: false }
     }
 
     /// Puts a group into a [free slot](Self::free_slot).
-    pub(super) fn insert(&mut self, slot: usize, group: ConsumerGroup) {
+    pub(super) fn insert(&mut self, slot: usize, group: ConsumerGroupState) {
         if slot == self.slots.len() {
             self.slots.push(None);
         }
@@ -54,34 +54,34 @@ impl Groups {
     }
 
     #[inline]
-    pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut ConsumerGroup> {
+    pub(super) fn get_mut(&mut self, slot: usize) -> Option<&mut ConsumerGroupState> {
         self.slots.get_mut(slot)?.as_deref_mut()
     }
 
     /// Returns the keys of a key-ordered group.
     #[inline]
-    pub(super) fn keys_mut(&mut self, slot: usize) -> Option<&mut Keys> {
+    pub(super) fn keys_mut(&mut self, slot: usize) -> Option<&mut KeyStates> {
         self.get_mut(slot)?.keys.as_deref_mut()
     }
 
     #[inline]
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroup> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut ConsumerGroupState> {
         self.slots.iter_mut().filter_map(Option::as_deref_mut)
     }
 
     #[inline]
-    pub(super) fn get(&self, slot: usize) -> Option<&ConsumerGroup> {
+    pub(super) fn get(&self, slot: usize) -> Option<&ConsumerGroupState> {
         self.slots.get(slot)?.as_deref()
     }
 
     #[inline]
-    pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroup> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConsumerGroupState> {
         self.slots.iter().filter_map(Option::as_deref)
     }
 
     /// Returns the groups with their slots.
     #[inline]
-    pub(super) fn by_slot(&self) -> impl Iterator<Item = (usize, &ConsumerGroup)> {
+    pub(super) fn by_slot(&self) -> impl Iterator<Item = (usize, &ConsumerGroupState)> {
         self.slots.iter().enumerate().filter_map(|(slot, group)| Some((slot, group.as_deref()?)))
     }
 

@@ -3,8 +3,8 @@
 use primer_sets::{Bitmap, RangeSet};
 
 use super::{
-    ConsumerId, Counts, Credit, DeliveryState, GroupId, GroupOptions, GroupStats, Left, Occupancy, Overflow,
-    PeekedMessage, Position, Queue, QueueItem, Role, keys,
+    ConsumerId, Counts, Credit, DeliveryState, GroupId, GroupOptions, GroupStats, Occupancy, Overflow, PeekedMessage,
+    Position, Queue, QueueItem, RemovedItem, ReplicaRole, keys,
 };
 use crate::{limits::PEEK_MAX, publishers::TrimCause, shares::TenantId};
 
@@ -54,7 +54,7 @@ impl<'q, T: QueueItem> InspectView<'q, T> {
 
     /// Returns this queue's role among its replicas.
     #[must_use]
-    pub const fn role(self) -> Role {
+    pub const fn role(self) -> ReplicaRole {
         self.queue.role
     }
 
@@ -147,7 +147,7 @@ impl<'q, T: QueueItem> InspectView<'q, T> {
     #[must_use]
     pub fn waiting_for_key(self, group: GroupId, key: u64) -> usize {
         let keys = self.queue.tracker.groups.get(usize::from(group.0)).and_then(|group| group.keys.as_ref());
-        keys.and_then(|keys| keys.busy.get(&key)).map_or(0, keys::Key::len)
+        keys.and_then(|keys| keys.busy.get(&key)).map_or(0, keys::KeyState::len)
     }
 
     /// Returns a consumer's credit, and whether it is on standby.
@@ -166,7 +166,7 @@ impl<'q, T: QueueItem> InspectView<'q, T> {
 
     /// Returns a message, or its reference in the store.
     #[must_use]
-    pub fn get(self, position: Position) -> Option<Left<T>> {
+    pub fn get(self, position: Position) -> Option<RemovedItem<T>> {
         self.queue.tracker.messages.find(position.0)?.1.left(position.0)
     }
 

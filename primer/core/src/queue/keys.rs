@@ -12,14 +12,14 @@ use crate::limits::{ASIDE_BYTES, BUSY_KEY_BYTES};
 
 /// A key with a message in flight, or with messages set aside.
 #[derive(Debug, Default)]
-pub(super) struct Key {
+pub(super) struct KeyState {
     /// Positions of the next messages, with their previous attempts.
     next: VecDeque<(u64, Attempts)>,
     /// Positions of the subsequent messages, which have never been delivered.
     later: PositionQueue,
 }
 
-impl Key {
+impl KeyState {
     pub(super) fn len(&self) -> usize {
         self.next.len() + self.later.len()
     }
@@ -40,8 +40,8 @@ pub(super) enum DispatchHistory {
 /// A group's keys. A key is *busy* while it is in `busy`. A busy key is *parked* at its consumer while its next message
 /// is deliverable; it is not parked while one of its messages is in flight or delayed.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
-    pub(super) busy: HashMap<u64, Key, FixedState>,
+pub(super) struct KeyStates {
+    pub(super) busy: HashMap<u64, KeyState, FixedState>,
     pub(super) parked: BTreeMap<ConsumerId, VecDeque<u64>>,
     /// Parked keys without a consumer.
     pub(super) orphans: VecDeque<u64>,
@@ -51,13 +51,13 @@ pub(super) struct Keys {
     ended: usize,
 }
 
-impl Keys {
+impl KeyStates {
     /// Marks a free key as busy and returns true. If the key is already busy, sets the message aside and returns false.
     pub(super) fn claim(&mut self, key: u64, position: u64, attempts: Attempts, age: DispatchHistory) -> bool {
         let known = match self.busy.entry(key) {
             Entry::Occupied(busy) => busy.into_mut(),
             Entry::Vacant(free) => {
-                free.insert(Key::default());
+                free.insert(KeyState::default());
                 return true;
             }
         };

@@ -1,6 +1,6 @@
 //! Limits on a queue's memory use, and ways to reduce it.
 
-use super::{EndReason, Queue, QueueItem, group::ConsumerGroup};
+use super::{EndReason, Queue, QueueItem, group::ConsumerGroupState};
 use crate::publishers::{Limit, Measure, PublisherIndex};
 
 /// Returned by [`Queue::memory_mut`].
@@ -57,7 +57,7 @@ impl<T: QueueItem> MemoryView<'_, T> {
     /// Releases memory that an idle queue does not need.
     pub fn release_idle_memory(&mut self) {
         self.queue.tracker.messages.shrink();
-        self.queue.tracker.groups.iter_mut().for_each(ConsumerGroup::shrink);
+        self.queue.tracker.groups.iter_mut().for_each(ConsumerGroupState::shrink);
     }
 
     /// Trims a tenth of the bytes, in the same way as at the high watermark, because the node has reached `limit`.

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use primer_sets::Bitmap;
 
 use super::{
-    Occupancy, Position, QueueItem, Stub, Terms, Usage,
-    groups::Groups,
-    priority_list::{Entry, PriorityList, Slot},
+    Occupancy, Position, QueueItem, QueueTerms, Stub, WatermarkUsage,
+    groups::GroupSlots,
+    priority_list::{MessageSlot, PriorityEntry, PriorityList},
 };
 use crate::{
     limits::{DELAY_BYTES, EXPIRY_SEEN_PER_MS, LOAD_BYTES, LOAD_WINDOW, PRIORITY_MAX, READY_HOT_BYTES, READY_HOT_MAX},
@@ -26,7 +26,7 @@ pub(super) struct EntryLocation {
 
 /// Store reads. Positions ascend within a read.
 #[derive(Debug, Default)]
-struct Reads {
+struct StoreReads {
     next: Vec<Stub>,
     /// Positions in the last read. They are split into their own entries all at once.
     last: Vec<u64>,
@@ -59,7 +59,7 @@ pub(super) struct Messages<T> {
     /// Due times of scheduled messages, by position.
     pub(super) due: BTreeMap<u64, u64>,
     /// Boxed because most queues never read from the store.
-    reads: Option<Box<Reads>>,
+    reads: Option<Box<StoreReads>>,
 }
 
 impl<T: QueueItem> Messages<T> {
@@ -82,7 +82,7 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Adds an entry to its priority's list. Returns the list's index if it was newly created.
-    pub(super) fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) -> Option<usize> {
+    pub(super) fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: PriorityEntry<T>) -> Option<usize> {
         self.next = self.next.max(entry.positions.end());
         self.soonest_expiry_ms = self.soonest_expiry_ms.min(entry.expires_at_ms);
         if let Some(due_ms) = due_ms {
@@ -90,7 +90,7 @@ impl<T: QueueItem> Messages<T> {
         }
         self.len += entry.count();
         self.bytes += u64::from(entry.cost);
-        if let Slot::Hot(_) = entry.place {
+        if let MessageSlot::Hot(_) = entry.place {
             self.hot += 1;
             self.hot_bytes += entry.cost as usize;
         }
@@ -106,14 +106,14 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Removes an entry from its list and from all totals.
-    pub(super) fn take(&mut self, at: EntryLocation) -> Option<Entry<T>> {
+    pub(super) fn take(&mut self, at: EntryLocation) -> Option<PriorityEntry<T>> {
         let entry = self.lists.get_mut(at.list)?.take(at.index)?;
         self.discount(&entry);
         Some(entry)
     }
 
     /// Like [`take`](Self::take), but only for the entry's stored messages at `positions`.
-    pub(super) fn take_part(&mut self, at: EntryLocation, positions: &Bitmap) -> Option<Entry<T>> {
+    pub(super) fn take_part(&mut self, at: EntryLocation, positions: &Bitmap) -> Option<PriorityEntry<T>> {
         let list = self.lists.get_mut(at.list)?;
         let whole = list.at(at.index)?;
         let cost = self.publishers.cost_of(positions, &whole.positions, whole.cost);
@@ -128,15 +128,15 @@ impl<T: QueueItem> Messages<T> {
         let entry = &mut list.entries[at.index];
         let (Some(selected), Some(rest)) = entry.partition(positions) else { return entry.wanted = wanted };
         *entry = rest;
-        list.insert_interleaved(Entry { wanted, ..selected });
+        list.insert_interleaved(PriorityEntry { wanted, ..selected });
     }
 
-    fn discount(&mut self, entry: &Entry<T>) {
+    fn discount(&mut self, entry: &PriorityEntry<T>) {
         assert!(self.len >= entry.count(), "the queue removes only messages that it counts");
         self.len -= entry.count();
         self.bytes -= u64::from(entry.cost);
         self.publishers.remove(&entry.positions);
-        if let Slot::Hot(_) = entry.place {
+        if let MessageSlot::Hot(_) = entry.place {
             assert!(self.hot > 0, "the queue counts each message in memory");
             self.hot -= 1;
             self.hot_bytes -= entry.cost as usize;
@@ -151,8 +151,9 @@ impl<T: QueueItem> Messages<T> {
     /// Removes all messages. Returns those that were in memory.
     pub(super) fn drain(&mut self) -> Vec<T> {
         let entries = self.lists.drain(..).flat_map(|list| list.entries);
-        let all =
-            entries.filter_map(|entry| if let Slot::Hot(item) = entry.place { Some(item) } else { None }).collect();
+        let all = entries
+            .filter_map(|entry| if let MessageSlot::Hot(item) = entry.place { Some(item) } else { None })
+            .collect();
         self.len = 0;
         self.bytes = 0;
         self.publishers = PublisherIndex::new();
@@ -191,7 +192,7 @@ impl<T: QueueItem> Messages<T> {
         }
     }
 
-    fn each_entry(&mut self, mut change: impl FnMut(&mut Entry<T>)) {
+    fn each_entry(&mut self, mut change: impl FnMut(&mut PriorityEntry<T>)) {
         self.lists.iter_mut().flat_map(PriorityList::iter_mut).filter(|entry| !entry.is_gone()).for_each(&mut change);
     }
 }
@@ -199,7 +200,7 @@ impl<T: QueueItem> Messages<T> {
 /// Lookup by position.
 impl<T: QueueItem> Messages<T> {
     /// Returns a message's list index and entry.
-    pub(super) fn find(&self, position: u64) -> Option<(usize, &Entry<T>)> {
+    pub(super) fn find(&self, position: u64) -> Option<(usize, &PriorityEntry<T>)> {
         self.lists.iter().enumerate().find_map(|(list, entries)| {
             let entry = entries.get(position).filter(|entry| !entry.is_gone())?;
             Some((list, entry))
@@ -208,7 +209,7 @@ impl<T: QueueItem> Messages<T> {
 
     /// Splits a message into its own entry and returns it. The following messages in the span are split off at the same
     /// time, since they are usually needed next.
-    pub(super) fn find_mut(&mut self, position: u64) -> Option<(EntryLocation, &mut Entry<T>)> {
+    pub(super) fn find_mut(&mut self, position: u64) -> Option<(EntryLocation, &mut PriorityEntry<T>)> {
         self.isolate(position, position..=position + LOAD_WINDOW as u64)
     }
 
@@ -217,10 +218,10 @@ impl<T: QueueItem> Messages<T> {
         &mut self,
         position: u64,
         at: impl IntoIterator<Item = u64>,
-    ) -> Option<(EntryLocation, &mut Entry<T>)> {
+    ) -> Option<(EntryLocation, &mut PriorityEntry<T>)> {
         let (list, mut index) = self.lists.iter().enumerate().find_map(|(list, entries)| {
             let index = entries.index(position);
-            let has_it = |entry: &&Entry<T>| entry.positions.contains(position) && !entry.is_gone();
+            let has_it = |entry: &&PriorityEntry<T>| entry.positions.contains(position) && !entry.is_gone();
             entries.at(index).filter(has_it).map(|_| (list, index))
         })?;
         let entries = &mut self.lists[list];
@@ -250,7 +251,7 @@ impl<T: QueueItem> Messages<T> {
 
     /// Returns true if a message is only in the store.
     pub(super) fn is_cold(&self, position: u64) -> bool {
-        self.find(position).is_some_and(|(_, entry)| matches!(entry.place, Slot::Stored { .. }))
+        self.find(position).is_some_and(|(_, entry)| matches!(entry.place, MessageSlot::Stored { .. }))
     }
 
     /// Returns true if a group has not finished a message.
@@ -259,7 +260,7 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Returns the positions of each entry that matches the predicate `is`.
-    pub(super) fn positions(&self, mut is: impl FnMut(&Entry<T>) -> bool) -> Vec<Bitmap> {
+    pub(super) fn positions(&self, mut is: impl FnMut(&PriorityEntry<T>) -> bool) -> Vec<Bitmap> {
         let all = self.lists.iter().flat_map(PriorityList::iter);
         all.filter(|entry| !entry.is_gone() && is(entry)).map(|entry| entry.positions.clone()).collect()
     }
@@ -273,7 +274,7 @@ impl<T: QueueItem> Messages<T> {
     pub(super) fn first_item(&self) -> Option<&T> {
         let firsts = self.lists.iter().filter_map(|list| list.at(0));
         match &firsts.min_by_key(|entry| entry.position())?.place {
-            Slot::Hot(item) => Some(item),
+            MessageSlot::Hot(item) => Some(item),
             _ => None,
         }
     }
@@ -281,15 +282,19 @@ impl<T: QueueItem> Messages<T> {
 
 /// Watermarks and per-user shares.
 impl<T: QueueItem> Messages<T> {
-    pub(super) fn has_room(&self, terms: &Terms, cost: usize) -> bool {
+    pub(super) fn has_room(&self, terms: &QueueTerms, cost: usize) -> bool {
         self.len < terms.messages_max && self.bytes + cost as u64 <= terms.bytes_max
     }
 
     /// Returns the usage that counts against the watermarks.
-    pub(super) fn occupancy(&self, terms: &Terms) -> Occupancy {
+    pub(super) fn occupancy(&self, terms: &QueueTerms) -> Occupancy {
         Occupancy {
-            messages: Usage::of(self.len as u64, self.publishers.shares(Measure::Messages), terms.messages_max as u64),
-            bytes: Usage::of(self.bytes, self.publishers.shares(Measure::Bytes), terms.bytes_max),
+            messages: WatermarkUsage::of(
+                self.len as u64,
+                self.publishers.shares(Measure::Messages),
+                terms.messages_max as u64,
+            ),
+            bytes: WatermarkUsage::of(self.bytes, self.publishers.shares(Measure::Bytes), terms.bytes_max),
         }
     }
 
@@ -370,7 +375,7 @@ impl<T: QueueItem> Messages<T> {
     pub(super) fn request_load_from(&mut self, list: usize, position: u64) {
         let Some(list) = self.lists.get(list).filter(|_| self.can_request_load(position)) else { return };
         let behind = list.entries.range(list.index(position)..).filter(|entry| !entry.is_gone());
-        let stubs = behind.map_while(Entry::cold_span).flat_map(|span| span.stubs_from(position));
+        let stubs = behind.map_while(PriorityEntry::cold_span).flat_map(|span| span.stubs_from(position));
         add_to_load(&mut self.reads.get_or_insert_default().next, stubs, LOAD_WINDOW);
     }
 
@@ -402,11 +407,11 @@ impl<T: QueueItem> Messages<T> {
         let later = &reads.last[reads.last.partition_point(|other| *other <= position.0)..];
         let bounds = [position.0].into_iter().chain(later.iter().copied()).flat_map(|at| [at, at + 1]);
         if let Some((at, entry)) = self.isolate(position.0, bounds)
-            && let Slot::Stored { .. } = entry.place
+            && let MessageSlot::Stored { .. } = entry.place
         {
             entry.expires_at_ms = entry.expires_at_ms.min(item.expires_at_ms());
-            entry.place = Slot::Hot(item);
-            let Entry { cost, expires_at_ms, .. } = *entry;
+            entry.place = MessageSlot::Hot(item);
+            let PriorityEntry { cost, expires_at_ms, .. } = *entry;
             self.soonest_expiry_ms = self.soonest_expiry_ms.min(expires_at_ms);
             self.hot += 1;
             self.hot_bytes += cost as usize;
@@ -416,13 +421,13 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Implements [`MemoryView::page_out`](super::MemoryView::page_out).
-    pub(super) fn page_out(&mut self, groups: &Groups) {
+    pub(super) fn page_out(&mut self, groups: &GroupSlots) {
         self.page_out_to(self.fitting(READY_HOT_BYTES), groups);
         self.chilled_bytes = 0; // lets the next turn apply a lower limit
     }
 
     /// Implements [`MemoryView::page_out_above`](super::MemoryView::page_out_above).
-    pub(super) fn page_out_above(&mut self, bytes_max: usize, groups: &Groups) {
+    pub(super) fn page_out_above(&mut self, bytes_max: usize, groups: &GroupSlots) {
         self.chilled_bytes = self.chilled_bytes.min(self.hot_bytes);
         // Unwritten messages stay in memory, and must not trigger a scan on every turn.
         if self.hot_bytes > bytes_max.max(self.chilled_bytes + bytes_max / 4) {
@@ -432,7 +437,7 @@ impl<T: QueueItem> Messages<T> {
         self.fold(groups);
     }
 
-    pub(super) fn page_out_to(&mut self, hot_max: usize, groups: &Groups) {
+    pub(super) fn page_out_to(&mut self, hot_max: usize, groups: &GroupSlots) {
         let mut surplus = self.hot.saturating_sub(hot_max);
         let mut hot = self.hot;
         let mut hot_bytes = self.hot_bytes;
@@ -444,11 +449,11 @@ impl<T: QueueItem> Messages<T> {
                 if surplus == 0 || unseen == 0 {
                     break;
                 }
-                let Slot::Hot(item) = &entry.place else { continue };
+                let MessageSlot::Hot(item) = &entry.place else { continue };
                 surplus -= 1;
                 unseen -= 1;
                 if let Some((reference, len)) = item.stub() {
-                    entry.place = Slot::Stored { reference, slack: 0 };
+                    entry.place = MessageSlot::Stored { reference, slack: 0 };
                     entry.len = len;
                     chilled += 1;
                     hot_bytes -= entry.cost as usize;
@@ -478,7 +483,7 @@ impl<T: QueueItem> Messages<T> {
     /// Returns the portion of that memory used to index on-disk and delayed messages.
     pub(super) fn index_memory(&self) -> usize {
         let of_bitmaps: usize = self.lists.iter().map(PriorityList::bitmap_memory).sum();
-        self.stored_entries() * size_of::<Entry<T>>() + of_bitmaps + self.due.len() * DELAY_BYTES
+        self.stored_entries() * size_of::<PriorityEntry<T>>() + of_bitmaps + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the number of stored entries left after folding, excluding newer ones that are not folded yet.
@@ -499,7 +504,7 @@ impl<T: QueueItem> Messages<T> {
 /// Invariant: a message that is leased, returned or scheduled, or that holds its key, has its own entry.
 impl<T: QueueItem> Messages<T> {
     /// Folds each list whose stored entries have grown by a quarter of its length. Cheap enough to call on every turn.
-    pub(super) fn fold(&mut self, groups: &Groups) {
+    pub(super) fn fold(&mut self, groups: &GroupSlots) {
         for at in 0..self.lists.len() {
             let list = &mut self.lists[at];
             let stored = list.entries.len() - list.hot - list.gaps;
@@ -511,11 +516,11 @@ impl<T: QueueItem> Messages<T> {
         }
     }
 
-    fn fold_list(&mut self, at: usize, groups: &Groups) {
+    fn fold_list(&mut self, at: usize, groups: &GroupSlots) {
         let priority = self.lists[at].priority;
         let mut entries = std::mem::take(&mut self.lists[at].entries);
         // Each entry is either rotated from front to back or merged into the previous entry.
-        let mut open: Option<Entry<T>> = None;
+        let mut open: Option<PriorityEntry<T>> = None;
         for _ in 0..entries.len() {
             let Some(entry) = entries.pop_front().filter(|entry| !entry.is_gone()) else { continue };
             if !open.as_mut().is_some_and(|open| self.join(priority, open, &entry, groups)) {
@@ -531,22 +536,22 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Merges `next` into `entry`. Returns false if they must stay separate.
-    fn join(&self, priority: u8, entry: &mut Entry<T>, next: &Entry<T>, groups: &Groups) -> bool {
+    fn join(&self, priority: u8, entry: &mut PriorityEntry<T>, next: &PriorityEntry<T>, groups: &GroupSlots) -> bool {
         if entry.wanted != next.wanted {
             return false;
         }
         let Some((next_span, mut span)) = next.cold_span().and_then(|next| Some((next, entry.cold_span()?))) else {
             return false;
         };
-        let is_referred_to = |entry: &Entry<T>| self.is_referred_to(priority, entry, groups);
+        let is_referred_to = |entry: &PriorityEntry<T>| self.is_referred_to(priority, entry, groups);
         if is_referred_to(entry) || is_referred_to(next) || !span.join(&next_span, self.len) {
             return false;
         }
-        *entry = Entry::stored(span, entry.wanted);
+        *entry = PriorityEntry::stored(span, entry.wanted);
         true
     }
 
-    fn is_referred_to(&self, priority: u8, entry: &Entry<T>, groups: &Groups) -> bool {
+    fn is_referred_to(&self, priority: u8, entry: &PriorityEntry<T>, groups: &GroupSlots) -> bool {
         let position = entry.position();
         entry.is_single()
             && (self.due.contains_key(&position) || groups.iter().any(|group| group.refers_to(priority, position)))

@@ -1,20 +1,20 @@
 //! Queue occupancy: the usage that counts against the watermarks.
 
-use super::Terms;
+use super::QueueTerms;
 use crate::shares::{Shares, TenantId};
 
 /// A queue's usage in messages and bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Occupancy {
     /// Number of messages.
-    pub messages: Usage,
+    pub messages: WatermarkUsage,
     /// Total size of the messages in bytes.
-    pub bytes: Usage,
+    pub bytes: WatermarkUsage,
 }
 
 /// The usage that counts against one watermark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Usage {
+pub struct WatermarkUsage {
     /// Total across all users.
     pub total: u64,
     /// The user who holds more than four fifths of the watermark.
@@ -23,7 +23,7 @@ pub struct Usage {
     pub excess: u64,
 }
 
-impl Usage {
+impl WatermarkUsage {
     pub(super) fn of(total: u64, shares: &Shares, watermark: u64) -> Self {
         let (greedy, excess) = shares.greedy(watermark).unwrap_or_default();
         Self { total, greedy, excess }
@@ -37,7 +37,7 @@ impl Usage {
 
 impl Occupancy {
     /// Returns true if `messages` messages totaling `cost` bytes fit within the watermarks.
-    pub(super) fn admits(&self, terms: &Terms, tenant: TenantId, messages: usize, cost: usize) -> bool {
+    pub(super) fn admits(&self, terms: &QueueTerms, tenant: TenantId, messages: usize, cost: usize) -> bool {
         self.messages.against(tenant).saturating_add(messages as u64) <= terms.messages_max as u64
             && self.bytes.against(tenant).saturating_add(cost as u64) <= terms.bytes_max
     }

@@ -4,7 +4,7 @@ use super::{DeadLetterReason, EndReason, Mode};
 
 /// A queue's limits and policies. Change them with [`Queue::set_terms`](super::Queue::set_terms).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Terms {
+pub struct QueueTerms {
     /// High watermark in messages.
     pub messages_max: usize,
     /// High watermark in bytes.
@@ -45,7 +45,7 @@ impl Overflow {
 
 /// A queue's role among its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum ReplicaRole {
     /// Dispatches to all groups. An unreplicated queue always has this role.
     Leader,
     /// Dispatches to at-least-once groups only, because the former leader may still be dispatching.
@@ -54,7 +54,7 @@ pub enum Role {
     Follower,
 }
 
-impl Role {
+impl ReplicaRole {
     pub(super) const fn dispatches(self, mode: Mode) -> bool {
         matches!((self, mode), (Self::Leader, _) | (Self::Successor, Mode::AtLeastOnce))
     }

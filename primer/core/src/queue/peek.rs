@@ -1,6 +1,6 @@
 //! Types for browsing a queue without modifying it.
 
-use super::{Left, Position};
+use super::{Position, RemovedItem};
 
 /// The delivery state of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct PeekedMessage<T> {
     /// The message's priority, 0 to 9.
     pub priority: u8,
     /// The message, or its reference in the store.
-    pub left: Left<T>,
+    pub left: RemovedItem<T>,
     /// Whether the message is ready, leased or delayed.
     pub state: DeliveryState,
 }

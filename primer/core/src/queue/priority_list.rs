@@ -1,20 +1,20 @@
 //! The messages of one priority, in ascending position order. An entry holds either one in-memory message or a
-//! [span](Span) of stored ones. Removing an entry leaves a gap. Gaps are cleaned up when they reach the front, or when
-//! there are too many.
+//! [span](StoredSpan) of stored ones. Removing an entry leaves a gap. Gaps are cleaned up when they reach the front, or
+//! when there are too many.
 
 use std::collections::VecDeque;
 
 use primer_sets::Bitmap;
 
-use super::{Left, QueueItem};
-use crate::backlog::Span;
+use super::{QueueItem, RemovedItem};
+use crate::backlog::StoredSpan;
 
 /// Number of gaps tolerated in a list, in addition to one per message.
 pub(super) const GAPS_MAX: usize = 64;
 
 /// Where a message is held.
 #[derive(Debug)]
-pub(super) enum Slot<T> {
+pub(super) enum MessageSlot<T> {
     /// In memory.
     Hot(T),
     /// In the store; see [`Stub`].
@@ -25,7 +25,7 @@ pub(super) enum Slot<T> {
 
 /// Messages at nearby positions in a list. Only stored messages share an entry.
 #[derive(Debug)]
-pub(super) struct Entry<T> {
+pub(super) struct PriorityEntry<T> {
     /// A gap keeps only its first position.
     pub(super) positions: Bitmap,
     /// Latest expiry time of any of the messages.
@@ -35,13 +35,13 @@ pub(super) struct Entry<T> {
     pub(super) cost: u32,
     /// Length in the store, in bytes.
     pub(super) len: u32,
-    pub(super) place: Slot<T>,
+    pub(super) place: MessageSlot<T>,
 }
 
-impl<T> Entry<T> {
-    pub(super) fn stored(span: Span, wanted: u64) -> Self {
-        let Span { positions, reference, slack, len, cost, expires_at_ms } = span;
-        Self { positions, expires_at_ms, wanted, cost, len, place: Slot::Stored { reference, slack } }
+impl<T> PriorityEntry<T> {
+    pub(super) fn stored(span: StoredSpan, wanted: u64) -> Self {
+        let StoredSpan { positions, reference, slack, len, cost, expires_at_ms } = span;
+        Self { positions, expires_at_ms, wanted, cost, len, place: MessageSlot::Stored { reference, slack } }
     }
 
     /// Returns the first position.
@@ -58,14 +58,14 @@ impl<T> Entry<T> {
     }
 
     pub(super) const fn is_gone(&self) -> bool {
-        matches!(self.place, Slot::Gone)
+        matches!(self.place, MessageSlot::Gone)
     }
 
     /// Returns the messages if they are only in the store.
-    pub(super) fn cold_span(&self) -> Option<Span> {
-        let Slot::Stored { reference, slack } = self.place else { return None };
+    pub(super) fn cold_span(&self) -> Option<StoredSpan> {
+        let MessageSlot::Stored { reference, slack } = self.place else { return None };
         let Self { expires_at_ms, cost, len, .. } = *self;
-        Some(Span { positions: self.positions.clone(), reference, slack, len, cost, expires_at_ms })
+        Some(StoredSpan { positions: self.positions.clone(), reference, slack, len, cost, expires_at_ms })
     }
 
     /// Splits stored messages into those at `positions` and the rest.
@@ -76,19 +76,19 @@ impl<T> Entry<T> {
     }
 }
 
-impl<T: QueueItem> Entry<T> {
+impl<T: QueueItem> PriorityEntry<T> {
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
         let positions = Bitmap::run(position, 1);
-        Self { positions, expires_at_ms, wanted: 0, cost, len: 0, place: Slot::Hot(item) }
+        Self { positions, expires_at_ms, wanted: 0, cost, len: 0, place: MessageSlot::Hot(item) }
     }
 
     /// Returns the message at one of the entry's positions, or `None` for a gap.
-    pub(super) fn left(&self, position: u64) -> Option<Left<T>> {
+    pub(super) fn left(&self, position: u64) -> Option<RemovedItem<T>> {
         match &self.place {
-            Slot::Hot(item) => Some(Left::Item(item.clone())),
-            _ => Some(Left::Stub(self.cold_span()?.stub(position))),
+            MessageSlot::Hot(item) => Some(RemovedItem::Item(item.clone())),
+            _ => Some(RemovedItem::Stub(self.cold_span()?.stub(position))),
         }
     }
 }
@@ -97,7 +97,7 @@ impl<T: QueueItem> Entry<T> {
 #[derive(Debug)]
 pub(super) struct PriorityList<T> {
     pub(super) priority: u8,
-    pub(super) entries: VecDeque<Entry<T>>,
+    pub(super) entries: VecDeque<PriorityEntry<T>>,
     pub(super) gaps: usize,
     /// Number of messages in memory.
     pub(super) hot: usize,
@@ -114,8 +114,8 @@ impl<T> PriorityList<T> {
 
     /// Adds an entry whose positions are free.
     #[inline]
-    pub(super) fn insert(&mut self, entry: Entry<T>) {
-        self.hot += usize::from(matches!(entry.place, Slot::Hot(_)));
+    pub(super) fn insert(&mut self, entry: PriorityEntry<T>) {
+        self.hot += usize::from(matches!(entry.place, MessageSlot::Hot(_)));
         if self.entries.back().is_none_or(|last| last.positions.end() <= entry.position()) {
             self.entries.push_back(entry);
         } else {
@@ -125,7 +125,7 @@ impl<T> PriorityList<T> {
 
     /// Adds an entry whose positions may interleave with those of other entries.
     #[cold]
-    pub(super) fn insert_interleaved(&mut self, entry: Entry<T>) {
+    pub(super) fn insert_interleaved(&mut self, entry: PriorityEntry<T>) {
         let mut rest = Some(entry);
         while let Some(entry) = rest.take() {
             let first = entry.position();
@@ -166,13 +166,17 @@ impl<T> PriorityList<T> {
         // Rotating moves the entries on the shorter side just once, rather than once per part.
         self.entries.rotate_left(index);
         self.entries.pop_front();
-        parts.into_iter().chain([rest]).rev().for_each(|part| self.entries.push_front(Entry::stored(part, wanted)));
+        parts
+            .into_iter()
+            .chain([rest])
+            .rev()
+            .for_each(|part| self.entries.push_front(PriorityEntry::stored(part, wanted)));
         self.entries.rotate_right(index);
     }
 
     /// Returns the position of the first message.
     pub(super) fn first(&self) -> Option<u64> {
-        self.entries.front().map(Entry::position)
+        self.entries.front().map(PriorityEntry::position)
     }
 
     /// Returns the index of the entry whose bounds include `position`, or of the next entry if there is none.
@@ -187,58 +191,58 @@ impl<T> PriorityList<T> {
         }
     }
 
-    pub(super) fn at(&self, index: usize) -> Option<&Entry<T>> {
+    pub(super) fn at(&self, index: usize) -> Option<&PriorityEntry<T>> {
         self.entries.get(index)
     }
 
-    pub(super) fn get(&self, position: u64) -> Option<&Entry<T>> {
+    pub(super) fn get(&self, position: u64) -> Option<&PriorityEntry<T>> {
         self.at(self.index(position)).filter(|entry| entry.positions.contains(position))
     }
 
     /// Returns the first message at or after a position, with its entry.
-    pub(super) fn first_from(&self, position: u64) -> Option<(u64, &Entry<T>)> {
+    pub(super) fn first_from(&self, position: u64) -> Option<(u64, &PriorityEntry<T>)> {
         let entry = self.entries.range(self.index(position)..).find(|entry| !entry.is_gone())?;
         Some((entry.positions.first_from(position)?, entry))
     }
 
     /// Returns the last message at or before a position, with its entry.
-    pub(super) fn last_up_to(&self, position: u64) -> Option<(u64, &Entry<T>)> {
+    pub(super) fn last_up_to(&self, position: u64) -> Option<(u64, &PriorityEntry<T>)> {
         let end = self.entries.partition_point(|entry| entry.position() <= position);
         let entry = self.entries.range(..end).rfind(|entry| !entry.is_gone())?;
         Some((entry.positions.last_up_to(position)?, entry))
     }
 
     /// Removes and returns an entry, leaving a gap.
-    pub(super) fn take(&mut self, index: usize) -> Option<Entry<T>> {
+    pub(super) fn take(&mut self, index: usize) -> Option<PriorityEntry<T>> {
         let entry = self.entries.get_mut(index).filter(|entry| !entry.is_gone())?;
-        let place = std::mem::replace(&mut entry.place, Slot::Gone);
+        let place = std::mem::replace(&mut entry.place, MessageSlot::Gone);
         let first = Bitmap::run(entry.position(), 1);
-        let taken = Entry { place, positions: std::mem::replace(&mut entry.positions, first), ..*entry };
+        let taken = PriorityEntry { place, positions: std::mem::replace(&mut entry.positions, first), ..*entry };
         entry.wanted = 0;
-        self.hot -= usize::from(matches!(taken.place, Slot::Hot(_)));
+        self.hot -= usize::from(matches!(taken.place, MessageSlot::Hot(_)));
         self.record_gap();
         Some(taken)
     }
 
     /// Removes and returns the entry's stored messages at `positions`, whose total cost is `cost`.
-    pub(super) fn take_part(&mut self, index: usize, positions: &Bitmap, cost: u32) -> Option<Entry<T>> {
+    pub(super) fn take_part(&mut self, index: usize, positions: &Bitmap, cost: u32) -> Option<PriorityEntry<T>> {
         let entry = self.entries.get_mut(index)?;
         let (taken, Some(rest)) = entry.partition(positions) else { return self.take(index) };
         let taken = taken?;
-        *entry = Entry { cost: entry.cost - cost, ..rest };
-        Some(Entry { cost, ..taken })
+        *entry = PriorityEntry { cost: entry.cost - cost, ..rest };
+        Some(PriorityEntry { cost, ..taken })
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Entry<T>> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &PriorityEntry<T>> {
         self.entries.iter()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Entry<T>> {
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PriorityEntry<T>> {
         self.entries.iter_mut()
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.entries.len() * size_of::<Entry<T>>() + self.bitmap_memory()
+        self.entries.len() * size_of::<PriorityEntry<T>>() + self.bitmap_memory()
     }
 
     /// Returns the estimated memory used by the bitmaps.
@@ -250,12 +254,12 @@ impl<T> PriorityList<T> {
     fn record_gap(&mut self) {
         self.gaps += 1;
         assert!(self.gaps <= self.entries.len(), "each gap is an entry of the list");
-        while self.gaps > 0 && matches!(self.entries.front(), Some(Entry { place: Slot::Gone, .. })) {
+        while self.gaps > 0 && matches!(self.entries.front(), Some(PriorityEntry { place: MessageSlot::Gone, .. })) {
             self.entries.pop_front();
             self.gaps -= 1;
         }
         if self.gaps > GAPS_MAX + (self.entries.len() - self.gaps) {
-            self.entries.retain(|entry| !matches!(entry.place, Slot::Gone));
+            self.entries.retain(|entry| !matches!(entry.place, MessageSlot::Gone));
             self.gaps = 0;
         }
         if self.entries.capacity() > 1024 && self.entries.len() < self.entries.capacity() / 4 {

@@ -2,7 +2,7 @@
 
 use primer_sets::{Bitmap, RangeSet};
 
-use super::{EndReason, GroupId, Mode, Occupancy, Overflow, Position, Queue, QueueItem, Role};
+use super::{EndReason, GroupId, Mode, Occupancy, Overflow, Position, Queue, QueueItem, ReplicaRole};
 
 /// Returned by [`Queue::replication`].
 #[derive(Debug)]
@@ -31,9 +31,9 @@ impl<T: QueueItem> ReplicationView<'_, T> {
     }
 
     /// Sets the role. Unless the queue is a follower, applies the overflow policy to messages above the watermarks.
-    pub fn set_role(&mut self, now_ms: u64, role: Role) {
+    pub fn set_role(&mut self, now_ms: u64, role: ReplicaRole) {
         self.queue.role = role;
-        if role == Role::Follower {
+        if role == ReplicaRole::Follower {
             return;
         }
         self.queue.occupancy_at_leader = None;
@@ -45,7 +45,7 @@ impl<T: QueueItem> ReplicationView<'_, T> {
     pub fn trim_excess(&mut self, overflow: Overflow, now_ms: u64) {
         let is_above = self.queue.tracker.messages.len > self.queue.terms.messages_max
             || self.queue.bytes() > self.queue.terms.bytes_max;
-        if is_above && self.queue.role != Role::Follower {
+        if is_above && self.queue.role != ReplicaRole::Follower {
             self.queue.make_room(overflow, now_ms, 0);
         }
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use primer_sets::{Bitmap, RangeSet};
 
-use super::verdict::Attempts;
+use super::attempts::Attempts;
 use crate::limits::{EXACT_RETRIES_MAX, LOAD_WINDOW, RETRY_SLACK_PART};
 
 /// One group's retries.

@@ -3,9 +3,10 @@
 use primer_sets::{Bitmap, RangeSet};
 
 use super::{
-    EndReason, GroupId, IdleGroup, Position, Queue, QueueItem, Stub, priority_list::Slot, tracker::MessageTracker,
+    EndReason, GroupId, IdleGroup, Position, Queue, QueueItem, Stub, priority_list::MessageSlot,
+    tracker::MessageTracker,
 };
-use crate::{backlog::Span, limits::LOAD_WINDOW, shares::TenantId};
+use crate::{backlog::StoredSpan, limits::LOAD_WINDOW, shares::TenantId};
 
 /// Returned by [`Queue::storage`].
 #[derive(Debug)]
@@ -44,7 +45,9 @@ impl<T: QueueItem> StorageView<'_, T> {
 
     /// Removes messages that the store has lost, unless they are also in memory.
     pub fn handle_lost(&mut self, positions: &Bitmap) {
-        self.queue.tracker.end_where(positions, EndReason::Lost, |_, entry| matches!(entry.place, Slot::Stored { .. }));
+        self.queue
+            .tracker
+            .end_where(positions, EndReason::Lost, |_, entry| matches!(entry.place, MessageSlot::Stored { .. }));
     }
 
     /// Counts messages that were missing at startup.
@@ -54,8 +57,11 @@ impl<T: QueueItem> StorageView<'_, T> {
 
     /// Removes the messages that the store rejected. Returns true if there were any.
     pub fn remove_rejected(&mut self) -> bool {
-        let void =
-            self.queue.tracker.messages.positions(|entry| matches!(&entry.place, Slot::Hot(item) if item.is_void()));
+        let void = self
+            .queue
+            .tracker
+            .messages
+            .positions(|entry| matches!(&entry.place, MessageSlot::Hot(item) if item.is_void()));
         for positions in &void {
             self.queue.tracker.end(positions.first(), EndReason::Void);
         }
@@ -80,7 +86,7 @@ impl<T: QueueItem> StorageView<'_, T> {
         &mut self,
         priority: u8,
         due_ms: Option<u64>,
-        span: Span,
+        span: StoredSpan,
         tenant: TenantId,
         wants: impl Fn(GroupId) -> bool,
     ) -> bool {

@@ -85,7 +85,7 @@ fn written(id: u64) -> Letter {
     letter
 }
 
-const TERMS: Terms = Terms {
+const TERMS: QueueTerms = QueueTerms {
     messages_max: usize::MAX,
     bytes_max: u64::MAX,
     overflow: Overflow::Reject,
@@ -121,8 +121,8 @@ impl Given {
         self.attempts.number()
     }
 
-    fn receipt(&self) -> Receipt {
-        Receipt { group: self.group, consumer: self.consumer, position: self.position, lease: self.lease.unwrap() }
+    fn receipt(&self) -> DeliveryRef {
+        DeliveryRef { group: self.group, consumer: self.consumer, position: self.position, lease: self.lease.unwrap() }
     }
 
     fn settle(&self, queue: &mut Queue<Letter>, now_ms: u64, verdict: Verdict) -> Result<(), StaleLease> {
@@ -138,19 +138,19 @@ fn credit(messages: u32) -> Credit {
     Credit { messages, is_adaptive: false, lease_ms: Some(10) }
 }
 
-fn queue(terms: Terms) -> Queue<Letter> {
+fn queue(terms: QueueTerms) -> Queue<Letter> {
     Queue::new(terms)
 }
 
 /// Creates a queue with a group.
-fn grouped(terms: Terms, options: GroupOptions) -> (Queue<Letter>, GroupId) {
+fn grouped(terms: QueueTerms, options: GroupOptions) -> (Queue<Letter>, GroupId) {
     let mut queue = queue(terms);
     let (group, _) = queue.consumers().add_group("workers", options, false).unwrap();
     (queue, group)
 }
 
 /// Creates a queue with one group and one consumer.
-fn served(terms: Terms, messages: u32) -> (Queue<Letter>, GroupId, ConsumerId) {
+fn served(terms: QueueTerms, messages: u32) -> (Queue<Letter>, GroupId, ConsumerId) {
     let (mut queue, group) = grouped(terms, GroupOptions::default());
     let consumer = queue.consumers().attach(group, credit(messages)).unwrap();
     (queue, group, consumer)
@@ -168,8 +168,8 @@ fn push_at(
     letter: Letter,
 ) -> Result<Position, Refused> {
     match queue.push(now_ms, priority, due_ms, None, letter)? {
-        Pushed::New(position, _) => Ok(position),
-        Pushed::Duplicate(..) => panic!("it had no identifier"),
+        PushOutcome::New(position, _) => Ok(position),
+        PushOutcome::Duplicate(..) => panic!("it had no identifier"),
     }
 }
 
@@ -193,9 +193,9 @@ fn tick(queue: &mut Queue<Letter>, now_ms: u64) -> Vec<Given> {
     dispatch(queue, now_ms)
 }
 
-fn given(events: Vec<Event<Letter>>) -> Vec<Given> {
+fn given(events: Vec<QueueEvent<Letter>>) -> Vec<Given> {
     let given = events.into_iter().filter_map(|event| match event {
-        Event::Deliver { group, consumer, lease, position, attempts, item } => {
+        QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
             Some(Given { group, consumer, lease, position, attempts, id: item.id })
         }
         _ => None,
@@ -210,24 +210,24 @@ fn ids(given: &[Given]) -> Vec<u64> {
 /// Returns the messages that were finished since the last call, with the reasons.
 fn fates(queue: &mut Queue<Letter>) -> Vec<(u64, EndReason)> {
     let ended = one_by_one(queue.take_events()).into_iter().filter_map(|event| match event {
-        Event::Gone { position, fate, .. } | Event::Done { position, fate, .. } => Some((position.0, fate)),
+        QueueEvent::Gone { position, fate, .. } | QueueEvent::Done { position, fate, .. } => Some((position.0, fate)),
         _ => None,
     });
     ended.collect()
 }
 
 /// Expands each multi-message event into single-message events.
-fn one_by_one(events: Vec<Event<Letter>>) -> Vec<Event<Letter>> {
+fn one_by_one(events: Vec<QueueEvent<Letter>>) -> Vec<QueueEvent<Letter>> {
     let mut single = Vec::new();
     for event in events {
         match event {
-            Event::AllDone { group, positions, fate } => {
-                let done = |position| Event::Done { group, position, fate, attempts: 0, left: None };
+            QueueEvent::AllDone { group, positions, fate } => {
+                let done = |position| QueueEvent::Done { group, position, fate, attempts: 0, left: None };
                 single.extend(positions.iter().map(Position).map(done));
             }
-            Event::AllGone { positions, fate } => single.extend(positions.iter().map(Position).map(|position| {
-                let left = Left::Stub(Stub::exact(position, (0, 0), 0, 0));
-                Event::Gone { group: None, position, fate, attempts: 0, left }
+            QueueEvent::AllGone { positions, fate } => single.extend(positions.iter().map(Position).map(|position| {
+                let left = RemovedItem::Stub(Stub::exact(position, (0, 0), 0, 0));
+                QueueEvent::Gone { group: None, position, fate, attempts: 0, left }
             })),
             event => single.push(event),
         }

@@ -4,15 +4,15 @@
 use primer_sets::Bitmap;
 
 use super::{
-    Attempts, Counts, EndReason, Event, GroupId, Left, Position, QueueItem,
+    Attempts, Counts, EndReason, GroupId, Position, QueueEvent, QueueItem, RemovedItem,
     group::rank,
-    groups::Groups,
+    groups::GroupSlots,
     messages::{EntryLocation, Messages},
-    priority_list::{Entry, PriorityList, Slot},
+    priority_list::{MessageSlot, PriorityEntry, PriorityList},
 };
 use crate::{
-    backlog::Span,
-    publishers::{Measure, Victims},
+    backlog::StoredSpan,
+    publishers::{Measure, TrimVictims},
     shares::TenantId,
 };
 
@@ -23,21 +23,21 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct MessageTracker<T> {
     pub(super) messages: Messages<T>,
-    pub(super) groups: Groups,
+    pub(super) groups: GroupSlots,
     pub(super) counts: Counts,
-    pub(super) events: Vec<Event<T>>,
+    pub(super) events: Vec<QueueEvent<T>>,
 }
 
 impl<T: QueueItem> MessageTracker<T> {
     pub(super) const fn new() -> Self {
-        Self { messages: Messages::new(), groups: Groups::new(), counts: Counts::ZERO, events: Vec::new() }
+        Self { messages: Messages::new(), groups: GroupSlots::new(), counts: Counts::ZERO, events: Vec::new() }
     }
 
     /// Appends a message that every existing group needs.
     #[inline]
     pub(super) fn push(&mut self, priority: u8, due_ms: Option<u64>, item: T) {
         self.messages.record_publisher(&item);
-        let mut entry = Entry::hot(self.messages.next, item);
+        let mut entry = PriorityEntry::hot(self.messages.next, item);
         entry.wanted = self.groups.mask();
         for group in self.groups.iter_mut() {
             group.pending += 1;
@@ -51,7 +51,7 @@ impl<T: QueueItem> MessageTracker<T> {
         &mut self,
         priority: u8,
         due_ms: Option<u64>,
-        span: Span,
+        span: StoredSpan,
         tenant: TenantId,
         wants: impl Fn(GroupId) -> bool,
     ) -> bool {
@@ -59,7 +59,7 @@ impl<T: QueueItem> MessageTracker<T> {
             return false;
         }
         self.messages.skip_to(Position(span.positions.end()));
-        let mut entry = Entry::stored(span, 0);
+        let mut entry = PriorityEntry::stored(span, 0);
         for slot in self.groups.slots() {
             if let Some(group) = self.groups.get_mut(slot)
                 && wants(GroupId(slot as u8))
@@ -71,8 +71,8 @@ impl<T: QueueItem> MessageTracker<T> {
         if entry.wanted == 0 && self.groups.mask() != 0 {
             for stub in entry.cold_span().into_iter().flat_map(|span| span.stubs_from(0)) {
                 let position = stub.position;
-                let left = Left::Stub(stub);
-                self.events.push(Event::Gone { group: None, position, fate: EndReason::Acked, attempts: 0, left });
+                let left = RemovedItem::Stub(stub);
+                self.events.push(QueueEvent::Gone { group: None, position, fate: EndReason::Acked, attempts: 0, left });
             }
             return true;
         }
@@ -108,7 +108,7 @@ impl<T: QueueItem> MessageTracker<T> {
     }
 
     /// Adds an entry. If this creates a new list, gives each group a cursor for it.
-    fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: Entry<T>) {
+    fn add(&mut self, priority: u8, due_ms: Option<u64>, entry: PriorityEntry<T>) {
         if let Some(list) = self.messages.add(priority, due_ms, entry) {
             self.groups.iter_mut().for_each(|group| group.cursors.insert(list, 0));
         }
@@ -142,7 +142,7 @@ impl<T: QueueItem> MessageTracker<T> {
             self.remove(at, position, Some(group), fate, attempts);
         } else {
             self.messages.schedule_expiry_scan(expires_at_ms); // this may have been the only lease
-            self.events.push(Event::Done { group, position: Position(position), fate, attempts, left });
+            self.events.push(QueueEvent::Done { group, position: Position(position), fate, attempts, left });
         }
         if let Some(key) = key
             && let Some(group) = self.groups.get_mut(slot)
@@ -208,7 +208,12 @@ impl<T: QueueItem> MessageTracker<T> {
     }
 
     /// Like [`end_all`](Self::end_all), but only for entries that match `is_meant`.
-    pub(super) fn end_where(&mut self, positions: &Bitmap, fate: EndReason, is_meant: fn(&Self, &Entry<T>) -> bool) {
+    pub(super) fn end_where(
+        &mut self,
+        positions: &Bitmap,
+        fate: EndReason,
+        is_meant: fn(&Self, &PriorityEntry<T>) -> bool,
+    ) {
         self.for_each_entry_at(positions, |tracker, at, found| {
             let entry = &tracker.messages.lists[at.list].entries[at.index];
             if !is_meant(tracker, entry) {
@@ -247,14 +252,18 @@ impl<T: QueueItem> MessageTracker<T> {
                 keys.record_removed(positions.len() as usize);
             }
             if !is_gone {
-                self.events.push(Event::AllDone { group: GroupId(slot as u8), positions: positions.clone(), fate });
+                self.events.push(QueueEvent::AllDone {
+                    group: GroupId(slot as u8),
+                    positions: positions.clone(),
+                    fate,
+                });
             }
         }
         if !is_gone {
             self.messages.set_wanted(at, &positions, wanted & !groups);
         } else if self.messages.take_part(at, &positions).is_some() {
             self.counts.add_gone(fate, positions.len());
-            self.events.push(Event::AllGone { positions, fate });
+            self.events.push(QueueEvent::AllGone { positions, fate });
         }
     }
 
@@ -276,12 +285,12 @@ impl<T: QueueItem> MessageTracker<T> {
         let Some(entry) = self.messages.take(at) else { return };
         self.counts.add_gone(fate, 1);
         let left = match (entry.cold_span(), entry.place) {
-            (_, Slot::Hot(item)) => Left::Item(item),
-            (Some(span), _) => Left::Stub(span.stub(position)),
+            (_, MessageSlot::Hot(item)) => RemovedItem::Item(item),
+            (Some(span), _) => RemovedItem::Stub(span.stub(position)),
             (None, _) => return,
         };
         self.messages.unschedule(position);
-        self.events.push(Event::Gone { group, position: Position(position), fate, attempts, left });
+        self.events.push(QueueEvent::Gone { group, position: Position(position), fate, attempts, left });
     }
 }
 
@@ -309,7 +318,7 @@ impl<T: QueueItem> MessageTracker<T> {
 
     /// Selects the next messages to trim. Returns `None` if the queue holds at most `amount_max`, or holds only leased
     /// messages.
-    pub(super) fn select_victims(&self, measure: Measure, amount_max: u64) -> Option<Victims> {
+    pub(super) fn select_victims(&self, measure: Measure, amount_max: u64) -> Option<TrimVictims> {
         let Messages { lists, len, bytes, publishers, .. } = &self.messages;
         let total = if measure == Measure::Messages { *len as u64 } else { *bytes };
         let candidates = || {

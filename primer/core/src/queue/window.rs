@@ -10,7 +10,7 @@
 
 use std::collections::VecDeque;
 
-use super::verdict::{Attempts, Verdict};
+use super::attempts::{Attempts, Verdict};
 use crate::limits::{PREFETCH_WORK_MS, REST_LEASES_MAX, SILENCES_MAX};
 
 const NEVER_MS: u64 = u64::MAX;
@@ -73,7 +73,7 @@ enum PauseReason {
 
 /// One consumer's delivery window.
 #[derive(Debug)]
-pub struct Window {
+pub struct DeliveryWindow {
     credit: Credit,
     /// Current size of an adaptive window; at least 1.
     size: u32,
@@ -96,7 +96,7 @@ pub struct Window {
     answers_late: bool,
 }
 
-impl Window {
+impl DeliveryWindow {
     /// Creates a window for a new consumer.
     #[must_use]
     pub const fn new(credit: Credit) -> Self {

@@ -30,8 +30,8 @@ fn filter() -> impl Strategy<Value = String> {
     filter.prop_filter("a filter is not empty", |filter| topic::check_filter(filter).is_ok())
 }
 
-fn store<'t>(topics: impl IntoIterator<Item = &'t str>) -> Retained<()> {
-    let mut retained = Retained::new();
+fn store<'t>(topics: impl IntoIterator<Item = &'t str>) -> RetainedTopics<()> {
+    let mut retained = RetainedTopics::new();
     for topic in topics {
         retained.set(topic, ());
     }
@@ -39,7 +39,7 @@ fn store<'t>(topics: impl IntoIterator<Item = &'t str>) -> Retained<()> {
 }
 
 /// Returns all matches using `budget` steps per call, and the number of topics examined.
-fn collect<V>(retained: &Retained<V>, filter: &str, budget: usize) -> (Vec<String>, usize) {
+fn collect<V>(retained: &RetainedTopics<V>, filter: &str, budget: usize) -> (Vec<String>, usize) {
     let mut all = Vec::new();
     let mut after: Option<String> = None;
     let mut examined = 0;
@@ -48,15 +48,15 @@ fn collect<V>(retained: &Retained<V>, filter: &str, budget: usize) -> (Vec<Strin
         let step = retained.next_match(filter, after.as_deref(), &mut steps);
         examined += budget - steps;
         let next = match step {
-            Step::Match(topic, _) => {
+            MatchStep::Match(topic, _) => {
                 all.push(topic.to_owned());
                 topic.to_owned()
             }
-            Step::Pause(next) => {
+            MatchStep::Pause(next) => {
                 assert_eq!(steps, 0, "a pause uses the budget up");
                 next
             }
-            Step::End => return (all, examined),
+            MatchStep::End => return (all, examined),
         };
         assert!(after.as_deref() < Some(&next), "each call goes on");
         after = Some(next);
@@ -95,12 +95,12 @@ proptest! {
         loop {
             let mut steps = budget;
             after = Some(match retained.next_match(&filter, after.as_deref(), &mut steps) {
-                Step::Match(topic, ()) => {
+                MatchStep::Match(topic, ()) => {
                     found.push(topic.to_owned());
                     topic.to_owned()
                 }
-                Step::Pause(next) => next,
-                Step::End => break,
+                MatchStep::Pause(next) => next,
+                MatchStep::End => break,
             });
             if let Some((topic, keep)) = changes.next() {
                 if keep {
@@ -126,15 +126,15 @@ proptest! {
     fn seek_never_skips_matching_topic(filter in filter(), from in topic_name(), other in topic_name()) {
         let mut seek = String::new();
         let verdict = judge(&filter, &from, &mut seek);
-        prop_assert_eq!(verdict == Verdict::Match, topic::matches(&filter, &from));
+        prop_assert_eq!(verdict == FilterComparison::Match, topic::matches(&filter, &from));
         let after = other > from && topic::matches(&filter, &other);
         match verdict {
-            Verdict::Seek => {
+            FilterComparison::Seek => {
                 prop_assert!(seek > from);
                 prop_assert!(!after || other >= seek, "{} leaps over {}", seek, other);
             }
-            Verdict::End => prop_assert!(!after, "{} is missed", other),
-            Verdict::Match | Verdict::Next => {}
+            FilterComparison::End => prop_assert!(!after, "{} is missed", other),
+            FilterComparison::Match | FilterComparison::Next => {}
         }
     }
 
@@ -149,9 +149,9 @@ proptest! {
         for _ in 0..=topics.len() * 2 + 2 {
             let mut steps = 1;
             after = match retained.next_match(&filter, after.as_deref(), &mut steps) {
-                Step::Match(topic, ()) => Some(topic.to_owned()),
-                Step::Pause(next) => Some(next),
-                Step::End => return Ok(()),
+                MatchStep::Match(topic, ()) => Some(topic.to_owned()),
+                MatchStep::Pause(next) => Some(next),
+                MatchStep::End => return Ok(()),
             };
         }
         prop_assert!(false, "does not end");
@@ -160,7 +160,7 @@ proptest! {
 
 #[test]
 fn set_replaces_and_remove_deletes_values() {
-    let mut retained = Retained::default();
+    let mut retained = RetainedTopics::default();
     assert!(retained.is_empty());
     assert_eq!((retained.set("a", 1), retained.set("b", 2), retained.set("a", 3)), (None, None, Some(1)));
     assert_eq!(retained.iter().collect::<Vec<_>>(), [("a", &3), ("b", &2)]);
@@ -172,19 +172,19 @@ fn set_replaces_and_remove_deletes_values() {
 fn literal_filter_takes_one_lookup() {
     let retained = store(["a", "a/b", "b"]);
     let mut steps = 1;
-    assert_eq!(retained.next_match("a/b", None, &mut steps), Step::Match("a/b", &()));
-    assert_eq!(retained.next_match("a/b", Some("a/b"), &mut steps), Step::End);
-    assert_eq!(retained.next_match("a/b", Some("a"), &mut steps), Step::Pause("a".to_owned()));
-    assert_eq!(retained.next_match("a/c", None, &mut 1), Step::End);
+    assert_eq!(retained.next_match("a/b", None, &mut steps), MatchStep::Match("a/b", &()));
+    assert_eq!(retained.next_match("a/b", Some("a/b"), &mut steps), MatchStep::End);
+    assert_eq!(retained.next_match("a/b", Some("a"), &mut steps), MatchStep::Pause("a".to_owned()));
+    assert_eq!(retained.next_match("a/c", None, &mut 1), MatchStep::End);
 }
 
 #[test]
 fn zero_step_budget_pauses_in_place() {
     let retained = store(["a"]);
-    assert_eq!(retained.next_match("#", None, &mut 0), Step::Pause(String::new()));
-    assert_eq!(retained.next_match("#", Some(""), &mut 1), Step::Match("a", &()));
-    assert_eq!(retained.next_match("#", Some("a"), &mut 0), Step::Pause("a".to_owned()));
-    assert_eq!(retained.next_match("#", Some("a"), &mut 1), Step::End);
+    assert_eq!(retained.next_match("#", None, &mut 0), MatchStep::Pause(String::new()));
+    assert_eq!(retained.next_match("#", Some(""), &mut 1), MatchStep::Match("a", &()));
+    assert_eq!(retained.next_match("#", Some("a"), &mut 0), MatchStep::Pause("a".to_owned()));
+    assert_eq!(retained.next_match("#", Some("a"), &mut 1), MatchStep::End);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn matching_handles_siblings_that_sort_before_slash() {
 /// 200 devices with 200 topics each. Topics that a filter cannot match are skipped, regardless of the budget.
 #[test]
 fn seeks_bound_number_of_examined_topics() {
-    let mut retained = Retained::new();
+    let mut retained = RetainedTopics::new();
     for device in 0..200 {
         for sensor in 0..200 {
             retained.set(&format!("dev{device:03}/s{sensor:03}/value"), ());

@@ -5,12 +5,12 @@ const SHORT_BYTES: usize = 22;
 
 /// A level's bytes. Most levels are short enough to be stored inline and compared without a pointer chase.
 #[derive(Debug)]
-pub(super) enum Level {
+pub(super) enum TrieLevel {
     Short(u8, [u8; SHORT_BYTES]),
     Long(Box<[u8]>),
 }
 
-impl Level {
+impl TrieLevel {
     pub(super) fn new(text: &str) -> Self {
         let mut bytes = [0; SHORT_BYTES];
         match (u8::try_from(text.len()), bytes.get_mut(..text.len())) {

@@ -10,17 +10,17 @@ use core::num::NonZeroU32;
 use foldhash::fast::RandomState;
 use hashbrown::HashTable;
 
-use super::level::Level;
+use super::level::TrieLevel;
 use super::subscribers::Subscribers;
 
-/// Maximum number of nodes that a [`NodeId`] can identify; 32 bits keep a node small.
+/// Maximum number of nodes that a [`TrieNodeId`] can identify; 32 bits keep a node small.
 pub(super) const NODES_MAX: usize = u32::MAX as usize - 1;
 
-/// A node's slot index plus one, so that `Option<NodeId>` is no larger than `NodeId`.
+/// A node's slot index plus one, so that `Option<TrieNodeId>` is no larger than `TrieNodeId`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct NodeId(NonZeroU32);
+pub(super) struct TrieNodeId(NonZeroU32);
 
-impl NodeId {
+impl TrieNodeId {
     pub(super) const ROOT: Self = Self(NonZeroU32::MIN);
 
     fn of_slot(slot: usize) -> Self {
@@ -35,21 +35,21 @@ impl NodeId {
 
 /// One level of a filter.
 #[derive(Debug)]
-pub(super) struct Node<K, V> {
+pub(super) struct TrieNode<K, V> {
     /// Text of a literal level; empty for the root, `+` and `#`.
-    level: Level,
-    parent: NodeId,
+    level: TrieLevel,
+    parent: TrieNodeId,
     /// Number of this node's literal children in `Nodes::links`.
     literals: u32,
-    pub(super) plus: Option<NodeId>,
-    pub(super) hash: Option<NodeId>,
+    pub(super) plus: Option<TrieNodeId>,
+    pub(super) hash: Option<TrieNodeId>,
     pub(super) subscribers: Subscribers<K, V>,
 }
 
-impl<K, V> Node<K, V> {
-    fn new(parent: NodeId, level: &str) -> Self {
+impl<K, V> TrieNode<K, V> {
+    fn new(parent: TrieNodeId, level: &str) -> Self {
         Self {
-            level: Level::new(level),
+            level: TrieLevel::new(level),
             parent,
             literals: 0,
             plus: None,
@@ -62,12 +62,12 @@ impl<K, V> Node<K, V> {
 /// An entry in the child table. Caching the hash here means that neither growing the table nor a failed lookup touches
 /// a node.
 #[derive(Debug, Clone, Copy)]
-struct Link {
+struct ChildEntry {
     hash: u32,
-    child: NodeId,
+    child: TrieNodeId,
 }
 
-impl Link {
+impl ChildEntry {
     /// Widens the hash for the table, which takes bucket indices from the low bits and tags from the high bits. The
     /// same 32 bits serve as both.
     fn table_hash(hash: u32) -> u64 {
@@ -78,16 +78,16 @@ impl Link {
 /// All of a trie's nodes. The root always exists.
 #[derive(Debug)]
 pub(super) struct Nodes<K, V> {
-    slots: Vec<Node<K, V>>,
-    free: Vec<NodeId>,
-    links: HashTable<Link>,
+    slots: Vec<TrieNode<K, V>>,
+    free: Vec<TrieNodeId>,
+    links: HashTable<ChildEntry>,
     seed: RandomState,
 }
 
 impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     pub(super) fn new() -> Self {
         Self {
-            slots: vec![Node::new(NodeId::ROOT, "")],
+            slots: vec![TrieNode::new(TrieNodeId::ROOT, "")],
             free: Vec::new(),
             links: HashTable::new(),
             seed: RandomState::default(),
@@ -95,7 +95,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     }
 
     /// Returns the child of `parent` for a filter level, creating it if necessary.
-    pub(super) fn child_or_add(&mut self, parent: NodeId, level: &str) -> NodeId {
+    pub(super) fn child_or_add(&mut self, parent: TrieNodeId, level: &str) -> TrieNodeId {
         if let Some(child) = self.child(parent, level) {
             return child;
         }
@@ -113,8 +113,8 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
             _ => {
                 let child = self.add(parent, level);
                 let hash = self.hash(parent, level.as_bytes());
-                let link = Link { hash, child };
-                self.links.insert_unique(Link::table_hash(hash), link, |link| Link::table_hash(link.hash));
+                let link = ChildEntry { hash, child };
+                self.links.insert_unique(ChildEntry::table_hash(hash), link, |link| ChildEntry::table_hash(link.hash));
                 self.get_mut(parent).literals += 1;
                 child
             }
@@ -122,30 +122,30 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     }
 
     /// Removes node `id` if it has no subscribers or children, and then does the same for each ancestor below the root.
-    pub(super) fn prune(&mut self, mut id: NodeId) {
-        while id != NodeId::ROOT {
+    pub(super) fn prune(&mut self, mut id: TrieNodeId) {
+        while id != TrieNodeId::ROOT {
             let node = self.get(id);
             if !node.subscribers.is_empty() || node.plus.is_some() || node.hash.is_some() || node.literals > 0 {
                 return;
             }
             let parent = node.parent;
             self.unlink(parent, id);
-            *self.get_mut(id) = Node::new(NodeId::ROOT, "");
+            *self.get_mut(id) = TrieNode::new(TrieNodeId::ROOT, "");
             self.free.push(id);
             id = parent;
         }
     }
 
-    pub(super) fn get_mut(&mut self, id: NodeId) -> &mut Node<K, V> {
+    pub(super) fn get_mut(&mut self, id: TrieNodeId) -> &mut TrieNode<K, V> {
         &mut self.slots[id.slot()]
     }
 
-    pub(super) fn get(&self, id: NodeId) -> &Node<K, V> {
+    pub(super) fn get(&self, id: TrieNodeId) -> &TrieNode<K, V> {
         &self.slots[id.slot()]
     }
 
     /// Returns the child of `parent` for a filter level.
-    pub(super) fn child(&self, parent: NodeId, level: &str) -> Option<NodeId> {
+    pub(super) fn child(&self, parent: TrieNodeId, level: &str) -> Option<TrieNodeId> {
         match level {
             "+" => self.get(parent).plus,
             "#" => self.get(parent).hash,
@@ -154,12 +154,12 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     }
 
     /// Returns the child of `parent` for a topic level, which is never a wildcard.
-    pub(super) fn literal(&self, parent: NodeId, level: &str) -> Option<NodeId> {
+    pub(super) fn literal(&self, parent: TrieNodeId, level: &str) -> Option<TrieNodeId> {
         if self.get(parent).literals == 0 {
             return None;
         }
         let hash = self.hash(parent, level.as_bytes());
-        let link = self.links.find(Link::table_hash(hash), |link| {
+        let link = self.links.find(ChildEntry::table_hash(hash), |link| {
             link.hash == hash && {
                 let node = self.get(link.child);
                 node.parent == parent && node.level.as_bytes() == level.as_bytes()
@@ -173,18 +173,18 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         self.slots.len() - self.free.len()
     }
 
-    fn add(&mut self, parent: NodeId, level: &str) -> NodeId {
-        let node = Node::new(parent, level);
+    fn add(&mut self, parent: TrieNodeId, level: &str) -> TrieNodeId {
+        let node = TrieNode::new(parent, level);
         if let Some(id) = self.free.pop() {
             *self.get_mut(id) = node;
             return id;
         }
-        let id = NodeId::of_slot(self.slots.len());
+        let id = TrieNodeId::of_slot(self.slots.len());
         self.slots.push(node);
         id
     }
 
-    fn unlink(&mut self, parent: NodeId, child: NodeId) {
+    fn unlink(&mut self, parent: TrieNodeId, child: TrieNodeId) {
         let above = self.get_mut(parent);
         if above.plus == Some(child) {
             above.plus = None;
@@ -194,7 +194,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
             assert!(above.literals > 0, "a node counts its literal children");
             above.literals -= 1;
             let hash = self.hash(parent, self.get(child).level.as_bytes());
-            let entry = self.links.find_entry(Link::table_hash(hash), |link| link.child == child);
+            let entry = self.links.find_entry(ChildEntry::table_hash(hash), |link| link.child == child);
             assert!(entry.is_ok(), "a literal node is in the table of children");
             if let Ok(entry) = entry {
                 entry.remove();
@@ -203,7 +203,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the low half of a hash is a hash")]
-    fn hash(&self, parent: NodeId, level: &[u8]) -> u32 {
+    fn hash(&self, parent: TrieNodeId, level: &[u8]) -> u32 {
         let mut hasher = self.seed.build_hasher();
         hasher.write_u32(parent.0.get());
         hasher.write(level);

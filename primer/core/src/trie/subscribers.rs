@@ -22,12 +22,12 @@ const SHRINK_CAPACITY_MIN: usize = 32;
 /// The subscribers to one filter.
 #[derive(Debug)]
 pub struct Subscribers<K, V> {
-    direct: Store<K, V>,
+    direct: SubscriberStorage<K, V>,
     groups: Option<Box<GroupMap<K, V>>>,
 }
 
 #[derive(Debug)]
-enum Store<K, V> {
+enum SubscriberStorage<K, V> {
     None,
     One(K, V),
     /// Two or more.
@@ -36,7 +36,7 @@ enum Store<K, V> {
 
 impl<K, V> Default for Subscribers<K, V> {
     fn default() -> Self {
-        Self { direct: Store::None, groups: None }
+        Self { direct: SubscriberStorage::None, groups: None }
     }
 }
 
@@ -78,9 +78,9 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
             return self.groups.as_ref()?.get(share)?.members.get(&key);
         }
         match &self.direct {
-            Store::None => None,
-            Store::One(only, value) => (*only == key).then_some(value),
-            Store::Many(map) => map.get(&key),
+            SubscriberStorage::None => None,
+            SubscriberStorage::One(only, value) => (*only == key).then_some(value),
+            SubscriberStorage::Many(map) => map.get(&key),
         }
     }
 
@@ -88,9 +88,9 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     #[must_use]
     pub fn direct(&self) -> DirectSubscribers<'_, K, V> {
         DirectSubscribers(match &self.direct {
-            Store::None => Cursor::One(None),
-            Store::One(key, value) => Cursor::One(Some((*key, value))),
-            Store::Many(map) => Cursor::Many(map.iter()),
+            SubscriberStorage::None => SubscriberIter::One(None),
+            SubscriberStorage::One(key, value) => SubscriberIter::One(Some((*key, value))),
+            SubscriberStorage::Many(map) => SubscriberIter::Many(map.iter()),
         })
     }
 
@@ -98,9 +98,9 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     #[must_use]
     pub fn direct_len(&self) -> usize {
         match &self.direct {
-            Store::None => 0,
-            Store::One(..) => 1,
-            Store::Many(map) => map.len(),
+            SubscriberStorage::None => 0,
+            SubscriberStorage::One(..) => 1,
+            SubscriberStorage::Many(map) => map.len(),
         }
     }
 
@@ -122,47 +122,47 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        matches!(self.direct, Store::None) && self.groups.is_none()
+        matches!(self.direct, SubscriberStorage::None) && self.groups.is_none()
     }
 
     fn insert_direct(&mut self, key: K, value: V) -> Option<V> {
-        match core::mem::replace(&mut self.direct, Store::None) {
-            Store::None => {
-                self.direct = Store::One(key, value);
+        match core::mem::replace(&mut self.direct, SubscriberStorage::None) {
+            SubscriberStorage::None => {
+                self.direct = SubscriberStorage::One(key, value);
                 None
             }
-            Store::One(only, old) if only == key => {
-                self.direct = Store::One(key, value);
+            SubscriberStorage::One(only, old) if only == key => {
+                self.direct = SubscriberStorage::One(key, value);
                 Some(old)
             }
-            Store::One(only, old) => {
+            SubscriberStorage::One(only, old) => {
                 let mut map = KeyMap::default();
                 map.insert(only, old);
                 map.insert(key, value);
-                self.direct = Store::Many(Box::new(map));
+                self.direct = SubscriberStorage::Many(Box::new(map));
                 None
             }
-            Store::Many(mut map) => {
+            SubscriberStorage::Many(mut map) => {
                 let replaced = map.insert(key, value);
-                self.direct = Store::Many(map);
+                self.direct = SubscriberStorage::Many(map);
                 replaced
             }
         }
     }
 
     fn remove_direct(&mut self, key: K) -> Option<V> {
-        match core::mem::replace(&mut self.direct, Store::None) {
-            Store::One(only, value) if only == key => Some(value),
-            Store::Many(mut map) => {
+        match core::mem::replace(&mut self.direct, SubscriberStorage::None) {
+            SubscriberStorage::One(only, value) if only == key => Some(value),
+            SubscriberStorage::Many(mut map) => {
                 assert!(map.len() > 1, "a single subscriber has no map");
                 let removed = map.swap_remove(&key);
                 if map.len() == 1
                     && let Some((only, value)) = map.pop()
                 {
-                    self.direct = Store::One(only, value);
+                    self.direct = SubscriberStorage::One(only, value);
                 } else {
                     shrink(&mut map);
-                    self.direct = Store::Many(map);
+                    self.direct = SubscriberStorage::Many(map);
                 }
                 removed
             }
@@ -206,10 +206,10 @@ impl<K: Copy + Eq + Hash, V> ShareGroup<K, V> {
 
 /// Iterator over direct subscribers; see [`Subscribers::direct`].
 #[derive(Debug)]
-pub struct DirectSubscribers<'s, K, V>(Cursor<'s, K, V>);
+pub struct DirectSubscribers<'s, K, V>(SubscriberIter<'s, K, V>);
 
 #[derive(Debug)]
-enum Cursor<'s, K, V> {
+enum SubscriberIter<'s, K, V> {
     One(Option<(K, &'s V)>),
     Many(indexmap::map::Iter<'s, K, V>),
 }
@@ -219,15 +219,15 @@ impl<'s, K: Copy, V> Iterator for DirectSubscribers<'s, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            Cursor::One(one) => one.take(),
-            Cursor::Many(many) => many.next().map(|(key, value)| (*key, value)),
+            SubscriberIter::One(one) => one.take(),
+            SubscriberIter::Many(many) => many.next().map(|(key, value)| (*key, value)),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
-            Cursor::One(one) => one.iter().size_hint(),
-            Cursor::Many(many) => many.size_hint(),
+            SubscriberIter::One(one) => one.iter().size_hint(),
+            SubscriberIter::Many(many) => many.size_hint(),
         }
     }
 }

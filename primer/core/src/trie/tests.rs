@@ -216,7 +216,7 @@ fn trie_is_send_and_sync() {
 
 #[test]
 fn node_fits_in_80_bytes() {
-    assert!(size_of::<nodes::Node<u64, u64>>() <= 80, "{}", size_of::<nodes::Node<u64, u64>>());
+    assert!(size_of::<nodes::TrieNode<u64, u64>>() <= 80, "{}", size_of::<nodes::TrieNode<u64, u64>>());
 }
 
 /// Counts how often keys are hashed and compared, to detect a scan.

@@ -2,7 +2,7 @@
 //!
 //! The choice depends only on the name and the set of nodes, so data returns to the same nodes after each change. New
 //! messages follow a change immediately, but a large backlog waits for a node that is [briefly
-//! absent](View::backlog_holders).
+//! absent](ClusterView::backlog_holders).
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ pub struct Candidate {
 
 /// The nodes that one node can currently reach. It is harmless for two nodes' views to differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct View {
+pub struct ClusterView {
     /// The node whose view this is.
     pub own: NodeId,
     /// Reachable nodes, including `own`.
@@ -50,7 +50,7 @@ pub struct View {
     pub copies: usize,
 }
 
-impl View {
+impl ClusterView {
     /// Returns the given node if it is reachable.
     #[must_use]
     pub fn get(&self, node: NodeId) -> Option<&Candidate> {
@@ -183,16 +183,21 @@ const fn mix(hash: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn view(zones: &[&str]) -> View {
+    fn view(zones: &[&str]) -> ClusterView {
         let candidate = |(zone, node): (&&str, u64)| Candidate {
             node: NodeId(node),
             zone: (*zone).to_owned(),
             ..Candidate::default()
         };
-        View { own: NodeId(1), nodes: zones.iter().zip(1..).map(candidate).collect(), copies: 2, ..View::default() }
+        ClusterView {
+            own: NodeId(1),
+            nodes: zones.iter().zip(1..).map(candidate).collect(),
+            copies: 2,
+            ..ClusterView::default()
+        }
     }
 
-    fn times_follower(view: &View, node: u64) -> usize {
+    fn times_follower(view: &ClusterView, node: u64) -> usize {
         (0..900).filter(|n| view.holders(&format!("sensor-{n}"), NodeId(1)) == [NodeId(1), NodeId(node)]).count()
     }
 

@@ -17,13 +17,13 @@ use crate::{
 };
 
 /// The receiving node's response to a message: accepted, or rejected with an MQTT 5.0 reason code.
-pub type Answer = Result<(), u8>;
+pub type ForwardResult = Result<(), u8>;
 
 /// The response to a message, including the share groups that did not accept it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reply {
     /// Result for the rest of the audience.
-    pub answer: Answer,
+    pub answer: ForwardResult,
     /// Groups for which the sender must find another node, each with its rejection's reason code.
     pub returned: Vec<(Arc<str>, u8)>,
 }
@@ -31,14 +31,14 @@ pub struct Reply {
 impl Reply {
     /// Builds a reply from the share groups' results, in audience order, and the result for everything else.
     #[must_use]
-    pub fn new(audience: &Audience, answer: Answer, of_groups: impl IntoIterator<Item = Answer>) -> Self {
+    pub fn new(audience: &Audience, answer: ForwardResult, of_groups: impl IntoIterator<Item = ForwardResult>) -> Self {
         let refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, result)| Some((group, result.err()?)));
         Self { answer, returned: refusals.map(|(group, code)| (Arc::clone(group), code)).collect() }
     }
 }
 
-impl From<Answer> for Reply {
-    fn from(answer: Answer) -> Self {
+impl From<ForwardResult> for Reply {
+    fn from(answer: ForwardResult) -> Self {
         Self { answer, returned: Vec::new() }
     }
 }
@@ -67,7 +67,7 @@ pub struct Forward<C> {
 
 /// A message together with the sender's routing state for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Parcel<C> {
+pub struct ForwardParcel<C> {
     /// Length of the message in bytes.
     pub bytes: usize,
     /// The subscribers on the receiving node that should get the message.
@@ -88,7 +88,7 @@ pub struct Parcel<C> {
     pub tenant: TenantId,
 }
 
-impl<C> Parcel<C> {
+impl<C> ForwardParcel<C> {
     /// Creates a message that has not been sent to any node yet.
     pub fn new(bytes: usize, audience: Audience, content: C) -> Self {
         let topic = Box::default();
@@ -112,21 +112,21 @@ impl<C> Parcel<C> {
 
 /// Unanswered messages for another node.
 #[derive(Debug)]
-pub struct Outgoing<C> {
+pub struct OutgoingForwards<C> {
     last: u64,
     /// Messages and their numbers, in ascending order.
-    waiting: VecDeque<(u64, Parcel<C>)>,
+    waiting: VecDeque<(u64, ForwardParcel<C>)>,
     bytes: usize,
     shares: Shares,
 }
 
-impl<C> Default for Outgoing<C> {
+impl<C> Default for OutgoingForwards<C> {
     fn default() -> Self {
         Self { last: 0, waiting: VecDeque::new(), bytes: 0, shares: Shares::new() }
     }
 }
 
-impl<C: Clone> Outgoing<C> {
+impl<C: Clone> OutgoingForwards<C> {
     /// Creates an empty list whose numbers start after `last`, since a receiver ignores numbers that it has already
     /// seen.
     #[must_use]
@@ -148,7 +148,7 @@ impl<C: Clone> Outgoing<C> {
     }
 
     /// Adds a message. Returns `None` unless the list [has room](Self::has_capacity_for).
-    pub fn push(&mut self, parcel: Parcel<C>) -> Option<Forward<C>> {
+    pub fn push(&mut self, parcel: ForwardParcel<C>) -> Option<Forward<C>> {
         let fits_in_reserve = parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX;
         if !self.has_capacity_for(parcel.tenant) && !fits_in_reserve {
             return None;
@@ -183,7 +183,7 @@ impl<C: Clone> Outgoing<C> {
     }
 
     /// Removes and returns a message that has been answered, or `None` if it was already answered.
-    pub fn answered(&mut self, number: u64) -> Option<Parcel<C>> {
+    pub fn answered(&mut self, number: u64) -> Option<ForwardParcel<C>> {
         let (_, parcel) = self.waiting.remove(self.place(number)?)?;
         self.bytes -= parcel.charge();
         self.shares.remove(parcel.tenant, parcel.charge());
@@ -205,7 +205,7 @@ impl<C: Clone> Outgoing<C> {
 
     /// Returns an unanswered message.
     #[must_use]
-    pub fn get(&self, number: u64) -> Option<&Parcel<C>> {
+    pub fn get(&self, number: u64) -> Option<&ForwardParcel<C>> {
         self.waiting.get(self.place(number)?).map(|(_, parcel)| parcel)
     }
 
@@ -227,7 +227,7 @@ impl<C: Clone> Outgoing<C> {
 
     /// Returns the numbers of the unanswered messages for share groups.
     pub fn of_groups(&self) -> Vec<u64> {
-        let is_for_group = |(_, parcel): &&(u64, Parcel<C>)| !parcel.audience.groups.is_empty();
+        let is_for_group = |(_, parcel): &&(u64, ForwardParcel<C>)| !parcel.audience.groups.is_empty();
         self.waiting.iter().filter(is_for_group).map(|(number, _)| *number).collect()
     }
 
@@ -238,7 +238,7 @@ impl<C: Clone> Outgoing<C> {
 
 /// What the receiver should do with a message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Arrival {
+pub enum ForwardAction {
     /// Process the message and respond.
     New,
     /// Resend this response.
@@ -249,31 +249,31 @@ pub enum Arrival {
 
 /// Messages received from another node.
 #[derive(Debug, Default)]
-pub struct Incoming {
+pub struct IncomingForwards {
     last: u64,
     processing: BTreeSet<u64>,
     /// Full or partial rejections that the sender may not have received yet.
     refused: BTreeMap<u64, Reply>,
 }
 
-impl Incoming {
+impl IncomingForwards {
     /// Records an incoming message and returns what to do with it.
-    pub fn receive<C>(&mut self, forward: &Forward<C>) -> Arrival {
+    pub fn receive<C>(&mut self, forward: &Forward<C>) -> ForwardAction {
         let Forward { number, after, oldest, .. } = *forward;
         self.refused = self.refused.split_off(&oldest);
         if number <= self.last {
             return match self.refused.get(&number) {
-                _ if self.processing.contains(&number) => Arrival::Ignored,
-                Some(reply) => Arrival::Answered(reply.clone()),
-                None => Arrival::Answered(Ok(()).into()),
+                _ if self.processing.contains(&number) => ForwardAction::Ignored,
+                Some(reply) => ForwardAction::Answered(reply.clone()),
+                None => ForwardAction::Answered(Ok(()).into()),
             };
         }
         if after > self.last {
-            return Arrival::Ignored;
+            return ForwardAction::Ignored;
         }
         self.last = number;
         self.processing.insert(number);
-        Arrival::New
+        ForwardAction::New
     }
 
     /// Records the response to a message. Returns false if the message is not being processed.
@@ -292,22 +292,26 @@ impl Incoming {
 mod tests {
     use super::*;
 
-    fn push(outgoing: &mut Outgoing<char>, content: char) -> Forward<char> {
-        outgoing.push(Parcel::new(1, Audience::subscribers(), content)).unwrap()
+    fn push(outgoing: &mut OutgoingForwards<char>, content: char) -> Forward<char> {
+        outgoing.push(ForwardParcel::new(1, Audience::subscribers(), content)).unwrap()
     }
 
     #[test]
     fn messages_arrive_once_and_in_order_across_connections() {
-        let mut outgoing = Outgoing::default();
-        let mut incoming = Incoming::default();
+        let mut outgoing = OutgoingForwards::default();
+        let mut incoming = IncomingForwards::default();
         let [a, b, c] = ['a', 'b', 'c'].map(|content| push(&mut outgoing, content));
-        assert_eq!(incoming.receive(&a), Arrival::New);
-        assert_eq!(incoming.receive(&c), Arrival::Ignored, "the second is missing");
+        assert_eq!(incoming.receive(&a), ForwardAction::New);
+        assert_eq!(incoming.receive(&c), ForwardAction::Ignored, "the second is missing");
         // The connection is lost before any response arrives, so everything is resent.
         let again: Vec<_> = outgoing.unanswered().collect();
         assert_eq!(again, [a.clone(), b.clone(), c.clone()]);
-        let arrivals: Vec<Arrival> = again.iter().map(|forward| incoming.receive(forward)).collect();
-        assert_eq!(arrivals, [Arrival::Ignored, Arrival::New, Arrival::New], "the first is being processed");
+        let arrivals: Vec<ForwardAction> = again.iter().map(|forward| incoming.receive(forward)).collect();
+        assert_eq!(
+            arrivals,
+            [ForwardAction::Ignored, ForwardAction::New, ForwardAction::New],
+            "the first is being processed"
+        );
         let [accepted, refused] = [Ok(()), Err(0x97)].map(Reply::from);
         let in_part = Reply { answer: Ok(()), returned: vec![("$share/g/#".into(), NO_MEMBERS)] };
         assert!(incoming.answer(b.number, &refused) && incoming.answer(a.number, &accepted));
@@ -315,28 +319,28 @@ mod tests {
         assert!(incoming.answer(c.number, &in_part));
         assert_eq!(
             [a, b, c].map(|forward| incoming.receive(&forward)),
-            [accepted, refused, in_part].map(Arrival::Answered)
+            [accepted, refused, in_part].map(ForwardAction::Answered)
         );
     }
 
     #[test]
     fn rejections_are_kept_until_sender_has_seen_them() {
-        let mut outgoing = Outgoing::default();
-        let mut incoming = Incoming::default();
+        let mut outgoing = OutgoingForwards::default();
+        let mut incoming = IncomingForwards::default();
         let first = push(&mut outgoing, 'a');
         incoming.receive(&first);
         incoming.answer(first.number, &Err(0x97).into());
         assert!(outgoing.answered(first.number).is_some() && outgoing.answered(first.number).is_none());
         let second = push(&mut outgoing, 'b');
         assert_eq!((second.after, second.oldest), (0, 2));
-        assert_eq!(incoming.receive(&second), Arrival::New);
+        assert_eq!(incoming.receive(&second), ForwardAction::New);
         assert!(incoming.refused.is_empty());
     }
 
     #[test]
     fn unanswered_bytes_are_bounded() {
-        let mut outgoing = Outgoing::default();
-        let parcel = |bytes| Parcel::new(bytes, Audience::subscribers(), 'a');
+        let mut outgoing = OutgoingForwards::default();
+        let parcel = |bytes| ForwardParcel::new(bytes, Audience::subscribers(), 'a');
         let large = outgoing.push(parcel(OUTGOING_BYTES_MAX)).unwrap();
         assert_eq!(outgoing.push(parcel(1)), None);
         outgoing.answered(large.number);

@@ -21,7 +21,7 @@ use crate::limits::{BUSY_LINK_BYTES, LINK_SHARE_BYTES};
 
 /// One user's link usage.
 #[derive(Debug, Default)]
-pub struct Usage {
+pub struct UserLinkUsage {
     /// Busy period in which the bytes were added.
     period: u64,
     bytes: usize,
@@ -30,7 +30,7 @@ pub struct Usage {
     backlog: Option<u64>,
 }
 
-impl Usage {
+impl UserLinkUsage {
     /// Returns true if any bytes have been charged. If false, the user cannot have exhausted their share.
     #[must_use]
     pub const fn has_bytes(&self) -> bool {
@@ -40,7 +40,7 @@ impl Usage {
 
 /// The load on a node's links.
 #[derive(Debug, Default)]
-pub struct Load {
+pub struct LinkLoad {
     /// The busy links, each with the number of bytes it must send before the period ends.
     busy: BTreeMap<ConnectionId, usize>,
     /// Number of completed busy periods.
@@ -51,7 +51,7 @@ pub struct Load {
     backlog: u64,
 }
 
-impl Load {
+impl LinkLoad {
     /// Records that `bytes` are queued for a link. Returns true if the link is busy.
     ///
     /// `is_awaited` reports whether publishers wait for the remote node. If they don't, the link never becomes busy, so
@@ -98,7 +98,7 @@ impl Load {
     }
 
     /// Charges a user for traffic other than QoS 0 messages. Does nothing outside a busy period.
-    pub fn charge(&self, usage: &mut Usage, bytes: usize) {
+    pub fn charge(&self, usage: &mut UserLinkUsage, bytes: usize) {
         self.renew(usage);
         if self.is_busy() {
             usage.bytes += bytes;
@@ -106,7 +106,7 @@ impl Load {
     }
 
     /// Returns true if the user has exhausted their share and must wait for the busy period to end.
-    pub fn is_spent(&self, usage: &mut Usage) -> bool {
+    pub fn is_spent(&self, usage: &mut UserLinkUsage) -> bool {
         self.renew(usage);
         usage.bytes >= LINK_SHARE_BYTES
     }
@@ -115,7 +115,7 @@ impl Load {
     ///
     /// A retained message is only deferred to keep it behind the same user's other deferred messages. If it lags behind
     /// its row, the receiver assumes it was lost and repeats it.
-    pub fn defers(&mut self, usage: &mut Usage, link: ConnectionId, bytes: usize, is_retained: bool) -> bool {
+    pub fn defers(&mut self, usage: &mut UserLinkUsage, link: ConnectionId, bytes: usize, is_retained: bool) -> bool {
         self.renew(usage);
         let counts = self.busy.contains_key(&link) && !is_retained;
         // The message must not overtake an earlier one from the same user.
@@ -139,9 +139,9 @@ impl Load {
     }
 
     /// Resets usage left over from an earlier period.
-    fn renew(&self, usage: &mut Usage) {
+    fn renew(&self, usage: &mut UserLinkUsage) {
         if usage.period != self.period {
-            *usage = Usage { period: self.period, backlog: usage.backlog, ..Usage::default() };
+            *usage = UserLinkUsage { period: self.period, backlog: usage.backlog, ..UserLinkUsage::default() };
         }
     }
 }
@@ -152,8 +152,8 @@ mod tests {
 
     const LINK: ConnectionId = ConnectionId(1);
 
-    fn busy() -> Load {
-        let mut load = Load::default();
+    fn busy() -> LinkLoad {
+        let mut load = LinkLoad::default();
         assert!(!load.handle_waiting(LINK, BUSY_LINK_BYTES, || false), "nobody waits for that node");
         assert!(load.handle_waiting(LINK, BUSY_LINK_BYTES, || true));
         load
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn exhausted_share_pauses_only_that_user_for_one_period() {
         let mut load = busy();
-        let [mut greedy, mut modest] = [Usage::default(), Usage::default()];
+        let [mut greedy, mut modest] = [UserLinkUsage::default(), UserLinkUsage::default()];
         load.charge(&mut greedy, LINK_SHARE_BYTES);
         load.charge(&mut modest, 100);
         assert!(load.is_spent(&mut greedy) && !load.is_spent(&mut modest));
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn qos0_messages_do_not_overtake_users_deferred_messages() {
         let mut load = busy();
-        let [mut greedy, mut modest] = [Usage::default(), Usage::default()];
+        let [mut greedy, mut modest] = [UserLinkUsage::default(), UserLinkUsage::default()];
         assert!(!load.defers(&mut greedy, LINK, LINK_SHARE_BYTES, false));
         assert!(load.defers(&mut greedy, LINK, 1, false) && !load.defers(&mut modest, LINK, 1, false));
         assert!(!load.is_spent(&mut greedy), "the publisher goes on");

@@ -5,14 +5,14 @@ use primer_core::commit::Refused;
 use super::{
     encoded,
     limits::{BLOCKED_MS, CLOCK_SET_FROM_UNIX_MS},
-    query::Query,
-    wire::{Append, Message as _},
+    query::LogQuery,
+    wire::{AppendRequest, Message as _},
 };
 use crate::{limits::CLOCKS_APART_MS, wall_clock::WallTime};
 
 /// The circumstances of a request that the head did not accept.
 #[derive(Debug, Clone, Copy)]
-pub struct Failure {
+pub struct AppendFailure {
     /// True if the log was unknown at the time of the attempt.
     pub was_unknown: bool,
     /// True if the log exists now, or is about to be created.
@@ -34,7 +34,7 @@ pub enum AppendFallback {
     Outbox,
 }
 
-impl Failure {
+impl AppendFailure {
     /// Decides what to do with the request.
     #[must_use]
     pub fn fallback(self) -> AppendFallback {
@@ -68,7 +68,7 @@ pub const fn outbox_time(time: WallTime, last_unix_ms: u64) -> Option<u64> {
 /// Stamps a request's records with their publish time if an outage delayed the request on its way to the head.
 ///
 /// By now the sender has put a timestamped copy in its outbox, but the head accepts whichever copy arrives first.
-pub fn timestamp_if_delayed(query: &mut Query, time: WallTime) {
+pub fn timestamp_if_delayed(query: &mut LogQuery, time: WallTime) {
     let (Some(request), Some(published_ms)) = (&mut query.append, query.published_unix_ms) else { return };
     if published_ms >= CLOCK_SET_FROM_UNIX_MS && time.has_passed(published_ms, BLOCKED_MS) {
         for submission in &mut request.records {
@@ -90,11 +90,11 @@ pub(super) fn corrected_time(time: WallTime, log_unix_ms: u64) -> Option<u64> {
 ///
 /// The records must either be numbered consecutively by one appender or be unnumbered, so that the head appends each
 /// record only once.
-pub fn mergeable_request_count<'r>(mut requests: impl Iterator<Item = &'r Append>, bytes_max: usize) -> usize {
+pub fn mergeable_request_count<'r>(mut requests: impl Iterator<Item = &'r AppendRequest>, bytes_max: usize) -> usize {
     let Some(first) = requests.next() else { return 0 };
     let mut records = first.records.len() as u64;
     let mut bytes = first.encoded_len();
-    let continues = |request: &&Append| {
+    let continues = |request: &&AppendRequest| {
         let next_number = if first.appender == 0 { 0 } else { first.number + records };
         records += request.records.len() as u64;
         bytes += request.encoded_len();
@@ -110,11 +110,11 @@ mod tests {
 
     #[test]
     fn requests_merge_only_with_consecutive_numbers() {
-        let request = |(appender, number)| Append {
+        let request = |(appender, number)| AppendRequest {
             appender,
             number,
             records: vec![Submission::default(); 2],
-            ..Append::default()
+            ..AppendRequest::default()
         };
         assert_eq!(mergeable_request_count([(1, 4), (1, 6), (1, 9)].map(request).iter(), usize::MAX), 2);
         assert_eq!(mergeable_request_count([(1, 4), (2, 6)].map(request).iter(), usize::MAX), 1);

@@ -19,7 +19,7 @@ use super::{
 
 /// A time by which all records before `offset` had arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Mark {
+struct ArrivalMark {
     offset: u64,
     at: SteadyTime,
 }
@@ -27,7 +27,7 @@ struct Mark {
 /// The marks of every log, oldest first.
 #[derive(Debug, Default)]
 pub struct ArrivalTimes {
-    marks: BTreeMap<LogId, Vec<Mark>>,
+    marks: BTreeMap<LogId, Vec<ArrivalMark>>,
     /// The steady time at which the marks must be persisted, or `None` if the store is up to date.
     store_at: Option<SteadyTime>,
 }
@@ -49,7 +49,7 @@ impl ArrivalTimes {
         let (numbers, _) = bytes.as_chunks();
         for entry in numbers.as_chunks::<3>().0 {
             let [log, offset, steady_ms] = entry.map(u64::from_le_bytes);
-            arrivals.marks.entry(log).or_default().push(Mark { offset, at: SteadyTime::from_ms(steady_ms) });
+            arrivals.marks.entry(log).or_default().push(ArrivalMark { offset, at: SteadyTime::from_ms(steady_ms) });
         }
         arrivals
     }
@@ -59,11 +59,12 @@ impl ArrivalTimes {
     pub fn old_end(&mut self, now: SteadyTime, log: LogId, ends: LogEndOffsets, age_ms: u64) -> u64 {
         let marks = self.marks.entry(log).or_insert_with(|| {
             self.store_at = Some(now);
-            vec![Mark { offset: ends.restored, at: now }]
+            vec![ArrivalMark { offset: ends.restored, at: now }]
         });
-        let is_outdated = |last: &Mark| last.offset != ends.present && now >= last.at.plus_ms(age_ms / RETENTION_STEPS);
+        let is_outdated =
+            |last: &ArrivalMark| last.offset != ends.present && now >= last.at.plus_ms(age_ms / RETENTION_STEPS);
         if let Some(last) = marks.last().copied().filter(is_outdated) {
-            marks.push(Mark { offset: ends.present, at: now });
+            marks.push(ArrivalMark { offset: ends.present, at: now });
             // If this mark is lost in a crash, its records are merely kept longer. The delay is measured from the
             // previous mark, so that a node that never runs for long still persists marks.
             self.store_at.get_or_insert(last.at.plus_ms(MOVE_MS));

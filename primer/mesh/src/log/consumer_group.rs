@@ -14,12 +14,12 @@ use primer_core::queue::Credit;
 
 use super::{
     GROUP, LocalLog, ProvisionalHistory,
-    dispatcher::{DeadRecordReason, Dispatched, Dispatcher},
-    encoded::{self, Row},
+    dispatcher::{DeadRecordReason, DispatchedRecord, RecordDispatcher},
+    encoded::{self, EncodedRecord},
     limits::{BEAT_MS, GROUP_IDLE_MS, GROUPS_MAX, TICK_MS},
     provisional::{self, ProvisionalGroup},
-    query::{Answer, Dispatch, Pull, Verdict},
-    wire::{Bytes, Entry, Message as _, Progress, Put},
+    query::{LogDispatch, LogVerdict, Pull, QueryAnswer},
+    wire::{Bytes, GroupProgress, Message as _, MetadataEntry, PutRequest},
 };
 use crate::limits::PROCESS_STALL_MS;
 
@@ -31,7 +31,7 @@ const SEPARATOR: char = '+';
 pub struct GroupDispatcher<A> {
     /// The group key: name and filter.
     group: String,
-    dispatcher: Dispatcher<Dispatch>,
+    dispatcher: RecordDispatcher<LogDispatch>,
     store: ProgressStore,
     commit_at_ms: u64,
     /// Earliest time for the next attempt to move dead letters.
@@ -46,9 +46,9 @@ pub struct GroupDispatcher<A> {
     skipped: u64,
     /// The trim point when the dispatcher started.
     first: u64,
-    /// See [`Progress::replays_below`].
+    /// See [`GroupProgress::replays_below`].
     replays_below: u64,
-    waiting: Vec<Waiting<A>>,
+    waiting: Vec<PendingPull<A>>,
 }
 
 /// Where a group's progress is stored.
@@ -62,7 +62,7 @@ enum ProgressStore {
 }
 
 #[derive(Debug)]
-struct Waiting<A> {
+struct PendingPull<A> {
     consumer: u64,
     wants_records: bool,
     until_ms: u64,
@@ -71,7 +71,7 @@ struct Waiting<A> {
 
 /// Where a dispatcher reads its next records from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Source {
+pub enum RecordSource {
     /// The log, starting at this offset.
     Log(u64),
     /// The outbox, starting at this offset.
@@ -82,7 +82,7 @@ pub enum Source {
 #[derive(Debug)]
 #[must_use = "consumers keep waiting unless the records are delivered"]
 pub struct DispatchRound {
-    hands: Vec<Vec<Dispatched<Dispatch>>>,
+    hands: Vec<Vec<DispatchedRecord<LogDispatch>>>,
     /// What must be saved before the records are delivered.
     pub save: ProgressSave,
 }
@@ -95,7 +95,7 @@ pub enum ProgressSave {
     /// The progress will be committed on a later turn.
     Deferred,
     /// The host must commit this change, and stop the dispatcher if the commit fails.
-    Commit(Put),
+    Commit(PutRequest),
 }
 
 impl<A> GroupDispatcher<A> {
@@ -103,7 +103,7 @@ impl<A> GroupDispatcher<A> {
     /// ID.
     #[must_use]
     pub fn at_head(log: &LocalLog, group: &str, entry: Bytes, writer: u64) -> Self {
-        let progress = Progress { writer, ..Progress::decode(&*entry).unwrap_or_default() };
+        let progress = GroupProgress { writer, ..GroupProgress::decode(&*entry).unwrap_or_default() };
         Self::new(log, group, progress, ProgressStore::Log(entry))
     }
 
@@ -114,11 +114,11 @@ impl<A> GroupDispatcher<A> {
         now_ms: u64,
         log: &mut LocalLog,
         group: &str,
-        if_new: &Progress,
+        if_new: &GroupProgress,
         random: impl FnOnce() -> u64,
     ) -> Option<Self> {
         let of_last = log.current_provisional(now_ms, group).map(|known| known.progress.clone());
-        let of_log = || log.groups.get(group).and_then(|entry| Progress::decode(&**entry).ok());
+        let of_log = || log.groups.get(group).and_then(|entry| GroupProgress::decode(&**entry).ok());
         let progress = of_last.or_else(of_log).unwrap_or_else(|| if_new.clone());
         let has_room = log.provisional.groups.len() < GROUPS_MAX || log.provisional.has_group(group);
         if !log.is_provisional(now_ms) || !has_room || progress.is_at_most_once {
@@ -126,7 +126,7 @@ impl<A> GroupDispatcher<A> {
         }
         // The head may be dispatching all of the log's records on the other side of a partition.
         let writer = random();
-        let progress = Progress { writer, horizon: log.committed.offset, ..progress };
+        let progress = GroupProgress { writer, horizon: log.committed.offset, ..progress };
         let dispatcher = Self::new(log, group, progress.clone(), ProgressStore::Memory { writer });
         let last = log.provisional.groups.remove(group);
         let has_overtaken = last.as_ref().is_some_and(|last| last.has_overtaken);
@@ -136,11 +136,11 @@ impl<A> GroupDispatcher<A> {
         Some(dispatcher)
     }
 
-    fn new(log: &LocalLog, group: &str, progress: Progress, store: ProgressStore) -> Self {
+    fn new(log: &LocalLog, group: &str, progress: GroupProgress, store: ProgressStore) -> Self {
         Self {
             group: group.to_owned(),
             replays_below: progress.replays_below,
-            dispatcher: Dispatcher::new(progress, log.committed.offset),
+            dispatcher: RecordDispatcher::new(progress, log.committed.offset),
             store,
             commit_at_ms: 0,
             bury_at_ms: 0,
@@ -169,11 +169,11 @@ impl<A> GroupDispatcher<A> {
         }
         self.waiting.retain(|waiter| waiter.consumer != consumer || !pull.is_closed);
         let until_ms = if wants_records { now_ms + BEAT_MS } else { 0 };
-        self.waiting.push(Waiting { consumer, wants_records, until_ms, asker });
+        self.waiting.push(PendingPull { consumer, wants_records, until_ms, asker });
     }
 
-    /// See [`Dispatcher::set_ordering`].
-    pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&Row) -> Option<u64>) {
+    /// See [`RecordDispatcher::set_ordering`].
+    pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&EncodedRecord) -> Option<u64>) {
         self.dispatcher
             .set_ordering(is_by_key, |dispatch| key_of(&(dispatch.offset, dispatch.unix_ms, dispatch.record.clone())));
     }
@@ -186,7 +186,12 @@ impl<A> GroupDispatcher<A> {
 
     /// Adds a record to the window if it is the next one the group needs. `key_of` returns the hash of its ordering
     /// key.
-    pub fn offer(&mut self, row: &Row, past: ProvisionalHistory, key_of: impl FnOnce(&Row) -> Option<u64>) {
+    pub fn offer(
+        &mut self,
+        row: &EncodedRecord,
+        past: ProvisionalHistory,
+        key_of: impl FnOnce(&EncodedRecord) -> Option<u64>,
+    ) {
         let (offset, unix_ms, ref record) = *row;
         // Provisional offsets have gaps.
         if provisional::is_offset(offset) && self.dispatcher.wanted().is_some_and(|wanted| wanted < offset) {
@@ -198,13 +203,13 @@ impl<A> GroupDispatcher<A> {
         if (past.is_done && offset >= self.replays_below) || !encoded::is_wanted(split_key(&self.group).1, record) {
             return self.dispatcher.skip_to(offset + 1);
         }
-        let dispatch = Dispatch {
+        let dispatch = LogDispatch {
             offset,
             unix_ms,
             record: Bytes::copy_from_slice(record), // a slice would keep its whole block in memory
             skipped: std::mem::take(&mut self.skipped),
             is_doubtful: past.was_provisional,
-            ..Dispatch::default()
+            ..LogDispatch::default()
         };
         self.dispatcher.offer(offset, key_of(row), record.len(), dispatch);
     }
@@ -255,7 +260,7 @@ impl<A> GroupDispatcher<A> {
     ///
     /// # Panics
     /// Panics if consumers were added or removed since the dispatch.
-    pub fn answer(&mut self, now_ms: u64, round: DispatchRound) -> Vec<(A, Answer)> {
+    pub fn answer(&mut self, now_ms: u64, round: DispatchRound) -> Vec<(A, QueryAnswer)> {
         let mut hands = round.hands.into_iter();
         let mut answers = Vec::new();
         for waiter in std::mem::take(&mut self.waiting) {
@@ -264,13 +269,13 @@ impl<A> GroupDispatcher<A> {
                 self.waiting.push(waiter);
                 continue;
             }
-            let dispatches = hand.into_iter().map(|Dispatched { record, attempts, is_doubtful }| Dispatch {
+            let dispatches = hand.into_iter().map(|DispatchedRecord { record, attempts, is_doubtful }| LogDispatch {
                 attempt: attempts.number(),
                 unanswered: attempts.unanswered,
                 is_doubtful: is_doubtful || record.is_doubtful,
                 ..record
             });
-            answers.push((waiter.asker, Answer { dispatches: dispatches.collect(), ..Answer::default() }));
+            answers.push((waiter.asker, QueryAnswer { dispatches: dispatches.collect(), ..QueryAnswer::default() }));
         }
         assert!(hands.next().is_none(), "each hand has a consumer");
         answers
@@ -319,19 +324,23 @@ impl<A> GroupDispatcher<A> {
     /// Returns where to read the next records from, or `None` if the dispatcher needs none right now. While the node
     /// `lacks_memory`, a dispatcher that already holds records waits.
     #[must_use]
-    pub fn wanted(&self, now_ms: u64, log: &LocalLog, lacks_memory: bool) -> Option<Source> {
+    pub fn wanted(&self, now_ms: u64, log: &LocalLog, lacks_memory: bool) -> Option<RecordSource> {
         let has_room = self.dispatcher.is_half_empty() && (self.dispatcher.bytes() == 0 || !lacks_memory);
         let offset = self.dispatcher.wanted().filter(|_| has_room && self.dispatcher.consumers() > 0)?;
         if !self.is_provisional() {
-            return Some(Source::Log(offset));
+            return Some(RecordSource::Log(offset));
         }
         // If the log has advanced, its new records must come before those in the outbox.
         let is_current = log.provisional.groups.get(&self.group)?.base == log.committed && log.is_provisional(now_ms);
-        is_current.then_some(if offset < log.committed.offset { Source::Log(offset) } else { Source::Outbox(offset) })
+        is_current.then_some(if offset < log.committed.offset {
+            RecordSource::Log(offset)
+        } else {
+            RecordSource::Outbox(offset)
+        })
     }
 
     /// Returns the records that are due to be dead-lettered, each with its number of failed deliveries.
-    pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&Dispatch, &DeadRecordReason, u32)> {
+    pub fn dead(&self, now_ms: u64) -> impl Iterator<Item = (&LogDispatch, &DeadRecordReason, u32)> {
         self.dispatcher.dead().filter(move |_| now_ms >= self.bury_at_ms)
     }
 
@@ -353,9 +362,9 @@ impl<A> GroupDispatcher<A> {
         self.dispatcher.bytes()
     }
 
-    fn on_verdict(&mut self, now_ms: u64, answer: Verdict) {
+    fn on_verdict(&mut self, now_ms: u64, answer: LogVerdict) {
         let kind = answer.kind();
-        let Verdict { consumer, offset, time_ms, reason, is_declined, .. } = answer;
+        let LogVerdict { consumer, offset, time_ms, reason, is_declined, .. } = answer;
         match kind.verdict(time_ms) {
             _ if is_declined => self.dispatcher.decline(now_ms, consumer, offset),
             Some(verdict) => self.dispatcher.settle(now_ms, consumer, offset, verdict, reason),
@@ -368,13 +377,13 @@ impl<A> GroupDispatcher<A> {
         if !is_urgent && now_ms < self.commit_at_ms {
             return ProgressSave::Deferred;
         }
-        let entry = Entry::of(format!("{GROUP}{}", self.group), &self.dispatcher.progress());
+        let entry = MetadataEntry::of(format!("{GROUP}{}", self.group), &self.dispatcher.progress());
         if entry.value == *committed {
             return ProgressSave::Kept;
         }
         self.commit_at_ms = now_ms + BEAT_MS;
         let expected = Some(std::mem::replace(committed, entry.value.clone()));
-        ProgressSave::Commit(Put { entry, expected })
+        ProgressSave::Commit(PutRequest { entry, expected })
     }
 }
 

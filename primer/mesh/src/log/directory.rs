@@ -3,26 +3,26 @@
 use primer_core::time::ClusterTime;
 
 use super::{
-    incarnations::Reach,
+    incarnations::ReachableNodes,
     limits::{CLOSED_RANGES_MAX, DELETED_LOGS_MAX, DIRECTORY_BYTES_MAX, FORCED_OFFSET_STEP, LOGS_MAX, RANGES_BYTES},
-    wire::{ClosedRange, Directory, Incarnation, Layout, LogId, Mark, Message as _, Rank},
+    wire::{ClosedRange, Directory, DirectoryRank, IncarnationId, LogId, LogLayout, LogMark, Message as _},
 };
 
 /// A change to the directory. An amendment has no effect if it has already been applied or is outdated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Amendment {
     /// Adds a log unless the name is taken. The log's ID is derived from the given one.
-    Create(Layout),
+    Create(LogLayout),
     /// Changes a log's definition.
-    Alter(Layout),
+    Alter(LogLayout),
     /// Adopts a log from a losing directory.
-    Adopt(Layout),
+    Adopt(LogLayout),
     /// Removes a log.
     Delete(LogId),
     /// Closes a log's open range and opens the next one with the given chain (R5).
-    Close(LogId, ClosedRange, Vec<Incarnation>),
+    Close(LogId, ClosedRange, Vec<IncarnationId>),
     /// Replaces the first list of voters with the second.
-    Voters(Vec<Incarnation>, Vec<Incarnation>),
+    Voters(Vec<IncarnationId>, Vec<IncarnationId>),
     /// Records that a second node has the directory.
     Share,
 }
@@ -31,7 +31,7 @@ impl Directory {
     /// Returns true if a new or changed log fits in the directory on a node whose store accepts records of up to
     /// `record_bytes_max`.
     #[must_use]
-    pub fn has_capacity_for(&self, new: &Layout, record_bytes_max: usize) -> bool {
+    pub fn has_capacity_for(&self, new: &LogLayout, record_bytes_max: usize) -> bool {
         let others = || self.logs.iter().filter(|old| old.id != new.id);
         let bytes: usize = others().map(|old| old.name.len() + old.definition.len() + RANGES_BYTES).sum();
         others().count() < LOGS_MAX && bytes + new.encoded_len() <= DIRECTORY_BYTES_MAX.min(record_bytes_max / 2)
@@ -40,7 +40,7 @@ impl Directory {
     /// Returns true if the voters can still reach a decision after the local node stops. `is_spread` is true if all
     /// responsive nodes have this directory.
     #[must_use]
-    pub fn keeps_quorum_after_stop(&self, reach: &Reach, is_spread: bool, is_draining: bool) -> bool {
+    pub fn keeps_quorum_after_stop(&self, reach: &ReachableNodes, is_spread: bool, is_draining: bool) -> bool {
         // A sole voter hands over its vote when it starts draining.
         let may_hand_over = self.voters == [reach.own] && !is_draining;
         self.voters.is_empty()
@@ -49,26 +49,26 @@ impl Directory {
 
     /// Creates the first version of a directory.
     #[must_use]
-    pub fn founded(founder: Incarnation, now: ClusterTime) -> Self {
+    pub fn founded(founder: IncarnationId, now: ClusterTime) -> Self {
         // The complement ranks the older directory higher. The founder's low bits break ties.
-        let rank = Rank { origin: !(now.as_ms() << 20 | founder & 0xF_FFFF), ..Rank::default() };
+        let rank = DirectoryRank { origin: !(now.as_ms() << 20 | founder & 0xF_FFFF), ..DirectoryRank::default() };
         Self { rank, voters: vec![founder], founder, ..Self::default() }
     }
 
     /// Looks up a log by name.
     #[must_use]
-    pub fn named(&self, name: &str) -> Option<&Layout> {
+    pub fn named(&self, name: &str) -> Option<&LogLayout> {
         self.logs.iter().find(|layout| layout.name == name)
     }
 
     /// Looks up a log by ID.
     #[must_use]
-    pub fn get(&self, id: LogId) -> Option<&Layout> {
+    pub fn get(&self, id: LogId) -> Option<&LogLayout> {
         self.logs.iter().find(|layout| layout.id == id)
     }
 
     /// Returns true if `counts` holds for more than half of the voters.
-    pub fn is_majority(&self, counts: impl Fn(Incarnation) -> bool) -> bool {
+    pub fn is_majority(&self, counts: impl Fn(IncarnationId) -> bool) -> bool {
         self.voters.iter().filter(|voter| counts(**voter)).count() * 2 > self.voters.len()
     }
 
@@ -95,7 +95,7 @@ impl Directory {
         match amendment.clone() {
             // Adding the version keeps a repeated amendment from resurrecting a log that was deleted in the meantime.
             Amendment::Create(new) => {
-                self.logs.push(Layout { id: new.id.wrapping_add(self.rank.version), epoch: 1, ..new });
+                self.logs.push(LogLayout { id: new.id.wrapping_add(self.rank.version), epoch: 1, ..new });
             }
             Amendment::Alter(new) => self.change(new.id, |old| {
                 old.definition = new.definition;
@@ -119,23 +119,23 @@ impl Directory {
         }
     }
 
-    fn change(&mut self, id: LogId, change: impl FnOnce(&mut Layout)) {
+    fn change(&mut self, id: LogId, change: impl FnOnce(&mut LogLayout)) {
         if let Some(layout) = self.logs.iter_mut().find(|layout| layout.id == id) {
             change(layout);
         }
     }
 }
 
-impl Layout {
+impl LogLayout {
     /// Returns the head of the open range.
     #[must_use]
-    pub fn head(&self) -> Incarnation {
+    pub fn head(&self) -> IncarnationId {
         self.chain.first().copied().unwrap_or_default()
     }
 
     /// Opens the next range. If `end` is `None`, the range is forced, and starts far beyond anything the old chain can
     /// reach.
-    pub(super) fn close(&mut self, end: Option<Mark>, chain: Vec<Incarnation>) {
+    pub(super) fn close(&mut self, end: Option<LogMark>, chain: Vec<IncarnationId>) {
         self.closed.push(ClosedRange { epoch: self.epoch, end });
         self.closed.drain(..self.closed.len().saturating_sub(CLOSED_RANGES_MAX));
         self.epoch = (self.epoch | if end.is_some() { 0 } else { u64::from(u32::MAX) }).saturating_add(1);

@@ -1,22 +1,22 @@
 //! The consumer group dispatcher, which assigns a window of records to consumers and tracks the group's progress.
 //!
 //! The dispatcher runs at the head. Its host reads the records, moves dead letters to their queue, and commits the
-//! [`Progress`] as a log entry. Prefetch, leases and blame work as they do for queues; see [`Window`].
+//! [`GroupProgress`] as a log entry. Prefetch, leases and blame work as they do for queues; see [`DeliveryWindow`].
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use primer_core::queue::{Assignment, Attempts, Credit, LeaseId, OtherConsumers, Verdict, Window};
+use primer_core::queue::{Assignment, Attempts, Credit, DeliveryWindow, LeaseId, OtherConsumers, Verdict};
 
 use super::{
     limits::{CONSUMER_SILENT_MS, DISPATCH_BYTES, HORIZON, WINDOW_BYTES_MAX, WINDOW_RECORDS_MAX},
-    wire::{Progress, Tried},
+    wire::{GroupProgress, RecordAttempts},
 };
 
 /// Dispatches records of type `T` to consumers, which are identified by number.
 #[derive(Debug)]
-pub struct Dispatcher<T> {
+pub struct RecordDispatcher<T> {
     /// The options, the horizon, and the offset from which no records have been acknowledged.
-    progress: Progress,
+    progress: GroupProgress,
     /// Unacknowledged offsets below that offset.
     pending: BTreeSet<u64>,
     /// Delivery attempts by earlier dispatchers, for records that are not in the window yet.
@@ -27,9 +27,9 @@ pub struct Dispatcher<T> {
     dispatched_below: u64,
     /// Offset below which all unacknowledged records are in the window.
     cursor: u64,
-    window: BTreeMap<u64, Slot<T>>,
+    window: BTreeMap<u64, RecordSlot<T>>,
     bytes: usize,
-    members: BTreeMap<u64, Member>,
+    members: BTreeMap<u64, DispatchMember>,
     /// Records in the window that are waiting to be dead-lettered.
     dead: BTreeMap<u64, DeadRecordReason>,
     deliveries_max: u32,
@@ -40,7 +40,7 @@ pub struct Dispatcher<T> {
 
 /// A record assigned to a consumer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dispatched<T> {
+pub struct DispatchedRecord<T> {
     /// The record.
     pub record: T,
     /// Earlier delivery attempts, as far as they are known.
@@ -61,14 +61,14 @@ pub enum DeadRecordReason {
 }
 
 #[derive(Debug)]
-struct Member {
+struct DispatchMember {
     /// Time of the last request.
     heard_ms: u64,
-    window: Window,
+    window: DeliveryWindow,
 }
 
 #[derive(Debug)]
-struct Slot<T> {
+struct RecordSlot<T> {
     record: T,
     bytes: usize,
     key: Option<u64>,
@@ -87,7 +87,7 @@ struct ConsumerTurn {
     bytes: usize,
 }
 
-impl Progress {
+impl GroupProgress {
     /// Returns the offset below which all records are acknowledged.
     #[must_use]
     pub fn committed(&self) -> u64 {
@@ -95,10 +95,10 @@ impl Progress {
     }
 }
 
-impl<T: Clone> Dispatcher<T> {
+impl<T: Clone> RecordDispatcher<T> {
     /// Resumes from a group's committed progress. `end` is the offset of the log's next record.
     #[must_use]
-    pub fn new(mut progress: Progress, end: u64) -> Self {
+    pub fn new(mut progress: GroupProgress, end: u64) -> Self {
         let doubtful_below = if progress.is_at_most_once { 0 } else { progress.horizon.min(end) };
         let pending = std::mem::take(&mut progress.pending).into_iter().collect();
         let tried = std::mem::take(&mut progress.tried).into_iter();
@@ -106,7 +106,7 @@ impl<T: Clone> Dispatcher<T> {
             progress,
             pending,
             tried_before: tried
-                .map(|Tried { offset, failed, unanswered }| (offset, Attempts { failed, unanswered }))
+                .map(|RecordAttempts { offset, failed, unanswered }| (offset, Attempts { failed, unanswered }))
                 .collect(),
             doubtful_below,
             dispatched_below: doubtful_below,
@@ -127,7 +127,7 @@ impl<T: Clone> Dispatcher<T> {
     }
 
     /// Applies the ordering settings from the log's definition, including to records already in the window. A group
-    /// with [`Progress::is_by_key`] set is always ordered.
+    /// with [`GroupProgress::is_by_key`] set is always ordered.
     pub fn set_ordering(&mut self, is_by_key: bool, key_of: impl Fn(&T) -> Option<u64>) {
         self.is_by_key = is_by_key;
         for slot in self.window.values_mut() {
@@ -141,7 +141,7 @@ impl<T: Clone> Dispatcher<T> {
             return;
         }
         let attempts = self.tried_before.remove(&offset).unwrap_or_default();
-        let slot = Slot { record, bytes, key, attempts, holder: None, due_ms: 0, declined_by: Vec::new() };
+        let slot = RecordSlot { record, bytes, key, attempts, holder: None, due_ms: 0, declined_by: Vec::new() };
         self.window.insert(offset, slot);
         self.cursor = offset + 1;
         self.bytes += bytes;
@@ -161,7 +161,7 @@ impl<T: Clone> Dispatcher<T> {
 
     /// Records that a consumer is alive. `credit` is only present on a request for records.
     pub fn hear(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
-        let new = || Member { heard_ms: now_ms, window: Window::new(Credit::default()) };
+        let new = || DispatchMember { heard_ms: now_ms, window: DeliveryWindow::new(Credit::default()) };
         let member = self.members.entry(consumer).or_insert_with(new);
         member.heard_ms = now_ms;
         if let Some(credit) = credit {
@@ -171,7 +171,7 @@ impl<T: Clone> Dispatcher<T> {
 
     /// Removes a consumer that has settled every record it received. Its remaining records were still in flight.
     pub fn leave(&mut self, now_ms: u64, consumer: u64) {
-        for assignment in self.remove_member(consumer).iter().flat_map(Window::assignments) {
+        for assignment in self.remove_member(consumer).iter().flat_map(DeliveryWindow::assignments) {
             self.end_assignment(now_ms, assignment.position, Verdict::Release, None);
         }
     }
@@ -181,7 +181,7 @@ impl<T: Clone> Dispatcher<T> {
         let silent = self.members.iter().filter(|(_, member)| listened_ms >= member.heard_ms + CONSUMER_SILENT_MS);
         let mut lost = Vec::new();
         for consumer in silent.map(|(consumer, _)| *consumer).collect::<Vec<_>>() {
-            lost.extend(self.remove_member(consumer).into_iter().flat_map(Window::close));
+            lost.extend(self.remove_member(consumer).into_iter().flat_map(DeliveryWindow::close));
         }
         let others =
             OtherConsumers { has_consumers: self.members.len() > 1, has_messages: self.window.len() > self.held() };
@@ -245,7 +245,7 @@ impl<T: Clone> Dispatcher<T> {
 
     /// Dispatches records round-robin to the given consumers. Returns each consumer's records, and whether the progress
     /// must be committed before they are delivered.
-    pub fn dispatch(&mut self, now_ms: u64, consumers: &[u64]) -> (Vec<Vec<Dispatched<T>>>, bool) {
+    pub fn dispatch(&mut self, now_ms: u64, consumers: &[u64]) -> (Vec<Vec<DispatchedRecord<T>>>, bool) {
         let mut hands = vec![Vec::new(); consumers.len()];
         let turns =
             consumers.iter().enumerate().map(|(index, consumer)| ConsumerTurn { consumer: *consumer, index, bytes: 0 });
@@ -271,7 +271,11 @@ impl<T: Clone> Dispatcher<T> {
             self.next_lease += 1;
             slot.holder = Some((turn.consumer, assignment.lease));
             let is_doubtful = *offset < self.doubtful_below;
-            hands[turn.index].push(Dispatched { record: slot.record.clone(), attempts: slot.attempts, is_doubtful });
+            hands[turn.index].push(DispatchedRecord {
+                record: slot.record.clone(),
+                attempts: slot.attempts,
+                is_doubtful,
+            });
             dispatched.push(*offset);
             turn.bytes += slot.bytes;
             if turn.bytes < DISPATCH_BYTES {
@@ -300,14 +304,19 @@ impl<T: Clone> Dispatcher<T> {
     }
 
     /// Returns the progress to commit.
-    pub fn progress(&mut self) -> Progress {
+    pub fn progress(&mut self) -> GroupProgress {
         if self.members.is_empty() {
             self.progress.horizon = self.dispatched_below; // the next dispatcher marks no more records than it has to
         }
         let of_window = self.window.iter().map(|(offset, slot)| (offset, &slot.attempts));
         let tried = of_window.chain(&self.tried_before).filter(|(_, attempts)| attempts.is_redelivery());
-        let tried = tried.map(|(&offset, &Attempts { failed, unanswered })| Tried { offset, failed, unanswered });
-        Progress { pending: self.pending.iter().copied().collect(), tried: tried.collect(), ..self.progress.clone() }
+        let tried =
+            tried.map(|(&offset, &Attempts { failed, unanswered })| RecordAttempts { offset, failed, unanswered });
+        GroupProgress {
+            pending: self.pending.iter().copied().collect(),
+            tried: tried.collect(),
+            ..self.progress.clone()
+        }
     }
 
     /// Returns the records that must be dead-lettered, each with its number of failed deliveries. The host
@@ -353,7 +362,7 @@ impl<T: Clone> Dispatcher<T> {
         (holder == consumer).then_some(lease)
     }
 
-    fn remove_member(&mut self, consumer: u64) -> Option<Window> {
+    fn remove_member(&mut self, consumer: u64) -> Option<DeliveryWindow> {
         let member = self.members.remove(&consumer)?;
         for slot in self.window.values_mut() {
             slot.declined_by.retain(|other| *other != consumer);
@@ -411,7 +420,7 @@ impl<T: Clone> Dispatcher<T> {
 /// Assigns a record to the next consumer that accepts it, and returns that consumer's turn. Consumers with no capacity
 /// lose their turn.
 fn assign(
-    members: &mut BTreeMap<u64, Member>,
+    members: &mut BTreeMap<u64, DispatchMember>,
     turns: &mut VecDeque<ConsumerTurn>,
     now_ms: u64,
     assignment: Assignment,

@@ -10,7 +10,7 @@
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use super::wire::{Bytes, Entry, Message};
+use super::wire::{Bytes, Message, MetadataEntry};
 
 /// Key prefix for groups.
 pub const GROUP: &str = "g";
@@ -30,7 +30,7 @@ pub struct Entries {
 
 impl Entries {
     /// Sets an entry, or removes it if the value is empty.
-    pub fn apply(&mut self, Entry { key, value }: &Entry) {
+    pub fn apply(&mut self, MetadataEntry { key, value }: &MetadataEntry) {
         self.bytes -= self.values.remove(key).map_or(0, |old| key.len() + old.len());
         if !value.is_empty() {
             self.bytes += key.len() + value.len();
@@ -52,8 +52,8 @@ impl Entries {
 
     /// Returns all entries.
     #[must_use]
-    pub fn to_vec(&self) -> Vec<Entry> {
-        self.values.iter().map(|(key, value)| Entry { key: key.clone(), value: value.clone() }).collect()
+    pub fn to_vec(&self) -> Vec<MetadataEntry> {
+        self.values.iter().map(|(key, value)| MetadataEntry { key: key.clone(), value: value.clone() }).collect()
     }
 
     /// Returns the number of entries and their total size in bytes.

@@ -8,10 +8,10 @@
 use std::ops::Range;
 
 use super::{
-    Reach,
-    query::{Page, Span, Status},
+    ReachableNodes,
+    query::{OffsetSpan, RecordPage, Status},
     search::RecordSearchResult,
-    wire::{Directory, Incarnation},
+    wire::{Directory, IncarnationId},
 };
 
 /// A search for the offset from which all of this node's records differ from the log's.
@@ -20,7 +20,7 @@ use super::{
 #[derive(Debug)]
 pub struct ForkSearch {
     /// The spans before the current one, in ascending order.
-    earlier: Vec<Span>,
+    earlier: Vec<OffsetSpan>,
     /// First offset of the current span.
     first: u64,
     unknown: Range<u64>,
@@ -55,7 +55,7 @@ pub struct Anchor {
 impl Anchor {
     /// Returns an anchor for the last record of a page.
     #[must_use]
-    pub fn of(page: &Page) -> Option<Self> {
+    pub fn of(page: &RecordPage) -> Option<Self> {
         page.unix_ms.last().map(|&unix_ms| Self { offset: page.end() - 1, unix_ms })
     }
 
@@ -148,7 +148,7 @@ pub fn evidence(own: &Status, theirs: &Status, restored_end: u64, offset: u64) -
 /// Returns true if a directory shared by all nodes is the authoritative one and `chain` has no other live replica. This
 /// node's records are then the only ones left.
 #[must_use]
-pub fn has_no_rival(directory: &Directory, chain: &[Incarnation], reach: &Reach) -> bool {
+pub fn has_no_rival(directory: &Directory, chain: &[IncarnationId], reach: &ReachableNodes) -> bool {
     // If the voters are missing, another node is about to take over the vote and become the replica.
     let is_present = |voter| voter == reach.own || reach.view.get(voter).is_some();
     directory.is_majority(is_present)
@@ -162,15 +162,19 @@ mod tests {
     /// The second of two replicas commits a record before the head does, and must not append it again.
     #[test]
     fn uncommitted_replica_record_is_pending() {
-        let own = Status { end: 12, held: vec![Span { first: 0, end: 12 }], ..Status::default() };
-        let head = Status { end: 10, uncommitted: 1, held: vec![Span { first: 0, end: 10 }], ..Status::default() };
+        let own = Status { end: 12, held: vec![OffsetSpan { first: 0, end: 12 }], ..Status::default() };
+        let head =
+            Status { end: 10, uncommitted: 1, held: vec![OffsetSpan { first: 0, end: 10 }], ..Status::default() };
         let found = [9, 10, 11].map(|offset| evidence(&own, &head, 11, offset));
         assert_eq!(found, [ForkEvidence::Compare(9), ForkEvidence::Pending, ForkEvidence::Different]);
     }
 
     #[test]
     fn search_finds_any_fork_within_ten_probes() {
-        let own = Status { held: vec![Span { first: 10, end: 40 }, Span { first: 70, end: 99 }], ..Status::default() };
+        let own = Status {
+            held: vec![OffsetSpan { first: 10, end: 40 }, OffsetSpan { first: 70, end: 99 }],
+            ..Status::default()
+        };
         for parted in 0..120 {
             let mut search = ForkSearch::new(&own);
             let mut probes = 0;

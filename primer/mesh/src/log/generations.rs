@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     limits::STARTS_MAX,
-    wire::{Generation, Incarnation, SeenGeneration, StoredGenerations},
+    wire::{Generation, IncarnationId, SeenGeneration, StoredGenerations},
 };
 
 /// The local disk's generations, and those reported by other nodes.
@@ -26,9 +26,9 @@ pub struct Generations {
     is_untold: bool,
     /// The final generation of each earlier process, oldest first.
     earlier: Vec<Generation>,
-    others: BTreeMap<Incarnation, Generation>,
+    others: BTreeMap<IncarnationId, Generation>,
     /// Nodes that have sent this process a frame and did not know of a later generation.
-    vouchers: BTreeSet<Incarnation>,
+    vouchers: BTreeSet<IncarnationId>,
     /// True once a node that had seen this disk before has vouched for it.
     is_recognized: bool,
 }
@@ -47,7 +47,7 @@ impl Generations {
 
     /// Handles the generations in a frame: the sender's own, and the local disk's as known to the sender. Returns false
     /// if the local disk is older than that.
-    pub fn handle(&mut self, from: Incarnation, theirs: Option<Generation>, known: Option<Generation>) -> bool {
+    pub fn handle(&mut self, from: IncarnationId, theirs: Option<Generation>, known: Option<Generation>) -> bool {
         if known.is_some_and(|known| !self.has_reached(known)) {
             return false;
         }
@@ -76,7 +76,7 @@ impl Generations {
     }
 
     /// Forgets the generations of incarnations that have ended.
-    pub fn forget(&mut self, ended: &[Incarnation]) {
+    pub fn forget(&mut self, ended: &[IncarnationId]) {
         self.others.retain(|incarnation, _| !ended.contains(incarnation));
     }
 
@@ -96,20 +96,20 @@ impl Generations {
     /// Returns true once a node has shown that it knows of no later state of the local disk. If it knows of no state at
     /// all, the nodes that might know one must be heard from first.
     #[must_use]
-    pub fn is_vouched_by(&self, incarnation: Incarnation) -> bool {
+    pub fn is_vouched_by(&self, incarnation: IncarnationId) -> bool {
         let has_heard_all = || self.others.keys().all(|other| self.vouchers.contains(other));
         self.vouchers.contains(&incarnation) && (self.is_recognized || has_heard_all())
     }
 
     /// Returns the local generation to include in a frame to `to`.
     #[must_use]
-    pub fn own_generation_for(&self, to: Incarnation) -> Option<Generation> {
+    pub fn own_generation_for(&self, to: IncarnationId) -> Option<Generation> {
         (self.is_stored && self.is_vouched_by(to)).then_some(self.own)
     }
 
     /// Returns the latest generation that a node has reported.
     #[must_use]
-    pub fn of(&self, incarnation: Incarnation) -> Option<Generation> {
+    pub fn of(&self, incarnation: IncarnationId) -> Option<Generation> {
         self.others.get(&incarnation).copied()
     }
 
@@ -126,7 +126,7 @@ impl Generations {
 mod tests {
     use super::*;
 
-    const PEER: Incarnation = 7;
+    const PEER: IncarnationId = 7;
 
     /// Returns the next process to run on the same disk as `last`.
     fn restart(last: &Generations, start: u64) -> Generations {
@@ -163,7 +163,7 @@ mod tests {
     /// Regression: the only voter started from an old image, and a joining node spread its directory to the others.
     #[test]
     fn new_node_vouches_only_after_existing_peer() {
-        const NEW: Incarnation = 8;
+        const NEW: IncarnationId = 8;
         let mut first = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
         first.handle(PEER, Some(Generation { start: 1, commits: 1 }), None);
         first.advance();

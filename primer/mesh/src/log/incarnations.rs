@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     limits::KNOWN_INCARNATIONS_MAX,
     placement::{LogPeer, LogView},
-    wire::{Identity, Incarnation, KnownIncarnation},
+    wire::{IncarnationId, KnownIncarnation, NodeIdentity},
 };
 use crate::{
     copies::placement::Candidate,
@@ -38,19 +38,19 @@ pub struct ClusterSnapshot<'s> {
 
 /// The nodes that are reachable from the local node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Reach {
+pub struct ReachableNodes {
     /// The local node's incarnation.
-    pub own: Incarnation,
+    pub own: IncarnationId,
     /// The local process's start number.
     pub start: u64,
     /// Nodes that are eligible to be replicas and voters.
     pub view: LogView,
     /// Other responsive nodes, including those whose disks are not accepting writes.
-    pub nodes: BTreeMap<Incarnation, NodeId>,
+    pub nodes: BTreeMap<IncarnationId, NodeId>,
     /// Nodes that are running on an old disk image and must be notified.
     pub outdated: Vec<(NodeId, LogMember)>,
     /// Node names by incarnation.
-    pub names: BTreeMap<Incarnation, String>,
+    pub names: BTreeMap<IncarnationId, String>,
     /// Size of the largest record that every node accepts, in bytes.
     pub record_bytes_max: usize,
     /// True if every incarnation that has not ended is responsive.
@@ -59,22 +59,22 @@ pub struct Reach {
     pub must_found: bool,
 }
 
-impl Reach {
+impl ReachableNodes {
     /// Returns this node's incarnation and start number.
     #[must_use]
-    pub const fn identity(&self) -> (Incarnation, u64) {
+    pub const fn identity(&self) -> (IncarnationId, u64) {
         (self.own, self.start)
     }
 
     /// Returns true if `incarnation` is another node that is responsive and not about to stop.
     #[must_use]
-    pub fn stays(&self, incarnation: Incarnation) -> bool {
+    pub fn stays(&self, incarnation: IncarnationId) -> bool {
         incarnation != self.own && self.view.get(incarnation).is_some_and(|peer| !peer.is_draining)
     }
 
     /// Returns a human-readable name for an incarnation.
     #[must_use]
-    pub fn name_of(&self, incarnation: Incarnation) -> String {
+    pub fn name_of(&self, incarnation: IncarnationId) -> String {
         match self.names.get(&incarnation).filter(|name| !name.is_empty()) {
             Some(name) => name.clone(),
             None if incarnation == self.own => "this node".to_owned(),
@@ -87,7 +87,7 @@ impl Reach {
 #[derive(Debug)]
 pub struct Incarnations {
     /// The persistent state.
-    pub identity: Identity,
+    pub identity: NodeIdentity,
     /// True if the host must persist `identity`.
     pub has_changed: bool,
     /// The entry to advertise to other nodes once `is_durable` is set.
@@ -103,7 +103,7 @@ pub struct Incarnations {
 impl Incarnations {
     /// Starts the process numbered `start`, whose store accepts records of up to `record_bytes_max`.
     #[must_use]
-    pub fn new(now_ms: u64, mut identity: Identity, start: u64, record_bytes_max: usize) -> Self {
+    pub fn new(now_ms: u64, mut identity: NodeIdentity, start: u64, record_bytes_max: usize) -> Self {
         let previous_start = std::mem::replace(&mut identity.start, start);
         Self {
             own: LogMember {
@@ -122,7 +122,7 @@ impl Incarnations {
     }
 
     /// Ends the local incarnation and continues as `next`, a random new one.
-    pub fn renew(&mut self, next: Incarnation) {
+    pub fn renew(&mut self, next: IncarnationId) {
         let name = "this node (previous disk)".to_owned();
         self.identity.known.push(KnownIncarnation {
             incarnation: self.own.incarnation,
@@ -146,11 +146,12 @@ impl Incarnations {
         now_ms: u64,
         cluster: Option<ClusterSnapshot<'_>>,
         is_removed: impl Fn(NodeId) -> bool,
-    ) -> Reach {
+    ) -> ReachableNodes {
         let alone = [ObservedMember { is_steady: true, ..ObservedMember::default() }];
         let members = cluster.map_or(&alone[..], |cluster| cluster.members);
         let (local, others) = members.split_first().expect("a node is a member of its cluster");
-        let mut reach = Reach { own: self.own.incarnation, start: self.own.start, ..Reach::default() };
+        let mut reach =
+            ReachableNodes { own: self.own.incarnation, start: self.own.start, ..ReachableNodes::default() };
 
         let mut answering = vec![(local, self.own)];
         for (member, part) in
@@ -211,7 +212,7 @@ impl Incarnations {
     /// Nodes that can see each other choose the same founder: preferably not a witness, then the cluster's first node,
     /// then the earliest start. A joining node never founds a directory alone, and neither do new nodes that are
     /// missing a seed, because their cluster may already have one. If two nodes found directories anyway, the higher
-    /// `Rank` wins and adopts the other directory's logs.
+    /// `DirectoryRank` wins and adopts the other directory's logs.
     fn is_founder(&self, answering: &[(&ObservedMember, LogMember)]) -> bool {
         let able = || answering.iter().filter(|(_, part)| !part.is_stuck);
         let best =
@@ -250,7 +251,12 @@ impl Incarnations {
 
     /// Ends the incarnations whose nodes have left, were removed, or now have a new incarnation. Silence never ends an
     /// incarnation.
-    fn record_departures(&mut self, members: &[ObservedMember], reach: &Reach, is_removed: impl Fn(NodeId) -> bool) {
+    fn record_departures(
+        &mut self,
+        members: &[ObservedMember],
+        reach: &ReachableNodes,
+        is_removed: impl Fn(NodeId) -> bool,
+    ) {
         let present: BTreeSet<NodeId> = members.iter().map(|member| member.candidate.node).collect();
         let is_missing =
             |known: &&mut KnownIncarnation| !known.has_ended && !reach.nodes.contains_key(&known.incarnation);

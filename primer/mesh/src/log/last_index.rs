@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, ops::Bound};
 
-use super::{encoded, limits::LAST_INDEX_ENTRY_BYTES, query::Page};
+use super::{encoded, limits::LAST_INDEX_ENTRY_BYTES, query::RecordPage};
 
 /// The latest record for each topic, up to some offset.
 #[derive(Debug, Default)]
 pub struct LastIndex {
-    topics: BTreeMap<Box<str>, Place>,
+    topics: BTreeMap<Box<str>, RecordPlace>,
     end: u64,
     /// The trim point as of the last update.
     first: u64,
@@ -16,7 +16,7 @@ pub struct LastIndex {
 
 /// A record's location in its log.
 #[derive(Debug, Clone, Copy)]
-pub struct Place {
+pub struct RecordPlace {
     /// Offset of the record.
     pub offset: u64,
     /// Encoded length of the record.
@@ -47,12 +47,12 @@ impl LastIndex {
     }
 
     /// Indexes the records whose topics match `filter`, starting at the [end](Self::end) of the index.
-    pub fn add(&mut self, page: &Page, filter: Option<&str>) {
+    pub fn add(&mut self, page: &RecordPage, filter: Option<&str>) {
         for (offset, bytes) in (page.first..).zip(&page.records) {
             let Some(topic) = encoded::topic_of(bytes).filter(|topic| encoded::matches(filter, topic)) else {
                 continue;
             };
-            let place = Place { offset, bytes: bytes.len() };
+            let place = RecordPlace { offset, bytes: bytes.len() };
             match self.topics.get_mut(topic) {
                 Some(known) => *known = place,
                 None => {
@@ -66,7 +66,7 @@ impl LastIndex {
 
     /// Returns the locations of the selected topics' records in topic order, and the index's end offset.
     #[must_use]
-    pub fn select(&self, wanted: TopicSelection<'_>, topics_max: usize) -> (Vec<Place>, u64) {
+    pub fn select(&self, wanted: TopicSelection<'_>, topics_max: usize) -> (Vec<RecordPlace>, u64) {
         let from = wanted.after.map_or(Bound::Unbounded, Bound::Excluded);
         let all = self.topics.range::<str, _>((from, Bound::Unbounded));
         let places = all.filter(|(topic, _)| encoded::matches(wanted.filter, topic)).map(|(_, place)| *place);

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{
-    encoded::{self, Row},
+    encoded::{self, EncodedRecord},
     entries::{GAP, GROUP, TRIM},
-    incarnations::Reach,
+    incarnations::ReachableNodes,
     limits::{BLOCK_BYTES, BLOCKED_MS, OVERTAKE_MS, RECORD_OVERHEAD_BYTES, REJOIN_TIMEOUT_MS},
-    provisional::{Provisional, ProvisionalGroup},
-    query::{GroupStatus, Page, Span, Status, fault},
+    provisional::{ProvisionalGroup, ProvisionalState},
+    query::{GroupStatus, OffsetSpan, RecordPage, Status, fault},
     replica::LogReplica,
-    wire::{Batch, Bytes, Incarnation, Layout, Mark, Message as _},
+    wire::{Bytes, IncarnationId, LogBatch, LogLayout, LogMark, Message as _},
 };
 use crate::limits::LOST_MS;
 
@@ -36,7 +36,7 @@ pub struct Divergence {
 #[derive(Debug, Default)]
 pub struct LocalLog {
     /// Name, definition and chain.
-    pub layout: Layout,
+    pub layout: LogLayout,
     /// True if the node is a replica in the current chain.
     pub is_member: bool,
     /// True if the node is the first replica in the chain.
@@ -57,31 +57,31 @@ pub struct LocalLog {
     /// Offset just past the last record that the log accepted from this process.
     pub appended_end: u64,
     /// End of the committed batches.
-    pub committed: Mark,
+    pub committed: LogMark,
     /// End offset of the committed records found at startup.
     pub restored_end: u64,
     /// Ends of the batches found above the stored watermark at startup.
-    restored_tail: Vec<Mark>,
+    restored_tail: Vec<LogMark>,
     /// End of the last batch, committed or not.
-    pub last: Mark,
+    pub last: LogMark,
     /// The trim point: the first offset that is kept.
     pub first: u64,
     /// The trim point that the log has committed.
     pub committed_first: u64,
     /// Timestamp of the oldest record, if the host has read it.
     pub first_unix_ms: Option<u64>,
-    gaps: Vec<Span>,
+    gaps: Vec<OffsetSpan>,
     /// Committed progress of each group.
     pub groups: BTreeMap<String, Bytes>,
     /// Consumer count for each group that this node dispatches as the head.
     pub(super) consumers: BTreeMap<String, u32>,
     /// Committed batches that have not been moved to the files yet.
-    recent: VecDeque<Batch>,
+    recent: VecDeque<LogBatch>,
     recent_bytes: usize,
     /// Size in bytes at which those batches are moved to the files.
     pub move_bytes: usize,
     /// Records in the files, in ascending order.
-    pub in_files: Vec<Span>,
+    pub in_files: Vec<OffsetSpan>,
     /// Total size of the files.
     pub file_bytes: u64,
     /// Number of corrupt blocks found since the node started.
@@ -91,7 +91,7 @@ pub struct LocalLog {
     /// True if the disk limit may have evicted records, in this process or an earlier one.
     pub may_have_evicted: bool,
     /// State of the readers and groups that consume from the outbox.
-    pub provisional: Provisional,
+    pub provisional: ProvisionalState,
     /// True while this node's records may differ from the log's. See [`fork`](super::fork).
     pub must_reconcile: bool,
     /// This node's most recent losing history.
@@ -100,7 +100,7 @@ pub struct LocalLog {
 
 impl LocalLog {
     /// Loads the batches found at startup. Those up to `committed` are known to be committed.
-    pub fn restore(&mut self, committed: Mark, batches: &[Batch]) {
+    pub fn restore(&mut self, committed: LogMark, batches: &[LogBatch]) {
         let (known, tail): (_, Vec<_>) = batches.iter().cloned().partition(|batch| batch.end.index <= committed.index);
         self.restored_end = committed.offset;
         self.restored_tail = tail.iter().map(|batch| batch.end).collect();
@@ -109,19 +109,19 @@ impl LocalLog {
     }
 
     /// Adds committed batches.
-    pub fn add(&mut self, batches: Vec<Batch>) {
+    pub fn add(&mut self, batches: Vec<LogBatch>) {
         for batch in batches.into_iter().filter(|batch| !batch.records.is_empty()) {
             if self.restored_tail.contains(&batch.end) {
                 self.restored_end = batch.end.offset;
             }
             self.provisional.handle_commit(&batch);
             self.recent_bytes += bytes_of(&batch);
-            self.recent.push_back(Batch { entries: Vec::new(), ..batch });
+            self.recent.push_back(LogBatch { entries: Vec::new(), ..batch });
         }
     }
 
     /// Updates the state from the replica. Returns true if readers need to check again.
-    pub fn follow(&mut self, replica: &LogReplica, own: Incarnation) -> bool {
+    pub fn follow(&mut self, replica: &LogReplica, own: IncarnationId) -> bool {
         self.last = replica.end();
         self.provisional.follow(replica);
         self.has_caught_up |= replica.end() == replica.committed();
@@ -138,7 +138,7 @@ impl LocalLog {
         let entries = replica.entries();
         self.committed_first = u64::decode(entries.get(TRIM)).unwrap_or(0);
         self.raise_first(self.committed_first);
-        let gap = |(first, end): (&str, u64)| Some(Span { first: first.parse().ok()?, end });
+        let gap = |(first, end): (&str, u64)| Some(OffsetSpan { first: first.parse().ok()?, end });
         self.gaps = entries.with_prefix(GAP).filter_map(gap).collect();
         let group = |(name, ()): (&str, ())| (name.to_owned(), entries.get(&format!("{GROUP}{name}")));
         self.groups = entries.with_prefix(GROUP).map(group).collect();
@@ -146,7 +146,7 @@ impl LocalLog {
     }
 
     /// Detects the start and end of an outage.
-    pub fn update_reachability(&mut self, now_ms: u64, replica: &LogReplica, reach: &Reach) {
+    pub fn update_reachability(&mut self, now_ms: u64, replica: &LogReplica, reach: &ReachableNodes) {
         let chain = &replica.layout().chain;
         self.is_cut_off = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_none());
         let is_whole = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_some())
@@ -164,7 +164,7 @@ impl LocalLog {
     }
 
     /// Makes requests fail starting at `blocked_from_ms`, because the local disk cannot commit.
-    pub fn handle_stuck_disk(&mut self, blocked_from_ms: u64, reach: &Reach) {
+    pub fn handle_stuck_disk(&mut self, blocked_from_ms: u64, reach: &ReachableNodes) {
         self.blocked_from_ms.get_or_insert(blocked_from_ms);
         // The chain may continue without this node, so readers must ask the other nodes.
         self.is_member &= reach.nodes.is_empty();
@@ -236,7 +236,7 @@ impl LocalLog {
     /// Returns false while the log is unreachable, or while this node is about to rejoin a short chain. Otherwise, the
     /// only copy of all records from the outage would be on the node that just failed.
     #[must_use]
-    pub fn may_drain_outbox(&self, now_ms: u64, reach: &Reach) -> bool {
+    pub fn may_drain_outbox(&self, now_ms: u64, reach: &ReachableNodes) -> bool {
         let was_left_out = !self.is_member && self.was_replica();
         let is_short = self.layout.chain.len() < self.layout.copies as usize;
         let can_join = reach.view.get(reach.own).is_some();
@@ -261,8 +261,8 @@ impl LocalLog {
 
     /// Returns the nodes that may have records, replicas first. This node comes first within its category.
     #[must_use]
-    pub fn sources(&self, reach: &Reach) -> Vec<Incarnation> {
-        let mut all: Vec<Incarnation> = std::iter::once(reach.own).chain(reach.nodes.keys().copied()).collect();
+    pub fn sources(&self, reach: &ReachableNodes) -> Vec<IncarnationId> {
+        let mut all: Vec<IncarnationId> = std::iter::once(reach.own).chain(reach.nodes.keys().copied()).collect();
         all.sort_by_key(|incarnation| !self.layout.chain.contains(incarnation));
         all
     }
@@ -292,17 +292,17 @@ impl LocalLog {
 
     /// Returns a page of records starting at `offset`, if that record is in memory.
     #[must_use]
-    pub fn read(&self, offset: u64) -> Option<Page> {
+    pub fn read(&self, offset: u64) -> Option<RecordPage> {
         let batches = self.recent.range(self.recent.partition_point(|batch| batch.end.offset <= offset)..);
         let mut rows = encoded::rows(batches).skip_while(|row| row.0 < offset).peekable();
         rows.peek().filter(|row| row.0 == offset)?;
-        Page::gather(rows, BLOCK_BYTES).next()
+        RecordPage::gather(rows, BLOCK_BYTES).next()
     }
 
     /// Returns the offset of the first in-memory record at or after `unix_ms`.
     #[must_use]
     pub fn seek(&self, unix_ms: u64) -> Option<u64> {
-        self.recent.iter().find(|batch| batch.end.unix_ms >= unix_ms).map(Batch::first)
+        self.recent.iter().find(|batch| batch.end.unix_ms >= unix_ms).map(LogBatch::first)
     }
 
     /// Returns the offset just past the last in-memory record from before `unix_ms`.
@@ -312,7 +312,7 @@ impl LocalLog {
     }
 
     /// Returns the records that have not been moved to the files yet.
-    pub fn recent_rows(&self) -> impl Iterator<Item = Row> {
+    pub fn recent_rows(&self) -> impl Iterator<Item = EncodedRecord> {
         encoded::rows(self.recent.iter())
     }
 
@@ -333,11 +333,12 @@ impl LocalLog {
     }
 
     /// Returns the records in the files and in memory, as spans that neither overlap nor touch.
-    fn held(&self) -> Vec<Span> {
+    fn held(&self) -> Vec<OffsetSpan> {
         let (front, back) = self.recent.as_slices();
         let runs = [front, back].into_iter().flat_map(|batches| batches.chunk_by(|a, b| a.end.offset == b.first()));
-        let recent = runs.filter_map(|run| Some(Span { first: run.first()?.first(), end: run.last()?.end.offset }));
-        let mut held: Vec<Span> = self.in_files.iter().copied().chain(recent).collect();
+        let recent =
+            runs.filter_map(|run| Some(OffsetSpan { first: run.first()?.first(), end: run.last()?.end.offset }));
+        let mut held: Vec<OffsetSpan> = self.in_files.iter().copied().chain(recent).collect();
         held.sort_by_key(|span| span.first);
         held.dedup_by(|next, last| {
             let joins = next.first <= last.end;
@@ -365,7 +366,7 @@ impl LocalLog {
 
     /// Returns a record's history for the given group.
     #[must_use]
-    pub fn provisional_history(&self, group: &str, &(offset, _, ref record): &Row) -> ProvisionalHistory {
+    pub fn provisional_history(&self, group: &str, &(offset, _, ref record): &EncodedRecord) -> ProvisionalHistory {
         // A record in the log lists the groups that are done with it, but a record in the outbox does not.
         match self.provisional.place_of(offset, record) {
             Some(place) => {
@@ -415,6 +416,6 @@ impl LocalLog {
     }
 }
 
-fn bytes_of(batch: &Batch) -> usize {
-    size_of::<Batch>() + batch.records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum::<usize>()
+fn bytes_of(batch: &LogBatch) -> usize {
+    size_of::<LogBatch>() + batch.records.iter().map(|record| record.len() + RECORD_OVERHEAD_BYTES).sum::<usize>()
 }

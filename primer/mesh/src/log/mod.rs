@@ -1,6 +1,6 @@
 //! Replicated logs. Rules V1 to V6 and R1 to R10 are explained in `docs/internals/log-proof.md`.
 //!
-//! The [`Register`] reaches consensus on the directory, which lists each log's chain. A [`LogReplica`] holds the
+//! The [`PaxosRegister`] reaches consensus on the directory, which lists each log's chain. A [`LogReplica`] holds the
 //! batches that are not committed yet. [`LogNode`] combines the two for one node. Committed records live in a
 //! [`LocalLog`] or in the host's files, and are what reading, dispatching and retention operate on.
 
@@ -33,10 +33,10 @@ pub use self::{
     directory::Amendment,
     entries::{Entries, GAP, GROUP, TRIM},
     generations::Generations,
-    incarnations::{ClusterSnapshot, Incarnations, Reach},
+    incarnations::{ClusterSnapshot, Incarnations, ReachableNodes},
     local_log::{Divergence, LocalLog, ProvisionalHistory},
     node::{DurableWrites, LogNode},
-    paxos::Register,
+    paxos::PaxosRegister,
     placement::{LogPeer, LogView},
     replica::{AdmittedRequest, LogReplica, ReplicaRejection, ReplicaWrite, StoredReplica},
 };

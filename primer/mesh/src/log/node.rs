@@ -14,10 +14,10 @@ use primer_core::time::ClusterTime;
 use super::{
     directory::Amendment,
     limits::{AMENDMENT_MS, FORCED_OFFSET_STEP, PROPOSAL_PAUSE_MS, RESEND_MS},
-    paxos::Register,
+    paxos::PaxosRegister,
     placement::{LogPeer, LogView},
     replica::{LogReplica, ReplicaWrite, StoredReplica},
-    wire::{Batch, Directory, HardState, Incarnation, Layout, LogId, Packet, Rank, Vote, Voter},
+    wire::{Directory, DirectoryRank, HardState, IncarnationId, LogBatch, LogId, LogLayout, LogPacket, Vote, Voter},
 };
 
 /// Changes to the durable state.
@@ -34,22 +34,22 @@ pub struct DurableWrites {
 /// The state machine for all logs on one node.
 #[derive(Debug)]
 pub struct LogNode {
-    own: Incarnation,
-    register: Register,
-    orphans: Vec<Layout>,
+    own: IncarnationId,
+    register: PaxosRegister,
+    orphans: Vec<LogLayout>,
     replicas: BTreeMap<LogId, LogReplica>,
     view: LogView,
     /// Rank and voters of the last directory applied to the replicas.
-    applied: (Rank, Vec<Incarnation>),
+    applied: (DirectoryRank, Vec<IncarnationId>),
     /// Pending amendments, each with its deadline.
     amendments: Vec<(Amendment, u64)>,
     propose_at_ms: u64,
     attempts: u32,
     /// The rank of each other node's directory.
-    ranks: BTreeMap<Incarnation, Rank>,
+    ranks: BTreeMap<IncarnationId, DirectoryRank>,
     /// When each node may next be asked for its rank.
-    ask_at_ms: BTreeMap<Incarnation, u64>,
-    packets: BTreeMap<Incarnation, Packet>,
+    ask_at_ms: BTreeMap<IncarnationId, u64>,
+    packets: BTreeMap<IncarnationId, LogPacket>,
     /// Logs that received input during this turn.
     touched: BTreeSet<LogId>,
     has_new_hard_state: bool,
@@ -61,14 +61,14 @@ impl LogNode {
     #[must_use]
     pub fn new(
         now_ms: u64,
-        own: Incarnation,
+        own: IncarnationId,
         start: u64,
         hard_state: HardState,
         stored: BTreeMap<LogId, StoredReplica>,
     ) -> Self {
         let mut node = Self {
             own,
-            register: Register::new(own, start, hard_state.voter),
+            register: PaxosRegister::new(own, start, hard_state.voter),
             orphans: hard_state.orphans,
             replicas: stored.into_iter().map(|(id, replica)| (id, LogReplica::new(own, replica))).collect(),
             view: LogView::default(),
@@ -89,9 +89,9 @@ impl LogNode {
     }
 
     /// Continues as a new incarnation, which is in no chain and has no vote (R7).
-    pub fn begin_incarnation(&mut self, own: Incarnation, start: u64) {
+    pub fn begin_incarnation(&mut self, own: IncarnationId, start: u64) {
         self.own = own;
-        self.register = Register::new(own, start, self.register.voter().clone());
+        self.register = PaxosRegister::new(own, start, self.register.voter().clone());
         self.packets.clear();
         self.replicas.values_mut().for_each(|replica| replica.begin_incarnation(own));
         self.touched.extend(self.replicas.keys());
@@ -103,7 +103,7 @@ impl LogNode {
         let mut decided = self.directory().clone();
         decided.rank.version = 0;
         self.applied.0 = decided.rank;
-        self.register = Register::new(self.own, start, Voter { decided, ..Voter::default() });
+        self.register = PaxosRegister::new(self.own, start, Voter { decided, ..Voter::default() });
         self.amendments.clear();
         self.ask_at_ms.clear();
         self.has_new_hard_state = true;
@@ -118,7 +118,7 @@ impl LogNode {
 
     /// Adopts a log of which only the records at the offsets `held` remain. The log continues with a forced range,
     /// because records after the last one may already have been handed out.
-    pub fn adopt_records(&mut self, mut layout: Layout, held: &[Range<u64>]) {
+    pub fn adopt_records(&mut self, mut layout: LogLayout, held: &[Range<u64>]) {
         let end = held.last().map_or(0, |last| last.end);
         layout.epoch = (end / FORCED_OFFSET_STEP) << 32;
         layout.close(None, vec![self.own]);
@@ -139,7 +139,8 @@ impl LogNode {
     /// have made decisions that this node does not know about.
     pub fn promote(&mut self, now_ms: u64, now: ClusterTime) {
         let mut next = Directory { voters: vec![self.own], founder: self.own, ..self.directory().clone() };
-        next.rank = Rank { is_shared: true, era: now.as_ms().max(next.rank.era.saturating_add(1)), ..next.rank };
+        next.rank =
+            DirectoryRank { is_shared: true, era: now.as_ms().max(next.rank.era.saturating_add(1)), ..next.rank };
         for layout in &mut next.logs {
             let replica = layout.chain.iter().copied().find(|replica| self.view.get(*replica).is_some());
             let survivor = replica.or_else(|| self.view.chain(layout, |_| true).first().copied()).unwrap_or(self.own);
@@ -155,7 +156,7 @@ impl LogNode {
     #[must_use]
     pub fn must_promote(&self) -> bool {
         let directory = self.directory();
-        let has_ended = |incarnation: &Incarnation| self.view.ended.contains(incarnation);
+        let has_ended = |incarnation: &IncarnationId| self.view.ended.contains(incarnation);
         if directory.voters.is_empty() || directory.is_majority(|voter| !has_ended(&voter)) || !self.is_spread() {
             return false;
         }
@@ -189,7 +190,7 @@ impl LogNode {
     }
 
     /// Handles a packet that was sent to this incarnation.
-    pub fn handle_packet(&mut self, now_ms: u64, from: Incarnation, packet: Packet) {
+    pub fn handle_packet(&mut self, now_ms: u64, from: IncarnationId, packet: LogPacket) {
         packet.directory.into_iter().for_each(|directory| self.learn(now_ms, directory));
         if self.ranks.insert(from, packet.rank).is_none() {
             self.ask_at_ms.remove(&from);
@@ -284,7 +285,7 @@ impl LogNode {
     }
 
     /// Returns the packets to send. Call this only after all writes are durable.
-    pub fn send(&mut self, now_ms: u64) -> BTreeMap<Incarnation, Packet> {
+    pub fn send(&mut self, now_ms: u64) -> BTreeMap<IncarnationId, LogPacket> {
         let mut parts = Vec::new();
         let mut packets = std::mem::take(&mut self.packets);
         for id in &self.touched {
@@ -311,7 +312,7 @@ impl LogNode {
     }
 
     /// Ends the turn. Returns the logs that received input, each with its newly committed batches.
-    pub fn take_commits(&mut self) -> Vec<(LogId, Vec<Batch>)> {
+    pub fn take_commits(&mut self) -> Vec<(LogId, Vec<LogBatch>)> {
         let touched = std::mem::take(&mut self.touched).into_iter();
         touched.filter_map(|id| Some((id, std::mem::take(&mut self.replicas.get_mut(&id)?.commits)))).collect()
     }
@@ -324,7 +325,7 @@ impl LogNode {
 
     /// Returns the logs from an earlier directory that the current one has not adopted yet.
     #[must_use]
-    pub fn orphans(&self) -> &[Layout] {
+    pub fn orphans(&self) -> &[LogLayout] {
         &self.orphans
     }
 
@@ -361,7 +362,7 @@ impl LogNode {
         self.vote(now_ms, own);
     }
 
-    fn vote(&mut self, now_ms: u64, mut votes: VecDeque<(Incarnation, Vote)>) {
+    fn vote(&mut self, now_ms: u64, mut votes: VecDeque<(IncarnationId, Vote)>) {
         while let Some((from, vote)) = votes.pop_front() {
             self.has_new_hard_state |= !vote.is_answer;
             let next = self.register.handle(from, vote);
@@ -371,7 +372,7 @@ impl LogNode {
     }
 
     /// Adds votes for other nodes to their packets, and returns the votes addressed to this node.
-    fn address(&mut self, votes: Vec<(Incarnation, Vote)>) -> VecDeque<(Incarnation, Vote)> {
+    fn address(&mut self, votes: Vec<(IncarnationId, Vote)>) -> VecDeque<(IncarnationId, Vote)> {
         let (own, others): (VecDeque<_>, _) = votes.into_iter().partition(|(to, _)| *to == self.own);
         others.into_iter().for_each(|(to, vote)| self.packets.entry(to).or_default().votes.push(vote));
         own

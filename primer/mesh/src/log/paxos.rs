@@ -1,16 +1,16 @@
 //! The directory register. Each version is decided by one instance of single-decree Paxos (Lamport, "Paxos Made
 //! Simple") among the voters named in the previous version (V1).
 //!
-//! The caller must make [`Register::voter`] durable before sending any vote (V2), and is responsible for spreading
+//! The caller must make [`PaxosRegister::voter`] durable before sending any vote (V2), and is responsible for spreading
 //! decisions.
 
 use std::collections::BTreeSet;
 
-use super::wire::{Ballot, Directory, Incarnation, Rank, Vote, Voter};
+use super::wire::{Ballot, Directory, DirectoryRank, IncarnationId, Vote, Voter};
 
 /// One node's voter and proposer.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Register {
+pub struct PaxosRegister {
     voter: Voter,
     /// This process's latest ballot, carrying the highest round seen.
     ballot: Ballot,
@@ -23,13 +23,13 @@ struct ProposalAttempt {
     /// The ballot in which a voter previously accepted `value`.
     accepted_in: Ballot,
     is_second_phase: bool,
-    answered: BTreeSet<Incarnation>,
+    answered: BTreeSet<IncarnationId>,
 }
 
-impl Register {
+impl PaxosRegister {
     /// Creates a process's register. `start` must differ from that of every earlier process of this incarnation.
     #[must_use]
-    pub const fn new(incarnation: Incarnation, start: u64, voter: Voter) -> Self {
+    pub const fn new(incarnation: IncarnationId, start: u64, voter: Voter) -> Self {
         Self { voter, ballot: Ballot { round: 0, incarnation, start }, attempt: None }
     }
 
@@ -46,7 +46,7 @@ impl Register {
     }
 
     /// Starts an attempt to decide the next version, abandoning any earlier attempt. Returns the votes to send.
-    pub fn propose(&mut self, mut value: Directory) -> Vec<(Incarnation, Vote)> {
+    pub fn propose(&mut self, mut value: Directory) -> Vec<(IncarnationId, Vote)> {
         value.rank.version = self.rank().version.saturating_add(1);
         self.ballot.round = self.ballot.round.max(self.voter.promised.round).saturating_add(1);
         self.attempt = Some(ProposalAttempt {
@@ -59,7 +59,7 @@ impl Register {
     }
 
     /// Handles a vote, which may be this node's own. Returns the votes to send.
-    pub fn handle(&mut self, from: Incarnation, vote: Vote) -> Vec<(Incarnation, Vote)> {
+    pub fn handle(&mut self, from: IncarnationId, vote: Vote) -> Vec<(IncarnationId, Vote)> {
         if vote.base != self.rank() {
             return Vec::new(); // V5
         }
@@ -74,7 +74,7 @@ impl Register {
 
     /// Returns the rank of the latest known decision.
     #[must_use]
-    pub const fn rank(&self) -> Rank {
+    pub const fn rank(&self) -> DirectoryRank {
         self.voter.decided.rank
     }
 
@@ -100,7 +100,7 @@ impl Register {
     /// Any two majorities share a voter, so if a lower ballot decided a value, the first phase learns of it as the
     /// value with the highest `accepted_in`. The proposer then proposes that value instead of its own (V4), so
     /// competing proposers reach the same decision. Timeouts and clocks only affect liveness.
-    fn on_answer(&mut self, from: Incarnation, answer: Vote) -> Vec<(Incarnation, Vote)> {
+    fn on_answer(&mut self, from: IncarnationId, answer: Vote) -> Vec<(IncarnationId, Vote)> {
         if answer.ballot > self.ballot {
             self.ballot.round = answer.ballot.round;
             self.attempt = None;
@@ -127,7 +127,7 @@ impl Register {
         self.ask_voters(Some(value))
     }
 
-    fn ask_voters(&self, value: Option<Directory>) -> Vec<(Incarnation, Vote)> {
+    fn ask_voters(&self, value: Option<Directory>) -> Vec<(IncarnationId, Vote)> {
         let vote =
             Vote { base: self.rank(), ballot: self.ballot, is_second_phase: value.is_some(), value, ..Vote::default() };
         self.voter.decided.voters.iter().map(|voter| (*voter, vote.clone())).collect()

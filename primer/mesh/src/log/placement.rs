@@ -1,9 +1,9 @@
 //! Chooses replicas and voters among the responsive nodes. An incorrect view can cost time, but never compromises
 //! safety.
 
-use super::wire::{Directory, Incarnation, Layout};
+use super::wire::{Directory, IncarnationId, LogLayout};
 use crate::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     id::NodeId,
     limits::{GRACE_PERIOD_MS, LARGE_BACKLOG_MESSAGES},
 };
@@ -12,7 +12,7 @@ use crate::{
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LogPeer {
     /// The incarnation of the node's storage.
-    pub incarnation: Incarnation,
+    pub incarnation: IncarnationId,
     /// The node's start number, so that a restart changes the view.
     pub start: u64,
     /// The site where the node is located.
@@ -39,7 +39,7 @@ pub struct LogView {
     /// Silent nodes within their grace period.
     pub absent: Vec<LogPeer>,
     /// Incarnations that have permanently ended.
-    pub ended: Vec<Incarnation>,
+    pub ended: Vec<IncarnationId>,
     /// False shortly after startup, while missing nodes may still be about to connect.
     pub is_settled: bool,
     /// True while a new member is about to appear in `peers`.
@@ -51,7 +51,7 @@ pub struct LogView {
 impl LogView {
     /// Returns the given node if it is responsive.
     #[must_use]
-    pub fn get(&self, incarnation: Incarnation) -> Option<&LogPeer> {
+    pub fn get(&self, incarnation: IncarnationId) -> Option<&LogPeer> {
         self.peers.iter().find(|peer| peer.incarnation == incarnation)
     }
 
@@ -60,7 +60,7 @@ impl LogView {
     ///
     /// The first node becomes the head. Replicas keep their order, so the head only changes when it must. The result is
     /// just a proposal: nodes may compute different chains, and only the one in the directory is authoritative.
-    pub fn chain(&self, layout: &Layout, is_usable: impl Fn(Incarnation) -> bool) -> Vec<Incarnation> {
+    pub fn chain(&self, layout: &LogLayout, is_usable: impl Fn(IncarnationId) -> bool) -> Vec<IncarnationId> {
         let view = self.candidates(layout, is_usable);
         let copies = layout.copies as usize;
         let place = |node: &NodeId| layout.chain.iter().position(|replica| *replica == node.0).unwrap_or(usize::MAX);
@@ -77,7 +77,7 @@ impl LogView {
     /// A stand-in replica does not fetch a large backlog during the grace period. It stays in the chain briefly after
     /// the usual replica returns.
     #[must_use]
-    pub fn may_fetch(&self, layout: &Layout, replica: Incarnation, records: u64, waited_ms: u64) -> bool {
+    pub fn may_fetch(&self, layout: &LogLayout, replica: IncarnationId, records: u64, waited_ms: u64) -> bool {
         if records < LARGE_BACKLOG_MESSAGES || waited_ms >= GRACE_PERIOD_MS {
             return true;
         }
@@ -87,7 +87,7 @@ impl LogView {
 
     /// Returns true if all of a log's replicas are responsive but the log belongs on different nodes.
     #[must_use]
-    pub fn is_misplaced(&self, layout: &Layout) -> bool {
+    pub fn is_misplaced(&self, layout: &LogLayout) -> bool {
         let is_whole = layout.chain.iter().all(|replica| self.get(*replica).is_some());
         is_whole && self.chain(layout, |_| true) != layout.chain
     }
@@ -99,9 +99,9 @@ impl LogView {
     /// With three or more voters, none is removed for being silent, because it may return. The current voters decide on
     /// the change (V1), so a minority cannot make itself the majority.
     #[must_use]
-    pub fn voters(&self, directory: &Directory) -> Vec<Incarnation> {
+    pub fn voters(&self, directory: &Directory) -> Vec<IncarnationId> {
         let staying = || self.peers.iter().filter(|peer| !peer.is_draining);
-        let mut voters: Vec<Incarnation> =
+        let mut voters: Vec<IncarnationId> =
             directory.voters.iter().copied().filter(|incarnation| !self.ended.contains(incarnation)).collect();
         while voters.len() < self.voters_max
             && let Some(best) = staying()
@@ -128,7 +128,7 @@ impl LogView {
     }
 
     /// Moves a vote from a zone that has two to a zone that has none, provided that all voters are responsive.
-    fn spread(&self, voters: &mut [Incarnation]) {
+    fn spread(&self, voters: &mut [IncarnationId]) {
         let Some(present) = voters.iter().map(|voter| self.get(*voter)).collect::<Option<Vec<_>>>() else { return };
         let second = (1..voters.len()).rfind(|at| self.has_zone(&voters[..*at], present[*at]));
         let is_wanted = |peer: &&LogPeer| !peer.is_draining && !peer.is_program && !self.has_zone(voters, peer);
@@ -139,7 +139,7 @@ impl LogView {
     }
 
     /// Returns the view from which a log's replicas are chosen, using incarnations in place of node IDs.
-    fn candidates(&self, layout: &Layout, is_usable: impl Fn(Incarnation) -> bool) -> View {
+    fn candidates(&self, layout: &LogLayout, is_usable: impl Fn(IncarnationId) -> bool) -> ClusterView {
         let candidate = |peer: &LogPeer| Candidate {
             node: NodeId(peer.incarnation),
             zone: peer.zone.clone(),
@@ -151,14 +151,14 @@ impl LogView {
             ..Candidate::default()
         };
         let usable = self.peers.iter().filter(|peer| !peer.is_witness && is_usable(peer.incarnation));
-        View {
+        ClusterView {
             nodes: usable.map(candidate).collect(),
             absent: self.absent.iter().map(candidate).collect(),
-            ..View::default()
+            ..ClusterView::default()
         }
     }
 
-    fn has_zone(&self, chosen: &[Incarnation], peer: &LogPeer) -> bool {
+    fn has_zone(&self, chosen: &[IncarnationId], peer: &LogPeer) -> bool {
         chosen.iter().filter_map(|incarnation| self.get(*incarnation)).any(|other| other.zone == peer.zone)
     }
 }

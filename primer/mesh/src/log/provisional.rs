@@ -19,10 +19,10 @@ use std::{
 use primer_core::queue::Position;
 
 use super::{
-    encoded::{self, Row},
+    encoded::{self, EncodedRecord},
     query::{ProvisionalOnly, ProvisionalPlace},
     replica::LogReplica,
-    wire::{Append, Batch, Bytes, Mark, Message as _, Progress},
+    wire::{AppendRequest, Bytes, GroupProgress, LogBatch, LogMark, Message as _},
 };
 
 /// The lowest provisional offset. No log ever reaches it.
@@ -47,7 +47,7 @@ pub struct SeenRecords {
 
 /// State of one log's provisional readers and groups.
 #[derive(Debug, Default)]
-pub struct Provisional {
+pub struct ProvisionalState {
     /// The key and random ID of the outbox that has been read. A later queue with the same name reuses its positions.
     outbox: Option<(OutboxKey, u64)>,
     pub(super) groups: BTreeMap<String, ProvisionalGroup>,
@@ -72,18 +72,18 @@ struct UnansweredRequest {
 /// Uncommitted batches found at startup, kept until the log commits or discards them.
 #[derive(Debug)]
 struct RestoredTail {
-    committed: Mark,
-    batches: Vec<Batch>,
+    committed: LogMark,
+    batches: Vec<LogBatch>,
 }
 
 /// A group that this node dispatches while the log is unreachable.
 #[derive(Debug)]
 pub(super) struct ProvisionalGroup {
     /// The end of the log when the dispatcher started. The dispatcher is outdated once the log advances.
-    pub(super) base: Mark,
-    pub(super) progress: Progress,
+    pub(super) base: LogMark,
+    pub(super) progress: GroupProgress,
     /// Progress of the last outdated dispatcher that had reached the outbox.
-    pub(super) earlier: Option<Progress>,
+    pub(super) earlier: Option<GroupProgress>,
     /// True if the group skipped log records that were unavailable.
     pub(super) has_overtaken: bool,
 }
@@ -91,12 +91,13 @@ pub(super) struct ProvisionalGroup {
 impl ProvisionalGroup {
     /// Returns true if the group has acknowledged the record at a provisional offset.
     fn has_acknowledged(&self, offset: u64) -> bool {
-        let has_done = |progress: &Progress| offset < progress.next && progress.pending.binary_search(&offset).is_err();
+        let has_done =
+            |progress: &GroupProgress| offset < progress.next && progress.pending.binary_search(&offset).is_err();
         has_done(&self.progress) || self.earlier.as_ref().is_some_and(has_done)
     }
 
     /// Returns the furthest progress that reached the provisional records, for use by the next dispatcher.
-    pub(super) fn into_earlier(self) -> Option<Progress> {
+    pub(super) fn into_earlier(self) -> Option<GroupProgress> {
         self.earlier
             .into_iter()
             .chain([self.progress])
@@ -111,7 +112,7 @@ pub struct OutboxRows {
     /// The first offset that the read found, which may precede the requested ones.
     pub oldest: u64,
     /// The requested records, with their provisional offsets.
-    pub rows: Vec<Row>,
+    pub rows: Vec<EncodedRecord>,
 }
 
 impl OutboxRows {
@@ -133,7 +134,7 @@ impl OutboxRows {
 #[derive(Debug)]
 pub struct OutboxPage {
     /// The provisional offset, timestamp and bytes of each record. Never empty.
-    pub rows: Vec<Row>,
+    pub rows: Vec<EncodedRecord>,
     /// Everything the reader has seen, including this page.
     pub seen: SeenRecords,
 }
@@ -165,15 +166,15 @@ impl SeenRecords {
         Some(Self { outbox, offsets: first..end })
     }
 
-    /// Returns true if the log record with this former [outbox position](Provisional::place_of) has been seen.
+    /// Returns true if the log record with this former [outbox position](ProvisionalState::place_of) has been seen.
     #[must_use]
     pub fn has(&self, place: &ProvisionalPlace) -> bool {
         place.outbox == self.outbox && self.offsets.contains(&place.offset)
     }
 }
 
-impl Provisional {
-    pub(super) fn restore_tail(&mut self, committed: Mark, batches: Vec<Batch>) {
+impl ProvisionalState {
+    pub(super) fn restore_tail(&mut self, committed: LogMark, batches: Vec<LogBatch>) {
         let has_records = batches.iter().any(|batch| !batch.records.is_empty());
         self.tail = has_records.then_some(RestoredTail { committed, batches });
     }
@@ -184,7 +185,7 @@ impl Provisional {
     }
 
     /// Records that a request is in the outbox even though the head may have accepted it.
-    pub fn record_unanswered(&mut self, request: &Append, outbox: OutboxKey, position: Position) {
+    pub fn record_unanswered(&mut self, request: &AppendRequest, outbox: OutboxKey, position: Position) {
         let numbers = request.number..request.number + request.records.len() as u64;
         self.unanswered = Some(UnansweredRequest { appender: request.appender, numbers, outbox, position });
     }
@@ -192,7 +193,7 @@ impl Provisional {
     /// Works out the outbox positions of an unanswered request that the log accepted after all. This is only possible
     /// now, while the request is still in the outbox, because a later dispatcher skips its offsets as if they were
     /// done.
-    pub(super) fn handle_commit(&mut self, batch: &Batch) {
+    pub(super) fn handle_commit(&mut self, batch: &LogBatch) {
         let Some(request) =
             self.unanswered.take_if(|unanswered| batch.is_request(unanswered.appender, &unanswered.numbers))
         else {
@@ -232,9 +233,10 @@ impl Provisional {
 
     /// Returns the progress that a group started during an outage has made on the records in the log itself.
     #[must_use]
-    pub fn progress_in_log(&self, group: &str) -> Option<Progress> {
+    pub fn progress_in_log(&self, group: &str) -> Option<GroupProgress> {
         let ProvisionalGroup { base, progress, .. } = self.groups.get(group).filter(|group| !group.has_overtaken)?;
-        let mut progress = Progress { next: progress.next.min(base.offset), horizon: base.offset, ..progress.clone() };
+        let mut progress =
+            GroupProgress { next: progress.next.min(base.offset), horizon: base.offset, ..progress.clone() };
         progress.pending.retain(|offset| *offset < base.offset);
         progress.tried.retain(|tried| tried.offset < base.offset);
         Some(progress)
@@ -242,7 +244,7 @@ impl Provisional {
 
     /// Returns the records of the restored tail, with their provisional offsets.
     #[must_use]
-    pub fn tail_rows(&self) -> Vec<Row> {
+    pub fn tail_rows(&self) -> Vec<EncodedRecord> {
         let rows = encoded::rows(self.tail.iter().flat_map(|tail| &tail.batches));
         rows.zip(PROVISIONAL_OFFSETS_FROM..).map(|((_, unix_ms, record), offset)| (offset, unix_ms, record)).collect()
     }
@@ -274,7 +276,12 @@ impl Provisional {
     }
 
     /// Returns the records in the given outbox requests, starting at offset `from` and timestamped with `unix_ms`.
-    pub fn handle_read(&mut self, unix_ms: u64, requests: Vec<(Position, Append)>, from: u64) -> Option<OutboxRows> {
+    pub fn handle_read(
+        &mut self,
+        unix_ms: u64,
+        requests: Vec<(Position, AppendRequest)>,
+        from: u64,
+    ) -> Option<OutboxRows> {
         let oldest = offset_of(requests.first()?.0);
         let mut rows = Vec::new();
         for (position, request) in requests {
@@ -293,7 +300,7 @@ impl Provisional {
 
     /// Tags the records of the request at `position` with their outbox positions, if anyone has read the outbox. The
     /// added bytes are deducted from `room`. Records whose tags don't fit are left untagged and are delivered twice.
-    pub fn mark(&self, key: OutboxKey, position: Position, request: &mut Append, room: &mut usize) {
+    pub fn mark(&self, key: OutboxKey, position: Position, request: &mut AppendRequest, room: &mut usize) {
         let Some(outbox) = self.known_outbox_number(key) else { return };
         for (offset, submission) in (offset_of(position)..).zip(&mut request.records) {
             let Some(place) = self.place(outbox, offset) else { continue };
@@ -332,7 +339,7 @@ pub const fn first_request(from: u64) -> Position {
 }
 
 /// Removes the records from a restored tail that are also queued in the given outbox requests.
-pub fn remove_waiting(tail: &mut Vec<Row>, requests: &[(Position, Append)]) {
+pub fn remove_waiting(tail: &mut Vec<EncodedRecord>, requests: &[(Position, AppendRequest)]) {
     let records = requests.iter().flat_map(|(_, request)| &request.records);
     let waiting: BTreeSet<Bytes> =
         records.map(|submission| encoded::without_publish_time(&submission.record)).collect();

@@ -3,8 +3,11 @@
 use std::ops::Range;
 
 use super::{
-    encoded::Row,
-    wire::{Append, Bytes, Generation, Incarnation, LogId, Message, Packet, Progress, Put, Receipt},
+    encoded::EncodedRecord,
+    wire::{
+        AppendReceipt, AppendRequest, Bytes, Generation, GroupProgress, IncarnationId, LogId, LogPacket, Message,
+        PutRequest,
+    },
 };
 use crate::queue::wire::VerdictKind;
 
@@ -20,7 +23,7 @@ pub mod fault {
 
 /// A record without its offset and timestamp.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Content {
+pub struct RecordContent {
     /// Topic, properties and payload, as in `primer_core::message_bytes`.
     #[prost(bytes = "bytes", tag = "1")]
     pub message: Bytes,
@@ -42,7 +45,7 @@ pub struct Content {
     pub provisional: Option<ProvisionalPlace>,
 }
 
-/// Only the [`Content::published_unix_ms`] field, so that it can be decoded without copying.
+/// Only the [`RecordContent::published_unix_ms`] field, so that it can be decoded without copying.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub struct PublishedOnly {
     /// The publish time, in milliseconds since 1970.
@@ -50,7 +53,7 @@ pub struct PublishedOnly {
     pub published_unix_ms: Option<u64>,
 }
 
-/// Only the [`Content::provisional`] field, so that it can be decoded without copying.
+/// Only the [`RecordContent::provisional`] field, so that it can be decoded without copying.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct ProvisionalOnly {
     /// The record's former outbox position.
@@ -74,36 +77,36 @@ pub struct ProvisionalPlace {
 
 /// A run of consecutive records. Also used as the body of a block.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Page {
+pub struct RecordPage {
     /// Offset of the first record.
     #[prost(uint64, tag = "1")]
     pub first: u64,
     /// Timestamp of each record, in milliseconds since 1970.
     #[prost(uint64, repeated, tag = "2")]
     pub unix_ms: Vec<u64>,
-    /// The records, each an encoded [`Content`].
+    /// The records, each an encoded [`RecordContent`].
     #[prost(bytes = "bytes", repeated, tag = "3")]
     pub records: Vec<Bytes>,
 }
 
 /// A message between two incarnations.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Frame {
+pub struct LogFrame {
     /// The sender's incarnation.
     #[prost(fixed64, tag = "1")]
-    pub from: Incarnation,
+    pub from: IncarnationId,
     /// The receiver's incarnation.
     #[prost(fixed64, tag = "2")]
-    pub to: Incarnation,
+    pub to: IncarnationId,
     /// A register or chain message.
     #[prost(message, optional, tag = "3")]
-    pub packet: Option<Packet>,
+    pub packet: Option<LogPacket>,
     /// A query from the sender.
     #[prost(message, optional, tag = "5")]
-    pub query: Option<Query>,
+    pub query: Option<LogQuery>,
     /// The answer to one of the receiver's queries.
     #[prost(message, optional, tag = "6")]
-    pub answer: Option<Answer>,
+    pub answer: Option<QueryAnswer>,
     /// True if the sender has seen a later state of the receiver's disk (R7).
     #[prost(bool, tag = "7")]
     pub is_outdated: bool,
@@ -120,16 +123,16 @@ pub struct Frame {
 
 /// A query or request for a log. If no operation is set, the answer contains the log's status.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Query {
+pub struct LogQuery {
     /// The log that the query is for.
     #[prost(fixed64, tag = "1")]
     pub log: LogId,
     /// Records to append.
     #[prost(message, optional, tag = "2")]
-    pub append: Option<Append>,
+    pub append: Option<AppendRequest>,
     /// Entry to change.
     #[prost(message, optional, tag = "3")]
-    pub put: Option<Put>,
+    pub put: Option<PutRequest>,
     /// Offset of the first record to return.
     #[prost(uint64, optional, tag = "4")]
     pub read: Option<u64>,
@@ -171,7 +174,7 @@ pub struct Pull {
     pub prefetch: u32,
     /// Verdicts on earlier deliveries.
     #[prost(message, repeated, tag = "4")]
-    pub verdicts: Vec<Verdict>,
+    pub verdicts: Vec<LogVerdict>,
     /// True if the consumer accepts no more records.
     #[prost(bool, tag = "5")]
     pub is_closed: bool,
@@ -187,12 +190,12 @@ pub struct Pull {
     /// Set in requests to the provisional dispatcher on the consumer's own node. Holds the progress to use if the log
     /// does not have the group yet.
     #[prost(message, optional, tag = "9")]
-    pub provisional: Option<Progress>,
+    pub provisional: Option<GroupProgress>,
 }
 
 /// A consumer's response to a delivery.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Verdict {
+pub struct LogVerdict {
     /// The consumer's random ID.
     #[prost(uint64, tag = "1")]
     pub consumer: u64,
@@ -215,25 +218,25 @@ pub struct Verdict {
 
 /// Answer to a query.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Answer {
+pub struct QueryAnswer {
     /// A [`fault`] code, or 0 on success.
     #[prost(uint32, tag = "1")]
     pub fault: u32,
     /// Result of an append or a put.
     #[prost(message, optional, tag = "2")]
-    pub receipt: Option<Receipt>,
+    pub receipt: Option<AppendReceipt>,
     /// The log's status on the answering node.
     #[prost(message, optional, tag = "3")]
     pub status: Option<Status>,
     /// Result of `read`.
     #[prost(message, optional, tag = "4")]
-    pub page: Option<Page>,
+    pub page: Option<RecordPage>,
     /// Result of `seek`.
     #[prost(uint64, optional, tag = "5")]
     pub found: Option<u64>,
     /// Result of a pull.
     #[prost(message, repeated, tag = "6")]
-    pub dispatches: Vec<Dispatch>,
+    pub dispatches: Vec<LogDispatch>,
     /// Length of the chain that committed an append. `None` in other answers.
     #[prost(uint32, optional, tag = "7")]
     pub copies: Option<u32>,
@@ -241,14 +244,14 @@ pub struct Answer {
 
 /// A record delivered to a consumer.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Dispatch {
+pub struct LogDispatch {
     /// Offset of the record.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
     /// The record's timestamp, in milliseconds since 1970.
     #[prost(uint64, tag = "2")]
     pub unix_ms: u64,
-    /// Encoded [`Content`].
+    /// Encoded [`RecordContent`].
     #[prost(bytes = "bytes", tag = "3")]
     pub record: Bytes,
     /// The delivery attempt, starting at 1.
@@ -279,10 +282,10 @@ pub struct Status {
     pub end: u64,
     /// The records that the node holds, in ascending order.
     #[prost(message, repeated, tag = "4")]
-    pub held: Vec<Span>,
+    pub held: Vec<OffsetSpan>,
     /// Offsets skipped by forced ranges.
     #[prost(message, repeated, tag = "5")]
-    pub gaps: Vec<Span>,
+    pub gaps: Vec<OffsetSpan>,
     /// Bytes in the files and in the store.
     #[prost(uint64, tag = "6")]
     pub bytes: u64,
@@ -308,7 +311,7 @@ pub struct Status {
 
 /// The half-open offset range from `first` to `end`.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Span {
+pub struct OffsetSpan {
     /// First offset.
     #[prost(uint64, tag = "1")]
     pub first: u64,
@@ -323,7 +326,7 @@ pub struct GroupStatus {
     /// The group's name and filter.
     #[prost(string, tag = "1")]
     pub name: String,
-    /// Encoded [`Progress`].
+    /// Encoded [`GroupProgress`].
     #[prost(bytes = "bytes", tag = "2")]
     pub progress: Bytes,
     /// Number of consumers. Only the head knows this.
@@ -331,7 +334,7 @@ pub struct GroupStatus {
     pub consumers: u32,
 }
 
-impl Verdict {
+impl LogVerdict {
     /// Creates a verdict. If `time_ms` is `None`, the default applies.
     #[must_use]
     pub fn new(consumer: u64, offset: u64, kind: VerdictKind, time_ms: Option<u64>) -> Self {
@@ -339,7 +342,7 @@ impl Verdict {
     }
 }
 
-impl Answer {
+impl QueryAnswer {
     /// Creates an answer with a [`fault`] code.
     #[must_use]
     pub fn failed(fault: u32) -> Self {
@@ -347,7 +350,7 @@ impl Answer {
     }
 }
 
-impl Page {
+impl RecordPage {
     /// Returns the offset just past the last record.
     #[must_use]
     pub const fn end(&self) -> u64 {
@@ -361,7 +364,7 @@ impl Page {
     }
 
     /// Returns the offset, timestamp and bytes of each record.
-    pub fn rows(self) -> impl Iterator<Item = Row> {
+    pub fn rows(self) -> impl Iterator<Item = EncodedRecord> {
         (self.first..self.end())
             .zip(self.unix_ms)
             .zip(self.records)
@@ -369,7 +372,7 @@ impl Page {
     }
 
     /// Gathers records into pages of about `bytes_max` bytes.
-    pub fn gather(rows: impl Iterator<Item = Row>, bytes_max: usize) -> impl Iterator<Item = Self> {
+    pub fn gather(rows: impl Iterator<Item = EncodedRecord>, bytes_max: usize) -> impl Iterator<Item = Self> {
         let mut rows = rows.peekable();
         std::iter::from_fn(move || {
             let mut page = Self { first: rows.peek()?.0, ..Self::default() };
@@ -386,7 +389,7 @@ impl Page {
     }
 }
 
-impl Span {
+impl OffsetSpan {
     /// Returns true if the span contains `offset`.
     #[must_use]
     pub const fn contains(self, offset: u64) -> bool {

@@ -18,8 +18,8 @@ use super::{
     },
     placement::LogView,
     wire::{
-        Append, Batch, Bytes, Checkpoint, ClosedRange, Duplicate, Entry, Incarnation, Layout, LogId, Mark, Message,
-        Part, Put, Receipt,
+        AppendReceipt, AppendRequest, Bytes, Checkpoint, ClosedRange, Duplicate, IncarnationId, LogBatch, LogId,
+        LogLayout, LogMark, Message, MetadataEntry, PutRequest, RangePart,
     },
 };
 use crate::wall_clock::WallTime;
@@ -32,7 +32,7 @@ pub struct StoredReplica {
     /// The entries as of the watermark.
     pub entries: Entries,
     /// The batches in the order they were written. The host may have removed those up to the watermark.
-    pub batches: Vec<Batch>,
+    pub batches: Vec<LogBatch>,
 }
 
 /// Changes to a [`StoredReplica`]. Everything but the batches must be written atomically; the batches may be written
@@ -44,11 +44,11 @@ pub struct ReplicaWrite {
     /// The replica's new epoch, fence and watermark.
     pub checkpoint: Checkpoint,
     /// Changed entries.
-    pub entries: Vec<Entry>,
+    pub entries: Vec<MetadataEntry>,
     /// If set, stored batches above this index are removed.
     pub discard_above: Option<u64>,
     /// New batches.
-    pub batches: Vec<Batch>,
+    pub batches: Vec<LogBatch>,
 }
 
 /// A request that the head has accepted. [`LogReplica::outcome`] reports when it is committed.
@@ -57,7 +57,7 @@ pub struct AdmittedRequest {
     epoch: u64,
     index: u64,
     /// The records' offsets, which become valid once the request is committed.
-    pub receipt: Receipt,
+    pub receipt: AppendReceipt,
 }
 
 /// Why a request was rejected without changing anything.
@@ -74,22 +74,22 @@ pub enum ReplicaRejection {
 /// Replica of a log.
 #[derive(Debug, Default)]
 pub struct LogReplica {
-    own: Incarnation,
-    pub(super) layout: Layout,
+    own: IncarnationId,
+    pub(super) layout: LogLayout,
     checkpoint: Checkpoint,
     pub(super) entries: Entries,
-    tail: VecDeque<Batch>,
+    tail: VecDeque<LogBatch>,
     pub(super) followers: Followers,
     pub(super) sealer: Sealer,
     /// Index of the last batch that was forwarded.
     forwarded: u64,
     must_confirm: bool,
     /// Sealers that are waiting for an answer.
-    sealers: BTreeSet<Incarnation>,
+    sealers: BTreeSet<IncarnationId>,
     pub(super) write: Option<ReplicaWrite>,
     /// Keys that have changed since the last write.
     changed: BTreeSet<String>,
-    pub(super) commits: Vec<Batch>,
+    pub(super) commits: Vec<LogBatch>,
     /// True after a restart, until the other replicas confirm that the range is still open.
     may_be_outdated: bool,
     /// True if the replica is missing batches that it had confirmed, in which case its incarnation must end.
@@ -97,7 +97,7 @@ pub struct LogReplica {
 }
 
 impl LogReplica {
-    pub(super) fn new(own: Incarnation, StoredReplica { checkpoint, entries, batches }: StoredReplica) -> Self {
+    pub(super) fn new(own: IncarnationId, StoredReplica { checkpoint, entries, batches }: StoredReplica) -> Self {
         let mut replica =
             Self { own, checkpoint, entries, must_confirm: true, may_be_outdated: true, ..Self::default() };
         let last = batches.iter().map(|batch| batch.end.index).max().unwrap_or(0);
@@ -110,15 +110,15 @@ impl LogReplica {
     }
 
     /// Creates a replica whose committed records are at the offsets `held`, in ascending order.
-    pub(super) fn from_recovered_records(own: Incarnation, held: &[Range<u64>]) -> Self {
+    pub(super) fn from_recovered_records(own: IncarnationId, held: &[Range<u64>]) -> Self {
         let mut replica = Self::new(own, StoredReplica::default());
         let Some((first, last)) = held.first().zip(held.last()) else { return replica };
-        replica.checkpoint.committed = Mark { index: last.end, offset: last.end, ..Mark::default() };
-        replica.apply(&Entry::of(TRIM, &first.start));
+        replica.checkpoint.committed = LogMark { index: last.end, offset: last.end, ..LogMark::default() };
+        replica.apply(&MetadataEntry::of(TRIM, &first.start));
         for (before, behind) in held.iter().zip(held.iter().skip(1)) {
             let forced_offset = behind.start / FORCED_OFFSET_STEP * FORCED_OFFSET_STEP;
             if before.end < forced_offset {
-                replica.apply(&Entry::of(format!("{GAP}{}", before.end), &forced_offset));
+                replica.apply(&MetadataEntry::of(format!("{GAP}{}", before.end), &forced_offset));
             }
         }
         replica.write.get_or_insert_default();
@@ -127,19 +127,19 @@ impl LogReplica {
 
     /// Returns the log's definition and ranges.
     #[must_use]
-    pub const fn layout(&self) -> &Layout {
+    pub const fn layout(&self) -> &LogLayout {
         &self.layout
     }
 
     /// Returns the watermark.
     #[must_use]
-    pub const fn committed(&self) -> Mark {
+    pub const fn committed(&self) -> LogMark {
         self.checkpoint.committed
     }
 
     /// Returns the mark just past the last batch.
     #[must_use]
-    pub fn end(&self) -> Mark {
+    pub fn end(&self) -> LogMark {
         self.tail.back().map_or(self.committed(), |batch| batch.end)
     }
 
@@ -163,7 +163,7 @@ impl LogReplica {
 
     /// Applies a decision: truncates the tail at its agreed end (R5), and joins the open range if this node is in the
     /// chain.
-    pub(super) fn adopt(&mut self, now_ms: u64, layout: &Layout) {
+    pub(super) fn adopt(&mut self, now_ms: u64, layout: &LogLayout) {
         let held_up_above = self.followers.held_up_above;
         if layout.epoch != self.layout.epoch {
             self.followers = Followers::default();
@@ -183,8 +183,8 @@ impl LogReplica {
         let committed = self.committed();
         if let Some(offset) = layout.forced_offset() {
             let offset = offset.max(committed.offset);
-            self.apply(&Entry::of(format!("{GAP}{}", committed.offset), &offset));
-            self.checkpoint.committed = Mark { index: offset.max(committed.index), offset, ..committed };
+            self.apply(&MetadataEntry::of(format!("{GAP}{}", committed.offset), &offset));
+            self.checkpoint.committed = LogMark { index: offset.max(committed.index), offset, ..committed };
         } else if layout.chain.len() > 1
             && layout.closed.last().and_then(|last| last.end).unwrap_or_default() != committed
         {
@@ -224,7 +224,7 @@ impl LogReplica {
 
     /// Continues as a new incarnation. A head running on an old disk may have created batches that differ from the
     /// log's.
-    pub(super) fn begin_incarnation(&mut self, own: Incarnation) {
+    pub(super) fn begin_incarnation(&mut self, own: IncarnationId) {
         self.own = own;
         self.is_broken = false;
         self.checkpoint.epoch = 0;
@@ -250,7 +250,7 @@ impl LogReplica {
         self.tail.clear();
     }
 
-    pub(super) fn handle(&mut self, from: Incarnation, part: Part) {
+    pub(super) fn handle(&mut self, from: IncarnationId, part: RangePart) {
         if part.epoch != self.layout.epoch || self.is_broken {
             return;
         }
@@ -264,7 +264,7 @@ impl LogReplica {
         }
     }
 
-    fn on_append(&mut self, part: Part) {
+    fn on_append(&mut self, part: RangePart) {
         self.must_confirm |= part.asks || !part.batches.is_empty();
         self.is_broken = part.committed.index > self.end().index;
         if !self.differs_at(part.committed) {
@@ -275,7 +275,7 @@ impl LogReplica {
 
     /// Turns the replica into a fenced copy of the sealer's replica, keeping any batches beyond the sealer's end (R6,
     /// R10).
-    fn on_handover(&mut self, from: Incarnation, part: Part) {
+    fn on_handover(&mut self, from: IncarnationId, part: RangePart) {
         if self.differs_at(part.committed) && self.checkpoint.epoch == part.epoch {
             return;
         }
@@ -299,7 +299,7 @@ impl LogReplica {
     }
 
     /// Returns true if the replica has a different batch at `mark`'s index.
-    fn differs_at(&self, mark: Mark) -> bool {
+    fn differs_at(&self, mark: LogMark) -> bool {
         self.tail
             .iter()
             .map(|batch| batch.end)
@@ -308,7 +308,7 @@ impl LogReplica {
     }
 
     /// Appends the batches that continue the tail (R1, R8).
-    fn take_batches(&mut self, batches: Vec<Batch>) {
+    fn take_batches(&mut self, batches: Vec<LogBatch>) {
         for batch in batches {
             let end = self.end();
             if batch.end.index > end.index && batch.end == end.after(batch.end.unix_ms, &batch.records, &batch.entries)
@@ -318,7 +318,7 @@ impl LogReplica {
         }
     }
 
-    fn push(&mut self, batch: Batch) {
+    fn push(&mut self, batch: LogBatch) {
         self.write.get_or_insert_default().batches.push(batch.clone());
         self.tail.push_back(batch);
     }
@@ -332,32 +332,39 @@ impl LogReplica {
         }
     }
 
-    fn apply(&mut self, entry: &Entry) {
+    fn apply(&mut self, entry: &MetadataEntry) {
         self.entries.apply(entry);
         self.changed.insert(entry.key.clone());
     }
 
     pub(super) fn take_write(&mut self, log: LogId) -> Option<ReplicaWrite> {
         let write = self.write.take()?;
-        let entries =
-            std::mem::take(&mut self.changed).into_iter().map(|key| Entry { value: self.entries.get(&key), key });
+        let entries = std::mem::take(&mut self.changed)
+            .into_iter()
+            .map(|key| MetadataEntry { value: self.entries.get(&key), key });
         Some(ReplicaWrite { log, checkpoint: self.checkpoint, entries: entries.collect(), ..write })
     }
 
     /// Builds a message with the watermark and the batches after index `above`.
-    fn part(&self, above: u64) -> Part {
+    fn part(&self, above: u64) -> RangePart {
         let batches = self.tail.iter().filter(|batch| batch.end.index > above).cloned().collect();
-        Part { log: self.layout.id, epoch: self.layout.epoch, committed: self.committed(), batches, ..Part::default() }
+        RangePart {
+            log: self.layout.id,
+            epoch: self.layout.epoch,
+            committed: self.committed(),
+            batches,
+            ..RangePart::default()
+        }
     }
 
     /// Forwards and confirms batches, which must be durable by now (R2).
-    pub(super) fn send(&mut self, now_ms: u64, out: &mut Vec<(Incarnation, Part)>) {
+    pub(super) fn send(&mut self, now_ms: u64, out: &mut Vec<(IncarnationId, RangePart)>) {
         if self.is_open() && self.layout.chain.get(1..) == Some(&[self.own]) {
             self.commit(u64::MAX); // the second of two replicas knows that both have a batch
         }
-        let answer = Part { confirmed: Some(self.end()), ..self.part(u64::MAX) };
+        let answer = RangePart { confirmed: Some(self.end()), ..self.part(u64::MAX) };
         out.extend(
-            std::mem::take(&mut self.sealers).into_iter().map(|to| (to, Part { is_seal: true, ..answer.clone() })),
+            std::mem::take(&mut self.sealers).into_iter().map(|to| (to, RangePart { is_seal: true, ..answer.clone() })),
         );
         if !self.is_open() {
             return self.hand_over(now_ms, out);
@@ -392,7 +399,7 @@ impl LogReplica {
     pub fn append(
         &mut self,
         time: WallTime,
-        request: &Append,
+        request: &AppendRequest,
         entry_bytes_max: usize,
     ) -> Result<AdmittedRequest, ReplicaRejection> {
         self.check_head()?;
@@ -404,9 +411,9 @@ impl LogReplica {
             return Ok(self.admitted(last));
         }
         let known = usize::try_from(last.number.saturating_sub(request.number)).unwrap_or(usize::MAX);
-        let mut receipt = Receipt { number, unix_ms, offset: self.end().offset, duplicates: Vec::new() };
+        let mut receipt = AppendReceipt { number, unix_ms, offset: self.end().offset, duplicates: Vec::new() };
         let mut records = Vec::new();
-        let mut producers = BTreeMap::<String, Receipt>::new();
+        let mut producers = BTreeMap::<String, AppendReceipt>::new();
         for (place, submission) in (0..).zip(&request.records).skip(known) {
             if !submission.producer.is_empty() {
                 let key = format!("{PRODUCER}{}", submission.producer);
@@ -424,7 +431,7 @@ impl LogReplica {
                         let offset = receipt.offset + records.len() as u64;
                         producers.insert(
                             key,
-                            Receipt { number: submission.sequence, unix_ms, offset, duplicates: Vec::new() },
+                            AppendReceipt { number: submission.sequence, unix_ms, offset, duplicates: Vec::new() },
                         );
                     }
                 }
@@ -435,9 +442,9 @@ impl LogReplica {
             });
         }
         let mut entries = self.forgotten(time, entry_bytes_max);
-        entries.extend(producers.iter().map(|(key, receipt)| Entry::of(key, receipt)));
-        entries.extend((request.appender != 0).then(|| Entry::of(appender, &receipt)));
-        self.push(Batch { end: self.end().after(unix_ms, &records, &entries), records, entries });
+        entries.extend(producers.iter().map(|(key, receipt)| MetadataEntry::of(key, receipt)));
+        entries.extend((request.appender != 0).then(|| MetadataEntry::of(appender, &receipt)));
+        self.push(LogBatch { end: self.end().after(unix_ms, &records, &entries), records, entries });
         Ok(self.admitted(receipt))
     }
 
@@ -445,7 +452,7 @@ impl LogReplica {
     ///
     /// # Errors
     /// May fail with any [`ReplicaRejection`].
-    pub fn put(&mut self, Put { entry, expected }: &Put) -> Result<AdmittedRequest, ReplicaRejection> {
+    pub fn put(&mut self, PutRequest { entry, expected }: &PutRequest) -> Result<AdmittedRequest, ReplicaRejection> {
         self.check_head()?;
         let current = self.latest(&entry.key);
         let goes_back = entry.key == TRIM && u64::decode(&*entry.value).ok() < u64::decode(&*current).ok();
@@ -460,9 +467,9 @@ impl LogReplica {
                 return Err(ReplicaRejection::TooManyGroups);
             }
             let entries = vec![entry.clone()];
-            self.push(Batch { end: self.end().after(0, &[], &entries), records: Vec::new(), entries });
+            self.push(LogBatch { end: self.end().after(0, &[], &entries), records: Vec::new(), entries });
         }
-        Ok(self.admitted(Receipt::default()))
+        Ok(self.admitted(AppendReceipt::default()))
     }
 
     /// Returns `Some(true)` once a request is committed, `Some(false)` if it must be retried at the next head, and
@@ -492,7 +499,7 @@ impl LogReplica {
         self.may_be_outdated && self.layout.chain.len() > 1
     }
 
-    fn admitted(&self, receipt: Receipt) -> AdmittedRequest {
+    fn admitted(&self, receipt: AppendReceipt) -> AdmittedRequest {
         AdmittedRequest { epoch: self.layout.epoch, index: self.end().index, receipt }
     }
 
@@ -502,12 +509,12 @@ impl LogReplica {
         newest.map_or_else(|| self.entries.get(key), |entry| entry.value.clone())
     }
 
-    fn receipt(&self, key: &str) -> Option<Receipt> {
-        Receipt::decode(Some(self.latest(key)).filter(|value| !value.is_empty())?).ok()
+    fn receipt(&self, key: &str) -> Option<AppendReceipt> {
+        AppendReceipt::decode(Some(self.latest(key)).filter(|value| !value.is_empty())?).ok()
     }
 
     /// Returns removal entries for the producers and appenders that are too old or over the limit.
-    fn forgotten(&self, time: WallTime, bytes_max: usize) -> Vec<Entry> {
+    fn forgotten(&self, time: WallTime, bytes_max: usize) -> Vec<MetadataEntry> {
         let (count, bytes) = self.entries.size();
         if count <= PRODUCERS_MAX + 2 * APPENDERS_MAX
             && bytes <= bytes_max
@@ -516,7 +523,7 @@ impl LogReplica {
             return Vec::new();
         }
         let newest_first = |prefix| {
-            let mut all: Vec<_> = self.entries.with_prefix::<Receipt>(prefix).collect();
+            let mut all: Vec<_> = self.entries.with_prefix::<AppendReceipt>(prefix).collect();
             // Sort by offset, because after a clock has been ahead, all receipts share the same timestamp for a while.
             all.sort_by_key(|(_, last)| Reverse(last.offset));
             interleave_by_user(all.into_iter().map(|(name, last)| (last.unix_ms, format!("{prefix}{name}"))).collect())
@@ -531,10 +538,10 @@ impl LogReplica {
             let old = candidates.filter(|(place, (at_ms, _))| *place >= count_max || time.has_passed(*at_ms, kept_ms));
             keys.extend(old.map(|(_, (_, key))| key).filter(|key| self.latest(key) == self.entries.get(key)));
         }
-        keys.into_iter().map(|key| Entry { key, value: Bytes::new() }).collect()
+        keys.into_iter().map(|key| MetadataEntry { key, value: Bytes::new() }).collect()
     }
 
-    fn on_confirm(&mut self, from: Incarnation, end: Mark, committed: Mark) {
+    fn on_confirm(&mut self, from: IncarnationId, end: LogMark, committed: LogMark) {
         // Only this head has created batches in this range, and each one was durable before it was sent.
         self.is_broken = end.index > self.end().index || self.differs_at(end);
         if !self.is_broken {
@@ -553,7 +560,7 @@ impl LogReplica {
     }
 
     /// Propagates the watermark, and resends batches to replicas that have not confirmed them.
-    fn lead(&mut self, now_ms: u64, out: &mut Vec<(Incarnation, Part)>) {
+    fn lead(&mut self, now_ms: u64, out: &mut Vec<(IncarnationId, RangePart)>) {
         self.commit_confirmed();
         let end = self.end().index;
         let committed = self.committed().index;
@@ -571,7 +578,7 @@ impl LogReplica {
         for incarnation in self.layout.chain.iter().skip(1) {
             let known = self.followers.confirmed.get(incarnation).copied();
             if is_due && known != Some((end, committed)) {
-                out.push((*incarnation, Part { asks: true, ..self.part(known.unwrap_or_default().0) }));
+                out.push((*incarnation, RangePart { asks: true, ..self.part(known.unwrap_or_default().0) }));
             } else if has_advanced && self.layout.chain.len() > 2 {
                 out.push((*incarnation, self.part(u64::MAX)));
             }
@@ -596,7 +603,7 @@ impl LogReplica {
         }
         let Sealer { opened_ms, shunned, seal, .. } = &mut self.sealer;
         shunned.retain(|_, until_ms| now_ms < *until_ms);
-        if let Some(Seal { asked, copied, .. }) = seal {
+        if let Some(RangeSeal { asked, copied, .. }) = seal {
             let silent = asked.extract_if(.., |incarnation, (since_ms, _)| {
                 !copied.contains(incarnation) && now_ms >= *since_ms + STALL_MS
             });
@@ -604,7 +611,7 @@ impl LogReplica {
         }
         // A new replica blocks the log until it has answered, so a slow node is held back until its link recovers,
         // though not indefinitely while a copy is missing.
-        let stays = |incarnation: &Incarnation| view.get(*incarnation).is_some_and(|peer| !peer.is_draining);
+        let stays = |incarnation: &IncarnationId| view.get(*incarnation).is_some_and(|peer| !peer.is_draining);
         let staying = self.layout.chain.iter().filter(|incarnation| stays(incarnation)).count();
         let can_wait = staying >= self.layout.copies as usize || staying > 0 && now_ms < *opened_ms + SHUN_MS;
         let is_slow_newcomer = |incarnation| {
@@ -617,7 +624,7 @@ impl LogReplica {
         }
         if self.sealer.seal.is_none() && self.is_turn_to_seal(now_ms, view, &chain) {
             self.fence();
-            self.sealer.seal = Some(Seal { end: self.end(), ..Seal::default() });
+            self.sealer.seal = Some(RangeSeal { end: self.end(), ..RangeSeal::default() });
         }
         let seal = self.sealer.seal.as_mut()?;
         seal.chain = chain;
@@ -629,7 +636,7 @@ impl LogReplica {
     }
 
     /// Replicas take turns in chain order, so that sealers rarely compete.
-    fn is_turn_to_seal(&mut self, now_ms: u64, view: &LogView, best: &[Incarnation]) -> bool {
+    fn is_turn_to_seal(&mut self, now_ms: u64, view: &LogView, best: &[IncarnationId]) -> bool {
         let chain = &self.layout.chain;
         if !view.is_settled && chain.iter().any(|incarnation| view.get(*incarnation).is_none()) {
             return false;
@@ -648,14 +655,14 @@ impl LogReplica {
         now_ms >= *self.sealer.due_since_ms.get_or_insert(now_ms) + before as u64 * ROLL_PAUSE_MS
     }
 
-    fn hand_over(&mut self, now_ms: u64, out: &mut Vec<(Incarnation, Part)>) {
+    fn hand_over(&mut self, now_ms: u64, out: &mut Vec<(IncarnationId, RangePart)>) {
         let Some(mut seal) = self.sealer.seal.take() else { return };
         seal.copied.insert(self.own); // only now is the own tail durable
         for incarnation in seal.chain.iter().filter(|incarnation| !seal.copied.contains(incarnation)) {
             let (_, due_ms) = seal.asked.entry(*incarnation).or_insert((now_ms, now_ms));
             if now_ms >= *due_ms {
                 *due_ms = now_ms + RESEND_MS;
-                out.push((*incarnation, Part { is_seal: true, entries: self.entries.to_vec(), ..self.part(0) }));
+                out.push((*incarnation, RangePart { is_seal: true, entries: self.entries.to_vec(), ..self.part(0) }));
             }
         }
         self.sealer.seal = Some(seal);
@@ -666,7 +673,7 @@ impl LogReplica {
 #[derive(Debug, Default)]
 pub(super) struct Followers {
     /// Confirmed index and known watermark of each replica.
-    pub(super) confirmed: BTreeMap<Incarnation, (u64, u64)>,
+    pub(super) confirmed: BTreeMap<IncarnationId, (u64, u64)>,
     /// Last watermark that was sent.
     announced: u64,
     /// Since when batches have been pending without progress.
@@ -686,9 +693,9 @@ impl Followers {
 pub(super) struct Sealer {
     opened_ms: u64,
     due_since_ms: Option<u64>,
-    seal: Option<Seal>,
+    seal: Option<RangeSeal>,
     /// Nodes that did not answer a handover, each with the time until which it is excluded.
-    shunned: BTreeMap<Incarnation, u64>,
+    shunned: BTreeMap<IncarnationId, u64>,
 }
 
 impl Sealer {
@@ -698,7 +705,7 @@ impl Sealer {
         self.seal = None;
     }
 
-    fn on_answer(&mut self, from: Incarnation, end: Mark) {
+    fn on_answer(&mut self, from: IncarnationId, end: LogMark) {
         // Every replica holds a prefix of the same sequence (R1), so a longer replica also has the whole range.
         if let Some(seal) = self.seal.as_mut().filter(|seal| end == seal.end || end.index > seal.end.index) {
             seal.copied.insert(from);
@@ -713,21 +720,21 @@ impl Sealer {
 }
 
 #[derive(Debug, Default)]
-struct Seal {
-    end: Mark,
-    chain: Vec<Incarnation>,
+struct RangeSeal {
+    end: LogMark,
+    chain: Vec<IncarnationId>,
     /// For each node, the time of the first handover and of the next retry.
-    asked: BTreeMap<Incarnation, (u64, u64)>,
-    copied: BTreeSet<Incarnation>,
+    asked: BTreeMap<IncarnationId, (u64, u64)>,
+    copied: BTreeSet<IncarnationId>,
 }
 
-impl Batch {
+impl LogBatch {
     /// Returns true if the batch consists of exactly the records that `appender` numbered `numbers`.
     #[must_use]
     pub fn is_request(&self, appender: u64, numbers: &Range<u64>) -> bool {
         let key = appender_key(appender);
         let entry = self.entries.iter().find(|entry| entry.key == key);
-        let receipt = entry.and_then(|entry| Receipt::decode(entry.value.clone()).ok());
+        let receipt = entry.and_then(|entry| AppendReceipt::decode(entry.value.clone()).ok());
         receipt.is_some_and(|receipt| receipt.number == numbers.end)
             && self.records.len() as u64 == numbers.end - numbers.start
     }
@@ -761,14 +768,14 @@ mod tests {
     #[test]
     fn forced_range_drops_batches_held_up_by_stuck_disk() {
         let mut head = LogReplica::new(1, StoredReplica::default());
-        head.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
-        head.append(WallTime::Agreed(8), &Append::default(), usize::MAX).unwrap();
+        head.adopt(0, &LogLayout { epoch: 1, chain: vec![1, 2], ..LogLayout::default() });
+        head.append(WallTime::Agreed(8), &AppendRequest::default(), usize::MAX).unwrap();
         head.send(0, &mut Vec::new());
-        head.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
+        head.append(WallTime::Agreed(9), &AppendRequest::default(), usize::MAX).unwrap();
         head.handle_stuck_disk();
         head.send(0, &mut Vec::new());
         let closed = vec![ClosedRange { epoch: 1, end: None }];
-        head.adopt(0, &Layout { epoch: 2, chain: vec![1], closed, ..Layout::default() });
+        head.adopt(0, &LogLayout { epoch: 2, chain: vec![1], closed, ..LogLayout::default() });
         assert_eq!(Vec::from_iter(head.commits.iter().map(|batch| batch.end.unix_ms)), [8]);
     }
 
@@ -778,14 +785,14 @@ mod tests {
     #[test]
     fn new_incarnation_discards_tail_from_old_disk() {
         let mut replica = LogReplica::new(1, StoredReplica::default());
-        replica.adopt(0, &Layout { epoch: 1, chain: vec![1, 2], ..Layout::default() });
-        let admitted = replica.append(WallTime::Agreed(9), &Append::default(), usize::MAX).unwrap();
+        replica.adopt(0, &LogLayout { epoch: 1, chain: vec![1, 2], ..LogLayout::default() });
+        let admitted = replica.append(WallTime::Agreed(9), &AppendRequest::default(), usize::MAX).unwrap();
         replica.begin_incarnation(3);
-        let committed = Mark::default().after(5, &["real".into()], &[]);
-        replica.handle(2, Part { epoch: 1, is_seal: true, committed, ..Part::default() });
+        let committed = LogMark::default().after(5, &["real".into()], &[]);
+        replica.handle(2, RangePart { epoch: 1, is_seal: true, committed, ..RangePart::default() });
         assert_eq!((replica.end(), replica.commits.len()), (committed, 0));
         assert_eq!(replica.outcome(&admitted), None, "the dropped record is acknowledged");
-        replica.adopt(0, &Layout { epoch: 2, chain: vec![2, 3], ..Layout::default() });
+        replica.adopt(0, &LogLayout { epoch: 2, chain: vec![2, 3], ..LogLayout::default() });
         assert_eq!(replica.outcome(&admitted), Some(false));
     }
 
@@ -794,7 +801,7 @@ mod tests {
 
     fn standalone_head() -> LogReplica {
         let mut head = LogReplica::new(1, StoredReplica::default());
-        head.adopt(0, &Layout { epoch: 1, chain: vec![1], ..Layout::default() });
+        head.adopt(0, &LogLayout { epoch: 1, chain: vec![1], ..LogLayout::default() });
         head
     }
 
@@ -802,7 +809,8 @@ mod tests {
     fn takes(head: &mut LogReplica, time: WallTime, appender: u64, producer: &str) -> bool {
         let before = head.end().offset;
         let record = Submission { producer: producer.to_owned(), sequence: 1, ..Submission::default() };
-        head.append(time, &Append { appender, records: vec![record], ..Append::default() }, usize::MAX).unwrap();
+        head.append(time, &AppendRequest { appender, records: vec![record], ..AppendRequest::default() }, usize::MAX)
+            .unwrap();
         head.commit(u64::MAX);
         head.end().offset > before
     }

@@ -3,7 +3,7 @@
 use super::{
     LocalLog,
     limits::{FILE_BYTES_MAX, FOLLOWER_STEPS, MOVE_MS, RETENTION_STEPS, SCRUB_MS},
-    query::{Page, Status},
+    query::{RecordPage, Status},
 };
 
 /// Parameters for expiring a log's records by age.
@@ -142,14 +142,14 @@ impl MoveTimer {
 
 /// Schedules the verification of a log's blocks. Each process starts at a random block.
 #[derive(Debug, Default)]
-pub struct Scrubber {
+pub struct ScrubSchedule {
     offset: Option<u64>,
     at_ms: u64,
     /// Number of records in the log at the last check.
     records: u64,
 }
 
-impl Scrubber {
+impl ScrubSchedule {
     /// Returns the offset of the next block to verify, if one is due.
     pub fn next(&mut self, now_ms: u64, log: &LocalLog, random: impl FnOnce() -> u64) -> Option<u64> {
         if now_ms < self.at_ms {
@@ -162,7 +162,7 @@ impl Scrubber {
     }
 
     /// Handles that block's records. An empty page starts the next pass.
-    pub fn handle_page(&mut self, now_ms: u64, page: &Page) {
+    pub fn handle_page(&mut self, now_ms: u64, page: &RecordPage) {
         self.offset = Some(page.end());
         self.at_ms = now_ms + (SCRUB_MS * page.records.len().max(1) as u64 / self.records.max(1)).min(MOVE_MS);
     }
@@ -171,11 +171,11 @@ impl Scrubber {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::query::Span;
+    use crate::log::query::OffsetSpan;
 
     /// Returns a replica of a log with 100 records from 1970 that is missing offsets 40 to 49.
     fn replica(is_head: bool) -> Retention {
-        let held = vec![Span { first: 0, end: 40 }, Span { first: 50, end: 100 }];
+        let held = vec![OffsetSpan { first: 0, end: 40 }, OffsetSpan { first: 50, end: 100 }];
         let status = Status { is_member: true, end: 100, held, first_unix_ms: Some(0), ..Status::default() };
         Retention { status, is_head }
     }

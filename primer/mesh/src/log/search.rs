@@ -5,7 +5,7 @@
 
 use super::{
     limits::EVICTED_TIMEOUT_MS,
-    query::{Answer, Page, Status},
+    query::{QueryAnswer, RecordPage, Status},
 };
 use crate::link::endpoint::Peer;
 
@@ -24,7 +24,7 @@ pub struct RecordSearch {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordSearchResult {
     /// Records starting at the offset.
-    Page(Page),
+    Page(RecordPage),
     /// The log has not reached the offset yet.
     NotYet,
     /// The record no longer exists.
@@ -47,12 +47,12 @@ impl RecordSearch {
 
     /// Handles one node's answer, or `None` if it did not respond. Returns the result if no more nodes need to be
     /// asked.
-    pub fn handle_answer(&mut self, answer: Option<Answer>) -> Option<RecordSearchResult> {
+    pub fn handle_answer(&mut self, answer: Option<QueryAnswer>) -> Option<RecordSearchResult> {
         let status = match answer {
-            Some(Answer { page: Some(page), .. }) if page.first == self.offset && page.end() > self.offset => {
+            Some(QueryAnswer { page: Some(page), .. }) if page.first == self.offset && page.end() > self.offset => {
                 return Some(RecordSearchResult::Page(page));
             }
-            Some(Answer { status: Some(status), .. }) => status,
+            Some(QueryAnswer { status: Some(status), .. }) => status,
             _ => {
                 self.have_all_answered = false;
                 return None;
@@ -102,13 +102,14 @@ fn have_absent_peers_timed_out(peers: &[Peer]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::log::query::Span;
+    use crate::log::query::OffsetSpan;
 
     #[test]
     fn missing_records_are_skipped_only_after_all_nodes_answer() {
-        let status = Status { is_member: true, end: 20, held: vec![Span { first: 10, end: 20 }], ..Status::default() };
+        let status =
+            Status { is_member: true, end: 20, held: vec![OffsetSpan { first: 10, end: 20 }], ..Status::default() };
         let mut search = RecordSearch::new(4);
-        assert_eq!(search.handle_answer(Some(Answer { status: Some(status), ..Answer::default() })), None);
+        assert_eq!(search.handle_answer(Some(QueryAnswer { status: Some(status), ..QueryAnswer::default() })), None);
         assert_eq!(search.end(true, Vec::new), RecordSearchResult::Skipped { next: 10, missing: 6 });
         assert_eq!(search.end(false, Vec::new), RecordSearchResult::Blocked, "an incarnation is out of reach");
         assert_eq!(search.handle_answer(None), None);

@@ -4,7 +4,7 @@ pub use prost::{Message, bytes::Bytes};
 
 /// A random ID for one incarnation of a node's storage. An incarnation ends when the disk is wiped, corrupted or
 /// restored (R7).
-pub type Incarnation = u64;
+pub type IncarnationId = u64;
 /// A log's random ID, which is not reused by a later log with the same name.
 pub type LogId = u64;
 
@@ -14,7 +14,7 @@ pub type LogId = u64;
 /// era. The fields before `version` choose between directories that no vote connects, in the same way on every node.
 /// Wall clocks only affect which one wins. A promotion outranks anything the former voters decide afterwards.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Message)]
-pub struct Rank {
+pub struct DirectoryRank {
     /// True once two nodes have had the directory. It then outranks a standalone node's directory.
     #[prost(bool, tag = "1")]
     pub is_shared: bool,
@@ -34,16 +34,16 @@ pub struct Rank {
 pub struct Directory {
     /// The directory's version.
     #[prost(message, required, tag = "1")]
-    pub rank: Rank,
+    pub rank: DirectoryRank,
     /// The voters for the next decision.
     #[prost(fixed64, repeated, tag = "2")]
-    pub voters: Vec<Incarnation>,
+    pub voters: Vec<IncarnationId>,
     /// The preferred voter while there is only one.
     #[prost(fixed64, tag = "3")]
-    pub founder: Incarnation,
+    pub founder: IncarnationId,
     /// The logs in creation order.
     #[prost(message, repeated, tag = "4")]
-    pub logs: Vec<Layout>,
+    pub logs: Vec<LogLayout>,
     /// The most recently deleted logs. After a promotion, a log's absence alone does not prove that it was deleted.
     #[prost(fixed64, repeated, tag = "5")]
     pub deleted: Vec<LogId>,
@@ -51,7 +51,7 @@ pub struct Directory {
 
 /// A log's definition and ranges.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
-pub struct Layout {
+pub struct LogLayout {
     /// The log's unique ID.
     #[prost(fixed64, tag = "1")]
     pub id: LogId,
@@ -72,7 +72,7 @@ pub struct Layout {
     pub epoch: u64,
     /// The open range's replicas, head first.
     #[prost(fixed64, repeated, tag = "7")]
-    pub chain: Vec<Incarnation>,
+    pub chain: Vec<IncarnationId>,
     /// The most recent closed ranges.
     #[prost(message, repeated, tag = "8")]
     pub closed: Vec<ClosedRange>,
@@ -86,12 +86,12 @@ pub struct ClosedRange {
     pub epoch: u64,
     /// The agreed end, or `None` if an operator closed the range by force.
     #[prost(message, optional, tag = "2")]
-    pub end: Option<Mark>,
+    pub end: Option<LogMark>,
 }
 
 /// A position between two batches of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Message)]
-pub struct Mark {
+pub struct LogMark {
     /// Number of the preceding batch, starting at 1.
     #[prost(uint64, tag = "1")]
     pub index: u64,
@@ -108,21 +108,21 @@ pub struct Mark {
 
 /// The unit of replication.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Batch {
+pub struct LogBatch {
     /// The mark just past the batch.
     #[prost(message, required, tag = "1")]
-    pub end: Mark,
+    pub end: LogMark,
     /// The records, in the host's encoding.
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub records: Vec<Bytes>,
     /// Changed entries.
     #[prost(message, repeated, tag = "3")]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<MetadataEntry>,
 }
 
 /// A key-value pair in a log's metadata.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Entry {
+pub struct MetadataEntry {
     /// The key, whose prefix identifies the kind of entry.
     #[prost(string, tag = "1")]
     pub key: String,
@@ -142,7 +142,7 @@ pub struct Checkpoint {
     pub fence: u64,
     /// The watermark. The stored entries are valid as of this mark.
     #[prost(message, required, tag = "3")]
-    pub committed: Mark,
+    pub committed: LogMark,
 }
 
 /// Identifies an attempt to reach a decision. Never reused (V3).
@@ -153,7 +153,7 @@ pub struct Ballot {
     pub round: u64,
     /// The proposer's incarnation.
     #[prost(fixed64, tag = "2")]
-    pub incarnation: Incarnation,
+    pub incarnation: IncarnationId,
     /// The proposer's start number.
     #[prost(uint64, tag = "3")]
     pub start: u64,
@@ -184,7 +184,7 @@ pub struct HardState {
     pub voter: Voter,
     /// Logs from a losing directory that the winner has not adopted yet.
     #[prost(message, repeated, tag = "2")]
-    pub orphans: Vec<Layout>,
+    pub orphans: Vec<LogLayout>,
 }
 
 /// How far a node's disk has progressed. Neither number decreases unless the disk is rolled back to an older image.
@@ -214,7 +214,7 @@ pub struct StoredGenerations {
 pub struct SeenGeneration {
     /// Incarnation of the disk.
     #[prost(fixed64, tag = "1")]
-    pub incarnation: Incarnation,
+    pub incarnation: IncarnationId,
     /// The latest generation that it reported.
     #[prost(message, required, tag = "2")]
     pub generation: Generation,
@@ -225,7 +225,7 @@ pub struct SeenGeneration {
 pub struct Vote {
     /// Decision that the vote builds on (V5).
     #[prost(message, required, tag = "1")]
-    pub base: Rank,
+    pub base: DirectoryRank,
     /// The request's ballot. A rejection carries the higher ballot that the voter has promised.
     #[prost(message, required, tag = "2")]
     pub ballot: Ballot,
@@ -245,10 +245,10 @@ pub struct Vote {
 
 /// A message from one node to another. Packets may be lost, duplicated or delayed.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Packet {
+pub struct LogPacket {
     /// Rank of the sender's directory.
     #[prost(message, required, tag = "1")]
-    pub rank: Rank,
+    pub rank: DirectoryRank,
     /// True if the sender is asking for the receiver's rank.
     #[prost(bool, tag = "2")]
     pub asks: bool,
@@ -260,12 +260,12 @@ pub struct Packet {
     pub votes: Vec<Vote>,
     /// Replication messages, each for one log.
     #[prost(message, repeated, tag = "5")]
-    pub parts: Vec<Part>,
+    pub parts: Vec<RangePart>,
 }
 
 /// A request or response concerning a log's open range.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Part {
+pub struct RangePart {
     /// The log that the message is for.
     #[prost(fixed64, tag = "1")]
     pub log: LogId,
@@ -277,24 +277,24 @@ pub struct Part {
     pub is_seal: bool,
     /// The sender's watermark.
     #[prost(message, required, tag = "4")]
-    pub committed: Mark,
+    pub committed: LogMark,
     /// Batches after the watermark.
     #[prost(message, repeated, tag = "5")]
-    pub batches: Vec<Batch>,
+    pub batches: Vec<LogBatch>,
     /// In a handover, all entries as of the watermark.
     #[prost(message, repeated, tag = "6")]
-    pub entries: Vec<Entry>,
+    pub entries: Vec<MetadataEntry>,
     /// True if the head wants a response even though there are no batches.
     #[prost(bool, tag = "7")]
     pub asks: bool,
     /// In a response, the end of the sender's durable batches.
     #[prost(message, optional, tag = "8")]
-    pub confirmed: Option<Mark>,
+    pub confirmed: Option<LogMark>,
 }
 
 /// A request to append records. An appender has one request in flight at a time, and retries it until the head answers.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Append {
+pub struct AppendRequest {
     /// The sender's random ID, or 0 if the records are unnumbered.
     #[prost(uint64, tag = "1")]
     pub appender: u64,
@@ -325,10 +325,10 @@ pub struct Submission {
 
 /// An idempotent request to change an entry.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Put {
+pub struct PutRequest {
     /// New entry.
     #[prost(message, required, tag = "1")]
-    pub entry: Entry,
+    pub entry: MetadataEntry,
     /// If set, the value that the entry must currently have.
     #[prost(bytes = "bytes", optional, tag = "2")]
     pub expected: Option<Bytes>,
@@ -336,7 +336,7 @@ pub struct Put {
 
 /// The result of an append. Also stored as the entry for an appender or producer.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Receipt {
+pub struct AppendReceipt {
     /// The appender's or producer's last sequence number.
     #[prost(uint64, tag = "1")]
     pub number: u64,
@@ -364,7 +364,7 @@ pub struct Duplicate {
 
 /// A group's progress, stored as a log entry.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Progress {
+pub struct GroupProgress {
     /// No record at or after this offset has been acknowledged.
     #[prost(uint64, tag = "1")]
     pub next: u64,
@@ -385,7 +385,7 @@ pub struct Progress {
     pub writer: u64,
     /// Unacknowledged records that have failed or gone unanswered.
     #[prost(message, repeated, tag = "7")]
-    pub tried: Vec<Tried>,
+    pub tried: Vec<RecordAttempts>,
     /// The end of the log when the group was created or reset. A record below it is dispatched even if the group has
     /// acknowledged it provisionally.
     #[prost(uint64, tag = "8")]
@@ -400,7 +400,7 @@ pub struct Progress {
 
 /// The delivery attempts for one record in a group.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Tried {
+pub struct RecordAttempts {
     /// Offset of the record.
     #[prost(uint64, tag = "1")]
     pub offset: u64,
@@ -412,10 +412,10 @@ pub struct Tried {
     pub unanswered: u32,
 }
 
-impl Mark {
+impl LogMark {
     /// Returns the end mark of a batch that starts at this mark.
     #[must_use]
-    pub fn after(self, unix_ms: u64, records: &[Bytes], entries: &[Entry]) -> Self {
+    pub fn after(self, unix_ms: u64, records: &[Bytes], entries: &[MetadataEntry]) -> Self {
         let of_entries = entries.iter().flat_map(|entry| [entry.key.as_bytes(), &entry.value]);
         let hash = records.iter().map(|record| &**record).chain(of_entries).fold(self.hash, crc32c::crc32c_append);
         let index = self.index.saturating_add(1);
@@ -424,7 +424,7 @@ impl Mark {
     }
 }
 
-impl Batch {
+impl LogBatch {
     /// Returns the offset of the first record.
     #[must_use]
     pub const fn first(&self) -> u64 {
@@ -432,14 +432,14 @@ impl Batch {
     }
 }
 
-impl Entry {
+impl MetadataEntry {
     /// Creates an entry with an encoded value.
     pub fn of(key: impl Into<String>, value: &impl Message) -> Self {
         Self { key: key.into(), value: value.encode_to_vec().into() }
     }
 }
 
-impl Receipt {
+impl AppendReceipt {
     /// Returns the offset of the record at index `place` in the request.
     #[must_use]
     pub fn offset_of(&self, place: usize) -> u64 {
@@ -452,10 +452,10 @@ impl Receipt {
 
 /// A node's durable incarnation and what it knows about other incarnations.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Identity {
+pub struct NodeIdentity {
     /// The node's current incarnation.
     #[prost(fixed64, tag = "1")]
-    pub incarnation: Incarnation,
+    pub incarnation: IncarnationId,
     /// Start number of the most recent process.
     #[prost(uint64, tag = "2")]
     pub start: u64,
@@ -475,7 +475,7 @@ pub struct Identity {
 pub struct KnownIncarnation {
     /// The incarnation's ID.
     #[prost(fixed64, tag = "1")]
-    pub incarnation: Incarnation,
+    pub incarnation: IncarnationId,
     /// ID of the node that it belongs to.
     #[prost(uint64, tag = "2")]
     pub node: u64,

@@ -16,6 +16,6 @@ mod sync_round;
 pub mod wire;
 
 pub use self::{
-    replica::{Changes, MessageLookup, QueueReplica, QueueReplicaView, WaitersView},
-    summary::{GroupState, Leadership, Summary},
+    replica::{MergeChanges, MessageLookup, QueueReplica, QueueReplicaView, WaitersView},
+    summary::{GroupState, Leadership, ReplicaSummary},
 };

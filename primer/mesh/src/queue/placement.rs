@@ -13,7 +13,7 @@
 use std::{borrow::Cow, collections::BTreeSet};
 
 use crate::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     id::NodeId,
     message_id::MessageId,
 };
@@ -24,7 +24,7 @@ pub(super) struct Placement {
     pub(super) own: NodeId,
     /// The nodes that should hold the queue, best first.
     pub(super) chosen: Vec<NodeId>,
-    /// See [`View::backlog_holders`].
+    /// See [`ClusterView::backlog_holders`].
     pub(super) backlog_holders: Vec<NodeId>,
     /// Other nodes from an earlier choice. They keep receiving new messages until the chosen nodes have caught up,
     /// because publishers would otherwise be short of copies.
@@ -48,7 +48,7 @@ pub(super) enum Shedding {
 
 impl Placement {
     /// Computes the next placement from this one.
-    pub(super) fn next(&self, view: &View, name: &str, copies: usize) -> Self {
+    pub(super) fn next(&self, view: &ClusterView, name: &str, copies: usize) -> Self {
         let view = &*self.view_for_queue(view);
         let chosen = choose(view, name, copies);
         let keeps_surplus = view.get(view.own).is_some_and(|own| own.is_draining)
@@ -62,7 +62,7 @@ impl Placement {
     }
 
     /// Returns a view in which nodes that keep their places are not marked as full.
-    pub(super) fn view_for_queue<'v>(&self, view: &'v View) -> Cow<'v, View> {
+    pub(super) fn view_for_queue<'v>(&self, view: &'v ClusterView) -> Cow<'v, ClusterView> {
         let keeps_place = |one: &Candidate| one.is_full && !one.is_unwritable && !self.has_stepped_back(one.node);
         let mut view = Cow::Borrowed(view);
         if view.nodes.iter().any(keeps_place) {
@@ -102,13 +102,13 @@ impl Placement {
 }
 
 /// Chooses the nodes for a queue. Draining nodes are included if there are too few others.
-pub(super) fn choose(view: &View, name: &str, copies: usize) -> Vec<NodeId> {
+pub(super) fn choose(view: &ClusterView, name: &str, copies: usize) -> Vec<NodeId> {
     let chosen = view.choose(name, None, copies);
     if chosen.len() < copies { view.nodes.iter().map(|candidate| candidate.node).collect() } else { chosen }
 }
 
 /// Returns the view as it would be if the local node were not full.
-fn with_room(view: &View) -> View {
+fn with_room(view: &ClusterView) -> ClusterView {
     let mut view = view.clone();
     let own = view.own;
     view.nodes.iter_mut().filter(|candidate| candidate.node == own).for_each(|own| own.is_full = false);

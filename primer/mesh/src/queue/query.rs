@@ -6,18 +6,18 @@ use super::wire::QueueMessage;
 
 /// An operation for a queue's leader to perform.
 #[derive(Clone, PartialEq, Message)]
-pub struct Query {
+pub struct QueueQuery {
     /// Name of the queue.
     #[prost(string, tag = "3")]
     pub queue: String,
     /// The operation, or `None` if this version does not recognize it.
-    #[prost(oneof = "Operation", tags = "4, 5, 6")]
-    pub operation: Option<Operation>,
+    #[prost(oneof = "QueryOperation", tags = "4, 5, 6")]
+    pub operation: Option<QueryOperation>,
 }
 
-/// The operation requested by a [`Query`].
+/// The operation requested by a [`QueueQuery`].
 #[derive(Clone, PartialEq, Oneof)]
-pub enum Operation {
+pub enum QueryOperation {
     /// Returns a page of messages.
     #[prost(message, tag = "4")]
     Browse(BrowseQuery),
@@ -34,7 +34,7 @@ pub enum Operation {
 pub struct BrowseQuery {
     /// Where the page starts.
     #[prost(message, required, tag = "1")]
-    pub from: Cursor,
+    pub from: PageCursor,
     /// Maximum number of messages.
     #[prost(uint64, tag = "2")]
     pub messages_max: u64,
@@ -57,7 +57,7 @@ pub struct BrowseQuery {
 
 /// Where a page starts.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct Cursor {
+pub struct PageCursor {
     /// Position in the leader's queue.
     #[prost(uint64, tag = "1")]
     pub position: u64,
@@ -79,7 +79,7 @@ pub struct MoveQuery {
 
 /// The result of any operation.
 #[derive(Clone, PartialEq, Message)]
-pub struct Reply {
+pub struct QueryReply {
     /// Number of purged or moved messages.
     #[prost(uint64, tag = "2")]
     pub removed: u64,
@@ -94,7 +94,7 @@ pub struct Reply {
     pub messages: Vec<SeenMessage>,
     /// Where the next page starts, or `None` after the last page.
     #[prost(message, optional, tag = "6")]
-    pub next: Option<Cursor>,
+    pub next: Option<PageCursor>,
     /// Number of dead letters that were not moved because their consumer group no longer exists.
     #[prost(uint64, tag = "7")]
     pub orphaned: u64,

@@ -5,19 +5,19 @@ mod waiters_view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use primer_core::{queue::Role, time::ClusterTime};
-use primer_sets::{Bitmap, Lane, RangeSet, RunMap};
+use primer_core::{queue::ReplicaRole, time::ClusterTime};
+use primer_sets::{Bitmap, RangeSet, RunLane, RunMap};
 
 pub use self::{inspect_view::QueueReplicaView, waiters_view::WaitersView};
 use super::{
     maybe_delivered::{MaybeDelivered, ReplicaSnapshot},
     placement::{Placement, Shedding, choose},
-    summary::{GroupState, Leadership, Summary},
+    summary::{GroupState, Leadership, ReplicaSummary},
     sync_round::{StreamMark, SyncRound, UnconfirmedUpdate},
-    wire::{Inventory, QueueStats, Update},
+    wire::{Inventory, QueueStats, ReplicaUpdate},
 };
 use crate::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     id::NodeId,
     limits::{
         ENDS_HIDDEN_MS_MAX, FORMER_MAX, FULL_HAND_OVER_MS, HAND_OVER_MS, LARGE_BACKLOG_BYTES, LOST_MS, PAGE_BYTES_MAX,
@@ -29,7 +29,7 @@ use crate::{
 /// The result of a merge, which the host applies to its queue. The host also adds any missing groups and updates the
 /// paused state.
 #[derive(Debug, Default)]
-pub struct Changes {
+pub struct MergeChanges {
     /// Positions of messages that have left the queue.
     pub gone: RangeSet,
     /// Removed groups. A new group may have the same name.
@@ -66,9 +66,10 @@ pub enum MessageLookup {
 /// - **A group finishes a message:** [`finish`](Self::finish).
 /// - **A message leaves the queue:** [`remove`](Self::remove), followed by [`finish`](Self::finish) if all nodes must
 ///   drop it, or by [`lose`](Self::lose) if they must resend it.
-/// - **An update arrives:** [`handle_update`](Self::handle_update), and apply the returned [`Changes`]. If they allow
-///   it, insert the copies that the replica has not [seen](QueueReplicaView::has_seen), or [`refuse`](Self::refuse)
-///   them if there is no space. If the update has `wants_stored` set, make the copies durable before responding.
+/// - **An update arrives:** [`handle_update`](Self::handle_update), and apply the returned [`MergeChanges`]. If they
+///   allow it, insert the copies that the replica has not [seen](QueueReplicaView::has_seen), or
+///   [`refuse`](Self::refuse) them if there is no space. If the update has `wants_stored` set, make the copies durable
+///   before responding.
 /// - **An operator changes the queue:** [`add_group`](Self::add_group), [`remove_group`](Self::remove_group) or
 ///   [`set_paused`](Self::set_paused). To delete the queue, merge its [`tombstone`](Self::tombstone).
 ///
@@ -88,7 +89,7 @@ pub enum MessageLookup {
 pub struct QueueReplica<W> {
     /// Last message ID assigned by the replica.
     last: MessageId,
-    summary: Summary,
+    summary: ReplicaSummary,
     message_ids: RunMap<u64, MessageId>,
     positions: RunMap<MessageId, u64>,
     /// Position just past the last message.
@@ -137,7 +138,7 @@ impl<W> QueueReplica<W> {
     pub fn new(writer: u64) -> Self {
         Self {
             last: MessageId { writer, number: 0 },
-            summary: Summary::default(),
+            summary: ReplicaSummary::default(),
             message_ids: RunMap::default(),
             positions: RunMap::default(),
             end: 0,
@@ -166,7 +167,7 @@ impl<W> QueueReplica<W> {
 
     /// Chooses `copies` holders for the queue `name` and starts a new round with each node. The host calls this
     /// whenever the view or `copies` changes.
-    pub fn place(&mut self, now_ms: u64, view: &View, name: &str, copies: usize) {
+    pub fn place(&mut self, now_ms: u64, view: &ClusterView, name: &str, copies: usize) {
         self.update_own_place(view);
         self.placement = self.placement.next(view, name, copies);
         self.last_round = self.last_round.saturating_add(1);
@@ -217,7 +218,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Records messages found at startup. Returns the positions of those whose IDs had already been seen.
-    pub(crate) fn restore(&mut self, lane: &Lane<MessageId>) -> Bitmap {
+    pub(crate) fn restore(&mut self, lane: &RunLane<MessageId>) -> Bitmap {
         let writer = lane.first_value();
         let mut numbers = lane.values().clone();
         numbers.subtract(&self.seen.numbers_among(writer, &numbers));
@@ -334,9 +335,9 @@ impl<W> QueueReplica<W> {
 
     /// Returns a summary that removes all known messages and groups. Messages unknown to this node are unaffected.
     #[must_use]
-    pub fn tombstone(&self, now: ClusterTime) -> Summary {
+    pub fn tombstone(&self, now: ClusterTime) -> ReplicaSummary {
         let deleted_cluster_ms = now.as_ms().max(self.summary.deleted_cluster_ms.saturating_add(1));
-        let mut summary = Summary { done: self.seen.clone(), deleted_cluster_ms, ..self.summary.clone() };
+        let mut summary = ReplicaSummary { done: self.seen.clone(), deleted_cluster_ms, ..self.summary.clone() };
         summary.done.add(&self.unseen());
         summary.groups.values_mut().for_each(GroupState::remove);
         summary.set_paused(now, false);
@@ -344,7 +345,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Merges a summary from another replica or from the store.
-    pub fn merge(&mut self, summary: &Summary) -> Changes {
+    pub fn merge(&mut self, summary: &ReplicaSummary) -> MergeChanges {
         let is_deleted = summary.deleted_cluster_ms > self.summary.deleted_cluster_ms;
         let news = self.summary.merge(summary);
         self.is_stored &= news.done.is_empty() && news.done_by.is_empty();
@@ -357,11 +358,11 @@ impl<W> QueueReplica<W> {
             self.remove_all(&positions);
         }
         let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
-        Changes { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
+        MergeChanges { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
     }
 
     /// Returns the summary for the host to persist, if it has changed since the last call.
-    pub fn take_unstored(&mut self) -> Option<&Summary> {
+    pub fn take_unstored(&mut self) -> Option<&ReplicaSummary> {
         if std::mem::replace(&mut self.is_stored, true) {
             return None;
         }
@@ -371,7 +372,7 @@ impl<W> QueueReplica<W> {
 
     /// Returns the replica's state, excluding the messages.
     #[must_use]
-    pub const fn summary(&self) -> &Summary {
+    pub const fn summary(&self) -> &ReplicaSummary {
         &self.summary
     }
 
@@ -426,7 +427,7 @@ impl<W> QueueReplica<W> {
 
     /// Limits the size of the summary. A pruned message or group reappears if an absent node still has it.
     fn prune_summary(&mut self) {
-        let Summary { groups, done, .. } = &mut self.summary;
+        let ReplicaSummary { groups, done, .. } = &mut self.summary;
         let removals: BTreeSet<u64> = groups.values().map(|group| group.removed_cluster_ms).collect();
         if let Some(newest) = removals.into_iter().nth_back(FORMER_MAX) {
             groups.retain(|_, group| group.is_present() || group.removed_cluster_ms > newest);
@@ -445,14 +446,14 @@ impl<W> QueueReplica<W> {
 /// Exchanging updates. Messages are sent in queue order, so that no message overtakes an older one.
 impl<W> QueueReplica<W> {
     /// Handles an update from the replica `writer` on another node.
-    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Changes {
+    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &ReplicaUpdate) -> MergeChanges {
         // Messages from an earlier round are still accepted, because on a slow link a large message can take longer
         // than a whole round.
         let id = UpdateId { writer, round: update.round, number: update.number };
         let follows = self.unbroken.remove(&from) == Some(UpdateId { number: id.number.wrapping_sub(1), ..id });
         let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.writer != writer);
         let in_round = self.continue_round(now_ms, from, writer, update);
-        let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return Changes::default() };
+        let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return MergeChanges::default() };
         if in_round.is_none() && is_sender_gone {
             // The sender may not have reached any other node with this update, and the current rounds would not forward
             // it.
@@ -463,7 +464,7 @@ impl<W> QueueReplica<W> {
         }
         self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
-        let changes = Changes { takes_copies, ..self.merge(&update.summary) };
+        let changes = MergeChanges { takes_copies, ..self.merge(&update.summary) };
         let is_of_present_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
         if self.summary.leader.holder() == Some(from) && is_of_present_queue {
             self.take_inventory(update.inventory.as_ref());
@@ -483,7 +484,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Returns whether the round accepts the update's messages, or `None` if the update is not part of the round.
-    fn continue_round(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &Update) -> Option<bool> {
+    fn continue_round(&mut self, now_ms: u64, from: NodeId, writer: u64, update: &ReplicaUpdate) -> Option<bool> {
         self.last_round = self.last_round.max(update.round);
         let round = self.rounds.get_mut(&from)?;
         let is_for_us = update.receiver == 0 || update.receiver == self.last.writer;
@@ -542,7 +543,7 @@ impl<W> QueueReplica<W> {
         now_ms: u64,
         to: NodeId,
         mut look: impl FnMut(u64, MessageId) -> MessageLookup,
-    ) -> Option<Update> {
+    ) -> Option<ReplicaUpdate> {
         self.refresh_round(now_ms, to);
         let round = self.rounds.get_mut(&to)?;
         if round.is_stalled(now_ms) && !round.owes_answer {
@@ -614,7 +615,7 @@ impl<W> QueueReplica<W> {
         }
     }
 
-    fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<Update> {
+    fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<ReplicaUpdate> {
         let inventory = self.inventory_for(to);
         let round = self.rounds.get_mut(&to)?;
         let untold = std::mem::take(&mut round.untold);
@@ -624,15 +625,15 @@ impl<W> QueueReplica<W> {
         round.sent_ms = now_ms;
         round.sent += 1;
         round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
-        let Summary { leader, token_holder, deleted_cluster_ms, .. } = self.summary;
+        let ReplicaSummary { leader, token_holder, deleted_cluster_ms, .. } = self.summary;
         let summary = if tells_all {
             self.summary.clone()
         } else {
-            Summary { leader, token_holder, deleted_cluster_ms, ..untold }
+            ReplicaSummary { leader, token_holder, deleted_cluster_ms, ..untold }
         };
         let summary = self.without_hidden_completions(summary);
         let round = self.rounds.get(&to)?;
-        Some(Update {
+        Some(ReplicaUpdate {
             receiver: round.writer,
             round: round.id,
             number: round.sent,
@@ -672,7 +673,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Makes the local node step back until it has space again. Returns true if that state changed.
-    fn update_own_place(&mut self, view: &View) -> bool {
+    fn update_own_place(&mut self, view: &ClusterView) -> bool {
         let is_full = view.get(view.own).is_some_and(|own| own.is_full);
         let is_of_no_use = self.refusal_ms.is_some() || self.message_ids.iter_from(0).next().is_none();
         let steps_back = is_full && (is_of_no_use || self.placement.has_stepped_back(view.own));
@@ -680,7 +681,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Chooses the holders again if a node has stepped back.
-    fn follow_full_nodes(&mut self, now_ms: u64, view: &View, name: &str) {
+    fn follow_full_nodes(&mut self, now_ms: u64, view: &ClusterView, name: &str) {
         if !view.nodes.iter().any(|candidate| candidate.is_full && !candidate.is_unwritable) {
             return;
         }
@@ -692,7 +693,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Returns true if a chosen node is accepting messages but has not yet confirmed those up to `position`.
-    pub(super) fn is_filling_chosen(&self, view: &View, position: u64) -> bool {
+    pub(super) fn is_filling_chosen(&self, view: &ClusterView, position: u64) -> bool {
         let chosen =
             view.staying().filter(|candidate| !candidate.is_unwritable && self.placement.is_chosen(candidate.node));
         let mut rounds = chosen.filter_map(|candidate| self.rounds.get(&candidate.node));
@@ -742,7 +743,7 @@ impl<W> QueueReplica<W> {
     ///
     /// The next leader would redeliver leased messages, so the leader waits for a moment with no leases. A node that
     /// became leader while partitioned does not wait, because it would fetch the whole backlog in the meantime.
-    fn chosen_leader<'v>(&self, view: &'v View, has_leases: bool) -> Option<&'v Candidate> {
+    fn chosen_leader<'v>(&self, view: &'v ClusterView, has_leases: bool) -> Option<&'v Candidate> {
         let lacks_backlog = self.rounds.values().any(|round| round.awaits_backlog);
         if self.placement.is_chosen(view.own) || has_leases && !lacks_backlog {
             return None;
@@ -860,15 +861,18 @@ impl<W> QueueReplica<W> {
     /// When they meet, the higher `Leadership` wins, and `role` stops a node from dispatching while any node in its
     /// view disagrees. Leaders that cannot reach each other may deliver a message twice. At-least-once groups allow
     /// that, and at-most-once groups additionally require the token.
-    pub fn elect(&mut self, now_ms: u64, view: &View, name: &str, has_leases: bool) {
+    pub fn elect(&mut self, now_ms: u64, view: &ClusterView, name: &str, has_leases: bool) {
         self.follow_full_nodes(now_ms, view, name);
         let view = &*self.placement.view_for_queue(view);
         // A node whose replica is unresponsive is treated as absent, because as leader or successor it would block the
         // queue.
         let is_stalled = |node| self.rounds.get(&node).is_some_and(|round| round.is_stalled(now_ms));
         let answering = view.nodes.iter().filter(|candidate| !is_stalled(candidate.node)).cloned();
-        let view =
-            if view.others().any(is_stalled) { &View { nodes: answering.collect(), ..view.clone() } } else { view };
+        let view = if view.others().any(is_stalled) {
+            &ClusterView { nodes: answering.collect(), ..view.clone() }
+        } else {
+            view
+        };
         let leader = self.summary.leader;
         // An application may exit at any moment, so brokers are preferred, as they are for holders.
         let best = view.choose(name, None, 1).first().and_then(|node| view.get(*node));
@@ -921,7 +925,7 @@ impl<W> QueueReplica<W> {
     /// token on itself, in a summary that also lists the finished messages. If that summary were not durable, the
     /// holder could restart with a token that it had already given away. The leader only takes the token from a node
     /// that is permanently gone, and assumes that the node has dispatched nothing since it was last heard from.
-    pub fn pass_token(&mut self, now_ms: u64, view: &View, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
+    pub fn pass_token(&mut self, now_ms: u64, view: &ClusterView, is_gone: impl FnOnce(NodeId) -> bool) -> bool {
         let Some(leader) = self.summary.leader.holder().filter(|node| view.get(*node).is_some()) else { return false };
         let token_holder = self.summary.token_holder;
         let may_take = leader == view.own && self.inspect().is_agreed(now_ms);
@@ -944,13 +948,13 @@ impl<W> QueueReplica<W> {
 
     /// Returns the local node's role, which determines the groups that it may dispatch to right now.
     #[must_use]
-    pub fn role(&self, now_ms: u64, own: NodeId) -> Role {
+    pub fn role(&self, now_ms: u64, own: NodeId) -> ReplicaRole {
         let is_leader =
             self.summary.leader.holder() == Some(own) && !self.is_resigning() && self.inspect().is_agreed(now_ms);
         match (is_leader, self.summary.token_holder.holder() == Some(own)) {
-            (false, _) => Role::Follower,
-            (true, false) => Role::Successor,
-            (true, true) => Role::Leader,
+            (false, _) => ReplicaRole::Follower,
+            (true, false) => ReplicaRole::Successor,
+            (true, true) => ReplicaRole::Leader,
         }
     }
 
@@ -1023,7 +1027,7 @@ impl<W> QueueReplica<W> {
     }
 
     /// Returns the part of a summary that other nodes may see.
-    fn without_hidden_completions(&self, mut summary: Summary) -> Summary {
+    fn without_hidden_completions(&self, mut summary: ReplicaSummary) -> ReplicaSummary {
         if self.is_leader() {
             summary.done.subtract(&self.hidden_ends.message_ids);
             for group in summary.groups.values_mut() {
@@ -1061,14 +1065,14 @@ struct HiddenCompletions {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::copies::placement::{Candidate, View};
+    use crate::copies::placement::{Candidate, ClusterView};
 
     type Replica = QueueReplica<()>;
 
     /// Gives the replica on node `own` a view of `nodes`. Its writer has the same number.
     fn look(replica: &mut Replica, own: u64, nodes: &[u64]) {
         let nodes = nodes.iter().map(|node| Candidate { node: NodeId(*node), ..Candidate::default() }).collect();
-        replica.place(0, &View { own: NodeId(own), nodes, ..View::default() }, "jobs", 3);
+        replica.place(0, &ClusterView { own: NodeId(own), nodes, ..ClusterView::default() }, "jobs", 3);
     }
 
     /// Exchanges updates between two replicas until they go quiet. Returns the messages that the first one sent.
@@ -1089,7 +1093,7 @@ mod tests {
     #[test]
     fn application_node_leaves_vacant_queue_to_broker() {
         let candidate = |node| Candidate { node: NodeId(node), is_program: node == 0, ..Candidate::default() };
-        let view = View { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..View::default() };
+        let view = ClusterView { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..ClusterView::default() };
         for name in (0..20).map(|number| format!("queue-{number}")) {
             let mut replicas = [1, 2, 3].map(Replica::new);
             (0..2).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1]));

@@ -40,7 +40,7 @@ pub struct GroupState {
 
 /// A queue's state, excluding its messages. A summary that lists only some of the done messages is also valid.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Summary {
+pub struct ReplicaSummary {
     /// The node that dispatches.
     #[prost(message, required, tag = "1")]
     pub leader: Leadership,
@@ -101,7 +101,7 @@ pub(super) struct SummaryChanges {
     pub(super) has_header: bool,
 }
 
-impl Summary {
+impl ReplicaSummary {
     /// Returns true while the queue is paused.
     #[must_use]
     pub const fn is_paused(&self) -> bool {

@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 
 use super::{
-    summary::{Leadership, Summary},
-    wire::Update,
+    summary::{Leadership, ReplicaSummary},
+    wire::ReplicaUpdate,
 };
 use crate::{
     id::NodeId,
@@ -56,7 +56,7 @@ pub(super) struct SyncRound {
     /// The leader and token holder that the peer last reported, or `None` until it has confirmed an update.
     pub(super) agreed: Option<(Leadership, Leadership)>,
     /// Changes to include in the next update.
-    pub(super) untold: Summary,
+    pub(super) untold: ReplicaSummary,
     /// True if the next update must include the full summary.
     pub(super) tells_all: bool,
     /// True if the queue's statistics have changed since the last update and the peer needs them.
@@ -89,7 +89,7 @@ impl SyncRound {
     }
 
     /// Records the peer's next update.
-    pub(super) fn receive(&mut self, now_ms: u64, update: &Update) {
+    pub(super) fn receive(&mut self, now_ms: u64, update: &ReplicaUpdate) {
         self.received = update.number;
         self.awaits_backlog = update.has_backlog;
         self.regards_as_holder = update.is_to_holder;
@@ -126,7 +126,7 @@ impl SyncRound {
 
     /// Returns true if messages have completed or statistics have changed since the last update.
     pub(super) fn has_news(&self) -> bool {
-        self.has_new_stats || self.untold != Summary::default()
+        self.has_new_stats || self.untold != ReplicaSummary::default()
     }
 
     /// Returns true if the pending changes justify an update of their own. A non-holder only urgently needs the

@@ -8,23 +8,23 @@ pub use prost::{
     bytes::{Bytes, BytesMut},
 };
 
-use super::summary::Summary;
+use super::summary::ReplicaSummary;
 use crate::message_id::MessageIdSet;
 
 /// A message from one node to another. Packets arrive exactly once and in order while both processes are running.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Packet {
+pub struct QueuePacket {
     /// The sender's node ID.
     #[prost(uint64, tag = "1")]
     pub from: u64,
     /// One part per queue.
     #[prost(message, repeated, tag = "2")]
-    pub parts: Vec<Part>,
+    pub parts: Vec<QueuePart>,
 }
 
 /// The data for one queue.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Part {
+pub struct QueuePart {
     /// Name of the queue.
     #[prost(string, tag = "1")]
     pub queue: String,
@@ -36,7 +36,7 @@ pub struct Part {
     pub exists: bool,
     /// The next step in the current round.
     #[prost(message, optional, tag = "4")]
-    pub update: Option<Update>,
+    pub update: Option<ReplicaUpdate>,
     /// The messages that belong to the update.
     #[prost(message, repeated, tag = "5")]
     pub copies: Vec<QueueMessage>,
@@ -45,18 +45,18 @@ pub struct Part {
     pub finished_ids: Vec<FinishedId>,
     /// All of the sender's consumers, included after a change.
     #[prost(message, optional, tag = "7")]
-    pub consumers: Option<Consumers>,
+    pub consumers: Option<ConsumerList>,
     /// Messages for consumers on the receiver.
     #[prost(message, repeated, tag = "8")]
-    pub dispatches: Vec<Dispatch>,
+    pub dispatches: Vec<QueueDispatch>,
     /// Responses from consumers on the sender.
     #[prost(message, repeated, tag = "9")]
-    pub verdicts: Vec<Verdict>,
+    pub verdicts: Vec<QueueVerdict>,
 }
 
 /// One step in a round between two replicas.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Update {
+pub struct ReplicaUpdate {
     /// The receiving replica's writer ID, or 0 if unknown.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
@@ -77,7 +77,7 @@ pub struct Update {
     pub is_refusing: bool,
     /// Changes to the state, or the full state in the first update.
     #[prost(message, required, tag = "7")]
-    pub summary: Summary,
+    pub summary: ReplicaSummary,
     /// Messages that the sender does not need a copy of.
     #[prost(message, required, tag = "8")]
     pub seen: MessageIdSet,
@@ -120,21 +120,21 @@ pub struct Inventory {
 pub struct QueueStats {
     /// Number of messages.
     #[prost(message, required, tag = "1")]
-    pub messages: Usage,
+    pub messages: WireUsage,
     /// Total size of the messages, in bytes.
     #[prost(message, required, tag = "2")]
-    pub bytes: Usage,
+    pub bytes: WireUsage,
     /// Publish time of the oldest message, in milliseconds since 1970, or `None` if unknown.
     #[prost(uint64, optional, tag = "3")]
     pub oldest_unix_ms: Option<u64>,
     /// Per-group statistics, keyed by name.
     #[prost(btree_map = "string, message", tag = "4")]
-    pub groups: BTreeMap<String, GroupStats>,
+    pub groups: BTreeMap<String, WireGroupStats>,
 }
 
-/// The wire form of a [`queue::Usage`].
+/// The wire form of a [`queue::WatermarkUsage`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct Usage {
+pub struct WireUsage {
     /// The total across all users.
     #[prost(uint64, tag = "1")]
     pub total: u64,
@@ -146,21 +146,21 @@ pub struct Usage {
     pub excess: u64,
 }
 
-impl From<queue::Usage> for Usage {
-    fn from(queue::Usage { total, greedy, excess }: queue::Usage) -> Self {
+impl From<queue::WatermarkUsage> for WireUsage {
+    fn from(queue::WatermarkUsage { total, greedy, excess }: queue::WatermarkUsage) -> Self {
         Self { total, greedy: greedy.to_bits(), excess }
     }
 }
 
-impl From<Usage> for queue::Usage {
-    fn from(Usage { total, greedy, excess }: Usage) -> Self {
+impl From<WireUsage> for queue::WatermarkUsage {
+    fn from(WireUsage { total, greedy, excess }: WireUsage) -> Self {
         Self { total, greedy: TenantId::from_bits(greedy), excess }
     }
 }
 
 /// A group's message counts, as in [`queue::GroupStats`].
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub struct GroupStats {
+pub struct WireGroupStats {
     /// Messages that the group has not finished.
     #[prost(uint64, tag = "1")]
     pub pending: u64,
@@ -202,15 +202,15 @@ pub struct FinishedId {
 
 /// A queue's consumers on one node.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Consumers {
+pub struct ConsumerList {
     /// The complete list of consumers.
     #[prost(message, repeated, tag = "1")]
-    pub all: Vec<Consumer>,
+    pub all: Vec<ConsumerCredit>,
 }
 
 /// A consumer and its credit.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Consumer {
+pub struct ConsumerCredit {
     /// The consumer's ID on its own node.
     #[prost(uint32, tag = "1")]
     pub id: u32,
@@ -233,7 +233,7 @@ pub struct Consumer {
 
 /// A delivery from the leader.
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Dispatch {
+pub struct QueueDispatch {
     /// Writer ID of the replica that has the consumer.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
@@ -260,9 +260,9 @@ pub struct Dispatch {
     pub is_doubtful: bool,
 }
 
-/// The response to a [`Dispatch`].
+/// The response to a [`QueueDispatch`].
 #[derive(Clone, PartialEq, Eq, Message)]
-pub struct Verdict {
+pub struct QueueVerdict {
     /// The dispatching replica's writer ID.
     #[prost(uint64, tag = "1")]
     pub receiver: u64,
@@ -286,7 +286,7 @@ pub struct Verdict {
     pub reason: Option<String>,
 }
 
-/// The kind of a [`Verdict`].
+/// The kind of a [`QueueVerdict`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
 pub enum VerdictKind {
     /// The message is requeued, and the delivery is not counted.

@@ -36,12 +36,12 @@ impl Recipient {
 /// The last delivered values that differ from the retained ones.
 #[derive(Debug, Default)]
 pub struct LastValues {
-    stale: BTreeMap<Key, u64>,
-    due: Deadlines<Key>,
+    stale: BTreeMap<LastValueKey, u64>,
+    due: Deadlines<LastValueKey>,
     bytes: usize,
 }
 
-type Key = (Recipient, Arc<str>);
+type LastValueKey = (Recipient, Arc<str>);
 
 impl LastValues {
     /// Clears a topic's last value, because the subscribers are about to receive another message.
@@ -98,7 +98,7 @@ impl LastValues {
 
 /// Returns an entry's memory cost in bytes. The key is stored in three collections, each with spare capacity.
 const fn cost(topic: &str) -> usize {
-    topic.len() + 5 * size_of::<(Key, u64)>()
+    topic.len() + 5 * size_of::<(LastValueKey, u64)>()
 }
 
 #[cfg(test)]

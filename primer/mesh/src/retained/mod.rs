@@ -13,7 +13,7 @@ use primer_core::{message::Message, time::ClusterTime};
 use crate::{
     id::Stamp,
     limits::{LOST_MS, QUIET_MS},
-    link::endpoint::content::Forwarded,
+    link::endpoint::content::ForwardedMessage,
     membership::Membership,
 };
 
@@ -64,7 +64,7 @@ pub struct RetainedWills {
     /// Wills by topic, each with its client identifier.
     by_topic: BTreeMap<Box<str>, (Arc<str>, Message)>,
     /// Retained messages that another node has replaced with one of those wills.
-    replaced: BTreeMap<Box<str>, Forwarded>,
+    replaced: BTreeMap<Box<str>, ForwardedMessage>,
 }
 
 impl RetainedWills {
@@ -81,7 +81,7 @@ impl RetainedWills {
     }
 
     /// Saves a retained message if a [late](Replacement::is_late) row replaced it with one of the wills.
-    pub fn handle_late_row(&mut self, before: Forwarded, new: &Message) {
+    pub fn handle_late_row(&mut self, before: ForwardedMessage, new: &Message) {
         if self.has_payload(new.topic(), new.payload()) && before.message.payload() != new.payload() {
             self.replaced.insert(new.topic().into(), before);
         }
@@ -89,13 +89,13 @@ impl RetainedWills {
 
     /// Removes and returns the replaced messages. The host republishes each one whose topic [still holds the
     /// will](Self::is_will).
-    pub fn take_replaced(&mut self) -> BTreeMap<Box<str>, Forwarded> {
+    pub fn take_replaced(&mut self) -> BTreeMap<Box<str>, ForwardedMessage> {
         std::mem::take(&mut self.replaced)
     }
 
     /// Returns true if a topic's retained message, or its deletion, is a connected client's will.
     #[must_use]
-    pub fn is_will(&self, topic: &str, retained: Option<&Forwarded>) -> bool {
+    pub fn is_will(&self, topic: &str, retained: Option<&ForwardedMessage>) -> bool {
         self.has_payload(topic, retained.map_or(&[], |retained| retained.message.payload()))
     }
 
@@ -112,13 +112,14 @@ impl RetainedWills {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::{NEVER_MS, Parts};
+    use primer_core::message::{MessageParts, NEVER_MS};
 
     use super::*;
 
-    fn status(payload: &[u8]) -> Forwarded {
-        let message = Message::new(&Parts { topic: "pump/status", properties: &[], payload, expires_at_ms: NEVER_MS });
-        Forwarded { message, qos: 1, retain: true }
+    fn status(payload: &[u8]) -> ForwardedMessage {
+        let message =
+            Message::new(&MessageParts { topic: "pump/status", properties: &[], payload, expires_at_ms: NEVER_MS });
+        ForwardedMessage { message, qos: 1, retain: true }
     }
 
     #[test]

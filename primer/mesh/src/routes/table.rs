@@ -13,13 +13,13 @@ use crate::id::NodeId;
 /// All other nodes' routes, used to find the nodes that need a message.
 #[derive(Debug, Default)]
 pub struct RoutingTable {
-    trie: Trie<NodeId, Route>,
+    trie: Trie<NodeId, RouteEntry>,
     /// The nodes that have members of each share group, keyed by the group's full filter.
     members: BTreeMap<Arc<str>, BTreeSet<NodeId>>,
 }
 
 #[derive(Debug)]
-struct Route {
+struct RouteEntry {
     /// The full filter, for a share group.
     group: Option<Arc<str>>,
     readers: Readers,
@@ -34,11 +34,11 @@ impl RoutingTable {
         match shared(route) {
             Some((group, filter)) => {
                 let whole: Arc<str> = route.into();
-                self.trie.insert(filter, Some(group), node, Route { group: Some(Arc::clone(&whole)), readers })?;
+                self.trie.insert(filter, Some(group), node, RouteEntry { group: Some(Arc::clone(&whole)), readers })?;
                 self.members.entry(whole).or_default().insert(node);
                 Ok(())
             }
-            None => self.trie.insert(route, None, node, Route { group: None, readers }).map(drop),
+            None => self.trie.insert(route, None, node, RouteEntry { group: None, readers }).map(drop),
         }
     }
 
@@ -110,7 +110,7 @@ impl RoutingTable {
 
 /// Picks the next node that has a share group member who may read the topic. Unresponsive nodes are only picked if
 /// there are no others.
-fn choose(group: &ShareGroup<NodeId, Route>, topic: &str, is_steady: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+fn choose(group: &ShareGroup<NodeId, RouteEntry>, topic: &str, is_steady: impl Fn(NodeId) -> bool) -> Option<NodeId> {
     let routes = (0..group.members().len()).filter_map(|at| group.members().get_index(at));
     let nodes = routes.filter(|(_, route)| route.readers.may_read(topic)).map(|(node, _)| *node);
     let count = nodes.clone().count();

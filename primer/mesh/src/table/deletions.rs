@@ -9,13 +9,13 @@ use crate::{id::Mark, limits::DELETION_OVERHEAD_BYTES};
 /// Deletions, grouped by table.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Deletions {
-    tables: BTreeMap<Box<[u8]>, Share>,
+    tables: BTreeMap<Box<[u8]>, TableDeletions>,
     bytes: usize,
 }
 
 /// One table's deletions.
 #[derive(Debug, Clone, Default)]
-struct Share {
+struct TableDeletions {
     /// When each deletion is purged.
     due: Deadlines<Mark>,
     bytes: usize,

@@ -46,12 +46,12 @@ row_by!(ByKey, key: [u8]);
 row_by!(ByMark, mark: Mark);
 
 #[derive(Debug, Clone)]
-pub(super) struct RowIndex<V> {
+pub(super) struct TableIndex<V> {
     by_key: BTreeSet<ByKey<V>>,
     by_mark: BTreeSet<ByMark<V>>,
 }
 
-impl<V> RowIndex<V> {
+impl<V> TableIndex<V> {
     pub(super) const fn new() -> Self {
         Self { by_key: BTreeSet::new(), by_mark: BTreeSet::new() }
     }

@@ -35,10 +35,10 @@ use std::{
 
 use primer_core::time::ClusterTime;
 
-use self::{deletions::Deletions, index::RowIndex, writer_history::History};
+use self::{deletions::Deletions, index::TableIndex, writer_history::WriterHistory};
 pub use self::{
     row::{Row, RowValue},
-    writer_history::{SavedWriter, Writer, WriterTimes},
+    writer_history::{SavedWriter, WriterId, WriterTimes},
 };
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
@@ -52,7 +52,7 @@ use crate::{
 const FIRST_TIME: ClusterTime = ClusterTime::from_ms(1);
 
 /// For each origin, the number up to which all rows have been seen.
-pub type Seen = BTreeMap<Origin, u64>;
+pub type SeenNumbers = BTreeMap<Origin, u64>;
 
 /// A change that the host must persist.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -87,9 +87,9 @@ pub struct Batch<V> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FeedDigest {
     /// For each origin, the number up to which all rows have been seen.
-    pub seen: Seen,
+    pub seen: SeenNumbers,
     /// For each origin, the highest number of a forgotten deletion.
-    pub forgotten: Seen,
+    pub forgotten: SeenNumbers,
 }
 
 /// The rows that another feed is missing, or the first part of them.
@@ -98,11 +98,11 @@ pub struct Difference<V> {
     /// The missing rows.
     pub rows: Vec<Arc<Row<V>>>,
     /// The numbers that the receiver will have seen after applying the rows.
-    pub seen: Seen,
+    pub seen: SeenNumbers,
     /// True if more rows are missing than fit in one difference. The receiver then requests the rest.
     pub has_more: bool,
     /// Highest numbers of the deletions that the sender has forgotten.
-    pub forgotten: Seen,
+    pub forgotten: SeenNumbers,
     /// The highest timestamp of a deletion that the sender has forgotten, or 0 if `has_more` is true.
     pub forgotten_until: ClusterTime,
     /// The marks of all the sender's rows, included if the receiver may have missed a forgotten deletion.
@@ -119,7 +119,7 @@ pub struct MarkList {
     /// One mark per row.
     pub marks: BTreeSet<Mark>,
     /// Numbers up to which the feed has seen all rows.
-    pub seen: Seen,
+    pub seen: SeenNumbers,
     /// The highest timestamp of a forgotten deletion.
     pub forgotten_until: ClusterTime,
 }
@@ -139,7 +139,7 @@ pub struct MergeResult<V> {
 #[derive(Debug, Clone)]
 pub struct Feed<V> {
     origin: Origin,
-    rows: RowIndex<V>,
+    rows: TableIndex<V>,
     known: FeedDigest,
     /// The highest timestamp of a forgotten deletion.
     forgotten_until: ClusterTime,
@@ -147,10 +147,10 @@ pub struct Feed<V> {
     lead_ms: u64,
     /// Every new stamp is later than this time.
     observed: ClusterTime,
-    restamping: Restamping,
+    restamping: RestampProgress,
     deletions: Deletions,
     deletion_bytes_max: usize,
-    history: History,
+    history: WriterHistory,
     /// Keys whose rows the host has yet to save or remove.
     unsaved: BTreeSet<Arc<[u8]>>,
 }
@@ -161,15 +161,15 @@ impl<V: RowValue> Feed<V> {
     pub fn new(origin: Origin) -> Self {
         Self {
             origin,
-            rows: RowIndex::new(),
+            rows: TableIndex::new(),
             known: FeedDigest::default(),
             forgotten_until: ClusterTime::ZERO,
             lead_ms: 0,
             observed: FIRST_TIME,
-            restamping: Restamping::default(),
+            restamping: RestampProgress::default(),
             deletions: Deletions::default(),
             deletion_bytes_max: DELETION_BYTES_MAX,
-            history: History::default(),
+            history: WriterHistory::default(),
             unsaved: BTreeSet::new(),
         }
     }
@@ -338,7 +338,7 @@ impl<V: RowValue> Feed<V> {
     /// [`DIFFERENCE_BYTES_MAX`].
     #[must_use]
     pub fn difference(&self, theirs: &FeedDigest) -> Difference<V> {
-        let number = |numbers: &Seen, origin: &Origin| numbers.get(origin).copied().unwrap_or(0);
+        let number = |numbers: &SeenNumbers, origin: &Origin| numbers.get(origin).copied().unwrap_or(0);
         let lacking = |(origin, last): (&Origin, &u64)| {
             let first = Mark { origin: *origin, number: number(&theirs.seen, origin).saturating_add(1) };
             let last = Mark { number: *last, ..first };
@@ -667,7 +667,7 @@ impl<V: RowValue> Feed<V> {
 }
 
 #[derive(Debug, Clone)]
-struct Restamping {
+struct RestampProgress {
     /// The highest timestamp of a row from an earlier process. Set to the maximum while the host is restoring.
     stored_until: ClusterTime,
     /// Jumps in cluster time since startup, oldest first.
@@ -675,7 +675,7 @@ struct Restamping {
     done: Option<RestampedRows>,
 }
 
-impl Default for Restamping {
+impl Default for RestampProgress {
     fn default() -> Self {
         Self { stored_until: ClusterTime::MAX, steps: Vec::new(), done: None }
     }
@@ -708,7 +708,7 @@ const fn due_ms(now_ms: u64, age_ms: u64) -> u64 {
 }
 
 /// Raises each number to the corresponding one in `others` if that is higher.
-fn raise(numbers: &mut Seen, others: impl IntoIterator<Item = (Origin, u64)>) {
+fn raise(numbers: &mut SeenNumbers, others: impl IntoIterator<Item = (Origin, u64)>) {
     for (origin, other) in others {
         let number = numbers.entry(origin).or_insert(0);
         *number = other.max(*number);

@@ -14,17 +14,17 @@ use primer_core::time::ClusterTime;
 use crate::id::Stamp;
 
 /// The upper half of the node ID in a stamp. The lower half doubles as a counter.
-pub type Writer = u32;
+pub type WriterId = u32;
 
 /// A time for each writer.
-pub type WriterTimes = BTreeMap<Writer, ClusterTime>;
+pub type WriterTimes = BTreeMap<WriterId, ClusterTime>;
 
 /// One writer's history, as saved by the host and sent to other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct SavedWriter {
     /// The writer that this history belongs to.
     #[prost(fixed32, tag = "1")]
-    pub writer: Writer,
+    pub writer: WriterId,
     /// The time up to which the feed has had all of the writer's rows.
     #[prost(uint64, tag = "2")]
     pub had_cluster_ms: u64,
@@ -44,7 +44,7 @@ impl SavedWriter {
 }
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct History {
+pub(super) struct WriterHistory {
     /// For each writer, the time up to which the feed has had all rows.
     had: WriterTimes,
     /// For each writer, the time of the latest forgotten deletion.
@@ -54,7 +54,7 @@ pub(super) struct History {
     pub(super) is_unsaved: bool,
 }
 
-impl History {
+impl WriterHistory {
     /// Records that the feed has all of a writer's rows up to this one.
     pub(super) fn handle_row(&mut self, stamp: Stamp) {
         raise(&mut self.had, writer(stamp), stamp.time);
@@ -94,7 +94,7 @@ impl History {
     }
 
     pub(super) fn writers(&self) -> Vec<SavedWriter> {
-        let saved = |writer: &Writer| SavedWriter {
+        let saved = |writer: &WriterId| SavedWriter {
             writer: *writer,
             had_cluster_ms: time_of(&self.had, *writer).as_ms(),
             forgotten_cluster_ms: time_of(&self.forgotten, *writer).as_ms(),
@@ -121,19 +121,19 @@ impl History {
     }
 }
 
-const fn writer(stamp: Stamp) -> Writer {
-    (stamp.node.0 >> Writer::BITS) as Writer
+const fn writer(stamp: Stamp) -> WriterId {
+    (stamp.node.0 >> WriterId::BITS) as WriterId
 }
 
 fn covers(times: &WriterTimes, stamp: Stamp) -> bool {
     times.get(&writer(stamp)).is_some_and(|time| stamp.time <= *time)
 }
 
-fn time_of(times: &WriterTimes, writer: Writer) -> ClusterTime {
+fn time_of(times: &WriterTimes, writer: WriterId) -> ClusterTime {
     times.get(&writer).copied().unwrap_or_default()
 }
 
-fn raise(times: &mut WriterTimes, writer: Writer, time: ClusterTime) {
+fn raise(times: &mut WriterTimes, writer: WriterId, time: ClusterTime) {
     let known = times.entry(writer).or_default();
     *known = time.max(*known);
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::{link::wire::Content, table::RowValue};
+use primer_mesh::{link::wire::FrameContent, table::RowValue};
 
 use crate::world::World;
 
@@ -32,7 +32,7 @@ pub(crate) struct Subscription {
 }
 
 /// Some runs send messages over the wire in this encoding.
-impl Content for Message {
+impl FrameContent for Message {
     fn encode(&self, _now_ms: u64, out: &mut Vec<u8>) {
         out.extend([self.from as u8, u8::from(self.needs_answer)]);
         out.extend(self.number.to_le_bytes());
@@ -59,7 +59,7 @@ impl RowValue for Number {
     }
 }
 
-impl Content for Number {
+impl FrameContent for Number {
     fn encode(&self, _now_ms: u64, out: &mut Vec<u8>) {
         out.extend(self.0.to_le_bytes());
     }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use primer_mesh::link::{frame::Frame, mesh::Presence};
+use primer_mesh::link::{frame::Frame, mesh::PeerLiveness};
 
 use crate::{
     clients::Subscription,
@@ -121,7 +121,7 @@ impl World {
     fn forget(&mut self, node: usize) {
         let is_absent = |by: &usize| {
             let mut peers = self.nodes[*by].mesh.members().peers();
-            peers.any(|(other, presence)| other == id_of(node) && presence != Presence::Steady)
+            peers.any(|(other, presence)| other == id_of(node) && presence != PeerLiveness::Steady)
         };
         let Some(by) = (0..self.nodes.len()).filter(|by| self.is_awake(*by)).find(is_absent) else { return };
         self.note(format_args!("{by} forgets {node}"));

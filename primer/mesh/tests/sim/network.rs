@@ -8,12 +8,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use primer_mesh::link::{frame::Frame, mesh::Value};
+use primer_mesh::link::{frame::Frame, mesh::MeshValue};
 use primer_random::Random;
 
 use crate::clients::{Message, Number};
 
-pub(crate) type Wire = Frame<Value<Number>, Message>;
+pub(crate) type Wire = Frame<MeshValue<Number>, Message>;
 
 /// One direction of a connection.
 #[derive(Debug, Default)]

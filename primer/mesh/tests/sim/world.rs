@@ -9,8 +9,8 @@ use primer_mesh::{
     link::{
         forwards::{NO_MEMBERS, Reply},
         frame::Frame,
-        mesh::{ConnectionId, Event, Mesh, MessageWeight, Output, Presence, Sent},
-        wire::{Decoder, Encoder},
+        mesh::{ConnectionId, Mesh, MeshEvent, MeshOutput, MessageWeight, PeerLiveness, SentForward},
+        wire::{Decoder, FrameEncoder},
     },
     routes::DeliveryScope,
 };
@@ -221,7 +221,7 @@ impl World {
         let that = |is_so: bool, why: std::fmt::Arguments<'_>| if is_so { Ok(()) } else { Err(why.to_string()) };
         for (at, node) in self.nodes.iter().enumerate() {
             let absent: Vec<_> =
-                node.mesh.members().peers().filter(|(_, presence)| *presence != Presence::Steady).collect();
+                node.mesh.members().peers().filter(|(_, presence)| *presence != PeerLiveness::Steady).collect();
             that(absent.is_empty(), format_args!("node {at} does not hear {absent:?}"))?;
             let is_complete = node.mesh.members().peers().count() + 1 == self.nodes.len();
             that(is_complete, format_args!("node {at} does not know all"))?;
@@ -341,7 +341,7 @@ impl World {
             waiting.map(|(filter, subscription)| (*filter, subscription.number)).collect();
         for (filter, number) in ready {
             let mesh = &self.nodes[at].mesh;
-            let steady = mesh.members().peers().filter(|(_, presence)| *presence == Presence::Steady);
+            let steady = mesh.members().peers().filter(|(_, presence)| *presence == PeerLiveness::Steady);
             // A node that has just lost its state is still considered steady for a moment.
             let has_row = |node: &usize| {
                 self.plan.faults != Faults::Crashes
@@ -358,12 +358,12 @@ impl World {
         let mut resumed = Vec::new();
         for output in self.nodes[node].mesh.poll_outputs() {
             match output {
-                Output::Dial(to) => self.dial(node, index_of(to), None),
-                Output::DialSeed(seed) => self.dial(node, self.nodes[node].seeds[seed], Some(seed)),
-                Output::Send(end, frame) => self.send(node, end.0, frame),
-                Output::Close(end) => self.close(end.0),
-                Output::Resume(end) => resumed.push(end),
-                Output::Event(event) => self.on_event(node, &event),
+                MeshOutput::Dial(to) => self.dial(node, index_of(to), None),
+                MeshOutput::DialSeed(seed) => self.dial(node, self.nodes[node].seeds[seed], Some(seed)),
+                MeshOutput::Send(end, frame) => self.send(node, end.0, frame),
+                MeshOutput::Close(end) => self.close(end.0),
+                MeshOutput::Resume(end) => resumed.push(end),
+                MeshOutput::Event(event) => self.on_event(node, &event),
             }
         }
         for end in resumed {
@@ -422,10 +422,10 @@ impl World {
         }
     }
 
-    fn on_event(&mut self, node: usize, event: &Event<Number, Message>) {
+    fn on_event(&mut self, node: usize, event: &MeshEvent<Number, Message>) {
         self.note(format_args!("{node}: {event:?}"));
         match event {
-            Event::Arrived { from, number, audience, content } => {
+            MeshEvent::Arrived { from, number, audience, content } => {
                 if audience.has_subscribers {
                     self.ledger.arrive(node, *content);
                 }
@@ -440,23 +440,23 @@ impl World {
                     self.nodes[node].unanswered.push((at_ms, *from, *number, answer));
                 }
             }
-            Event::Redirected { from, number, sent } => {
+            MeshEvent::Redirected { from, number, sent } => {
                 if self.nodes[node].waits.contains(&(*from, *number)) {
                     self.nodes[node].awaits(vec![*sent]);
                 }
             }
-            Event::Answered { by, number, .. } => {
+            MeshEvent::Answered { by, number, .. } => {
                 self.nodes[node].waits.remove(&(*by, *number));
             }
-            Event::Presence(other, Presence::Quiet | Presence::Lost) => {
+            MeshEvent::Presence(other, PeerLiveness::Quiet | PeerLiveness::Lost) => {
                 self.nodes[node].waits.retain(|(to, _)| to != other);
             }
-            Event::Left(other) => {
+            MeshEvent::Left(other) => {
                 self.nodes[node].waits.retain(|(to, _)| to != other);
                 self.forgive(index_of(*other));
             }
-            Event::Copied(..) => panic!("every node has an identifier of its own"),
-            Event::Presence(..) | Event::Changed { .. } | Event::Known(_) | Event::Dropped(_) => {}
+            MeshEvent::Copied(..) => panic!("every node has an identifier of its own"),
+            MeshEvent::Presence(..) | MeshEvent::Changed { .. } | MeshEvent::Known(_) | MeshEvent::Dropped(_) => {}
         }
     }
 
@@ -475,14 +475,14 @@ impl World {
 
 fn bytes_of(frame: &Wire) -> usize {
     const RECORD_BYTES: usize = 22; // around the frames in TLS 1.3
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let before = encoder.len();
     encoder.push(0, frame);
     encoder.len() - before + RECORD_BYTES
 }
 
 fn wire_round_trip(frame: &Wire) -> Wire {
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut bytes = Vec::new();
     let mut frames = Vec::new();
     encoder.push(0, frame);
@@ -509,7 +509,7 @@ impl Node {
         }
     }
 
-    fn awaits(&mut self, sent: Vec<Sent>) {
+    fn awaits(&mut self, sent: Vec<SentForward>) {
         let awaited = sent.into_iter().filter(|sent| sent.is_awaited);
         self.waits.extend(awaited.map(|sent| (sent.to, sent.number.expect("there is room"))));
     }

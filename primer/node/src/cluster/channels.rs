@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, fmt::Debug, sync::Arc, time::Duration};
 use parking_lot::RwLock;
 use primer_core::message::Message;
 use primer_mesh::{
-    channel::{CallReply, CallRequest, Encoded, Request},
+    channel::{CallReply, CallRequest, EncodedRequest, PeerRequest},
     id::NodeId,
     log::wire::Bytes,
 };
@@ -53,7 +53,7 @@ impl Debug for Channels {
 impl Channels {
     /// Sets a channel's handler. The handler runs on the connection's task and must return quickly. It must not own a
     /// handle to the node, or the node would never be freed.
-    pub fn serve<R: Request>(&self, handle: impl Fn(R, Responder) + Send + Sync + 'static) {
+    pub fn serve<R: PeerRequest>(&self, handle: impl Fn(R, Responder) + Send + Sync + 'static) {
         let handler = move |bytes: &[u8], responder: Responder| match decode(bytes) {
             Some(request) => handle(request, responder),
             None => responder.confirm(),
@@ -110,7 +110,7 @@ impl Channels {
         let cluster = cluster.clone();
         spawn(async move {
             let body = async { replying?.await }.await.map(Bytes::from);
-            let reply = Encoded::new(&CallReply { number, body }).parcel().content.message;
+            let reply = EncodedRequest::new(&CallReply { number, body }).parcel().content.message;
             // The caller keeps waiting as long as the link works, even if it is temporarily too full.
             let is_awaited =
                 || !cluster.has_ended() && steady_term(cluster.membership().members(), NodeId(from)).is_some();
@@ -121,7 +121,7 @@ impl Channels {
     }
 }
 
-fn decode<R: Request>(bytes: &[u8]) -> Option<R> {
+fn decode<R: PeerRequest>(bytes: &[u8]) -> Option<R> {
     let request = R::from_bytes(bytes);
     if request.is_none() {
         tracing::warn!(

@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::commit::{Durable, Refused};
+use primer_core::commit::{DurableStore, Refused};
 
 /// The responses from other nodes that one publish or subscription is waiting for.
 #[derive(Debug, Default)]
@@ -128,7 +128,7 @@ impl Confirmation {
 }
 
 /// The receivers have accepted the message under their own policies and are keeping it.
-impl Durable for Confirmation {
+impl DurableStore for Confirmation {
     type CommitId = ();
 
     fn outcome(&self, (): ()) -> Option<Result<(), Refused>> {

@@ -11,8 +11,8 @@ use primer_diagnostic::Diagnostic;
 use primer_mesh::{
     limits::{LOST_MS, MESH_TICK_MS},
     link::{
-        endpoint::{LogLine, NodeFrame, Severity, Target},
-        wire::{Encoder, WireError},
+        endpoint::{DialTarget, LogLine, LogSeverity, NodeFrame},
+        wire::{FrameEncoder, WireError},
     },
 };
 use tokio::{
@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::{Instrument, field::display};
 
-use super::{Cluster, PeerStream, Shared, host::Departure, link::LinkTask};
+use super::{Cluster, ClusterState, PeerStream, host::NodeDeparture, link::LinkTask};
 
 /// Timeout for one connection attempt to one address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,7 +33,7 @@ const HELLO_WAIT_MAX: Duration = Duration::from_millis(500);
 pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Starts the tasks once `is_numbered` completes. They stop when the node does.
-pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn run(shared: &Arc<ClusterState>, is_numbered: impl Future<Output = ()> + Send + 'static) {
     let own = Arc::clone(shared);
     spawn(shared, async move {
         tokio::select! {
@@ -47,7 +47,7 @@ pub(super) fn run(shared: &Arc<Shared>, is_numbered: impl Future<Output = ()> + 
 }
 
 /// Spawns a task that ends when the node stops.
-fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) {
+fn spawn(shared: &Arc<ClusterState>, task: impl Future<Output = ()> + Send + 'static) {
     let shared = Arc::clone(shared);
     crate::system::spawn(async move {
         let ended = shared.ended.notified();
@@ -63,11 +63,11 @@ fn spawn(shared: &Arc<Shared>, task: impl Future<Output = ()> + Send + 'static) 
 }
 
 /// Syncs the state machine with the store and the wall clock, and the node's clock with the cluster's agreed time.
-pub(super) fn sync_members_and_clocks(shared: &Arc<Shared>) {
+pub(super) fn sync_members_and_clocks(shared: &Arc<ClusterState>) {
     shared.host.persist_members(&Cluster(Arc::clone(shared)));
     // A node that was forcibly removed may still be connected and have announced itself again.
     let mut removed: Vec<_> = shared.endpoint.lock().mesh.members().peers().map(|(node, _)| node).collect();
-    removed.retain(|node| shared.host.departure(*node) == Some(Departure::Removed));
+    removed.retain(|node| shared.host.departure(*node) == Some(NodeDeparture::Removed));
     let clock = &shared.clock;
     shared.act_now(|endpoint, now_ms| {
         removed.into_iter().for_each(|node| endpoint.mesh.members_mut().forget(now_ms, node));
@@ -79,7 +79,7 @@ pub(super) fn sync_members_and_clocks(shared: &Arc<Shared>) {
 
 /// Watches for the wall clock being set, and never returns. Clients can write rows even while startup is waiting for a
 /// hung disk, and those rows need the time that the node will report to the others.
-async fn follow_wall_clock(shared: &Arc<Shared>) {
+async fn follow_wall_clock(shared: &Arc<ClusterState>) {
     loop {
         sleep(Duration::from_millis(MESH_TICK_MS)).await;
         shared
@@ -89,7 +89,7 @@ async fn follow_wall_clock(shared: &Arc<Shared>) {
 
 /// Closes connections that arrive during a long startup, and never returns. Their hellos would otherwise wait and then
 /// report a stale time, which the node would use to restamp the rows it has written so far.
-async fn close_connections(shared: &Shared) {
+async fn close_connections(shared: &ClusterState) {
     sleep(HELLO_WAIT_MAX).await;
     loop {
         if shared.transport.accept().await.is_err() {
@@ -98,7 +98,7 @@ async fn close_connections(shared: &Shared) {
     }
 }
 
-async fn run_timers(shared: Arc<Shared>) {
+async fn run_timers(shared: Arc<ClusterState>) {
     loop {
         let has_slept = shared.view.update(|membership| membership.handle_tick(shared.clock.now_ms()));
         sync_members_and_clocks(&shared);
@@ -110,12 +110,12 @@ async fn run_timers(shared: Arc<Shared>) {
         if has_slept || has_new_view {
             shared.host.handle_view_change();
         }
-        replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(Departure::Replaced)));
+        replaced.into_iter().for_each(|node| shared.host.set_departure(node, Some(NodeDeparture::Replaced)));
         sleep_until(shared.clock.instant(next_ms.saturating_sub(shared.base_ms)).into()).await;
     }
 }
 
-async fn accept(shared: Arc<Shared>) {
+async fn accept(shared: Arc<ClusterState>) {
     loop {
         match shared.transport.accept().await {
             Ok(peer) => begin(&shared, peer, None),
@@ -128,7 +128,7 @@ async fn accept(shared: Arc<Shared>) {
 }
 
 /// Opens a connection to a node or a configured address, unless several attempts are already in progress.
-pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
+pub(super) fn dial(shared: &Arc<ClusterState>, target: DialTarget) {
     let Some(addresses) = shared.endpoint.lock().begin_dial(target, &shared.seeds) else { return };
     let own = Arc::clone(shared);
     spawn(shared, async move {
@@ -137,7 +137,7 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
             Ok(peer) => Some(peer),
             Err(why) => {
                 // The loss of a node has already been logged.
-                why.filter(|_| matches!(target, Target::Seed(_))).into_iter().for_each(|line| tell(&shared, *line));
+                why.filter(|_| matches!(target, DialTarget::Seed(_))).into_iter().for_each(|line| tell(&shared, *line));
                 None
             }
         };
@@ -150,8 +150,8 @@ pub(super) fn dial(shared: &Arc<Shared>, target: Target) {
 
 /// Connects to the first address that works. Returns the last error if none does.
 async fn try_addresses(
-    shared: &Shared,
-    target: Target,
+    shared: &ClusterState,
+    target: DialTarget,
     addresses: &[String],
 ) -> Result<PeerStream, Option<Box<LogLine>>> {
     let mut last = None;
@@ -167,13 +167,13 @@ async fn try_addresses(
     Err(last)
 }
 
-async fn connect(shared: &Shared, address: &str) -> io::Result<PeerStream> {
+async fn connect(shared: &ClusterState, address: &str) -> io::Result<PeerStream> {
     let attempt = timeout(DIAL_TIMEOUT, shared.transport.dial(address)).await;
     attempt.unwrap_or_else(|_| Err(io::Error::other("connection timed out")))
 }
 
 /// Connects to the member at an operator-provided address, and returns its name.
-pub(super) async fn reconnect(shared: &Arc<Shared>, address: &str) -> Result<String, Diagnostic> {
+pub(super) async fn reconnect(shared: &Arc<ClusterState>, address: &str) -> Result<String, Diagnostic> {
     let peer = connect(shared, address).await.map_err(|error| {
         let hint = hint_of(&error)
             .unwrap_or_else(|| "check that the other node is running, and that its cluster port is open".to_owned());
@@ -184,11 +184,11 @@ pub(super) async fn reconnect(shared: &Arc<Shared>, address: &str) -> Result<Str
         return Err(Diagnostic::new(format!("address {address} belongs to this node"))
             .with_hint("run the command on the other node, or pass the other node's address"));
     }
-    if shared.host.departure(node) == Some(Departure::Removed) {
+    if shared.host.departure(node) == Some(NodeDeparture::Removed) {
         return Err(Diagnostic::new(format!("node at {address} was removed from the cluster"))
             .with_hint(format!("to let the node rejoin, run `primer cluster forget --undo {node}`")));
     }
-    begin(shared, peer, Some(Target::Node(node)));
+    begin(shared, peer, Some(DialTarget::Node(node)));
     Ok(shared.endpoint.lock().name_of(node))
 }
 
@@ -198,10 +198,10 @@ pub(super) fn log(line: &LogLine) {
     let (node, hint) = (node.as_deref(), hint.as_deref());
     let (node_id, peer, error) = (node_id.map(display), peer.as_ref().map(display), error.as_deref());
     match severity {
-        Severity::Debug => tracing::debug!(parent: None, node, node_id, peer, error, hint, "{message}"),
-        Severity::Info => tracing::info!(parent: None, node, node_id, peer, error, hint, "{message}"),
-        Severity::Warning => tracing::warn!(parent: None, node, node_id, peer, error, hint, "{message}"),
-        Severity::Error => tracing::error!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        LogSeverity::Debug => tracing::debug!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        LogSeverity::Info => tracing::info!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        LogSeverity::Warning => tracing::warn!(parent: None, node, node_id, peer, error, hint, "{message}"),
+        LogSeverity::Error => tracing::error!(parent: None, node, node_id, peer, error, hint, "{message}"),
     }
 }
 
@@ -215,12 +215,12 @@ pub(crate) fn hint_of(error: &io::Error) -> Option<String> {
 }
 
 fn failure(message: &'static str, error: &io::Error) -> LogLine {
-    LogLine { error: Some(error.to_string()), hint: hint_of(error), ..LogLine::new(Severity::Warning, message) }
+    LogLine { error: Some(error.to_string()), hint: hint_of(error), ..LogLine::new(LogSeverity::Warning, message) }
 }
 
 /// Logs an error once for a connection that is retried every second. Errors in the first few seconds are not logged,
 /// because nodes that start at the same time do not find each other immediately.
-fn tell(shared: &Arc<Shared>, line: LogLine) {
+fn tell(shared: &Arc<ClusterState>, line: LogLine) {
     let is_early = shared.clock.now_ms() < shared.started_ms + LOST_MS;
     if !is_early {
         shared.act_now(|endpoint, _| endpoint.warn_once(line));
@@ -228,10 +228,10 @@ fn tell(shared: &Arc<Shared>, line: LogLine) {
 }
 
 /// Starts the task for a new connection. `dialled` is the target if this node opened the connection.
-fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
+fn begin(shared: &Arc<ClusterState>, peer: PeerStream, dialled: Option<DialTarget>) {
     match shared.host.departure(peer.node) {
-        Some(Departure::Removed) => return reject_removed_node(shared, peer),
-        Some(Departure::Replaced) => shared.host.set_departure(peer.node, None),
+        Some(NodeDeparture::Removed) => return reject_removed_node(shared, peer),
+        Some(NodeDeparture::Replaced) => shared.host.set_departure(peer.node, None),
         None => {}
     }
     let id = shared.act_now(|endpoint, now_ms| {
@@ -264,12 +264,12 @@ fn begin(shared: &Arc<Shared>, peer: PeerStream, dialled: Option<Target>) {
 }
 
 /// Tells a node that an operator has removed it. Anything that the node sends is discarded.
-fn reject_removed_node(shared: &Arc<Shared>, PeerStream { mut stream, node, .. }: PeerStream) {
+fn reject_removed_node(shared: &Arc<ClusterState>, PeerStream { mut stream, node, .. }: PeerStream) {
     let warning =
-        LogLine { node_id: Some(node), ..LogLine::new(Severity::Warning, "rejected connection from removed node") }
+        LogLine { node_id: Some(node), ..LogLine::new(LogSeverity::Warning, "rejected connection from removed node") }
             .with_hint(format!("to let the node rejoin, run `primer cluster forget --undo {node}`"));
     shared.act_now(|endpoint, _| endpoint.warn_once(warning));
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut bytes = Vec::new();
     encoder.push(0, &NodeFrame::Removed);
     encoder.take(&mut bytes, usize::MAX);

@@ -7,7 +7,7 @@ use primer_mesh::id::NodeId;
 use super::{Cluster, InboundMessage};
 
 /// A node that receives messages and values from other nodes. All methods may be called from multiple threads.
-pub(crate) trait Host: Debug + Send + Sync {
+pub(crate) trait MessageHost: Debug + Send + Sync {
     /// Passes messages to the node's subscribers, and requests to their handlers.
     fn deliver(&self, cluster: &Cluster, arrived: &[InboundMessage]);
 
@@ -30,10 +30,10 @@ pub(crate) trait Host: Debug + Send + Sync {
     fn save_rows(&self, cluster: &Cluster);
 
     /// Returns how a node permanently left the cluster, if it has.
-    fn departure(&self, node: NodeId) -> Option<Departure>;
+    fn departure(&self, node: NodeId) -> Option<NodeDeparture>;
 
     /// Records a node's departure on all nodes, or reverts it.
-    fn set_departure(&self, node: NodeId, departure: Option<Departure>);
+    fn set_departure(&self, node: NodeId, departure: Option<NodeDeparture>);
 
     /// Applies a row of a shared or keyed table.
     fn change(&self, cluster: &Cluster, table: &str, key: &str);
@@ -41,7 +41,7 @@ pub(crate) trait Host: Debug + Send + Sync {
 
 /// How a node permanently left the cluster. The discriminants are persisted in the store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Departure {
+pub(crate) enum NodeDeparture {
     /// Another node has taken its name and address. The old disk may still rejoin, because it may hold messages.
     Replaced = 0,
     /// An operator removed the node, and it is rejected from then on.

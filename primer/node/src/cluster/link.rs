@@ -9,13 +9,13 @@ use std::{
 };
 
 use primer_mesh::link::{
-    endpoint::{FrameError, LinkState, NodeFrame},
+    endpoint::{FrameError, NodeFrame, PeerLinkState},
     mesh::ConnectionId,
     wire::Decoder,
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{PeerStream, Shared, dispatch_signals};
+use super::{ClusterState, PeerStream, dispatch_signals};
 
 /// Size of the read and write buffers, in bytes.
 const BUFFER_BYTES: usize = 64 << 10;
@@ -25,7 +25,7 @@ const TURNS: usize = 8;
 
 /// A connection to another node. The future completes when the connection closes, and returns the reason.
 pub(super) struct LinkTask {
-    cluster: Arc<Shared>,
+    cluster: Arc<ClusterState>,
     id: ConnectionId,
     peer: PeerStream,
     decoder: Decoder,
@@ -36,7 +36,7 @@ pub(super) struct LinkTask {
 }
 
 impl LinkTask {
-    pub(super) fn new(cluster: Arc<Shared>, id: ConnectionId, peer: PeerStream) -> Self {
+    pub(super) fn new(cluster: Arc<ClusterState>, id: ConnectionId, peer: PeerStream) -> Self {
         let input = vec![0; BUFFER_BYTES].into();
         Self { cluster, id, peer, decoder: Decoder::default(), input, output: Vec::new(), written: 0 }
     }
@@ -65,14 +65,14 @@ impl LinkTask {
         let mut endpoint = self.cluster.endpoint.lock();
         let now_ms = self.cluster.clock.now_ms();
         let state = endpoint.poll_transmit(now_ms, self.id, &mut self.output, BUFFER_BYTES, cx.waker());
-        if state == LinkState::Closed {
+        if state == PeerLinkState::Closed {
             return Err(io::Error::other("connection is no longer needed"));
         }
         let mut wakers = Vec::new();
         dispatch_signals(&mut endpoint, &mut wakers);
         drop(endpoint);
         wakers.into_iter().for_each(Waker::wake);
-        if state == LinkState::MustResume {
+        if state == PeerLinkState::MustResume {
             let _alone = self.cluster.delivering.write(); // a flush may have waited too
             self.cluster.act_now(|endpoint, now_ms| endpoint.mesh.resume(now_ms, self.id));
         }

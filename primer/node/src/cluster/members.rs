@@ -5,12 +5,12 @@ use std::sync::Arc;
 use primer_diagnostic::Diagnostic;
 use primer_mesh::link::endpoint::content::ReplicatedValue;
 
-use super::{Member, NodeId, Shared, driver, host::Departure};
+use super::{ClusterState, MemberRecord, NodeId, driver, host::NodeDeparture};
 
 /// Adds, removes and reconnects members. Returned by [`Cluster::members`](super::Cluster::members).
 #[derive(Debug, Clone, Copy)]
 pub struct MemberRoster<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl MemberRoster<'_> {
@@ -18,13 +18,13 @@ impl MemberRoster<'_> {
     /// from then on.
     pub fn forget(self, node: NodeId) {
         self.shared.act_now(|endpoint, now_ms| endpoint.mesh.members_mut().forget(now_ms, node));
-        self.shared.host.set_departure(node, Some(Departure::Removed));
+        self.shared.host.set_departure(node, Some(NodeDeparture::Removed));
     }
 
     /// Allows a [forgotten](Self::forget) node to rejoin. Returns false if the node was not forgotten.
     #[must_use]
     pub fn readmit(self, node: NodeId) -> bool {
-        let was_removed = self.shared.host.departure(node) == Some(Departure::Removed);
+        let was_removed = self.shared.host.departure(node) == Some(NodeDeparture::Removed);
         if was_removed {
             self.shared.host.set_departure(node, None);
         }
@@ -53,7 +53,7 @@ impl MemberRoster<'_> {
     }
 
     /// Adds a member from the store.
-    pub(crate) fn remember(self, node: NodeId, member: Member) {
+    pub(crate) fn remember(self, node: NodeId, member: MemberRecord) {
         self.shared.act_now(|endpoint, now_ms| {
             endpoint.mesh.members_mut().remember(now_ms, node, ReplicatedValue::Member(Box::new(member)));
         });

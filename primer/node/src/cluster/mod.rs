@@ -36,11 +36,11 @@ use std::{
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use primer_core::message::Message;
 use primer_mesh::{
-    channel::{CallReply, CallRequest, Request, internal_parcel},
+    channel::{CallReply, CallRequest, PeerRequest, internal_parcel},
     id::Origin,
     link::{
-        endpoint::{self, DriverWork, Endpoint, Publisher, Signal},
-        forwards::{Parcel, Reply},
+        endpoint::{self, DriverWork, Endpoint, PublishingUser, Signal},
+        forwards::{ForwardParcel, Reply},
     },
     log::wire::Bytes,
     membership::Membership,
@@ -58,21 +58,21 @@ pub use self::{
     routes::ClusterRoutes,
     rows::{ClusterRetained, ClusterRows, ClusterSessions},
     shares::{ClusterShares, LinkShare},
-    transport::{ByteStream, NodeId, Opening, PeerStream, Transport},
+    transport::{ByteStream, ConnectFuture, NodeId, PeerStream, Transport},
 };
 use self::{
     calls::{PendingCall, steady_term},
-    host::{Departure, Host},
+    host::{MessageHost, NodeDeparture},
     view::SharedView,
 };
-use crate::{clock::Clock, system::random, watched::Watched};
+use crate::{clock::Clock, system::random, watched::WatchedValue};
 pub(crate) use primer_mesh::{
-    channel::Encoded,
+    channel::EncodedRequest,
     id::Stamp,
     limits::MESH_TICK_MS,
     link::endpoint::{
         InboundMessage, Peer, ReplyTo,
-        content::{Forwarded, Member},
+        content::{ForwardedMessage, MemberRecord},
     },
     routes::DeliveryScope,
 };
@@ -151,10 +151,10 @@ pub struct ClusterOptions {
 /// | [`retained`](Self::retained) | read and write retained messages |
 /// | [`sessions`](Self::sessions) | read and write session rows |
 #[derive(Debug, Clone)]
-pub struct Cluster(Arc<Shared>);
+pub struct Cluster(Arc<ClusterState>);
 
 #[derive(Debug)]
-struct Shared {
+struct ClusterState {
     name: Box<str>,
     transport: Arc<dyn Transport>,
     seeds: Vec<String>,
@@ -181,14 +181,14 @@ struct Shared {
     /// True once the node has stopped.
     has_ended: AtomicBool,
     ended: Notify,
-    is_removed: Watched<bool>,
-    host: Box<dyn Host>,
+    is_removed: WatchedValue<bool>,
+    host: Box<dyn MessageHost>,
 }
 
 /// A guard for a retained-message change that the host is applying. Subscribers wait for it to finish, so it must
 /// finish even on a panic.
 struct RetainedChangeGuard<'s> {
-    shared: &'s Arc<Shared>,
+    shared: &'s Arc<ClusterState>,
     number: u64,
 }
 
@@ -205,9 +205,9 @@ impl Cluster {
         term: u64,
         options: ClusterOptions,
         transport: Arc<dyn Transport>,
-        host: Box<dyn Host>,
+        host: Box<dyn MessageHost>,
     ) -> Self {
-        Self(Arc::new(Shared::new(clock, term, options, transport, host)))
+        Self(Arc::new(ClusterState::new(clock, term, options, transport, host)))
     }
 
     /// Adds the members known to the store and reads the wall clock, before anything needs either.
@@ -252,12 +252,12 @@ impl Cluster {
     /// more messages, so that several are sent together. `share` belongs to the publishing user, if there is one.
     pub fn publish(
         &self,
-        messages: &[Forwarded],
+        messages: &[ForwardedMessage],
         reach: &DeliveryScope,
         share: Option<&LinkShare>,
         wakers: &mut Vec<Waker>,
     ) -> Vec<Receivers> {
-        let tenant = share.map(Publisher::tenant).unwrap_or_default();
+        let tenant = share.map(PublishingUser::tenant).unwrap_or_default();
         self.0.act_for(share, wakers, |endpoint, _| {
             messages.iter().map(|message| endpoint.publish(message, reach, tenant)).collect()
         })
@@ -337,7 +337,7 @@ impl Cluster {
     /// everything that the node holds, and must stop it afterwards. This is the last step of the broker's `leave`
     /// command.
     pub async fn leave(&self) {
-        self.0.host.set_departure(self.node(), Some(Departure::Removed));
+        self.0.host.set_departure(self.node(), Some(NodeDeparture::Removed));
         if let Some(known) = self.routes_known() {
             // An unresponsive node finds out from the others.
             let _ = known.wait().await;
@@ -347,7 +347,7 @@ impl Cluster {
     /// Returns true if this node knows that it was forgotten and has not since learned that it may rejoin.
     #[must_use]
     pub fn has_left(&self) -> bool {
-        self.0.host.departure(self.node()) == Some(Departure::Removed)
+        self.0.host.departure(self.node()) == Some(NodeDeparture::Removed)
     }
 
     /// Waits up to half a second until the connected nodes have all of this node's messages. Call this just before
@@ -416,7 +416,8 @@ impl Cluster {
     ) -> Option<(Arc<Confirmation>, oneshot::Receiver<Bytes>)> {
         let term = steady_term(self.membership().members(), node)?;
         let number = random();
-        let request = Encoded::new(&CallRequest { from: self.node().0, term, number, name: name.to_owned(), body });
+        let request =
+            EncodedRequest::new(&CallRequest { from: self.node().0, term, number, name: name.to_owned(), body });
         // Hold the lock, so that neither the reply nor a stop can happen before the caller is registered.
         self.0.act_now(|endpoint, _| {
             if self.has_ended() {
@@ -442,19 +443,23 @@ impl Cluster {
 impl Cluster {
     /// Sends a request. The confirmation is [unanswered](Confirmation::then) if the node is or goes silent, though the
     /// request may still arrive later.
-    pub fn send<R: Request>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
-        let parcel = Encoded::new(request).parcel();
+    pub fn send<R: PeerRequest>(&self, node: NodeId, request: &R) -> Arc<Confirmation> {
+        let parcel = EncodedRequest::new(request).parcel();
         self.0.act_now(|endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
     /// Sends a request to all other nodes and ignores their responses. A silent node receives the request later.
-    pub fn tell_all<R: Request>(&self, request: &R) {
-        let Parcel { bytes, content, .. } = Encoded::new(request).parcel();
+    pub fn tell_all<R: PeerRequest>(&self, request: &R) {
+        let ForwardParcel { bytes, content, .. } = EncodedRequest::new(request).parcel();
         self.0.act_now(|endpoint, _| endpoint.mesh.send_to_all(bytes, &content));
     }
 
     /// Sends a request. Returns `None` if it was not sent, in which case it will never arrive.
-    pub(crate) fn try_send<R: Request>(&self, node: NodeId, request: &Encoded<R>) -> Option<Arc<Confirmation>> {
+    pub(crate) fn try_send<R: PeerRequest>(
+        &self,
+        node: NodeId,
+        request: &EncodedRequest<R>,
+    ) -> Option<Arc<Confirmation>> {
         self.0.act_now(|endpoint, _| endpoint.try_send_to(node, request.parcel()))
     }
 
@@ -463,7 +468,7 @@ impl Cluster {
     pub(crate) fn send_reply(&self, node: NodeId, reply: &Message) -> bool {
         self.0.act_now(|endpoint, _| {
             // A buffered reply must leave the reserve for the notices that follow the end of a partition.
-            let at_once = Parcel { may_use_reserve: true, ..internal_parcel(reply) };
+            let at_once = ForwardParcel { may_use_reserve: true, ..internal_parcel(reply) };
             endpoint.mesh.send_to(node, at_once).is_some() || endpoint.mesh.send_or_keep(node, internal_parcel(reply))
         })
     }
@@ -488,7 +493,7 @@ impl Cluster {
     ) -> Arc<Confirmation> {
         let bytes = message.len() + addressees.len();
         let audience = Audience { addressees: Some(addressees.into()), ..Audience::default() };
-        let parcel = Parcel::new(bytes, audience, Forwarded { message, qos: 1, retain: false });
+        let parcel = ForwardParcel::new(bytes, audience, ForwardedMessage { message, qos: 1, retain: false });
         self.0.act(wakers, |endpoint, now_ms| endpoint.send_to(now_ms, node, parcel))
     }
 
@@ -499,7 +504,7 @@ impl Cluster {
     }
 
     /// Updates the member data that this node shares with all others.
-    pub fn change_member(&self, change: impl FnOnce(&mut Member)) {
+    pub fn change_member(&self, change: impl FnOnce(&mut MemberRecord)) {
         self.0.act_now(|endpoint, now_ms| endpoint.change_member(now_ms, change));
     }
 }
@@ -543,19 +548,19 @@ impl Cluster {
     }
 }
 
-impl Shared {
+impl ClusterState {
     fn new(
         clock: Clock,
         term: u64,
         options: ClusterOptions,
         transport: Arc<dyn Transport>,
-        host: Box<dyn Host>,
+        host: Box<dyn MessageHost>,
     ) -> Self {
         let base_ms = clock.cluster_time().minus_ms(clock.now_ms()).as_ms();
         let ClusterOptions { name, zone, addresses, seeds, is_first, is_witness, has_five_voters, .. } = options;
         let view = SharedView::new(Membership::new(transport.node(), options.redundancy.copies));
         let own_name = Box::from(name.as_str());
-        let member = Member {
+        let member = MemberRecord {
             name,
             zone,
             // The operator may want the cluster to use only the configured addresses.
@@ -564,7 +569,7 @@ impl Shared {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             is_draining: is_witness,
             is_witness,
-            ..Member::default()
+            ..MemberRecord::default()
         };
         let origin = Origin { node: transport.node(), term };
         let mut endpoint = Endpoint::new(base_ms + clock.now_ms(), origin, member, seeds.len(), Confirmation::of);
@@ -588,7 +593,7 @@ impl Shared {
             became_ready: Notify::new(),
             has_ended: AtomicBool::new(false),
             ended: Notify::new(),
-            is_removed: Watched::default(),
+            is_removed: WatchedValue::default(),
             host,
         }
     }

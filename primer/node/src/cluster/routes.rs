@@ -5,13 +5,13 @@ use std::sync::{Arc, atomic::Ordering};
 use primer_core::scope::Scope;
 use primer_mesh::routes::RouteInterest;
 
-use super::{Confirmation, Shared};
+use super::{ClusterState, Confirmation};
 
 /// Advertises this node's subscribers, and looks up those of other nodes. Returned by
 /// [`Cluster::routes`](super::Cluster::routes).
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterRoutes<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl ClusterRoutes<'_> {

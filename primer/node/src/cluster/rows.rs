@@ -14,14 +14,14 @@ use primer_mesh::{
     table::claim,
 };
 
-use super::{Confirmation, Forwarded, Shared, Stamp, saved_rows::SavedRows};
+use super::{ClusterState, Confirmation, ForwardedMessage, Stamp, saved_rows::SavedRows};
 use crate::store::NodeStorage;
 
 /// Issues stamps, and reports how far the replicated table is in sync. Returned by
 /// [`Cluster::rows`](super::Cluster::rows).
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterRows<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl ClusterRows<'_> {
@@ -128,13 +128,13 @@ impl ClusterRows<'_> {
 /// [`Cluster::retained`](super::Cluster::retained).
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterRetained<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl ClusterRetained<'_> {
     /// Returns a topic's retained message and the time it was published. The message is `None` if it has been deleted.
     #[must_use]
-    pub fn get(self, topic: &str) -> Option<(Option<Forwarded>, Stamp)> {
+    pub fn get(self, topic: &str) -> Option<(Option<ForwardedMessage>, Stamp)> {
         let endpoint = self.shared.endpoint.lock();
         let (value, stamp) = endpoint.mesh.rows().row(&retained_key(topic))?;
         let message = match value {
@@ -146,7 +146,7 @@ impl ClusterRetained<'_> {
 
     /// Replaces a topic's retained message on all nodes. An empty payload deletes it. Returns the confirmation that the
     /// publisher's acknowledgment must wait for, or `None` if there is no need to wait.
-    pub fn put(self, message: &Forwarded, stamp: Stamp) -> Option<Arc<Confirmation>> {
+    pub fn put(self, message: &ForwardedMessage, stamp: Stamp) -> Option<Arc<Confirmation>> {
         self.shared.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
     }
 
@@ -172,7 +172,7 @@ impl ClusterRetained<'_> {
 /// [`Cluster::sessions`](super::Cluster::sessions).
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterSessions<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl ClusterSessions<'_> {
@@ -206,7 +206,7 @@ impl ClusterSessions<'_> {
     }
 }
 
-impl Shared {
+impl ClusterState {
     /// Returns the bytes and stamp of a table or session row. The bytes are `None` if the row has been deleted.
     fn text(&self, key: &[u8]) -> Option<(Option<Box<[u8]>>, Stamp)> {
         let endpoint = self.endpoint.lock();

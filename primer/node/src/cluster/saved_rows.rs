@@ -14,7 +14,7 @@ use primer_mesh::{
     table::{SavedWriter, UnsavedChange},
 };
 
-use crate::store::{Change, Draft, NodeStorage, QueueId, StoreState};
+use crate::store::{Draft, NodeStorage, QueueId, StoreChange, StoreState};
 
 /// Name of the queue in the store.
 const NAME: &[u8] = b"X";
@@ -81,7 +81,7 @@ impl SavedRows {
         let mut draft = Draft::default();
         let queue = *self.queue.get_or_insert_with(|| {
             let queue = store.new_queue();
-            draft.change(Change::Define { queue, name: NAME.into() });
+            draft.change(StoreChange::Define { queue, name: NAME.into() });
             queue
         });
         for change in changes {
@@ -93,15 +93,15 @@ impl SavedRows {
                     }
                     let row = SavedRow { key: (*key).into(), value, stamp, saved_at: now };
                     let (key, value) = row.into_entry();
-                    draft.change(Change::Put { queue, key, value });
+                    draft.change(StoreChange::Put { queue, key, value });
                 }
                 // The store rejected the retained message that replaces this deletion. Keep the deletion, or after a
                 // restart neither would be there to supersede an older message from another node.
                 UnsavedChange::Gone(key) if key.first() == Some(&RETAINED) && storage.admits().is_err() => {}
-                UnsavedChange::Gone(key) => draft.change(Change::Remove { queue, key: (*key).into() }),
+                UnsavedChange::Gone(key) => draft.change(StoreChange::Remove { queue, key: (*key).into() }),
                 UnsavedChange::Writer(history) => {
                     let (key, value) = writer_entry(history);
-                    draft.change(Change::Put { queue, key, value });
+                    draft.change(StoreChange::Put { queue, key, value });
                 }
             }
             // Use one draft per row, because the store groups drafts and rejects any that does not fit in a segment.

@@ -7,15 +7,15 @@ use std::{
 
 use parking_lot::Mutex;
 use primer_core::shares::TenantId;
-use primer_mesh::link::{endpoint::Publisher, shares::Usage};
+use primer_mesh::link::{endpoint::PublishingUser, shares::UserLinkUsage};
 
-use super::{Confirmation, Shared};
+use super::{ClusterState, Confirmation};
 
 /// One user's share of the links to other nodes, common to all of that user's connections.
 #[derive(Debug, Default)]
 pub struct LinkShare {
     tenant: TenantId,
-    pub(crate) usage: Mutex<Usage>,
+    pub(crate) usage: Mutex<UserLinkUsage>,
 }
 
 impl LinkShare {
@@ -26,12 +26,12 @@ impl LinkShare {
     }
 }
 
-impl Publisher for LinkShare {
+impl PublishingUser for LinkShare {
     fn tenant(&self) -> TenantId {
         self.tenant
     }
 
-    fn usage(&self) -> impl DerefMut<Target = Usage> {
+    fn usage(&self) -> impl DerefMut<Target = UserLinkUsage> {
         self.usage.lock()
     }
 }
@@ -42,7 +42,7 @@ impl Publisher for LinkShare {
 /// [`busy_bytes`](Self::busy_bytes). It handles no more publishes until [`await_share`](Self::await_share) allows it.
 #[derive(Debug, Clone, Copy)]
 pub struct ClusterShares<'c> {
-    pub(super) shared: &'c Arc<Shared>,
+    pub(super) shared: &'c Arc<ClusterState>,
 }
 
 impl ClusterShares<'_> {

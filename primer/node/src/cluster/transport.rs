@@ -29,7 +29,7 @@ impl Debug for PeerStream {
 }
 
 /// A connection that is being opened.
-pub type Opening<'t> = Pin<Box<dyn Future<Output = io::Result<PeerStream>> + Send + 't>>;
+pub type ConnectFuture<'t> = Pin<Box<dyn Future<Output = io::Result<PeerStream>> + Send + 't>>;
 
 /// Provides the connections between a cluster's nodes.
 ///
@@ -45,9 +45,9 @@ pub trait Transport: Debug + Send + Sync {
     }
 
     /// Opens a connection to an address of the form `HOST` or `HOST:PORT`.
-    fn dial<'t>(&'t self, address: &'t str) -> Opening<'t>;
+    fn dial<'t>(&'t self, address: &'t str) -> ConnectFuture<'t>;
 
     /// Waits for the next connection from another node. An error only affects one connection, so the caller can keep
     /// accepting.
-    fn accept(&self) -> Opening<'_>;
+    fn accept(&self) -> ConnectFuture<'_>;
 }

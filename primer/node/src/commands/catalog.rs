@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::CommandError;
-use crate::definition::setting::Settings;
+use crate::definition::setting::DefinitionSettings;
 
 /// The kind of a definition. Definitions are applied and exported in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -162,7 +162,7 @@ pub type CatalogFuture<'c> = Pin<Box<dyn Future<Output = Result<(), CommandError
 
 /// Returns the settings that differ from their defaults.
 #[must_use]
-pub fn non_default_settings<D: Settings>(definition: &D) -> Value {
+pub fn non_default_settings<D: DefinitionSettings>(definition: &D) -> Value {
     let defaults = json!(D::default());
     let Value::Object(all) = json!(definition) else { return Value::Null };
     Map::from_iter(all.into_iter().filter(|(name, value)| *value != defaults[name])).into()

@@ -6,7 +6,7 @@ use primer_diagnostic::{Context, Diagnostic};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use crate::definition::setting::Settings;
+use crate::definition::setting::DefinitionSettings;
 
 /// Settings to change, with their new values. Omitted settings are left unchanged.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -15,7 +15,7 @@ pub struct DefinitionChanges(pub BTreeMap<String, Value>);
 
 impl DefinitionChanges {
     /// Returns the changed definition. `null` returns a setting to its default.
-    pub(crate) fn apply<D: Settings>(self, base: &D) -> Result<D, Diagnostic> {
+    pub(crate) fn apply<D: DefinitionSettings>(self, base: &D) -> Result<D, Diagnostic> {
         let mut all = json!(base);
         let defaults = json!(D::default());
         for (name, value) in self.0 {

@@ -24,7 +24,7 @@ pub use self::{
     error::{CommandError, ErrorCode},
     page::within,
     request::{execute, refuse},
-    router::{Caller, CommandContext, Router, read_request},
+    router::{CommandCaller, CommandContext, CommandRouter, read_request},
 };
 
 /// The default maximum request size in bytes, which is large enough for a script.
@@ -36,7 +36,7 @@ pub type CommandFuture<'c, T = Value> = Pin<Box<dyn Future<Output = Result<T, Co
 /// A [`Command`] or its response, with the type erased.
 pub(crate) type AnyValue = Box<dyn Any + Send>;
 
-/// A [`Router`] with its state type erased.
+/// A [`CommandRouter`] with its state type erased.
 pub trait Commands: Send + Sync + std::fmt::Debug {
     /// Executes the named command with the given request fields.
     fn carry_out<'c>(

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use primer_diagnostic::{Context, Diagnostic};
 use serde_json::{Map, Value, json};
 
-use super::{Caller, CommandContext, CommandError, Commands};
+use super::{CommandCaller, CommandContext, CommandError, Commands};
 
 /// Maximum number of commands in a request.
 pub(crate) const COMMANDS_MAX: usize = 100;
 
 /// One command in a request.
 #[derive(Debug)]
-pub(crate) struct Request {
+pub(crate) struct CommandRequest {
     /// The command's name, echoed in the response.
     pub(crate) name: String,
     /// Correlation data, echoed in the response.
@@ -26,7 +26,7 @@ pub(crate) struct Request {
 ///
 /// # Errors
 /// Fails if the body is not a valid request, in which case none of its commands can be executed.
-pub(crate) fn read(body: &[u8]) -> Result<Vec<Request>, Diagnostic> {
+pub(crate) fn read(body: &[u8]) -> Result<Vec<CommandRequest>, Diagnostic> {
     let invalid = |message: &str| {
         Diagnostic::new(message).with_hint(r#"a request looks like {"commands":[{"command":"listQueues"}]}"#)
     };
@@ -47,15 +47,15 @@ pub(crate) fn read(body: &[u8]) -> Result<Vec<Request>, Diagnostic> {
     }
 }
 
-fn request(one: Value) -> Request {
-    let unknown = |why: &str| Request { name: "unknown".to_owned(), correlation: None, fields: Err(why.into()) };
+fn request(one: Value) -> CommandRequest {
+    let unknown = |why: &str| CommandRequest { name: "unknown".to_owned(), correlation: None, fields: Err(why.into()) };
     let Value::Object(mut object) = one else {
         return unknown("each command must be an object with a `command` field");
     };
     let correlation = object.remove("correlationData");
     match object.remove("command") {
-        Some(Value::String(name)) => Request { name, correlation, fields: Ok(object) },
-        _ => Request { correlation, ..unknown("missing field `command`") },
+        Some(Value::String(name)) => CommandRequest { name, correlation, fields: Ok(object) },
+        _ => CommandRequest { correlation, ..unknown("missing field `command`") },
     }
 }
 
@@ -69,7 +69,7 @@ fn request(one: Value) -> Request {
 /// ```
 pub async fn execute(
     commands: &dyn Commands,
-    caller: Option<Arc<dyn Caller>>,
+    caller: Option<Arc<dyn CommandCaller>>,
     body: &[u8],
     mut room: usize,
 ) -> Vec<Value> {
@@ -78,7 +78,7 @@ pub async fn execute(
         Err(why) => return vec![entry("unknown", None, Err(why.into()))],
     };
     let mut answers = Vec::with_capacity(requests.len());
-    for Request { name, correlation, fields } in requests {
+    for CommandRequest { name, correlation, fields } in requests {
         // A login can end in the middle of a request, and later commands could otherwise create a new one.
         let is_revoked = caller.as_ref().is_some_and(|caller| !caller.is_authorized());
         let done = match fields {

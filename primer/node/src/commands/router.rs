@@ -12,7 +12,7 @@ use super::{
 };
 
 /// The permissions of the client that sent a command.
-pub trait Caller: Send + Sync + fmt::Debug {
+pub trait CommandCaller: Send + Sync + fmt::Debug {
     /// Returns true if the client may read messages on this topic.
     fn may_read(&self, topic: &str) -> bool;
 
@@ -28,7 +28,7 @@ pub trait Caller: Send + Sync + fmt::Debug {
 #[derive(Debug, Clone)]
 pub struct CommandContext {
     /// The client's permissions, or `None` for the application itself, which may do anything.
-    pub caller: Option<Arc<dyn Caller>>,
+    pub caller: Option<Arc<dyn CommandCaller>>,
     /// The maximum size that the response should have, in bytes.
     pub room: usize,
 }
@@ -42,7 +42,7 @@ impl CommandContext {
 }
 
 /// A command handler with one function per command. `S` is the state passed to the functions.
-pub struct Router<S> {
+pub struct CommandRouter<S> {
     state: Box<dyn Fn() -> Option<S> + Send + Sync>,
     routes: Vec<CommandRoute<S>>,
     request_bytes_max: usize,
@@ -59,7 +59,7 @@ struct CommandRoute<S> {
 type CommandFunction<S> =
     dyn Fn(S, AnyValue, CommandContext) -> Result<CommandFuture<'static, AnyValue>, CommandError> + Send + Sync;
 
-impl<S> Router<S> {
+impl<S> CommandRouter<S> {
     /// Creates a router with no commands. `state` returns `None` once the commands' owner has stopped.
     pub fn new(state: impl Fn() -> Option<S> + Send + Sync + 'static) -> Self {
         Self { state: Box::new(state), routes: Vec::new(), request_bytes_max: REQUEST_BYTES_MAX }
@@ -113,7 +113,7 @@ impl<S> Router<S> {
     }
 }
 
-impl<S> Commands for Router<S> {
+impl<S> Commands for CommandRouter<S> {
     fn carry_out<'c>(
         &'c self,
         command: &'c str,
@@ -146,7 +146,7 @@ impl<S> Commands for Router<S> {
     }
 }
 
-impl<S> fmt::Debug for Router<S> {
+impl<S> fmt::Debug for CommandRouter<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.routes.iter().map(|route| route.name)).finish()
     }

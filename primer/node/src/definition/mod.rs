@@ -10,7 +10,7 @@ use documented::DocumentedFields;
 use primer_core::{
     address::{DEVICE, SHADOW, SYS, is_bindable},
     limits::{GROUPS_MAX, PRIORITY_MAX},
-    queue::{GroupOptions, Mode, Order, Overflow, Terms, name},
+    queue::{GroupOptions, Mode, Order, Overflow, QueueTerms, name},
     topic,
 };
 use serde::{Deserialize, Serialize};
@@ -443,8 +443,8 @@ impl Definition {
         }
     }
 
-    pub(crate) fn terms(&self, is_dead: bool) -> Terms {
-        Terms {
+    pub(crate) fn terms(&self, is_dead: bool) -> QueueTerms {
+        QueueTerms {
             messages_max: self.max_messages,
             bytes_max: self.max_bytes,
             overflow: self.overflow_policy(!self.bind.is_empty(), is_dead),

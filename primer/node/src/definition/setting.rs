@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 /// Describes a setting.
 #[derive(Debug, Clone)]
-pub struct Setting {
+pub struct SettingInfo {
     /// The name used in files and JSON. The command-line option uses dashes instead of underscores.
     pub name: &'static str,
     /// The setting's meaning and allowed values, as a single line of Markdown.
@@ -24,13 +24,13 @@ pub struct Setting {
 }
 
 /// The definition of a queue, log or bridge.
-pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
+pub trait DefinitionSettings: Default + Serialize + DeserializeOwned + DocumentedFields {
     /// Describes all settings, in field order.
     #[must_use]
-    fn describe() -> Vec<Setting> {
+    fn describe() -> Vec<SettingInfo> {
         let defaults = json!(Self::default());
         let described = |(name, help): (&&'static str, &&str)| {
-            Some(Setting { name, help: help.replace('\n', " "), default: defaults.get(name)?.clone() })
+            Some(SettingInfo { name, help: help.replace('\n', " "), default: defaults.get(name)?.clone() })
         };
         Self::FIELD_NAMES.iter().zip(Self::FIELD_DOCS).filter_map(described).collect()
     }
@@ -47,7 +47,7 @@ pub trait Settings: Default + Serialize + DeserializeOwned + DocumentedFields {
     }
 }
 
-impl<D: Default + Serialize + DeserializeOwned + DocumentedFields> Settings for D {}
+impl<D: Default + Serialize + DeserializeOwned + DocumentedFields> DefinitionSettings for D {}
 
 /// Deserializes a number or string using `parse`. Both `null` and the keyword given in `none` mean no value.
 fn read<'de, T, D: Deserializer<'de>>(

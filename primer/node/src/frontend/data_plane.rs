@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{retained_store::RetainedStore, routes::Routes};
+use super::{retained_store::RetainedStore, routes::SubscriptionRoutes};
 use crate::{budget::Budget, clock::Clock, drops::Drops, node::Node, store::NodeStorage};
 
 /// A node's limits.
@@ -32,7 +32,7 @@ pub struct DataPlane<S> {
     /// The node's memory budget.
     pub budget: Arc<Budget>,
     /// The subscriptions of the frontend's clients.
-    pub routes: Routes<S>,
+    pub routes: SubscriptionRoutes<S>,
     /// Retained messages.
     pub retained: RetainedStore,
     /// Counters of undelivered messages by reason.
@@ -47,7 +47,7 @@ impl<S> DataPlane<S> {
         Self {
             clock: node.parts.services.clock.clone(),
             budget: Arc::clone(&node.parts.services.budget),
-            routes: Routes::default(),
+            routes: SubscriptionRoutes::default(),
             retained: RetainedStore::new(options.retained_topics_max),
             drops: Arc::clone(&node.parts.services.drops),
             node,

@@ -55,11 +55,11 @@ pub mod publish {
     pub use crate::{
         log::appender::{Appender, PendingAppend},
         message::{
-            Origin,
+            RecordOrigin,
             delayed::delayed_note,
-            ingress::{Admission, Arriving, Ingress, IngressOutput, Undo},
+            ingress::{Ingress, IngressDecision, IngressMessage, IngressOutput, Undo},
         },
-        node::{queue::backend::QueueBackend, transaction::JointCommit},
+        node::{queue_handle::backend::QueueBackend, transaction::JointCommit},
         queue::{Deferral, OfferOptions, OfferOutcome, TransitOptions},
     };
 }
@@ -68,7 +68,7 @@ pub mod publish {
 pub mod routing {
     pub use super::{
         retained_store::{RetainOutcome, RetainedMessage, RetainedPage, RetainedStore},
-        routes::{Routes, SubscriberKey},
+        routes::{SubscriberKey, SubscriptionRoutes},
     };
 }
 
@@ -100,15 +100,15 @@ pub mod storage {
         store::{InternalQueue, NodeStorage, RETAINED, message_ids, span},
     };
     pub use primer_storage::{
-        Disk, Folder, MessageMeta, MetaReader, QueueState, Report, Run, ScanItem, Store, StoreState, Stored,
-        limits::BUDGET_BYTES_MIN,
+        Disk, Folder, MessageMeta, MessageRun, MetaReader, RecoveryReport, ScanItem, Store, StoreState,
+        StoredMessageView, StoredQueueState, limits::BUDGET_BYTES_MIN,
     };
 
     // Writing and loading messages.
     pub use crate::store::{StoredMessage, release, want};
     pub use primer_storage::{
-        Change, CommitId, Destinations, Draft, LoadRequest, Loaded, LoadedMessage, Location, Move, Patience, QueueId,
-        Ticket,
+        CommitId, Draft, DraftDestinations, LoadRequest, LoadResult, LoadedMessage, Location, Move, Patience, QueueId,
+        StoreChange, Ticket,
     };
 
     // Evicting messages when the disk is full.
@@ -137,24 +137,24 @@ pub mod cluster {
         limits::{CLOCKS_APART_MS, LOST_MS, QUIET_MS},
         link::{
             endpoint::{Peer, blocked_pairs},
-            mesh::Presence,
+            mesh::PeerLiveness,
         },
         membership::Membership,
     };
 
     // Connections.
-    pub use crate::cluster::{ByteStream, ClusterShares, LinkShare, Opening, PeerStream, Transport};
+    pub use crate::cluster::{ByteStream, ClusterShares, ConnectFuture, LinkShare, PeerStream, Transport};
 
     // Requests and calls.
     pub use crate::cluster::{Call, Channels, NoReply, Replies, Responder};
-    pub use primer_mesh::channel::Request;
+    pub use primer_mesh::channel::PeerRequest;
 
     // Forwarding messages to subscribers on other nodes.
     pub use crate::cluster::{ClusterRoutes, Confirmation, Receivers};
     pub use primer_mesh::{
-        delivery::{Outcome, Taken},
-        link::endpoint::{InboundMessage, ReplyTo, content::Forwarded},
-        message_id::{MessageId, MessageIdSet, Runs, new_writer},
+        delivery::{DeliveryOutcome, Taken},
+        link::endpoint::{InboundMessage, ReplyTo, content::ForwardedMessage},
+        message_id::{MessageId, MessageIdSet, WireMessageIds, new_writer},
         routes::{Audience, DeliveryScope, RouteInterest},
     };
 
@@ -163,7 +163,7 @@ pub mod cluster {
 
     // Placing replicas and ordering changes.
     pub use primer_mesh::{
-        copies::placement::{Candidate, View},
+        copies::placement::{Candidate, ClusterView},
         id::Stamp,
     };
 
@@ -179,28 +179,29 @@ pub mod cluster {
     #[cfg(feature = "cluster")]
     pub mod tls {
         pub use crate::tls::{
-            Audit, CLUSTER_PORT, InvalidInvitation, Invitation, SECRET_CHARS_MIN, TlsTransport, Tokens, is_host,
-            newest_secret, own_address, own_ips, own_networks, redeem, resolve_secret, rotate_secret,
+            AuditCallback, CLUSTER_PORT, InvalidInvitation, Invitation, SECRET_CHARS_MIN, TlsTransport, Tokens,
+            is_host, newest_secret, own_address, own_ips, own_networks, redeem, resolve_secret, rotate_secret,
         };
     }
 }
 
 /// Administrative commands. A component declares its commands with [`commands!`](crate::commands!), and registers a
-/// [`Router`](command::Router) for them with [`Backend::set_commands`]. Any frontend can then execute them.
+/// [`CommandRouter`](command::CommandRouter) for them with [`Backend::set_commands`]. Any frontend can then execute
+/// them.
 pub mod command {
     pub use super::call::{call, stored};
     pub use crate::commands::{
-        Caller, Command, CommandContext, CommandEffect, CommandError, CommandFuture, Commands, Empty, ErrorCode,
-        Router, execute, read_request, refuse, within,
+        Command, CommandCaller, CommandContext, CommandEffect, CommandError, CommandFuture, CommandRouter, Commands,
+        Empty, ErrorCode, execute, read_request, refuse, within,
     };
     pub use crate::{commands, requests};
 
     /// The requests and responses of the node's queue commands.
     pub mod queues {
-        pub use crate::node::queue::commands::{
+        pub use crate::node::queue_handle::commands::{
             BrowseQueue, BrowsedMessages, ConsumerGroup, CreateQueue, DeadLetterOrigin, DeleteQueue, GetQueue,
             GetTotals, HeaderFilter, ListQueues, MoveMessages, MovedMessages, PauseQueue, PurgeQueue, QueueDetails,
-            QueueList, QueuePause, QueueSummary, QueueTotals, QueuedMessage, RemoveGroup, RemovedGroup,
+            QueueList, QueuePause, QueueSummary, QueueTotals, QueuedMessage, RemoveQueueGroup, RemovedGroup,
             RemovedMessages, ResumeQueue, UpdateQueue, gather_counts,
         };
     }
@@ -209,7 +210,7 @@ pub mod command {
     pub mod logs {
         pub use crate::log::commands::{
             AppendRecords, AppendedRecords, CreateLog, DeleteLog, DeletedLog, ForceClose, GetLog, LastRecords,
-            ListLogs, LogList, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords, RemoveGroup,
+            ListLogs, LogList, LogPosition, LogRecord, LogRecords, ReadLastRecords, ReadRecords, RemoveLogGroup,
             ResetGroup, TrimLog, UpdateLog,
         };
     }
@@ -223,7 +224,7 @@ pub mod definitions {
             Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionChanges, DefinitionKey, DefinitionKind,
             Definitions, non_default_settings, parse_definition,
         },
-        definition::setting::{Setting, Settings},
+        definition::setting::{DefinitionSettings, SettingInfo},
         table::definition_files::{DefinitionFile, DefinitionFiles, FileSource},
     };
 }

@@ -7,7 +7,7 @@ use primer_core::{
     commit::{Accepted, Refused},
     deadlines::Deadlines,
     message::{Message, NEVER_MS, advanced_deadline},
-    retained_topics::{Retained, Step},
+    retained_topics::{MatchStep, RetainedTopics},
 };
 
 use crate::{
@@ -74,7 +74,7 @@ pub enum RetainedPage {
 /// Invariant: a topic has a deadline if and only if its message expires, and that deadline matches the message's.
 #[derive(Debug)]
 struct RetainedState {
-    topics: Retained<RetainedMessage>,
+    topics: RetainedTopics<RetainedMessage>,
     deadlines: Deadlines<Arc<str>>,
     bytes: usize,
     charge: MessageCharge,
@@ -89,7 +89,7 @@ pub struct RetainedStore {
 
 impl RetainedStore {
     pub(crate) fn new(topics_max: usize) -> Self {
-        let topics = Retained::new();
+        let topics = RetainedTopics::new();
         let deadlines = Deadlines::new();
         Self {
             state: RwLock::new(RetainedState { topics, deadlines, bytes: 0, charge: MessageCharge::default() }),
@@ -247,9 +247,9 @@ impl RetainedStore {
         let mut last = after.map(str::to_owned);
         loop {
             match state.topics.next_match(filter, last.as_deref(), steps) {
-                Step::End => return RetainedPage::End,
-                Step::Pause(at) => return RetainedPage::More(at),
-                Step::Match(topic, kept) => {
+                MatchStep::End => return RetainedPage::End,
+                MatchStep::Pause(at) => return RetainedPage::More(at),
+                MatchStep::Match(topic, kept) => {
                     if !kept.message.is_expired(now_ms) && !take(kept) {
                         return RetainedPage::More(last.unwrap_or_default());
                     }
@@ -302,12 +302,12 @@ fn cost(kept: &RetainedMessage) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::Parts;
+    use primer_core::message::MessageParts;
 
     use super::*;
 
     fn message(topic: &str, payload: &str, expires_at_ms: u64) -> Message {
-        Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms })
+        Message::new(&MessageParts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms })
     }
 
     fn publish(

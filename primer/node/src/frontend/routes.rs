@@ -11,17 +11,17 @@ pub struct SubscriberKey(pub u64);
 ///
 /// Lock order: a thread that holds a subscriber's own lock must not take this one.
 #[derive(Debug)]
-pub struct Routes<S> {
+pub struct SubscriptionRoutes<S> {
     trie: RwLock<Trie<SubscriberKey, S>>,
 }
 
-impl<S> Default for Routes<S> {
+impl<S> Default for SubscriptionRoutes<S> {
     fn default() -> Self {
         Self { trie: RwLock::new(Trie::new()) }
     }
 }
 
-impl<S> Routes<S> {
+impl<S> SubscriptionRoutes<S> {
     /// Locks the table for matching.
     pub fn read(&self) -> RwLockReadGuard<'_, Trie<SubscriberKey, S>> {
         self.trie.read()

@@ -13,12 +13,12 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_core::{commit::Refused, message::Parts};
+use primer_core::{commit::Refused, message::MessageParts};
 use primer_mesh::log::{
-    appending::{AppendFallback, Failure},
+    appending::{AppendFailure, AppendFallback},
     limits::RECORD_OVERHEAD_BYTES,
-    query::Query,
-    wire::{Append, Receipt, Submission},
+    query::LogQuery,
+    wire::{AppendReceipt, AppendRequest, Submission},
 };
 use tokio::{
     sync::Notify,
@@ -38,7 +38,7 @@ use crate::{
     cluster::{Confirmation, UnderReplicated},
     drops::{Reason, reason_of},
     log::host::LogHost,
-    message::Origin,
+    message::RecordOrigin,
     services::Handle,
     store::{Draft, Patience},
     system::random,
@@ -76,11 +76,11 @@ struct AppenderState {
 /// The records in one request.
 #[derive(Debug)]
 struct AppendBatch {
-    request: Append,
+    request: AppendRequest,
     arrivals: Vec<RecordArrival>,
     charge: (Arc<Budget>, Charge),
     confirmations: Vec<Arc<Confirmation>>,
-    receipt: Arc<OnceLock<Receipt>>,
+    receipt: Arc<OnceLock<AppendReceipt>>,
     result: Result<(), Refused>,
     /// Least patience of the publishers; `None` if none of them waits for an answer.
     patience: Option<Patience>,
@@ -105,7 +105,7 @@ impl Drop for ConfirmOnDrop {
 
 /// Whether records accepted by the log or the outbox have enough copies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Copies {
+enum CopyStatus {
     Enough,
     TooFew,
 }
@@ -117,7 +117,7 @@ pub struct PendingAppend {
     pub confirmation: Arc<Confirmation>,
     /// True if so many records are queued that the publisher should pause until this one is confirmed.
     pub is_congested: bool,
-    receipt: Arc<OnceLock<Receipt>>,
+    receipt: Arc<OnceLock<AppendReceipt>>,
     place: usize,
 }
 
@@ -206,8 +206,8 @@ impl Appender {
     pub fn append(
         self: &Arc<Self>,
         node: &impl HasLogs,
-        message: &Parts<'_>,
-        origin: Origin<'_>,
+        message: &MessageParts<'_>,
+        origin: RecordOrigin<'_>,
         patience: Option<Patience>,
     ) -> Result<PendingAppend, Refused> {
         self.append_at(node.log_host(), message, origin, patience)
@@ -216,8 +216,8 @@ impl Appender {
     pub(super) fn append_at(
         self: &Arc<Self>,
         host: &Arc<LogHost>,
-        message: &Parts<'_>,
-        origin: Origin<'_>,
+        message: &MessageParts<'_>,
+        origin: RecordOrigin<'_>,
         patience: Option<Patience>,
     ) -> Result<PendingAppend, Refused> {
         self.prepare(message, origin)
@@ -233,13 +233,13 @@ impl Appender {
     pub fn append_with(
         &self,
         node: &impl HasLogs,
-        message: &Parts<'_>,
-        origin: Origin<'_>,
+        message: &MessageParts<'_>,
+        origin: RecordOrigin<'_>,
         draft: &mut Draft,
     ) -> Result<(), Refused> {
         let host = node.log_host();
         let push = |record| {
-            let mut request = Append { records: vec![record], ..Append::default() };
+            let mut request = AppendRequest { records: vec![record], ..AppendRequest::default() };
             outbox::date(host, &self.log, &mut request, std::iter::once(host.services.clock.now_ms()));
             outbox::push_in_draft(host, &self.log, &request, draft)
         };
@@ -276,7 +276,7 @@ impl Appender {
         }
     }
 
-    pub(crate) fn prepare(&self, message: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
+    pub(crate) fn prepare(&self, message: &MessageParts<'_>, origin: RecordOrigin<'_>) -> Result<Submission, Refused> {
         Some(record::submission(message, origin)?)
             .filter(|submission| submission.record.len() <= self.record_bytes_max.load(Ordering::Relaxed))
             .ok_or(Refused::RecordTooLarge)
@@ -300,7 +300,7 @@ impl Appender {
         limits.into_iter().try_for_each(|(is_so, why)| if is_so { Err(why) } else { Ok(()) })?;
         let open = state.chunks.pop_back_if(|chunk| chunk.charge.1.bytes() + bytes <= self.request_bytes());
         let mut chunk = open.unwrap_or_else(|| AppendBatch {
-            request: Append { appender: self.id, number: state.number, ..Append::default() },
+            request: AppendRequest { appender: self.id, number: state.number, ..AppendRequest::default() },
             arrivals: Vec::new(),
             charge: (Arc::clone(&logs.budget), Charge::default()),
             confirmations: Vec::new(),
@@ -347,13 +347,15 @@ impl Appender {
     pub(super) async fn send(
         &self,
         logs: &Arc<Logs>,
-        request: Append,
+        request: AppendRequest,
         epoch: Option<u64>,
-    ) -> Result<Receipt, LogError> {
-        self.ask(logs, Query { append: Some(request), epoch, ..Query::default() }).await.map(|(receipt, _)| receipt)
+    ) -> Result<AppendReceipt, LogError> {
+        self.ask(logs, LogQuery { append: Some(request), epoch, ..LogQuery::default() })
+            .await
+            .map(|(receipt, _)| receipt)
     }
 
-    async fn ask(&self, logs: &Arc<Logs>, query: Query) -> Result<(Receipt, Copies), LogError> {
+    async fn ask(&self, logs: &Arc<Logs>, query: LogQuery) -> Result<(AppendReceipt, CopyStatus), LogError> {
         let log = logs.find(&self.log).await?;
         let answer = logs.ask_head(&log, &query).await?;
         let receipt = answer.receipt.ok_or(LogError::Blocked)?;
@@ -366,12 +368,12 @@ impl Appender {
         let is_under_replicated = |host: &Handle<LogHost>| {
             answer.copies.is_some_and(|chain| copies::are_copies_too_few(host, &self.log, chain as usize))
         };
-        let Some(host) = logs.host().filter(is_under_replicated) else { return Ok((receipt, Copies::Enough)) };
+        let Some(host) = logs.host().filter(is_under_replicated) else { return Ok((receipt, CopyStatus::Enough)) };
         if copies::policy(&host) == UnderReplicated::Wait {
             let first = receipt.duplicates.iter().map(|duplicate| duplicate.offset).fold(receipt.offset, u64::min);
             self.waiters.add_offsets(first..end);
         }
-        Ok((receipt, Copies::TooFew))
+        Ok((receipt, CopyStatus::TooFew))
     }
 
     fn count_duplicates(&self, logs: &Logs, count: usize, first: Option<&Submission>) {
@@ -391,15 +393,15 @@ impl Appender {
     async fn run(self: Arc<Self>, host: Handle<LogHost>, _unfinished: Arc<()>) {
         while let Some(mut chunk) = self.gather(&host).await {
             // The policy governs acknowledgments, so it does not apply if no publisher is waiting for one.
-            let short = chunk.patience.map_or(UnderReplicated::Accept, |_| copies::policy(&host));
-            match (self.store(&host, &mut chunk, short).await, short) {
+            let under_replicated = chunk.patience.map_or(UnderReplicated::Accept, |_| copies::policy(&host));
+            match (self.store(&host, &mut chunk, under_replicated).await, under_replicated) {
                 // Wait even with enough copies, because a record may duplicate one that is still under-replicated.
-                (Ok(copies), UnderReplicated::Wait) if copies == Copies::TooFew || self.waiters.is_any() => {
+                (Ok(copies), UnderReplicated::Wait) if copies == CopyStatus::TooFew || self.waiters.is_any() => {
                     self.waiters.add(host.logs(), &self.log, chunk.into_awaited());
                 }
                 // A replica failed during the append.
-                (Ok(Copies::TooFew), UnderReplicated::Reject) => chunk.finish(&host, Err(Refused::TooFewCopies)),
-                (Ok(Copies::TooFew), _) => {
+                (Ok(CopyStatus::TooFew), UnderReplicated::Reject) => chunk.finish(&host, Err(Refused::TooFewCopies)),
+                (Ok(CopyStatus::TooFew), _) => {
                     let awaited = chunk.arrivals.iter().filter(|arrival| arrival.is_awaited);
                     host.queues.replicator.count_under_replicated(awaited.count() as u64);
                     chunk.finish(&host, Ok(()));
@@ -414,9 +416,9 @@ impl Appender {
         self: &Arc<Self>,
         host: &Arc<LogHost>,
         chunk: &mut AppendBatch,
-        short: UnderReplicated,
-    ) -> Result<Copies, Refused> {
-        if short == UnderReplicated::Reject && copies::is_chain_short(host, &self.log) {
+        under_replicated: UnderReplicated,
+    ) -> Result<CopyStatus, Refused> {
+        if under_replicated == UnderReplicated::Reject && copies::is_chain_under_replicated(host, &self.log) {
             return Err(Refused::TooFewCopies);
         }
         // Without this wait, a steady stream of publishes could keep the outbox in use forever.
@@ -425,7 +427,8 @@ impl Appender {
         let clock = &host.services.clock;
         let waited_ms = chunk.arrivals.last().map_or(0, |last| clock.now_ms().saturating_sub(last.at_ms));
         let published_unix_ms = clock.wall_time().agreed().map(|unix_ms| unix_ms.saturating_sub(waited_ms));
-        let query = Query { append: Some(chunk.request.clone()), is_unawaited, published_unix_ms, ..Query::default() };
+        let query =
+            LogQuery { append: Some(chunk.request.clone()), is_unawaited, published_unix_ms, ..LogQuery::default() };
         let sent = if is_behind {
             Err(LogError::Blocked)
         } else if self.has_outbox && host.services.cluster().is_some() {
@@ -438,14 +441,15 @@ impl Appender {
             Ok((receipt, copies)) => return chunk.receipt.set(receipt).map(|()| copies).or(Err(Refused::LogBlocked)),
             Err(error) => error,
         };
-        let failure = Failure {
+        let failure = AppendFailure {
             was_unknown: matches!(error, LogError::Unknown(_)),
             is_known: host.logs().knows(&self.log),
             has_outbox: self.has_outbox,
-            needs_more_copies: short == UnderReplicated::Reject && copies::are_copies_too_few(host, &self.log, 1),
+            needs_more_copies: under_replicated == UnderReplicated::Reject
+                && copies::are_copies_too_few(host, &self.log, 1),
         };
         match failure.fallback() {
-            AppendFallback::Discard => Ok(Copies::Enough),
+            AppendFallback::Discard => Ok(CopyStatus::Enough),
             // The local disk may be the cause, and its error is more informative.
             AppendFallback::Refuse(Refused::LogBlocked) => {
                 host.services.storage().map_or(Ok(()), |storage| storage.admits()).and(Err(Refused::LogBlocked))
@@ -460,7 +464,7 @@ impl Appender {
                     state.handle_failed_request(host.services.clock.now_ms());
                     state.provisional.record_unanswered(&chunk.request, outbox::key(&queue), position);
                 }
-                Ok(if copies::are_copies_too_few(host, &self.log, 1) { Copies::TooFew } else { Copies::Enough })
+                Ok(if copies::are_copies_too_few(host, &self.log, 1) { CopyStatus::TooFew } else { CopyStatus::Enough })
             }
         }
     }
@@ -501,8 +505,8 @@ pub(crate) type PreparedRecord = Box<dyn FnOnce() -> Result<Arc<Confirmation>, R
 pub(crate) fn prepare_records(
     host: &Arc<LogHost>,
     address: &str,
-    message: &Parts<'_>,
-    origin: Origin<'_>,
+    message: &MessageParts<'_>,
+    origin: RecordOrigin<'_>,
 ) -> Result<Vec<PreparedRecord>, Refused> {
     if host.logs.get().is_none() {
         return Ok(Vec::new());

@@ -15,10 +15,10 @@ use crate::{
 
 /// An appender's publishers that are waiting for copies under [`UnderReplicated::Wait`].
 #[derive(Debug, Default)]
-pub(super) struct CopyWaiters(Mutex<Waiting>);
+pub(super) struct CopyWaiters(Mutex<CopyWaitersState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct CopyWaitersState {
     confirmations: Vec<Arc<Confirmation>>,
     /// A range that covers all records committed with too few copies.
     offsets: Option<Range<u64>>,
@@ -96,7 +96,7 @@ pub(super) fn are_copies_too_few(host: &Arc<LogHost>, log: &str, copies: usize) 
 }
 
 /// Returns true if a log's current chain is too short.
-pub(super) fn is_chain_short(host: &Arc<LogHost>, name: &str) -> bool {
+pub(super) fn is_chain_under_replicated(host: &Arc<LogHost>, name: &str) -> bool {
     let log = host.logs().catalog.borrow().named(name);
     log.map(|log| log.state.lock().layout.chain.len()).is_some_and(|copies| are_copies_too_few(host, name, copies))
 }
@@ -106,7 +106,9 @@ pub(super) fn is_chain_short(host: &Arc<LogHost>, name: &str) -> bool {
 async fn are_copied(logs: &Arc<Logs>, name: &str, offsets: Option<Range<u64>>) -> bool {
     let Some(offsets) = offsets else { return true };
     let log = logs.catalog.borrow().named(name);
-    let Some(log) = log.filter(|_| logs.host().is_some_and(|host| !is_chain_short(&host, name))) else { return false };
+    let Some(log) = log.filter(|_| logs.host().is_some_and(|host| !is_chain_under_replicated(&host, name))) else {
+        return false;
+    };
     let chain = log.state.lock().layout.chain.clone();
     let mut end = None;
     for incarnation in chain {

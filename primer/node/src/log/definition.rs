@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use documented::DocumentedFields;
 use primer_core::queue::name;
-use primer_mesh::log::wire::Layout;
+use primer_mesh::log::wire::LogLayout;
 use serde::{Deserialize, Serialize};
 
 use super::{error::LogError, limits::NAME_BYTES_MAX};
@@ -167,7 +167,7 @@ impl LogDefinition {
     }
 
     /// Returns the definition in a layout. One that this version cannot read removes no records.
-    pub(super) fn of(layout: &Layout) -> Self {
+    pub(super) fn of(layout: &LogLayout) -> Self {
         serde_json::from_str(&layout.definition).unwrap_or_else(|_| Self {
             max_age: None,
             max_bytes: u64::MAX,
@@ -176,10 +176,17 @@ impl LogDefinition {
     }
 
     /// Returns a layout without ranges.
-    pub(super) fn layout(&self, id: u64, name: &str) -> Result<Layout, LogError> {
+    pub(super) fn layout(&self, id: u64, name: &str) -> Result<LogLayout, LogError> {
         self.check(name)?;
         let definition = serde_json::to_string(self).unwrap_or_default();
         let is_parallel = self.replication == Replication::Parallel;
-        Ok(Layout { id, name: name.to_owned(), definition, copies: self.copies, is_parallel, ..Layout::default() })
+        Ok(LogLayout {
+            id,
+            name: name.to_owned(),
+            definition,
+            copies: self.copies,
+            is_parallel,
+            ..LogLayout::default()
+        })
     }
 }

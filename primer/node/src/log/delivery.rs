@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use primer_core::queue::{Attempts, Verdict};
 use primer_mesh::{
-    log::query::{self, Dispatch},
+    log::query::{self, LogDispatch},
     queue::wire::VerdictKind,
 };
 use tokio::sync::mpsc;
@@ -43,7 +43,7 @@ pub(crate) struct LogLease {
 }
 
 /// A verdict, paired with a guard that delays the node's shutdown. A message without a verdict only wakes the task.
-pub(super) type UnsentVerdict = (Option<query::Verdict>, Arc<()>);
+pub(super) type UnsentVerdict = (Option<query::LogVerdict>, Arc<()>);
 
 /// Sends verdicts to a consumer's task.
 #[derive(Debug, Clone)]
@@ -51,14 +51,14 @@ pub(super) struct VerdictSender(pub(super) mpsc::Sender<UnsentVerdict>, pub(supe
 
 impl VerdictSender {
     /// Fails if the task has ended or is too far behind.
-    pub(super) fn send(&self, verdict: Option<query::Verdict>) -> Result<(), LeaseOver> {
+    pub(super) fn send(&self, verdict: Option<query::LogVerdict>) -> Result<(), LeaseOver> {
         self.0.try_send((verdict, Arc::clone(&self.1.unfinished))).map_err(|_| LeaseOver)
     }
 }
 
 impl LogDelivery {
     /// Creates the delivery for a dispatch. A record that cannot be decoded is acknowledged and skipped.
-    pub(super) fn of(dispatch: Dispatch, consumer: u64, verdicts: &VerdictSender) -> Option<Self> {
+    pub(super) fn of(dispatch: LogDispatch, consumer: u64, verdicts: &VerdictSender) -> Option<Self> {
         let mut lease = LogLease {
             consumer,
             offset: dispatch.offset,
@@ -118,7 +118,7 @@ impl LogDelivery {
     /// Returns the same errors as [`ack`](Self::ack).
     pub fn decline(mut self) -> Result<(), LeaseOver> {
         self.lease.if_dropped = None;
-        let verdict = query::Verdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) };
+        let verdict = query::LogVerdict { is_declined: true, ..self.lease.verdict(VerdictKind::Release, None) };
         self.lease.verdicts.send(Some(verdict))
     }
 
@@ -186,7 +186,7 @@ impl LogLease {
         }
         let (kind, time_ms) = VerdictKind::of(verdict);
         let reason = why.map(|why| why[..why.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
-        self.verdicts.send(Some(query::Verdict { reason, ..self.verdict(kind, time_ms) }))
+        self.verdicts.send(Some(query::LogVerdict { reason, ..self.verdict(kind, time_ms) }))
     }
 
     /// Extends the lease by `time`, or by the default duration.
@@ -194,8 +194,8 @@ impl LogLease {
         self.verdicts.send(Some(self.verdict(VerdictKind::Extend, time.map(millis))))
     }
 
-    fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> query::Verdict {
-        query::Verdict::new(self.consumer, self.offset, kind, time_ms)
+    fn verdict(&self, kind: VerdictKind, time_ms: Option<u64>) -> query::LogVerdict {
+        query::LogVerdict::new(self.consumer, self.offset, kind, time_ms)
     }
 }
 

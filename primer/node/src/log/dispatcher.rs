@@ -11,16 +11,16 @@ use std::{
 
 use primer_core::{
     address::LOG,
-    message::{self, Parts},
-    properties::{Property, put},
+    message::{self, MessageParts},
+    properties::{MessageProperty, put},
     queue::name::DEAD_OF_LOG,
 };
 use primer_mesh::log::{
-    consumer_group::{GroupDispatcher, ProgressSave, Source, split_key},
+    consumer_group::{GroupDispatcher, ProgressSave, RecordSource, split_key},
     dispatcher::DeadRecordReason,
-    encoded::Row,
-    query::{Answer, Dispatch, Page, Pull, fault},
-    wire::{Progress, Put},
+    encoded::EncodedRecord,
+    query::{LogDispatch, Pull, QueryAnswer, RecordPage, fault},
+    wire::{GroupProgress, PutRequest},
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -43,9 +43,9 @@ use crate::{
 };
 
 /// The offset, timestamp and bytes of each fetched record.
-type FetchResult = Result<Vec<Row>, LogError>;
+type FetchResult = Result<Vec<EncodedRecord>, LogError>;
 type FetchFuture = Pin<Box<dyn Future<Output = FetchResult> + Send>>;
-type AnswerSender = oneshot::Sender<Answer>;
+type AnswerSender = oneshot::Sender<QueryAnswer>;
 
 struct GroupTask {
     logs: Arc<Logs>,
@@ -69,7 +69,7 @@ pub(super) fn pass_on(logs: &Arc<Logs>, log: &Arc<SharedLog>, pull: Pull, asker:
     match inbox {
         // If the inbox is full, the consumer retries.
         Ok(inbox) => drop(inbox.try_send((pull, asker))),
-        Err(fault) => drop(asker.send(Answer::failed(fault))),
+        Err(fault) => drop(asker.send(QueryAnswer::failed(fault))),
     }
 }
 
@@ -92,13 +92,13 @@ fn provisional_inbox<'d>(
     log: &Arc<SharedLog>,
     inboxes: &'d mut BTreeMap<String, DispatcherInbox>,
     group: &str,
-    if_new: &Progress,
+    if_new: &GroupProgress,
 ) -> Result<&'d DispatcherInbox, u32> {
     let now_ms = logs.clock.now_ms();
     let is_running = inboxes.get(group).is_some_and(|inbox| !inbox.is_closed());
     if !is_running || !log.state.lock().continues_provisional(now_ms, group) {
         // A consumer sends an empty progress if the log already has its group.
-        let is_new = *if_new != Progress::default() && !log.state.lock().provisional.has_group(group);
+        let is_new = *if_new != GroupProgress::default() && !log.state.lock().provisional.has_group(group);
         let machine = GroupDispatcher::provisional(now_ms, &mut log.state.lock(), group, if_new, random);
         inboxes.insert(group.to_owned(), GroupTask::start(logs, log, machine.ok_or(fault::NOT_NOW)?));
         if is_new {
@@ -109,7 +109,7 @@ fn provisional_inbox<'d>(
 }
 
 /// Once the log is available again, creates a group that started during an outage. Its consumers may be gone by then.
-async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String, first: Progress) {
+async fn create_after_outage(logs: Arc<Logs>, log: Arc<SharedLog>, group: String, first: GroupProgress) {
     let name = log.name();
     while log.has_name(&name) {
         sleep(TICK).await;
@@ -180,10 +180,10 @@ impl GroupTask {
         Some(Box::pin(async move {
             let overtakes = |group: &String| log.state.lock().overtake(logs.clock.now_ms(), group);
             let offset = match source {
-                Source::Outbox(offset) => Some(offset),
-                Source::Log(offset) => match logs.fetch(&log, offset).await {
+                RecordSource::Outbox(offset) => Some(offset),
+                RecordSource::Log(offset) => match logs.fetch(&log, offset).await {
                     Err(LogError::Blocked) => provisional_group.as_ref().is_some_and(overtakes).then_some(offset),
-                    fetched => return fetched.map(|page| page.into_iter().flat_map(Page::rows).collect()),
+                    fetched => return fetched.map(|page| page.into_iter().flat_map(RecordPage::rows).collect()),
                 },
             };
             let rows = match offset {
@@ -252,7 +252,7 @@ impl GroupTask {
         let round = self.machine.dispatch(now_ms, is_flushing);
         self.machine.publish(&mut self.log.state.lock());
         self.charge.keep(&self.logs.budget, self.machine.bytes(), 0);
-        if let ProgressSave::Commit(Put { entry, expected }) = &round.save
+        if let ProgressSave::Commit(PutRequest { entry, expected }) = &round.save
             && self.logs.put(&self.log, entry.clone(), expected.clone()).await != Ok(true)
         {
             return false;
@@ -272,7 +272,7 @@ impl GroupTask {
         if self.machine.dead(now_ms).next().is_none() {
             return;
         }
-        let letter = |(dispatch, cause, failed): (&Dispatch, _, _)| {
+        let letter = |(dispatch, cause, failed): (&LogDispatch, _, _)| {
             Some((dispatch.offset, self.dead_letter(dispatch, cause, failed)?))
         };
         let (offsets, letters): (Vec<u64>, Vec<_>) = self.machine.dead(now_ms).filter_map(letter).unzip();
@@ -288,7 +288,7 @@ impl GroupTask {
     /// Returns a dead letter's message, its origin, and a description of the reason.
     fn dead_letter(
         &self,
-        dispatch: &Dispatch,
+        dispatch: &LogDispatch,
         cause: &DeadRecordReason,
         deliveries: u32,
     ) -> Option<(message::Message, DeadLetter, Option<String>)> {
@@ -296,7 +296,7 @@ impl GroupTask {
         let mut properties = Vec::new();
         if !record.is_provisional() {
             // A number is never too long for a property.
-            let _ = put(&mut properties, Property::User("primer-offset", &dispatch.offset.to_string()));
+            let _ = put(&mut properties, MessageProperty::User("primer-offset", &dispatch.offset.to_string()));
         }
         properties.extend_from_slice(record.message().properties());
         let (reason, why) = match cause {
@@ -317,12 +317,16 @@ impl GroupTask {
             deliveries,
             died_unix_ms: self.logs.clock.unix_ms(),
         };
-        Some((message::Message::new(&Parts { properties: &properties, ..record.message().parts() }), letter, why))
+        Some((
+            message::Message::new(&MessageParts { properties: &properties, ..record.message().parts() }),
+            letter,
+            why,
+        ))
     }
 }
 
 /// Returns the hash of a record's ordering key.
-fn key_of(keys: &HashState, definition: &LogDefinition, row: &Row) -> Option<u64> {
+fn key_of(keys: &HashState, definition: &LogDefinition, row: &EncodedRecord) -> Option<u64> {
     Some(keys.hash_one(Record::decode(row.clone())?.key_by(&definition.key)?))
 }
 

@@ -9,11 +9,11 @@ use std::{
 use primer_mesh::log::{
     AdmittedRequest, Incarnations, LogNode, ReplicaRejection,
     limits::{BLOCKED_MS, STALL_MS},
-    query::{Answer, Frame, Query, fault},
-    wire::{Layout, LogId, Message},
+    query::{LogFrame, LogQuery, QueryAnswer, fault},
+    wire::{LogId, LogLayout, Message},
     write_schedule::{TurnAction, WriteSchedule},
 };
-use primer_storage::history::{self, History, MemoryDisk};
+use primer_storage::history::{self, LogHistory, MemoryDisk};
 use tokio::{
     sync::oneshot,
     time::{sleep, timeout},
@@ -22,10 +22,10 @@ use tokio::{
 use super::{
     incarnations,
     limits::{BACKLOG_BYTES_MAX, BEAT, TICK},
-    logs::{Catalog, Input, Logs},
+    logs::{Input, LogRegistry, Logs},
     outbox,
     shared_log::SharedLog,
-    stored::{Commit, LogLocations, Restored},
+    stored::{Commit, LogLocations, RestoredLogs},
 };
 use crate::{
     definition::Durability,
@@ -43,7 +43,7 @@ pub(crate) struct LogDriver {
     places: LogLocations,
     /// All logs in the state machine, including those not listed in the directory.
     shared: BTreeMap<LogId, Arc<SharedLog>>,
-    waiting: Vec<(LogId, AdmittedRequest, oneshot::Sender<Answer>)>,
+    waiting: Vec<(LogId, AdmittedRequest, oneshot::Sender<QueryAnswer>)>,
     flushes: Vec<oneshot::Sender<()>>,
     schedule: WriteSchedule,
     /// True while records are not being moved from the store to the files.
@@ -52,8 +52,8 @@ pub(crate) struct LogDriver {
 
 impl LogDriver {
     /// Opens the logs' files and publishes the logs.
-    pub(super) fn new(host: &Arc<LogHost>, restored: Restored) -> Box<Self> {
-        let Restored { identity, hard_state, generations, replicas, places } = restored;
+    pub(super) fn new(host: &Arc<LogHost>, restored: RestoredLogs) -> Box<Self> {
+        let RestoredLogs { identity, hard_state, generations, replicas, places } = restored;
         let logs = Arc::clone(host.logs());
         let storage = host.services.storage();
         let disk = storage.map_or_else(|| Arc::new(MemoryDisk::default()) as _, |storage| Arc::clone(&storage.disk));
@@ -62,7 +62,7 @@ impl LogDriver {
         for id in
             names.iter().filter_map(|name| history::read_name(name)).map(|(id, _)| id).chain(replicas.keys().copied())
         {
-            shared.entry(id).or_insert_with(|| SharedLog::new(id, History::open(Arc::clone(&disk), id, &names)));
+            shared.entry(id).or_insert_with(|| SharedLog::new(id, LogHistory::open(Arc::clone(&disk), id, &names)));
         }
         for (id, log) in &shared {
             if let Some(replica) = replicas.get(id) {
@@ -155,7 +155,7 @@ impl LogDriver {
             self.publish(); // before other nodes hear that this one knows a log
         }
         for (to, packet) in packets {
-            self.logs.send(Frame { to, packet: Some(packet), ..Frame::default() });
+            self.logs.send(LogFrame { to, packet: Some(packet), ..LogFrame::default() });
         }
         self.answer();
     }
@@ -191,7 +191,7 @@ impl LogDriver {
         if self.logs.generations.lock().take_unannounced() {
             let others: Vec<_> = self.logs.reach.borrow().nodes.keys().copied().collect();
             for to in others {
-                self.logs.send(Frame { to, ..Frame::default() });
+                self.logs.send(LogFrame { to, ..LogFrame::default() });
             }
         }
         let is_current = self.logs.reach.borrow().is_whole && !self.incarnations.identity.must_reconcile;
@@ -220,8 +220,8 @@ impl LogDriver {
                 continue;
             }
             // A layout without a definition removes no records.
-            let unnamed = || Layout { name: format!("recovered-{id:016x}"), copies: 1, ..Layout::default() };
-            let layout = Layout { id: *id, ..log.label().unwrap_or_else(unnamed) };
+            let unnamed = || LogLayout { name: format!("recovered-{id:016x}"), copies: 1, ..LogLayout::default() };
+            let layout = LogLayout { id: *id, ..log.label().unwrap_or_else(unnamed) };
             tracing::warn!(
                 log = ?layout.name,
                 "recovered log from its files; consumer groups and records not yet flushed to the files were lost"
@@ -257,7 +257,7 @@ impl LogDriver {
                 self.begin_incarnation();
             }
             Input::Frame(frame) => {
-                let Frame { from, packet, .. } = *frame;
+                let LogFrame { from, packet, .. } = *frame;
                 if let Some(mut packet) = packet.filter(|_| self.logs.reach.borrow().nodes.contains_key(&from)) {
                     // The store would reject such a batch forever. Let the chain continue without this node instead.
                     packet.parts.retain(|part| part.batches.iter().all(|batch| self.fits(batch)));
@@ -267,8 +267,8 @@ impl LogDriver {
             Input::Request(query, asker) => match self.admit(&query) {
                 Ok(admitted) => self.waiting.push((query.log, admitted, asker)),
                 Err(ReplicaRejection::NotNow) => {}
-                Err(ReplicaRejection::Conflict) => drop(asker.send(Answer::failed(fault::CONFLICT))),
-                Err(ReplicaRejection::TooManyGroups) => drop(asker.send(Answer::failed(fault::TOO_MANY))),
+                Err(ReplicaRejection::Conflict) => drop(asker.send(QueryAnswer::failed(fault::CONFLICT))),
+                Err(ReplicaRejection::TooManyGroups) => drop(asker.send(QueryAnswer::failed(fault::TOO_MANY))),
             },
             Input::Amend(amendment) => self.machine.amend(now_ms, amendment),
             Input::Moved(log, index) => {
@@ -297,7 +297,7 @@ impl LogDriver {
         content.encoded_len() <= self.incarnations.own.record_bytes_max / 4 * 7
     }
 
-    fn admit(&mut self, query: &Query) -> Result<AdmittedRequest, ReplicaRejection> {
+    fn admit(&mut self, query: &LogQuery) -> Result<AdmittedRequest, ReplicaRejection> {
         let has_room =
             self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes() < BACKLOG_BYTES_MAX);
         let fits = self.fits(query);
@@ -401,7 +401,7 @@ impl LogDriver {
             let log = self
                 .shared
                 .entry(id)
-                .or_insert_with(|| SharedLog::new(id, History::open(Arc::clone(&self.disk), id, &[])));
+                .or_insert_with(|| SharedLog::new(id, LogHistory::open(Arc::clone(&self.disk), id, &[])));
             let mut state = log.state.lock();
             let layout = replica.layout();
             let reach = self.logs.reach.borrow();
@@ -453,7 +453,7 @@ impl LogDriver {
                 .iter()
                 .filter_map(|layout| Some((layout.id, Arc::clone(self.shared.get(&layout.id)?))))
                 .collect();
-            self.logs.catalog.set(Catalog { directory, logs: listed, is_spread: false });
+            self.logs.catalog.set(LogRegistry { directory, logs: listed, is_spread: false });
             self.logs.bind();
         }
         self.logs.catalog.update(|catalog| std::mem::replace(&mut catalog.is_spread, is_spread) != is_spread);
@@ -468,7 +468,7 @@ impl LogDriver {
             let copies = replica.map(|replica| replica.layout().chain.len() as u32);
             match replica.map(|replica| replica.outcome(&admitted)) {
                 Some(Some(true)) => {
-                    drop(asker.send(Answer { receipt: Some(admitted.receipt), copies, ..Answer::default() }));
+                    drop(asker.send(QueryAnswer { receipt: Some(admitted.receipt), copies, ..QueryAnswer::default() }));
                 }
                 Some(None) if !asker.is_closed() => self.waiting.push((log, admitted, asker)),
                 _ => {}

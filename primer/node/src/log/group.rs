@@ -19,8 +19,8 @@ use primer_mesh::log::{
     GROUP,
     consumer_group::group_key,
     limits::{GROUPS_MAX, WINDOW_RECORDS_MAX},
-    query::{Answer, GroupStatus, Pull, Query, Status},
-    wire::{Bytes, Entry, Message, Progress},
+    query::{GroupStatus, LogQuery, Pull, QueryAnswer, Status},
+    wire::{Bytes, GroupProgress, Message, MetadataEntry},
 };
 use tokio::{
     sync::mpsc,
@@ -150,7 +150,7 @@ impl LogGroup {
         let mut new = self.first_progress(&log, Start::Offset(self.logs.resolve_within(&log, start).await?)).await?;
         old.into_iter().for_each(|old| (new.is_at_most_once, new.is_by_key) = (old.is_at_most_once, old.is_by_key));
         self.make_room(&log, TenantId::NOBODY).await?;
-        self.logs.put(&log, Entry::of(self.entry_key(), &new), None).await.map(|_| new.next)
+        self.logs.put(&log, MetadataEntry::of(self.entry_key(), &new), None).await.map(|_| new.next)
     }
 
     /// Deletes the group and ends its consumers' streams.
@@ -163,7 +163,7 @@ impl LogGroup {
     pub async fn remove(&self) -> Result<(), LogError> {
         let log = self.logs.find(&self.log).await?;
         self.progress(&log).await?.ok_or_else(|| LogError::UnknownGroup(self.name.clone()))?;
-        self.logs.put(&log, Entry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
+        self.logs.put(&log, MetadataEntry { key: self.entry_key(), value: Bytes::new() }, None).await.map(drop)
     }
 
     /// Returns true if the group delivers at least once and treats PUBACK as the acknowledgment. The group does not
@@ -176,7 +176,7 @@ impl LogGroup {
         let Some(log) = self.logs.catalog.borrow().named(&self.log) else { return true };
         let definition = log.definition();
         let known = log.state.lock().status().groups.into_iter().find(|group| group.name == self.key());
-        let progress = known.and_then(|group| Progress::decode(group.progress).ok());
+        let progress = known.and_then(|group| GroupProgress::decode(group.progress).ok());
         let settings = definition.of_group(&self.name);
         let is_at_most_once = progress.map_or(settings.mode() == Mode::AtMostOnce, |progress| progress.is_at_most_once);
         !is_at_most_once && !settings.needs_explicit_ack()
@@ -204,7 +204,7 @@ impl LogGroup {
                 return Ok(());
             }
             let Some(abandoned) = group_to_evict(&status, tenant)? else { return Ok(()) };
-            let removal = Entry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
+            let removal = MetadataEntry { key: format!("{GROUP}{}", abandoned.name), value: Bytes::new() };
             if self.logs.put(log, removal, Some(abandoned.progress.clone())).await? {
                 tracing::info!(log = ?self.log, group = ?abandoned.name, "removed unused consumer group");
                 return Ok(());
@@ -224,19 +224,26 @@ impl LogGroup {
         format!("{GROUP}{}", self.key())
     }
 
-    async fn progress(&self, log: &SharedLog) -> Result<Option<Progress>, LogError> {
+    async fn progress(&self, log: &SharedLog) -> Result<Option<GroupProgress>, LogError> {
         let group = self.logs.status(log).await?.groups.into_iter().find(|group| group.name == self.key());
-        Ok(group.and_then(|group| Progress::decode(group.progress).ok()))
+        Ok(group.and_then(|group| GroupProgress::decode(group.progress).ok()))
     }
 
-    async fn first_progress(&self, log: &SharedLog, start: Start) -> Result<Progress, LogError> {
+    async fn first_progress(&self, log: &SharedLog, start: Start) -> Result<GroupProgress, LogError> {
         let next = self.logs.resolve(log, start).await?;
         let definition = log.definition();
         let end = self.logs.status(log).await?.end;
         let next = next.min(end);
         let options = self.options.unwrap_or_else(|| definition.of_group(&self.name).initial_options());
         let (is_at_most_once, is_by_key) = (options.mode == Mode::AtMostOnce, options.order == Order::ByKey);
-        Ok(Progress { next, is_at_most_once, is_by_key, writer: random(), replays_below: end, ..Progress::default() })
+        Ok(GroupProgress {
+            next,
+            is_at_most_once,
+            is_by_key,
+            writer: random(),
+            replays_below: end,
+            ..GroupProgress::default()
+        })
     }
 }
 
@@ -247,14 +254,14 @@ impl LogGroup {
 /// tenant with the most groups loses one.
 fn group_to_evict(status: &Status, tenant: TenantId) -> Result<Option<&GroupStatus>, LogError> {
     let groups = &status.groups;
-    let progress = |group: &GroupStatus| Progress::decode(&*group.progress).unwrap_or_default();
+    let progress = |group: &GroupStatus| GroupProgress::decode(&*group.progress).unwrap_or_default();
     let creator = |group: &GroupStatus| TenantId::from_bits(progress(group).creator);
     let has_share = has_exceeded_share(tenant, GROUPS_MAX, groups.iter().map(creator));
     if groups.len() < GROUPS_MAX && !has_share {
         return Ok(None);
     }
     let is_abandoned = |group: &&GroupStatus| {
-        let Progress { first, next, pending, .. } = progress(group);
+        let GroupProgress { first, next, pending, .. } = progress(group);
         // A rule briefly has no consumer when the head changes.
         let is_of_rule = group.name.starts_with(name::GROUP_OF_RULE);
         let is_unused = !is_of_rule && first.is_some_and(|first| next <= first + pending.len() as u64);
@@ -270,7 +277,7 @@ fn group_to_evict(status: &Status, tenant: TenantId) -> Result<Option<&GroupStat
 impl GroupMember {
     /// Creates the group if necessary. Waits while the log is unreachable, unless the consumer can start provisionally,
     /// in which case the result includes the initial progress of the group that has not been created yet.
-    async fn join(&self) -> Result<(Arc<SharedLog>, Option<Progress>), LogError> {
+    async fn join(&self) -> Result<(Arc<SharedLog>, Option<GroupProgress>), LogError> {
         let group = &self.group;
         let logs = &self.group.logs;
         let mut start = group.start;
@@ -308,23 +315,28 @@ impl GroupMember {
 
     /// Sends a request to the provisional dispatcher. `if_new` is the progress to use if the log does not have the
     /// group.
-    async fn ask_provisional(&self, log: &SharedLog, pull: Pull, if_new: Option<&Progress>) -> Option<Answer> {
+    async fn ask_provisional(
+        &self,
+        log: &SharedLog,
+        pull: Pull,
+        if_new: Option<&GroupProgress>,
+    ) -> Option<QueryAnswer> {
         let provisional = Some(if_new.cloned().unwrap_or_default());
         let pull = Pull { group: self.group.key(), consumer: self.provisional_number, provisional, ..pull };
         let own = self.group.logs.reach.borrow().own;
-        self.group.logs.ask(own, Query { log: log.id, pull: Some(pull), ..Query::default() }).await
+        self.group.logs.ask(own, LogQuery { log: log.id, pull: Some(pull), ..LogQuery::default() }).await
     }
 
-    fn query(&self, log: &SharedLog, pull: Pull) -> Query {
+    fn query(&self, log: &SharedLog, pull: Pull) -> LogQuery {
         let pull = Pull { group: self.group.key(), consumer: self.number.load(Ordering::Relaxed), ..pull };
-        Query { log: log.id, pull: Some(pull), ..Query::default() }
+        LogQuery { log: log.id, pull: Some(pull), ..LogQuery::default() }
     }
 
     /// Requests records until the group or the log is deleted.
     async fn pull(
         &self,
         log: &SharedLog,
-        mut uncreated: Option<Progress>,
+        mut uncreated: Option<GroupProgress>,
         deliveries: &mpsc::Sender<LogDelivery>,
         verdicts: &VerdictSender,
     ) -> LogError {
@@ -489,7 +501,8 @@ mod tests {
     use super::*;
 
     fn unused(name: String, user: &str) -> GroupStatus {
-        let progress = Progress { creator: TenantId::named(user).to_bits(), first: Some(0), ..Progress::default() };
+        let progress =
+            GroupProgress { creator: TenantId::named(user).to_bits(), first: Some(0), ..GroupProgress::default() };
         GroupStatus { name, progress: progress.encode_to_vec().into(), ..GroupStatus::default() }
     }
 
@@ -505,7 +518,7 @@ mod tests {
     #[test]
     fn group_overtaken_by_retention_is_evicted() {
         let group = |number: usize| {
-            let progress = Progress { next: 100 + number as u64, first: Some(0), ..Progress::default() };
+            let progress = GroupProgress { next: 100 + number as u64, first: Some(0), ..GroupProgress::default() };
             GroupStatus { name: format!("g{number}"), progress: progress.encode_to_vec().into(), consumers: 0 }
         };
         let mut status = Status { first: 100, groups: (0..GROUPS_MAX).map(group).collect(), ..Status::default() };

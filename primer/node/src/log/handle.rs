@@ -12,7 +12,7 @@ use primer_mesh::log::{
     consumer_group::split_key,
     last_index::TopicSelection,
     provisional::SeenRecords,
-    wire::{Append, ClosedRange, Message as _, Progress},
+    wire::{AppendRequest, ClosedRange, GroupProgress, Message as _},
 };
 
 use super::{
@@ -144,7 +144,7 @@ impl Log {
     /// # Cancel safety
     /// This method is cancel safe. Dropping the future only stops waiting.
     pub async fn sync(&self) -> Result<u64, LogError> {
-        Ok(self.logs().appender(&self.name, false).send(self.logs(), Append::default(), None).await?.offset)
+        Ok(self.logs().appender(&self.name, false).send(self.logs(), AppendRequest::default(), None).await?.offset)
     }
 
     /// Resolves `start` to an offset.
@@ -380,7 +380,8 @@ impl Log {
             return Ok(());
         }
         for group in self.logs().status(&log).await?.groups {
-            let is_at_most_once = Progress::decode(&*group.progress).is_ok_and(|progress| progress.is_at_most_once);
+            let is_at_most_once =
+                GroupProgress::decode(&*group.progress).is_ok_and(|progress| progress.is_at_most_once);
             let mode = if is_at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce };
             let name = split_key(&group.name).0;
             change::check_group(name, mode, old.of_group(name), new.of_group(name))

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     queue::queues::Queues,
-    services::{Handle, Services},
+    services::{Handle, NodeServices},
     system::random,
     table::Tables,
 };
@@ -37,7 +37,7 @@ pub struct LogHost {
     /// The node's queues, which hold the outboxes and dead letters.
     pub(super) queues: Arc<Queues>,
     pub(super) tables: Arc<Tables>,
-    pub(super) services: Arc<Services>,
+    pub(super) services: Arc<NodeServices>,
     pub(super) logs: OnceLock<Arc<Logs>>,
     /// True if any log is bound to topics.
     pub(super) has_bound_logs: AtomicBool,
@@ -50,7 +50,7 @@ pub trait HasLogs {
 }
 
 impl LogHost {
-    pub(crate) fn new(services: Arc<Services>, tables: Arc<Tables>, queues: Arc<Queues>) -> Self {
+    pub(crate) fn new(services: Arc<NodeServices>, tables: Arc<Tables>, queues: Arc<Queues>) -> Self {
         Self { queues, tables, services, logs: OnceLock::new(), has_bound_logs: AtomicBool::new(false) }
     }
 

@@ -1,9 +1,9 @@
 //! Connects a node's [`Incarnations`] to its store and cluster.
 
 use primer_mesh::log::{
-    ClusterSnapshot, Generations, Incarnations, Reach,
-    query::Frame,
-    wire::{Identity, StoredGenerations},
+    ClusterSnapshot, Generations, Incarnations, ReachableNodes,
+    query::LogFrame,
+    wire::{NodeIdentity, StoredGenerations},
 };
 
 use super::logs::Logs;
@@ -16,8 +16,8 @@ use crate::{
 use std::sync::{Arc, atomic::Ordering};
 
 /// Starts the stored incarnation's next process, or a new incarnation if none is stored.
-pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &StoredGenerations) -> Incarnations {
-    let mut identity = stored.unwrap_or_else(|| Identity { incarnation: random(), ..Identity::default() });
+pub(super) fn begin(logs: &Logs, stored: Option<NodeIdentity>, stored_generations: &StoredGenerations) -> Incarnations {
+    let mut identity = stored.unwrap_or_else(|| NodeIdentity { incarnation: random(), ..NodeIdentity::default() });
     let start = logs.clock.start_number(identity.start);
     let generations = Generations::new(start, identity.start, identity.earlier, stored_generations);
     identity.earlier = generations.earlier().to_vec();
@@ -26,7 +26,7 @@ pub(super) fn begin(logs: &Logs, stored: Option<Identity>, stored_generations: &
 }
 
 /// Advertises the local incarnation to the cluster, and updates the incarnations from the cluster view.
-pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> Reach {
+pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> ReachableNodes {
     let logs = host.logs();
     let cluster = host.services.cluster().filter(|cluster| !cluster.has_ended());
     incarnations.own.is_first = cluster.is_none_or(|cluster| cluster.is_first());
@@ -47,7 +47,10 @@ pub(super) fn look(incarnations: &mut Incarnations, host: &Arc<LogHost>) -> Reac
     let is_removed = |id: NodeId| host.tables.value(REMOVED, &id.to_string()).is_some();
     let reach = incarnations.look(logs.clock.now_ms(), snapshot, is_removed);
     for (id, part) in &reach.outdated {
-        logs.send_to(*id, Frame { to: part.incarnation, start: part.start, is_outdated: true, ..Frame::default() });
+        logs.send_to(
+            *id,
+            LogFrame { to: part.incarnation, start: part.start, is_outdated: true, ..LogFrame::default() },
+        );
     }
     logs.common_record_bytes_max.store(reach.record_bytes_max, Ordering::Relaxed);
     logs.generations.lock().forget(&reach.view.ended);

@@ -5,7 +5,7 @@ use primer_mesh::log::{
     consumer_group::split_key,
     limits::MOVE_MS,
     query::{GroupStatus, Status},
-    wire::{Message, Progress},
+    wire::{GroupProgress, Message},
 };
 use serde::{Deserialize, Serialize};
 
@@ -150,7 +150,7 @@ impl LogInfo {
 
 impl LogGroupInfo {
     fn of(group: &GroupStatus, status: &Status, definition: &LogDefinition) -> Self {
-        let progress = Progress::decode(&*group.progress).unwrap_or_default();
+        let progress = GroupProgress::decode(&*group.progress).unwrap_or_default();
         let lag = status.count(progress.next.max(status.first), status.end) + progress.pending.len() as u64;
         let (name, topic) = split_key(&group.name);
         Self {

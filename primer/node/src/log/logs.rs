@@ -12,12 +12,15 @@ use std::{
 use parking_lot::{Mutex, RwLock};
 use primer_core::{address::Start, trie::Trie};
 use primer_mesh::log::{
-    Amendment, GROUP, Generations, Reach, appending,
-    last_index::{Place, TopicSelection},
+    Amendment, GROUP, Generations, ReachableNodes, appending,
+    last_index::{RecordPlace, TopicSelection},
     limits::BLOCKED_MS,
-    query::{Answer, Frame, Page, Query, Status, fault},
+    query::{LogFrame, LogQuery, QueryAnswer, RecordPage, Status, fault},
     search::{RecordSearch, RecordSearchResult},
-    wire::{Bytes, Directory, Entry, Incarnation, Layout, LogId, Message as _, Packet, Progress, Put},
+    wire::{
+        Bytes, Directory, GroupProgress, IncarnationId, LogId, LogLayout, LogPacket, Message as _, MetadataEntry,
+        PutRequest,
+    },
 };
 use tokio::{
     sync::{Notify, oneshot},
@@ -36,17 +39,17 @@ use super::{
     last_records::{ChargedIndex, LastIndexes},
     limits::{ANSWER_TIMEOUT, BEAT, DECISION_S, RECORD_BYTES_MAX, RETRY, TICK, TIMEOUT},
     queries::CALL,
-    reader::Opening,
+    reader::ReaderStartup,
     record::Record,
     shared_log::SharedLog,
 };
 use crate::{
     budget::Budget,
     clock::{Clock, millis},
-    cluster::{Cluster, Encoded, NodeId},
+    cluster::{Cluster, EncodedRequest, NodeId},
     services::Handle,
     store::CommitId,
-    watched::Watched,
+    watched::WatchedValue,
 };
 
 pub(crate) struct Logs {
@@ -58,8 +61,8 @@ pub(crate) struct Logs {
     pub(super) inputs: Mutex<Vec<Input>>,
     pub(super) has_inputs: Notify,
     pub(super) has_records_to_move: Notify,
-    pub(super) catalog: Watched<Catalog>,
-    pub(super) reach: Watched<Reach>,
+    pub(super) catalog: WatchedValue<LogRegistry>,
+    pub(super) reach: WatchedValue<ReachableNodes>,
     pub(super) generations: Mutex<Generations>,
     /// Configured definitions that are not in the directory yet.
     pub(super) defined: Mutex<BTreeMap<String, Arc<LogDefinition>>>,
@@ -75,7 +78,7 @@ pub(crate) struct Logs {
     pub(super) unfinished: Arc<()>,
     /// Set when the node is about to stop, so that no work is deferred.
     pub(super) is_flushing: AtomicBool,
-    is_stopped: Arc<Watched<bool>>,
+    is_stopped: Arc<WatchedValue<bool>>,
 }
 
 /// Omits all fields, because every delivery holds a reference to the logs.
@@ -88,9 +91,9 @@ impl std::fmt::Debug for Logs {
 /// An event for the driver to process.
 #[derive(Debug)]
 pub(super) enum Input {
-    Frame(Box<Frame>),
+    Frame(Box<LogFrame>),
     /// An append or an entry update.
-    Request(Box<Query>, oneshot::Sender<Answer>),
+    Request(Box<LogQuery>, oneshot::Sender<QueryAnswer>),
     Amend(Amendment),
     /// A log's batches up to this index have been written to its files.
     Moved(LogId, u64),
@@ -105,7 +108,7 @@ pub(super) enum Input {
 
 /// The durable directory and the logs it lists.
 #[derive(Debug, Default)]
-pub(super) struct Catalog {
+pub(super) struct LogRegistry {
     pub(super) directory: Directory,
     pub(super) logs: BTreeMap<LogId, Arc<SharedLog>>,
     /// True if every reachable node has this directory.
@@ -122,7 +125,7 @@ impl Drop for OwnedTask {
     }
 }
 
-impl Catalog {
+impl LogRegistry {
     pub(super) fn named(&self, name: &str) -> Option<Arc<SharedLog>> {
         self.logs.get(&self.directory.named(name)?.id).cloned()
     }
@@ -138,8 +141,8 @@ impl Logs {
             inputs: Mutex::default(),
             has_inputs: Notify::new(),
             has_records_to_move: Notify::new(),
-            catalog: Watched::default(),
-            reach: Watched::default(),
+            catalog: WatchedValue::default(),
+            reach: WatchedValue::default(),
             generations: Mutex::default(),
             defined: Mutex::default(),
             appenders: Mutex::default(),
@@ -219,7 +222,7 @@ impl Logs {
     }
 
     /// Waits up to `seconds` for `is_so` to return true.
-    pub(super) async fn until(&self, seconds: u32, is_so: impl FnMut(&Catalog) -> bool) -> Result<(), LogError> {
+    pub(super) async fn until(&self, seconds: u32, is_so: impl FnMut(&LogRegistry) -> bool) -> Result<(), LogError> {
         timeout(BEAT * seconds, self.catalog.wait_for(is_so)).await.map_err(|_| LogError::Blocked)
     }
 
@@ -304,7 +307,7 @@ impl Logs {
     pub(super) async fn resolve_end(self: &Arc<Self>, log: &SharedLog, unix_ms: u64) -> Result<u64, LogError> {
         let Status { first: mut found, end, .. } = self.status(log).await?;
         for incarnation in self.sources(log) {
-            let query = Query { log: log.id, seek_end: Some(unix_ms), ..Query::default() };
+            let query = LogQuery { log: log.id, seek_end: Some(unix_ms), ..LogQuery::default() };
             let Some(answer) = self.ask(incarnation, query).await else { continue };
             found = found.max(answer.found.unwrap_or(found));
             if answer.status.is_some_and(|status| status.is_member && status.next_missing(found) >= end) {
@@ -330,7 +333,7 @@ impl Logs {
         let Status { first, end: mut found, .. } = self.status(log).await?;
         for incarnation in self.sources(log) {
             let Some(answer) =
-                self.ask(incarnation, Query { log: log.id, seek: Some(unix_ms), ..Query::default() }).await
+                self.ask(incarnation, LogQuery { log: log.id, seek: Some(unix_ms), ..LogQuery::default() }).await
             else {
                 continue;
             };
@@ -353,7 +356,7 @@ impl Logs {
 
     /// Fetches records starting at `offset` from any node that has them. Returns `None` if the log hasn't reached that
     /// offset.
-    pub(super) async fn fetch(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Option<Page>, LogError> {
+    pub(super) async fn fetch(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Option<RecordPage>, LogError> {
         if log.state.lock().is_deleted {
             return Err(LogError::Unknown(log.name()));
         }
@@ -370,7 +373,7 @@ impl Logs {
         let is_whole = self.reach.borrow().is_whole;
         let mut search = RecordSearch::new(offset);
         for incarnation in self.sources(log) {
-            let query = Query { log: log.id, read: Some(offset), waits: true, ..Query::default() };
+            let query = LogQuery { log: log.id, read: Some(offset), waits: true, ..LogQuery::default() };
             if let Some(found) = search.handle_answer(self.ask(incarnation, query).await) {
                 return found;
             }
@@ -380,7 +383,7 @@ impl Logs {
 
     /// Fetches records starting at an offset before the end of the log. Waits a limited time for a replica that has
     /// them.
-    pub(super) async fn fetch_existing(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<Page, LogError> {
+    pub(super) async fn fetch_existing(self: &Arc<Self>, log: &SharedLog, offset: u64) -> Result<RecordPage, LogError> {
         let until_ms = self.clock.now_ms() + BLOCKED_MS;
         loop {
             match self.fetch(log, offset).await {
@@ -400,7 +403,7 @@ impl Logs {
         log: &SharedLog,
         wanted: TopicSelection<'_>,
         topics_max: usize,
-    ) -> Result<(Vec<Place>, u64), LogError> {
+    ) -> Result<(Vec<RecordPlace>, u64), LogError> {
         let LastIndexes { all, filtered } = &mut *log.last.lock().await;
         match (all.update(self, log, None).await, wanted.filter) {
             // The topics that match a single filter may still fit.
@@ -429,7 +432,8 @@ impl Logs {
         };
         let (taken, left) = offsets.split_at(offsets.partition_point(|offset| *offset < end));
         *offsets = left;
-        let rows = page.into_iter().flat_map(Page::rows).filter(|(offset, ..)| taken.binary_search(offset).is_ok());
+        let rows =
+            page.into_iter().flat_map(RecordPage::rows).filter(|(offset, ..)| taken.binary_search(offset).is_ok());
         Ok(rows.filter_map(Record::decode).collect())
     }
 }
@@ -452,7 +456,7 @@ impl Logs {
         }
     }
 
-    pub(super) fn check_room(&self, new: &Layout) -> Result<(), LogError> {
+    pub(super) fn check_room(&self, new: &LogLayout) -> Result<(), LogError> {
         let has_room = self.catalog.borrow().directory.has_capacity_for(new, self.record_bytes_max());
         if has_room { Ok(()) } else { Err(LogError::TooMany("logs")) }
     }
@@ -504,17 +508,17 @@ impl Logs {
 /// Sending queries to local or remote replicas, and answering them.
 impl Logs {
     /// Processes the generations in a frame. Returns `None` if they show that the local disk is a stale image.
-    pub(crate) fn receive(&self, frame: Frame) -> Option<Frame> {
+    pub(crate) fn receive(&self, frame: LogFrame) -> Option<LogFrame> {
         let (own, start) = self.reach.borrow().identity();
         if frame.to == own && !self.generations.lock().handle(frame.from, frame.generation, frame.known) {
-            let outdated = Frame { to: own, start, is_outdated: true, ..Frame::default() };
+            let outdated = LogFrame { to: own, start, is_outdated: true, ..LogFrame::default() };
             self.tell(Input::Frame(outdated.into()));
             return None;
         }
         Some(frame)
     }
 
-    pub(crate) async fn reply_to(self: Arc<Self>, Frame { from, to, query, .. }: Frame) -> Option<Vec<u8>> {
+    pub(crate) async fn reply_to(self: Arc<Self>, LogFrame { from, to, query, .. }: LogFrame) -> Option<Vec<u8>> {
         let mut query = query?;
         // Outside of an outage, a request that looks old only indicates clock skew.
         if self.is_after_outage() {
@@ -524,7 +528,7 @@ impl Logs {
         let is_known = self.reach.wait_for(|reach| reach.own == to && reach.nodes.contains_key(&from));
         timeout(BEAT, is_known).await.ok()?;
         let answer = Some(self.answer(query).await);
-        Some(self.with_generations(Frame { to: from, answer, ..Frame::default() }).encode_to_vec())
+        Some(self.with_generations(LogFrame { to: from, answer, ..LogFrame::default() }).encode_to_vec())
     }
 
     /// Returns true shortly after this process was paused or another node rejoined.
@@ -533,16 +537,16 @@ impl Logs {
     }
 
     /// Sends a frame if its recipient is reachable. The state machine retransmits anything that is lost.
-    pub(super) fn send(&self, frame: Frame) {
+    pub(super) fn send(&self, frame: LogFrame) {
         let node = self.reach.borrow().nodes.get(&frame.to).copied();
         if let Some(node) = node {
             self.send_to(node, frame);
         }
     }
 
-    pub(super) fn send_to(&self, to: NodeId, frame: Frame) {
+    pub(super) fn send_to(&self, to: NodeId, frame: LogFrame) {
         if let Some(cluster) = self.cluster() {
-            cluster.try_send(to, &Encoded::new(&self.with_generations(frame)));
+            cluster.try_send(to, &EncodedRequest::new(&self.with_generations(frame)));
         }
     }
 
@@ -551,20 +555,20 @@ impl Logs {
     }
 
     /// Stamps a frame with the sender and with the generations it knows for both disks.
-    fn with_generations(&self, mut frame: Frame) -> Frame {
+    fn with_generations(&self, mut frame: LogFrame) -> LogFrame {
         let from = self.reach.borrow().own;
         let generations = self.generations.lock();
         frame.generation = generations.own_generation_for(frame.to);
         frame.known = generations.of(frame.to);
         if let Some(packet) = frame.packet.as_mut().filter(|_| !generations.is_vouched_by(frame.to)) {
             // The reply shows whether this disk is up to date. Everything omitted here is retransmitted.
-            *packet = Packet { rank: packet.rank, asks: true, ..Packet::default() };
+            *packet = LogPacket { rank: packet.rank, asks: true, ..LogPacket::default() };
         }
-        Frame { from, ..frame }
+        LogFrame { from, ..frame }
     }
 
     /// Queries one node. Returns `None` if it doesn't respond or can't answer right now.
-    pub(super) async fn ask(self: &Arc<Self>, to: Incarnation, query: Query) -> Option<Answer> {
+    pub(super) async fn ask(self: &Arc<Self>, to: IncarnationId, query: LogQuery) -> Option<QueryAnswer> {
         let reach = &self.reach;
         let own = reach.borrow().own;
         if to == own {
@@ -572,11 +576,11 @@ impl Logs {
         }
         let node = reach.borrow().nodes.get(&to).copied()?;
         let cluster = self.cluster()?;
-        let frame = self.with_generations(Frame { to, query: Some(query), ..Frame::default() });
+        let frame = self.with_generations(LogFrame { to, query: Some(query), ..LogFrame::default() });
         let call = timeout(ANSWER_TIMEOUT, cluster.call_bytes(node, CALL, frame.encode_to_vec()));
         // A node still responds to heartbeats if its disk is stuck or it has started a new incarnation.
         let was_in_view = reach.borrow().view.get(to).is_some();
-        let is_gone = |reach: &Reach| {
+        let is_gone = |reach: &ReachableNodes| {
             reach.own != own || !reach.nodes.contains_key(&to) || reach.view.get(to).is_some() != was_in_view
         };
         let body = tokio::select! {
@@ -584,16 +588,16 @@ impl Logs {
             body = call => body.ok()?.ok()?,
             () = reach.wait_for(is_gone) => return None,
         };
-        self.receive(Frame::decode(body).ok()?)?.answer.filter(|answer| answer.fault != fault::NOT_NOW)
+        self.receive(LogFrame::decode(body).ok()?)?.answer.filter(|answer| answer.fault != fault::NOT_NOW)
     }
 
     /// Retries a query until the log's head responds.
-    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: &Query) -> Result<Answer, LogError> {
+    pub(super) async fn ask_head(self: &Arc<Self>, log: &SharedLog, query: &LogQuery) -> Result<QueryAnswer, LogError> {
         let asking = async {
             loop {
                 let head = log.state.lock().layout.head();
                 let must_wait = query.append.is_some() && log.state.lock().must_reconcile;
-                if !must_wait && let Some(answer) = self.ask(head, Query { log: log.id, ..query.clone() }).await {
+                if !must_wait && let Some(answer) = self.ask(head, LogQuery { log: log.id, ..query.clone() }).await {
                     return answer;
                 }
                 sleep(RETRY).await;
@@ -610,10 +614,14 @@ impl Logs {
     pub(super) async fn put(
         self: &Arc<Self>,
         log: &SharedLog,
-        entry: Entry,
+        entry: MetadataEntry,
         expected: Option<Bytes>,
     ) -> Result<bool, LogError> {
-        match self.ask_head(log, &Query { put: Some(Put { entry, expected }), ..Query::default() }).await?.fault {
+        match self
+            .ask_head(log, &LogQuery { put: Some(PutRequest { entry, expected }), ..LogQuery::default() })
+            .await?
+            .fault
+        {
             fault::TOO_MANY => Err(LogError::TooMany("groups")),
             fault => Ok(fault == 0),
         }
@@ -624,9 +632,9 @@ impl Logs {
         self: &Arc<Self>,
         log: &SharedLog,
         group: &str,
-        first: &Progress,
+        first: &GroupProgress,
     ) -> Result<(), LogError> {
-        self.put(log, Entry::of(format!("{GROUP}{group}"), first), Some(Bytes::new())).await.map(drop)
+        self.put(log, MetadataEntry::of(format!("{GROUP}{group}"), first), Some(Bytes::new())).await.map(drop)
     }
 
     /// Creates a group that started during an outage, including the progress it has made on this node since `first`.
@@ -634,7 +642,7 @@ impl Logs {
         self: &Arc<Self>,
         log: &SharedLog,
         group: &str,
-        first: &Progress,
+        first: &GroupProgress,
     ) -> Result<(), LogError> {
         let so_far = log.state.lock().provisional.progress_in_log(group);
         self.create_group(log, group, so_far.as_ref().unwrap_or(first)).await
@@ -644,7 +652,7 @@ impl Logs {
     pub(super) async fn status(self: &Arc<Self>, log: &SharedLog) -> Result<Status, LogError> {
         let chain = log.state.lock().layout.chain.clone();
         for incarnation in chain {
-            let answer = self.ask(incarnation, Query { log: log.id, waits: true, ..Query::default() }).await;
+            let answer = self.ask(incarnation, LogQuery { log: log.id, waits: true, ..LogQuery::default() }).await;
             if let Some(status) = answer.and_then(|answer| answer.status).filter(|status| status.is_member) {
                 return Ok(status);
             }
@@ -660,12 +668,12 @@ impl Logs {
     }
 
     /// Returns the log's status on the given node.
-    pub(super) async fn status_at(self: &Arc<Self>, log: &SharedLog, incarnation: Incarnation) -> Option<Status> {
-        self.ask(incarnation, Query { log: log.id, ..Query::default() }).await?.status
+    pub(super) async fn status_at(self: &Arc<Self>, log: &SharedLog, incarnation: IncarnationId) -> Option<Status> {
+        self.ask(incarnation, LogQuery { log: log.id, ..LogQuery::default() }).await?.status
     }
 
     /// Returns the nodes that may have records, replicas first. Ties go to this node.
-    pub(super) fn sources(&self, log: &SharedLog) -> Vec<Incarnation> {
+    pub(super) fn sources(&self, log: &SharedLog) -> Vec<IncarnationId> {
         log.state.lock().sources(&self.reach.borrow())
     }
 
@@ -691,7 +699,7 @@ impl Logs {
         }
     }
 
-    async fn answer(self: &Arc<Self>, mut query: Query) -> Answer {
+    async fn answer(self: &Arc<Self>, mut query: LogQuery) -> QueryAnswer {
         let log = self.catalog.borrow().logs.get(&query.log).cloned();
         // Don't propagate records that may belong to the losing side of a fork.
         let log = log.filter(|log| !log.state.lock().must_reconcile);
@@ -701,8 +709,9 @@ impl Logs {
             (Some(log), Some(pull)) => dispatcher::pass_on(self, &log, pull, asker),
             _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
             (Some(log), None) => {
-                let answer =
-                    look_up(&log, &query, self.clock.now_ms()).await.unwrap_or_else(|_| Answer::failed(fault::NOT_NOW));
+                let answer = look_up(&log, &query, self.clock.now_ms())
+                    .await
+                    .unwrap_or_else(|_| QueryAnswer::failed(fault::NOT_NOW));
                 if answer.page.is_some() || answer.found.is_some() || query.waits {
                     // A failed disk can't reassign the offsets.
                     let _ = self.sync().await;
@@ -710,7 +719,7 @@ impl Logs {
                 return answer;
             }
         }
-        timeout(TIMEOUT, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| Answer::failed(fault::NOT_NOW))
+        timeout(TIMEOUT, answer).await.ok().and_then(Result::ok).unwrap_or_else(|| QueryAnswer::failed(fault::NOT_NOW))
     }
 }
 
@@ -722,7 +731,7 @@ impl Logs {
         self: &Arc<Self>,
         name: &str,
         mut bookmark: Bookmark,
-        opening: &Opening,
+        opening: &ReaderStartup,
     ) -> Result<(Arc<SharedLog>, Option<u64>, u64), LogError> {
         let fixed = self.fix(bookmark.start);
         loop {
@@ -755,7 +764,7 @@ impl Logs {
 }
 
 /// Answers a query with records if there are any, and with the status otherwise.
-async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::Result<Answer> {
+async fn look_up(log: &Arc<SharedLog>, query: &LogQuery, now_ms: u64) -> std::io::Result<QueryAnswer> {
     if query.waits {
         let index = log.state.lock().last.index;
         let is_ready = log.until(|state| state.can_answer(now_ms, query.read, index));
@@ -765,9 +774,9 @@ async fn look_up(log: &Arc<SharedLog>, query: &Query, now_ms: u64) -> std::io::R
     if let Some(offset) = query.read.filter(|offset| *offset >= log.state.lock().first)
         && let Some(page) = log.read(offset).await?
     {
-        return Ok(Answer { page: Some(page), ..Answer::default() });
+        return Ok(QueryAnswer { page: Some(page), ..QueryAnswer::default() });
     }
-    let mut answer = Answer { status: Some(log.state.lock().status()), ..Answer::default() };
+    let mut answer = QueryAnswer { status: Some(log.state.lock().status()), ..QueryAnswer::default() };
     if let Some(unix_ms) = query.seek {
         answer.found = log.seek(unix_ms).await?;
     } else if let Some(unix_ms) = query.seek_end {

@@ -8,12 +8,12 @@ use primer_mesh::{
     log::{
         TRIM,
         arrival_times::{ArrivalTimes, LogEndOffsets},
-        encoded::Row,
+        encoded::EncodedRecord,
         limits::{BLOCK_BYTES, MOVE_BYTES, RETENTION_STEPS},
-        query::Page,
-        retention::{self, Cutoff, DiskBudget, ExpiryBounds, MoveTimer, Retention, Scrubber},
+        query::RecordPage,
+        retention::{self, Cutoff, DiskBudget, ExpiryBounds, MoveTimer, Retention, ScrubSchedule},
         retention_clock::{ClockReading, RetentionClock},
-        wire::{Entry, Layout, LogId, Message},
+        wire::{LogId, LogLayout, Message, MetadataEntry},
     },
     wall_clock::WallTime,
 };
@@ -47,7 +47,7 @@ struct LogMaintenance {
     trimmed: u64,
     /// Offset of the record whose timestamp is cached in the log state.
     oldest: Option<u64>,
-    scrubber: Scrubber,
+    scrubber: ScrubSchedule,
     has_failed: bool,
     /// True once the files found at startup have been checked against the store.
     has_looked_for_holes: bool,
@@ -173,7 +173,7 @@ async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<
 }
 
 /// Writes records to the files, skipping any that are already there or were removed by retention.
-pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<Row>) -> io::Result<()> {
+pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<EncodedRecord>) -> io::Result<()> {
     let first = log.state.lock().first;
     let file_bytes = retention::file_bytes(log.definition().max_bytes, limit(host));
     // The files must not get ahead of the store.
@@ -184,8 +184,9 @@ pub(super) async fn write(host: &Arc<LogHost>, log: &Arc<SharedLog>, rows: Vec<R
         let held = files.held();
         let before = files.bytes();
         let new = rows.into_iter().filter(|row| row.0 >= first && !held.contains(row.0));
-        let blocks: Vec<_> =
-            Page::gather(new, BLOCK_BYTES.min(file_bytes as usize)).map(|page| shared_log::block_of(&page)).collect();
+        let blocks: Vec<_> = RecordPage::gather(new, BLOCK_BYTES.min(file_bytes as usize))
+            .map(|page| shared_log::block_of(&page))
+            .collect();
         files.append(&blocks, file_bytes).map(|()| files.bytes() - before)
     });
     written
@@ -219,7 +220,7 @@ async fn report_holes(log: &Arc<SharedLog>) -> io::Result<()> {
 
 /// Advances the trim point on all replicas.
 pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64) -> Result<(), LogError> {
-    logs.put(log, Entry::of(TRIM, &offset), None).await.map(drop)
+    logs.put(log, MetadataEntry::of(TRIM, &offset), None).await.map(drop)
 }
 
 impl LogMaintenance {
@@ -329,7 +330,7 @@ impl LogMaintenance {
             if state.file_bytes == 0 || self.labelled.as_ref() == Some(&definition) {
                 return Ok(());
             }
-            Layout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() }.encode_to_vec()
+            LogLayout { epoch: 0, chain: Vec::new(), closed: Vec::new(), ..state.layout.clone() }.encode_to_vec()
         };
         log.with_files(move |files| files.set_label(&label)).await?;
         self.labelled = Some(definition);

@@ -47,7 +47,7 @@ pub use self::{
 pub(crate) use self::{delivery::LogLease, queries::serve};
 use self::{
     driver::LogDriver,
-    stored::{FoundBatches, Restored},
+    stored::{FoundBatches, RestoredLogs},
 };
 use crate::{log::host::LogHost, store::StoreState};
 
@@ -60,6 +60,6 @@ pub(crate) fn restore(host: &Arc<LogHost>, found: FoundBatches, state: &StoreSta
 pub(crate) fn run(host: &Arc<LogHost>) {
     let logs = host.logs();
     let restored = logs.restored.lock().take();
-    logs.spawn(restored.unwrap_or_else(|| LogDriver::new(host, Restored::default())).run());
+    logs.spawn(restored.unwrap_or_else(|| LogDriver::new(host, RestoredLogs::default())).run());
     logs.spawn(maintenance::run(Arc::clone(logs)));
 }

@@ -5,15 +5,15 @@
 
 use std::{io, sync::Arc};
 
-use primer_core::{message::Parts, time::ClusterTime};
+use primer_core::{message::MessageParts, time::ClusterTime};
 use primer_mesh::log::{
     DurableWrites, ReplicaWrite,
-    encoded::{self, Row},
+    encoded::{self, EncodedRecord},
     limits::{BLOCK_BYTES, FILE_BYTES_MAX, MOVE_BYTES, RETENTION_STEPS},
-    query::Page,
-    wire::{Bytes, Checkpoint, Directory, Entry, HardState, Identity, Layout, Mark, Message, Voter},
+    query::RecordPage,
+    wire::{Bytes, Checkpoint, Directory, HardState, LogLayout, LogMark, Message, MetadataEntry, NodeIdentity, Voter},
 };
-use primer_storage::history::History;
+use primer_storage::history::LogHistory;
 
 use super::{
     definition::LogDefinition,
@@ -23,7 +23,7 @@ use super::{
     stored::LogLocations,
 };
 use crate::{
-    message::Origin,
+    message::RecordOrigin,
     store::{Disk, Draft, Store},
     system::random,
 };
@@ -53,8 +53,8 @@ pub struct StoredLog {
     pub(crate) first: u64,
     /// True if the log belongs to a node that has never been in a cluster.
     pub(crate) is_only_copy: bool,
-    pub(crate) recent: Vec<Row>,
-    pub(crate) history: History,
+    pub(crate) recent: Vec<EncodedRecord>,
+    pub(crate) history: LogHistory,
 }
 
 impl StoredLog {
@@ -70,7 +70,7 @@ impl StoredLog {
         while offset < self.header.next_offset {
             let recent = self.recent.get(self.recent.partition_point(|row| row.0 < offset)).cloned();
             let rows: Vec<_> = match self.history.read(offset)? {
-                Some(body) => Page::decode(Bytes::from(body))?.rows().filter(|row| row.0 >= offset).collect(),
+                Some(body) => RecordPage::decode(Bytes::from(body))?.rows().filter(|row| row.0 >= offset).collect(),
                 None => recent.iter().filter(|row| row.0 == offset).cloned().collect(),
             };
             offset = rows.last().map(|row| row.0 + 1).unwrap_or_else(|| {
@@ -117,9 +117,9 @@ impl StoredLog {
 pub struct LogImport {
     disk: Arc<dyn Disk>,
     directory: Directory,
-    logs: Vec<(History, ReplicaWrite)>,
+    logs: Vec<(LogHistory, ReplicaWrite)>,
     /// The current log's unwritten records, and their total size.
-    rows: (Vec<Row>, usize),
+    rows: (Vec<EncodedRecord>, usize),
     next_offset: u64,
 }
 
@@ -140,18 +140,19 @@ impl LogImport {
     /// Fails if the name or definition is invalid, or if the name is already in use.
     pub fn begin(&mut self, LogHeader { name, definition, next_offset, entries }: LogHeader) -> Result<(), LogError> {
         let epoch = (next_offset / primer_mesh::log::limits::FORCED_OFFSET_STEP) << 32 | 1;
-        let layout = Layout { epoch, chain: self.directory.voters.clone(), ..definition.layout(random(), &name)? };
+        let layout = LogLayout { epoch, chain: self.directory.voters.clone(), ..definition.layout(random(), &name)? };
         if self.directory.named(&name).is_some() {
             return Err(LogError::Exists(name));
         }
         let entries = entries
             .into_iter()
             .filter(|(key, _)| !key.is_empty())
-            .map(|(key, value)| Entry { key, value: value.into() })
+            .map(|(key, value)| MetadataEntry { key, value: value.into() })
             .collect();
-        let checkpoint = Checkpoint { epoch, fence: 0, committed: Mark { offset: next_offset, ..Mark::default() } };
+        let checkpoint =
+            Checkpoint { epoch, fence: 0, committed: LogMark { offset: next_offset, ..LogMark::default() } };
         self.logs.push((
-            History::open(Arc::clone(&self.disk), layout.id, &[]),
+            LogHistory::open(Arc::clone(&self.disk), layout.id, &[]),
             ReplicaWrite { log: layout.id, checkpoint, entries, ..ReplicaWrite::default() },
         ));
         self.directory.logs.push(layout);
@@ -161,7 +162,7 @@ impl LogImport {
 
     /// Adds a record to the current log. Returns false if no log has been started or the offset is out of order.
     #[must_use]
-    pub fn add(&mut self, offset: u64, unix_ms: u64, message: &Parts<'_>, origin: Origin<'_>) -> bool {
+    pub fn add(&mut self, offset: u64, unix_ms: u64, message: &MessageParts<'_>, origin: RecordOrigin<'_>) -> bool {
         let end = self.logs.last_mut().map(|(_, write)| &mut write.checkpoint.committed);
         let Some(end) = end.filter(|end| (self.next_offset..end.offset).contains(&offset)) else { return false };
         end.unix_ms = end.unix_ms.max(unix_ms);
@@ -183,7 +184,8 @@ impl LogImport {
         let last = self.logs.last_mut().zip(self.directory.logs.last());
         let Some(((history, _), layout)) = last.filter(|_| is_due || self.rows.1 >= MOVE_BYTES) else { return Ok(()) };
         let file_bytes = (LogDefinition::of(layout).max_bytes / RETENTION_STEPS).min(FILE_BYTES_MAX);
-        let pages = Page::gather(std::mem::take(&mut self.rows).0.into_iter(), BLOCK_BYTES.min(file_bytes as usize));
+        let pages =
+            RecordPage::gather(std::mem::take(&mut self.rows).0.into_iter(), BLOCK_BYTES.min(file_bytes as usize));
         history.append(&pages.map(|page| shared_log::block_of(&page)).collect::<Vec<_>>(), file_bytes)
     }
 
@@ -195,7 +197,7 @@ impl LogImport {
         let hard_state =
             HardState { voter: Voter { decided: self.directory.clone(), ..Voter::default() }, orphans: Vec::new() };
         let replicas = self.logs.iter_mut().map(|(_, write)| std::mem::take(write)).collect();
-        let identity = Identity { incarnation: self.directory.founder, ..Identity::default() };
+        let identity = NodeIdentity { incarnation: self.directory.founder, ..NodeIdentity::default() };
         let mut places = LogLocations::default();
         let mut commits = places.plan(
             store,

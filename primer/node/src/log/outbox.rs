@@ -17,7 +17,7 @@ use primer_core::{
 use primer_mesh::log::{
     appending, encoded,
     provisional::OutboxKey,
-    wire::{Append, Message},
+    wire::{AppendRequest, Message},
 };
 use tokio::time::{sleep, timeout};
 
@@ -66,7 +66,12 @@ pub(super) async fn await_empty(host: &Arc<LogHost>, appender: &Appender, patien
 }
 
 /// Stamps a request's records with their publish times, which `arrivals_ms` yields on the node's clock.
-pub(super) fn date(host: &Arc<LogHost>, log: &str, request: &mut Append, arrivals_ms: impl Iterator<Item = u64>) {
+pub(super) fn date(
+    host: &Arc<LogHost>,
+    log: &str,
+    request: &mut AppendRequest,
+    arrivals_ms: impl Iterator<Item = u64>,
+) {
     let clock = &host.services.clock;
     let log = host.logs().catalog.borrow().named(log);
     let last_unix_ms = log.map_or(0, |log| log.state.lock().committed.unix_ms);
@@ -79,7 +84,11 @@ pub(super) fn date(host: &Arc<LogHost>, log: &str, request: &mut Append, arrival
 }
 
 /// Enqueues a request and returns its position once it is durable.
-pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request: &Append) -> Result<Position, Refused> {
+pub(super) async fn push(
+    host: &Arc<LogHost>,
+    appender: &Arc<Appender>,
+    request: &AppendRequest,
+) -> Result<Position, Refused> {
     if bytes(host, &appender.log) == 0 {
         tracing::warn!(log = ?appender.log, "log is unavailable; queuing messages in the local outbox");
     }
@@ -99,7 +108,7 @@ pub(super) async fn push(host: &Arc<LogHost>, appender: &Arc<Appender>, request:
 pub(super) fn push_in_draft(
     host: &Arc<LogHost>,
     log: &str,
-    request: &Append,
+    request: &AppendRequest,
     draft: &mut Draft,
 ) -> Result<(), Refused> {
     let queue = get_or_add(host, log)?;
@@ -145,8 +154,8 @@ async fn drain(host: &Arc<LogHost>, appender: &Appender) -> Option<()> {
         .ok()?;
     while bytes(host, &appender.log) > 0 && !consumer.is_deleted() {
         let deliveries = timeout(BEAT, consumer.next_batch(PREFETCH)).await.unwrap_or_default();
-        let decode = |one: &Delivery| Some((one.position(), Append::decode(one.payload()).ok()?));
-        let requests: Vec<(Position, Append)> = deliveries.iter().filter_map(decode).collect();
+        let decode = |one: &Delivery| Some((one.position(), AppendRequest::decode(one.payload()).ok()?));
+        let requests: Vec<(Position, AppendRequest)> = deliveries.iter().filter_map(decode).collect();
         let mut left = requests.as_slice();
         while !left.is_empty() && !consumer.is_deleted() {
             match send_first(host, appender, &queue, left).await {
@@ -166,7 +175,7 @@ async fn send_first(
     host: &Arc<LogHost>,
     appender: &Appender,
     queue: &SharedQueue,
-    requests: &[(Position, Append)],
+    requests: &[(Position, AppendRequest)],
 ) -> Option<usize> {
     let logs = host.logs();
     let log = logs.find(&appender.log).await.ok()?;
@@ -175,7 +184,8 @@ async fn send_first(
         state.may_drain_outbox(logs.clock.now_ms(), &logs.reach.borrow()).then_some(state.layout.epoch)?
     };
     let (_, first) = requests.first()?;
-    let mut joined = Append { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
+    let mut joined =
+        AppendRequest { appender: first.appender, number: first.number, records: Vec::new(), is_late: true };
     let count =
         appending::mergeable_request_count(requests.iter().map(|(_, request)| request), appender.request_bytes());
     // Every head accepts requests of up to 7/4 of the common size limit.

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use primer_core::queue::Position;
 use primer_mesh::log::{
-    encoded::Row,
+    encoded::EncodedRecord,
     provisional::{self, OutboxPage, OutboxRows, PROVISIONAL_OFFSETS_FROM, SeenRecords},
-    wire::{Append, Message},
+    wire::{AppendRequest, Message},
 };
 
 use super::{host::LogHost, limits::PROVISIONAL_REQUESTS, logs::Logs, outbox, shared_log::SharedLog};
@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// An outbox being read. Keeps the node alive for the duration.
-struct Outbox {
+struct OutboxReader {
     host: Handle<LogHost>,
     shared_queue: Arc<SharedQueue>,
 }
@@ -38,13 +38,13 @@ pub(super) async fn read_after(logs: &Logs, log: &SharedLog, seen: Option<&SeenR
 }
 
 /// Returns a group's records starting at a provisional offset. The result is empty if none are available.
-pub(super) async fn read_from(logs: &Logs, log: &SharedLog, offset: u64) -> Vec<Row> {
+pub(super) async fn read_from(logs: &Logs, log: &SharedLog, offset: u64) -> Vec<EncodedRecord> {
     let Some((queue, _)) = find_outbox(logs, log) else { return Vec::new() };
     read(logs, log, &queue, offset).await.map(|read| read.rows).unwrap_or_default()
 }
 
 /// Returns the outbox and its number, which also identifies a restored tail.
-fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Outbox, u64)> {
+fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(OutboxReader, u64)> {
     let host = logs.host()?;
     let has_tail = log.state.lock().provisional.has_tail();
     let queue = if has_tail { outbox::get_or_add(&host, &log.name()).ok() } else { outbox::find(&host, &log.name()) }?;
@@ -53,11 +53,11 @@ fn find_outbox(logs: &Logs, log: &SharedLog) -> Option<(Outbox, u64)> {
     let number = provisional.number_of(outbox::key(&queue), random);
     dispatchers.provisional.retain(|group, _| provisional.has_group(group));
     *log.held_outbox.lock() = provisional.has_tail().then(|| Arc::clone(&queue));
-    Some((Outbox { host, shared_queue: queue }, number))
+    Some((OutboxReader { host, shared_queue: queue }, number))
 }
 
 /// Reads from the restored tail, or otherwise a few requests, starting at offset `from`.
-async fn read(logs: &Logs, log: &SharedLog, queue: &Outbox, from: u64) -> Option<OutboxRows> {
+async fn read(logs: &Logs, log: &SharedLog, queue: &OutboxReader, from: u64) -> Option<OutboxRows> {
     if provisional::is_before_outbox(from) {
         let mut rows = tail_without_outbox(log, queue).await?;
         rows.retain(|(offset, ..)| *offset >= from);
@@ -73,7 +73,7 @@ async fn read(logs: &Logs, log: &SharedLog, queue: &Outbox, from: u64) -> Option
 /// Returns the records in the restored tail that are not also queued in the outbox.
 ///
 /// The head's tail contains requests that it accepted but did not answer. These are among the oldest in the outbox.
-async fn tail_without_outbox(log: &SharedLog, queue: &Outbox) -> Option<Vec<Row>> {
+async fn tail_without_outbox(log: &SharedLog, queue: &OutboxReader) -> Option<Vec<EncodedRecord>> {
     let mut tail = log.state.lock().provisional.tail_rows();
     let mut next = Position(0);
     for _ in 0..outbox::PREFETCH.div_ceil(PROVISIONAL_REQUESTS) {
@@ -89,12 +89,12 @@ async fn tail_without_outbox(log: &SharedLog, queue: &Outbox) -> Option<Vec<Row>
 }
 
 /// Returns a few requests from an outbox, or `None` if they can't be read from disk.
-async fn peek(queue: &Outbox, from: Position) -> Option<Vec<(Position, Append)>> {
+async fn peek(queue: &OutboxReader, from: Position) -> Option<Vec<(Position, AppendRequest)>> {
     let requests = browse::peek(&queue.host.services, &queue.shared_queue, from, PROVISIONAL_REQUESTS).await?;
     Some(
         requests
             .iter()
-            .map(|(position, message)| (*position, Append::decode(message.payload()).unwrap_or_default()))
+            .map(|(position, message)| (*position, AppendRequest::decode(message.payload()).unwrap_or_default()))
             .collect(),
     )
 }

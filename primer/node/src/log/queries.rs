@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use primer_mesh::log::{query::Frame, wire::Message as _};
+use primer_mesh::log::{query::LogFrame, wire::Message as _};
 
 use super::{host::LogHost, logs::Input};
 
@@ -19,7 +19,7 @@ pub(crate) fn serve(host: &Arc<LogHost>) {
     });
     let logs = Arc::clone(host.logs());
     host.services.channels.serve_bytes(CALL, move |body| {
-        let frame = logs.receive(Frame::decode(body).ok()?)?;
+        let frame = logs.receive(LogFrame::decode(body).ok()?)?;
         Some(Arc::clone(&logs).reply_to(frame))
     });
 }

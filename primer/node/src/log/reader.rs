@@ -15,7 +15,7 @@ use primer_mesh::log::{
     last_index::TopicSelection,
     limits::BLOCK_BYTES,
     provisional::{SeenRecords, is_offset},
-    query::Page,
+    query::RecordPage,
     wire::Bytes,
 };
 use tokio::{
@@ -49,7 +49,7 @@ pub struct Reader {
     seen: Option<SeenRecords>,
     /// Last record in the pages received so far.
     anchor: Option<Anchor>,
-    opening: Arc<Opening>,
+    opening: Arc<ReaderStartup>,
     _task: OwnedTask,
 }
 
@@ -74,7 +74,7 @@ impl Drop for Records {
 }
 
 #[derive(Debug)]
-pub(super) struct Opening {
+pub(super) struct ReaderStartup {
     pub(crate) first: OnceLock<Bookmark>,
     /// Offset after the per-topic last records, if the reader starts with those.
     behind_last: OnceLock<u64>,
@@ -110,7 +110,7 @@ impl Reader {
     ) -> Self {
         let logs = log.logs();
         let (sender, pages) = mpsc::channel(1);
-        let opening = Arc::new(Opening {
+        let opening = Arc::new(ReaderStartup {
             first: OnceLock::new(),
             behind_last: OnceLock::new(),
             tried: Confirmation::of(1),
@@ -252,7 +252,7 @@ impl Stream for Reader {
 
 impl ReaderTask {
     /// Sends each topic's last record, in log order. Returns the offset to continue from.
-    async fn read_last(&self, opening: &Opening) -> Result<u64, LogError> {
+    async fn read_last(&self, opening: &ReaderStartup) -> Result<u64, LogError> {
         let wanted = TopicSelection { filter: self.filter.as_deref(), after: None };
         let (places, end) = loop {
             match self.logs.last_record_locations(&self.log, wanted, usize::MAX).await {
@@ -348,7 +348,7 @@ impl ReaderTask {
     }
 
     /// Returns the page's matching records up to `end` (exclusive).
-    fn records_of(&self, page: Page, end: u64) -> Records {
+    fn records_of(&self, page: RecordPage, end: u64) -> Records {
         // Keep an anchor in the bookmark until it can be verified.
         let anchor = self.anchor.or(Anchor::of(&page));
         let rows = page.rows().filter(|(offset, _, encoded)| {
@@ -361,7 +361,7 @@ impl ReaderTask {
 
     /// Fetches records for a bounded read. A provisional reader skips records that have been unreachable for a long
     /// time.
-    async fn fetch_below(&self, offset: u64, end: u64) -> Result<Page, LogError> {
+    async fn fetch_below(&self, offset: u64, end: u64) -> Result<RecordPage, LogError> {
         if !self.may_overtake() {
             return self.logs.fetch_existing(&self.log, offset).await;
         }
@@ -414,7 +414,7 @@ impl ReaderTask {
     }
 
     /// Decodes the records that fall within the requested time range.
-    fn decode_in_time_range(&self, rows: impl Iterator<Item = encoded::Row>) -> Vec<Record> {
+    fn decode_in_time_range(&self, rows: impl Iterator<Item = encoded::EncodedRecord>) -> Vec<Record> {
         let wanted = rows.filter(|row @ (offset, batch_unix_ms, _)| {
             // Batch timestamps never decrease, even if the clock is set back.
             let is_live = *offset >= self.live_from;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use primer_mesh::log::{
     Divergence, encoded,
     fork::{self, ForkEvidence, ForkSearch},
-    query::{Page, Query, Status},
-    wire::{Append, Incarnation, Submission},
+    query::{LogQuery, RecordPage, Status},
+    wire::{AppendRequest, IncarnationId, Submission},
 };
 use tokio::{sync::oneshot, time::sleep};
 
@@ -24,7 +24,7 @@ struct ReplicaComparison<'c> {
     logs: &'c Arc<Logs>,
     log: &'c Arc<SharedLog>,
     own: Status,
-    replica: Incarnation,
+    replica: IncarnationId,
     theirs: Status,
 }
 
@@ -109,8 +109,8 @@ impl ReplicaComparison<'_> {
         Some(of_log.rows().next() != of_node.rows().next())
     }
 
-    async fn replica_page(&self, offset: u64) -> Option<Page> {
-        let query = Query { log: self.log.id, read: Some(offset), ..Query::default() };
+    async fn replica_page(&self, offset: u64) -> Option<RecordPage> {
+        let query = LogQuery { log: self.log.id, read: Some(offset), ..LogQuery::default() };
         self.logs.ask(self.replica, query).await?.page
     }
 
@@ -119,14 +119,14 @@ impl ReplicaComparison<'_> {
         let appender = self.logs.reach.borrow().own ^ self.log.id;
         let mut moved = 0;
         while let Some(first) = self.own.next_held(offset) {
-            let page: Page = self.log.read(first).await.ok()??;
+            let page: RecordPage = self.log.read(first).await.ok()??;
             offset = page.end();
             moved += offset - first;
             let dated = page.rows().map(|(_, unix_ms, encoded)| encoded::dated(&encoded, unix_ms));
             let records = dated.map(|record| Submission { record, ..Submission::default() }).collect();
-            let append = Some(Append { appender, number: first, records, is_late: true });
+            let append = Some(AppendRequest { appender, number: first, records, is_late: true });
             let head = self.log.state.lock().layout.head();
-            self.logs.ask(head, Query { log: self.log.id, append, ..Query::default() }).await?.receipt?;
+            self.logs.ask(head, LogQuery { log: self.log.id, append, ..LogQuery::default() }).await?.receipt?;
         }
         Some(moved)
     }

@@ -4,14 +4,14 @@ use std::time::SystemTime;
 
 use primer_core::{
     commit::Refused,
-    message::{Message, NEVER_MS, Parts},
+    message::{Message, MessageParts, NEVER_MS},
     message_bytes,
-    properties::Properties,
+    properties::PropertyIter,
 };
 use primer_mesh::log::{
-    encoded::Row,
+    encoded::EncodedRecord,
     provisional::is_offset,
-    query::Content,
+    query::RecordContent,
     wire::{Bytes, Message as _, Submission},
 };
 use serde::de::DeserializeOwned;
@@ -20,7 +20,7 @@ use super::limits::NAME_BYTES_MAX;
 use crate::{
     clock::time_of,
     definition::KeyOf,
-    message::{Origin, item::KEY},
+    message::{RecordOrigin, item::KEY},
 };
 
 /// A record in a log.
@@ -38,8 +38,9 @@ pub struct Record {
 }
 
 impl Record {
-    pub(super) fn decode((offset, unix_ms, bytes): Row) -> Option<Self> {
-        let Content { message, publisher, key, hops, published_unix_ms, .. } = Content::decode(bytes).ok()?;
+    pub(super) fn decode((offset, unix_ms, bytes): EncodedRecord) -> Option<Self> {
+        let RecordContent { message, publisher, key, hops, published_unix_ms, .. } =
+            RecordContent::decode(bytes).ok()?;
         // Clamp the timestamp in case the clock on the publisher's node is ahead.
         let unix_ms = published_unix_ms.map_or(unix_ms, |published_ms| published_ms.min(unix_ms));
         let message = message_bytes::message(&message, NEVER_MS)?;
@@ -95,7 +96,7 @@ impl Record {
     /// Returns the value of a header (a user property in MQTT 5.0).
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
-        Properties::of(self.message.properties()).user(name)
+        PropertyIter::of(self.message.properties()).user(name)
     }
 
     /// Returns the publisher and the key.
@@ -103,8 +104,8 @@ impl Record {
     /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
     #[must_use]
-    pub fn origin(&self) -> Origin<'_> {
-        Origin { publisher: self.publisher.as_deref(), key: self.key.as_deref(), user: None, hops: self.hops }
+    pub fn origin(&self) -> RecordOrigin<'_> {
+        RecordOrigin { publisher: self.publisher.as_deref(), key: self.key.as_deref(), user: None, hops: self.hops }
     }
 
     /// Returns the message with its encoded properties.
@@ -127,17 +128,17 @@ impl Record {
     }
 }
 
-pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Origin<'_>) -> Bytes {
+pub(super) fn encode(parts: &MessageParts<'_>, RecordOrigin { publisher, key, hops, .. }: RecordOrigin<'_>) -> Bytes {
     let message =
         [&message_bytes::head(parts.topic, parts.properties), parts.topic.as_bytes(), parts.properties, parts.payload]
             .concat()
             .into();
-    Content {
+    RecordContent {
         message,
         publisher: publisher.map(str::to_owned),
         key: key.map(Bytes::copy_from_slice),
         hops: hops.into(),
-        ..Content::default()
+        ..RecordContent::default()
     }
     .encode_to_vec()
     .into()
@@ -145,8 +146,8 @@ pub(super) fn encode(parts: &Parts<'_>, Origin { publisher, key, hops, .. }: Ori
 
 /// Encodes a message for the head. Rule outputs have no producer, because several of them may share one input's
 /// properties.
-pub(super) fn submission(parts: &Parts<'_>, origin: Origin<'_>) -> Result<Submission, Refused> {
-    let header = |name| Properties::of(parts.properties).user(name);
+pub(super) fn submission(parts: &MessageParts<'_>, origin: RecordOrigin<'_>) -> Result<Submission, Refused> {
+    let header = |name| PropertyIter::of(parts.properties).user(name);
     let producer = header("primer-producer").filter(|_| origin.hops == 0).unwrap_or_default();
     if producer.is_empty() {
         return Ok(Submission { record: encode(parts, origin), ..Submission::default() });

@@ -7,10 +7,10 @@ use std::{collections::BTreeMap, io, sync::Arc};
 use parking_lot::Mutex;
 use primer_mesh::log::{
     LocalLog, encoded,
-    query::{Answer, Page, Pull, Span},
-    wire::{Bytes, Layout, LogId, Message},
+    query::{OffsetSpan, Pull, QueryAnswer, RecordPage},
+    wire::{Bytes, LogId, LogLayout, Message},
 };
-use primer_storage::history::{Block, History};
+use primer_storage::history::{Block, LogHistory};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::{definition::LogDefinition, last_records::LastIndexes};
@@ -27,7 +27,7 @@ pub(crate) struct SharedLog {
     /// otherwise be dropped.
     pub(super) held_outbox: Mutex<Option<Arc<SharedQueue>>>,
     /// The log's files, or `None` once the node has stopped.
-    history: Mutex<Option<History>>,
+    history: Mutex<Option<LogHistory>>,
     /// Notified after commits and rolls.
     pub(super) changed: Notify,
     /// Each topic's last record. Empty until a reader needs it.
@@ -41,10 +41,10 @@ pub(super) struct Dispatchers {
     pub(super) provisional: BTreeMap<String, DispatcherInbox>,
 }
 
-pub(super) type DispatcherInbox = mpsc::Sender<(Pull, oneshot::Sender<Answer>)>;
+pub(super) type DispatcherInbox = mpsc::Sender<(Pull, oneshot::Sender<QueryAnswer>)>;
 
 impl SharedLog {
-    pub(super) fn new(id: LogId, history: History) -> Arc<Self> {
+    pub(super) fn new(id: LogId, history: LogHistory) -> Arc<Self> {
         let log = Self {
             id,
             state: Mutex::default(),
@@ -61,8 +61,8 @@ impl SharedLog {
     }
 
     /// Returns the name and definition recorded in the files.
-    pub(super) fn label(&self) -> Option<Layout> {
-        Layout::decode(&*self.history.lock().as_ref()?.label()?).ok()
+    pub(super) fn label(&self) -> Option<LogLayout> {
+        LogLayout::decode(&*self.history.lock().as_ref()?.label()?).ok()
     }
 
     /// Waits for pending file operations and prevents new ones, because another node may open the files next.
@@ -75,7 +75,7 @@ impl SharedLog {
     }
 
     /// Adopts the definition from a new layout.
-    pub(super) fn redefine(&self, layout: &Layout) {
+    pub(super) fn redefine(&self, layout: &LogLayout) {
         *self.definition.lock() = Arc::new(LogDefinition::of(layout));
     }
 
@@ -103,7 +103,7 @@ impl SharedLog {
     /// Runs `work` on the log's files in a blocking thread.
     pub(super) async fn with_files<R: Send + 'static>(
         self: &Arc<Self>,
-        work: impl FnOnce(&mut History) -> io::Result<R> + Send + 'static,
+        work: impl FnOnce(&mut LogHistory) -> io::Result<R> + Send + 'static,
     ) -> io::Result<R> {
         let log = Arc::clone(self);
         let done = crate::system::spawn_blocking(move || {
@@ -131,7 +131,7 @@ impl SharedLog {
     }
 
     /// Returns records starting at `offset`, if this node has the record at that offset.
-    pub(super) async fn read(self: &Arc<Self>, offset: u64) -> io::Result<Option<Page>> {
+    pub(super) async fn read(self: &Arc<Self>, offset: u64) -> io::Result<Option<RecordPage>> {
         {
             let state = self.state.lock();
             let recent = state.read(offset);
@@ -140,8 +140,8 @@ impl SharedLog {
             }
         }
         let body = self.with_files(move |files| files.read(offset)).await?;
-        let page = body.map(|body| Page::decode(Bytes::from(body))).transpose()?;
-        Ok(page.and_then(|page| Page::gather(page.rows().skip_while(|row| row.0 < offset), usize::MAX).next()))
+        let page = body.map(|body| RecordPage::decode(Bytes::from(body))).transpose()?;
+        Ok(page.and_then(|page| RecordPage::gather(page.rows().skip_while(|row| row.0 < offset), usize::MAX).next()))
     }
 
     /// Returns the offset of the first local record at or after `unix_ms`.
@@ -166,8 +166,9 @@ impl SharedLog {
         Ok(recent.max(found).max(Some(block)))
     }
 
-    fn update_file_stats(&self, history: &History) {
-        let held = history.held().iter().map(|(first, last)| Span { first, end: last.saturating_add(1) }).collect();
+    fn update_file_stats(&self, history: &LogHistory) {
+        let held =
+            history.held().iter().map(|(first, last)| OffsetSpan { first, end: last.saturating_add(1) }).collect();
         let mut state = self.state.lock();
         state.in_files = held;
         state.file_bytes = history.bytes();
@@ -176,7 +177,7 @@ impl SharedLog {
 }
 
 /// Converts a page to a block for writing to the files.
-pub(super) fn block_of(page: &Page) -> Block {
+pub(super) fn block_of(page: &RecordPage) -> Block {
     let earliest_unix_ms = page.clone().rows().map(|row| encoded::time_of(&row)).min().unwrap_or(0);
     let last_unix_ms = page.unix_ms.last().copied().unwrap_or(0);
     Block { offsets: page.first..page.end(), earliest_unix_ms, last_unix_ms, body: page.encode_to_vec() }

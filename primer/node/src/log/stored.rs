@@ -13,10 +13,11 @@ use std::{
 
 use primer_mesh::log::{
     DurableWrites, ReplicaWrite, StoredReplica, encoded,
-    wire::{Batch, Bytes, Entry, HardState, Identity, Layout, LogId, Message, StoredGenerations},
+    wire::{Bytes, HardState, LogBatch, LogId, LogLayout, Message, MetadataEntry, NodeIdentity, StoredGenerations},
 };
 use primer_storage::{
-    Change, Destinations, Draft, Location, Patience, QueueId, Store, StoreState, Stored, Sync, Ticket, history::History,
+    Draft, DraftDestinations, Location, Patience, QueueId, Store, StoreChange, StoreState, StoredMessageView, Sync,
+    Ticket, history::LogHistory,
 };
 
 use super::{
@@ -37,12 +38,12 @@ const GENERATIONS: &[u8] = b"g";
 
 /// Log batches collected while opening the store.
 #[derive(Debug, Default)]
-pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Location, Batch)>>);
+pub struct FoundBatches(BTreeMap<QueueId, BTreeMap<u64, (Location, LogBatch)>>);
 
 /// All log state restored from the store.
 #[derive(Debug, Default)]
-pub(super) struct Restored {
-    pub(super) identity: Option<Identity>,
+pub(super) struct RestoredLogs {
+    pub(super) identity: Option<NodeIdentity>,
     pub(super) hard_state: HardState,
     pub(super) generations: StoredGenerations,
     pub(super) replicas: BTreeMap<LogId, StoredReplica>,
@@ -69,7 +70,7 @@ struct LogLocation {
 /// The contents of one commit, which is retried until the write succeeds.
 #[derive(Debug, Default)]
 pub(super) struct Commit {
-    changes: Vec<Change>,
+    changes: Vec<StoreChange>,
     /// Log, index and bytes of each batch.
     batches: Vec<(LogId, u64, Vec<u8>)>,
     bytes: usize,
@@ -77,25 +78,26 @@ pub(super) struct Commit {
 
 impl FoundBatches {
     /// Adds a stored message. Returns false if it does not belong to a log.
-    pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
+    pub fn take(&mut self, state: &StoreState, stored: &StoredMessageView<'_>) -> bool {
         let is_of_log = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
         if is_of_log {
             let at = Location::At { sequence: stored.sequence, len: stored.len };
             self.0
                 .entry(stored.queue)
                 .or_default()
-                .insert(stored.position, (at, Batch::decode(stored.content).unwrap_or_default()));
+                .insert(stored.position, (at, LogBatch::decode(stored.content).unwrap_or_default()));
         }
         is_of_log
     }
 
-    pub(super) fn restore(mut self, state: &StoreState) -> Restored {
-        let mut restored = Restored::default();
+    pub(super) fn restore(mut self, state: &StoreState) -> RestoredLogs {
+        let mut restored = RestoredLogs::default();
         for (queue, known) in state.queues() {
             let value = |key: &[u8]| known.entries.get(key).unwrap_or_default();
             if *known.name == *COMMON {
                 restored.places.common = Some(queue);
-                restored.identity = Identity::decode(value(IDENTITY)).ok().filter(|identity| identity.incarnation != 0);
+                restored.identity =
+                    NodeIdentity::decode(value(IDENTITY)).ok().filter(|identity| identity.incarnation != 0);
                 restored.hard_state = HardState::decode(value(HARD_STATE)).unwrap_or_default();
                 restored.generations = StoredGenerations::decode(value(GENERATIONS)).unwrap_or_default();
             }
@@ -108,9 +110,10 @@ impl FoundBatches {
                 ..StoredReplica::default()
             };
             for (key, value) in known.entries.iter().filter(|(key, _)| !key.is_empty()) {
-                replica
-                    .entries
-                    .apply(&Entry { key: String::from_utf8_lossy(key).into(), value: Bytes::copy_from_slice(value) });
+                replica.entries.apply(&MetadataEntry {
+                    key: String::from_utf8_lossy(key).into(),
+                    value: Bytes::copy_from_slice(value),
+                });
             }
             let mut place = LogLocation { queue, next: known.next_free(), batches: VecDeque::new(), moved: 0 };
             for (position, (at, batch)) in self.0.remove(&queue).unwrap_or_default() {
@@ -137,7 +140,7 @@ impl FoundBatches {
     pub fn into_logs(self, state: &StoreState, disk: &Arc<dyn Disk>) -> io::Result<Vec<StoredLog>> {
         let mut restored = self.restore(state);
         let names = disk.list()?;
-        let log = |layout: &Layout| {
+        let log = |layout: &LogLayout| {
             let mut replica = restored.replicas.remove(&layout.id).unwrap_or_default();
             let mut end = replica.checkpoint.committed;
             for batch in replica.batches.iter().filter(|batch| batch.end.index > replica.checkpoint.committed.index) {
@@ -158,7 +161,7 @@ impl FoundBatches {
                 first: u64::decode(replica.entries.get(primer_mesh::log::TRIM)).unwrap_or(0),
                 is_only_copy: !restored.hard_state.voter.decided.rank.is_shared,
                 recent: encoded::rows(replica.batches.iter()).collect(),
-                history: History::open(Arc::clone(disk), layout.id, &names),
+                history: LogHistory::open(Arc::clone(disk), layout.id, &names),
             }
         };
         Ok(restored.hard_state.voter.decided.logs.iter().map(log).collect())
@@ -174,15 +177,15 @@ impl Commit {
         self.bytes += key.len() + value.len() + 16;
         let key = key.into();
         self.changes.push(if value.is_empty() {
-            Change::Remove { queue, key }
+            StoreChange::Remove { queue, key }
         } else {
-            Change::Put { queue, key, value: value.into() }
+            StoreChange::Put { queue, key, value: value.into() }
         });
     }
 
     fn define(&mut self, store: &Store, name: &[u8]) -> QueueId {
         let queue = store.new_queue();
-        self.changes.push(Change::Define { queue, name: name.into() });
+        self.changes.push(StoreChange::Define { queue, name: name.into() });
         queue
     }
 }
@@ -194,7 +197,12 @@ impl LogLocations {
     }
 
     /// Returns the commits for one turn's writes, usually just one. Each must be durable before the next starts.
-    pub(super) fn plan(&mut self, store: &Store, identity: Option<&Identity>, writes: &DurableWrites) -> Vec<Commit> {
+    pub(super) fn plan(
+        &mut self,
+        store: &Store,
+        identity: Option<&NodeIdentity>,
+        writes: &DurableWrites,
+    ) -> Vec<Commit> {
         let mut first = Commit::default();
         for (key, value) in [
             (IDENTITY, identity.map(Message::encode_to_vec)),
@@ -206,7 +214,7 @@ impl LogLocations {
         }
         for place in writes.deleted.iter().filter_map(|log| self.logs.remove(log)) {
             store.set_staging(place.queue, false);
-            first.changes.push(Change::Drop(place.queue));
+            first.changes.push(StoreChange::Drop(place.queue));
         }
         let mut commits = vec![first];
         for write in &writes.replicas {
@@ -253,12 +261,12 @@ impl LogLocations {
         commit.put(queue, &[], &write.checkpoint.encode_to_vec());
         write.entries.iter().for_each(|entry| commit.put(queue, entry.key.as_bytes(), &entry.value));
         while let Some((_, position, at)) = batches.pop_front_if(|(index, ..)| *index <= *moved) {
-            commit.changes.push(Change::Gone { queue, position, floor: position, at });
+            commit.changes.push(StoreChange::Gone { queue, position, floor: position, at });
         }
         while let Some((_, position, at)) =
             batches.pop_back_if(|(index, ..)| write.discard_above.is_some_and(|last| *index > last))
         {
-            commit.changes.push(Change::Gone { queue, position, floor: 0, at });
+            commit.changes.push(StoreChange::Gone { queue, position, floor: 0, at });
         }
         commit
     }
@@ -270,7 +278,7 @@ impl LogLocations {
         draft.set_patience(Patience::Impatient); // records are gathered once, by their appender
         for change in &mut commit.changes {
             draft.change(change.clone());
-            if let Change::Gone { at, .. } = change {
+            if let StoreChange::Gone { at, .. } = change {
                 *at = Location::Nowhere; // also a commit that fails releases the record
             }
         }
@@ -279,10 +287,10 @@ impl LogLocations {
         for (log, index, bytes) in &commit.batches {
             let Some(place) = self.logs.get_mut(log) else { continue };
             while let Some((_, position, _)) = place.batches.pop_back_if(is_refused) {
-                draft.change(Change::Gone { queue: place.queue, position, floor: 0, at: Location::Nowhere });
+                draft.change(StoreChange::Gone { queue: place.queue, position, floor: 0, at: Location::Nowhere });
             }
             let ticket = Arc::new(Ticket::new());
-            let mut destinations = Destinations::default();
+            let mut destinations = DraftDestinations::default();
             ticket.add();
             destinations.push(place.queue, place.next, &[]);
             draft.message(Arc::clone(&ticket), &destinations, None, &[bytes]);

@@ -7,7 +7,7 @@ use crate::store::Draft;
 
 /// An incoming publish.
 #[derive(Debug, Clone, Copy)]
-pub struct Arriving<'a> {
+pub struct IngressMessage<'a> {
     /// The topic that the message was published to.
     pub topic: &'a str,
     /// Properties, in the [`primer_core::properties`] encoding.
@@ -69,7 +69,7 @@ impl std::fmt::Debug for Undo {
 /// How an incoming publish should be handled.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "it is made and taken apart at once, for publishes that a rule wants")]
-pub enum Admission {
+pub enum IngressDecision {
     /// Routes the publish unchanged.
     Pass,
     /// Replaces or drops the publish. The products count as destinations of the publish, so the publisher is
@@ -94,7 +94,7 @@ pub trait Ingress: Send + Sync + std::fmt::Debug {
     fn matches(&self, topic: &str) -> bool;
 
     /// Decides how to handle a publish.
-    fn admit(&self, arriving: &Arriving<'_>) -> Admission;
+    fn admit(&self, arriving: &IngressMessage<'_>) -> IngressDecision;
 
     /// Returns the human-readable names of the rules that apply to a topic.
     fn rules(&self, _topic: &str) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::{hash::BuildHasher, sync::Arc, time::SystemTime};
 use primer_core::{
     limits::{DEDUPE_ID_BYTES_MAX, PRIORITY_MAX},
     message::{Message, NEVER_MS},
-    properties::Properties,
+    properties::PropertyIter,
     queue::QueueItem,
     time::SteadyTime,
 };
@@ -146,7 +146,7 @@ impl PushOptions {
         options.extra.publisher = publisher.cloned();
         let mut named = None;
         if !message.properties().is_empty() {
-            let properties = Properties::of(message.properties());
+            let properties = PropertyIter::of(message.properties());
             let priority = properties.user(PRIORITY).and_then(|text| text.parse::<u8>().ok());
             options.priority = priority.filter(|priority| *priority <= PRIORITY_MAX).unwrap_or(options.priority);
             options.delay_ms = properties.user(DELAY_MS).and_then(|text| text.parse().ok()).unwrap_or(0);
@@ -159,7 +159,7 @@ impl PushOptions {
             KeyOf::Topic => Some(message.topic_bytes().into()),
             KeyOf::Publisher => publisher.map(|publisher| publisher.as_bytes().into()),
             KeyOf::Property(name) => {
-                Properties::of(message.properties()).user(name).map(|value| value.as_bytes().into())
+                PropertyIter::of(message.properties()).user(name).map(|value| value.as_bytes().into())
             }
         });
         options
@@ -283,9 +283,9 @@ pub const fn cost(len: usize) -> usize {
 
 /// An item shared between the queue and the consumers that hold it.
 #[derive(Debug, Clone)]
-pub(crate) struct Shared(pub(crate) Arc<Item>);
+pub(crate) struct SharedItem(pub(crate) Arc<Item>);
 
-impl Replicable for Shared {
+impl Replicable for SharedItem {
     fn unique_id(&self) -> Option<Box<[u8]>> {
         self.0.unique_id()
     }
@@ -295,7 +295,7 @@ impl Replicable for Shared {
     }
 }
 
-impl QueueItem for Shared {
+impl QueueItem for SharedItem {
     fn cost(&self) -> usize {
         cost(self.0.message.len())
     }

@@ -8,15 +8,15 @@ use std::{sync::Arc, time::Duration};
 
 use primer_core::{
     limits::{DEDUPE_ID_BYTES_MAX, PRIORITY_MAX},
-    message::{Message as Stored, NEVER_MS, Parts},
-    properties::{self, Property},
+    message::{Message as Stored, MessageParts, NEVER_MS},
+    properties::{self, MessageProperty},
     topic,
 };
 use serde::Serialize;
 
 use self::{
     delayed::delayed_note,
-    ingress::Arriving,
+    ingress::IngressMessage,
     item::{PushOptions, Sent},
 };
 use crate::{clock::millis, definition::Definition};
@@ -121,25 +121,25 @@ impl Message {
     /// Adds a header. Header names may be repeated.
     #[must_use]
     pub fn header(self, name: &str, value: &str) -> Self {
-        self.with(Property::User(name, value))
+        self.with(MessageProperty::User(name, value))
     }
 
     /// Sets the content type of the payload, such as `application/json`.
     #[must_use]
     pub fn content_type(self, content_type: &str) -> Self {
-        self.with(Property::ContentType(content_type))
+        self.with(MessageProperty::ContentType(content_type))
     }
 
     /// Sets the topic that consumers should reply to.
     #[must_use]
     pub fn response_topic(self, topic: &str) -> Self {
-        self.with(Property::ResponseTopic(topic))
+        self.with(MessageProperty::ResponseTopic(topic))
     }
 
     /// Sets the correlation data, which lets the requester match a reply to its request.
     #[must_use]
     pub fn correlation_data(self, data: &[u8]) -> Self {
-        self.with(Property::CorrelationData(data))
+        self.with(MessageProperty::CorrelationData(data))
     }
 
     /// Sets the priority, from 0 to 9. Higher priorities are delivered first. Defaults to the priority in the queue's
@@ -212,7 +212,7 @@ impl Message {
         self.topic.as_deref().unwrap_or_default()
     }
 
-    fn with(mut self, property: Property<'_>) -> Self {
+    fn with(mut self, property: MessageProperty<'_>) -> Self {
         self.has_long_header |= !properties::put(&mut self.properties, property);
         self
     }
@@ -267,13 +267,13 @@ impl Message {
             return Err(MessageError::TooLong(len));
         }
         let expires_at_ms = self.ttl.map_or(NEVER_MS, |ttl| now_ms.saturating_add(millis(ttl)));
-        Ok(Stored::new(&Parts { topic, properties: &self.properties, payload: &self.payload, expires_at_ms }))
+        Ok(Stored::new(&MessageParts { topic, properties: &self.properties, payload: &self.payload, expires_at_ms }))
     }
 
     /// Converts the message to a publish for an [`Ingress`](crate::message::ingress::Ingress).
-    pub(crate) fn arriving<'m>(&'m self, built: &'m Stored) -> Arriving<'m> {
+    pub(crate) fn arriving<'m>(&'m self, built: &'m Stored) -> IngressMessage<'m> {
         let expiry_s = self.ttl.map(|ttl| u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX));
-        Arriving {
+        IngressMessage {
             topic: built.topic(),
             properties: built.properties(),
             payload: built.payload(),
@@ -370,8 +370,8 @@ impl Message {
 
     /// Returns the message's origin, for use in a log record.
     #[must_use]
-    pub fn origin(&self) -> Origin<'_> {
-        Origin {
+    pub fn origin(&self) -> RecordOrigin<'_> {
+        RecordOrigin {
             publisher: self.publisher.as_deref(),
             key: self.key.as_deref(),
             user: self.user.as_deref(),
@@ -406,7 +406,7 @@ impl From<&[u8]> for Message {
 
 /// Metadata that accompanies a log record's message.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Origin<'a> {
+pub struct RecordOrigin<'a> {
     /// The publisher's client ID.
     pub publisher: Option<&'a str>,
     /// The publisher's user, which scopes producer names. Not stored.

@@ -13,7 +13,7 @@ use super::{
     Node,
     cluster_host::ClusterHost,
     publish::Frontend,
-    queue::{Queue, catalog::QueueCatalog, commands, leader_queries},
+    queue_handle::{Queue, catalog::QueueCatalog, commands, leader_queries},
     restore::ScannedMessages,
 };
 use crate::{
@@ -337,13 +337,13 @@ impl<'n> Backend<'n> {
 
     /// Answers [`store::EvictionRequest::Holders`] with the node's queues and the frontend's `others`.
     pub fn set_holders(self, others: Vec<store::Holder>) {
-        queue::eviction::set_holders(&self.node.parts.queues, others);
+        queue::disk_limit::set_holders(&self.node.parts.queues, others);
     }
 
     /// Answers [`store::EvictionRequest::Remove`] by removing the victims from all queues. The frontend must already
     /// have removed its own.
     pub fn evict(self, victims: store::Victims) {
-        queue::eviction::evict(&self.node.parts.queues, victims);
+        queue::disk_limit::evict(&self.node.parts.queues, victims);
     }
 }
 

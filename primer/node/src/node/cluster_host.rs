@@ -9,11 +9,11 @@ use primer_mesh::{
     link::endpoint::content::{KEYED, QUEUE_DEFINITIONS, TABLES},
 };
 
-use super::{Node, members::Members, parts::NodeParts};
+use super::{Node, members::MemberStore, parts::NodeParts};
 use crate::{
     cluster::{
         Cluster, InboundMessage, NodeId,
-        host::{Departure, Host},
+        host::{MessageHost, NodeDeparture},
     },
     drops::Reason,
     queue::{definitions, replication::replicator, request_reply},
@@ -50,7 +50,7 @@ fn apply_table_row(node: &Node, cluster: &Cluster, name: &str, key: &str) {
 #[derive(Debug)]
 pub(super) struct ClusterHost {
     node: Weak<NodeParts>,
-    members: Mutex<Members>,
+    members: Mutex<MemberStore>,
 }
 
 impl ClusterHost {
@@ -59,7 +59,7 @@ impl ClusterHost {
     }
 }
 
-impl Host for ClusterHost {
+impl MessageHost for ClusterHost {
     fn deliver(&self, cluster: &Cluster, arrived: &[InboundMessage]) {
         let Some(parts) = self.node.upgrade() else { return };
         // Handle a request only after the messages that its sender sent before it.
@@ -97,12 +97,12 @@ impl Host for ClusterHost {
         }
     }
 
-    fn departure(&self, node: NodeId) -> Option<Departure> {
+    fn departure(&self, node: NodeId) -> Option<NodeDeparture> {
         let value = self.node.upgrade()?.tables.value(replicator::REMOVED, &node.to_string())?;
-        [Departure::Replaced, Departure::Removed].into_iter().find(|departure| *value == [*departure as u8])
+        [NodeDeparture::Replaced, NodeDeparture::Removed].into_iter().find(|departure| *value == [*departure as u8])
     }
 
-    fn set_departure(&self, node: NodeId, departure: Option<Departure>) {
+    fn set_departure(&self, node: NodeId, departure: Option<NodeDeparture>) {
         let Some(table) = self.node.upgrade().map(|parts| Node { parts }.shared_table(replicator::REMOVED)) else {
             return;
         };

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 use super::Node;
 use crate::{
-    cluster::{Cluster, HAS_MET_ALL, Member, NodeId, OWN_TABLE, Peer},
+    cluster::{Cluster, HAS_MET_ALL, MemberRecord, NodeId, OWN_TABLE, Peer},
     queue::replication::replicator::REMOVED,
     table::Table,
 };
@@ -89,12 +89,12 @@ impl ClusterMembers {
 
 /// Keeps the stored members in sync with the running cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
+pub(crate) struct MemberStore {
     /// Members as of the last tick.
     known: BTreeSet<NodeId>,
 }
 
-impl Members {
+impl MemberStore {
     pub(crate) fn tick(&mut self, node: &Node, cluster: &Cluster) {
         let peers = cluster.peers();
         let Some(own) = peers.first().filter(|_| !cluster.has_ended()) else { return };
@@ -136,7 +136,9 @@ impl Members {
             let name = String::from_utf8_lossy(&name).into_owned();
             let (addresses, host_names) = (lines(&addresses), lines(&host_names));
             let is_program = programs.get(&key).is_some();
-            cluster.members().remember(id, Member { name, addresses, host_names, is_program, ..Member::default() });
+            cluster
+                .members()
+                .remember(id, MemberRecord { name, addresses, host_names, is_program, ..MemberRecord::default() });
             self.known.insert(id); // the cluster may forget the member before the next tick
         }
     }

@@ -8,7 +8,7 @@ pub(crate) mod cluster_host;
 pub(crate) mod members;
 pub(crate) mod parts;
 pub(crate) mod publish;
-pub(crate) mod queue;
+pub(crate) mod queue_handle;
 pub(crate) mod restore;
 pub(crate) mod transaction;
 
@@ -20,8 +20,8 @@ use self::{
     backend::Backend,
     members::ClusterMembers,
     parts::NodeParts,
-    publish::{PublishError, Waits, publish_now},
-    queue::{Queue, QueueInfo},
+    publish::{PublishConfirmations, PublishError, publish_now},
+    queue_handle::{Queue, QueueInfo},
     transaction::Transaction,
 };
 use crate::{
@@ -357,7 +357,7 @@ impl Node {
     /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
     /// is dropped.
     pub async fn publish(&self, message: Message) -> Result<bool, PublishError> {
-        let mut waits = Waits::default();
+        let mut waits = PublishConfirmations::default();
         let reached = publish_now(self, &message, Some(&mut waits))?;
         let topic = message.topic_or_empty().to_owned();
         for (queue, pending) in waits.queues {

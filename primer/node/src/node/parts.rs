@@ -11,8 +11,8 @@ use crate::{
     log::host::LogHost,
     message::ingress::Ingress,
     queue::{queues::Queues, request_reply::Calls},
-    services::Services,
-    subscription::Subscriptions,
+    services::NodeServices,
+    subscription::LocalSubscriptions,
     table::{Tables, keyed::content::KeyedTables},
 };
 
@@ -21,7 +21,7 @@ use crate::{
 pub(crate) struct NodeParts {
     pub(crate) log_host: Arc<LogHost>,
     pub(crate) queues: Arc<Queues>,
-    pub(crate) subscriptions: Arc<Subscriptions>,
+    pub(crate) subscriptions: Arc<LocalSubscriptions>,
     pub(crate) calls: Calls,
     pub(crate) tables: Arc<Tables>,
     pub(crate) keyed: KeyedTables,
@@ -30,13 +30,13 @@ pub(crate) struct NodeParts {
     pub(crate) name: Mutex<String>,
     ingress: OnceLock<Arc<dyn Ingress>>,
     frontend: OnceLock<Arc<dyn Frontend>>,
-    pub(crate) services: Arc<Services>,
+    pub(crate) services: Arc<NodeServices>,
 }
 
 impl NodeParts {
     pub(crate) fn new(memory_bytes_max: usize) -> Arc<Self> {
         Arc::new_cyclic(|node| {
-            let services = Arc::new(Services::new(Weak::<Self>::clone(node), memory_bytes_max));
+            let services = Arc::new(NodeServices::new(Weak::<Self>::clone(node), memory_bytes_max));
             let tables = Arc::new(Tables::new(Arc::clone(&services)));
             let queues = Arc::new(Queues::new(Arc::clone(&services), Arc::clone(&tables), Weak::<Self>::clone(node)));
             Self {

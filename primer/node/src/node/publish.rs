@@ -10,23 +10,23 @@
 use std::{borrow::Cow, sync::Arc, task::Waker};
 
 use primer_core::{
-    address::{Address, LOG, Target, queue_topic},
+    address::{Address, LOG, TopicTarget, queue_topic},
     commit::Refused,
     message::Message as Stored,
 };
 use primer_mesh::membership::ObservedMember;
 
-use super::{Node, parts::NodeParts, queue::Queue, transaction::JointCommit};
+use super::{Node, parts::NodeParts, queue_handle::Queue, transaction::JointCommit};
 use crate::{
-    cluster::{Cluster, Confirmation, DeliveryScope, Forwarded, InboundMessage, Receivers},
+    cluster::{Cluster, Confirmation, DeliveryScope, ForwardedMessage, InboundMessage, Receivers},
     drops::Reason,
     log::appender::{self, PreparedRecord},
     message::{
         Message, MessageError,
-        ingress::{Admission, IngressOutput},
+        ingress::{IngressDecision, IngressOutput},
         item::Sent,
     },
-    queue::{PendingPush, PushError, QueueError, queues::Publish, request_reply},
+    queue::{PendingPush, PushError, QueueError, queues::ReplyPublisher, request_reply},
 };
 
 /// A network protocol server with its own subscribers.
@@ -98,12 +98,12 @@ impl primer_diagnostic::Hint for PublishError {
 
 /// Confirmations that a publish waits for.
 #[derive(Default)]
-pub(crate) struct Waits {
+pub(crate) struct PublishConfirmations {
     pub(crate) queues: Vec<(Queue, PendingPush)>,
     pub(crate) logs: Vec<Arc<Confirmation>>,
 }
 
-pub(crate) struct Destinations {
+pub(crate) struct PublishDestinations {
     pub(crate) queues: Vec<Queue>,
     pub(crate) records: Vec<PreparedRecord>,
     /// True if the message is also passed to [`show`], which delivers it to subscribers or to a caller awaiting a
@@ -113,7 +113,11 @@ pub(crate) struct Destinations {
 
 /// Publishes a message without waiting for the queues. If `waits` is provided, the pending pushes are added to it for
 /// the caller to await.
-pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Waits>) -> Result<bool, PublishError> {
+pub(crate) fn publish_now(
+    node: &Node,
+    message: &Message,
+    waits: Option<&mut PublishConfirmations>,
+) -> Result<bool, PublishError> {
     let message = &*outgoing(node, message);
     let built = message.build(node.parts.services.clock.now_ms(), "")?;
     let Some(ingress) = node.backend().ingress_for_topic(built.topic()) else {
@@ -121,13 +125,13 @@ pub(crate) fn publish_now(node: &Node, message: &Message, waits: Option<&mut Wai
     };
     let admission = ingress.admit(&message.arriving(&built));
     match admission {
-        Admission::Pass => route(node, message, None, &built, waits),
-        Admission::Refused(why) => {
+        IngressDecision::Pass => route(node, message, None, &built, waits),
+        IngressDecision::Refused(why) => {
             let topic = built.topic().to_owned();
             node.parts.services.drops.add(crate::drops::reason_of(why), 1);
             Err(PublishError::Refused { topic, why })
         }
-        Admission::Changed { message, products, draft, undo } => {
+        IngressDecision::Changed { message, products, draft, undo } => {
             let is_dropped = message.is_none();
             let done = route_all(node, message, products, waits);
             if done.is_err() {
@@ -151,7 +155,7 @@ fn route_all(
     node: &Node,
     message: Option<Message>,
     products: Vec<IngressOutput>,
-    mut waits: Option<&mut Waits>,
+    mut waits: Option<&mut PublishConfirmations>,
 ) -> Result<bool, PublishError> {
     // Route to queues first, because they may reject the message.
     let (queued, shown): (Vec<IngressOutput>, Vec<IngressOutput>) =
@@ -171,10 +175,10 @@ fn route(
     message: &Message,
     queue: Option<&str>,
     built: &Stored,
-    mut waits: Option<&mut Waits>,
+    mut waits: Option<&mut PublishConfirmations>,
 ) -> Result<bool, PublishError> {
     let refused = |why| PublishError::Refused { topic: built.topic().to_owned(), why };
-    let Destinations { queues, records, is_shown } = destinations(node, queue, message, built)?;
+    let PublishDestinations { queues, records, is_shown } = destinations(node, queue, message, built)?;
     let mut reached = !queues.is_empty() || !records.is_empty();
     // `queue` is only ever set by an ingress.
     let is_tapped = is_shown || queue.is_some();
@@ -208,8 +212,8 @@ pub(crate) fn outgoing<'m>(node: &Node, message: &'m Message) -> Cow<'m, Message
     let is_broker = |member: &ObservedMember| member.has_clients() && !member.name.is_empty();
     let has_broker = |cluster: &Cluster| cluster.membership().members().iter().any(is_broker);
     let needs_broker = node.parts.frontend().is_none() && node.cluster().is_some_and(has_broker);
-    match needs_broker.then(|| Target::parse(message.topic_or_empty(), u32::MAX)) {
-        Some(Ok(Target { topic, address: Address::Topic, delay_s })) => {
+    match needs_broker.then(|| TopicTarget::parse(message.topic_or_empty(), u32::MAX)) {
+        Some(Ok(TopicTarget { topic, address: Address::Topic, delay_s })) => {
             Cow::Owned(message.for_broker(topic, delay_s.unwrap_or(0)))
         }
         _ => Cow::Borrowed(message),
@@ -225,22 +229,22 @@ pub(crate) fn destinations(
     queue: Option<&str>,
     message: &Message,
     built: &Stored,
-) -> Result<Destinations, PublishError> {
+) -> Result<PublishDestinations, PublishError> {
     if message.broker_delay_ms.is_some() {
-        return Ok(Destinations {
+        return Ok(PublishDestinations {
             queues: vec![node.backend().delayed_queue()?],
             records: Vec::new(),
             is_shown: false,
         });
     }
     if let Some(name) = queue.filter(|name| !name.starts_with(LOG)) {
-        return Ok(Destinations { queues: vec![node.queue(name)?], records: Vec::new(), is_shown: false });
+        return Ok(PublishDestinations { queues: vec![node.queue(name)?], records: Vec::new(), is_shown: false });
     }
     let topic = queue.unwrap_or(built.topic());
     let records = appender::prepare_records(&node.parts.log_host, topic, &built.parts(), message.origin());
     let records = records.map_err(|why| PublishError::Refused { topic: topic.to_owned(), why })?;
     let is_shown = !matches!(Address::of(topic), Address::Queue(_) | Address::Log(_));
-    Ok(Destinations { queues: node.backend().queues_of(topic)?, records, is_shown })
+    Ok(PublishDestinations { queues: node.backend().queues_of(topic)?, records, is_shown })
 }
 
 /// Delivers messages to the application's and the frontend's subscribers, and replies to the calls awaiting them.
@@ -267,7 +271,7 @@ pub(crate) fn show(
         }
         reached |= parts.subscriptions.deliver(message, unix_ms, &parts.services.drops);
         if let Some(cluster) = cluster {
-            let forwarded = Forwarded { message: message.clone(), qos: sent.qos, retain: sent.retain };
+            let forwarded = ForwardedMessage { message: message.clone(), qos: sent.qos, retain: sent.retain };
             if let (Some(Receivers::Awaited(sent)), Some(joint)) =
                 (cluster.publish(&[forwarded], &DeliveryScope::default(), None, &mut wakers).pop(), &mut joint)
             {
@@ -287,7 +291,7 @@ pub(crate) fn show(
     refused.map_or(Ok(reached), Err)
 }
 
-impl Publish for NodeParts {
+impl ReplyPublisher for NodeParts {
     fn publish_unawaited(self: Arc<Self>, message: &Message) {
         // No acknowledgement depends on the confirmation.
         let _ = publish_now(&Node { parts: self }, message, None);

@@ -3,15 +3,15 @@
 use crate::{
     clock::Clock,
     log::stored::FoundBatches,
-    queue::restore::FoundMessages,
-    store::{MessageMeta, ScanItem, StoreState, Stored},
+    queue::restore::FoundQueueMessages,
+    store::{MessageMeta, ScanItem, StoreState, StoredMessageView},
     table::keyed::content::FoundRows,
 };
 
 /// Queue, log and keyed table messages collected while opening the store.
 #[derive(Debug, Default)]
 pub struct ScannedMessages {
-    pub(crate) of_queues: FoundMessages,
+    pub(crate) of_queues: FoundQueueMessages,
     pub(crate) of_logs: FoundBatches,
     pub(crate) rows: FoundRows,
 }
@@ -20,8 +20,8 @@ impl ScannedMessages {
     /// Returns a queue message's metadata, unless it is delayed. This is the store's
     /// [`MetaReader`](primer_storage::MetaReader).
     #[must_use]
-    pub fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
-        FoundMessages::meta(name, stored)
+    pub fn meta(name: &[u8], stored: &StoredMessageView<'_>) -> Option<MessageMeta> {
+        FoundQueueMessages::meta(name, stored)
     }
 
     /// Adds messages. Returns `false` if they don't belong to a queue, log or keyed table.

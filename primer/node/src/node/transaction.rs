@@ -19,7 +19,7 @@ use primer_core::{address::queue_topic, commit::Refused, message::Message as Sto
 
 use super::{
     Node,
-    publish::{self, Destinations, PublishError},
+    publish::{self, PublishDestinations, PublishError},
 };
 use crate::{
     cluster::Confirmation,
@@ -99,7 +99,7 @@ pub struct Transaction {
     published: Vec<(Stored, Sent)>,
     /// Number of dead letters that the commit deletes.
     ended: u64,
-    entries: Vec<Entry>,
+    entries: Vec<TableWrite>,
 }
 
 /// A pushed message. Its queue delivers nothing until the draft is submitted, because another transaction could
@@ -112,7 +112,7 @@ struct PushedMessage {
 }
 
 /// A table entry to write, or to delete if the value is `None`.
-type Entry = (Table, String, Option<Vec<u8>>);
+type TableWrite = (Table, String, Option<Vec<u8>>);
 
 /// An error returned when a transaction fails to commit. The transaction had no effect.
 ///
@@ -468,7 +468,7 @@ impl TransactionStep {
         let message = &*if queue.is_none() { publish::outgoing(node, message) } else { Cow::Borrowed(message) };
         let default_topic = queue.as_ref().map_or_else(String::new, |name| queue_topic(name));
         let built = message.build(queues.services.clock.now_ms(), &default_topic)?;
-        let Destinations { queues, records, is_shown } =
+        let PublishDestinations { queues, records, is_shown } =
             publish::destinations(node, queue.as_deref(), message, &built)?;
         for queue in queues {
             let definition = queue.definition();

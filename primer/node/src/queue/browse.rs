@@ -7,14 +7,14 @@ use std::{
 };
 
 use primer_core::{
-    queue::{DeliveryState, Left, PeekedMessage, Position},
+    queue::{DeliveryState, PeekedMessage, Position, RemovedItem},
     topic,
 };
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use super::{Envelope, load::read, shared_queue::SharedQueue};
-use crate::{message::item::Shared, services::Services, store::want};
+use crate::{message::item::SharedItem, services::NodeServices, store::want};
 
 /// Where to start browsing, and in which direction. In JSON, this is `"oldest"`, `"newest"`, `{"before": 7}` or `7`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,7 +118,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns up to `count` messages starting at `from`, or `None` if any of them is currently unreadable.
 pub(crate) async fn peek(
-    services: &Services,
+    services: &NodeServices,
     shared_queue: &SharedQueue,
     from: Position,
     count: usize,
@@ -136,17 +136,17 @@ pub(crate) fn newest_position(shared_queue: &SharedQueue) -> Option<Position> {
 
 /// Resolves peeked messages to envelopes, loading those that are on disk.
 pub(crate) async fn read_all(
-    services: &Services,
+    services: &NodeServices,
     shared_queue: &SharedQueue,
-    peeked: Vec<PeekedMessage<Shared>>,
+    peeked: Vec<PeekedMessage<SharedItem>>,
 ) -> Vec<(Position, DeliveryState, Option<Envelope>)> {
     let queue = shared_queue.state.lock().kept.as_ref().map(|kept| kept.id);
     let mut stubs = Vec::new();
     let mut all: Vec<(Position, DeliveryState, Option<Envelope>)> = Vec::with_capacity(peeked.len());
     for entry in peeked {
         let envelope = match entry.left {
-            Left::Item(item) => Some(Envelope::new(item.0, entry.position)),
-            Left::Stub(stub) => {
+            RemovedItem::Item(item) => Some(Envelope::new(item.0, entry.position)),
+            RemovedItem::Stub(stub) => {
                 stubs.push((all.len(), stub));
                 None
             }

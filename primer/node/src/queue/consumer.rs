@@ -10,14 +10,14 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::queue::{
-    Attempts, ConsumerId, GroupId, LeaseId, Position, Receipt, StaleLease, Verdict, name::OF_RULES,
+    Attempts, ConsumerId, DeliveryRef, GroupId, LeaseId, Position, StaleLease, Verdict, name::OF_RULES,
 };
 use primer_mesh::{id::NodeId, message_id::MessageId};
 
 use super::{
     DeadLetter,
     envelope::Envelope,
-    inbox::{Answer, Inbox, Parcel, RemoteDispatcher},
+    inbox::{ConsumerInbox, ConsumerResponse, Parcel, RemoteDispatcher},
     options::ConsumeOptions,
     record::RULE,
     shared_queue::SharedQueue,
@@ -41,7 +41,7 @@ pub(crate) struct GroupMembership {
     pub(crate) shared_queue: Arc<SharedQueue>,
     pub(crate) group: GroupId,
     pub(crate) consumer: ConsumerId,
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<ConsumerInbox>,
 }
 
 impl GroupMembership {
@@ -68,8 +68,8 @@ impl GroupMembership {
         }))
     }
 
-    const fn receipt(&self, position: Position, lease: LeaseId) -> Receipt {
-        Receipt { group: self.group, consumer: self.consumer, position, lease }
+    const fn receipt(&self, position: Position, lease: LeaseId) -> DeliveryRef {
+        DeliveryRef { group: self.group, consumer: self.consumer, position, lease }
     }
 
     /// Returns unread messages to the queue without counting a delivery. At-most-once messages can't be returned, so
@@ -85,7 +85,7 @@ impl GroupMembership {
             for parcel in unseen.iter().rev() {
                 let Some(lease) = parcel.lease else { continue };
                 let receipt = self.receipt(parcel.position, lease);
-                let release = Answer::End(Verdict::Release);
+                let release = ConsumerResponse::End(Verdict::Release);
                 // The lease may have expired in the meantime.
                 let _ = state.answer(now_ms, receipt, parcel.dispatcher.as_deref(), release, None);
             }
@@ -590,7 +590,7 @@ impl QueueLease {
     /// Settles the message. `why` is the reason for a rejection.
     pub(crate) fn end(&mut self, verdict: Verdict, why: Option<Box<str>>) -> Result<Settled, LeaseOver> {
         let Some(id) = self.id.take() else { return Ok(Settled { queues: None }) };
-        self.answer(id, Answer::End(verdict), why)?;
+        self.answer(id, ConsumerResponse::End(verdict), why)?;
         Ok(Settled { queues: Some(Arc::clone(&self.place.queues)) })
     }
 
@@ -603,7 +603,7 @@ impl QueueLease {
             place.shared_queue.with(&place.queues, |state, now_ms| {
                 for lease in same {
                     let Some(id) = lease.id.take() else { continue };
-                    let answered = lease.answer_locked(state, now_ms, id, Answer::End(Verdict::Ack), None);
+                    let answered = lease.answer_locked(state, now_ms, id, ConsumerResponse::End(Verdict::Ack), None);
                     over += usize::from(answered.is_err());
                 }
             });
@@ -624,10 +624,10 @@ impl QueueLease {
     /// Extends the lease by `time`, or by the default duration.
     pub(crate) fn extend(&self, time: Option<Duration>) -> Result<(), LeaseOver> {
         let Some(id) = self.id else { return Ok(()) };
-        self.answer(id, Answer::Extend(time.map(|time| millis(time).max(1))), None)
+        self.answer(id, ConsumerResponse::Extend(time.map(|time| millis(time).max(1))), None)
     }
 
-    fn answer(&self, id: LeaseId, answer: Answer, why: Option<Box<str>>) -> Result<(), LeaseOver> {
+    fn answer(&self, id: LeaseId, answer: ConsumerResponse, why: Option<Box<str>>) -> Result<(), LeaseOver> {
         let GroupMembership { queues, shared_queue, .. } = &*self.place;
         let answered = shared_queue.with(queues, |state, now_ms| self.answer_locked(state, now_ms, id, answer, why));
         answered.map_err(|StaleLease| LeaseOver)
@@ -638,11 +638,11 @@ impl QueueLease {
         state: &mut QueueState,
         now_ms: u64,
         id: LeaseId,
-        answer: Answer,
+        answer: ConsumerResponse,
         why: Option<Box<str>>,
     ) -> Result<(), StaleLease> {
         state.answer(now_ms, self.place.receipt(self.position, id), self.dispatcher.as_deref(), answer, why)?;
-        if self.dispatcher.is_none() && matches!(answer, Answer::End(Verdict::Release | Verdict::Abandon)) {
+        if self.dispatcher.is_none() && matches!(answer, ConsumerResponse::End(Verdict::Release | Verdict::Abandon)) {
             state.revert_stored_failure(self.place.group, self.position, self.attempts);
         }
         Ok(())
@@ -657,10 +657,10 @@ impl Drop for QueueLease {
             let is_suspect = self.is_in_batch && self.has_delivery_limit();
             let verdict = if is_suspect { Verdict::Abandon } else { Verdict::Nack { delay_ms: None } };
             // The lease may have expired in the meantime.
-            let _ = self.answer(id, Answer::End(verdict), None);
+            let _ = self.answer(id, ConsumerResponse::End(verdict), None);
         } else if self.is_at_most_once {
             // This delivery has no lease that could have expired.
-            let _ = self.answer(LeaseId(0), Answer::Taken, None);
+            let _ = self.answer(LeaseId(0), ConsumerResponse::Taken, None);
         }
     }
 }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use primer_core::{
     commit::Refused,
-    message::{Message, NEVER_MS, Parts},
-    pending::{Pending, ResolvedCommit},
-    properties::{self, Properties, Property},
+    message::{Message, MessageParts, NEVER_MS},
+    pending::{CommitQueue, ResolvedCommit},
+    properties::{self, MessageProperty, PropertyIter},
     queue::{DeadLetterReason, GroupId, Position},
 };
 
@@ -19,7 +19,7 @@ use super::{dead_letter_log::DeadLetterLog, effects::PushInDraft, queues::Queues
 use crate::{
     drops::{Reason, reason_of},
     message::item::{DeadLetter, Item, PushOptions, REASON},
-    store::{Change, CommitId, Draft, Location, Move, QueueId},
+    store::{CommitId, Draft, Location, Move, QueueId, StoreChange},
 };
 
 /// Maximum length of a dead letter's reason, in bytes.
@@ -42,7 +42,7 @@ pub(crate) struct PendingDeadLetter {
 
 /// A message that leaves its queue once a pending commit completes.
 #[derive(Debug)]
-enum Leaving {
+enum LeavingMessage {
     /// Moving to the dead-letter queue. Retried if the commit fails.
     DeadLetter(PendingDeadLetter),
     /// Moving to a user-specified queue. If the commit fails, the message is back in its source queue after a restart.
@@ -52,14 +52,14 @@ enum Leaving {
 /// Messages in transit to dead-letter queues or other queues.
 #[derive(Debug, Default)]
 pub(crate) struct PendingDeadLetters {
-    leaving: Mutex<Pending<CommitId, Leaving>>,
+    leaving: Mutex<CommitQueue<CommitId, LeavingMessage>>,
     /// Messages whose move must be retried.
     failed: Mutex<Vec<PendingDeadLetter>>,
     pub(crate) log: DeadLetterLog,
 }
 
 /// Why a message is undeliverable, and which consumer group failed to process it.
-pub(crate) struct Verdict {
+pub(crate) struct DeadLetterCause {
     pub(super) group: Option<GroupId>,
     pub(super) deliveries: u32,
     pub(super) reason: DeadLetterReason,
@@ -75,7 +75,7 @@ impl PendingDeadLetters {
     pub(super) fn add(&self, commit: Option<CommitId>, dead_letters: Vec<(bool, PendingDeadLetter)>) {
         for (is_begun, dead_letter) in dead_letters {
             match commit.filter(|_| is_begun) {
-                Some(commit) => self.leaving.lock().add(commit, Leaving::DeadLetter(dead_letter)),
+                Some(commit) => self.leaving.lock().add(commit, LeavingMessage::DeadLetter(dead_letter)),
                 None => self.failed.lock().push(dead_letter),
             }
         }
@@ -83,7 +83,7 @@ impl PendingDeadLetters {
 
     /// Tracks a message that is moving to a user-specified queue.
     pub(crate) fn moved(&self, commit: CommitId, from: &Arc<SharedQueue>, position: Position) {
-        self.leaving.lock().add(commit, Leaving::Moved(Arc::clone(from), position));
+        self.leaving.lock().add(commit, LeavingMessage::Moved(Arc::clone(from), position));
     }
 
     /// Completes the moves whose commits are durable. Until then, each move holds its whole message in memory.
@@ -94,10 +94,12 @@ impl PendingDeadLetters {
         let mut leaving = self.leaving.lock();
         while let Some(ResolvedCommit { value, result, .. }) = leaving.take_resolved(storage) {
             match (value, result) {
-                (Leaving::DeadLetter(dead_letter), Ok(())) => sure.push((dead_letter.origin, dead_letter.position)),
-                (Leaving::DeadLetter(dead_letter), Err(_)) => failed.push(dead_letter),
-                (Leaving::Moved(from, position), Ok(())) => sure.push((from, position)),
-                (Leaving::Moved(..), Err(_)) => {}
+                (LeavingMessage::DeadLetter(dead_letter), Ok(())) => {
+                    sure.push((dead_letter.origin, dead_letter.position));
+                }
+                (LeavingMessage::DeadLetter(dead_letter), Err(_)) => failed.push(dead_letter),
+                (LeavingMessage::Moved(from, position), Ok(())) => sure.push((from, position)),
+                (LeavingMessage::Moved(..), Err(_)) => {}
             }
         }
         drop(leaving);
@@ -202,20 +204,20 @@ impl PendingDeadLetter {
 
 /// Returns the message as a dead letter, with its expiry removed and any earlier reason replaced.
 pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
-    let is_reason = |property: &Property<'_>| matches!(property, Property::User(REASON, _));
-    if why.is_none() && !Properties::of(message.properties()).any(|property| is_reason(&property)) {
+    let is_reason = |property: &MessageProperty<'_>| matches!(property, MessageProperty::User(REASON, _));
+    if why.is_none() && !PropertyIter::of(message.properties()).any(|property| is_reason(&property)) {
         return message.expiring_at(NEVER_MS);
     }
     let mut kept = Vec::with_capacity(message.properties().len() + 64);
-    let others = Properties::of(message.properties()).filter(|property| !is_reason(property));
-    let why = why.map(|why| Property::User(REASON, &why[..why.floor_char_boundary(REASON_BYTES_MAX)]));
+    let others = PropertyIter::of(message.properties()).filter(|property| !is_reason(property));
+    let why = why.map(|why| MessageProperty::User(REASON, &why[..why.floor_char_boundary(REASON_BYTES_MAX)]));
     for property in others.chain(why) {
         // The value is short enough for a property.
         let _ = properties::put(&mut kept, property);
     }
     let topic = message.topic();
     let payload = message.payload();
-    Message::new(&Parts { topic, properties: &kept, payload, expires_at_ms: NEVER_MS })
+    Message::new(&MessageParts { topic, properties: &kept, payload, expires_at_ms: NEVER_MS })
 }
 
 /// Deletes a message that was not moved anywhere.
@@ -223,6 +225,6 @@ pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Locat
     let mut at = crate::store::release_location(at);
     for (queue, position) in leaves {
         let its = std::mem::replace(&mut at, Location::Nowhere);
-        draft.change(Change::Gone { queue: *queue, position: position.0, floor: 0, at: its });
+        draft.change(StoreChange::Gone { queue: *queue, position: position.0, floor: 0, at: its });
     }
 }

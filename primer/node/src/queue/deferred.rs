@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc};
 use primer_core::message::Message;
 use primer_storage::Ticket;
 
-use crate::{cluster::Confirmation, store::content::Destination};
+use crate::{cluster::Confirmation, store::content::SoleDestination};
 
 /// All of a queue's deferred messages are written once their total size exceeds this.
 const DEFERRED_BYTES_MAX: usize = 1 << 20;
@@ -29,7 +29,7 @@ impl Deferral {
 pub(crate) struct DeferredMessage {
     pub(crate) due_ms: u64,
     pub(crate) ticket: Arc<Ticket>,
-    pub(crate) destination: Destination,
+    pub(crate) destination: SoleDestination,
     pub(crate) message: Message,
     pub(crate) confirmation: Option<Arc<Confirmation>>,
 }

@@ -11,7 +11,7 @@ use std::{
 use primer_core::queue::name;
 use primer_mesh::{
     link::endpoint::content::QUEUE_DEFINITIONS,
-    queue::{Summary, wire::Message},
+    queue::{ReplicaSummary, wire::Message},
 };
 
 use super::replication::replicator::DELETED;
@@ -211,6 +211,8 @@ fn renew_replica(queues: &Arc<Queues>, name: &str) {
 
 fn prune_oldest_tombstones(tombstones: &Table) {
     let mut all = tombstones.entries("");
-    all.sort_by_cached_key(|(_, bytes)| Summary::decode(&**bytes).map_or(0, |summary| summary.deleted_cluster_ms));
+    all.sort_by_cached_key(|(_, bytes)| {
+        ReplicaSummary::decode(&**bytes).map_or(0, |summary| summary.deleted_cluster_ms)
+    });
     all.iter().take(all.len() / 2).for_each(|(name, _)| drop(tombstones.set(name, None)));
 }

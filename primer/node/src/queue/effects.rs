@@ -10,7 +10,7 @@ use primer_core::{
 
 use super::{
     deferred::{Deferral, DeferredMessage},
-    inbox::{Inbox, Parcel},
+    inbox::{ConsumerInbox, Parcel},
     queues::Queues,
 };
 use crate::{
@@ -52,7 +52,7 @@ pub(crate) struct PushedInDraft {
 pub(crate) struct HeldDelivery {
     pub(crate) group: GroupId,
     pub(crate) consumer: ConsumerId,
-    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) inbox: Arc<ConsumerInbox>,
     pub(crate) parcel: Parcel,
 }
 

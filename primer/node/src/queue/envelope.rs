@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::SystemTime};
 
 use primer_core::{
-    properties::{Properties, Property},
+    properties::{MessageProperty, PropertyIter},
     queue::Position,
     time::SteadyTime,
 };
@@ -173,7 +173,7 @@ impl Envelope {
     /// Returns all headers in order.
     pub fn headers(&self) -> impl Iterator<Item = (&str, &str)> {
         self.properties().filter_map(|property| match property {
-            Property::User(name, value) => Some((name, value)),
+            MessageProperty::User(name, value) => Some((name, value)),
             _ => None,
         })
     }
@@ -182,7 +182,7 @@ impl Envelope {
     #[must_use]
     pub fn content_type(&self) -> Option<&str> {
         self.properties().find_map(|property| match property {
-            Property::ContentType(content_type) => Some(content_type),
+            MessageProperty::ContentType(content_type) => Some(content_type),
             _ => None,
         })
     }
@@ -226,7 +226,7 @@ impl Envelope {
         &self.item
     }
 
-    fn properties(&self) -> Properties<'_> {
-        Properties::of(self.item.message.properties())
+    fn properties(&self) -> PropertyIter<'_> {
+        PropertyIter::of(self.item.message.properties())
     }
 }

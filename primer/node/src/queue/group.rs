@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{queue::queues::Queues, services::Handle};
 use primer_core::{
-    queue::{GroupId, GroupOptions, Role, name::check_group},
+    queue::{GroupId, GroupOptions, ReplicaRole, name::check_group},
     shares::TenantId,
 };
 
@@ -144,7 +144,7 @@ impl Group {
         let place = &puller.place;
         let mut consumer = Consumer::new(Arc::clone(place));
         self.ask(place, messages);
-        let is_follower = self.shared_queue.state.lock().machine.inspect().role() == Role::Follower;
+        let is_follower = self.shared_queue.state.lock().machine.inspect().role() == ReplicaRole::Follower;
         let wait = if is_follower { wait.max(LEADER_TIMEOUT) } else { wait };
         let end = Instant::now() + wait;
         let first = match consumer.try_next() {

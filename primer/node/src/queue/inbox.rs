@@ -8,15 +8,15 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::queue::{replicated, wire::Consumer};
+use primer_mesh::queue::{replicated, wire::ConsumerCredit};
 
 use super::options::ConsumeOptions;
-use crate::message::item::Shared;
+use crate::message::item::SharedItem;
 
-pub(crate) use primer_mesh::queue::replicated::{Answer, RemoteDispatcher};
+pub(crate) use primer_mesh::queue::replicated::{ConsumerResponse, RemoteDispatcher};
 
 /// A message on its way to a consumer.
-pub(crate) type Parcel = replicated::Parcel<Shared>;
+pub(crate) type Parcel = replicated::Parcel<SharedItem>;
 
 #[derive(Debug, Default)]
 struct InboxState {
@@ -27,7 +27,7 @@ struct InboxState {
 
 /// A consumer's inbox, bounded by its credit.
 #[derive(Debug)]
-pub(crate) struct Inbox {
+pub(crate) struct ConsumerInbox {
     state: Mutex<InboxState>,
     pub(crate) options: ConsumeOptions,
     /// True if the consumer is on another node.
@@ -40,7 +40,7 @@ pub(crate) struct Inbox {
     pub(crate) dispatched_elsewhere: AtomicU32,
 }
 
-impl Inbox {
+impl ConsumerInbox {
     pub(crate) fn new(options: ConsumeOptions, is_proxy: bool) -> Self {
         Self {
             state: Mutex::default(),
@@ -89,8 +89,8 @@ impl Inbox {
     }
 }
 
-impl replicated::Inbox<Shared> for Inbox {
-    fn for_proxy(consumer: &Consumer) -> Self {
+impl replicated::DeliveryInbox<SharedItem> for ConsumerInbox {
+    fn for_proxy(consumer: &ConsumerCredit) -> Self {
         let options = ConsumeOptions::prefetch(consumer.credit);
         Self::new(ConsumeOptions { is_exclusive: consumer.is_exclusive, ..options }, true)
     }

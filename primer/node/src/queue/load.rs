@@ -7,11 +7,11 @@ use primer_core::queue::Stub;
 use super::record;
 use crate::{
     message::item::Item,
-    store::{Loaded, LoadedMessage, Location, NodeStorage, content},
+    store::{LoadResult, LoadedMessage, Location, NodeStorage, content},
 };
 
 /// Decodes a message that was read from the store.
-pub(crate) fn read(storage: &NodeStorage, loaded: &Loaded, stub: &Stub) -> Option<Item> {
+pub(crate) fn read(storage: &NodeStorage, loaded: &LoadResult, stub: &Stub) -> Option<Item> {
     decode(storage, loaded.message.as_ref()?, stub, &mut None)
 }
 

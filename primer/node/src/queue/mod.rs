@@ -1,5 +1,5 @@
 //! Queues and their groups, consumers and replicas. [`primer_core::queue`] contains the state machine and defines the
-//! semantics. The application-facing [`Queue`](crate::Queue) holds its node, so it lives in `node::queue`.
+//! semantics. The application-facing [`Queue`](crate::Queue) holds its node, so it lives in `node::queue_handle`.
 
 pub(crate) mod browse;
 mod consumer;
@@ -7,9 +7,9 @@ mod dead_letter;
 mod dead_letter_log;
 pub(crate) mod deferred;
 pub(crate) mod definitions;
+pub(crate) mod disk_limit;
 pub(crate) mod effects;
 mod envelope;
-pub(crate) mod eviction;
 pub(crate) mod group;
 mod inbox;
 mod load;
@@ -44,9 +44,9 @@ pub(crate) use self::{
     dead_letter::{PendingDeadLetters, REASON_BYTES_MAX, with_reason},
     effects::PushInDraft,
     push::{PendingPush, Pusher},
-    registry::{Registry, check_definition},
+    registry::{QueueRegistry, check_definition},
     shared_queue::{QueueKey, SharedQueue},
-    timers::{Timers, run},
+    timers::{QueueTimers, run},
 };
 pub use crate::message::item::DeadLetter;
 pub use primer_core::queue::name::DEFAULT_GROUP;

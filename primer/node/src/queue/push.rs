@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use primer_core::{
     address::queue_topic,
-    commit::{Accepted, CommitNotifier, Committed, Outcome, Refused},
+    commit::{Accepted, CommitNotifier, CommitOutcome, Committed, Refused},
     message::Message as Stored,
     queue::Position,
 };
@@ -374,8 +374,8 @@ impl Pusher<'_> {
     fn receipt(&self, notifier: &mut CommitNotifier<(Position, bool)>) -> Result<Receipt, PushError> {
         let queue = || Arc::clone(&self.shared_queue.name);
         match notifier.release() {
-            Some(Outcome::Committed(proof)) => Ok(Receipt::of(proof)),
-            Some(Outcome::Refused { why, .. }) => Err(PushError::Refused { queue: queue(), why }),
+            Some(CommitOutcome::Committed(proof)) => Ok(Receipt::of(proof)),
+            Some(CommitOutcome::Refused { why, .. }) => Err(PushError::Refused { queue: queue(), why }),
             None => Err(PushError::Refused { queue: queue(), why: Refused::DiskFailed }),
         }
     }

@@ -4,15 +4,15 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::{PendingDeadLetters, Registry, SharedQueue, Timers, replication::replicator::Replicator};
+use super::{PendingDeadLetters, QueueRegistry, QueueTimers, SharedQueue, replication::replicator::Replicator};
 use crate::{
     message::Message,
-    services::{Handle, Services},
+    services::{Handle, NodeServices},
     table::Tables,
 };
 
 /// The interface through which a consumer replies. A reply is a publish, so it may reach any part of the node.
-pub(crate) trait Publish: Send + Sync {
+pub(crate) trait ReplyPublisher: Send + Sync {
     /// Publishes a message without waiting for any destination.
     fn publish_unawaited(self: Arc<Self>, message: &Message);
 }
@@ -20,22 +20,22 @@ pub(crate) trait Publish: Send + Sync {
 /// State shared by all of a node's queues.
 #[derive(Debug)]
 pub(crate) struct Queues {
-    pub(crate) registry: Registry,
-    pub(crate) timers: Arc<Timers>,
+    pub(crate) registry: QueueRegistry,
+    pub(crate) timers: Arc<QueueTimers>,
     pub(crate) dead_letters: PendingDeadLetters,
     pub(crate) replicator: Arc<Replicator>,
     /// Held while a queue applies its definition from the cluster.
     pub(super) definition_order: Mutex<()>,
     /// The node's tables, which hold the cluster's definitions and tombstones.
     pub(super) tables: Arc<Tables>,
-    pub(crate) services: Arc<Services>,
-    pub(crate) node: Weak<dyn Publish>,
+    pub(crate) services: Arc<NodeServices>,
+    pub(crate) node: Weak<dyn ReplyPublisher>,
 }
 
 impl Queues {
-    pub(crate) fn new(services: Arc<Services>, tables: Arc<Tables>, node: Weak<dyn Publish>) -> Self {
+    pub(crate) fn new(services: Arc<NodeServices>, tables: Arc<Tables>, node: Weak<dyn ReplyPublisher>) -> Self {
         Self {
-            registry: Registry::default(),
+            registry: QueueRegistry::default(),
             timers: Arc::default(),
             dead_letters: PendingDeadLetters::default(),
             replicator: Arc::default(),

@@ -269,7 +269,7 @@ pub fn write_note(out: &mut Vec<u8>, priority: u8, time_unix_ms: u64, extra: Opt
 
 /// A message's decoded note.
 #[derive(Debug, Clone)]
-pub struct Note {
+pub struct QueueNote {
     /// Priority, 0 to 9.
     pub priority: u8,
     /// Publish time in Unix milliseconds.
@@ -280,7 +280,7 @@ pub struct Note {
     pub message_id: Option<MessageId>,
 }
 
-impl Note {
+impl QueueNote {
     /// Returns the message's effective expiry. The record holds the message's own expiry, and the note holds the
     /// queue's if that is earlier.
     pub(crate) fn expires_at(&self, record_steady_ms: Option<u64>) -> Option<SteadyTime> {
@@ -290,12 +290,12 @@ impl Note {
 
 /// Decodes a note. Returns `None` if the note is malformed.
 #[must_use]
-pub fn read_note(bytes: &[u8]) -> Option<Note> {
+pub fn read_note(bytes: &[u8]) -> Option<QueueNote> {
     read_note_reusing_publisher(bytes, &mut None)
 }
 
 /// Like [`read_note`], but reuses the `last` publisher's name if it matches, and replaces it otherwise.
-pub(super) fn read_note_reusing_publisher(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<Note> {
+pub(super) fn read_note_reusing_publisher(bytes: &[u8], last: &mut Option<Arc<str>>) -> Option<QueueNote> {
     let mut reader = RecordReader(bytes);
     let priority = reader.u8()?;
     let flags = reader.u8()?;
@@ -339,7 +339,7 @@ pub(super) fn read_note_reusing_publisher(bytes: &[u8], last: &mut Option<Arc<st
     if flags & USER != 0 {
         extra.user = Some(text(reader.bytes()?)?);
     }
-    Some(Note { priority, time_unix_ms, extra, message_id: reader.array().map(MessageId::from_bytes) })
+    Some(QueueNote { priority, time_unix_ms, extra, message_id: reader.array().map(MessageId::from_bytes) })
 }
 
 fn text(bytes: &[u8]) -> Option<Arc<str>> {
@@ -382,14 +382,15 @@ impl<'a> RecordReader<'a> {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::{Message, NEVER_MS, Parts};
+    use primer_core::message::{Message, MessageParts, NEVER_MS};
 
     use super::*;
     use crate::{message::item::Item, store::Location};
 
     #[test]
     fn note_round_trips_and_rejects_truncation() {
-        let message = Message::new(&Parts { topic: "t", properties: &[], payload: b"", expires_at_ms: NEVER_MS });
+        let message =
+            Message::new(&MessageParts { topic: "t", properties: &[], payload: b"", expires_at_ms: NEVER_MS });
         let extra = ItemMetadata {
             is_tapped: true,
             publisher: Some("pump".into()),

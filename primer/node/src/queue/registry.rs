@@ -30,7 +30,7 @@ use crate::{
         change::{self, QueueUsage},
     },
     queue::queues::Queues,
-    store::Change,
+    store::StoreChange,
 };
 
 /// An error returned when a queue cannot be created, changed or found. Nothing has changed unless the variant says
@@ -102,7 +102,7 @@ impl primer_diagnostic::Hint for QueueError {
 /// A node's queues. No lock here is held while waiting for a queue's lock, except `changes`, which is acquired before
 /// all others.
 #[derive(Debug, Default)]
-pub(crate) struct Registry {
+pub(crate) struct QueueRegistry {
     by_name: RwLock<BTreeMap<Arc<str>, Arc<SharedQueue>>>,
     by_key: RwLock<HashMap<QueueKey, Arc<SharedQueue>, foldhash::fast::RandomState>>,
     patterns: RwLock<DefinitionPatterns>,
@@ -134,7 +134,7 @@ const OVERHEAD_DIVISOR: usize = 8;
 /// cause a long-lived group to miss future messages.
 const QUEUES_PER_CREATOR: usize = 256;
 
-impl Registry {
+impl QueueRegistry {
     /// Sets or removes pattern definitions, and updates all queues that don't have their own definition.
     pub(crate) fn define(&self, queues: &Arc<Queues>, changes: &[(&str, Option<Definition>)]) {
         let _guard = self.changes.lock();
@@ -362,7 +362,7 @@ impl Registry {
             if let Some(kept) = state.kept.take() {
                 left.iter().for_each(|item| crate::store::release(&item.0.at));
                 for group in kept.groups.into_values().chain([kept.id]) {
-                    state.draft.change(Change::Drop(group));
+                    state.draft.change(StoreChange::Drop(group));
                 }
             }
             Some(messages)
@@ -457,7 +457,7 @@ impl Registry {
                 // Submit the removal before another queue can take this name. Two queues with the same name could not
                 // be restored after a crash.
                 let mut draft = std::mem::take(&mut state.draft);
-                draft.change(Change::Drop(kept.id));
+                draft.change(StoreChange::Drop(kept.id));
                 storage.store().note(draft);
             }
             by_name.remove(&shared_queue.name);

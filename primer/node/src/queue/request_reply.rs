@@ -10,14 +10,14 @@ use std::{
 
 use hashbrown::HashMap;
 use parking_lot::Mutex;
-use primer_core::address::{REPLY, Target};
+use primer_core::address::{REPLY, TopicTarget};
 use tokio::sync::oneshot;
 
 use super::{Envelope, PushError, queues::Queues};
 use crate::{
     cluster::NodeId,
     message::{Message, item::Item},
-    services::Services,
+    services::NodeServices,
 };
 
 /// Calls waiting for a reply.
@@ -61,19 +61,19 @@ impl primer_diagnostic::Hint for CallError {
 }
 
 /// The registration of a pending call. Dropping it unregisters the call.
-pub(crate) struct Waiting<'c> {
+pub(crate) struct CallRegistration<'c> {
     calls: &'c Calls,
     topic: Box<str>,
     number: u64,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for CallRegistration<'_> {
     fn drop(&mut self) {
         self.calls.waiting.lock().remove(&self.topic);
     }
 }
 
-impl Waiting<'_> {
+impl CallRegistration<'_> {
     /// Sets the call's response topic and correlation data on a request.
     pub(crate) fn ask(&self, request: Message) -> Message {
         request.answered_at(&self.topic, &self.number.to_be_bytes())
@@ -82,13 +82,13 @@ impl Waiting<'_> {
 
 impl Calls {
     /// Registers a call and returns the receiver for its reply.
-    pub(crate) fn begin(&self, services: &Services) -> (Waiting<'_>, oneshot::Receiver<Envelope>) {
+    pub(crate) fn begin(&self, services: &NodeServices) -> (CallRegistration<'_>, oneshot::Receiver<Envelope>) {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let node = services.cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
         let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", services.clock.unix_ms()).into();
         let (tell, told) = oneshot::channel();
         self.waiting.lock().insert(topic.clone(), tell);
-        (Waiting { calls: self, topic, number }, told)
+        (CallRegistration { calls: self, topic, number }, told)
     }
 
     /// Passes a reply to the pending call. Returns true if the call was still waiting.
@@ -100,7 +100,7 @@ impl Calls {
 
 /// Replies to a message that has a response topic.
 pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
-    let is_internal = |topic| Target::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
+    let is_internal = |topic| TopicTarget::parse(topic, u32::MAX).is_ok_and(|target| target.address.is_for_operators());
     let Some(topic) = asked.response_topic().filter(|topic| !is_internal(topic)) else { return };
     let mut message = Message::new(payload).topic(topic);
     if let Some(data) = asked.correlation_data() {
@@ -112,7 +112,7 @@ pub(crate) fn reply(queues: &Queues, asked: &Envelope, payload: &[u8]) {
 }
 
 /// Routes a message published to a response topic to its pending call, on the node named in the topic.
-pub(crate) fn deliver(calls: &Calls, services: &Services, message: &primer_core::message::Message) -> bool {
+pub(crate) fn deliver(calls: &Calls, services: &NodeServices, message: &primer_core::message::Message) -> bool {
     let node = message.topic().rsplit_once('@').and_then(|(_, node)| u64::from_str_radix(node, 16).ok()).map(NodeId);
     if let Some((cluster, node)) = services.cluster().zip(node).filter(|(cluster, node)| cluster.node() != *node) {
         return cluster.send_reply(node, message);

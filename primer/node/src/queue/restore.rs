@@ -13,7 +13,7 @@ use primer_core::{
 use primer_mesh::queue::replicated::RecoveredReplica;
 
 use super::{
-    record::{self, GroupRecord, IdRecord, IdleRecord, Note},
+    record::{self, GroupRecord, IdRecord, IdleRecord, QueueNote},
     shared_queue::SharedQueue,
     state::StoredQueue,
 };
@@ -21,16 +21,17 @@ use crate::{
     clock::Clock,
     definition::Definition,
     drops::Reason,
-    message::item::{self, Shared},
+    message::item::{self, SharedItem},
     queue::queues::Queues,
     store::{
-        self, Change, Draft, MessageMeta, NodeStorage, QueueId, QueueState, Run, ScanItem, StoreState, Stored, content,
+        self, Draft, MessageMeta, MessageRun, NodeStorage, QueueId, ScanItem, StoreChange, StoreState,
+        StoredMessageView, StoredQueueState, content,
     },
 };
 
 /// Queue messages collected while opening the store.
 #[derive(Debug, Default)]
-pub(crate) struct FoundMessages {
+pub(crate) struct FoundQueueMessages {
     queues: HashMap<QueueId, FoundQueue>,
     /// The stored groups by queue, or `None` until first needed.
     groups: Option<BTreeMap<QueueId, Vec<QueueId>>>,
@@ -40,7 +41,7 @@ pub(crate) struct FoundMessages {
 /// A queue being rebuilt. Messages go straight into its state machine, which keeps little state per message.
 #[derive(Debug)]
 struct FoundQueue {
-    machine: Queue<Shared>,
+    machine: Queue<SharedItem>,
     groups: BTreeMap<GroupId, FoundGroup>,
     /// Number of messages, including those that all groups have settled.
     messages: u64,
@@ -71,7 +72,7 @@ impl FoundQueue {
         Self { machine, groups, messages: 0, replica: RecoveredReplica::default() }
     }
 
-    fn take(&mut self, clock: &Clock, state: &StoreState, run: &Run) {
+    fn take(&mut self, clock: &Clock, state: &StoreState, run: &MessageRun) {
         let mut rest = run.positions.clone();
         while !rest.is_empty() {
             // Find the messages needed by the same groups as the first one.
@@ -89,7 +90,7 @@ impl FoundQueue {
     }
 
     /// Adds messages that are needed by the same groups. Returns false if one of their positions is already occupied.
-    fn add_uniform_run(&mut self, clock: &Clock, state: &StoreState, run: &Run, due_ms: Option<u64>) -> bool {
+    fn add_uniform_run(&mut self, clock: &Clock, state: &StoreState, run: &MessageRun, due_ms: Option<u64>) -> bool {
         let position = run.positions.first();
         let wants = |group| {
             let FoundGroup { id, from } = self.groups[&group];
@@ -108,9 +109,9 @@ impl FoundQueue {
     }
 }
 
-impl FoundMessages {
+impl FoundQueueMessages {
     /// Returns a queue message's metadata, unless it is delayed.
-    pub(crate) fn meta(name: &[u8], stored: &Stored<'_>) -> Option<MessageMeta> {
+    pub(crate) fn meta(name: &[u8], stored: &StoredMessageView<'_>) -> Option<MessageMeta> {
         name.first().filter(|kind| **kind == record::QUEUE)?;
         let note = parse_stored_note(stored).filter(|note| note.extra.due_at.is_none())?;
         Some(stored_message_meta(stored, &note))
@@ -130,13 +131,13 @@ impl FoundMessages {
         true
     }
 
-    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &Stored<'_>) {
+    fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &StoredMessageView<'_>) {
         let Some(note) = parse_stored_note(stored) else {
             self.left_out += 1;
             return;
         };
         let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
-        let run = Run::of(stored, stored_message_meta(stored, &note));
+        let run = MessageRun::of(stored, stored_message_meta(stored, &note));
         let found = self.found(state, stored.queue);
         let is_new = found.add_uniform_run(clock, state, &run, due_ms.filter(|at| *at > clock.now_ms()));
         let message_ids = &mut found.replica.message_ids;
@@ -168,12 +169,12 @@ impl FoundMessages {
                     // The name is invalid or a duplicate, so the messages are unreachable.
                     queues.services.drops.add(Reason::Damaged, found.messages);
                     let with_groups = found.groups.values().map(|group| group.id).chain([id]);
-                    with_groups.for_each(|id| draft.change(Change::Drop(id)));
+                    with_groups.for_each(|id| draft.change(StoreChange::Drop(id)));
                 }
             }
         }
         for orphan in self.groups.unwrap_or_else(|| groups_by_queue(state)).into_values().flatten() {
-            draft.change(Change::Drop(orphan));
+            draft.change(StoreChange::Drop(orphan));
         }
         queues.services.drops.add(Reason::Damaged, self.left_out);
         storage.store().note(draft);
@@ -181,11 +182,11 @@ impl FoundMessages {
 }
 
 /// Returns a message's note, or `None` if the message is malformed.
-fn parse_stored_note(stored: &Stored<'_>) -> Option<Note> {
+fn parse_stored_note(stored: &StoredMessageView<'_>) -> Option<QueueNote> {
     record::read_note(stored.note).filter(|_| content::parts(stored.content, 0).is_some())
 }
 
-fn stored_message_meta(stored: &Stored<'_>, note: &Note) -> MessageMeta {
+fn stored_message_meta(stored: &StoredMessageView<'_>, note: &QueueNote) -> MessageMeta {
     MessageMeta {
         priority: note.priority,
         tenant: TenantId::of_user(note.extra.user.as_deref()).to_bits(),
@@ -213,7 +214,7 @@ fn restore_one(
     queues: &Arc<Queues>,
     shared_queue: &Arc<SharedQueue>,
     store: &StoreState,
-    (kept_id, known): (QueueId, &QueueState),
+    (kept_id, known): (QueueId, &StoredQueueState),
     FoundQueue { mut machine, groups, messages, mut replica }: FoundQueue,
 ) {
     if let Some(lost) = queues.services.storage().and_then(|storage| storage.lost_before_start(kept_id)) {
@@ -247,7 +248,7 @@ fn restore_one(
             if off_ms > 0 {
                 idle.since = idle.since.plus_ms(off_ms);
                 let value = IdleRecord::new(idle).to_bytes();
-                state.draft.change(Change::Put { queue: *queue, key: record::IDLE.into(), value });
+                state.draft.change(StoreChange::Put { queue: *queue, key: record::IDLE.into(), value });
             }
             state.machine.storage().restore_idle(idle);
             kept.noted.insert(group);
@@ -262,7 +263,7 @@ fn restore_one(
                 if !is_here && (position >= next || known.holds(position)) {
                     // The message never reached the disk and was not acknowledged. Its publisher may resend it, and
                     // another message may take its position.
-                    state.draft.change(Change::Remove { queue: kept_id, key: key.into() });
+                    state.draft.change(StoreChange::Remove { queue: kept_id, key: key.into() });
                     continue;
                 }
                 let until_ms = now_ms.saturating_add(stored.until().ms_since(now));
@@ -282,7 +283,7 @@ fn restore_one(
 
 /// Returns how many positions below `end` the queue should hold but are missing from the store, given the number
 /// `found`. A queue records every message's removal, so unlike the store, it can count from the floor.
-fn count_missing(known: &QueueState, end: u64, found: u64) -> u64 {
+fn count_missing(known: &StoredQueueState, end: u64, found: u64) -> u64 {
     let Some(last) = end.checked_sub(1) else { return 0 };
     let gone: u64 = known.gone().within(0, last).map(|(first, last)| last + 1 - first).sum();
     end.saturating_sub(known.floor() + gone + found)

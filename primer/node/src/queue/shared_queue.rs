@@ -22,8 +22,8 @@ use primer_core::{
     limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, DeadLetterReason, EndReason, Event, GroupId, GroupOptions, Left, Position, Pushed, Queue,
-        Role, Stub,
+        ConsumerId, Credit, DeadLetterReason, EndReason, GroupId, GroupOptions, Position, PushOutcome, Queue,
+        QueueEvent, RemovedItem, ReplicaRole, Stub,
         name::{self, DEFAULT_GROUP},
     },
     shares::TenantId,
@@ -32,26 +32,26 @@ use primer_mesh::{
     id::NodeId,
     message_id::{MessageId, new_writer},
     queue::{
-        Summary,
-        replicated::{Arrival, CopyAdmission, Loaded, UnsentCopy},
-        wire::{Part, QueueMessage},
+        ReplicaSummary,
+        replicated::{CopyAdmission, IncomingCopy, LoadedCopy, UnsentCopy},
+        wire::{QueueMessage, QueuePart},
     },
 };
 use primer_sets::Bitmap;
 
 use super::{
-    dead_letter::{MoveFinished, PendingDeadLetter, Verdict, leave},
+    dead_letter::{DeadLetterCause, MoveFinished, PendingDeadLetter, leave},
     deferred::{Deferral, DeferredMessage},
     effects::{HeldBatch, HeldDeliveries, HeldDelivery, PushInDraft, PushedInDraft, write_deferred},
-    inbox::{Inbox, Parcel},
+    inbox::{ConsumerInbox, Parcel},
     load::{self, read},
     options::ConsumeOptions,
     queues::Queues,
     record::{self, REASONS},
     replication::{
-        copies::{Encoder, decode},
+        copies::{CopyEncoder, decode},
         outbox::PacketOutbox,
-        replicated::{Machine, Replicated},
+        replicated::{QueueReplication, ReplicationMachine},
         replicator::DELETED,
     },
     state::{KEYS_MEMORY_PART, QueueState},
@@ -62,7 +62,7 @@ use crate::{
     definition::{Definition, Durability},
     drops::Reason,
     limits::COPIES_DISK_PERCENT,
-    message::item::{DeadLetter, Item, PushOptions, Shared},
+    message::item::{DeadLetter, Item, PushOptions, SharedItem},
     services::Handle,
     store::{self, CommitId, Draft, Location, QueueId, Ticket, content, want},
 };
@@ -116,7 +116,7 @@ pub(crate) struct AcceptedPush {
     /// The state machine's acceptance. An on-disk queue also needs the store's.
     pub(crate) accepted: Accepted,
     /// Where the message goes in the store. `None` for a duplicate or an in-memory queue.
-    pub(crate) destination: Option<content::Destination>,
+    pub(crate) destination: Option<content::SoleDestination>,
     /// True if the publisher does not wait for the store.
     pub(crate) is_at_once: bool,
 }
@@ -277,17 +277,17 @@ impl SharedQueue {
         let item = Item::new(message, at, time_unix_ms, priority, extra);
         let id = item.unique_id();
         let machine = &mut state.machine;
-        let item = Shared(Arc::new(item));
+        let item = SharedItem(Arc::new(item));
         let pushed = match offer.copy_of {
-            Some((_, window_ms)) => Pushed::New(
+            Some((_, window_ms)) => PushOutcome::New(
                 machine.replication().push_accepted(now_ms, priority, due_ms, id.as_deref().zip(Some(window_ms)), item),
                 machine.confirm(),
             ),
             None => machine.push_with_overflow(overflow, now_ms, priority, due_ms, id.as_deref(), item)?,
         };
         let (position, accepted, is_duplicate) = match pushed {
-            Pushed::New(position, accepted) => (position, accepted, false),
-            Pushed::Duplicate(position, accepted) => (position, accepted, true),
+            PushOutcome::New(position, accepted) => (position, accepted, false),
+            PushOutcome::Duplicate(position, accepted) => (position, accepted, true),
         };
         if let (Some(replicated), Some(message_id), false) = (&mut state.replicated, message_id, is_duplicate) {
             replicated.replica.insert(position.0, message_id);
@@ -297,7 +297,8 @@ impl SharedQueue {
         }
         let is_at_once = state.definition.sync != Durability::Batch;
         let kept = state.kept.as_ref().filter(|_| !is_duplicate);
-        let destination = kept.map(|kept| content::Destination { queue: kept.id, position: position.0, note, user });
+        let destination =
+            kept.map(|kept| content::SoleDestination { queue: kept.id, position: position.0, note, user });
         let has_id = id.is_some();
         id.into_iter().for_each(|id| state.persist_dedupe_id(queues, now_ms, &id, position));
         if let Some(ticket) = offer.ticket.filter(|_| destination.is_some()) {
@@ -356,7 +357,7 @@ impl SharedQueue {
     }
 
     /// Returns the names of the groups for which `is_wanted` returns true.
-    pub(crate) fn group_names(&self, is_wanted: impl Fn(&Queue<Shared>, GroupId) -> bool) -> Vec<Box<str>> {
+    pub(crate) fn group_names(&self, is_wanted: impl Fn(&Queue<SharedItem>, GroupId) -> bool) -> Vec<Box<str>> {
         let machine = &self.state.lock().machine;
         machine
             .inspect()
@@ -389,13 +390,13 @@ impl SharedQueue {
         group: GroupId,
         name: &str,
         options: ConsumeOptions,
-    ) -> Option<(ConsumerId, Arc<Inbox>)> {
+    ) -> Option<(ConsumerId, Arc<ConsumerInbox>)> {
         self.with(queues, |state, _| {
             if state.is_ended || state.machine.inspect().group_named(name) != Some(group) {
                 return None;
             }
             let consumer = state.machine.consumers().attach(group, Credit::default())?;
-            let inbox = Arc::new(Inbox::new(options, false));
+            let inbox = Arc::new(ConsumerInbox::new(options, false));
             state.inboxes.insert((group, consumer), Arc::clone(&inbox));
             if queues.services.is_stopping() {
                 inbox.close(&mut Vec::new());
@@ -407,7 +408,7 @@ impl SharedQueue {
     }
 }
 
-/// Calls into the queue's [`Machine`], and the resulting changes to the store and consumers.
+/// Calls into the queue's [`ReplicationMachine`], and the resulting changes to the store and consumers.
 impl SharedQueue {
     /// Creates the queue's replica if the node is in a cluster and the queue is not local.
     pub(crate) fn replicate(&self, queues: &Queues, state: &mut QueueState, now_ms: u64) {
@@ -418,10 +419,10 @@ impl SharedQueue {
         let found = state.found_replica.take().unwrap_or_default();
         let writer = new_writer(queues.services.clock.cluster_time(), view.own, crate::system::random()) | 1;
         let (machine, stored) =
-            Machine::new(Arc::clone(&self.name), writer, Arc::clone(&view), &mut state.machine, &found);
+            ReplicationMachine::new(Arc::clone(&self.name), writer, Arc::clone(&view), &mut state.machine, &found);
         let is_paused = state.machine.is_paused();
-        state.replicated = Some(Box::new(Replicated::new(machine)));
-        state.machine.replication().set_role(now_ms, Role::Follower);
+        state.replicated = Some(Box::new(QueueReplication::new(machine)));
+        state.machine.replication().set_role(now_ms, ReplicaRole::Follower);
         let mut wakers = Vec::new();
         state.merge(queues, &stored, &mut wakers);
         self.merge_tombstone(queues, state, &mut wakers);
@@ -439,7 +440,9 @@ impl SharedQueue {
 
     /// Removes the messages and groups that were removed by the queue's last deletion on another node.
     pub(crate) fn merge_tombstone(&self, queues: &Queues, state: &mut QueueState, wakers: &mut Vec<Waker>) {
-        if let Some(Ok(tombstone)) = queues.tables.value(DELETED, &self.name).map(|bytes| Summary::decode(&*bytes)) {
+        if let Some(Ok(tombstone)) =
+            queues.tables.value(DELETED, &self.name).map(|bytes| ReplicaSummary::decode(&*bytes))
+        {
             state.merge(queues, &tombstone, wakers);
         }
     }
@@ -457,7 +460,10 @@ impl SharedQueue {
         let Some(replicated) = &mut state.replicated else { return };
         replicated.consumers().arrange(now_ms, &mut state.machine, &mut state.inboxes);
         let is_awake = queues.services.cluster().is_some_and(|cluster| cluster.is_awake(now_ms));
-        state.machine.replication().set_role(now_ms, if is_awake { replicated.role(now_ms) } else { Role::Follower });
+        state
+            .machine
+            .replication()
+            .set_role(now_ms, if is_awake { replicated.role(now_ms) } else { ReplicaRole::Follower });
         if !std::mem::replace(&mut replicated.is_scheduled, true) {
             queues.replicator.add(|work| work.changed.push(self.key.0));
         }
@@ -480,11 +486,11 @@ impl SharedQueue {
         now_ms: u64,
         to: NodeId,
         outbox: &PacketOutbox,
-        part: &mut Part,
+        part: &mut QueuePart,
     ) -> bool {
         let Some(replicated) = &mut state.replicated else { return false };
-        let mut encoder = Encoder::default();
-        let encode = |item: &Shared, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
+        let mut encoder = CopyEncoder::default();
+        let encode = |item: &SharedItem, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
         let unsent = replicated.copies().send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
         replicated.release_permits();
         if let Some(UnsentCopy::Stored(from)) = unsent
@@ -501,13 +507,13 @@ impl SharedQueue {
         unsent.is_some()
     }
 
-    fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[store::Loaded]) {
+    fn end_load(self: &Arc<Self>, queues: &Arc<Queues>, to: NodeId, stubs: &[Stub], loaded: &[store::LoadResult]) {
         let Some(storage) = queues.services.storage() else { return };
         let results = stubs.iter().zip(loaded).map(|(stub, entry)| {
             let result = match read(storage, entry, stub) {
-                Some(item) => Loaded::Message(Shared(Arc::new(item))),
-                None if entry.is_unreadable => Loaded::Unreadable,
-                None => Loaded::Damaged,
+                Some(item) => LoadedCopy::Message(SharedItem(Arc::new(item))),
+                None if entry.is_unreadable => LoadedCopy::Unreadable,
+                None => LoadedCopy::Damaged,
             };
             (stub.position, result)
         });
@@ -525,7 +531,7 @@ impl SharedQueue {
         state: &mut QueueState,
         now_ms: u64,
         from: NodeId,
-        part: &Part,
+        part: &QueuePart,
         wakers: &mut Vec<Waker>,
     ) {
         let Some(received) =
@@ -544,7 +550,7 @@ impl SharedQueue {
         if !received.changes.takes_copies {
             return;
         }
-        Machine::handle_finished_ids(now_ms, &mut state.machine, &part.finished_ids);
+        ReplicationMachine::handle_finished_ids(now_ms, &mut state.machine, &part.finished_ids);
         let is_backlog = part.update.as_ref().is_some_and(|update| update.is_backlog);
         for copy in &part.copies {
             match self.hold(queues, state, now_ms, from, copy) {
@@ -572,7 +578,7 @@ impl SharedQueue {
             return Err(Refused::InvalidTopic);
         };
         let unique_id = item.unique_id();
-        let arrival = Arrival {
+        let arrival = IncomingCopy {
             message_id,
             unique_id: unique_id.as_deref(),
             window_ms: copy.window_ms,
@@ -629,7 +635,7 @@ impl SharedQueue {
         state: &mut QueueState,
         now_ms: u64,
         from: NodeId,
-        part: Part,
+        part: QueuePart,
         wakers: &mut Vec<Waker>,
     ) {
         let Some(replicated) = &mut state.replicated else { return };
@@ -669,13 +675,13 @@ impl SharedQueue {
         queues: &Arc<Queues>,
         state: &mut QueueState,
         position: Position,
-        left: Left<Shared>,
-        verdict: &Verdict,
+        left: RemovedItem<SharedItem>,
+        verdict: &DeadLetterCause,
     ) {
         let leaves = state.leaves(position, verdict);
         // The store must keep a message that other groups still need.
         let at = match &left {
-            Left::Item(item) if verdict.is_gone => item.0.at.clone(),
+            RemovedItem::Item(item) if verdict.is_gone => item.0.at.clone(),
             _ => Location::Nowhere,
         };
         if self.is_dead() {
@@ -701,11 +707,11 @@ impl SharedQueue {
         queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
         state.hold_floor(position);
         match left {
-            Left::Item(item) => {
+            RemovedItem::Item(item) => {
                 let origin = Arc::clone(self);
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
-            Left::Stub(stub) => {
+            RemovedItem::Stub(stub) => {
                 self.load_and_dead_letter(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
             }
         }
@@ -833,13 +839,13 @@ impl SharedQueue {
         self: &Arc<Self>,
         queues: &Arc<Queues>,
         state: &mut QueueState,
-        events: &mut Vec<Event<Shared>>,
+        events: &mut Vec<QueueEvent<SharedItem>>,
         held: &mut Vec<HeldDelivery>,
         wakers: &mut Vec<Waker>,
     ) {
         for event in events.drain(..) {
             match event {
-                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
                     state.record_attempt(group, position, attempts);
                     state.track_blocking_message(group, &item, attempts);
                     let Some(inbox) = state.inboxes.get(&(group, consumer)) else { continue };
@@ -855,20 +861,21 @@ impl SharedQueue {
                         inbox.put(parcel, wakers);
                     }
                 }
-                Event::Done { group, position, fate, attempts, left } => match (fate, left) {
+                QueueEvent::Done { group, position, fate, attempts, left } => match (fate, left) {
                     (EndReason::Dead(reason), Some(left)) => {
-                        let verdict = Verdict { group: Some(group), deliveries: attempts, reason, is_gone: false };
+                        let verdict =
+                            DeadLetterCause { group: Some(group), deliveries: attempts, reason, is_gone: false };
                         self.dead_letter(queues, state, position, left, &verdict);
                     }
                     _ => state.record_group_settled(group, position),
                 },
-                Event::Gone { group, position, fate: EndReason::Dead(reason), attempts, left } => {
-                    let verdict = Verdict { group, deliveries: attempts, reason, is_gone: true };
+                QueueEvent::Gone { group, position, fate: EndReason::Dead(reason), attempts, left } => {
+                    let verdict = DeadLetterCause { group, deliveries: attempts, reason, is_gone: true };
                     self.dead_letter(queues, state, position, left, &verdict);
                 }
-                Event::Gone { group, position, fate, attempts, left } => {
+                QueueEvent::Gone { group, position, fate, attempts, left } => {
                     count(queues, fate, 1);
-                    if let (EndReason::Void, Left::Item(item)) = (fate, &left) {
+                    if let (EndReason::Void, RemovedItem::Item(item)) = (fate, &left) {
                         state.forget_dedupe_id(&item.0, position);
                     }
                     if fate != EndReason::Void {
@@ -876,8 +883,8 @@ impl SharedQueue {
                         state.record_removal(queues, position, &left);
                     }
                 }
-                Event::AllDone { group, positions, .. } => state.record_bulk_removal(Some(group), positions),
-                Event::AllGone { positions, fate } => {
+                QueueEvent::AllDone { group, positions, .. } => state.record_bulk_removal(Some(group), positions),
+                QueueEvent::AllGone { positions, fate } => {
                     count(queues, fate, positions.len());
                     state.record_bulk_removal(None, positions);
                 }
@@ -1092,7 +1099,7 @@ impl SharedQueue {
                     for result in loaded {
                         let position = Position(result.want.position);
                         match result.message.flatten() {
-                            Some(item) => state.machine.storage().handle_loaded(position, Shared(item)),
+                            Some(item) => state.machine.storage().handle_loaded(position, SharedItem(item)),
                             None if result.is_unreadable => is_unreadable = true,
                             None => state.machine.storage().handle_load_failure(position),
                         }
@@ -1109,15 +1116,15 @@ impl SharedQueue {
 }
 
 /// Releases a message that has left its queue. Returns the location to record in the change that removes it.
-pub(crate) fn location(left: &Left<Shared>) -> Location {
+pub(crate) fn location(left: &RemovedItem<SharedItem>) -> Location {
     match left {
-        Left::Item(item) => store::release_location(item.0.at.clone()),
-        Left::Stub(_) => Location::Nowhere,
+        RemovedItem::Item(item) => store::release_location(item.0.at.clone()),
+        RemovedItem::Stub(_) => Location::Nowhere,
     }
 }
 
-const fn is_capacity_drop(event: &Event<Shared>) -> bool {
-    let (Event::Gone { fate, .. } | Event::AllGone { fate, .. }) = event else { return false };
+const fn is_capacity_drop(event: &QueueEvent<SharedItem>) -> bool {
+    let (QueueEvent::Gone { fate, .. } | QueueEvent::AllGone { fate, .. }) = event else { return false };
     matches!(fate, EndReason::Trimmed | EndReason::Evicted)
 }
 

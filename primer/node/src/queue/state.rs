@@ -13,8 +13,8 @@ use primer_core::{
     message::Message,
     publishers::Limit,
     queue::{
-        Attempts, ConsumerId, Credit, Event, GroupId, GroupOptions, GroupStats, IdleGroup, Left, Overflow, Position,
-        Queue, Receipt, Role, StaleLease, Verdict,
+        Attempts, ConsumerId, Credit, DeliveryRef, GroupId, GroupOptions, GroupStats, IdleGroup, Overflow, Position,
+        Queue, QueueEvent, RemovedItem, ReplicaRole, StaleLease, Verdict,
     },
     shares::{TenantId, has_exceeded_share},
     time::SteadyTime,
@@ -23,9 +23,9 @@ use primer_mesh::{
     id::NodeId,
     message_id::MessageId,
     queue::{
-        Changes, Summary,
+        MergeChanges, ReplicaSummary,
         replicated::{RecoveredReplica, ReplicationOutcome, SummaryEntry, group_change::GroupChange, stats::count},
-        wire::{self, Part, QueueStats},
+        wire::{self, QueuePart, QueueStats},
     },
 };
 
@@ -33,12 +33,12 @@ use super::{
     dead_letter::{self, MoveFinished, PendingDeadLetter},
     deferred::DeferredWrites,
     effects::HeldDeliveries,
-    inbox::{Answer, Inbox, Parcel, RemoteDispatcher},
+    inbox::{ConsumerInbox, ConsumerResponse, Parcel, RemoteDispatcher},
     queues::Queues,
     record,
     replication::{
         copies,
-        replicated::{HeldParts, Replicated, UnsyncedCommits},
+        replicated::{HeldParts, QueueReplication, UnsyncedCommits},
     },
     shared_queue::{Offer, QueueKey, location},
 };
@@ -48,8 +48,8 @@ use crate::{
     cluster::{Confirmation, CopySync, Redundancy},
     definition::{Copies, Definition, Durability},
     drops::Reason,
-    message::item::{Item, Shared},
-    store::{self, Bitmap, Change, CommitId, Draft, LatencyProbe, Location, QueueId},
+    message::item::{Item, SharedItem},
+    store::{self, Bitmap, CommitId, Draft, LatencyProbe, Location, QueueId, StoreChange},
 };
 
 /// An owner whose queues use less than the memory limit divided by this may still push after stored messages as a whole
@@ -114,16 +114,16 @@ impl StoredQueue {
 
 #[derive(Debug)]
 pub(crate) struct QueueState {
-    pub(crate) machine: Queue<Shared>,
+    pub(crate) machine: Queue<SharedItem>,
     pub(crate) definition: Arc<Definition>,
     /// True if the definition was set explicitly for this queue, rather than taken from a pattern.
     pub(crate) is_own: bool,
     pub(crate) kept: Option<Box<StoredQueue>>,
-    pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<Inbox>>,
+    pub(crate) inboxes: BTreeMap<(GroupId, ConsumerId), Arc<ConsumerInbox>>,
     /// The user who created each group, for groups created on this node since it started.
     pub(crate) group_creators: BTreeMap<GroupId, TenantId>,
     /// Event buffer, which is empty between calls to `drive`.
-    pub(crate) events: Vec<Event<Shared>>,
+    pub(crate) events: Vec<QueueEvent<SharedItem>>,
     /// Messages dead-lettered during the current call to `drive`.
     pub(crate) dead_letters: Vec<PendingDeadLetter>,
     /// Free-form reason for the message that a consumer is rejecting in the current call to `drive`.
@@ -136,7 +136,7 @@ pub(crate) struct QueueState {
     /// When the queue last dropped a message because it ran out of space.
     pub(crate) trimmed_at_ms: Option<u64>,
     /// The last message that was retried while many others were waiting for its key, and its group.
-    pub(crate) blocker: Option<(GroupId, Shared)>,
+    pub(crate) blocker: Option<(GroupId, SharedItem)>,
     /// The deadline for which the node's timer is armed for this queue.
     pub(crate) armed_ms: u64,
     pub(crate) is_loading: bool,
@@ -149,7 +149,7 @@ pub(crate) struct QueueState {
     pub(crate) holding: HeldDeliveries,
     /// Messages whose writes are deferred. `None` unless a frontend has deferred a write.
     pub(crate) deferred: Option<Box<DeferredWrites>>,
-    pub(crate) replicated: Option<Box<Replicated>>,
+    pub(crate) replicated: Option<Box<QueueReplication>>,
     /// The replica left by the previous process, kept until the node has joined its cluster.
     pub(crate) found_replica: Option<Box<RecoveredReplica>>,
 }
@@ -167,7 +167,7 @@ impl QueueState {
         }
         // A follower that is low on memory rejects the copy instead, which doesn't block any device. Dead letters are
         // kept for an operator to review.
-        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.inspect().role() == Role::Follower;
+        let is_copy_at_follower = offer.copy_of.is_some() && self.machine.inspect().role() == ReplicaRole::Follower;
         let may_trim = overflow == Overflow::DropOldest && !is_copy_at_follower && offer.options.extra.dead.is_none();
         if may_trim && offer.copy_of.is_some() {
             self.machine.replication().trim_excess(overflow, queues.services.clock.now_ms());
@@ -340,7 +340,7 @@ impl QueueState {
     }
 
     /// Configures a local consumer from its options and the queue's definition.
-    pub(crate) fn configure_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &Inbox) {
+    pub(crate) fn configure_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &ConsumerInbox) {
         let settings = self.definition.of_group(self.machine.inspect().group_name(group).unwrap_or_default());
         inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
         self.machine.consumers().set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
@@ -361,19 +361,21 @@ impl QueueState {
     pub(crate) fn answer(
         &mut self,
         now_ms: u64,
-        receipt: Receipt,
+        receipt: DeliveryRef,
         dispatcher: Option<&RemoteDispatcher>,
-        answer: Answer,
+        answer: ConsumerResponse,
         why: Option<Box<str>>,
     ) -> Result<(), StaleLease> {
         match (dispatcher, answer) {
             (Some(dispatcher), _) => self.send_answer(receipt.group, receipt.consumer, dispatcher, answer, why),
-            (None, Answer::End(verdict)) => {
+            (None, ConsumerResponse::End(verdict)) => {
                 self.machine.end_lease(now_ms, receipt, verdict)?;
                 self.reject_reason = why;
             }
-            (None, Answer::Extend(lease_ms)) => self.machine.extend(now_ms, receipt, lease_ms)?,
-            (None, Answer::Taken) => self.machine.consumers().handle_taken(now_ms, receipt.group, receipt.consumer),
+            (None, ConsumerResponse::Extend(lease_ms)) => self.machine.extend(now_ms, receipt, lease_ms)?,
+            (None, ConsumerResponse::Taken) => {
+                self.machine.consumers().handle_taken(now_ms, receipt.group, receipt.consumer);
+            }
         }
         Ok(())
     }
@@ -413,13 +415,13 @@ impl QueueState {
         if let Some(kept) = &mut self.kept {
             kept.noted.remove(&group);
             if let Some(id) = kept.groups.remove(&group) {
-                self.draft.change(Change::Drop(id));
+                self.draft.change(StoreChange::Drop(id));
             }
         }
     }
 }
 
-/// Calls into the queue's `Machine`, and the resulting changes to the store and consumers.
+/// Calls into the queue's `ReplicationMachine`, and the resulting changes to the store and consumers.
 impl QueueState {
     pub(super) fn redundancy(&self, queues: &Queues) -> Redundancy {
         self.definition.redundancy(queues.replicator.redundancy.get().copied().unwrap_or_default())
@@ -481,7 +483,7 @@ impl QueueState {
 
     /// Reports settled and removed messages to the replica.
     #[cold]
-    pub(crate) fn share_events(&mut self, now_ms: u64, events: &[Event<Shared>]) {
+    pub(crate) fn share_events(&mut self, now_ms: u64, events: &[QueueEvent<SharedItem>]) {
         if let Some(replicated) = &mut self.replicated {
             replicated.handle_events(now_ms, &self.machine, events, self.definition.sync == Durability::Batch);
         }
@@ -500,9 +502,9 @@ impl QueueState {
         let queue = kept.id;
         let key = record::REPLICA.into();
         self.draft.change(if must_write {
-            Change::Put { queue, key, value }
+            StoreChange::Put { queue, key, value }
         } else {
-            Change::PutLater { queue, key, value }
+            StoreChange::PutLater { queue, key, value }
         });
     }
 
@@ -515,7 +517,7 @@ impl QueueState {
     }
 
     /// Applies the result of a merge to the queue, its consumers and the store.
-    pub(super) fn apply(&mut self, queues: &Queues, changes: &Changes, wakers: &mut Vec<Waker>) {
+    pub(super) fn apply(&mut self, queues: &Queues, changes: &MergeChanges, wakers: &mut Vec<Waker>) {
         let Some(replicated) = &mut self.replicated else { return };
         let read_options = |bytes: &[u8]| record::GroupRecord::read(bytes).unwrap_or_default().options();
         for change in replicated.apply(&mut self.machine, changes, read_options) {
@@ -539,11 +541,11 @@ impl QueueState {
     pub(crate) fn end_replication(&mut self, now_ms: u64) {
         if let Some(mut replicated) = self.replicated.take() {
             replicated.consumers().detach_proxies(now_ms, &mut self.machine, &mut self.inboxes);
-            self.machine.replication().set_role(now_ms, Role::Leader);
+            self.machine.replication().set_role(now_ms, ReplicaRole::Leader);
         }
     }
 
-    pub(crate) fn merge(&mut self, queues: &Queues, summary: &Summary, wakers: &mut Vec<Waker>) {
+    pub(crate) fn merge(&mut self, queues: &Queues, summary: &ReplicaSummary, wakers: &mut Vec<Waker>) {
         if let Some(changes) = self.replicated.as_mut().map(|replicated| replicated.replica.merge(summary)) {
             self.apply(queues, &changes, wakers);
         }
@@ -621,11 +623,11 @@ impl QueueState {
         now_ms: u64,
         to: NodeId,
         room: usize,
-        part: &mut Part,
+        part: &mut QueuePart,
     ) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
         replicated.consumers().send_consumers(&self.machine, &self.inboxes, to, part);
-        let mut encoder = copies::Encoder::default();
+        let mut encoder = copies::CopyEncoder::default();
         replicated.consumers().send_dispatches(&self.inboxes, to, room, part, |item, message_id| {
             encoder.encode(queues, now_ms, &item.0, message_id)
         })
@@ -637,13 +639,13 @@ impl QueueState {
         group: GroupId,
         consumer: ConsumerId,
         dispatcher: &RemoteDispatcher,
-        answer: Answer,
+        answer: ConsumerResponse,
         reason: Option<Box<str>>,
     ) {
         let (Some(replicated), Some(inbox)) = (&mut self.replicated, self.inboxes.get(&(group, consumer))) else {
             return;
         };
-        if !matches!(answer, Answer::Extend(_)) {
+        if !matches!(answer, ConsumerResponse::Extend(_)) {
             inbox.dispatched_elsewhere.fetch_sub(1, Ordering::Relaxed);
         }
         replicated.consumers().send_answer(
@@ -663,7 +665,7 @@ impl QueueState {
         now_ms: u64,
         node: NodeId,
         writer: u64,
-        dispatch: &wire::Dispatch,
+        dispatch: &wire::QueueDispatch,
         wakers: &mut Vec<Waker>,
     ) {
         let inbox_in = |group| self.inboxes.get_key_value(&(group, ConsumerId(dispatch.consumer)));
@@ -673,12 +675,14 @@ impl QueueState {
         else {
             return queues.services.drops.add(Reason::Abandoned, u64::from(dispatch.lease.is_none()));
         };
-        let parcel = Parcel::from_dispatch(node, writer, dispatch, Shared(Arc::new(item)), message_id);
+        let parcel = Parcel::from_dispatch(node, writer, dispatch, SharedItem(Arc::new(item)), message_id);
         inbox.dispatched_elsewhere.fetch_add(1, Ordering::Relaxed);
         let takes_no_more =
             self.machine.inspect().credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0);
         match parcel.dispatcher.as_deref().filter(|_| parcel.lease.is_some() && takes_no_more) {
-            Some(dispatcher) => self.send_answer(group, consumer, dispatcher, Answer::End(Verdict::Release), None),
+            Some(dispatcher) => {
+                self.send_answer(group, consumer, dispatcher, ConsumerResponse::End(Verdict::Release), None);
+            }
             None => inbox.put(parcel, wakers),
         }
     }
@@ -687,7 +691,7 @@ impl QueueState {
 /// Support for the task that exchanges queue packets and drives the replicas' timers.
 impl QueueState {
     /// Returns the commit that must be durable before a part is confirmed.
-    pub(crate) fn commit_to_confirm(&mut self, queues: &Queues, part: &Part) -> Option<CommitId> {
+    pub(crate) fn commit_to_confirm(&mut self, queues: &Queues, part: &QueuePart) -> Option<CommitId> {
         if part.update.as_ref().is_some_and(|update| update.wants_stored) {
             // This commit also covers the copies in earlier drafts.
             return queues.services.storage().map(|storage| storage.store().submit(std::mem::take(&mut self.draft)));
@@ -751,7 +755,11 @@ impl QueueState {
 
 /// Dead-lettering undeliverable messages.
 impl QueueState {
-    pub(crate) fn leaves(&self, position: Position, verdict: &dead_letter::Verdict) -> Vec<(QueueId, Position)> {
+    pub(crate) fn leaves(
+        &self,
+        position: Position,
+        verdict: &dead_letter::DeadLetterCause,
+    ) -> Vec<(QueueId, Position)> {
         let Some(kept) = &self.kept else { return Vec::new() };
         let of_queue = verdict.is_gone.then_some(kept.id);
         let of_group = verdict.group.and_then(|group| kept.groups.get(&group).copied());
@@ -788,7 +796,7 @@ impl QueueState {
 
     /// Records whether a delivered message is blocking many others with the same key.
     #[inline]
-    pub(crate) fn track_blocking_message(&mut self, group: GroupId, item: &Shared, attempts: Attempts) {
+    pub(crate) fn track_blocking_message(&mut self, group: GroupId, item: &SharedItem, attempts: Attempts) {
         let Some(key) = item.0.key else { return };
         if attempts.failed > 0 && self.is_blocking_key(group, key) {
             self.blocker = Some((group, item.clone()));
@@ -799,7 +807,7 @@ impl QueueState {
 
     /// Returns an ordering key whose first message keeps failing while many others wait for it.
     pub(crate) fn blocked_key(&self) -> Option<String> {
-        let (group, Shared(item)) = self.blocker.as_ref()?;
+        let (group, SharedItem(item)) = self.blocker.as_ref()?;
         let is_blocked = self.is_blocking_key(*group, item.key?);
         item.ordering_key().filter(|_| is_blocked).map(|key| String::from_utf8_lossy(key).into_owned())
     }
@@ -831,7 +839,7 @@ impl QueueState {
             && let Some(queue) = kept.groups.get(&group)
         {
             let tag = u16::try_from(failed).unwrap_or(u16::MAX);
-            self.draft.change(Change::Lease { queue: *queue, position: position.0, tag, ticket: None });
+            self.draft.change(StoreChange::Lease { queue: *queue, position: position.0, tag, ticket: None });
             kept.attempted_below = kept.attempted_below.max(position.0 + 1);
         }
     }
@@ -855,18 +863,23 @@ impl QueueState {
     }
 
     /// Removes a message from the store.
-    pub(crate) fn record_removal(&mut self, queues: &Queues, Position(position): Position, left: &Left<Shared>) {
+    pub(crate) fn record_removal(
+        &mut self,
+        queues: &Queues,
+        Position(position): Position,
+        left: &RemovedItem<SharedItem>,
+    ) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
         kept.latency_probe.on_finished(position, || queues.services.clock.now_ms());
         let at = match (location(left), left) {
             // The removal must be written even if the message never is, because an ID is only restored at startup if
             // the store knows its position.
-            (Location::Released(_), Left::Item(item)) if item.0.id().is_some() => Location::Nowhere,
+            (Location::Released(_), RemovedItem::Item(item)) if item.0.id().is_some() => Location::Nowhere,
             (at, _) => at,
         };
         kept.has_stored_gone |= !matches!(at, Location::Released(_));
-        self.draft.change(Change::Gone { queue: kept.id, position, floor, at });
+        self.draft.change(StoreChange::Gone { queue: kept.id, position, floor, at });
     }
 
     /// Removes stored messages from the store, for one group or for all.
@@ -877,9 +890,9 @@ impl QueueState {
         kept.has_stored_gone = true;
         // The groups may have stored attempt counts for these messages.
         for queue in kept.groups.values().filter(|_| group.is_none() && positions.first() < kept.attempted_below) {
-            self.draft.change(Change::AllGone { queue: *queue, positions: positions.clone(), floor });
+            self.draft.change(StoreChange::AllGone { queue: *queue, positions: positions.clone(), floor });
         }
-        self.draft.change(Change::AllGone { queue, positions, floor });
+        self.draft.change(StoreChange::AllGone { queue, positions, floor });
     }
 
     pub(crate) fn record_group_settled(&mut self, group: GroupId, position: Position) {
@@ -889,7 +902,7 @@ impl QueueState {
         kept.has_stored_gone = true;
         let position = position.0;
         let at = Location::Nowhere;
-        self.draft.change(Change::Gone { queue: *queue, position, floor, at });
+        self.draft.change(StoreChange::Gone { queue: *queue, position, floor, at });
     }
 
     /// Forgets the ID of a message that was not accepted, so that a retry isn't treated as a duplicate.
@@ -898,7 +911,7 @@ impl QueueState {
         if self.machine.storage().forget_dedupe_id(id, position)
             && let Some(kept) = &self.kept
         {
-            self.draft.change(Change::Remove { queue: kept.id, key: record::id_key(id) });
+            self.draft.change(StoreChange::Remove { queue: kept.id, key: record::id_key(id) });
         }
     }
 
@@ -907,7 +920,7 @@ impl QueueState {
         let forgotten = self.machine.storage().poll_forgotten_ids();
         let Some(kept) = &self.kept else { return };
         for id in forgotten {
-            self.draft.change(Change::Remove { queue: kept.id, key: record::id_key(&id) });
+            self.draft.change(StoreChange::Remove { queue: kept.id, key: record::id_key(&id) });
         }
     }
 }
@@ -969,8 +982,8 @@ impl QueueState {
             let queue = *id;
             let key = record::IDLE.into();
             match value {
-                Some(value) if kept.noted.insert(*group) => self.draft.change(Change::Put { queue, key, value }),
-                None if kept.noted.remove(group) => self.draft.change(Change::Remove { queue, key }),
+                Some(value) if kept.noted.insert(*group) => self.draft.change(StoreChange::Put { queue, key, value }),
+                None if kept.noted.remove(group) => self.draft.change(StoreChange::Remove { queue, key }),
                 _ => {}
             }
         }
@@ -986,7 +999,7 @@ impl QueueState {
             return;
         }
         let id = storage.store().new_queue();
-        self.draft.change(Change::Define { queue: id, name: record::queue_name(name) });
+        self.draft.change(StoreChange::Define { queue: id, name: record::queue_name(name) });
         self.kept = Some(Box::new(StoredQueue::new(id, 0)));
         if self.is_own {
             self.persist_definition();
@@ -1012,7 +1025,7 @@ impl QueueState {
     pub(crate) fn persist_definition(&mut self) {
         let Some(kept) = &self.kept else { return };
         let value = serde_json::to_vec(&*self.definition).unwrap_or_default().into();
-        self.draft.change(Change::Put { queue: kept.id, key: record::DEFINITION.into(), value });
+        self.draft.change(StoreChange::Put { queue: kept.id, key: record::DEFINITION.into(), value });
     }
 
     /// Records a group in the store.
@@ -1027,10 +1040,10 @@ impl QueueState {
         let (Some(kept), Some(storage)) = (&mut self.kept, queues.services.storage()) else { return };
         let id = storage.store().new_queue();
         kept.groups.insert(group, id);
-        self.draft.change(Change::Define { queue: id, name: record::group_name(kept.id, name) });
+        self.draft.change(StoreChange::Define { queue: id, name: record::group_name(kept.id, name) });
         let key = record::OPTIONS.into();
         let value = record::GroupRecord::new(options, from).to_bytes();
-        self.draft.change(Change::Put { queue: id, key, value });
+        self.draft.change(StoreChange::Put { queue: id, key, value });
     }
 
     /// Records in the store whether the queue is paused.
@@ -1038,8 +1051,8 @@ impl QueueState {
         let Some(queue) = self.kept.as_ref().map(|kept| kept.id) else { return };
         let key = record::PAUSED.into();
         self.draft.change(match self.machine.is_paused() {
-            true => Change::Put { queue, key, value: Box::default() },
-            false => Change::Remove { queue, key },
+            true => StoreChange::Put { queue, key, value: Box::default() },
+            false => StoreChange::Remove { queue, key },
         });
     }
 
@@ -1051,7 +1064,7 @@ impl QueueState {
         {
             let until = queues.services.clock.to_steady(now_ms.saturating_add(left_ms)).unwrap_or(SteadyTime::MAX);
             let value = record::IdRecord::new(until, position.0).to_bytes();
-            self.draft.change(Change::Put { queue: kept.id, key: record::id_key(id), value });
+            self.draft.change(StoreChange::Put { queue: kept.id, key: record::id_key(id), value });
         }
     }
 
@@ -1068,7 +1081,7 @@ mod tests {
 
     use crate::{
         clock::ClockStamp,
-        node::{Node, queue::Queue},
+        node::{Node, queue_handle::Queue},
     };
 
     const HOUR_MS: u64 = 3_600_000;

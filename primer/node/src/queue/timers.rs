@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use super::{eviction, shared_queue::QueueKey};
+use super::{disk_limit, shared_queue::QueueKey};
 use crate::{
     clock::Clock,
     queue::queues::Queues,
@@ -37,12 +37,12 @@ const SLICE: usize = 64;
 
 /// The queues' deadlines.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub(crate) struct QueueTimers {
     deadlines: Mutex<Deadlines<QueueKey>>,
     changed: Notify,
 }
 
-impl Timers {
+impl QueueTimers {
     /// Schedules a wakeup for a queue.
     pub(crate) fn arm(&self, at_ms: u64, key: QueueKey) {
         let mut deadlines = self.deadlines.lock();
@@ -64,7 +64,7 @@ impl Timers {
 }
 
 /// Lets the store wake the task, which handles its eviction requests.
-impl Wake for Timers {
+impl Wake for QueueTimers {
     fn wake(self: Arc<Self>) {
         self.nudge();
     }
@@ -72,7 +72,7 @@ impl Wake for Timers {
 
 /// Runs until the node stops or all of its handles are dropped. The task only keeps the node alive while working, not
 /// while waiting.
-pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<Timers>, clock: Clock) {
+pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<QueueTimers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
     let mut next_look = Instant::now();
     let mut counted_ms = 0;
@@ -167,8 +167,8 @@ async fn sweep(queues: &Arc<Queues>) {
 fn make_room(queues: &Arc<Queues>) {
     let Some(storage) = queues.services.storage().filter(|_| !queues.services.has_frontend()) else { return };
     match storage.store().take_eviction_request() {
-        Some(EvictionRequest::Holders) => eviction::set_holders(queues, Vec::new()),
-        Some(EvictionRequest::Remove(victims)) => eviction::evict(queues, victims),
+        Some(EvictionRequest::Holders) => disk_limit::set_holders(queues, Vec::new()),
+        Some(EvictionRequest::Remove(victims)) => disk_limit::evict(queues, victims),
         None => {}
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 pub(crate) use primer_core::message_bytes::{head, message, parts};
 use primer_core::{message::Message, time::SteadyTime};
 
-use super::{Destinations, Draft, NodeStorage, QueueId, Ticket};
+use super::{Draft, DraftDestinations, NodeStorage, QueueId, Ticket};
 
 /// A message's sole destination.
 #[derive(Debug)]
-pub(crate) struct Destination {
+pub(crate) struct SoleDestination {
     pub(crate) queue: QueueId,
     pub(crate) position: u64,
     pub(crate) note: Vec<u8>,
@@ -22,10 +22,10 @@ pub(crate) fn write(
     draft: &mut Draft,
     storage: &NodeStorage,
     ticket: Arc<Ticket>,
-    to: &Destination,
+    to: &SoleDestination,
     message: &Message,
 ) {
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     destinations.push(to.queue, to.position, &to.note);
     let head = head(message.topic(), message.properties());
     let content = [&head[..], message.topic().as_bytes(), message.properties(), message.payload()];

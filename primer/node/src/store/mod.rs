@@ -10,27 +10,27 @@ use std::sync::{
 
 use parking_lot::Mutex;
 use primer_core::{
-    backlog::{Span, Stub},
-    commit::{Durable, Refused},
+    backlog::{StoredSpan, Stub},
+    commit::{DurableStore, Refused},
     message::advanced_deadline,
     time::SteadyTime,
 };
 use primer_mesh::{disk_stall::StallDetector, message_id::MessageId};
-use primer_sets::{Lane, RangeSet};
-use primer_storage::{EvictionTerms, LoadRequest, MetaReader, Refusal, Report};
+use primer_sets::{RangeSet, RunLane};
+use primer_storage::{EvictionTerms, LoadRequest, MetaReader, RecoveryReport, StoreRefusal};
 
 use crate::{
     budget::Budget,
     clock::{Clock, ClockStamp, millis},
-    watched::Watched,
+    watched::WatchedValue,
 };
 
 pub use self::table_name::{TABLE_STAMP, read_table_name, table_name};
 pub(crate) use primer_sets::Bitmap;
 pub(crate) use primer_storage::{
-    Change, CommitId, Destinations, Disk, DiskError, Draft, EvictionRequest, Folder, FolderError, Holder, LatencyProbe,
-    Loaded, LoadedMessage, Location, MessageMeta, Move, OpenError, Patience, Positions, QueueId, QueueState, Run,
-    ScanItem, Store, StoreState, Stored, Ticket, Victims,
+    CommitId, Disk, DiskError, Draft, DraftDestinations, EvictionRequest, Folder, FolderError, Holder, LatencyProbe,
+    LoadResult, LoadedMessage, Location, MessageMeta, MessageRun, Move, OpenError, Patience, Positions, QueueId,
+    ScanItem, Store, StoreChange, StoreState, StoredMessageView, StoredQueueState, Ticket, Victims,
 };
 pub use primer_storage::{Options, Sync};
 
@@ -79,8 +79,8 @@ impl StoredMessage {
 
     /// Returns the change that removes the message from the queue.
     #[must_use]
-    pub fn gone(self, queue: QueueId) -> Change {
-        Change::Gone { queue, position: self.position, floor: 0, at: release_location(self.at) }
+    pub fn gone(self, queue: QueueId) -> StoreChange {
+        StoreChange::Gone { queue, position: self.position, floor: 0, at: release_location(self.at) }
     }
 
     /// Returns the move that removes the message from the queue if the rest of its commit becomes durable.
@@ -122,8 +122,8 @@ pub const fn want(queue: QueueId, stub: &Stub) -> LoadRequest {
 /// Converts a run of messages to the form that a queue holds. Each message costs `overhead_bytes` on top of its
 /// content.
 #[must_use]
-pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
-    Span {
+pub fn span(clock: &Clock, run: &MessageRun, overhead_bytes: u32) -> StoredSpan {
+    StoredSpan {
         positions: run.positions.clone(),
         reference: run.sequence,
         slack: run.slack,
@@ -135,7 +135,7 @@ pub fn span(clock: &Clock, run: &Run, overhead_bytes: u32) -> Span {
 
 /// Converts the message IDs that the store reports at startup.
 #[must_use]
-pub fn message_ids(lane: &Lane<(u64, u64)>) -> Lane<MessageId> {
+pub fn message_ids(lane: &RunLane<(u64, u64)>) -> RunLane<MessageId> {
     let (writer, number) = lane.first_value();
     lane.with_scope(MessageId { writer, number })
 }
@@ -177,7 +177,7 @@ pub struct NodeStorage {
     missed_ms: AtomicI64,
     last_eviction: Mutex<Option<Eviction>>,
     /// True while the disk is not completing any commits.
-    is_hung: Watched<bool>,
+    is_hung: WatchedValue<bool>,
     stall_detector: Mutex<StallDetector<CommitId>>,
     /// The queue that holds retained messages.
     pub retained: InternalQueue,
@@ -194,7 +194,7 @@ impl NodeStorage {
         clock: &Clock,
         meta_reader: MetaReader,
         visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
-    ) -> Result<(Self, StoreState, Report), OpenError> {
+    ) -> Result<(Self, StoreState, RecoveryReport), OpenError> {
         // The store's state only lists the positions of removed messages, so collect the positions in use here.
         let mut retained_below = 0;
         let mut has_time = false;
@@ -224,7 +224,7 @@ impl NodeStorage {
             InternalQueue::new(id, queue.next_free().max(retained_below))
         } else {
             let queue = store.new_queue();
-            draft.change(Change::Define { queue, name: RETAINED.into() });
+            draft.change(StoreChange::Define { queue, name: RETAINED.into() });
             InternalQueue::new(queue, 0)
         };
         if !has_time {
@@ -245,7 +245,7 @@ impl NodeStorage {
                 last_eviction: Mutex::default(),
                 clock: clock.clone(),
                 stamped,
-                is_hung: Watched::default(),
+                is_hung: WatchedValue::default(),
                 stall_detector: Mutex::default(),
                 retained,
             },
@@ -444,8 +444,8 @@ impl NodeStorage {
 /// Key of the timestamp, which is stored as an entry of the retained-message queue.
 const TIME: &[u8] = b"t";
 
-fn stamp(queue: QueueId, now: ClockStamp) -> Change {
-    Change::Put { queue, key: TIME.into(), value: now.to_bytes().into() }
+fn stamp(queue: QueueId, now: ClockStamp) -> StoreChange {
+    StoreChange::Put { queue, key: TIME.into(), value: now.to_bytes().into() }
 }
 
 /// Returns the time at which the store was last written, if recorded.
@@ -458,16 +458,16 @@ pub fn stamp_of(state: &StoreState) -> Option<ClockStamp> {
 /// Name of the internal retained-message queue.
 pub const RETAINED: &[u8] = b"r";
 
-const fn refused(refusal: Refusal) -> Refused {
+const fn refused(refusal: StoreRefusal) -> Refused {
     match refusal {
-        Refusal::DiskFailed => Refused::DiskFailed,
-        Refusal::Overloaded => Refused::Overloaded,
-        Refusal::BudgetUsedUp => Refused::DiskLimit,
+        StoreRefusal::DiskFailed => Refused::DiskFailed,
+        StoreRefusal::Overloaded => Refused::Overloaded,
+        StoreRefusal::BudgetUsedUp => Refused::DiskLimit,
         _ => Refused::DiskFull,
     }
 }
 
-impl Durable for NodeStorage {
+impl DurableStore for NodeStorage {
     type CommitId = CommitId;
 
     fn outcome(&self, commit: CommitId) -> Option<Result<(), Refused>> {

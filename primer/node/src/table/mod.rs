@@ -24,9 +24,9 @@ use primer_mesh::link::endpoint::content::{TABLES, table_key};
 use self::changes::UnreadChanges;
 use crate::{
     cluster::{Cluster, Stamp},
-    services::{Handle, Services},
+    services::{Handle, NodeServices},
     store::{
-        Change, CommitId, DiskError, Draft, Move, QueueId, StoreState,
+        CommitId, DiskError, Draft, Move, QueueId, StoreChange, StoreState,
         table_name::{TABLE_STAMP, read_table_name, table_name},
     },
 };
@@ -52,7 +52,7 @@ pub const TABLE_BYTES_MAX: usize = 8 << 20;
 /// ```
 #[derive(Debug, Clone)]
 pub struct Table {
-    services: Handle<Services>,
+    services: Handle<NodeServices>,
     shared: Arc<SharedTable>,
 }
 
@@ -96,7 +96,7 @@ pub struct TableChange {
 /// A node's tables, by name.
 #[derive(Debug)]
 pub(crate) struct Tables {
-    services: Arc<Services>,
+    services: Arc<NodeServices>,
     by_name: Mutex<BTreeMap<Box<str>, Arc<SharedTable>>>,
 }
 
@@ -123,7 +123,7 @@ pub enum TableError {
 /// A receipt for a table update. The update is visible in this process immediately.
 #[derive(Debug)]
 pub struct PutReceipt {
-    services: Handle<Services>,
+    services: Handle<NodeServices>,
     commit: Option<CommitId>,
 }
 
@@ -144,7 +144,7 @@ impl PutReceipt {
 }
 
 impl Tables {
-    pub(crate) fn new(services: Arc<Services>) -> Self {
+    pub(crate) fn new(services: Arc<NodeServices>) -> Self {
         Self { services, by_name: Mutex::default() }
     }
 
@@ -196,7 +196,7 @@ impl Tables {
         let id = self.services.storage().map(|storage| {
             let queue = storage.store().new_queue();
             let mut draft = Draft::default();
-            draft.change(Change::Define { queue, name: table_name(name) });
+            draft.change(StoreChange::Define { queue, name: table_name(name) });
             storage.store().note(draft);
             queue
         });
@@ -374,12 +374,12 @@ impl Table {
 
     /// Returns the store change for an entry, or `None` for an in-memory node.
     #[must_use]
-    pub fn change(&self, key: &str, value: Option<&[u8]>) -> Option<Change> {
+    pub fn change(&self, key: &str, value: Option<&[u8]>) -> Option<StoreChange> {
         let queue = self.shared.id?;
         let key = key.as_bytes().into();
         Some(match value {
-            Some(value) => Change::Put { queue, key, value: value.into() },
-            None => Change::Remove { queue, key },
+            Some(value) => StoreChange::Put { queue, key, value: value.into() },
+            None => StoreChange::Remove { queue, key },
         })
     }
 
@@ -484,8 +484,8 @@ impl Table {
         let Some(queue) = self.shared.id.filter(|_| before != stamp) else { return };
         let key = [&[TABLE_STAMP], key.as_bytes()].concat().into();
         draft.change(match stamp {
-            Some(stamp) => Change::Put { queue, key, value: stamp.to_bytes().into() },
-            None => Change::Remove { queue, key },
+            Some(stamp) => StoreChange::Put { queue, key, value: stamp.to_bytes().into() },
+            None => StoreChange::Remove { queue, key },
         });
     }
 

@@ -19,14 +19,14 @@ const TABLE: &str = "$cluster-secrets";
 
 /// Callback for each attempt to redeem a token, and for each attempt by a non-member to authenticate with a secret. The
 /// arguments are the node, its address, whether it succeeded, and a description for the audit trail.
-pub type Audit = Box<dyn Fn(NodeId, IpAddr, bool, &str) + Send + Sync>;
+pub type AuditCallback = Box<dyn Fn(NodeId, IpAddr, bool, &str) + Send + Sync>;
 
 /// The secrets that a node accepts.
 pub(super) struct Keyring {
     /// The secret from the configuration or invitation.
     pub(super) given: Secret,
     pub(super) node: Weak<NodeParts>,
-    pub(super) audit: Audit,
+    pub(super) audit: AuditCallback,
 }
 
 impl fmt::Debug for Keyring {
@@ -50,7 +50,7 @@ impl Keyring {
         self.node().map_or_else(|| self.given.clone(), |node| newest_secret(&node, &self.given))
     }
 
-    /// Reports a node to the [`Audit`], unless it is a member.
+    /// Reports a node to the [`AuditCallback`], unless it is a member.
     pub(super) fn audit(&self, other: NodeId, from: IpAddr, is_proven: bool) {
         if self.node().is_some_and(|node| !is_member(&node, other)) {
             let what = if is_proven {

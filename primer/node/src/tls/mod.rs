@@ -13,7 +13,7 @@ mod transport;
 
 pub use self::{
     invitation::{InvalidInvitation, Invitation, is_host, own_address, own_ips, own_networks},
-    keyring::{Audit, newest_secret, rotate_secret},
+    keyring::{AuditCallback, newest_secret, rotate_secret},
     keys::{PublishedSecret, SECRET_CHARS_MIN, Secret, ShortSecret},
     token::{Tokens, redeem, resolve_secret},
     transport::{CLUSTER_PORT, TlsTransport},

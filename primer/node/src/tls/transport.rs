@@ -21,13 +21,13 @@ use tokio::{
 use tokio_rustls::{TlsAcceptor, TlsConnector, server::TlsStream};
 
 use super::{
-    keyring::{self, Audit, Keyring},
+    keyring::{self, AuditCallback, Keyring},
     keys::{NodeKey, PROOF_BYTES, Secret, channel_binding, fingerprint, node_id_for_key},
     resolver::Resolver,
     token::{ACCEPTED, Tokens},
 };
 use crate::{
-    cluster::{ACCEPT_PAUSE, NodeId, OWN_TABLE, Opening, PeerStream, Transport, hint_of},
+    cluster::{ACCEPT_PAUSE, ConnectFuture, NodeId, OWN_TABLE, PeerStream, Transport, hint_of},
     node::Node,
 };
 
@@ -98,7 +98,7 @@ impl TlsTransport {
         address: SocketAddr,
         secret: Secret,
         tokens: Arc<Tokens>,
-        audit: Audit,
+        audit: AuditCallback,
     ) -> io::Result<Self> {
         let key = key_of(node)?;
         keyring::discard_foreign_secrets(node, &secret).map_err(io::Error::other)?;
@@ -185,7 +185,7 @@ impl Transport for TlsTransport {
         std::iter::once(format!("{name}:{port}")).chain(multicast).collect()
     }
 
-    fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
+    fn dial<'t>(&'t self, address: &'t str) -> ConnectFuture<'t> {
         Box::pin(async move {
             let sockets = self.resolver.resolve(with_port(address)).await?;
             // A member that missed a rotation only knows an older secret.
@@ -203,7 +203,7 @@ impl Transport for TlsTransport {
         })
     }
 
-    fn accept(&self) -> Opening<'_> {
+    fn accept(&self) -> ConnectFuture<'_> {
         Box::pin(async {
             match self.accepted.lock().await.recv().await {
                 Some(peer) => Ok(peer),

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use primer::{
     ClusterOptions, Message, Node, NodeId,
-    frontend::cluster::{Cluster, Opening, Peer, PeerStream, Transport},
+    frontend::cluster::{Cluster, ConnectFuture, Peer, PeerStream, Transport},
 };
 use tokio::{io::duplex, sync::mpsc, time::timeout};
 
@@ -45,7 +45,7 @@ impl Transport for MemoryTransport {
         self.node
     }
 
-    fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
+    fn dial<'t>(&'t self, address: &'t str) -> ConnectFuture<'t> {
         Box::pin(async move {
             let listener = self.listeners.lock().get(address).cloned();
             let listener = listener.ok_or(io::ErrorKind::ConnectionRefused)?;
@@ -63,7 +63,7 @@ impl Transport for MemoryTransport {
         })
     }
 
-    fn accept(&self) -> Opening<'_> {
+    fn accept(&self) -> ConnectFuture<'_> {
         Box::pin(async {
             match self.incoming.lock().await.recv().await {
                 Some(peer) => Ok(peer),

@@ -38,11 +38,11 @@ use crate::{
     format::{
         block::{self, RowSizes, Unpacker},
         cost::row_cost,
-        record::{self, NumberedRow, RowKind, Seal},
+        record::{self, NumberedRow, RowKind, RowSeal},
         varint::{self, VarintReader},
     },
     limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, READ_CACHE_BYTES, segment_bytes},
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 const STREAM: TableDefinition<'static, u64, &'static [u8]> = TableDefinition::new("stream");
@@ -175,7 +175,7 @@ pub(crate) fn is_unfinished(name: &str) -> bool {
 #[derive(Debug, Clone)]
 pub(crate) struct SegmentOpener {
     pub(crate) disk: Arc<dyn Disk>,
-    pub(crate) stats: Arc<Stats>,
+    pub(crate) stats: Arc<StoreCounters>,
     pub(crate) len_max: u64,
     /// Salt of the store, which seals the rows.
     pub(crate) salt: u64,
@@ -185,7 +185,7 @@ pub(crate) struct SegmentOpener {
 #[derive(Debug)]
 pub(crate) struct Segment {
     pub(crate) about: SegmentHeader,
-    pub(crate) seal: Seal,
+    pub(crate) seal: RowSeal,
     file: SegmentFile,
     size: Arc<FileSize>,
 }
@@ -211,7 +211,7 @@ struct OpenMode {
 
 /// One commit's rows for the `stream` and `kept` tables, in ascending order.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Rows<'r> {
+pub(crate) struct CommitRows<'r> {
     pub(crate) stream: &'r [NumberedRow<'r>],
     pub(crate) kept: &'r [NumberedRow<'r>],
 }
@@ -225,12 +225,12 @@ pub(crate) struct ScanResult {
 }
 
 impl SegmentOpener {
-    pub(crate) fn new(disk: Arc<dyn Disk>, stats: Arc<Stats>, len_max: u64, salt: u64) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, stats: Arc<StoreCounters>, len_max: u64, salt: u64) -> Self {
         Self { disk, stats, len_max, salt, open_files: Arc::default() }
     }
 
-    pub(crate) fn seal(&self) -> Seal {
-        Seal::new(self.salt)
+    pub(crate) fn seal(&self) -> RowSeal {
+        RowSeal::new(self.salt)
     }
 
     /// Returns the maximum length of a segment whose snapshot has `parts` rows.
@@ -280,7 +280,7 @@ impl SegmentOpener {
         &self,
         about: SegmentHeader,
         snapshot: &[Vec<u8>],
-        rows: Rows<'_>,
+        rows: CommitRows<'_>,
         cache_bytes: usize,
     ) -> Result<(Segment, RowSizes), SegmentError> {
         assert_eq!(about.snapshot_rows() as usize, snapshot.len(), "a segment counts the parts of its snapshot");
@@ -349,7 +349,7 @@ impl SegmentOpener {
         let body = body.ok_or_else(|| SegmentError::Failed("segment header is corrupt".to_owned()))?;
         match SegmentHeader::decode(body) {
             Ok(Some(about)) => {
-                let seal = Seal::new(about.salt);
+                let seal = RowSeal::new(about.salt);
                 size.bound.store(self.bound(about.snapshot_rows()), Relaxed);
                 Ok(Segment { about, seal, file: SegmentFile::Open(database), size })
             }
@@ -369,7 +369,7 @@ impl Segment {
     fn unopened(about: SegmentHeader, file: SegmentFile, len: u64) -> Self {
         let size = Arc::new(FileSize::default());
         size.len.store(len, Relaxed);
-        Self { seal: Seal::new(about.salt), about, file, size }
+        Self { seal: RowSeal::new(about.salt), about, file, size }
     }
 
     /// Returns true if the file is corrupt and only exposes the rows that a scan found.
@@ -417,7 +417,7 @@ impl Segment {
         }
     }
 
-    fn begin(&self, snapshot: &[Vec<u8>], rows: Rows<'_>) -> Result<RowSizes, SegmentError> {
+    fn begin(&self, snapshot: &[Vec<u8>], rows: CommitRows<'_>) -> Result<RowSizes, SegmentError> {
         guarded(|| {
             let mut transaction = self.database()?.begin_write()?;
             transaction.set_quick_repair(true);
@@ -439,7 +439,7 @@ impl Segment {
     }
 
     /// Appends sealed rows in one durable commit.
-    pub(crate) fn append(&self, rows: Rows<'_>) -> Result<RowSizes, SegmentError> {
+    pub(crate) fn append(&self, rows: CommitRows<'_>) -> Result<RowSizes, SegmentError> {
         guarded(|| {
             let transaction = self.database()?.begin_write()?;
             let weight = self.put_rows(&transaction, rows)?;
@@ -459,7 +459,7 @@ impl Segment {
         })
     }
 
-    fn put_rows(&self, transaction: &WriteTransaction, rows: Rows<'_>) -> Result<RowSizes, RedbFailure> {
+    fn put_rows(&self, transaction: &WriteTransaction, rows: CommitRows<'_>) -> Result<RowSizes, RedbFailure> {
         let mut weight = RowSizes::default();
         if !rows.stream.is_empty() {
             let mut table = transaction.open_table(STREAM)?;

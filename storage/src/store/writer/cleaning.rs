@@ -2,9 +2,9 @@
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Instant};
 
-use super::stream::Stream;
+use super::stream::WriteStream;
 use crate::{
-    files::segment::{RecordTable, Rows, Segment, SegmentError},
+    files::segment::{CommitRows, RecordTable, Segment, SegmentError},
     format::{
         change::QueueId,
         cost::row_cost,
@@ -16,7 +16,7 @@ use crate::{
         SPARSE_SHARE,
     },
     state::{StoreState, is_wanted},
-    stats::{Cause, Stats},
+    stats::{Cause, StoreCounters},
 };
 
 /// The writer component that chooses a segment to clean and cleans it in steps.
@@ -28,7 +28,7 @@ pub(super) struct Cleaner {
     clean_failures: BTreeMap<u64, u32>,
     /// How many bytes the last cleaning that ran out of disk space needed to move, and when the resulting backoff ends.
     too_large_to_clean: Option<(u64, Instant)>,
-    /// The value of [`Stream::full_disk_errors`] at the last check.
+    /// The value of [`WriteStream::full_disk_errors`] at the last check.
     full_disk_errors: u64,
 }
 
@@ -45,7 +45,7 @@ impl Cleaner {
 
     /// Forgets removed segments. Abandons the cleaning if the disk has filled up, because the rest of the segment may
     /// not fit in the reserve.
-    pub(super) fn forget_obsolete(&mut self, stream: &Stream) {
+    pub(super) fn forget_obsolete(&mut self, stream: &WriteStream) {
         let has_disk_filled = self.full_disk_errors != stream.full_disk_errors;
         self.full_disk_errors = stream.full_disk_errors;
         self.cleaning.take_if(|cleaning| has_disk_filled || !stream.has_segment(cleaning.number));
@@ -62,7 +62,7 @@ impl Cleaner {
     ///
     /// A draining backlog empties one segment after another, and copying what remains of each would be wasteful.
     /// `can_evict` is false if compaction is the only way to free space.
-    pub(super) fn choose(&mut self, stream: &mut Stream, can_evict: bool) {
+    pub(super) fn choose(&mut self, stream: &mut WriteStream, can_evict: bool) {
         let spared = self.spared.take();
         if self.cleaning.is_some() {
             return;
@@ -85,7 +85,7 @@ impl Cleaner {
 
     /// Picks the segment to clean. Corrupt segments come first, so that later startups don't run into the corruption
     /// again, then oversized ones, then the emptiest.
-    fn pick_candidate(&self, stream: &Stream, numbers: &[u64], can_evict: bool) -> Option<CleaningCandidate> {
+    fn pick_candidate(&self, stream: &WriteStream, numbers: &[u64], can_evict: bool) -> Option<CleaningCandidate> {
         let room = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it uses.
         let room = if stream.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
@@ -123,7 +123,7 @@ impl Cleaner {
     }
 
     /// Performs one step of cleaning. Returns true if the segment is done.
-    pub(super) fn step(&mut self, stream: &mut Stream) -> bool {
+    pub(super) fn step(&mut self, stream: &mut WriteStream) -> bool {
         let Some(cleaning) = self.cleaning.take() else { return false };
         let number = cleaning.number;
         let segment = stream.shared.segments.read().get(&number).map(Arc::clone);
@@ -216,7 +216,7 @@ struct RecordToMove {
 
 /// Result of one cleaning step.
 #[derive(Debug)]
-struct Step {
+struct CleaningStep {
     moving: Vec<RecordToMove>,
     /// Number of corrupt rows, which can't be moved.
     damaged: u64,
@@ -236,7 +236,7 @@ impl CleaningProgress {
     }
 
     /// Returns the next live records, and where to continue, or `None` at the end.
-    fn next(&self, segment: &Segment, state: &StoreState) -> Result<Step, SegmentError> {
+    fn next(&self, segment: &Segment, state: &StoreState) -> Result<CleaningStep, SegmentError> {
         let mut moving: Vec<RecordToMove> = Vec::new();
         let mut damaged: u64 = 0;
         let mut bytes = 0;
@@ -281,7 +281,7 @@ impl CleaningProgress {
             None => None,
         };
         moving.retain(RecordToMove::is_whole);
-        Ok(Step { moving, damaged, next })
+        Ok(CleaningStep { moving, damaged, next })
     }
 
     /// Defers the last record to the next step if more of its rows may follow. Returns the sequence number at which the
@@ -293,7 +293,7 @@ impl CleaningProgress {
 }
 
 /// Moves records from the segment `from` to the active one, skipping any that an earlier attempt already moved.
-fn move_to_active(stream: &mut Stream, from: u64, records: &[RecordToMove]) -> Result<(), SegmentError> {
+fn move_to_active(stream: &mut WriteStream, from: u64, records: &[RecordToMove]) -> Result<(), SegmentError> {
     let mut moving: Vec<(&RecordToMove, Vec<(QueueId, u64)>)> = Vec::new();
     let mut rows: Vec<NumberedRow<'_>> = Vec::new();
     for record in records {
@@ -309,7 +309,7 @@ fn move_to_active(stream: &mut Stream, from: u64, records: &[RecordToMove]) -> R
         return Ok(());
     }
     let cost: u64 = rows.iter().map(|(_, row)| row_cost(row.len())).sum();
-    let rows = Rows { stream: &[], kept: &rows };
+    let rows = CommitRows { stream: &[], kept: &rows };
     stream.shared.stats.set_cause(Cause::Cleaning);
     if stream.stream_bytes() + cost > stream.early_rotation_bytes() {
         stream.start_next_segment()?;
@@ -329,7 +329,7 @@ fn move_to_active(stream: &mut Stream, from: u64, records: &[RecordToMove]) -> R
     stream.has_unconfirmed_commit = true;
     for (record, held) in moving {
         stream.ledger.write(stream.active_number, record.sequence, record.len, &held);
-        Stats::add(&stream.shared.stats.cleaned_bytes, u64::from(record.len));
+        StoreCounters::add(&stream.shared.stats.cleaned_bytes, u64::from(record.len));
     }
     Ok(())
 }

@@ -1,11 +1,11 @@
 //! The writer: a step function that commits drafts and maintains the store.
 //!
-//! The [`Writer`] decides what to do next. The [`Stream`] writes commits to disk and recovers from failures. Four tasks
-//! work on the stream between commits: the [`Cleaner`], the [`Evictor`], the [`Repairer`] (after corruption), and the
-//! [`Scrubber`].
+//! The [`Writer`] decides what to do next. The [`WriteStream`] writes commits to disk and recovers from failures. Four
+//! tasks work on the stream between commits: the [`Cleaner`], the [`Evictor`], the [`Repairer`] (after corruption), and
+//! the [`Scrubber`].
 
 mod cleaning;
-mod eviction;
+mod evictor;
 mod repair;
 mod scrub;
 mod selection;
@@ -20,22 +20,22 @@ use std::{
 
 use self::{
     cleaning::Cleaner,
-    eviction::Evictor,
+    evictor::Evictor,
     repair::{Diagnosis, Repairer},
     scrub::Scrubber,
-    stream::Stream,
+    stream::WriteStream,
 };
 use super::{
     error::DiskError,
-    shared::{Health, SharedState},
-    steps::Step,
+    shared::{SharedState, StoreHealth},
+    steps::StepOutcome,
 };
 use crate::{
     commit::{
         deferred::DeferredChanges,
-        delay::{CommitDelay, Waiting},
+        delay::{CommitDelay, PendingLoad},
         draft::Draft,
-        pending::{PendingDrafts, Plan},
+        pending::{CommitAction, PendingDrafts},
         prepared::PreparedCommit,
         split,
     },
@@ -49,14 +49,14 @@ use crate::{
         SEGMENTS_RESERVED, URGENT_CLEAN_PACE, WALK_BYTES,
     },
     recover::RecoveredStore,
-    stats::{Cause, Stats, forecast::Forecast, wear::WearMeter},
+    stats::{Cause, StoreCounters, forecast::Forecast, wear::WearMeter},
 };
 
 /// Commits a store's drafts. [`Store::open`](crate::Store::open) runs its steps on a separate thread.
 ///
 /// Dropping the writer rejects all unwritten drafts, as if the process had exited.
 pub struct Writer {
-    stream: Stream,
+    stream: WriteStream,
     cleaner: Cleaner,
     evictor: Evictor,
     repairer: Repairer,
@@ -87,9 +87,9 @@ pub struct Writer {
 }
 
 /// Work from another thread that the writer runs between commits.
-pub(crate) struct Job(pub(crate) Box<dyn FnOnce(&mut Stream) + Send>);
+pub(crate) struct WriterJob(pub(crate) Box<dyn FnOnce(&mut WriteStream) + Send>);
 
-impl std::fmt::Debug for Job {
+impl std::fmt::Debug for WriterJob {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Job")
     }
@@ -97,10 +97,10 @@ impl std::fmt::Debug for Job {
 
 /// The writer's next task.
 enum WriterTask {
-    Commit(Group),
+    Commit(CommitGroup),
     /// Sync the unawaited commits.
     Sync,
-    Jobs(Vec<Job>),
+    Jobs(Vec<WriterJob>),
     Idle,
     Clean,
     Evict,
@@ -116,7 +116,7 @@ enum WriterTask {
 }
 
 /// Drafts that are committed together.
-struct Group {
+struct CommitGroup {
     drafts: Vec<Draft>,
     /// Number of the last draft.
     last: u64,
@@ -139,7 +139,7 @@ impl Writer {
         now: Instant,
     ) -> Self {
         let budget_bytes = shared.options.load().daily_write_budget_bytes;
-        let stream = Stream::new(shared, recovered, now);
+        let stream = WriteStream::new(shared, recovered, now);
         let wear_meter = WearMeter::new(budget_bytes, stream.shared.stats.written_bytes(), now);
         let mut writer = Self {
             stream,
@@ -167,8 +167,8 @@ impl Writer {
     }
 
     /// Performs the next piece of work, which may block on the disk. `now` must not go backward. `waker` is woken when
-    /// a step that returned [`Step::Wait`] must be rerun early, and must be the same for every step.
-    pub fn step(&mut self, now: Instant, waker: &Waker) -> Step {
+    /// a step that returned [`StepOutcome::Wait`] must be rerun early, and must be the same for every step.
+    pub fn step(&mut self, now: Instant, waker: &Waker) -> StepOutcome {
         if self.is_recovering {
             self.stream.postpone_attempts(now - self.stream.now);
         }
@@ -188,7 +188,7 @@ impl Writer {
         match work {
             WriterTask::Commit(group) => self.group(group),
             WriterTask::Sync => self.sync_unawaited(),
-            WriterTask::Jobs(jobs) => jobs.into_iter().for_each(|Job(run)| run(&mut self.stream)),
+            WriterTask::Jobs(jobs) => jobs.into_iter().for_each(|WriterJob(run)| run(&mut self.stream)),
             WriterTask::Idle => self.confirm_when_idle(),
             WriterTask::Clean => self.clean(),
             WriterTask::Evict => self.evict(),
@@ -199,13 +199,13 @@ impl Writer {
             WriterTask::Summarize => self.scrubber.summarize(&mut self.stream, &self.cleaner),
             WriterTask::Retry => self.retry_after_failure(),
             WriterTask::Tend => self.manage_space(),
-            WriterTask::Wait(until) => return Step::Wait(until),
+            WriterTask::Wait(until) => return StepOutcome::Wait(until),
             WriterTask::Stop => {
                 self.close_cleanly();
-                return Step::Stopped;
+                return StepOutcome::Stopped;
             }
         }
-        Step::Again
+        StepOutcome::Again
     }
 
     fn next_work(&mut self, waker: &Waker) -> WriterTask {
@@ -242,12 +242,16 @@ impl Writer {
             }
         }
         match self.plan(&mut pending, waker) {
-            Some(Plan::Wait(at)) => wait_for(at),
-            Some(plan @ (Plan::Write(count) | Plan::Sync(count))) => {
+            Some(CommitAction::Wait(at)) => wait_for(at),
+            Some(plan @ (CommitAction::Write(count) | CommitAction::Sync(count))) => {
                 let (drafts, last) = pending.take(count);
                 shared.pending_bytes.store(pending.bytes as u64, Ordering::Relaxed);
                 pending.waker = None;
-                return WriterTask::Commit(Group { drafts, last, must_sync: matches!(plan, Plan::Sync(_)) });
+                return WriterTask::Commit(CommitGroup {
+                    drafts,
+                    last,
+                    must_sync: matches!(plan, CommitAction::Sync(_)),
+                });
             }
             None if pending.is_closed => return WriterTask::Stop,
             None if self.repairer.is_searching() => return WriterTask::Repair,
@@ -263,10 +267,10 @@ impl Writer {
     }
 
     /// Plans the next commit. A sync waits briefly for more messages if such delays have been paying off.
-    fn plan(&mut self, pending: &mut PendingDrafts, waker: &Waker) -> Option<Plan> {
+    fn plan(&mut self, pending: &mut PendingDrafts, waker: &Waker) -> Option<CommitAction> {
         if let Some(until) = self.delayed_until {
             if pending.messages < pending.wake_at && self.stream.now < until && !pending.is_closed {
-                return Some(Plan::Wait(until));
+                return Some(CommitAction::Wait(until));
             }
             self.commit_delay.learn(pending.messages);
         }
@@ -274,19 +278,19 @@ impl Writer {
         pending.wake_at = 0;
         let gather = |patience, messages| self.stream.shared.gather_time(patience, messages);
         let plan = pending.plan(self.stream.now, waker, self.stream.shared.options.load().delivery_wait, gather)?;
-        if was_delayed || !matches!(plan, Plan::Sync(_)) {
+        if was_delayed || !matches!(plan, CommitAction::Sync(_)) {
             return Some(plan);
         }
-        let waiting = Waiting { messages: pending.messages, bytes: pending.bytes };
+        let waiting = PendingLoad { messages: pending.messages, bytes: pending.bytes };
         let Some(delay) = self.commit_delay.plan(waiting, self.on_their_way, self.last_commit) else {
             return Some(plan);
         };
         pending.wake_at = delay.messages;
         self.delayed_until = Some(self.stream.now + delay.patience);
-        self.delayed_until.map(Plan::Wait)
+        self.delayed_until.map(CommitAction::Wait)
     }
 
-    fn group(&mut self, Group { drafts, last, must_sync }: Group) {
+    fn group(&mut self, CommitGroup { drafts, last, must_sync }: CommitGroup) {
         let mut is_durable = true;
         let mut spent = Vec::new();
         let answered: usize = drafts.iter().map(|draft| draft.entries.len()).sum();
@@ -355,7 +359,7 @@ impl Writer {
         }
         let mut prepared =
             PreparedCommit::new(drafts, self.stream.next_sequence, self.stream.seal, &mut self.stream.state);
-        Stats::add(&self.stream.shared.stats.skipped, prepared.skipped);
+        StoreCounters::add(&self.stream.shared.stats.skipped, prepared.skipped);
         let messages = prepared.messages();
         let has_rows = !prepared.is_empty();
         self.stream.shared.stats.set_cause(match (must_sync, messages) {
@@ -368,9 +372,9 @@ impl Writer {
             Ok(()) => {
                 prepared.finish(self.stream.active_number, &mut self.stream.ledger, &mut self.stream.state);
                 self.stream.mirror.add(&prepared, need, self.stream.now);
-                Stats::add(&self.stream.shared.stats.commits, u64::from(has_rows));
-                Stats::add(&self.stream.shared.stats.messages, messages);
-                Stats::add(&self.stream.shared.stats.payload_bytes, prepared.payload_bytes);
+                StoreCounters::add(&self.stream.shared.stats.commits, u64::from(has_rows));
+                StoreCounters::add(&self.stream.shared.stats.messages, messages);
+                StoreCounters::add(&self.stream.shared.stats.payload_bytes, prepared.payload_bytes);
                 if self.stream.retry_at.is_some() && !self.stream.is_ahead {
                     self.stream.recover();
                 }
@@ -382,7 +386,7 @@ impl Writer {
                 } else {
                     tracing::debug!(%error, "commit failed; deferring changes to the next commit");
                 }
-                Stats::add(&self.stream.shared.stats.failed_commits, 1);
+                StoreCounters::add(&self.stream.shared.stats.failed_commits, 1);
                 prepared.withdraw(&mut self.stream.ledger);
                 self.stream.fail(&error);
                 (PreparedCommit::empty(self.stream.next_sequence), false)
@@ -603,7 +607,7 @@ impl Drop for Writer {
             let error = DiskError::Failed("storage writer panicked".to_owned());
             self.stream.shared.close_error.get_or_init(|| error.clone());
             self.stream.shared.set_error(error);
-            self.stream.shared.set_health(Health::DiskFailed);
+            self.stream.shared.set_health(StoreHealth::DiskFailed);
         }
         self.stream.shared.stop();
     }

@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use super::stream::Stream;
+use super::stream::WriteStream;
 use crate::{
     files::{
         identity,
@@ -19,7 +19,7 @@ use crate::{
         salvage::SalvageScan,
         segment::{Segment, name_of},
     },
-    stats::Stats,
+    stats::StoreCounters,
 };
 
 /// The writer component that scans corrupt segments for intact rows, one segment at a time.
@@ -46,12 +46,12 @@ impl Repairer {
     }
 
     /// Cancels the scan if its segment was removed.
-    pub(super) fn forget_obsolete(&mut self, stream: &Stream) {
+    pub(super) fn forget_obsolete(&mut self, stream: &WriteStream) {
         self.repair.take_if(|(number, _)| !stream.has_segment(*number));
     }
 
     /// Starts repairing a broken segment if it is corrupt.
-    pub(super) fn begin(&mut self, stream: &mut Stream, number: u64) -> Diagnosis {
+    pub(super) fn begin(&mut self, stream: &mut WriteStream, number: u64) -> Diagnosis {
         if self.repair.as_ref().is_some_and(|(searched, _)| *searched == number) {
             return Diagnosis::Damaged;
         }
@@ -82,7 +82,7 @@ impl Repairer {
     }
 
     /// Performs one step of the scan. Returns the segment number once its intact rows are readable.
-    pub(super) fn step(&mut self, stream: &mut Stream) -> Option<u64> {
+    pub(super) fn step(&mut self, stream: &mut WriteStream) -> Option<u64> {
         let (number, mut search) = self.repair.take()?;
         let is_corrupt = stream.shared.symptoms.lock().get(&number).is_some_and(|symptoms| symptoms.is_corrupt);
         let is_conclusive = match search.step() {
@@ -110,14 +110,14 @@ impl Repairer {
 }
 
 /// Returns true if the segment is missing from the directory, and the directory isn't just an empty mount point.
-fn is_file_gone(stream: &Stream, number: u64) -> bool {
+fn is_file_gone(stream: &WriteStream, number: u64) -> bool {
     let names = stream.opener.disk.list().unwrap_or_default();
     names.iter().any(|name| name == identity::NAME) && !names.contains(&name_of(number))
 }
 
 /// Returns true if the disk can open a file and make a write durable. A read would prove nothing, because the kernel
 /// may serve it from its cache.
-fn is_disk_responsive(stream: &mut Stream) -> bool {
+fn is_disk_responsive(stream: &mut WriteStream) -> bool {
     if stream.opener.disk.open(identity::NAME, false).is_err() {
         return false;
     }
@@ -125,7 +125,7 @@ fn is_disk_responsive(stream: &mut Stream) -> bool {
 }
 
 /// Starts a new segment, whose snapshot replaces the state in the corrupt one. Returns false on failure.
-fn rotate_from_corrupt(stream: &mut Stream) -> bool {
+fn rotate_from_corrupt(stream: &mut WriteStream) -> bool {
     stream.is_doubtful = true;
     if stream.retry_at.is_some() {
         return false; // the next attempt to write begins a segment
@@ -134,7 +134,7 @@ fn rotate_from_corrupt(stream: &mut Stream) -> bool {
 }
 
 /// Makes a corrupt segment's intact rows available to readers.
-fn install_salvaged_index(stream: &mut Stream, number: u64, index: RowIndex) {
+fn install_salvaged_index(stream: &mut WriteStream, number: u64, index: RowIndex) {
     let file = name_of(number);
     tracing::error!(file, hint = "replace the disk", "store file is corrupt; salvaging intact records");
     let about = stream.about(number, stream.ledger.range(number).start, None);
@@ -146,6 +146,6 @@ fn install_salvaged_index(stream: &mut Stream, number: u64, index: RowIndex) {
     stream.remove_summary(number);
     // A disk that corrupted one file may have corrupted this one too.
     stream.mirror.renew(stream.now);
-    Stats::add(&stream.shared.stats.damaged_files, 1);
+    StoreCounters::add(&stream.shared.stats.damaged_files, 1);
     stream.shared.call();
 }

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{cleaning::Cleaner, stream::Stream, walk::SegmentWalk};
+use super::{cleaning::Cleaner, stream::WriteStream, walk::SegmentWalk};
 use crate::{
     disk,
     files::{
@@ -44,7 +44,7 @@ impl Scrubber {
 
     /// Starts walking the oldest segment that has no summary. Sparse segments are skipped, because they are about to be
     /// cleaned.
-    pub(super) fn choose_summary(&mut self, stream: &Stream, cleaner: &Cleaner) {
+    pub(super) fn choose_summary(&mut self, stream: &WriteStream, cleaner: &Cleaner) {
         if self.meta_reader.is_none() || self.summarizing.is_some() {
             return;
         }
@@ -59,7 +59,7 @@ impl Scrubber {
     }
 
     /// Performs one step of the summarizing walk, if there is one.
-    pub(super) fn summarize(&mut self, stream: &mut Stream, cleaner: &Cleaner) {
+    pub(super) fn summarize(&mut self, stream: &mut WriteStream, cleaner: &Cleaner) {
         let Some(pass) = self.summarizing.take() else { return };
         let segment = stream.shared.segments.read().get(&pass.walk.number).map(Arc::clone);
         if let Some(segment) = segment {
@@ -69,7 +69,7 @@ impl Scrubber {
     }
 
     /// Performs one step of the scrub. Returns true at the end of a segment.
-    pub(super) fn scrub(&mut self, stream: &mut Stream, cleaner: &Cleaner) -> bool {
+    pub(super) fn scrub(&mut self, stream: &mut WriteStream, cleaner: &Cleaner) -> bool {
         let next =
             stream.shared.segments.read().range(self.scrub.number..).next().map(|(_, segment)| Arc::clone(segment));
         let Some(segment) = next else {
@@ -91,7 +91,7 @@ impl Scrubber {
         }
     }
 
-    fn begin_pass(&self, stream: &Stream, segment: &Segment) -> ScrubPass {
+    fn begin_pass(&self, stream: &WriteStream, segment: &Segment) -> ScrubPass {
         let number = segment.about.number;
         let summarizer = || Summarizer::new(segment, stream.ledger.weight_of(number), self.meta_reader);
         ScrubPass { walk: SegmentWalk::new(number), summarizer: (number != stream.active_number).then(summarizer) }
@@ -119,7 +119,7 @@ struct ScrubRound {
 
 impl ScrubPass {
     /// Verifies the next rows. Returns the pass unless it has finished.
-    fn step(mut self, stream: &mut Stream, cleaner: &Cleaner, segment: &Segment) -> Option<Self> {
+    fn step(mut self, stream: &mut WriteStream, cleaner: &Cleaner, segment: &Segment) -> Option<Self> {
         let number = self.walk.number;
         let stepped = self.walk.step(segment, |record| {
             if let Some(summarizer) = &mut self.summarizer {
@@ -166,7 +166,7 @@ impl ScrubRound {
 }
 
 /// Returns true if the segment's records aren't about to be moved and the disk is healthy.
-fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool {
+fn may_summarize(stream: &WriteStream, cleaner: &Cleaner, segment: &Segment) -> bool {
     let number = segment.about.number;
     let is_leaving = stream.suspects.contains_key(&number) || cleaner.segment() == Some(number);
     let is_disk_well = !stream.is_ahead && !stream.is_doubtful && !stream.reserve.lacks_room();
@@ -174,7 +174,7 @@ fn may_summarize(stream: &Stream, cleaner: &Cleaner, segment: &Segment) -> bool 
 }
 
 /// Updates a segment's statistics, and writes its summary if that is worthwhile.
-fn finish_summary(stream: &mut Stream, cleaner: &Cleaner, segment: &Segment, summarizer: Summarizer) {
+fn finish_summary(stream: &mut WriteStream, cleaner: &Cleaner, segment: &Segment, summarizer: Summarizer) {
     let number = segment.about.number;
     stream.ledger.recount(number, summarizer.live);
     let (usage, encoded) = summarizer.finish(segment, stream.ledger.weight_of(number));

@@ -9,14 +9,14 @@ use std::{
     sync::Arc,
 };
 
-use super::{stream::Stream, walk::SegmentWalk};
+use super::{stream::WriteStream, walk::SegmentWalk};
 use crate::{
     files::{
         run::{MetaReader, latest},
         segment::Segment,
         usage::{SegmentUsage, UsageCounter, UserHash, hash_user},
     },
-    format::{change::QueueId, message::Record},
+    format::{change::QueueId, message::StoredRecord},
     limits::EVICTABLE_SHARE_MIN,
     state::ledger::{Extent, LiveTotals, Positions},
     store::eviction::{EvictionTerms, Holder, Victims},
@@ -26,14 +26,14 @@ use crate::{
 #[derive(Debug, Default)]
 pub(super) struct SparedMessages {
     /// Users whose messages were evicted.
-    large: LargeUsers,
+    large: EvictedUsers,
     /// Positions at which those users have no evictable messages.
     examined: Positions,
 }
 
 /// The users whose messages are evicted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-enum LargeUsers {
+enum EvictedUsers {
     #[default]
     All,
     These(BTreeSet<UserHash>),
@@ -60,7 +60,7 @@ pub(super) struct VictimSelection {
     tier: usize,
     /// The size in bytes at which a user counts as large.
     large_bytes: u64,
-    large: LargeUsers,
+    large: EvictedUsers,
     /// True once the messages spared by earlier selections are being reexamined.
     is_thorough: bool,
     /// Segments that have been read for expired messages.
@@ -88,9 +88,9 @@ struct SegmentVisit {
     usage: UsageCounter,
 }
 
-impl LargeUsers {
+impl EvictedUsers {
     /// Returns the users who may have `bytes_min` or more.
-    fn with_at_least(bytes_min: u64, stream: &Stream) -> Self {
+    fn with_at_least(bytes_min: u64, stream: &WriteStream) -> Self {
         let unlisted_bytes: u64 = stream.usages.values().map(|usage| usage.unlisted_bytes_max).sum();
         if unlisted_bytes >= bytes_min {
             return Self::All;
@@ -120,7 +120,7 @@ impl LargeUsers {
 
 impl Recount {
     /// Updates the statistics once the victims have been removed.
-    pub(super) fn apply(self, stream: &mut Stream) {
+    pub(super) fn apply(self, stream: &mut WriteStream) {
         if stream.has_segment(self.number) {
             stream.ledger.recount(self.number, self.live);
             stream.usages.insert(self.number, self.usage);
@@ -129,7 +129,7 @@ impl Recount {
 }
 
 impl VictimSelection {
-    pub(super) fn new(stream: &Stream, terms: &EvictionTerms, meta_reader: Option<MetaReader>) -> Self {
+    pub(super) fn new(stream: &WriteStream, terms: &EvictionTerms, meta_reader: Option<MetaReader>) -> Self {
         let bytes_by_queue = stream.ledger.bytes_by_queue();
         // If unevictable messages fill the disk, evicting the few others wouldn't free enough space.
         let evictable_bytes: u64 = terms.holders.iter().filter_map(|holder| bytes_by_queue.get(&holder.queue)).sum();
@@ -148,7 +148,7 @@ impl VictimSelection {
             tiers,
             tier: 0,
             large_bytes,
-            large: LargeUsers::with_at_least(large_bytes, stream),
+            large: EvictedUsers::with_at_least(large_bytes, stream),
             is_thorough: false,
             swept: BTreeSet::new(),
             visit: None,
@@ -159,7 +159,7 @@ impl VictimSelection {
     }
 
     /// Reads some records, or chooses the next segment. Returns true when the selection is complete.
-    pub(super) fn step(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
+    pub(super) fn step(&mut self, stream: &WriteStream, spared: &mut SparedMessages) -> bool {
         let Some((mut walk, mut visit)) = self.visit.take() else {
             return self.missing_bytes == 0 || !self.choose_segment(stream, spared);
         };
@@ -187,7 +187,7 @@ impl VictimSelection {
     }
 
     /// Starts the next visit, or widens the set of eligible victims. Returns false if there is nothing left to try.
-    fn choose_segment(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
+    fn choose_segment(&mut self, stream: &WriteStream, spared: &mut SparedMessages) -> bool {
         let is_stale = |(number, usage): &(&u64, &SegmentUsage)| {
             usage.stale_after_steady_ms < self.now_steady_ms && !self.swept.contains(number)
         };
@@ -211,24 +211,24 @@ impl VictimSelection {
     }
 
     /// Extends eligibility to smaller queues, and then to smaller users. Returns false if all have been tried.
-    fn widen(&mut self, stream: &Stream, spared: &mut SparedMessages) -> bool {
+    fn widen(&mut self, stream: &WriteStream, spared: &mut SparedMessages) -> bool {
         if self.tiers.values().any(|tier| *tier > self.tier) {
             self.tier += 1;
             return true;
         }
         self.tier = 0;
-        if self.large == LargeUsers::All {
+        if self.large == EvictedUsers::All {
             // A spared message may have been leased, or shared with a queue that has consumed it since.
             spared.examined.clear();
             return !std::mem::replace(&mut self.is_thorough, true) && self.recounts.is_empty();
         }
         self.large_bytes /= 2;
-        self.large = LargeUsers::with_at_least(self.large_bytes, stream);
+        self.large = EvictedUsers::with_at_least(self.large_bytes, stream);
         true
     }
 
     /// Returns a visit to the sealed segment with the oldest eligible messages.
-    fn oldest_candidates(&self, stream: &Stream, spared: &SparedMessages) -> Option<SegmentVisit> {
+    fn oldest_candidates(&self, stream: &WriteStream, spared: &SparedMessages) -> Option<SegmentVisit> {
         let may_have_victims = |number: u64| stream.usages.get(&number).is_none_or(|usage| self.large.may_be_in(usage));
         let sealed = stream.ledger.segments().filter(|number| *number != stream.active_number);
         let segments: BTreeSet<u64> = sealed.filter(|number| may_have_victims(*number)).collect();
@@ -255,7 +255,7 @@ impl VictimSelection {
     }
 
     /// Decides whether to evict each of a record's destinations.
-    fn examine(&mut self, stream: &Stream, visit: &mut SegmentVisit, record: &Record<'_>) {
+    fn examine(&mut self, stream: &WriteStream, visit: &mut SegmentVisit, record: &StoredRecord<'_>) {
         let mut candidates = Vec::new();
         let mut others = 0;
         let mut is_pinned = false;
@@ -295,7 +295,7 @@ impl VictimSelection {
         }
     }
 
-    fn end_visit(&mut self, stream: &Stream, segment: &Segment, visit: SegmentVisit, spared: &mut SparedMessages) {
+    fn end_visit(&mut self, stream: &WriteStream, segment: &Segment, visit: SegmentVisit, spared: &mut SparedMessages) {
         let SegmentVisit { number, examined, quota_bytes, shared_bytes, survivors, usage, .. } = visit;
         if quota_bytes > 0 {
             for (queue, positions) in examined {
@@ -320,7 +320,7 @@ impl VictimSelection {
 }
 
 impl SegmentVisit {
-    fn new(stream: &Stream, number: u64) -> Self {
+    fn new(stream: &WriteStream, number: u64) -> Self {
         let weight = stream.ledger.weight_of(number);
         // A segment created under a larger budget may hold more than needs to be evicted.
         let is_oversized = stream.shared.segments.read().get(&number).is_some_and(|file| stream.is_oversized(file));
@@ -342,7 +342,7 @@ impl SegmentVisit {
 
 /// Returns a queue's extents that haven't been fully examined, each with the end of the preceding extent.
 fn unexamined<'s>(
-    stream: &'s Stream,
+    stream: &'s WriteStream,
     spared: &'s SparedMessages,
     queue: QueueId,
 ) -> impl Iterator<Item = (u64, &'s Extent)> {
@@ -360,7 +360,7 @@ fn has(positions: &Positions, queue: QueueId, position: u64) -> bool {
     positions.get(&queue).is_some_and(|positions| positions.contains(position))
 }
 
-fn bytes_by_user(stream: &Stream) -> BTreeMap<UserHash, u64> {
+fn bytes_by_user(stream: &WriteStream) -> BTreeMap<UserHash, u64> {
     let mut totals = BTreeMap::new();
     for (user, bytes) in stream.usages.values().flat_map(|usage| &usage.users) {
         *totals.entry(*user).or_default() += bytes;

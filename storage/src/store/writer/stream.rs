@@ -20,7 +20,7 @@ use crate::{
         mirror::Mirror,
         queue_index::IndexDirectory,
         reserve::Reserve,
-        segment::{Rows, Segment, SegmentError, SegmentHeader, SegmentOpener, name_of, room_of, snapshot_bytes},
+        segment::{CommitRows, Segment, SegmentError, SegmentHeader, SegmentOpener, name_of, room_of, snapshot_bytes},
         summary,
         usage::SegmentUsage,
     },
@@ -28,7 +28,7 @@ use crate::{
         block::RowSizes,
         cost::{row_cost, scaled},
         message,
-        record::{NumberedRow, RowKind, Seal},
+        record::{NumberedRow, RowKind, RowSeal},
     },
     limits::{
         ACTIVE_CACHE_BYTES, CHECKPOINT_BYTES, GARBAGE_SHARE, JOURNAL_COMMIT_BYTES_MAX, RESERVE_SHARE_BYTES,
@@ -40,7 +40,7 @@ use crate::{
     store::{
         error::DiskError,
         image_hold::ImageHold,
-        shared::{Health, SharedState},
+        shared::{SharedState, StoreHealth},
     },
 };
 
@@ -59,13 +59,13 @@ const NO_ROOM: &str = "backup aborted to free disk space held by segments that i
                        faster connection, retry when there is less traffic, or raise the disk limit)";
 
 /// The writer's view of a running store's files.
-pub(crate) struct Stream {
+pub(crate) struct WriteStream {
     /// Time of the current step.
     pub(crate) now: Instant,
     pub(crate) journal: Journal,
     pub(crate) shared: Arc<SharedState>,
     pub(crate) opener: SegmentOpener,
-    pub(crate) seal: Seal,
+    pub(crate) seal: RowSeal,
     /// The active segment, or `None` while its file can't be opened.
     pub(super) active: Option<Arc<Segment>>,
     pub(super) active_number: u64,
@@ -121,7 +121,7 @@ pub(crate) struct Stream {
     pub(super) full_disk_errors: u64,
 }
 
-impl Stream {
+impl WriteStream {
     /// # Panics
     /// Panics if `recovered` has no segment. Recovery always returns one.
     pub(super) fn new(shared: Arc<SharedState>, recovered: RecoveredStore, now: Instant) -> Self {
@@ -190,7 +190,7 @@ impl Stream {
 
 /// Writing commits. A small one goes to the journal. A large one goes to a segment, along with the journal rows that
 /// are still needed.
-impl Stream {
+impl WriteStream {
     /// Writes a commit. If `must_sync` is set, it and all earlier commits are durable afterward.
     pub(super) fn write(&mut self, prepared: &mut PreparedCommit, must_sync: bool) -> Result<(), SegmentError> {
         assert_eq!(prepared.first, self.next_sequence, "each commit follows the one before it");
@@ -322,7 +322,7 @@ impl Stream {
         let needed = needed(&tail, &self.state, true).filter(|(sequence, _)| Some(*sequence) > present);
         let stream: Vec<_> = needed.chain(prepared.rows()).collect();
         self.add_to_index(self.active_number, &stream);
-        active.append(Rows { stream: &stream, kept: &[] })
+        active.append(CommitRows { stream: &stream, kept: &[] })
     }
 
     /// Adds the records in ascending `rows` to a segment's index. A failed write leaves spurious entries behind.
@@ -365,7 +365,7 @@ impl Stream {
         // Startup reapplies the deltas on top of the snapshot. They would undo the changes of a later, failed commit,
         // which exist only in the snapshot.
         let stream: Vec<_> = needed(&tail, &self.state, !self.is_ahead).chain(prepared.rows()).collect();
-        let made = self.opener.make(about, &snapshot, Rows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
+        let made = self.opener.make(about, &snapshot, CommitRows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
         self.is_superseded |= matches!(made, Err(SegmentError::Unsure(_)));
         let (segment, weight) = made?;
         self.add_to_index(number, &stream);
@@ -479,7 +479,7 @@ impl Stream {
 }
 
 /// Capacity of the active segment.
-impl Stream {
+impl WriteStream {
     /// Returns an upper bound on the segment space that a checkpoint would use, in bytes.
     fn journal_cost(&self) -> u64 {
         self.ledger.journaled_cost() + self.journal.deltas_cost
@@ -527,7 +527,7 @@ impl Stream {
 }
 
 /// The disk budget and its high watermark.
-impl Stream {
+impl WriteStream {
     /// Withdraws messages that don't fit in the budget, before anything is written. Changes are kept, because they may
     /// free space.
     pub(super) fn refuse(&mut self, drafts: &mut [Draft]) -> bool {
@@ -706,7 +706,7 @@ impl Stream {
 }
 
 /// Removing segments.
-impl Stream {
+impl WriteStream {
     /// Removes all segments that have no live records.
     pub(super) fn remove_dead_segments(&mut self) {
         let segments = self.shared.segments.read();
@@ -831,7 +831,7 @@ impl Stream {
 }
 
 /// Handling disk failures by reopening files and retrying until the disk is writable.
-impl Stream {
+impl WriteStream {
     pub(super) fn fail(&mut self, error: &SegmentError) {
         self.is_ahead = true;
         self.mirror.renew(self.now);
@@ -847,13 +847,13 @@ impl Stream {
         self.retry_at = Some(self.now + RETRY_PAUSE);
         self.shared.set_error(DiskError::of(error));
         self.shared.set_health(match error {
-            SegmentError::DiskFull if was_given_up => Health::ReserveUsedUp,
-            SegmentError::DiskFull => Health::DiskFull,
-            SegmentError::Bound => Health::BudgetUsedUp,
+            SegmentError::DiskFull if was_given_up => StoreHealth::ReserveUsedUp,
+            SegmentError::DiskFull => StoreHealth::DiskFull,
+            SegmentError::Bound => StoreHealth::BudgetUsedUp,
             SegmentError::UnknownFormat { .. }
             | SegmentError::Unsure(_)
             | SegmentError::Io(_)
-            | SegmentError::Failed(_) => Health::DiskFailed,
+            | SegmentError::Failed(_) => StoreHealth::DiskFailed,
         });
     }
 
@@ -878,9 +878,9 @@ impl Stream {
             && self.stream_bytes() > self.rotate_at() / 6 * 5
             && !self.is_making_room();
         self.shared.set_health(match (self.reserve.lacks_room(), is_used_up) {
-            (true, _) => Health::DiskFull,
-            (false, true) => Health::BudgetUsedUp,
-            (false, false) => Health::Well,
+            (true, _) => StoreHealth::DiskFull,
+            (false, true) => StoreHealth::BudgetUsedUp,
+            (false, false) => StoreHealth::Well,
         });
     }
 

@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use crate::{
     files::segment::{RecordTable, Segment, SegmentError},
-    format::message::{Record, RecordAssembler},
+    format::message::{RecordAssembler, StoredRecord},
     limits::WALK_BYTES,
 };
 
@@ -25,7 +25,11 @@ impl SegmentWalk {
 
     /// Verifies the next rows and passes their records to `take`. Returns true at the end of the segment. The walk
     /// cannot continue after an error.
-    pub(super) fn step(&mut self, segment: &Segment, mut take: impl FnMut(Record<'_>)) -> Result<bool, SegmentError> {
+    pub(super) fn step(
+        &mut self,
+        segment: &Segment,
+        mut take: impl FnMut(StoredRecord<'_>),
+    ) -> Result<bool, SegmentError> {
         // The first open reads the whole file at once, so prefetch it to keep commits from waiting on a slow card.
         let prefetch_end = segment.len().min(self.prefetched_bytes + WALK_BYTES as u64);
         if segment.prefetch(self.prefetched_bytes..prefetch_end) {
@@ -48,7 +52,11 @@ impl SegmentWalk {
     }
 
     /// Verifies some of a table's rows. Returns the key to continue from, or `None` at the end.
-    fn verify(&mut self, segment: &Segment, mut take: impl FnMut(Record<'_>)) -> Result<Option<u64>, SegmentError> {
+    fn verify(
+        &mut self,
+        segment: &Segment,
+        mut take: impl FnMut(StoredRecord<'_>),
+    ) -> Result<Option<u64>, SegmentError> {
         let mut bytes = 0;
         let mut is_intact = true;
         let scanned = segment.scan(self.part, self.from..u64::MAX, |sequence, row| {

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        self, AckKind, Decoded, Role, Rules, encode_ack,
+        self, AckKind, DecodeOptions, Decoded, EndpointRole, encode_ack,
         packet::{ConnAck, Packet},
         properties::{PropertiesBuf, Property},
     },
@@ -127,7 +127,7 @@ impl RemoteInner {
                 writer.write_all(&answers)
             })
         });
-        let mut rules = Rules { role: Role::Server, version: None, max_packet_size: PACKET_BYTES_MAX };
+        let mut rules = DecodeOptions { role: EndpointRole::Server, version: None, max_packet_size: PACKET_BYTES_MAX };
         let mut chunk = vec![0; READ_BYTES];
         let mut input = Vec::new();
         while let read @ 1.. = stream.read(&mut chunk)? {
@@ -148,7 +148,13 @@ impl RemoteInner {
 
 impl Arrivals {
     /// Responds to all complete packets and returns the number of bytes consumed.
-    fn take_in(&mut self, bytes: &[u8], rules: &mut Rules, now: Instant, out: &mut Vec<u8>) -> io::Result<usize> {
+    fn take_in(
+        &mut self,
+        bytes: &[u8],
+        rules: &mut DecodeOptions,
+        now: Instant,
+        out: &mut Vec<u8>,
+    ) -> io::Result<usize> {
         let mut used = 0;
         while let Decoded::Packet { packet, len } =
             codec::decode(&bytes[used..], rules).map_err(|_| ErrorKind::InvalidData)?

@@ -11,7 +11,7 @@ use std::{ops::Range, sync::Arc};
 use primer_mqtt::{
     ReasonCode, Version,
     codec::{
-        self, AckKind, Decoded, FiltersBuf, Role, Rules, encode_ack,
+        self, AckKind, DecodeOptions, Decoded, EndpointRole, FiltersBuf, encode_ack,
         packet::{Connect, Packet, PacketId, QoS, SubAck, Subscribe, SubscribeOptions},
         properties::{Properties, PropertiesBuf, Property},
     },
@@ -90,13 +90,17 @@ pub(crate) struct Client {
     pings: u32,
     /// Idle time after which the client sends a PINGREQ.
     ping_after_ns: Option<u64>,
-    rules: Rules,
+    rules: DecodeOptions,
     settings: Arc<Settings>,
 }
 
 impl Client {
     pub(crate) fn new(plan: ClientPlan, publishing: Option<PublisherState>, settings: &Arc<Settings>) -> Self {
-        let rules = Rules { role: Role::Client, version: Some(settings.version), max_packet_size: PACKET_BYTES_MAX };
+        let rules = DecodeOptions {
+            role: EndpointRole::Client,
+            version: Some(settings.version),
+            max_packet_size: PACKET_BYTES_MAX,
+        };
         let receiving = SubscriberState::new(&plan.expects, plan.qos);
         Self {
             plan,

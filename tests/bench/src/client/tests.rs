@@ -2,7 +2,7 @@
 
 use primer_mqtt::codec::{
     PublishFrame,
-    packet::{Ack, ConnAck, Outcome},
+    packet::{Ack, ConnAck, ReasonPacket},
 };
 
 use super::*;
@@ -116,7 +116,7 @@ impl Rig {
     /// Returns the names and packet identifiers of the packets that the client wrote.
     fn written(&mut self) -> Vec<String> {
         let bytes = std::mem::take(&mut self.client.out);
-        let rules = Rules { role: Role::Server, version: Some(self.version), max_packet_size: 1 << 20 };
+        let rules = DecodeOptions { role: EndpointRole::Server, version: Some(self.version), max_packet_size: 1 << 20 };
         let mut at = 0;
         let mut names = Vec::new();
         while let Ok(Decoded::Packet { packet, len }) = codec::decode(&bytes[at..], &rules) {
@@ -489,7 +489,7 @@ fn misbehaving_broker_causes_error_not_panic() {
     let mut rig = Rig::subscriber(QoS::AtMostOnce);
     assert!(rig.take_bytes(&[0x30, 0xFF, 0xFF, 0xFF, 0x7F]).unwrap_err().contains("protocol violation"), "256 MiB");
     let mut rig = Rig::publisher(Version::V5, QoS::AtMostOnce);
-    let bye = Outcome { reason: ReasonCode::SERVER_SHUTTING_DOWN, properties: Properties::EMPTY };
+    let bye = ReasonPacket { reason: ReasonCode::SERVER_SHUTTING_DOWN, properties: Properties::EMPTY };
     assert!(rig.take(&Packet::Disconnect(bye)).unwrap_err().contains("server shutting down"));
     // A partial packet, then all kinds of invalid packets.
     let mut rig = Rig::subscriber(QoS::AtMostOnce);

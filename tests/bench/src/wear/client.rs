@@ -7,7 +7,7 @@ use std::{
 
 use primer_mqtt::{
     Version,
-    client::{Event, Options, Outgoing, Session},
+    client::{ClientSession, OutgoingMessage, SessionEvent, SessionOptions},
     codec::{
         packet::{QoS, RetainHandling, SubscribeOptions},
         properties::PropertiesBuf,
@@ -18,7 +18,7 @@ use crate::limits::START_MAX;
 
 pub(crate) struct Client {
     stream: TcpStream,
-    session: Session,
+    session: ClientSession,
 }
 
 impl Client {
@@ -27,10 +27,16 @@ impl Client {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(START_MAX))?;
         let client_id = Some(client_id.to_owned());
-        let options = Options { version: Version::V311, client_id, clean_start, keep_alive: 0, ..Options::default() };
-        let mut client = Self { stream, session: Session::new(options) };
+        let options = SessionOptions {
+            version: Version::V311,
+            client_id,
+            clean_start,
+            keep_alive: 0,
+            ..SessionOptions::default()
+        };
+        let mut client = Self { stream, session: ClientSession::new(options) };
         client.session.begin().map_err(io::Error::other)?;
-        client.expect(|event| *event == Event::Connected)?;
+        client.expect(|event| *event == SessionEvent::Connected)?;
         Ok(client)
     }
 
@@ -42,7 +48,7 @@ impl Client {
             retain_handling: RetainHandling::Always,
         };
         self.session.subscribe(&[filter], options, PropertiesBuf::new().as_properties()).map_err(io::Error::other)?;
-        self.expect(|event| matches!(event, Event::Subscribed { codes, .. } if *codes == [1]))
+        self.expect(|event| matches!(event, SessionEvent::Subscribed { codes, .. } if *codes == [1]))
     }
 
     /// Publishes a message and, at QoS 1, waits for the acknowledgment.
@@ -50,21 +56,21 @@ impl Client {
         let topic = topic.to_owned();
         let payload = payload.to_vec();
         let properties = PropertiesBuf::new();
-        self.session.publish(Outgoing { topic, payload, qos, retain, properties }).map_err(io::Error::other)?;
-        self.expect(|event| matches!(event, Event::Published { reason, .. } if !reason.is_error()))
+        self.session.publish(OutgoingMessage { topic, payload, qos, retain, properties }).map_err(io::Error::other)?;
+        self.expect(|event| matches!(event, SessionEvent::Published { reason, .. } if !reason.is_error()))
     }
 
     /// Acknowledges each message immediately, until the connection closes.
     pub(crate) fn acknowledge_all(mut self) -> io::Result<()> {
         self.stream.set_read_timeout(None)?;
         loop {
-            if let Event::Message(message) = self.next_event()? {
+            if let SessionEvent::Message(message) = self.next_event()? {
                 self.session.acknowledge(&message);
             }
         }
     }
 
-    fn expect(&mut self, is_it: impl Fn(&Event) -> bool) -> io::Result<()> {
+    fn expect(&mut self, is_it: impl Fn(&SessionEvent) -> bool) -> io::Result<()> {
         let event = self.next_event()?;
         if is_it(&event) {
             Ok(())
@@ -73,7 +79,7 @@ impl Client {
         }
     }
 
-    fn next_event(&mut self) -> io::Result<Event> {
+    fn next_event(&mut self) -> io::Result<SessionEvent> {
         let mut input = [0; 4096];
         loop {
             self.stream.write_all(&std::mem::take(self.session.output()))?;

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use primer_broker::admin::console::{Actor, Outgoing};
+use primer_broker::admin::console::{Actor, ConsoleMessage};
 use primer_harness::wire::{self, Packet, Version};
 use primer_mqtt::codec::{packet::QoS, properties::PropertiesBuf};
 use serde_json::json;
@@ -304,7 +304,7 @@ fn departed_node_rejects_rest_publish() {
     world.boot(0);
     let console = world.process(0).broker.as_ref().unwrap().console();
     let actor = Actor { name: "admin".into(), peer: ([127, 0, 0, 1], 0).into() };
-    let message = Outgoing {
+    let message = ConsoleMessage {
         topic: "$queue/jobs".to_owned(),
         payload: b"1".to_vec(),
         qos: QoS::AtLeastOnce,

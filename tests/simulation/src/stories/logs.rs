@@ -193,7 +193,7 @@ fn record_sent_to_frozen_head_keeps_publish_time() {
 fn log_honors_under_replicated_policy() {
     const QUOTA_EXCEEDED: u8 = 0x97;
     // The voter continues with a chain of one, and the other node with its outbox.
-    for (short, dead) in [
+    for (under_replicated, dead) in [
         (UnderReplicated::Reject, 0),
         (UnderReplicated::Reject, 1),
         (UnderReplicated::Wait, 0),
@@ -202,7 +202,7 @@ fn log_honors_under_replicated_policy() {
         let world = &mut two_nodes_with_log();
         let alive = 1 - dead;
         world.kill(alive);
-        world.machines[alive].short = short;
+        world.machines[alive].under_replicated = under_replicated;
         world.boot(alive);
         world.run(10 * SECOND);
         append(world, alive, 1..=1);
@@ -213,12 +213,12 @@ fn log_honors_under_replicated_policy() {
         let answer = world.within(20 * SECOND, |_| publisher.next()).and_then(|answer| answer.reason());
         assert_eq!(
             answer,
-            (short == UnderReplicated::Reject).then_some(QUOTA_EXCEEDED),
-            "{short:?} without node{dead}"
+            (under_replicated == UnderReplicated::Reject).then_some(QUOTA_EXCEEDED),
+            "{under_replicated:?} without node{dead}"
         );
 
         world.boot(dead);
-        if short == UnderReplicated::Wait {
+        if under_replicated == UnderReplicated::Wait {
             // Newer records reach the returning node through the chain before it has fetched the pending one.
             let mut sensor = world.connect(alive, wire::connect(Version::V5, ""), &[]);
             let answer = world.until("a PUBACK", |_| {

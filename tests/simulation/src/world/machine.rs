@@ -11,7 +11,7 @@ use std::{
 };
 
 use primer::{Node, NodeId, UnderReplicated, simulation};
-use primer_broker::{Broker, StartError};
+use primer_broker::{Broker, BrokerStartError};
 use tokio::runtime::{Builder, Runtime};
 
 use super::{
@@ -31,7 +31,7 @@ pub(crate) struct Machine {
     pub(crate) disk: SimDisk,
     pub(crate) clock: WallClock,
     /// Under-replication policy, applied at the next start.
-    pub(crate) short: UnderReplicated,
+    pub(crate) under_replicated: UnderReplicated,
     /// Users and their permissions, applied at the next start. `None` allows everything.
     pub(crate) access: Option<Access>,
     /// False while no client knows the machine's address.
@@ -62,7 +62,7 @@ impl Machine {
             id: NodeId(0),
             disk: SimDisk::new(),
             clock: WallClock::new(time.clone()),
-            short: UnderReplicated::Accept,
+            under_replicated: UnderReplicated::Accept,
             access: None,
             is_in_service: true,
             process: None,
@@ -90,8 +90,8 @@ impl Machine {
     /// Starts a new process by running `start` in it.
     pub(crate) fn boot(
         &mut self,
-        start: impl FnOnce() -> Result<(Broker, Parts), StartError>,
-    ) -> Result<(), StartError> {
+        start: impl FnOnce() -> Result<(Broker, Parts), BrokerStartError>,
+    ) -> Result<(), BrokerStartError> {
         let dice = Dice::new(self.dice.next(), "process");
         self.disk.set_salt(self.dice.next());
         let system = Rc::new(SimulatedSystem::new(self.clock.clone(), dice, Arc::clone(&self.does_disk_hang)));

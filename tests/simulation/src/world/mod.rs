@@ -209,7 +209,7 @@ impl World {
                 is_wan: self.workloads.contains(&Workload::Wan),
                 addresses: vec![at.to_string()],
                 seeds: others.map(|other| other.to_string()).collect(),
-                redundancy: Redundancy { under_replicated: machine.short, ..Default::default() },
+                redundancy: Redundancy { under_replicated: machine.under_replicated, ..Default::default() },
                 ..Default::default()
             },
             workloads: &self.workloads,

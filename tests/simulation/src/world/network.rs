@@ -11,7 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use primer::{
     NodeId,
-    frontend::cluster::{Opening, PeerStream, Transport},
+    frontend::cluster::{ConnectFuture, PeerStream, Transport},
 };
 use primer_bridge::Dialer;
 use tokio::{
@@ -228,7 +228,7 @@ impl Transport for Interface {
         self.node
     }
 
-    fn dial<'t>(&'t self, address: &'t str) -> Opening<'t> {
+    fn dial<'t>(&'t self, address: &'t str) -> ConnectFuture<'t> {
         Box::pin(async move {
             match self.open(address.parse().unwrap()) {
                 Some(peer) => Ok(peer),
@@ -237,7 +237,7 @@ impl Transport for Interface {
         })
     }
 
-    fn accept(&self) -> Opening<'_> {
+    fn accept(&self) -> ConnectFuture<'_> {
         Box::pin(async {
             match self.incoming.lock().await.recv().await {
                 Some(peer) => Ok(peer),

@@ -8,10 +8,13 @@ use primer::{
 };
 use primer_bridge::{Bridges, Dialer};
 use primer_broker::{
-    Broker, DataOptions, Options, StartError,
-    access::{AccessGuard, Anonymous, Attempt, Authenticator, Authorizer, Credentials, Open, ReasonCode, Verification},
-    bridging::Bridging,
-    cluster::{ClusterOptions, Secret},
+    Broker, BrokerStartError, DataOptions, Options,
+    access::{
+        AccessGuard, AnonymousAuthenticator, AuthRequest, Authenticator, Authorizer, Credentials, OpenAuthorizer,
+        ReasonCode, Verification,
+    },
+    bridging::BridgeHandle,
+    cluster::{BrokerClusterOptions, Secret},
     options::Ports,
     options::StoreOptions,
 };
@@ -66,7 +69,7 @@ pub(crate) struct Access {
 struct ByName;
 
 impl Authenticator for ByName {
-    fn authenticate(&self, attempt: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+    fn authenticate(&self, attempt: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         Ok(if attempt.username.is_some() { Verification::Proven } else { Verification::Claimed })
     }
 
@@ -96,17 +99,17 @@ pub(crate) struct Parts {
 }
 
 /// Starts a node's broker, along with the components that the workloads use.
-pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), StartError> {
+pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts), BrokerStartError> {
     let Configuration { node, workloads, log_copies, disk, transport, dialer, access } = configuration;
     let store = access.as_ref().and_then(|access| access.store.clone());
     let store = store.unwrap_or_else(|| StoreOptions { rotation_bytes: ROTATION_BYTES, ..small() });
     let mut options = Options {
         data: Some(DataOptions { directory: "simulated".into(), store }),
         ports: Ports { disk: Some(disk), transport: Some(transport) },
-        cluster: ClusterOptions {
+        cluster: BrokerClusterOptions {
             secret: Some(Secret::new("a secret for the tests").unwrap()),
             node,
-            ..ClusterOptions::default()
+            ..BrokerClusterOptions::default()
         },
         ..without_listeners()
     };
@@ -129,20 +132,20 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     let max_messages = access.as_ref().and_then(|access| access.max_messages);
     options.queue.messages_max = max_messages.unwrap_or(options.queue.messages_max);
     let mut parts = Parts::default();
-    let prepare = |bridging: &Bridging| parts = Parts::start(bridging, workloads, dialer, max_messages);
+    let prepare = |bridging: &BridgeHandle| parts = Parts::start(bridging, workloads, dialer, max_messages);
     let broker = match access {
         Some(Access { rights, memory_bytes_max, .. }) => {
             options.node.memory_bytes_max = memory_bytes_max;
             start_broker(options, ByName, rights, prepare)
         }
-        None => start_broker(options, Anonymous, Open, prepare),
+        None => start_broker(options, AnonymousAuthenticator, OpenAuthorizer, prepare),
     }?;
     Ok((broker, parts))
 }
 
 /// Starts the broker at the far end of the bridge.
 pub(crate) fn start_remote() -> Broker {
-    start_broker(without_listeners(), Anonymous, Open, |_| {}).unwrap()
+    start_broker(without_listeners(), AnonymousAuthenticator, OpenAuthorizer, |_| {}).unwrap()
 }
 
 /// Starts a broker with its inspector, in the same order as `primer serve`.
@@ -150,8 +153,8 @@ fn start_broker(
     options: Options,
     authenticator: impl Authenticator,
     authorizer: impl Authorizer,
-    prepare: impl FnOnce(&Bridging),
-) -> Result<Broker, StartError> {
+    prepare: impl FnOnce(&BridgeHandle),
+) -> Result<Broker, BrokerStartError> {
     let mut inspector = None;
     let broker = Broker::start_bridging(options, authenticator, authorizer, |bridging| {
         inspector = Some(Inspector::serve(bridging));
@@ -167,7 +170,7 @@ fn without_listeners() -> Options {
 }
 
 impl Parts {
-    fn start(bridging: &Bridging, workloads: &Workloads, dialer: Dialer, max_messages: Option<usize>) -> Self {
+    fn start(bridging: &BridgeHandle, workloads: &Workloads, dialer: Dialer, max_messages: Option<usize>) -> Self {
         let mut parts = Self::default();
         let mut definitions = Vec::new();
         if workloads.contains(&Workload::Bridge) {

@@ -13,7 +13,7 @@ use std::{
 
 use parking_lot::Mutex;
 use primer::simulation::System;
-use primer_storage::{Loader, Step, Writer};
+use primer_storage::{Loader, StepOutcome, Writer};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout_at},
@@ -78,7 +78,7 @@ impl SimulatedSystem {
         }
     }
 
-    fn spawn_steps(&self, step: impl FnMut(Instant, &Waker) -> Step + Send + 'static) {
+    fn spawn_steps(&self, step: impl FnMut(Instant, &Waker) -> StepOutcome + Send + 'static) {
         let dice = Dice::new(self.random(), "latency");
         tokio::spawn(run_steps(step, dice, Arc::clone(&self.does_disk_hang)));
     }
@@ -112,7 +112,11 @@ impl Wake for Signal {
 }
 
 /// Stands in for one of the store's threads. A step takes no time, so the disk latency is simulated before it.
-async fn run_steps(mut step: impl FnMut(Instant, &Waker) -> Step, mut dice: Dice, does_disk_hang: Arc<AtomicBool>) {
+async fn run_steps(
+    mut step: impl FnMut(Instant, &Waker) -> StepOutcome,
+    mut dice: Dice,
+    does_disk_hang: Arc<AtomicBool>,
+) {
     let signal = Arc::new(Signal::default());
     let waker = Waker::from(Arc::clone(&signal));
     loop {
@@ -120,10 +124,10 @@ async fn run_steps(mut step: impl FnMut(Instant, &Waker) -> Step, mut dice: Dice
             sleep(STEP).await;
         }
         match step(tokio::time::Instant::now().into_std(), &waker) {
-            Step::Again => {}
-            Step::Wait(Some(deadline)) => drop(timeout_at(deadline.into(), signal.0.notified()).await),
-            Step::Wait(None) => signal.0.notified().await,
-            Step::Stopped => return,
+            StepOutcome::Again => {}
+            StepOutcome::Wait(Some(deadline)) => drop(timeout_at(deadline.into(), signal.0.notified()).await),
+            StepOutcome::Wait(None) => signal.0.notified().await,
+            StepOutcome::Stopped => return,
         }
         let latency_ms = if dice.one_in(4) { dice.within(1..LATENCY_MS_MAX) } else { 1 };
         sleep(Duration::from_millis(latency_ms)).await;

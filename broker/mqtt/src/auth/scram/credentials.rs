@@ -11,7 +11,7 @@ use subtle::ConstantTimeEq;
 use super::{ITERATIONS_MAX, ITERATIONS_MIN, KEY_BYTES, SALT_BYTES, SALT_BYTES_MAX, SALT_BYTES_MIN, ScramError};
 
 /// A key: an output of SHA-256.
-pub(super) type Key = [u8; KEY_BYTES];
+pub(super) type ScramKey = [u8; KEY_BYTES];
 
 /// A user's credentials, derived from the password. They are enough to verify the user and to impersonate the server.
 /// They do not allow anyone to log in as the user, but do allow offline password guessing, so keep them secret.
@@ -22,9 +22,9 @@ pub struct Credentials {
     /// Number of hash iterations.
     pub iterations: u32,
     /// `H(HMAC(SaltedPassword, "Client Key"))`
-    pub stored_key: Key,
+    pub stored_key: ScramKey,
     /// `HMAC(SaltedPassword, "Server Key")`
-    pub server_key: Key,
+    pub server_key: ScramKey,
 }
 
 /// Omits the keys, which must not end up in logs.
@@ -69,7 +69,7 @@ impl Credentials {
 #[derive(Clone)]
 pub struct Decoy {
     /// Random bytes that must not change while the users exist, and must be the same on all servers of a cluster.
-    pub secret: Key,
+    pub secret: ScramKey,
     /// The iteration count used for real users. A different count would reveal which users exist.
     pub iterations: u32,
 }
@@ -96,7 +96,7 @@ impl Decoy {
 }
 
 /// A client's salted password: `Hi(password, salt, i)`.
-pub(super) struct SaltedPassword(Key);
+pub(super) struct SaltedPassword(ScramKey);
 
 impl SaltedPassword {
     pub(super) fn derive(password: &[u8], salt: &[u8], iterations: u32) -> Result<Self, ScramError> {
@@ -111,17 +111,17 @@ impl SaltedPassword {
         Ok(Self(salted))
     }
 
-    pub(super) fn client_key(&self) -> Key {
+    pub(super) fn client_key(&self) -> ScramKey {
         hmac(&self.0, &[b"Client Key"])
     }
 
-    pub(super) fn server_key(&self) -> Key {
+    pub(super) fn server_key(&self) -> ScramKey {
         hmac(&self.0, &[b"Server Key"])
     }
 }
 
 /// `HMAC(key, parts)`
-pub(super) fn hmac(key: &Key, parts: &[&[u8]]) -> Key {
+pub(super) fn hmac(key: &ScramKey, parts: &[&[u8]]) -> ScramKey {
     // Padding a key with zeros to a full block does not change the result (RFC 2104, 2), and a
     // full block is always accepted.
     let mut block = [0; 64];
@@ -136,12 +136,12 @@ pub(super) fn hmac(key: &Key, parts: &[&[u8]]) -> Key {
 }
 
 /// `H(key)`
-pub(super) fn hash(key: &Key) -> Key {
+pub(super) fn hash(key: &ScramKey) -> ScramKey {
     Sha256::digest(key).into()
 }
 
 /// `a XOR b`
-pub(super) fn xor(mut a: Key, b: &Key) -> Key {
+pub(super) fn xor(mut a: ScramKey, b: &ScramKey) -> ScramKey {
     for (a, b) in a.iter_mut().zip(b) {
         *a ^= b;
     }

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     Version, Violation,
-    codec::{Role, clause, reader::PacketReader},
+    codec::{EndpointRole, clause, reader::PacketReader},
 };
 
 /// A packet, or part of a packet, that can hold properties.
@@ -32,18 +32,18 @@ pub(in super::super) enum PropertyPlace {
 impl PropertyPlace {
     /// Returns the place for a PUBLISH received by `role`.
     #[inline]
-    pub(in super::super) const fn publish_to(role: Role) -> Self {
+    pub(in super::super) const fn publish_to(role: EndpointRole) -> Self {
         match role {
-            Role::Server => Self::PublishToServer,
-            Role::Client => Self::PublishToClient,
+            EndpointRole::Server => Self::PublishToServer,
+            EndpointRole::Client => Self::PublishToClient,
         }
     }
 
     /// Returns the place for a DISCONNECT received by `role`.
-    pub(in super::super) const fn disconnect_to(role: Role) -> Self {
+    pub(in super::super) const fn disconnect_to(role: EndpointRole) -> Self {
         match role {
-            Role::Server => Self::DisconnectToServer,
-            Role::Client => Self::DisconnectToClient,
+            EndpointRole::Server => Self::DisconnectToServer,
+            EndpointRole::Client => Self::DisconnectToClient,
         }
     }
 

@@ -8,7 +8,7 @@ use super::rig::{Rig, ServerPacket, connect, delivery};
 use crate::{
     Version,
     codec::packet::QoS,
-    session::{Delivery, Sent, WriteOrder},
+    session::{OutboundMessage, SendOutcome, WriteOrder},
 };
 
 fn rig(alias_out_maximum: u16, packet_bytes_max: u32) -> Rig {
@@ -56,8 +56,8 @@ fn client_resolves_every_alias() {
         let mut rig = rig(maximum, u32::MAX);
         let mut known = ClientAliases::default();
         for topic in topics() {
-            let delivery = Delivery { topic: &topic, ..delivery(QoS::AtMostOnce) };
-            assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), Sent::Written);
+            let delivery = OutboundMessage { topic: &topic, ..delivery(QoS::AtMostOnce) };
+            assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), SendOutcome::Written);
             assert_eq!(known.read(&rig.said(), maximum), topic);
         }
         assert_eq!(known.spared > 200, maximum > 0, "{} topics spared with {maximum}", known.spared);
@@ -69,7 +69,7 @@ fn client_resolves_every_alias() {
 fn aliases_reset_on_new_connection() {
     let mut rig = rig(4, u32::MAX);
     for (position, topic) in topics().take(50).enumerate() {
-        let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
+        let delivery = OutboundMessage { topic: &topic, ..delivery(QoS::AtLeastOnce) };
         rig.session.send(&delivery, Position(position as u64), WriteOrder::Immediate, &mut rig.out);
     }
     for maximum in [4, 2, 0] {
@@ -77,7 +77,7 @@ fn aliases_reset_on_new_connection() {
         let mut known = ClientAliases::default();
         for topic in topics().take(50) {
             let resend = rig.session.poll_resend().unwrap();
-            let delivery = Delivery { topic: &topic, ..delivery(QoS::AtLeastOnce) };
+            let delivery = OutboundMessage { topic: &topic, ..delivery(QoS::AtLeastOnce) };
             rig.session.send_again(resend, &delivery, &mut rig.out);
             assert_eq!(known.read(&rig.said(), maximum), topic);
         }
@@ -92,8 +92,8 @@ fn alias_never_pushes_packet_over_size_limit() {
         let mut rig = rig(3, packet_bytes_max);
         let mut known = ClientAliases::default();
         for (topic, payload) in topics().zip(payloads.into_iter().cycle()).take(80) {
-            let delivery = Delivery { topic: &topic, payload, ..delivery(QoS::AtMostOnce) };
-            if rig.session.send_at_most_once(&delivery, &mut rig.out) == Sent::Written {
+            let delivery = OutboundMessage { topic: &topic, payload, ..delivery(QoS::AtMostOnce) };
+            if rig.session.send_at_most_once(&delivery, &mut rig.out) == SendOutcome::Written {
                 assert!(rig.out.len() <= packet_bytes_max as usize);
                 assert_eq!(known.read(&rig.said(), 3), topic);
             } else {
@@ -108,9 +108,9 @@ fn alias_never_pushes_packet_over_size_limit() {
 fn unwritten_packet_does_not_set_alias() {
     let payload = vec![0; crate::limits::REMAINING_LENGTH_MAX as usize];
     let mut rig = rig(3, u32::MAX);
-    let delivery = Delivery { payload: &payload, ..delivery(QoS::AtMostOnce) };
-    assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), Sent::TooLarge);
-    let small = Delivery { payload: b"", ..delivery };
-    assert_eq!(rig.session.send_at_most_once(&small, &mut rig.out), Sent::Written);
+    let delivery = OutboundMessage { payload: &payload, ..delivery(QoS::AtMostOnce) };
+    assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), SendOutcome::TooLarge);
+    let small = OutboundMessage { payload: b"", ..delivery };
+    assert_eq!(rig.session.send_at_most_once(&small, &mut rig.out), SendOutcome::Written);
     assert_eq!(ClientAliases::default().read(&rig.said(), 3), small.topic);
 }

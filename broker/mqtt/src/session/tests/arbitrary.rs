@@ -10,11 +10,11 @@ use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, committed, connect, deliv
 use crate::{
     ReasonCode, Version,
     codec::{
-        Decoded, FiltersBuf, Role, Rules, decode, encode,
-        packet::{Ack, Outcome, Packet, Publish, QoS, Subscribe, SubscribeOptions, Unsubscribe},
+        DecodeOptions, Decoded, EndpointRole, FiltersBuf, decode, encode,
+        packet::{Ack, Packet, Publish, QoS, ReasonPacket, Subscribe, SubscribeOptions, Unsubscribe},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{PublishToken, Sent, ServerOptions, SessionStep, WriteOrder},
+    session::{PublishToken, SendOutcome, ServerOptions, SessionStep, WriteOrder},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -215,11 +215,11 @@ impl SessionModel {
             let sent =
                 self.rig.session.send(&delivery(qos), Position(self.sent), WriteOrder::Immediate, &mut self.rig.out);
             match (sent, &self.rig.said()[..]) {
-                (Sent::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
+                (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
                     assert_eq!(self.in_use.insert(*id, self.sent), None, "{id} is in use");
                     self.unsettled.insert(self.sent, qos);
                 }
-                (Sent::TooLarge, []) => {}
+                (SendOutcome::TooLarge, []) => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -231,10 +231,10 @@ impl SessionModel {
         let qos = *self.unsettled.get(&position).expect("what is settled is not sent again");
         let sent = self.rig.session.send_again(resend, &delivery(qos), &mut self.rig.out);
         match (sent, &self.rig.said()[..]) {
-            (Sent::Written, [ServerPacket::Publish { id: Some(id), dup: true, .. }]) => {
+            (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: true, .. }]) => {
                 assert_eq!(self.in_use.get(id), Some(&position));
             }
-            (Sent::TooLarge, []) => self.end(position),
+            (SendOutcome::TooLarge, []) => self.end(position),
             other => panic!("{other:?}"),
         }
     }
@@ -247,7 +247,8 @@ impl SessionModel {
 
     /// Handles the packet in `bytes`, if the codec accepts it.
     fn hear(&mut self, bytes: &[u8]) {
-        let rules = Rules { role: Role::Server, version: Some(self.rig.version), max_packet_size: u32::MAX };
+        let rules =
+            DecodeOptions { role: EndpointRole::Server, version: Some(self.rig.version), max_packet_size: u32::MAX };
         let Ok(Decoded::Packet { packet, .. }) = decode(bytes, &rules) else { return };
         let heard = match &packet {
             Packet::Publish(publish) => publish.packet_id.map(std::num::NonZero::get),
@@ -335,8 +336,12 @@ fn write(next: &RandomAction, version: Version, out: &mut Vec<u8>) {
             Packet::Unsubscribe(Unsubscribe { packet_id: id(packet_id), properties, filters: filters.as_filters() })
         }
         RandomAction::Connect => Packet::Connect(Box::new(connect(version))),
-        RandomAction::Disconnect { code, .. } => Packet::Disconnect(Outcome { reason: ReasonCode(code), properties }),
-        RandomAction::Authenticate { .. } => Packet::Auth(Outcome { reason: ReasonCode::RE_AUTHENTICATE, properties }),
+        RandomAction::Disconnect { code, .. } => {
+            Packet::Disconnect(ReasonPacket { reason: ReasonCode(code), properties })
+        }
+        RandomAction::Authenticate { .. } => {
+            Packet::Auth(ReasonPacket { reason: ReasonCode::RE_AUTHENTICATE, properties })
+        }
         _ => Packet::PingReq,
     };
     let _ = encode(&packet, version, out); // AUTH has no encoding before 5.0; then no packet is handled

@@ -7,7 +7,7 @@ use crate::{
         packet::{ConnAck, Connect, Packet, QoS},
         properties::{PropertiesBuf, Property},
     },
-    session::{ConnAckOptions, Opening, ServerOptions, Session, Terms, refuse_connect},
+    session::{ConnAckOptions, ConnectionTerms, OpenToken, ServerOptions, Session, refuse_connect},
 };
 
 fn greet(
@@ -16,9 +16,9 @@ fn greet(
     greeting: ConnAckOptions<'_>,
     session_present: bool,
 ) -> Vec<u8> {
-    let terms = Terms::negotiate(connect, options).unwrap();
+    let terms = ConnectionTerms::negotiate(connect, options).unwrap();
     let mut out = Vec::new();
-    let proof = committed(Opening { session_present }, true);
+    let proof = committed(OpenToken { session_present }, true);
     assert!(Session::default().accept(proof, &terms, options, greeting, &mut out));
     out
 }

@@ -4,10 +4,10 @@ use super::rig::{Rig, SUCCESS, VERSIONS, connect, id, packets};
 use crate::{
     ReasonCode, Version, Violation,
     codec::{
-        packet::{ConnAck, Connect, Outcome, Packet, SubAck},
+        packet::{ConnAck, Connect, Packet, ReasonPacket, SubAck},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{ServerOptions, SessionStep, Terms},
+    session::{ConnectionTerms, ServerOptions, SessionStep},
 };
 
 /// Returns a 5.0 connection whose CONNECT had the properties `asks`.
@@ -23,7 +23,7 @@ fn rig_with(asks: &[Property<'_>], options: ServerOptions) -> Rig {
 fn leave(rig: &mut Rig, reason: ReasonCode, expiry: Option<u32>) -> Result<(bool, Option<u32>), Violation> {
     let mut buf = PropertiesBuf::new();
     buf.extend(expiry.map(Property::SessionExpiry));
-    match rig.handle(Packet::Disconnect(Outcome { reason, properties: buf.as_properties() }))? {
+    match rig.handle(Packet::Disconnect(ReasonPacket { reason, properties: buf.as_properties() }))? {
         SessionStep::Disconnect { with_will, session_expiry_s } => Ok((with_will, session_expiry_s)),
         other => panic!("{other:?}"),
     }
@@ -33,7 +33,7 @@ fn leave(rig: &mut Rig, reason: ReasonCode, expiry: Option<u32>) -> Result<(bool
 fn authenticate(rig: &mut Rig, method: &str) -> Result<(), Violation> {
     let mut buf = PropertiesBuf::new();
     buf.push(&Property::AuthenticationMethod(method));
-    let outcome = Outcome { reason: ReasonCode::RE_AUTHENTICATE, properties: buf.as_properties() };
+    let outcome = ReasonPacket { reason: ReasonCode::RE_AUTHENTICATE, properties: buf.as_properties() };
     match rig.handle(Packet::Auth(outcome))? {
         SessionStep::Authenticate(_) => Ok(()),
         other => panic!("{other:?}"),
@@ -77,7 +77,7 @@ fn server_disconnect_respects_version_and_client_limits() {
         rig.session.disconnect(ReasonCode::SERVER_BUSY, Some("why"), &mut rig.out);
         assert!(rig.out.is_empty(), "3.x has no DISCONNECT of the server");
     }
-    let written = |change: &dyn Fn(&mut Terms), why| {
+    let written = |change: &dyn Fn(&mut ConnectionTerms), why| {
         let mut rig = Rig::connected_with(Version::V5, change);
         rig.session.disconnect(ReasonCode::SERVER_BUSY, why, &mut rig.out);
         rig.out

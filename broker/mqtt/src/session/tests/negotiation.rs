@@ -7,22 +7,22 @@ use crate::{
         packet::{Connect, QoS, Will},
         properties::{Properties, PropertiesBuf, Property},
     },
-    session::{SESSION_NEVER_EXPIRES, ServerOptions, Terms},
+    session::{ConnectionTerms, SESSION_NEVER_EXPIRES, ServerOptions},
 };
 
-fn negotiate(connect: &Connect<'_>) -> Terms {
-    Terms::negotiate(connect, &ServerOptions::default()).unwrap()
+fn negotiate(connect: &Connect<'_>) -> ConnectionTerms {
+    ConnectionTerms::negotiate(connect, &ServerOptions::default()).unwrap()
 }
 
 fn refusal(connect: &Connect<'_>, options: &ServerOptions) -> ReasonCode {
-    Terms::negotiate(connect, options).unwrap_err().0
+    ConnectionTerms::negotiate(connect, options).unwrap_err().0
 }
 
 /// Returns the terms for a 5.0 client with these properties.
-fn terms_with(properties: &[Property<'_>], options: &ServerOptions) -> Terms {
+fn terms_with(properties: &[Property<'_>], options: &ServerOptions) -> ConnectionTerms {
     let mut buf = PropertiesBuf::new();
     buf.extend(properties.iter().copied());
-    Terms::negotiate(&Connect { properties: buf.as_properties(), ..connect(Version::V5) }, options).unwrap()
+    ConnectionTerms::negotiate(&Connect { properties: buf.as_properties(), ..connect(Version::V5) }, options).unwrap()
 }
 
 fn will(qos: QoS, retain: bool) -> Will<'static> {
@@ -36,7 +36,7 @@ fn empty_client_id_depends_on_version_and_clean_start() {
         for clean_start in [false, true] {
             let nameless = Connect { client_id: "", clean_start, ..connect(version) };
             let is_welcome = version == Version::V5 || (version == Version::V311 && clean_start);
-            match Terms::negotiate(&nameless, &ServerOptions::default()) {
+            match ConnectionTerms::negotiate(&nameless, &ServerOptions::default()) {
                 Ok(terms) => {
                     assert!(is_welcome && terms.assign_client_id, "{version:?} {clean_start}");
                     assert_eq!(terms.clean_start, clean_start);
@@ -58,7 +58,7 @@ fn session_expiry_is_capped_by_server_maximum() {
         assert_eq!(negotiate(&Connect { clean_start: true, ..connect(version) }).session_expiry_s, 0);
         assert_eq!(negotiate(&connect(version)).session_expiry_s, SESSION_NEVER_EXPIRES);
         let capped = ServerOptions { session_expiry_max_s: 60, ..ServerOptions::default() };
-        assert_eq!(Terms::negotiate(&connect(version), &capped).unwrap().session_expiry_s, 60);
+        assert_eq!(ConnectionTerms::negotiate(&connect(version), &capped).unwrap().session_expiry_s, 60);
     }
     let options = ServerOptions { session_expiry_max_s: 60, ..ServerOptions::default() };
     for (asked, got) in [(0, 0), (59, 59), (60, 60), (61, 60), (u32::MAX, 60)] {
@@ -75,7 +75,7 @@ fn session_expiry_is_capped_by_server_maximum() {
 fn keep_alive_is_capped_only_for_v5() {
     let keep_alive = |version, keep_alive, keep_alive_max_s| {
         let options = ServerOptions { keep_alive_max_s, ..ServerOptions::default() };
-        Terms::negotiate(&Connect { keep_alive, ..connect(version) }, &options).unwrap().keep_alive_s
+        ConnectionTerms::negotiate(&Connect { keep_alive, ..connect(version) }, &options).unwrap().keep_alive_s
     };
     for (asked, max, got) in [(30, 60, 30), (60, 60, 60), (61, 60, 60), (u16::MAX, 60, 60), (500, 0, 500), (0, 60, 0)] {
         assert_eq!(keep_alive(Version::V5, asked, max), got, "{asked} of {max}");
@@ -96,7 +96,7 @@ fn outbound_limits_are_minimum_of_client_and_server() {
     }
     assert_eq!(terms_with(&[Property::MaximumPacketSize(99)], &options).packet_bytes_max, 99);
     for version in VERSIONS {
-        let terms = Terms::negotiate(&connect(version), &options).unwrap();
+        let terms = ConnectionTerms::negotiate(&connect(version), &options).unwrap();
         assert_eq!((terms.window, terms.alias_out_maximum, terms.packet_bytes_max), (20, 0, u32::MAX), "{version:?}");
     }
 }
@@ -129,7 +129,7 @@ fn will_above_maximum_qos_is_rejected() {
                 if qos > qos_max {
                     assert_eq!(refusal(&connect, &options), ReasonCode::QOS_NOT_SUPPORTED);
                 } else {
-                    assert!(Terms::negotiate(&connect, &options).is_ok());
+                    assert!(ConnectionTerms::negotiate(&connect, &options).is_ok());
                 }
             }
         }
@@ -143,8 +143,8 @@ fn retained_will_is_rejected_if_retain_is_unavailable() {
     for version in VERSIONS {
         let retained = Connect { will: Some(will(QoS::AtMostOnce, true)), ..connect(version) };
         assert_eq!(refusal(&retained, &none), ReasonCode::RETAIN_NOT_SUPPORTED);
-        assert!(Terms::negotiate(&retained, &ServerOptions::default()).is_ok());
+        assert!(ConnectionTerms::negotiate(&retained, &ServerOptions::default()).is_ok());
         let plain = Connect { will: Some(will(QoS::AtMostOnce, false)), ..connect(version) };
-        assert!(Terms::negotiate(&plain, &none).is_ok());
+        assert!(ConnectionTerms::negotiate(&plain, &none).is_ok());
     }
 }

@@ -6,7 +6,7 @@ use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, delivery, publish_id
 use crate::{
     ReasonCode, Version,
     codec::packet::{Packet, QoS},
-    session::{Delivery, Sent, ServerOptions, SessionStep, WriteOrder},
+    session::{OutboundMessage, SendOutcome, ServerOptions, SessionStep, WriteOrder},
 };
 
 const REFUSED: ReasonCode = ReasonCode::UNSPECIFIED_ERROR;
@@ -25,8 +25,8 @@ fn settled(rig: &mut Rig, packet: Packet<'_>) -> Option<(u64, ReasonCode)> {
 fn detached_session_sends_nothing() {
     let mut rig = Rig::new(Version::V5, ServerOptions::default());
     assert_eq!(rig.session.credit(), 0);
-    assert_eq!(rig.send(QoS::AtLeastOnce, 0), Sent::Offline);
-    assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), Sent::Offline);
+    assert_eq!(rig.send(QoS::AtLeastOnce, 0), SendOutcome::Offline);
+    assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), SendOutcome::Offline);
     assert_eq!(rig.session.poll_resend(), None);
     assert!(rig.out.is_empty() && rig.session.is_idle());
     assert_eq!((rig.session.inspect().version(), rig.session.shared_frame_version(1)), (None, None));
@@ -40,7 +40,7 @@ fn qos0_needs_no_packet_id_or_credit() {
         rig.send(QoS::AtLeastOnce, 0);
         rig.said();
         assert_eq!(rig.session.credit(), 0);
-        assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), Sent::Written);
+        assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), SendOutcome::Written);
         let said = rig.said();
         assert!(
             matches!(&said[..], [ServerPacket::Publish { id: None, dup: false, qos: QoS::AtMostOnce, .. }]),
@@ -56,7 +56,7 @@ fn credit_equals_window_minus_in_flight() {
     for version in VERSIONS {
         let mut rig = Rig::connected_with(version, |terms| terms.window = 3);
         for left in (0..3).rev() {
-            assert_eq!(rig.send(QoS::AtLeastOnce, 10 + left), Sent::Written);
+            assert_eq!(rig.send(QoS::AtLeastOnce, 10 + left), SendOutcome::Written);
             assert_eq!(rig.session.credit() as u64, left);
         }
         assert_eq!(publish_ids(&rig.said()), [(1, false), (2, false), (3, false)]);
@@ -162,9 +162,9 @@ fn packet_above_client_maximum_is_not_sent() {
             (sent, rig)
         };
         let len = u32::try_from(send(u32::MAX).1.out.len()).unwrap();
-        assert_eq!(send(len).0, Sent::Written);
+        assert_eq!(send(len).0, SendOutcome::Written);
         let (sent, rig) = send(len - 1);
-        assert_eq!(sent, Sent::TooLarge);
+        assert_eq!(sent, SendOutcome::TooLarge);
         assert!(rig.out.is_empty() && rig.session.is_idle());
         assert_eq!(rig.session.credit(), usize::from(ServerOptions::default().inflight_max));
     }
@@ -177,10 +177,10 @@ fn message_above_protocol_maximum_is_too_large() {
     for version in VERSIONS {
         for packet_bytes_max in [u32::MAX, u32::MAX - 1] {
             let mut rig = Rig::connected_with(version, |terms| terms.packet_bytes_max = packet_bytes_max);
-            let delivery = Delivery { payload: &payload, ..delivery(QoS::AtLeastOnce) };
+            let delivery = OutboundMessage { payload: &payload, ..delivery(QoS::AtLeastOnce) };
             assert_eq!(
                 rig.session.send(&delivery, Position(0), WriteOrder::Immediate, &mut rig.out),
-                Sent::TooLarge,
+                SendOutcome::TooLarge,
                 "{version:?}"
             );
             assert!(rig.out.is_empty() && rig.session.is_idle());
@@ -203,7 +203,7 @@ fn shared_frame_requires_no_aliases_and_fitting_size() {
 #[test]
 fn delivery_is_encoded_with_all_fields() {
     let forward = [0x26, 0, 1, b'k', 0, 1, b'v'];
-    let delivery = Delivery {
+    let delivery = OutboundMessage {
         forward: &forward,
         expiry_s: Some(9),
         retain: true,

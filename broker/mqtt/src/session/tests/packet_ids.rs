@@ -8,7 +8,7 @@ use super::rig::{Rig, SUCCESS, ServerPacket, ack, connect, delivery, publish_ids
 use crate::{
     Version,
     codec::packet::{Packet, QoS},
-    session::{Delivery, Sent, ServerOptions, SessionStep, WriteOrder},
+    session::{OutboundMessage, SendOutcome, ServerOptions, SessionStep, WriteOrder},
 };
 
 /// A connection without limits, with its in-flight messages by packet identifier.
@@ -27,7 +27,7 @@ impl Flights {
 
     /// Sends another message and returns its packet identifier.
     fn send(&mut self, qos: QoS) -> u16 {
-        assert_eq!(self.rig.send(qos, self.sent), Sent::Written);
+        assert_eq!(self.rig.send(qos, self.sent), SendOutcome::Written);
         let &[(id, false)] = &publish_ids(&self.rig.said())[..] else { panic!("no new publish was written") };
         assert_ne!(id, 0);
         assert_eq!(self.in_flight.insert(id, self.sent), None, "{id} is in use");
@@ -108,7 +108,7 @@ fn exhausted_packet_ids_block_sending() {
         flights.send(QoS::AtLeastOnce);
     }
     assert_eq!((flights.rig.session.credit(), flights.in_flight.len()), (0, 65_535));
-    assert_eq!(flights.rig.send(QoS::AtLeastOnce, 0), Sent::Offline);
+    assert_eq!(flights.rig.send(QoS::AtLeastOnce, 0), SendOutcome::Offline);
     flights.ack(777);
     assert_eq!(flights.send(QoS::AtLeastOnce), 777);
 }
@@ -118,7 +118,7 @@ fn exhausted_packet_ids_block_sending() {
 fn oversized_messages_do_not_consume_packet_ids() {
     let mut flights = Flights::new(2);
     flights.rig.accept(&connect(Version::V311), |terms| (terms.window, terms.packet_bytes_max) = (2, 64));
-    let large = Delivery { payload: &[0; 64], ..delivery(QoS::AtLeastOnce) };
+    let large = OutboundMessage { payload: &[0; 64], ..delivery(QoS::AtLeastOnce) };
     flights.send(QoS::AtLeastOnce);
     for _ in 0..4 {
         let id = flights.send(QoS::AtLeastOnce);
@@ -126,7 +126,7 @@ fn oversized_messages_do_not_consume_packet_ids() {
         for _ in 0..65_533 {
             assert_eq!(
                 flights.rig.session.send(&large, Position(0), WriteOrder::Immediate, &mut flights.rig.out),
-                Sent::TooLarge
+                SendOutcome::TooLarge
             );
         }
     }

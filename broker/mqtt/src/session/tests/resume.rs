@@ -6,7 +6,7 @@ use super::rig::{Rig, SUCCESS, ServerPacket, VERSIONS, ack, connect, delivery, p
 use crate::{
     ReasonCode, Version,
     codec::packet::{Packet, QoS},
-    session::{Sent, SessionStep},
+    session::{SendOutcome, SessionStep},
 };
 
 const MIXED: [QoS; 4] = [QoS::AtLeastOnce, QoS::ExactlyOnce, QoS::ExactlyOnce, QoS::AtLeastOnce];
@@ -17,7 +17,7 @@ fn retransmit_mixed(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
     while let Some(resend) = rig.session.poll_resend() {
         let position = resend.position.0;
         let qos = MIXED[usize::try_from(position).unwrap()];
-        assert_eq!(rig.session.send_again(resend, &delivery(qos), &mut rig.out), Sent::Written);
+        assert_eq!(rig.session.send_again(resend, &delivery(qos), &mut rig.out), SendOutcome::Written);
         let said = rig.said();
         assert!(matches!(&said[..], [ServerPacket::Publish { qos: written, .. }] if *written == qos));
         sent.extend(publish_ids(&said).into_iter().map(|(id, dup)| (position, id, dup)));
@@ -155,7 +155,7 @@ fn oversized_retransmission_ends_exchange() {
     rig.send(QoS::AtLeastOnce, 0);
     rig.accept(&connect(Version::V5), |terms| terms.packet_bytes_max = 10);
     let resend = rig.session.poll_resend().unwrap();
-    assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), Sent::TooLarge);
+    assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), SendOutcome::TooLarge);
     assert!(rig.out.is_empty() && rig.session.is_idle() && rig.session.credit() > 0);
 }
 
@@ -179,7 +179,7 @@ fn unwritten_retransmission_is_retried_on_reconnect() {
     rig.reconnect();
     let resend = rig.session.poll_resend().unwrap();
     rig.session.detach();
-    assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), Sent::Offline);
+    assert_eq!(rig.session.send_again(resend, &delivery(QoS::AtLeastOnce), &mut rig.out), SendOutcome::Offline);
     rig.reconnect();
     assert_eq!(rig.send_again(QoS::AtLeastOnce), [0]);
 }

@@ -2,18 +2,19 @@
 
 use primer_core::{
     backlog::Position,
-    commit::{CommitNotifier, Committed, Outcome as Decision},
+    commit::{CommitNotifier, CommitOutcome as Decision, Committed},
 };
 
 use crate::{
     ReasonCode, Version, Violation,
     codec::{
-        Decoded, Role, Rules, decode,
+        DecodeOptions, Decoded, EndpointRole, decode,
         packet::{Ack, Connect, Packet, PacketId, Publish, QoS},
         properties::Properties,
     },
     session::{
-        ConnAckOptions, Delivery, Opening, PublishToken, Sent, ServerOptions, Session, SessionStep, Terms, WriteOrder,
+        ConnAckOptions, ConnectionTerms, OpenToken, OutboundMessage, PublishToken, SendOutcome, ServerOptions, Session,
+        SessionStep, WriteOrder,
     },
 };
 
@@ -57,7 +58,7 @@ pub(super) fn said(bytes: &[u8], version: Version) -> Vec<ServerPacket> {
 
 /// Like [`said`], but returns the packets with all fields.
 pub(super) fn packets(bytes: &[u8], version: Version) -> Vec<Packet<'_>> {
-    let rules = Rules { role: Role::Client, version: Some(version), max_packet_size: u32::MAX };
+    let rules = DecodeOptions { role: EndpointRole::Client, version: Some(version), max_packet_size: u32::MAX };
     let mut packets = Vec::new();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -133,8 +134,8 @@ pub(super) fn publish(qos: QoS, packet_id: u16) -> Publish<'static> {
 }
 
 /// A publish to the client.
-pub(super) fn delivery(qos: QoS) -> Delivery<'static> {
-    Delivery {
+pub(super) fn delivery(qos: QoS) -> OutboundMessage<'static> {
+    OutboundMessage {
         topic: "down/1",
         forward: &[],
         payload: b"payload",
@@ -169,7 +170,7 @@ impl Rig {
     }
 
     /// Returns a connected session whose terms have been modified by `change`.
-    pub(super) fn connected_with(version: Version, change: impl FnOnce(&mut Terms)) -> Self {
+    pub(super) fn connected_with(version: Version, change: impl FnOnce(&mut ConnectionTerms)) -> Self {
         let mut rig = Self::new(version, quiet());
         rig.accept(&connect(version), change);
         rig
@@ -177,12 +178,16 @@ impl Rig {
 
     /// Starts a connection and returns the packets that follow CONNACK. No connection is established if the CONNACK
     /// exceeds the client's maximum packet size.
-    pub(super) fn accept(&mut self, connect: &Connect<'_>, change: impl FnOnce(&mut Terms)) -> Vec<ServerPacket> {
-        let mut terms = Terms::negotiate(connect, &self.options).unwrap();
+    pub(super) fn accept(
+        &mut self,
+        connect: &Connect<'_>,
+        change: impl FnOnce(&mut ConnectionTerms),
+    ) -> Vec<ServerPacket> {
+        let mut terms = ConnectionTerms::negotiate(connect, &self.options).unwrap();
         change(&mut terms);
         self.session.detach();
         self.out.clear();
-        let proof = committed(Opening { session_present: true }, true);
+        let proof = committed(OpenToken { session_present: true }, true);
         if !self.session.accept(proof, &terms, &self.options, ConnAckOptions::default(), &mut self.out) {
             assert!(self.out.is_empty(), "there is no connection and something was said");
             return Vec::new();
@@ -222,7 +227,7 @@ impl Rig {
     }
 
     /// Sends a new message at queue position `position`, if the connection allows it.
-    pub(super) fn send(&mut self, qos: QoS, position: u64) -> Sent {
+    pub(super) fn send(&mut self, qos: QoS, position: u64) -> SendOutcome {
         self.session.send(&delivery(qos), Position(position), WriteOrder::Immediate, &mut self.out)
     }
 
@@ -230,7 +235,7 @@ impl Rig {
     pub(super) fn send_again(&mut self, qos: QoS) -> Vec<u64> {
         let mut positions = Vec::new();
         while let Some(resend) = self.session.poll_resend() {
-            assert_eq!(self.session.send_again(resend, &delivery(qos), &mut self.out), Sent::Written);
+            assert_eq!(self.session.send_again(resend, &delivery(qos), &mut self.out), SendOutcome::Written);
             positions.push(resend.position.0);
         }
         positions

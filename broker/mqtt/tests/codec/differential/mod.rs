@@ -10,12 +10,12 @@ use bytes::BytesMut;
 use primer_mqtt::{
     Version,
     codec::{
-        Decoded, Role, Rules, decode, encode,
+        DecodeOptions, Decoded, EndpointRole, decode, encode,
         packet::{Connect, Packet, QoS},
     },
 };
 
-const SENDERS: [Role; 2] = [Role::Client, Role::Server];
+const SENDERS: [EndpointRole; 2] = [EndpointRole::Client, EndpointRole::Server];
 
 /// A packet in mqttbytes 0.6 types, for one protocol version.
 trait MqttbytesPacket: Sized + PartialEq + std::fmt::Debug {
@@ -31,7 +31,7 @@ trait MqttbytesPacket: Sized + PartialEq + std::fmt::Debug {
     fn write(&self, bytes: &mut BytesMut);
 }
 
-fn compare<T: MqttbytesPacket>(kind: Kind, sender: Role, choices: &[u8]) {
+fn compare<T: MqttbytesPacket>(kind: Kind, sender: EndpointRole, choices: &[u8]) {
     let sample = Sample::new(kind, T::VERSION, sender, &mut Source::new(choices));
     let packet = sample.packet();
     let Some(theirs) = T::from_ours(&packet) else {
@@ -48,8 +48,8 @@ fn compare<T: MqttbytesPacket>(kind: Kind, sender: Role, choices: &[u8]) {
         let mut bytes = BytesMut::new();
         theirs.write(&mut bytes);
         let version = if kind == Kind::Connect { None } else { Some(T::VERSION) };
-        let role = if sender == Role::Client { Role::Server } else { Role::Client };
-        let rules = Rules { role, version, max_packet_size: u32::MAX };
+        let role = if sender == EndpointRole::Client { EndpointRole::Server } else { EndpointRole::Client };
+        let rules = DecodeOptions { role, version, max_packet_size: u32::MAX };
         let Ok(Decoded::Packet { packet, len }) = decode(&bytes, &rules) else {
             panic!("mqttbytes encodes {theirs:?} as {bytes:?}, which is {:?}", decode(&bytes, &rules));
         };

@@ -272,7 +272,7 @@ fn unsuback(packet: &ours::SubAck<'_>) -> Option<UnsubAck> {
     Some(UnsubAck { pkid: packet.packet_id.get(), reasons, properties })
 }
 
-fn disconnect(packet: &ours::Outcome<'_>) -> Disconnect {
+fn disconnect(packet: &ours::ReasonPacket<'_>) -> Disconnect {
     Disconnect {
         reason_code: DisconnectReasonCode::try_from(packet.reason.0).unwrap(),
         properties: some(packet.properties).map(|properties| DisconnectProperties {

@@ -13,13 +13,13 @@ use std::{
 
 use primer::Node;
 use primer_access::{
-    Accounts, Acl, AclLine, Client, ClientPermissions, DynamicSecurity, Passwords, ReadCoverage, acl::Access,
+    AccountSet, Acl, AclClient, AclLine, ClientPermissions, DynamicSecurity, Passwords, ReadCoverage, acl::Access,
     fingerprint, limits::FILE_BYTES_MAX,
 };
 use primer_mqtt::{ReasonCode, auth::scram::Credentials};
 
 use super::{AccessError, AccessFiles, AccessOptions};
-use crate::access::{Action, Attempt, AuthDecision, Authority, Identity, Scope, SecretRef};
+use crate::access::{AuthDecision, AuthRequest, Authority, Identity, Scope, SecretRef, TopicAction};
 
 /// File fingerprints, keyed by display name. `None` means that the file is not configured.
 pub(crate) type Fingerprints = BTreeMap<String, Option<String>>;
@@ -43,7 +43,7 @@ pub(crate) struct Realm {
     /// The same file as a source of rules.
     pub(crate) roles: Option<Arc<DynamicSecurity>>,
     /// The cluster's users and rules. `None` until the first accounts command, and for a listener's own realm.
-    pub(super) accounts: Option<Arc<Accounts>>,
+    pub(super) accounts: Option<Arc<AccountSet>>,
     pub(super) users: BTreeMap<Box<str>, Credentials>,
     pub(crate) authorities: Vec<Arc<dyn Authority>>,
 }
@@ -74,7 +74,7 @@ impl Realm {
 
     /// Replaces the files with the accounts wherever the cluster requires a login or a rule. A file on a single node
     /// can then never grant access that the cluster has revoked.
-    pub(super) fn with_accounts(mut self, accounts: Option<Arc<Accounts>>) -> Self {
+    pub(super) fn with_accounts(mut self, accounts: Option<Arc<AccountSet>>) -> Self {
         let Some(accounts) = accounts else { return self };
         if accounts.requires_login || self.users_file.is_none() {
             self.passwords = Some(Arc::clone(&accounts.users));
@@ -221,7 +221,7 @@ impl Realm {
         }
     }
 
-    pub(super) async fn ask_authorities(&self, node: &Node, attempt: &Attempt<'_>) -> AuthDecision {
+    pub(super) async fn ask_authorities(&self, node: &Node, attempt: &AuthRequest<'_>) -> AuthDecision {
         let mut pending = None;
         for authority in &self.authorities {
             match authority.ask(node, attempt).await {
@@ -273,8 +273,9 @@ impl Realm {
     }
 
     /// Returns the rule behind a denial, or `None` if there are no rules.
-    pub(super) fn explain(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
-        if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == Action::Write)) {
+    pub(super) fn explain(&self, identity: &Identity, topic: &str, action: TopicAction) -> Option<String> {
+        if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == TopicAction::Write))
+        {
             return Some(rule);
         }
         let who = identity.proven().map_or_else(|| "anonymous clients".to_owned(), |user| format!("user {user:?}"));
@@ -282,7 +283,7 @@ impl Realm {
             Some(grant) => format!("{who} (groups: {})", grant.groups.join(", ").escape_debug()),
             None => who,
         };
-        let verb = if action == Action::Read { "read" } else { "write" };
+        let verb = if action == TopicAction::Read { "read" } else { "write" };
         if let Some(path) = self.roles.as_ref().and(self.rules_file.as_ref()) {
             return Some(format!("no role in {} allows {who} to {verb} this topic", path.display()));
         }
@@ -314,9 +315,9 @@ impl Realm {
 }
 
 /// Converts an identity to an ACL client. An unverified user name is treated as absent.
-fn client(identity: &Identity) -> Client<'_> {
+fn client(identity: &Identity) -> AclClient<'_> {
     let groups = identity.grant.as_ref().map_or(&[][..], |grant| &grant.groups);
-    Client { client_id: &identity.client_id, username: identity.proven(), groups }
+    AclClient { client_id: &identity.client_id, username: identity.proven(), groups }
 }
 
 /// A file's parsed content and its fingerprint.

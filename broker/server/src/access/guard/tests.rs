@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, os::unix::fs::PermissionsExt};
 
-use primer_access::passwords::{Hash, Kind};
+use primer_access::passwords::{Hash, HashAlgorithm};
 use primer_harness::ScratchDir;
 
 use super::*;
@@ -11,7 +11,7 @@ const HERE: &str = "127.0.0.1:1";
 const AWAY: &str = "192.0.2.7:1";
 
 fn line(user: &str, password: &str) -> String {
-    let hash = Hash::new(Kind::Pbkdf2 { iterations: 2 }, password.as_bytes(), b"0123456789ab").unwrap();
+    let hash = Hash::new(HashAlgorithm::Pbkdf2 { iterations: 2 }, password.as_bytes(), b"0123456789ab").unwrap();
     format!("{user}:{hash}\n")
 }
 
@@ -19,8 +19,8 @@ fn credentials(password: &str) -> Credentials {
     Credentials::derive(password.as_bytes(), b"0123456789abcdef", 4096).unwrap()
 }
 
-fn attempt<'a>(username: Option<&'a str>, password: Option<&'a str>) -> Attempt<'a> {
-    Attempt {
+fn attempt<'a>(username: Option<&'a str>, password: Option<&'a str>) -> AuthRequest<'a> {
+    AuthRequest {
         client_id: "c",
         username,
         password: password.map(str::as_bytes),
@@ -101,7 +101,7 @@ fn listener_setting_overrides_allow_anonymous() {
         };
         let guard = AccessGuard::load(options).unwrap();
         for (listener, wanted) in [(None, allow_anonymous), (Some(true), true), (Some(false), false)] {
-            let attempt = Attempt { allow_anonymous: listener, ..attempt(None, None) };
+            let attempt = AuthRequest { allow_anonymous: listener, ..attempt(None, None) };
             assert_eq!(guard.authenticate(&attempt).is_ok(), wanted, "{allow_anonymous} {listener:?}");
         }
         assert_eq!(guard.authenticate(&attempt(Some("mallory"), Some("x"))), BAD, "a name is checked all the same");
@@ -142,7 +142,7 @@ fn certificate_replaces_password_but_not_username() {
         ..AccessOptions::default()
     })
     .unwrap();
-    let certified = |username| Attempt { is_certified: true, ..attempt(username, None) };
+    let certified = |username| AuthRequest { is_certified: true, ..attempt(username, None) };
     assert_eq!(guard.authenticate(&certified(Some("device-7"))), Ok(Verification::Proven));
     assert_eq!(guard.authenticate(&certified(None)), NOT);
 }
@@ -206,7 +206,7 @@ fn reload_is_atomic() {
     assert_eq!(says(&guard), (true, false, true, false), "the password file was fine, and waits for the other");
     place.write("acl", "topic b\n");
     let loaded = guard.reload().unwrap();
-    assert_eq!(loaded, Loaded { users: Some(1), rules: Some(1) });
+    assert_eq!(loaded, AccessFileCounts { users: Some(1), rules: Some(1) });
     assert_eq!(loaded.to_string(), "1 users, 1 ACL rules");
     assert_eq!(says(&other), (false, true, false, true), "its clones are the same guard");
     std::fs::remove_file(&rules).unwrap();
@@ -341,8 +341,8 @@ fn operator_bypasses_login_and_acl() {
     .unwrap();
     let nobody = attempt(None, None);
     assert_eq!(guard.authenticate(&nobody), NOT);
-    assert_eq!(guard.authenticate(&Attempt { is_operator: true, ..nobody }), Ok(Verification::Claimed));
-    let as_alice = Attempt { is_operator: true, ..attempt(Some("alice"), Some("wrong")) };
+    assert_eq!(guard.authenticate(&AuthRequest { is_operator: true, ..nobody }), Ok(Verification::Claimed));
+    let as_alice = AuthRequest { is_operator: true, ..attempt(Some("alice"), Some("wrong")) };
     assert_eq!(guard.authenticate(&as_alice), BAD);
     let local = identity(None, HERE);
     let operator = Identity { is_operator: true, verification: Verification::Claimed, ..local.clone() };

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures_util::future::join_all;
 use primer::frontend::{
     cluster::{Call, Replies},
-    command::{CommandContext, CommandError, Empty, Router},
+    command::{CommandContext, CommandError, CommandRouter, Empty},
 };
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +40,7 @@ pub(crate) fn serve(console: &Arc<Console>) {
     channels.serve_call::<ListRange<ListSubscriptions>>(console);
     channels.serve_call::<ListRange<ListSubscribedTopics>>(console);
     let weak = Arc::downgrade(console);
-    let router = Router::new(move || weak.upgrade())
+    let router = CommandRouter::new(move || weak.upgrade())
         .on_with_context(list_clients)
         .on(get_client)
         .on_with_context(list_client_messages)

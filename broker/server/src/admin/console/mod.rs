@@ -23,18 +23,18 @@ use primer::{
 };
 use primer_core::{
     address::{Address, FilterAddress},
-    backlog::{Backlog, Left, Position},
-    commit::{Accepted, Outcome, Refused},
+    backlog::{Backlog, Position, RemovedItem},
+    commit::{Accepted, CommitOutcome, Refused},
     topic,
 };
 use primer_diagnostic::Diagnostic;
 use primer_mqtt::{
     ReasonCode,
     codec::{
-        Role, Rules,
+        DecodeOptions, EndpointRole,
         packet::{QoS, RetainHandling, SubscribeOptions},
     },
-    session::{Incoming, PublishToken, SessionStep, TopicRef},
+    session::{InboundPublish, PublishToken, SessionStep, TopicRef},
 };
 use tokio::{
     sync::{Semaphore, oneshot},
@@ -43,7 +43,7 @@ use tokio::{
 };
 
 pub use self::{
-    publish::{Outgoing, PublishError},
+    publish::{ConsoleMessage, ConsolePublishError},
     sessions::{SessionError, SessionInfo},
     web_listener::WebListener,
 };
@@ -65,8 +65,8 @@ use crate::{
     publication::{Burst, Publication, RetainedChange, targets},
     publish::{
         ack_collector::{AckCollector, Acks},
-        arrival::{Arrival, Publisher},
-        batch::Batch,
+        arrival::{ClientPublish, PublishingClient},
+        batch::PublishBatch,
         pipeline, refusal, to_retained,
     },
     replication::rows::SessionRows,
@@ -79,7 +79,7 @@ use crate::{
         subscription_rights,
     },
     subscription::{stored, subscribe},
-    sys::snapshot::Snapshot,
+    sys::snapshot::SysSnapshot,
 };
 pub use primer::frontend::cluster::Replies;
 
@@ -195,15 +195,15 @@ impl Console {
 
     /// Returns all statistics. This blocks.
     #[must_use]
-    pub fn snapshot(&self) -> Snapshot {
-        Snapshot::of(&self.hub)
+    pub fn snapshot(&self) -> SysSnapshot {
+        SysSnapshot::of(&self.hub)
     }
 
     /// Returns the current counters, reusing the per-session totals from `walked` and omitting the lists of sessions
     /// and queues. Does not lock any session or queue.
     #[must_use]
-    pub fn recount(&self, walked: &Snapshot) -> Snapshot {
-        Snapshot::recount(&self.hub, walked)
+    pub fn recount(&self, walked: &SysSnapshot) -> SysSnapshot {
+        SysSnapshot::recount(&self.hub, walked)
     }
 
     /// Returns the names of all brokers in the cluster, in order.
@@ -269,12 +269,12 @@ impl Console {
         &self,
         actor: &Actor,
         credential: &access::Credential,
-        message: &Outgoing,
-    ) -> Result<impl Future<Output = Result<bool, PublishError>> + Send + use<>, PublishError> {
+        message: &ConsoleMessage,
+    ) -> Result<impl Future<Output = Result<bool, ConsolePublishError>> + Send + use<>, ConsolePublishError> {
         let hub = Arc::clone(&self.hub);
         let identity = Arc::new(Identity { credential: credential.clone(), ..actor.identity() });
         self.check(&identity, message)?;
-        let incoming = Incoming {
+        let incoming = InboundPublish {
             topic: TopicRef::Packet(&message.topic),
             qos: message.qos,
             retain: message.retain,
@@ -288,26 +288,26 @@ impl Console {
             Arc::clone(&identity.client_id),
             Backlog::new(Arc::clone(&hub.settings.queue_bounds())),
         ));
-        let from = Publisher {
+        let from = PublishingClient {
             session: &session,
             identity: &identity,
             queue: None,
             is_late: readiness::rejects_publishes(&hub.plane, &hub.shutdown),
             bridge: None,
         };
-        let mut batch = Batch::begin_as(&self.hub, Arc::clone(&identity));
+        let mut batch = PublishBatch::begin_as(&self.hub, Arc::clone(&identity));
         let mut acks = Acks::default();
         pipeline::publish(
             &hub,
             &mut batch,
             &mut acks,
             &from,
-            &[Arrival { incoming: &incoming, token: Some(PublishToken::DETACHED) }],
+            &[ClientPublish { incoming: &incoming, token: Some(PublishToken::DETACHED) }],
         );
 
         hub.stats.counters.publishes_received.add([0, 1, 2].map(|qos| u64::from(qos == message.qos as u8)));
         hub.stats.counters.totals.payload_received_bytes.add(message.payload.len() as u64);
-        let rules = Rules { role: Role::Server, version: None, max_packet_size: 0 };
+        let rules = DecodeOptions { role: EndpointRole::Server, version: None, max_packet_size: 0 };
         hub.diagnostics.watch.read(
             batch.now_ms,
             &identity.client_id,
@@ -322,12 +322,12 @@ impl Console {
     ///
     /// # Errors
     /// Returns an error if the topic is reserved for the broker or the disk has failed. The message is then kept.
-    pub(super) async fn delete_retained(&self, topic: &str) -> Result<(), PublishError> {
+    pub(super) async fn delete_retained(&self, topic: &str) -> Result<(), ConsolePublishError> {
         if access::is_sys(topic) {
-            return Err(PublishError { code: ReasonCode::NOT_AUTHORIZED, text: OWN_TOPIC.to_owned() });
+            return Err(ConsolePublishError { code: ReasonCode::NOT_AUTHORIZED, text: OWN_TOPIC.to_owned() });
         }
         let Some(old) = self.retained(topic) else { return Ok(()) };
-        let mut batch = Batch::begin(&self.hub);
+        let mut batch = PublishBatch::begin(&self.hub);
         let mut acks = Acks::default();
         let empty =
             Publication { payload: &[], ..Publication::of_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms) };
@@ -340,8 +340,8 @@ impl Console {
     }
 
     /// Performs the checks that the codec and session would perform for a client.
-    fn check(&self, identity: &Identity, message: &Outgoing) -> Result<(), PublishError> {
-        let Outgoing { topic, payload, qos, retain, properties, .. } = message;
+    fn check(&self, identity: &Identity, message: &ConsoleMessage) -> Result<(), ConsolePublishError> {
+        let ConsoleMessage { topic, payload, qos, retain, properties, .. } = message;
         let limits = &self.hub.settings.options().protocol;
         let plain = targets::strip_delay_prefix(topic);
         let (code, text) = if let Err(error) = topic::check_topic(topic) {
@@ -365,7 +365,7 @@ impl Console {
         } else {
             return Ok(());
         };
-        Err(PublishError { code, text })
+        Err(ConsolePublishError { code, text })
     }
 }
 
@@ -568,9 +568,13 @@ impl Console {
             (options.and(hub.settings.address_of(whole)), bookmark)
         {
             bookmark = Some(
-                LogFeed::new(&hub.plane.node, log_feed::Selection { log: name, group, filter: form.suffix }, from)
-                    .map_err(|error| SessionError::Refused(error.into()))?
-                    .bookmark,
+                LogFeed::new(
+                    &hub.plane.node,
+                    log_feed::RecordSelection { log: name, group, filter: form.suffix },
+                    from,
+                )
+                .map_err(|error| SessionError::Refused(error.into()))?
+                .bookmark,
             );
         }
         let value = options.map(|options| SubscriptionRecord::new(options, None, bookmark).to_bytes());
@@ -704,9 +708,9 @@ async fn close_connection(session: &SharedSession, waits: bool) -> bool {
 /// Finishes a batch that has one open acknowledgment. The future waits for the store and the other nodes.
 fn outcome(
     hub: Arc<Hub>,
-    mut batch: Batch<'_>,
+    mut batch: PublishBatch<'_>,
     mut acks: Acks,
-) -> impl Future<Output = Result<bool, PublishError>> + use<> {
+) -> impl Future<Output = Result<bool, ConsolePublishError>> + use<> {
     let stored = batch.submit(&hub);
     let copies = batch.take_unconfirmed().map(|(acks, _)| acks);
     batch.finish(&hub);
@@ -725,8 +729,8 @@ fn outcome(
             acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));
         }
         match acks.release().expect("every destination has answered") {
-            Outcome::Committed(proof) => Ok(proof.reached()),
-            Outcome::Refused { why, .. } => Err(PublishError {
+            CommitOutcome::Committed(proof) => Ok(proof.reached()),
+            CommitOutcome::Refused { why, .. } => Err(ConsolePublishError {
                 code: refusal::code_of(&hub.settings, why),
                 text: primer_diagnostic::with_inline_hint(&why.into()),
             }),
@@ -751,8 +755,8 @@ fn peek(
     for Position(position) in positions.by_ref().take(LOOKS_MAX) {
         let cost = match state.active.queue.inspect().peek(Position(position)) {
             None => continue,
-            Some(Left::Stub(stub)) => stub.cost,
-            Some(Left::Item(item)) => {
+            Some(RemovedItem::Stub(stub)) => stub.cost,
+            Some(RemovedItem::Item(item)) => {
                 page.extend(item.message.clone().map(|message| SessionMessage { position, qos: item.qos, message }));
                 item.cost
             }

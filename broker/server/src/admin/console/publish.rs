@@ -8,7 +8,7 @@ use primer_mqtt::{
 
 /// A message to publish.
 #[derive(Debug)]
-pub struct Outgoing {
+pub struct ConsoleMessage {
     /// Topic to publish to.
     pub topic: String,
     /// Message payload.
@@ -26,15 +26,15 @@ pub struct Outgoing {
 /// A rejected publish. As with MQTT, some destinations may still have received the message.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub struct PublishError {
+pub struct ConsolePublishError {
     /// The reason code that a client would receive.
     pub code: ReasonCode,
     /// Human-readable reason.
     pub text: String,
 }
 
-impl From<PublishError> for CommandError {
-    fn from(PublishError { code, text }: PublishError) -> Self {
+impl From<ConsolePublishError> for CommandError {
+    fn from(ConsolePublishError { code, text }: ConsolePublishError) -> Self {
         let is_temporary = [ReasonCode::QUOTA_EXCEEDED, ReasonCode::IMPLEMENTATION_SPECIFIC].contains(&code);
         let error = if is_temporary { Self::unavailable(text) } else { Self::invalid(text) };
         Self { reason_code: Some(code.0), ..error }

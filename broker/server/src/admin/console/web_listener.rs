@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{Actor, CLIENT_ID, Console};
 use crate::{
-    access::{Attempt, Credential, Identity, QoS, Verification},
+    access::{AuthRequest, Credential, Identity, QoS, Verification},
     accounts,
     auth::login_throttle::LoginAttempt,
     bans,
@@ -20,8 +20,8 @@ use crate::{
     options::{Bind, ListenerOptions, TlsOptions, WebSocketOptions},
     session::reserve_state::OPERATOR_FILES,
     transport::{
-        Tls, TlsError, WebSocket,
-        origin::{Listener, Origin},
+        ListenerTls, TlsError, WebSocket,
+        origin::{ConnectionOrigin, ListenerContext},
     },
 };
 
@@ -34,7 +34,7 @@ const NO_CLIENT: &str = "";
 #[derive(Debug)]
 pub struct WebListener {
     acceptor: Arc<Acceptor>,
-    listener: Arc<Listener>,
+    listener: Arc<ListenerContext>,
     address: SocketAddr,
 }
 
@@ -49,7 +49,11 @@ impl WebListener {
             websocket: Some(WebSocketOptions::default()),
             ..ListenerOptions::on(NAME, Bind::Tcp(address))
         };
-        Ok(Self { acceptor: Arc::clone(&console.acceptor), listener: Arc::new(Listener::new(options)?), address })
+        Ok(Self {
+            acceptor: Arc::clone(&console.acceptor),
+            listener: Arc::new(ListenerContext::new(options)?),
+            address,
+        })
     }
 
     /// Binds the address. `::` includes IPv4.
@@ -68,7 +72,7 @@ impl WebListener {
 
     /// Returns the TLS configuration.
     #[must_use]
-    pub fn tls(&self) -> Option<&Tls> {
+    pub fn tls(&self) -> Option<&ListenerTls> {
         self.listener.tls()
     }
 
@@ -79,7 +83,10 @@ impl WebListener {
 
     /// Serves MQTT on a stream after a WebSocket handshake. A web page never counts as a local program.
     pub fn serve_websocket<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(&self, stream: S, peer: SocketAddr) {
-        let origin = Origin { is_local: false, ..Origin::new(&self.acceptor.order, peer, Arc::clone(&self.listener)) };
+        let origin = ConnectionOrigin {
+            is_local: false,
+            ..ConnectionOrigin::new(&self.acceptor.order, peer, Arc::clone(&self.listener))
+        };
         accept::admit(&self.acceptor, WebSocket::new(stream), origin);
     }
 
@@ -94,7 +101,7 @@ impl WebListener {
         let Actor { name, peer } = actor.clone();
         let given = password.to_owned();
         let check = move || {
-            let attempt = Attempt {
+            let attempt = AuthRequest {
                 client_id: CLIENT_ID,
                 username: Some(&name),
                 password: Some(given.as_bytes()),

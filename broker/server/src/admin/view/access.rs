@@ -2,7 +2,7 @@
 
 use super::BrokerView;
 use crate::{
-    access::{Action, Identity},
+    access::{Identity, TopicAction},
     access_control::AccessControl,
     admin::effective_rights,
 };
@@ -11,7 +11,7 @@ use crate::{
 impl BrokerView {
     /// Returns the rule that denies a publish to a topic or a subscription to a filter, or `None` if it is allowed.
     #[must_use]
-    pub fn denial(&self, identity: &Identity, topic: &str, action: Action) -> Option<String> {
+    pub fn denial(&self, identity: &Identity, topic: &str, action: TopicAction) -> Option<String> {
         effective_rights::denial(&self.hub.settings, &self.hub.access, identity, topic, action)
     }
 
@@ -20,7 +20,7 @@ impl BrokerView {
     #[must_use]
     pub fn delivery_denial(&self, identity: &Identity, topic: &str) -> Option<String> {
         let decider = &self.hub.access.decider;
-        (!decider.may_read(identity, topic)).then(|| decider.explain(identity, topic, Action::Read))
+        (!decider.may_read(identity, topic)).then(|| decider.explain(identity, topic, TopicAction::Read))
     }
 
     /// Returns the identity that a user or device would have after logging in. `None` is an anonymous client.

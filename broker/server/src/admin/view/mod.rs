@@ -16,7 +16,7 @@ pub use self::{
     routing::{MatchingSubscriptions, ShareMembership, TopicSubscribers},
     sessions::{BacklogStatus, ConnectionStatus, SessionStatus, SessionTraffic, SessionView},
 };
-use crate::{bridging::Bridging, cluster, options::Options, session::hub::Hub};
+use crate::{bridging::BridgeHandle, cluster, options::Options, session::hub::Hub};
 pub use crate::{
     diagnostics::{
         topics::TopicList,
@@ -27,7 +27,7 @@ pub use crate::{
     session::subscription_rights::split as split_share_group,
 };
 
-/// Read-only access to the state of one broker. Cheap to clone. Get one from [`Bridging::view`].
+/// Read-only access to the state of one broker. Cheap to clone. Get one from [`BridgeHandle::view`].
 ///
 /// The methods return copies, so the caller never holds one of the broker's locks. The broker keeps running between two
 /// calls, which may therefore disagree. No method contacts another node or checks the caller's permissions.
@@ -41,7 +41,7 @@ pub struct BrokerView {
     hub: Arc<Hub>,
 }
 
-impl Bridging {
+impl BridgeHandle {
     /// Returns a read-only view of the broker.
     #[must_use]
     pub fn view(&self) -> BrokerView {

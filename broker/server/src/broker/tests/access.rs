@@ -15,7 +15,7 @@ use primer_mqtt::{
 };
 
 use super::{super::*, Client, HERE, TIMEOUT};
-use crate::access::{AccessFiles, AccessGuard, AccessOptions, Attempt, Identity, Verification};
+use crate::access::{AccessFiles, AccessGuard, AccessOptions, AuthRequest, Identity, Verification};
 
 /// A broker with its own ACL file.
 struct Fixture {
@@ -35,7 +35,7 @@ impl Authenticator for TrustingAuthenticator {
         true
     }
 
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+    fn authenticate(&self, _: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         Ok(Verification::Proven)
     }
 

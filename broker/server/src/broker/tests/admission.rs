@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use primer_mqtt::auth::scram::Credentials;
 
 use super::*;
-use crate::access::{Attempt, Identity, Verification};
+use crate::access::{AuthRequest, Identity, Verification};
 
 /// An authenticator that signals each attempt, then waits for the test's signal before accepting the client. `may_stay`
 /// is controlled separately.
@@ -20,7 +20,7 @@ struct GatedAuthenticator {
 }
 
 impl Authenticator for GatedAuthenticator {
-    fn authenticate(&self, _: &Attempt<'_>) -> Result<Verification, ReasonCode> {
+    fn authenticate(&self, _: &AuthRequest<'_>) -> Result<Verification, ReasonCode> {
         self.asked.send(()).unwrap();
         self.go.lock().recv_timeout(TIMEOUT).unwrap();
         Ok(Verification::Proven)
@@ -52,7 +52,7 @@ async fn login_racing_with_access_change_is_rechecked() {
     let may_stay = Arc::new(AtomicBool::new(true));
     let slow = GatedAuthenticator { asked, go: Mutex::new(may_go), may_stay: Arc::clone(&may_stay) };
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
-    let broker = Broker::start(options, slow, Open).unwrap();
+    let broker = Broker::start(options, slow, OpenAuthorizer).unwrap();
     let mut client = Client::of(&broker);
     client.connect("c").await;
     tokio::task::spawn_blocking(move || is_asked.recv_timeout(TIMEOUT).unwrap()).await.unwrap();

@@ -22,7 +22,7 @@ impl DurableBroker {
             durability: durability.iter().map(|(filter, sync)| ((*filter).to_owned(), *sync)).collect(),
             ..Options::default()
         };
-        Self { broker: Broker::start(options, Anonymous, Open).unwrap(), _directory: directory }
+        Self { broker: Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).unwrap(), _directory: directory }
     }
 
     fn syncs(&self) -> u64 {

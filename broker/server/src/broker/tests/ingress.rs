@@ -3,7 +3,7 @@
 use primer::{
     Message, StoreOptions,
     frontend::{
-        publish::{Admission, Arriving, Ingress, IngressOutput, Undo},
+        publish::{Ingress, IngressDecision, IngressMessage, IngressOutput, Undo},
         storage,
     },
 };
@@ -21,9 +21,9 @@ impl Ingress for PayloadIngress {
         topic.starts_with("in/")
     }
 
-    fn admit(&self, arriving: &Arriving<'_>) -> Admission {
+    fn admit(&self, arriving: &IngressMessage<'_>) -> IngressDecision {
         let text = String::from_utf8_lossy(arriving.payload).into_owned();
-        let changed = |message, products| Admission::Changed {
+        let changed = |message, products| IngressDecision::Changed {
             message,
             products,
             draft: Default::default(),
@@ -31,7 +31,7 @@ impl Ingress for PayloadIngress {
         };
         match &*text {
             "drop" => changed(None, Vec::new()),
-            "refuse" => Admission::Refused(Refused::ByRule(0x99)),
+            "refuse" => IngressDecision::Refused(Refused::ByRule(0x99)),
             "change" => changed(Some(Message::new("changed").topic("out/changed").qos(1)), Vec::new()),
             "split" => {
                 let by = arriving.client.map_or("nobody", |client| client);
@@ -39,14 +39,17 @@ impl Ingress for PayloadIngress {
                 let published = IngressOutput { queue: None, message: Message::new("too").topic("out/too").qos(1) };
                 changed(Some(Message::new(text).topic(arriving.topic).qos(arriving.qos)), vec![enqueued, published])
             }
-            _ => Admission::Pass,
+            _ => IngressDecision::Pass,
         }
     }
 }
 
 fn broker_with_ingress() -> Broker {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
-    Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(Arc::new(PayloadIngress))).unwrap()
+    Broker::start_with(options, AnonymousAuthenticator, OpenAuthorizer, |node| {
+        node.backend().set_ingress(Arc::new(PayloadIngress));
+    })
+    .unwrap()
 }
 
 async fn reader(broker: &Broker) -> Client {
@@ -186,12 +189,12 @@ impl Ingress for CountingIngress {
         topic.starts_with("in/")
     }
 
-    fn admit(&self, _: &Arriving<'_>) -> Admission {
+    fn admit(&self, _: &IngressMessage<'_>) -> IngressDecision {
         use std::sync::atomic::Ordering::SeqCst;
         self.0.fetch_add(1, SeqCst);
         let remembered = Arc::clone(&self.0);
         let large = Message::new(vec![0; 4 << 20]);
-        Admission::Changed {
+        IngressDecision::Changed {
             message: None,
             products: vec![IngressOutput { queue: Some("jobs".to_owned()), message: large }],
             draft: Default::default(),
@@ -212,7 +215,9 @@ async fn ingress_rolls_back_before_publisher_sees_rejection() {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
     let remembered = Arc::default();
     let ingress = Arc::new(CountingIngress(Arc::clone(&remembered)));
-    let broker = Broker::start_with(options, Anonymous, Open, |node| node.backend().set_ingress(ingress)).unwrap();
+    let broker =
+        Broker::start_with(options, AnonymousAuthenticator, OpenAuthorizer, |node| node.backend().set_ingress(ingress))
+            .unwrap();
     broker.tasks.iter().for_each(JoinHandle::abort);
     let mut writer = Client::connected(&broker, "writer").await;
     publish(&mut writer, "in/1", &["x"]).await;

@@ -8,28 +8,28 @@ use primer::{
     StoreOptions,
     frontend::{
         publish::OfferOptions,
-        storage::{self, Change, Destinations, Draft, LoadRequest, QueueId, Ticket},
+        storage::{self, Draft, DraftDestinations, LoadRequest, QueueId, StoreChange, Ticket},
     },
 };
 use primer_core::{
-    message::{Message, NEVER_MS, Parts},
+    message::{Message, MessageParts, NEVER_MS},
     queue::{Position, Stub},
 };
 use primer_harness::ScratchDir;
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions, Will as WillPacket};
 
 use crate::{
-    access::{Anonymous, Open},
+    access::{AnonymousAuthenticator, OpenAuthorizer},
     broker::*,
     failed_commits,
     lifecycle::end,
     publication::Publication,
     publish::{delayed, pipeline, share_handover, to_queue},
-    schema::{self, Share},
+    schema::{self, ShareRef},
     session::{
-        SharedSession, StoredRemnant, Subscription,
+        RoutedSubscription, SharedSession, StoredRemnant,
         state::durable::DurableSession,
-        will::{DueWill, StoredWill, Will},
+        will::{DueWill, SessionWill, StoredWill},
     },
     will::due,
 };
@@ -38,7 +38,7 @@ fn start(directory: &Path) -> Broker {
     let store = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
     let data = Some(DataOptions { directory: directory.to_owned(), store });
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, data, ..Options::default() };
-    Broker::start(options, Anonymous, Open).unwrap()
+    Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).unwrap()
 }
 
 /// Simulates process exit: nothing is published or restored afterward.
@@ -53,31 +53,31 @@ async fn stop(broker: Broker) {
 }
 
 fn message(topic: &str, payload: &str) -> Message {
-    Message::new(&Parts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS })
+    Message::new(&MessageParts { topic, properties: &[], payload: payload.as_bytes(), expires_at_ms: NEVER_MS })
 }
 
 /// Makes the draft's commit fail.
 fn force_commit_failure(draft: &mut Draft) {
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     destinations.push(QueueId(u32::MAX), 0, b"");
     let ticket = Arc::new(Ticket::new());
     ticket.add();
     draft.message(ticket, &destinations, None, &[&vec![0; 4 << 20]]);
 }
 
-fn publish(hub: &Hub, batch: &mut Batch<'_>, message: &Message) {
+fn publish(hub: &Hub, batch: &mut PublishBatch<'_>, message: &Message) {
     let publication = Publication::of_message(message, QoS::AtLeastOnce, true, batch.now_ms);
     pipeline::publish_unacknowledged(hub, batch, &publication, pipeline::PublishRoute::Destinations);
 }
 
 /// Publishes retained messages in one batch, and waits for the store.
 async fn retain(hub: &Hub, texts: &[&str], is_refused: bool) {
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     texts.iter().for_each(|text| publish(hub, &mut batch, &message("topic", text)));
     end(hub, batch, is_refused).await;
 }
 
-async fn end(hub: &Hub, mut batch: Batch<'_>, is_refused: bool) {
+async fn end(hub: &Hub, mut batch: PublishBatch<'_>, is_refused: bool) {
     if is_refused {
         force_commit_failure(&mut batch.draft);
     }
@@ -138,8 +138,8 @@ async fn retained_message_after_rejected_one_replaces_original() {
     let broker = start(&place);
     let hub = &broker.hub;
     retain(hub, &["first"], false).await;
-    let mut refused = Batch::begin(hub);
-    let mut last = Batch::begin(hub);
+    let mut refused = PublishBatch::begin(hub);
+    let mut last = PublishBatch::begin(hub);
     publish(hub, &mut refused, &message("topic", "second"));
     publish(hub, &mut last, &message("topic", "third"));
     end(hub, refused, true).await;
@@ -159,8 +159,8 @@ async fn will_is_retried_after_rejected_commit() {
     let place = ScratchDir::new("refused");
     let broker = start(&place);
     let hub = &broker.hub;
-    let will = Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") })));
-    let mut batch = Batch::begin(hub);
+    let will = Some(Box::new(SessionWill::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") })));
+    let mut batch = PublishBatch::begin(hub);
     due::publish(DueWill::new("gone".into(), will, StoredWill::Nothing), hub, &mut batch);
     end(hub, batch, true).await;
     until("it is published", || hub.uncommitted.is_settled() && retained(hub) == ["due"]).await;
@@ -179,7 +179,7 @@ async fn delayed_message_is_retried_after_rejected_commit() {
         let broker = start(&place);
         let hub = &broker.hub;
         let delayed = message("delayed", "due");
-        let mut batch = Batch::begin(hub);
+        let mut batch = PublishBatch::begin(hub);
         let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
         let note = Some(schema::delayed_note(QoS::AtLeastOnce, true, None));
         let how = OfferOptions { delay_ms: Some(0), note, ..OfferOptions::default() };
@@ -194,7 +194,7 @@ async fn delayed_message_is_retried_after_rejected_commit() {
         let mut transaction = delayed::publish_turn(hub, due.into_iter());
         force_commit_failure(&mut transaction.joint().draft);
         drop(transaction.commit().await.unwrap_err());
-        failed_commits::look(hub, &mut Batch::begin(hub));
+        failed_commits::look(hub, &mut PublishBatch::begin(hub));
         assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
         if waits {
             let consumer = tokio::spawn(delayed::run(Arc::clone(hub)));
@@ -217,7 +217,7 @@ async fn delayed_message_with_corrupt_publisher_is_dropped() {
     let broker = start(&place);
     let hub = &broker.hub;
     let delayed = message("delayed", "due");
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
     let mut note = schema::delayed_note(QoS::AtLeastOnce, true, None);
     note.extend_from_slice(b"no identity");
@@ -236,7 +236,7 @@ async fn session(hub: &Hub, client_id: &str) -> Arc<SharedSession> {
     let session = hub.registry.create(&hub.settings.queue_bounds(), &Arc::from(client_id));
     let queue = store.new_queue();
     let mut durable = DurableSession::new(queue, Arc::downgrade(&session));
-    durable.change(Change::Define { queue, name: schema::session_name(client_id) });
+    durable.change(StoreChange::Define { queue, name: schema::session_name(client_id) });
     durable.put(schema::EXPIRY.into(), u32::MAX.to_le_bytes().into());
     assert!(store.ended(durable.submit(hub.plane.storage().unwrap())).await);
     let mut state = session.lock();
@@ -258,7 +258,7 @@ async fn session_end_and_will_share_one_commit() {
     session
         .lock()
         .will
-        .set(Some(Box::new(Will::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") }))));
+        .set(Some(Box::new(SessionWill::from_connect(&WillPacket { topic: "will", ..will_with_payload("due") }))));
     let store = hub.plane.storage().unwrap().store();
     let before = store.stats().commits;
     assert!(store.ended(end::end_session(hub, &session).unwrap()).await);
@@ -278,15 +278,15 @@ async fn share_handover_survives_rejected_commit() {
     let store = hub.plane.storage().unwrap().store();
     let gone = session(hub, "gone").await;
     let member = session(hub, "member").await;
-    let share = Arc::new(Share { group: "workers".into(), filter: "jobs".into() });
+    let share = Arc::new(ShareRef { group: "workers".into(), filter: "jobs".into() });
     let options = SubscribeOptions::from_qos(QoS::AtLeastOnce);
     let subscription =
-        Subscription { session: Arc::clone(&member), options, id: None, share: Some(Arc::clone(&share)) };
+        RoutedSubscription { session: Arc::clone(&member), options, id: None, share: Some(Arc::clone(&share)) };
     hub.plane.routes.subscribe(member.key, std::iter::once(("jobs", Some("workers"), subscription)));
     let durable = gone.lock().durable.take().unwrap();
     let ticket = Arc::new(Ticket::new());
     let mut note = Vec::new();
-    let mut destinations = Destinations::default();
+    let mut destinations = DraftDestinations::default();
     ticket.add();
     schema::note(&mut note, QoS::AtLeastOnce, false, &[], Some(&share));
     destinations.push(durable.queue, 0, &note);
@@ -307,7 +307,7 @@ async fn share_handover_survives_rejected_commit() {
     store.load(vec![LoadRequest { sequence: reference, slack: 0, queue, position: 0 }], move |loaded| {
         sender.send(loaded).unwrap();
     });
-    let mut batch = Batch::begin(hub);
+    let mut batch = PublishBatch::begin(hub);
     force_commit_failure(&mut batch.draft);
     share_handover::reassign_in_batch(hub, batch, rest, receiver.recv().unwrap());
     until("the refusal is noticed", || hub.uncommitted.is_settled()).await;

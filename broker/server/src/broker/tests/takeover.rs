@@ -1,12 +1,12 @@
 //! Tests for multiple connections from one client: packets from the older connection are processed, and the newest
 //! connection wins.
 
-use primer_mqtt::codec::packet::{Outcome, Will};
+use primer_mqtt::codec::packet::{ReasonPacket, Will};
 
 use super::{durability::DurableBroker, *};
 
 const GOODBYE: Packet<'static> =
-    Packet::Disconnect(Outcome { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
+    Packet::Disconnect(ReasonPacket { reason: ReasonCode::SUCCESS, properties: Properties::EMPTY });
 
 fn bytes_of(packets: &[Packet<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();

@@ -25,7 +25,7 @@ pub(crate) type UnackedOffsets = Arc<Mutex<BTreeSet<u64>>>;
 
 /// The lease on a message in a session.
 #[derive(Debug)]
-pub(crate) struct Lease {
+pub(crate) struct SessionLease {
     /// The delivery number, which increases within a connection.
     pub(crate) number: u64,
     pub(crate) kind: LeaseKind,
@@ -59,7 +59,7 @@ pub(crate) struct OpenLeases {
     /// Leases awaiting an explicit acknowledgement, by number.
     explicit: BTreeMap<u64, delivery::Lease>,
     /// Leases of QoS 2 messages between PUBREC and PUBCOMP.
-    received: BTreeMap<PacketId, Lease>,
+    received: BTreeMap<PacketId, SessionLease>,
     /// Number of the last delivery; `None` before the first.
     last_number: Option<u64>,
     /// Number of the delivery that the client settled most recently; `None` before the first.
@@ -79,7 +79,7 @@ struct DeliveryPause {
     ended_by: Option<u64>,
 }
 
-impl Lease {
+impl SessionLease {
     /// Ends the lease on a message that is too large for this client, so other consumers can get it. Without the delay,
     /// this client would receive it repeatedly until its delivery attempts ran out.
     pub(crate) fn pass_on(self) {
@@ -117,7 +117,13 @@ impl OpenLeases {
     ///
     /// A group only delivers a suspect message to a consumer that holds nothing else, but it doesn't know about the
     /// client's other subscriptions.
-    pub(crate) fn pause_after(&mut self, now_ms: u64, lease: &Lease, is_qos0: bool, has_others: bool) -> Option<u64> {
+    pub(crate) fn pause_after(
+        &mut self,
+        now_ms: u64,
+        lease: &SessionLease,
+        is_qos0: bool,
+        has_others: bool,
+    ) -> Option<u64> {
         let (lease_of_group, is_answered) = match &lease.kind {
             LeaseKind::Implicit(lease) => (lease, !is_qos0),
             LeaseKind::Explicit(lease) => (lease.as_ref()?, true),
@@ -145,7 +151,7 @@ impl OpenLeases {
     }
 
     /// Takes ownership of a just-sent message's lease if it needs an explicit acknowledgement.
-    pub(crate) fn on_sent(&mut self, lease: &mut Lease) {
+    pub(crate) fn on_sent(&mut self, lease: &mut SessionLease) {
         let LeaseKind::Explicit(waiting) = &mut lease.kind else { return };
         self.explicit.extend(waiting.take().map(|waiting| (lease.number, waiting)));
         if self.explicit.len() > EXPLICIT_LEASES_MAX {
@@ -155,7 +161,7 @@ impl OpenLeases {
 
     /// Holds a QoS 2 message's lease from PUBREC to PUBCOMP. Clients send PUBREC before the application receives the
     /// message, which happens at PUBREL. If the exchange ends in between, the message was not handled.
-    pub(crate) fn await_completion(&mut self, packet_id: PacketId, lease: Lease) {
+    pub(crate) fn await_completion(&mut self, packet_id: PacketId, lease: SessionLease) {
         self.received.insert(packet_id, lease);
     }
 
@@ -168,7 +174,7 @@ impl OpenLeases {
 
     /// Settles a lease according to a PUBACK's reason code. A success takes effect at [`Self::end_read`].
     #[inline]
-    pub(crate) fn acknowledge_in_read(&mut self, lease: Lease, reason: ReasonCode) {
+    pub(crate) fn acknowledge_in_read(&mut self, lease: SessionLease, reason: ReasonCode) {
         match lease.kind {
             LeaseKind::Implicit(of_group) if !reason.is_error() => {
                 self.record_settled(lease.number);
@@ -187,7 +193,7 @@ impl OpenLeases {
 
     /// Settles a lease according to the client's reason code. 0x99 (payload format invalid) dead-letters the message.
     /// Any other error returns it to its group.
-    pub(crate) fn acknowledge(&mut self, lease: Lease, reason: ReasonCode) {
+    pub(crate) fn acknowledge(&mut self, lease: SessionLease, reason: ReasonCode) {
         let mut of_group = match lease.kind {
             LeaseKind::Position(unacknowledged, offset) => {
                 unacknowledged.lock().remove(&offset);
@@ -229,7 +235,7 @@ impl OpenLeases {
 
     /// Renews the leases on messages that were waiting behind the one the client just acknowledged. A group only sees
     /// its own messages, but a client with several subscriptions processes them all in a single sequence.
-    pub(crate) fn renew_waiting<'l>(&'l mut self, now_ms: u64, in_backlog: impl Iterator<Item = &'l Lease>) {
+    pub(crate) fn renew_waiting<'l>(&'l mut self, now_ms: u64, in_backlog: impl Iterator<Item = &'l SessionLease>) {
         let Some(answered) = self.last_answered else { return };
         if self.renewed.is_some_and(|(number, at_ms)| number == answered || now_ms < at_ms + RENEWAL_INTERVAL_MS) {
             return;
@@ -243,7 +249,7 @@ impl OpenLeases {
     }
 
     /// Returns all messages sent to the client to their groups, counting a failure where one is to blame.
-    pub(crate) fn close(self, in_backlog: impl Iterator<Item = Lease>, leaving: DisconnectCause) {
+    pub(crate) fn close(self, in_backlog: impl Iterator<Item = SessionLease>, leaving: DisconnectCause) {
         let others = in_backlog.chain(self.received.into_values());
         let mut all = self.explicit;
         all.extend(others.filter_map(|lease| Some((lease.number, lease.into_group_lease()?))));

@@ -27,7 +27,7 @@ pub(crate) struct LogFeed {
     pub(crate) bookmark: Bookmark,
     /// Provisional records that the client has acknowledged. The session does not store them.
     seen: Option<SeenRecords>,
-    source: Option<Source>,
+    source: Option<FeedSource>,
     /// The start requested by the client, kept until the log is opened. The log resolves `latest` more accurately than
     /// this node can.
     asked: Option<Start>,
@@ -35,7 +35,7 @@ pub(crate) struct LogFeed {
 
 /// The records that a subscription selects.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Selection<'a> {
+pub(crate) struct RecordSelection<'a> {
     pub(crate) log: &'a str,
     pub(crate) group: Option<&'a str>,
     pub(crate) filter: Option<&'a str>,
@@ -60,7 +60,7 @@ pub(crate) enum NextRecord {
 }
 
 #[derive(Debug)]
-enum Source {
+enum FeedSource {
     Reader(Box<LogReaderState>),
     Group(LogConsumer),
 }
@@ -76,12 +76,12 @@ struct LogReaderState {
 }
 
 impl LogFeed {
-    pub(crate) fn new(node: &Node, selection: Selection<'_>, start: Option<Start>) -> Result<Self, LogError> {
+    pub(crate) fn new(node: &Node, selection: RecordSelection<'_>, start: Option<Start>) -> Result<Self, LogError> {
         let start = start.unwrap_or(if selection.group.is_some() { Start::Earliest } else { Start::Latest });
         Ok(Self { asked: Some(start), ..Self::stored(selection, node.log(selection.log)?.bookmark(start)) })
     }
 
-    pub(crate) fn stored(Selection { log, group, filter }: Selection<'_>, bookmark: Bookmark) -> Self {
+    pub(crate) fn stored(RecordSelection { log, group, filter }: RecordSelection<'_>, bookmark: Bookmark) -> Self {
         let filter = filter.unwrap_or("#").into();
         Self { log: log.into(), group: group.map(Box::from), filter, bookmark, seen: None, source: None, asked: None }
     }
@@ -102,7 +102,7 @@ impl LogFeed {
 
     /// Advances the bookmark to the first unacknowledged record. Returns true if it moved.
     pub(crate) fn advance(&mut self) -> bool {
-        let Some(Source::Reader(reading)) = &self.source else { return false };
+        let Some(FeedSource::Reader(reading)) = &self.source else { return false };
         let unacknowledged = reading.unacknowledged.lock();
         let first_provisional = unacknowledged.range(PROVISIONAL_OFFSETS_FROM..).next().copied();
         self.seen = reading.reader.seen().map(|seen| seen.before(first_provisional.unwrap_or(u64::MAX)));
@@ -139,8 +139,8 @@ impl LogFeed {
         let cx = &mut Context::from_waker(cx.waker());
         let polled = match &mut self.source {
             None => return Ok(None),
-            Some(Source::Reader(reading)) => reading.poll(may_read, cx),
-            Some(Source::Group(consumer)) => poll_group(consumer, may_read, cx),
+            Some(FeedSource::Reader(reading)) => reading.poll(may_read, cx),
+            Some(FeedSource::Group(consumer)) => poll_group(consumer, may_read, cx),
         };
         let error = match polled {
             Poll::Pending => return Ok(None),
@@ -162,26 +162,26 @@ impl LogFeed {
     /// Returns a confirmation that the subscription won't miss any later record, or `None` if it is not reading.
     pub(crate) fn opened(&self) -> Option<Arc<Confirmation>> {
         Some(match self.source.as_ref()? {
-            Source::Reader(reading) => reading.reader.opened(),
-            Source::Group(consumer) => consumer.opened(),
+            FeedSource::Reader(reading) => reading.reader.opened(),
+            FeedSource::Group(consumer) => consumer.opened(),
         })
     }
 
     /// Returns true if the subscription is in a group that requires explicit acknowledgements.
     pub(crate) fn needs_explicit_ack(&self) -> bool {
-        matches!(&self.source, Some(Source::Group(consumer)) if consumer.needs_explicit_ack())
+        matches!(&self.source, Some(FeedSource::Group(consumer)) if consumer.needs_explicit_ack())
     }
 
-    fn open_source(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<Source, LogError> {
+    fn open_source(&self, log: &Log, start: Start, options: ConsumeOptions) -> Result<FeedSource, LogError> {
         let Some(group) = &self.group else {
             let reader = log.resume_after(Bookmark { start, ..self.bookmark }, self.seen.clone());
             let reading = LogReaderState { reader, unacknowledged: Arc::default(), skipped: None, sent: None };
-            return Ok(Source::Reader(Box::new(reading)));
+            return Ok(FeedSource::Reader(Box::new(reading)));
         };
         // An offset is meaningless in a later log with the same name.
         let is_another_log = self.bookmark.log.is_some() && log.bookmark(start).log != self.bookmark.log;
         let start = if is_another_log { Start::Earliest } else { start };
-        log.group(group).from(start).consume_with(options).map(Source::Group)
+        log.group(group).from(start).consume_with(options).map(FeedSource::Group)
     }
 }
 

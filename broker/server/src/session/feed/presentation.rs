@@ -4,8 +4,8 @@
 use primer::{DeadLetter, frontend::system::unix_ms_of, log::Record};
 use primer_core::{
     address::{ACK, DeliveryForm},
-    message::{Message, Parts},
-    properties::{Properties, Property, put, put_clean},
+    message::{Message, MessageParts},
+    properties::{MessageProperty, PropertyIter, put, put_clean},
     text::cleaned,
 };
 
@@ -28,12 +28,12 @@ pub(crate) struct OutgoingDelivery<'a> {
     pub(crate) is_redelivered: bool,
     /// True if another node may have delivered the message. The client sees that delivery as an attempt.
     pub(crate) is_doubtful: bool,
-    pub(crate) origin: Origin<'a>,
+    pub(crate) origin: ConsumeSource<'a>,
 }
 
 /// Where a message came from.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Origin<'a> {
+pub(crate) enum ConsumeSource<'a> {
     Queue(Option<&'a DeadLetter>),
     /// A log record, with the number of records known to be missing if there is a gap before it.
     Log(&'a Record, Option<u64>),
@@ -62,19 +62,19 @@ impl OutgoingDelivery<'_> {
         if topic == original.topic && (!to.gets_properties || properties == original.properties) {
             return self.message.clone();
         }
-        Message::new(&Parts { topic: &topic, properties, ..original })
+        Message::new(&MessageParts { topic: &topic, properties, ..original })
     }
 
     fn put_properties(&self, to: DeliveryTarget<'_>, original_topic: &str, all: &mut Vec<u8>) {
-        let is_record = matches!(self.origin, Origin::Log(..));
-        let is_dead_letter = matches!(self.origin, Origin::Queue(Some(_)));
+        let is_record = matches!(self.origin, ConsumeSource::Log(..));
+        let is_dead_letter = matches!(self.origin, ConsumeSource::Queue(Some(_)));
         let is_reserved = |name: &str| {
             RESERVED.contains(&name)
                 || is_record && RESERVED_IN_LOGS.contains(&name)
                 || is_dead_letter && name.starts_with("primer-dead-")
         };
-        for property in Properties::of(self.message.properties()) {
-            if !matches!(property, Property::User(name, _) if is_reserved(name)) {
+        for property in PropertyIter::of(self.message.properties()) {
+            if !matches!(property, MessageProperty::User(name, _) if is_reserved(name)) {
                 // The property was already encoded once, so it fits.
                 let _ = put(all, property);
             }
@@ -94,15 +94,15 @@ impl OutgoingDelivery<'_> {
             add("primer-redelivered", "true");
         }
         match self.origin {
-            Origin::Queue(None) => {}
-            Origin::Queue(Some(letter)) => {
+            ConsumeSource::Queue(None) => {}
+            ConsumeSource::Queue(Some(letter)) => {
                 add("primer-dead-reason", letter.reason);
                 add("primer-dead-queue", &cleaned(&letter.queue));
                 add("primer-dead-group", &cleaned(&letter.group));
                 add("primer-dead-deliveries", &letter.deliveries.to_string());
                 add("primer-dead-at", &letter.died_unix_ms.to_string());
             }
-            Origin::Log(record, skipped) => {
+            ConsumeSource::Log(record, skipped) => {
                 if record.is_provisional() {
                     add("primer-provisional", "true");
                 } else {

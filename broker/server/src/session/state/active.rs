@@ -12,16 +12,16 @@ use std::{
 };
 
 use primer_core::{
-    backlog::{Backlog, BacklogBounds, Item as _, Left, Position, Stub},
-    commit::Outcome,
+    backlog::{Backlog, BacklogBounds, BacklogItem as _, Position, RemovedItem, Stub},
+    commit::CommitOutcome,
 };
-use primer_mqtt::session::{Delivery, HibernatedSession, PublishToken, Sent, Session};
+use primer_mqtt::session::{HibernatedSession, OutboundMessage, PublishToken, SendOutcome, Session};
 
 use super::{replica::CompactReplica, retained_lookups::RetainedLookups};
 use crate::{
     loops::DedupReservation,
-    session::{buffers::KEPT_BYTES_MAX, delivery::Queued},
-    settings::Settings,
+    session::{buffers::KEPT_BYTES_MAX, delivery::SessionItem},
+    settings::BrokerSettings,
     stats::traffic::AgeMarks,
 };
 
@@ -29,7 +29,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ActiveSession {
     pub(crate) machine: Session,
-    pub(crate) queue: Backlog<Queued>,
+    pub(crate) queue: Backlog<SessionItem>,
     /// Encoded packets that the connection has not taken yet.
     pub(crate) outbox: Vec<u8>,
     /// Retained message lookups in progress.
@@ -43,19 +43,19 @@ pub(crate) struct ActiveSession {
 }
 
 impl ActiveSession {
-    fn new(machine: Session, queue: Backlog<Queued>) -> Self {
+    fn new(machine: Session, queue: Backlog<SessionItem>) -> Self {
         Self { machine, queue, outbox: Vec::new(), replays: RetainedLookups::default(), marks: None, ages: None }
     }
 
     /// Writes a QoS 0 message to the output.
     #[inline]
-    pub(crate) fn send_at_most_once(&mut self, delivery: &Delivery<'_>) -> Sent {
+    pub(crate) fn send_at_most_once(&mut self, delivery: &OutboundMessage<'_>) -> SendOutcome {
         self.machine.send_at_most_once(delivery, &mut self.outbox)
     }
 
     /// Applies the current limits to the queue. Returns false if it keeps its old limits because the new ones would
     /// drop messages.
-    pub(crate) fn apply_queue_limits(&mut self, settings: &Settings) -> bool {
+    pub(crate) fn apply_queue_limits(&mut self, settings: &BrokerSettings) -> bool {
         let bounds = &settings.queue_bounds();
         Arc::ptr_eq(self.queue.bounds(), bounds) || self.queue.set_bounds(bounds)
     }
@@ -67,11 +67,11 @@ impl ActiveSession {
 
     /// Confirms a bridged message's reservation if the message was committed.
     #[inline]
-    pub(crate) fn settle_mark(&mut self, outcome: &Outcome<PublishToken>) {
+    pub(crate) fn settle_mark(&mut self, outcome: &CommitOutcome<PublishToken>) {
         let Some(marks) = &mut self.marks else { return };
         let (token, is_committed) = match outcome {
-            Outcome::Committed(proof) => (proof.token(), true),
-            Outcome::Refused { token, .. } => (token, false),
+            CommitOutcome::Committed(proof) => (proof.token(), true),
+            CommitOutcome::Refused { token, .. } => (token, false),
         };
         if let Some((_, reservation)) = marks.pop_front_if(|(first, _)| first == token).filter(|_| is_committed) {
             reservation.confirm();
@@ -109,9 +109,9 @@ impl ActiveSession {
     /// Returns the stub for a message whose content is only in the store.
     pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
         match self.queue.inspect().peek(position)? {
-            Left::Stub(stub) => Some(stub),
-            Left::Item(item) if item.message.is_some() => None,
-            Left::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
+            RemovedItem::Stub(stub) => Some(stub),
+            RemovedItem::Item(item) if item.message.is_some() => None,
+            RemovedItem::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
         }
     }
 
@@ -149,7 +149,7 @@ enum ActiveForm {
 }
 
 impl ActiveSlot {
-    pub(super) fn new(queue: Backlog<Queued>) -> Self {
+    pub(super) fn new(queue: Backlog<SessionItem>) -> Self {
         Self(ActiveForm::Active(Box::new(ActiveSession::new(Session::default(), queue))))
     }
 

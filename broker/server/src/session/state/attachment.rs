@@ -9,7 +9,7 @@ use crate::{
     access::Identity,
     limits::{IDLE_BYTES_MAX, SWEEP_INTERVAL},
     stats::traffic::AckTimer,
-    timers::{Timer, Timers},
+    timers::{BrokerTimers, Timer},
 };
 
 /// A session's attachment state. The variants occur in this order, though `Reserved` may be skipped.
@@ -19,7 +19,7 @@ pub(crate) enum Attachment {
     Free,
     /// A connection is waiting for the store before it opens the session.
     Reserved,
-    Connected(Box<Connected>),
+    Connected(Box<ConnectedState>),
     /// The connection has closed. The next one waits until the will and the disconnect event are published.
     Releasing {
         /// Why the broker closed the connection.
@@ -29,7 +29,7 @@ pub(crate) enum Attachment {
 
 /// The part of a session that lasts as long as its connection.
 #[derive(Debug)]
-pub(crate) struct Connected {
+pub(crate) struct ConnectedState {
     pub(crate) identity: Arc<Identity>,
     /// The connection's waker, while it is asleep.
     pub(crate) waker: Option<Waker>,
@@ -63,11 +63,11 @@ pub(crate) struct Connected {
 }
 
 impl Attachment {
-    pub(crate) const fn connected(&self) -> Option<&Connected> {
+    pub(crate) const fn connected(&self) -> Option<&ConnectedState> {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
     }
 
-    pub(crate) const fn connected_mut(&mut self) -> Option<&mut Connected> {
+    pub(crate) const fn connected_mut(&mut self) -> Option<&mut ConnectedState> {
         if let Self::Connected(connected) = self { Some(connected) } else { None }
     }
 
@@ -95,7 +95,7 @@ impl Attachment {
 
     /// Disconnects a client whose grant has expired, or arms the expiry timer. The expiry is a wall-clock time, so the
     /// housekeeper calls this again on every sweep.
-    pub(crate) fn watch_grant(&mut self, clock: &Clock, timers: &Timers, client_id: &Arc<str>) {
+    pub(crate) fn watch_grant(&mut self, clock: &Clock, timers: &BrokerTimers, client_id: &Arc<str>) {
         let Some(end_s) = self.grant_end_s().filter(|_| self.close_reason().is_none()) else { return };
         let left_ms = end_s.saturating_mul(1000).saturating_sub(clock.unix_ms());
         if left_ms == 0 {
@@ -114,7 +114,7 @@ impl Attachment {
         }
     }
 
-    /// Returns true if the session is free, or its connection [is idle](Connected::is_idle).
+    /// Returns true if the session is free, or its connection [is idle](ConnectedState::is_idle).
     #[inline]
     pub(crate) const fn is_unused(&self) -> bool {
         match self {
@@ -179,7 +179,7 @@ impl Attachment {
     }
 }
 
-impl Connected {
+impl ConnectedState {
     pub(crate) const fn new(identity: Arc<Identity>, silence_ms_max: u32) -> Self {
         Self {
             identity,

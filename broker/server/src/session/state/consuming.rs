@@ -22,15 +22,15 @@ use crate::{
     limits::{LOGS_READ_MAX, POSITIONS_MS, QUEUES_CONSUMED_MAX},
     schema::{self, SubscriptionIds},
     session::{
-        delivery::Queued,
+        delivery::SessionItem,
         feed::{
             FeedError, FeedPoll, SubscriptionFeed, WorkerContext,
             lease::{DisconnectCause, OpenLeases},
         },
         subscription_rights,
     },
-    settings::Settings,
-    timers::{Timer, Timers},
+    settings::BrokerSettings,
+    timers::{BrokerTimers, Timer},
 };
 
 /// A session's queue and log subscriptions.
@@ -137,7 +137,7 @@ impl ConsumerSet {
     /// Starts consuming from all subscribed queues and logs that have no consumer yet.
     pub(crate) fn join(
         &mut self,
-        settings: &Settings,
+        settings: &BrokerSettings,
         access: &AccessControl,
         client_id: &str,
         worker: WorkerContext<'_>,
@@ -153,7 +153,7 @@ impl ConsumerSet {
     }
 
     /// Leaves all queues, and releases their messages in the session's `queue` to other consumers.
-    pub(crate) fn leave(&mut self, queue: &mut Backlog<Queued>, leaving: DisconnectCause) {
+    pub(crate) fn leave(&mut self, queue: &mut Backlog<SessionItem>, leaving: DisconnectCause) {
         self.subscriptions.iter_mut().for_each(SubscriptionFeed::close);
         let MatchedMessages { leased: sent, ready: unsent } = queue.remove_matching(|item| item.lease.is_some());
         // The sent messages are older, and must be redelivered first.
@@ -166,7 +166,7 @@ impl ConsumerSet {
     /// Takes a message from the next subscription in the rotation.
     pub(crate) fn take_turn(
         &mut self,
-        timers: &Timers,
+        timers: &BrokerTimers,
         client_id: &Arc<str>,
         worker: WorkerContext<'_>,
         cx: &Context<'_>,
@@ -192,7 +192,8 @@ impl ConsumerSet {
         if let Some(end_ms) = self.leases.pause_after(now_ms, &lease, feed.qos == QoS::AtMostOnce, has_others) {
             timers.arm(end_ms, Timer::PauseEnd(Arc::clone(client_id)));
         }
-        let mut item = Queued::new(message, feed.qos, false, SubscriptionIds::from_slice(feed.id.as_slice()), None);
+        let mut item =
+            SessionItem::new(message, feed.qos, false, SubscriptionIds::from_slice(feed.id.as_slice()), None);
         item.lease = Some(Box::new(lease));
         ConsumeOutcome::Taken(item)
     }
@@ -202,7 +203,7 @@ impl ConsumerSet {
         &mut self,
         node: &Node,
         clock: &Clock,
-        timers: &Timers,
+        timers: &BrokerTimers,
         client_id: &Arc<str>,
         mut durable: Option<&mut DurableSession>,
         is_replicated: bool,
@@ -242,7 +243,7 @@ impl ConsumerSet {
     /// Returns true if the client is consuming from a queue that it no longer has permission for.
     pub(crate) fn has_lost_permission(
         &self,
-        settings: &Settings,
+        settings: &BrokerSettings,
         access: &AccessControl,
         restricted: Option<&Identity>,
     ) -> bool {
@@ -263,7 +264,7 @@ pub(crate) struct NewFeed<'a> {
 }
 
 /// Returns true if `reader` may consume from a subscription's queue.
-fn may_consume(settings: &Settings, access: &AccessControl, reader: Option<&Identity>, whole: &str) -> bool {
+fn may_consume(settings: &BrokerSettings, access: &AccessControl, reader: Option<&Identity>, whole: &str) -> bool {
     reader.is_none_or(|reader| {
         subscription_rights::may_consume(&*access.decider, settings.options().dialect, reader, whole)
     })
@@ -286,7 +287,7 @@ fn log_unserved_subscription(worker: WorkerContext<'_>, client_id: &str, whole: 
 /// The result of polling one subscription.
 pub(crate) enum ConsumeOutcome {
     /// The message must be sent immediately.
-    Taken(Queued),
+    Taken(SessionItem),
     /// The client may not read the next record.
     Withheld,
     Idle,

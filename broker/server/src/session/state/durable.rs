@@ -3,17 +3,19 @@
 
 use std::sync::Weak;
 
-use primer::frontend::storage::{Bitmap, Change, CommitId, Draft, LatencyProbe, Location, NodeStorage, QueueId, Store};
+use primer::frontend::storage::{
+    Bitmap, CommitId, Draft, LatencyProbe, Location, NodeStorage, QueueId, Store, StoreChange,
+};
 use primer_core::{
-    backlog::{Left, Position},
+    backlog::{Position, RemovedItem},
     commit::Refused,
-    pending::{Pending, ResolvedCommit},
+    pending::{CommitQueue, ResolvedCommit},
 };
 use primer_sessions::admission::DiskHealth;
 
 use crate::{
     schema,
-    session::{WeakSession, delivery::Queued},
+    session::{WeakSession, delivery::SessionItem},
 };
 
 /// The stored part of a session.
@@ -22,11 +24,11 @@ pub(crate) struct DurableSession {
     pub(crate) queue: QueueId,
     /// Session that receives loaded messages.
     session: WeakSession,
-    changes: Vec<Change>,
+    changes: Vec<StoreChange>,
     /// True if the next draft should request a sync right after the write.
     syncs_soon: bool,
     /// Encoded packets that must not be sent before their commit is durable, in order.
-    held: Pending<CommitId, Vec<u8>>,
+    held: CommitQueue<CommitId, Vec<u8>>,
     held_bytes: usize,
     /// The last commit for which an earlier connection's packets were held and never sent. The next connection doesn't
     /// start until this commit is durable, because retransmissions are not held.
@@ -53,7 +55,7 @@ impl DurableSession {
             session,
             changes: Vec::new(),
             syncs_soon: false,
-            held: Pending::default(),
+            held: CommitQueue::default(),
             held_bytes: 0,
             unsettled: None,
             is_loading: false,
@@ -70,20 +72,20 @@ impl DurableSession {
     pub(crate) fn define(storage: &NodeStorage, client_id: &str, session: WeakSession) -> Self {
         let queue = storage.store().new_queue();
         let mut durable = Self::new(queue, session);
-        durable.change(Change::Define { queue, name: schema::session_name(client_id) });
+        durable.change(StoreChange::Define { queue, name: schema::session_name(client_id) });
         durable
     }
 
-    pub(crate) fn change(&mut self, change: Change) {
+    pub(crate) fn change(&mut self, change: StoreChange) {
         self.changes.push(change);
     }
 
     pub(crate) fn put(&mut self, key: Box<[u8]>, value: Box<[u8]>) {
-        self.changes.push(Change::Put { queue: self.queue, key, value });
+        self.changes.push(StoreChange::Put { queue: self.queue, key, value });
     }
 
     pub(crate) fn remove(&mut self, key: Box<[u8]>) {
-        self.changes.push(Change::Remove { queue: self.queue, key });
+        self.changes.push(StoreChange::Remove { queue: self.queue, key });
     }
 
     /// Records that the message at `position` has been removed. There are no messages below `floor`.
@@ -103,16 +105,16 @@ impl DurableSession {
         let single = Bitmap::run(position, 1);
         match (self.changes.last_mut(), at) {
             // A trim can remove many stored messages at a time.
-            (Some(Change::AllGone { positions, floor: last_floor, .. }), Location::Nowhere)
+            (Some(StoreChange::AllGone { positions, floor: last_floor, .. }), Location::Nowhere)
                 if positions.is_near(&single) && positions.end() <= position =>
             {
                 positions.add(&single);
                 *last_floor = floor.0.max(*last_floor);
             }
             (_, Location::Nowhere) => {
-                self.changes.push(Change::AllGone { queue: self.queue, positions: single, floor: floor.0 });
+                self.changes.push(StoreChange::AllGone { queue: self.queue, positions: single, floor: floor.0 });
             }
-            (_, at) => self.changes.push(Change::Gone { queue: self.queue, position, floor: floor.0, at }),
+            (_, at) => self.changes.push(StoreChange::Gone { queue: self.queue, position, floor: floor.0, at }),
         }
     }
 
@@ -264,17 +266,17 @@ impl DurableSession {
     /// Drops the packets held for a connection when it closes.
     pub(crate) fn detach(&mut self) {
         self.unsettled = self.held.last().or(self.unsettled);
-        self.held = Pending::default();
+        self.held = CommitQueue::default();
         self.held_bytes = 0;
         self.waiting_for = None;
     }
 }
 
 /// Returns the location to record when a message is removed.
-pub(crate) fn location(left: Left<Queued>) -> Location {
+pub(crate) fn location(left: RemovedItem<SessionItem>) -> Location {
     match left {
-        Left::Item(item) => item.at,
-        Left::Stub(_) => Location::Nowhere,
+        RemovedItem::Item(item) => item.at,
+        RemovedItem::Stub(_) => Location::Nowhere,
     }
 }
 

@@ -12,8 +12,8 @@ use std::{mem::take, sync::Arc};
 use primer::{
     NodeId,
     frontend::{
-        cluster::{MessageId, MessageIdSet, Runs},
-        storage::{Change, NodeStorage},
+        cluster::{MessageId, MessageIdSet, WireMessageIds},
+        storage::{NodeStorage, StoreChange},
     },
 };
 use primer_core::{
@@ -32,8 +32,8 @@ use super::durable::DurableSession;
 use crate::{
     limits::{REPLICA_BYTES, SWEEP_PAUSE_MS},
     schema::{self, ReplicaNote},
-    session::{delivery::Queued, replication_state::Replication},
-    settings::Settings,
+    session::{delivery::SessionItem, replication_state::NodeReplication},
+    settings::BrokerSettings,
 };
 
 /// The part of a session that exists only in a cluster.
@@ -101,7 +101,7 @@ impl ReplicaState {
     }
 
     /// Reselects the holders if the view or the leader has changed. Returns false if neither has.
-    pub(crate) fn place(&mut self, settings: &Settings, replication: &Replication, client_id: &str) -> bool {
+    pub(crate) fn place(&mut self, settings: &BrokerSettings, replication: &NodeReplication, client_id: &str) -> bool {
         let view_number = replication.view_number();
         if self.is_placed(view_number) {
             return false;
@@ -130,7 +130,7 @@ impl ReplicaState {
     }
 
     /// Schedules the session for the next turn if the replica has work to do.
-    pub(crate) fn schedule(&mut self, replication: &Replication, client_id: &Arc<str>) {
+    pub(crate) fn schedule(&mut self, replication: &NodeReplication, client_id: &Arc<str>) {
         if !self.is_scheduled && (!self.messages.is_idle() || self.messages.inspect().may_unblock()) {
             self.is_scheduled = true;
             replication.schedule(client_id);
@@ -143,7 +143,7 @@ impl ReplicaState {
     }
 
     /// Prepares the replica for a new copy of a message.
-    pub(crate) fn expect_copy(&mut self, replication: &Replication, now_ms: u64, is_spare: bool) {
+    pub(crate) fn expect_copy(&mut self, replication: &NodeReplication, now_ms: u64, is_spare: bool) {
         self.is_retiring = false;
         // After a restart or partition, other nodes may hold older messages that they haven't offered yet. Catching up
         // parks new messages so they don't overtake those. A spare copy waits anyway, so it leaves the flag for the
@@ -178,7 +178,7 @@ impl ReplicaState {
     }
 
     /// Returns the next queued message that the replica allows to be sent.
-    pub(crate) fn next_to_send(&mut self, queue: &Backlog<Queued>, now_ms: u64) -> Option<Position> {
+    pub(crate) fn next_to_send(&mut self, queue: &Backlog<SessionItem>, now_ms: u64) -> Option<Position> {
         let first_from = |from| queue.inspect().ready_from(Position(from)).next().map(|position| position.0);
         self.messages.sending().next_to_send(now_ms, first_from).map(Position)
     }
@@ -198,7 +198,7 @@ impl ReplicaState {
 
     /// Chooses the packet identifier for a new publish if the client might already hold the next one from another node
     /// (docs/design/replication.md#packet-identifiers). Returns false if all of this node's identifiers are in use.
-    pub(crate) fn choose_id(&self, replication: &Replication, qos: QoS, machine: &mut Session) -> bool {
+    pub(crate) fn choose_id(&self, replication: &NodeReplication, qos: QoS, machine: &mut Session) -> bool {
         // Any identifier will do, unless it could collide with a QoS 2 exchange or a publish that is yet to be resent.
         if qos != QoS::ExactlyOnce && self.exchanges.resumed().len() == 0 {
             return true;
@@ -223,8 +223,8 @@ impl ReplicaState {
     pub(crate) fn store_gaps(&mut self, durable: Option<&mut DurableSession>) {
         if let (Some(durable), Some(missing)) = (durable, self.messages.storage().take_unstored_gaps()) {
             // Not worth a separate write, because it only matters once a later message is written.
-            let value = Runs::from(missing).encode_to_vec().into();
-            durable.change(Change::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
+            let value = WireMessageIds::from(missing).encode_to_vec().into();
+            durable.change(StoreChange::PutLater { queue: durable.queue, key: schema::GAPS.into(), value });
         }
     }
 
@@ -233,7 +233,7 @@ impl ReplicaState {
         let (Some(durable), Some(storage)) = (durable, storage) else { return };
         let Some(spares) = self.messages.storage().take_unstored_spares() else { return };
         let value = spares.to_le_bytes().into();
-        durable.change(Change::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
+        durable.change(StoreChange::PutLater { queue: durable.queue, key: schema::SPARES.into(), value });
         durable.note(storage);
     }
 
@@ -307,8 +307,12 @@ pub(crate) fn store_done(durable: &mut DurableSession, writer: u64, done: &Messa
     if done.is_empty() {
         return durable.remove(key);
     }
-    let value = Runs::from(done).encode_to_vec().into();
-    durable.change(if must_write { Change::Put { queue, key, value } } else { Change::PutLater { queue, key, value } });
+    let value = WireMessageIds::from(done).encode_to_vec().into();
+    durable.change(if must_write {
+        StoreChange::Put { queue, key, value }
+    } else {
+        StoreChange::PutLater { queue, key, value }
+    });
 }
 
 /// Converts a packet identifier received from another node.

@@ -23,10 +23,10 @@ impl RetainedLookup {
 
 /// A session's lookups, in subscription order. Allocates nothing while empty.
 #[derive(Debug, Default)]
-pub(crate) struct RetainedLookups(Option<Box<Waiting>>);
+pub(crate) struct RetainedLookups(Option<Box<RetainedLookupQueue>>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct RetainedLookupQueue {
     replays: BTreeMap<u64, RetainedLookup>,
     by_filter: BTreeMap<Box<str>, u64>,
     next: u64,

@@ -11,8 +11,8 @@ use super::filters::FilterSet;
 use crate::{
     access::Identity,
     access_control::AccessControl,
-    session::{delivery::Queued, subscription_rights::is_readable},
-    settings::Settings,
+    session::{delivery::SessionItem, subscription_rights::is_readable},
+    settings::BrokerSettings,
 };
 
 /// The client whose permissions apply to a session's messages.
@@ -40,7 +40,7 @@ impl ReadPermissions {
     }
 
     /// Enables per-message checks, unless the client may read everything that a new filter matches.
-    pub(crate) fn check_filter(&mut self, settings: &Settings, access: &AccessControl, whole: &str) {
+    pub(crate) fn check_filter(&mut self, settings: &BrokerSettings, access: &AccessControl, whole: &str) {
         self.is_restricted |=
             self.reader_with_rules(access).is_some_and(|reader| !may_read_all(settings, access, reader, whole));
     }
@@ -50,7 +50,7 @@ impl ReadPermissions {
     /// gone.
     pub(crate) fn check_all(
         &mut self,
-        settings: &Settings,
+        settings: &BrokerSettings,
         access: &AccessControl,
         filters: &FilterSet,
         has_queued: bool,
@@ -85,7 +85,7 @@ impl ReadPermissions {
 
     /// Returns true if a queued message may be sent. Messages that are only in the store are checked after loading.
     #[inline]
-    pub(crate) fn may_send(&self, access: &AccessControl, item: &Queued) -> bool {
+    pub(crate) fn may_send(&self, access: &AccessControl, item: &SessionItem) -> bool {
         match (self.restricted_reader(), &item.message) {
             (Some(reader), Some(message)) if item.lease.is_none() => access.decider.may_read(reader, message.topic()),
             _ => true,
@@ -104,6 +104,6 @@ impl ReadPermissions {
     }
 }
 
-fn may_read_all(settings: &Settings, access: &AccessControl, reader: &Identity, whole: &str) -> bool {
+fn may_read_all(settings: &BrokerSettings, access: &AccessControl, reader: &Identity, whole: &str) -> bool {
     is_readable(&*access.decider, settings.options().dialect, reader, whole)
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use primer::Node;
-use primer_core::address::{Dialect, FilterAddress, SHARE};
+use primer_core::address::{FilterAddress, FilterDialect, SHARE};
 
 use super::{
     cluster_routes::{Announcement, RouteDemand},
@@ -18,12 +18,12 @@ use crate::{
         subscription_rights::{is_routed, split},
         user_budget::TenantAccount,
     },
-    settings::Settings,
+    settings::BrokerSettings,
 };
 
 /// A session's subscriptions, keyed by filter as the client wrote it, including any share prefix.
 #[derive(Debug, Default)]
-pub(crate) struct Subscriptions {
+pub(crate) struct SessionSubscriptions {
     filters: FilterSet,
     /// Bytes charged for the subscriptions and their routes.
     bytes: usize,
@@ -39,7 +39,7 @@ pub(crate) struct SubscriberStatus<'s> {
     pub(crate) restricted: Option<&'s Arc<Identity>>,
 }
 
-impl Subscriptions {
+impl SessionSubscriptions {
     pub(super) fn insert(&mut self, account: &TenantAccount, whole: &str) {
         if self.filters.insert(whole) {
             self.bytes += cost(whole);
@@ -65,7 +65,7 @@ impl Subscriptions {
     pub(crate) fn announce(
         &mut self,
         node: &Node,
-        settings: &Settings,
+        settings: &BrokerSettings,
         access: &AccessControl,
         whole: &str,
         subscriber: SubscriberStatus<'_>,
@@ -84,7 +84,13 @@ impl Subscriptions {
         self.bytes
     }
 
-    fn need(&mut self, settings: &Settings, node: &Node, whole: &str, subscriber: SubscriberStatus<'_>) -> RouteDemand {
+    fn need(
+        &mut self,
+        settings: &BrokerSettings,
+        node: &Node,
+        whole: &str,
+        subscriber: SubscriberStatus<'_>,
+    ) -> RouteDemand {
         // A filter stays in the routing table even if a queue with its name is created later.
         let was_routed = self.filters.announcement_mut(whole).is_some_and(|known| known.need != RouteDemand::Nothing);
         if subscriber.has_ended || !(was_routed || is_routed(node, settings.address_of(whole))) {
@@ -124,7 +130,7 @@ impl Subscriptions {
 pub(crate) fn cost(whole: &str) -> usize {
     let levels = 1 + whole.bytes().filter(|byte| *byte == b'/').count();
     let is_log = whole.starts_with('$')
-        && matches!(FilterAddress::of(whole, Dialect::Standard), Some(FilterAddress::Log { .. }));
+        && matches!(FilterAddress::of(whole, FilterDialect::Standard), Some(FilterAddress::Log { .. }));
     SUBSCRIPTION_BYTES + 3 * whole.len() + levels * LEVEL_BYTES + usize::from(is_log) * LOG_SUBSCRIPTION_BYTES
 }
 

@@ -6,14 +6,14 @@ use primer::frontend::storage::QueueId;
 
 use crate::{
     access::Identity,
-    session::will::{StoredWill, Will},
-    timers::{Timer, Timers},
+    session::will::{SessionWill, StoredWill},
+    timers::{BrokerTimers, Timer},
 };
 
 /// Holds the last connection's will until it is published or dropped.
 #[derive(Debug, Default)]
 pub(crate) struct WillSlot {
-    will: Option<Box<Will>>,
+    will: Option<Box<SessionWill>>,
     /// The stored queue that holds the will, if the session ends with its connection.
     queue: Option<QueueId>,
     /// When a disconnected session's will is due.
@@ -22,11 +22,11 @@ pub(crate) struct WillSlot {
 
 impl WillSlot {
     /// Replaces or drops the will, keeping its location in the store.
-    pub(crate) fn set(&mut self, will: Option<Box<Will>>) {
+    pub(crate) fn set(&mut self, will: Option<Box<SessionWill>>) {
         self.will = will;
     }
 
-    pub(crate) const fn take(&mut self) -> Option<Box<Will>> {
+    pub(crate) const fn take(&mut self) -> Option<Box<SessionWill>> {
         self.will.take()
     }
 
@@ -40,7 +40,7 @@ impl WillSlot {
 
     /// Takes the will, which must be due, along with its location in the store. `session_queue` is the session's queue
     /// if it is stored.
-    pub(crate) fn take_due(&mut self, session_queue: Option<QueueId>) -> Option<(Box<Will>, StoredWill)> {
+    pub(crate) fn take_due(&mut self, session_queue: Option<QueueId>) -> Option<(Box<SessionWill>, StoredWill)> {
         let will = self.will.take()?;
         let place = match (session_queue, self.queue.take()) {
             (Some(queue), _) => StoredWill::Will(queue),
@@ -51,7 +51,7 @@ impl WillSlot {
     }
 
     /// Arms the timer that publishes a disconnected session's will.
-    pub(crate) fn schedule(&mut self, timers: &Timers, client_id: &Arc<str>, due_ms: u64) {
+    pub(crate) fn schedule(&mut self, timers: &BrokerTimers, client_id: &Arc<str>, due_ms: u64) {
         self.due_ms = due_ms;
         timers.arm(due_ms, Timer::Will(Arc::clone(client_id)));
     }
@@ -63,7 +63,7 @@ impl WillSlot {
         }
     }
 
-    pub(crate) fn get(&self) -> Option<&Will> {
+    pub(crate) fn get(&self) -> Option<&SessionWill> {
         self.will.as_deref()
     }
 

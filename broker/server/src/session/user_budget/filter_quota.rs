@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use primer_core::address::{Dialect, FilterAddress, SHARE};
+use primer_core::address::{FilterAddress, FilterDialect, SHARE};
 use primer_diagnostic::Diagnostic;
 
 use crate::limits::{
@@ -90,5 +90,5 @@ const fn is_long(whole: &str) -> bool {
 fn is_complex(whole: &str) -> bool {
     // Queues and logs have their own limits on groups and consumers.
     (whole.starts_with(SHARE) || whole.matches('+').count() > ORDINARY_FILTER_WILDCARDS_MAX)
-        && matches!(FilterAddress::of(whole, Dialect::Standard), None | Some(FilterAddress::Shared))
+        && matches!(FilterAddress::of(whole, FilterDialect::Standard), None | Some(FilterAddress::Shared))
 }

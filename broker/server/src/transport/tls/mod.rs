@@ -44,7 +44,7 @@ pub const ALPN_HTTP: &str = "http/1.1";
 
 /// One listener's TLS configuration. Clones share it.
 #[derive(Debug, Clone)]
-pub struct Tls(Arc<TlsShared>);
+pub struct ListenerTls(Arc<TlsShared>);
 
 #[derive(Debug)]
 struct TlsShared {
@@ -70,7 +70,7 @@ struct ActiveTlsConfig {
     digest: u64,
 }
 
-impl Tls {
+impl ListenerTls {
     /// Reads the files. `alpn` is the protocol offered to clients: [`ALPN_MQTT`] or [`ALPN_HTTP`].
     ///
     /// A certificate outside its validity period logs a warning rather than failing.
@@ -90,7 +90,7 @@ impl Tls {
     /// contents changed; if not, clients can still resume their TLS sessions. Blocks on disk I/O.
     ///
     /// # Errors
-    /// Fails in the same cases as [`Tls::load`]. The previous configuration stays in use.
+    /// Fails in the same cases as [`ListenerTls::load`]. The previous configuration stays in use.
     pub fn reload(&self) -> Result<bool, TlsError> {
         let _guard = self.0.reading.lock();
         // Record this before reading the files, so the next check detects any change in between. Invalid files are
@@ -105,9 +105,9 @@ impl Tls {
         Ok(has_changed)
     }
 
-    /// Returns true if [`Tls::reload`] is due, meaning the files differ from those last read and have not changed since
-    /// the previous call. Compares timestamps, lengths and inodes, and follows symlinks. Costs one `stat` per file, and
-    /// is meant to be called every few seconds.
+    /// Returns true if [`ListenerTls::reload`] is due, meaning the files differ from those last read and have not
+    /// changed since the previous call. Compares timestamps, lengths and inodes, and follows symlinks. Costs one `stat`
+    /// per file, and is meant to be called every few seconds.
     #[must_use]
     pub fn files_changed(&self) -> bool {
         self.0.watch.lock().look(files(&self.0.options))

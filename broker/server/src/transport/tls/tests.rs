@@ -42,8 +42,8 @@ impl Setup {
         self
     }
 
-    pub(super) fn load(&self) -> Tls {
-        Tls::load(&self.options, ALPN_MQTT).unwrap()
+    pub(super) fn load(&self) -> ListenerTls {
+        ListenerTls::load(&self.options, ALPN_MQTT).unwrap()
     }
 
     pub(super) fn client(&self) -> Client {
@@ -111,20 +111,23 @@ impl Client {
         config
     }
 
-    async fn connect(self, tls: &Tls) -> (io::Result<ClientStream>, Accepted) {
+    async fn connect(self, tls: &ListenerTls) -> (io::Result<ClientStream>, Accepted) {
         let host = ServerName::try_from(self.host).unwrap();
         connect(&Arc::new(self.config()), host, tls).await
     }
 
     /// Connects, and expects success on both sides.
-    pub(super) async fn connected(self, tls: &Tls) -> (ClientStream, TlsStream<DuplexStream>, Option<ClientName>) {
+    pub(super) async fn connected(
+        self,
+        tls: &ListenerTls,
+    ) -> (ClientStream, TlsStream<DuplexStream>, Option<ClientName>) {
         let (client, server) = self.connect(tls).await;
         let (server, name) = server.unwrap();
         (client.unwrap(), server, name)
     }
 
     /// Connects, expects the listener to reject the client, and returns its error.
-    pub(super) async fn refused(self, tls: &Tls) -> String {
+    pub(super) async fn refused(self, tls: &ListenerTls) -> String {
         let error = self.connect(tls).await.1.map(|_| ()).unwrap_err();
         primer_diagnostic::with_inline_hint(&crate::transport::origin::tls_failure(error))
     }
@@ -133,7 +136,7 @@ impl Client {
 pub(super) async fn connect(
     config: &Arc<ClientConfig>,
     host: ServerName<'static>,
-    tls: &Tls,
+    tls: &ListenerTls,
 ) -> (io::Result<ClientStream>, Accepted) {
     let (client, server) = duplex(16 * 1024);
     let connecting = TlsConnector::from(Arc::clone(config)).connect(host, client);
@@ -381,7 +384,7 @@ async fn client_missing_ca_gets_hint() {
 }
 
 /// Sends these bytes, closes the write side, and returns the listener's error.
-async fn sent(tls: &Tls, bytes: &[u8]) -> String {
+async fn sent(tls: &ListenerTls, bytes: &[u8]) -> String {
     let (mut client, server) = duplex(1 << 20);
     client.write_all(bytes).await.unwrap();
     client.shutdown().await.unwrap();

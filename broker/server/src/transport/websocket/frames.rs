@@ -38,9 +38,9 @@ impl Opcode {
 
 /// A close frame's status code, or `None` if it has none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Close(Option<u16>);
+pub(super) struct CloseStatus(Option<u16>);
 
-impl Close {
+impl CloseStatus {
     pub(super) const NORMAL: Self = Self(Some(1000));
     const PROTOCOL_ERROR: Self = Self(Some(1002));
     const UNSUPPORTED_DATA: Self = Self(Some(1003));
@@ -78,15 +78,15 @@ pub(super) struct StreamEnd {
     /// The protocol violation, or `None` if the client closed normally.
     pub(super) fault: Option<&'static str>,
     /// The close frame to send back, with either the client's own status code or the code for the violation.
-    pub(super) answer: Close,
+    pub(super) answer: CloseStatus,
 }
 
 impl StreamEnd {
     fn fault(why: &'static str) -> Self {
-        Self { fault: Some(why), answer: Close::PROTOCOL_ERROR }
+        Self { fault: Some(why), answer: CloseStatus::PROTOCOL_ERROR }
     }
 
-    fn closed(answer: Close) -> Self {
+    fn closed(answer: CloseStatus) -> Self {
         Self { fault: None, answer }
     }
 }
@@ -180,7 +180,11 @@ impl FrameDecoder {
             match opcode {
                 Opcode::Ping => ping = Some(payload),
                 Opcode::Close => {
-                    return (kept, ping, Some(Close::read(&payload).map_or_else(StreamEnd::fault, StreamEnd::closed)));
+                    return (
+                        kept,
+                        ping,
+                        Some(CloseStatus::read(&payload).map_or_else(StreamEnd::fault, StreamEnd::closed)),
+                    );
                 }
                 _ => {}
             }
@@ -240,7 +244,7 @@ impl FrameDecoder {
             None => Err(StreamEnd::fault("unknown WebSocket opcode")),
             Some(Opcode::Text) => {
                 let fault = Some("received a WebSocket text frame, but MQTT requires binary frames [MQTT-6.0.0-1]");
-                Err(StreamEnd { fault, answer: Close::UNSUPPORTED_DATA })
+                Err(StreamEnd { fault, answer: CloseStatus::UNSUPPORTED_DATA })
             }
             Some(Opcode::Binary) if is_in_message => {
                 Err(StreamEnd::fault("expected a WebSocket continuation frame, but received a new message"))

@@ -17,7 +17,7 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use self::frames::{Close, FrameDecoder, Opcode, head};
+use self::frames::{CloseStatus, FrameDecoder, Opcode, head};
 pub use self::handshake::{WebSocketError, accept};
 use crate::limits::{WEBSOCKET_FRAME_BYTES_MAX, WEBSOCKET_IDLE_READS_MAX};
 
@@ -74,7 +74,7 @@ impl<S> WebSocket<S> {
         &self.stream
     }
 
-    fn close(&mut self, close: Close) {
+    fn close(&mut self, close: CloseStatus) {
         if !mem::replace(&mut self.has_closed, true) {
             self.answer = close.frame();
         }
@@ -186,7 +186,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        this.close(Close::NORMAL);
+        this.close(CloseStatus::NORMAL);
         ready!(this.poll_send(cx))?;
         Pin::new(&mut this.stream).poll_shutdown(cx)
     }

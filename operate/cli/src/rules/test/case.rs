@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use primer_core::properties::{Properties, Property};
-use primer_mapping::{CallResult, Msg, Verdict, commands::RuleCall, record, view};
+use primer_core::properties::{MessageProperty, PropertyIter};
+use primer_mapping::{CallResult, Msg, RuleVerdict, commands::RuleCall, record, view};
 use serde_json::{Map, Value, json};
 
 use crate::{rules::diff, units};
@@ -13,7 +13,7 @@ use crate::{rules::diff, units};
 pub(super) fn of(rule: &str, given: &Msg, called: &CallResult, took: Duration) -> RuleCall {
     let mut call = view::call(rule, given, called, called.trace.as_ref(), took, message);
     call.changed.take_if(|after| *after == call.message);
-    if let Ok(Verdict::Retry(delay)) = &called.result {
+    if let Ok(RuleVerdict::Retry(delay)) = &called.result {
         call.verdict = format!("retry after {}", units::span(units::millis(*delay)));
     }
     call
@@ -33,16 +33,16 @@ fn message(message: &Msg) -> Value {
     let Some(all) = value.as_object_mut() else { return value };
     all.remove("properties_base64");
     let mut headers: Map<String, Value> = Map::new();
-    for property in Properties::of(&message.content().properties) {
+    for property in PropertyIter::of(&message.content().properties) {
         match property {
-            Property::User(name, text) => match headers.get_mut(name) {
+            MessageProperty::User(name, text) => match headers.get_mut(name) {
                 None => drop(headers.insert(name.to_owned(), json!(text))),
                 Some(Value::Array(texts)) => texts.push(json!(text)),
                 Some(first) => *first = json!([first.take(), text]),
             },
-            Property::ContentType(text) => drop(all.insert("content_type".to_owned(), json!(text))),
-            Property::ResponseTopic(text) => drop(all.insert("response_topic".to_owned(), json!(text))),
-            Property::CorrelationData(bytes) => {
+            MessageProperty::ContentType(text) => drop(all.insert("content_type".to_owned(), json!(text))),
+            MessageProperty::ResponseTopic(text) => drop(all.insert("response_topic".to_owned(), json!(text))),
+            MessageProperty::CorrelationData(bytes) => {
                 all.insert("correlation_base64".to_owned(), json!(STANDARD.encode(bytes)));
             }
             _ => {}
@@ -70,7 +70,7 @@ mod tests {
         let set = Ruleset::load(&Host::new(), &[("f", script)]).unwrap();
         let mut properties = Vec::new();
         for (name, value) in [("tag", "x"), ("tag", "y"), ("tag", "z")] {
-            assert!(put(&mut properties, Property::User(name, value)));
+            assert!(put(&mut properties, MessageProperty::User(name, value)));
         }
         let payload = b"{\"n\":1}"[..].into();
         let given = Msg::new(MessageContent {

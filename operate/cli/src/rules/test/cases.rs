@@ -1,6 +1,6 @@
 //! Dry-run cases, which are the calls that the command displays.
 
-use primer_mapping::{commands::RuleCall, dry_run::Observe};
+use primer_mapping::{commands::RuleCall, dry_run::CallObserver};
 
 use super::case;
 use crate::{control::write, rules::call};
@@ -21,7 +21,7 @@ impl Cases {
     }
 
     /// Runs one step of the dry run and records its calls, up to the case limit.
-    pub(super) fn of(&mut self, run: impl FnOnce(Observe<'_>)) -> anyhow::Result<()> {
+    pub(super) fn of(&mut self, run: impl FnOnce(CallObserver<'_>)) -> anyhow::Result<()> {
         let left = self.most.saturating_sub(self.count);
         let mut cases = Vec::new();
         run(&mut |rule, message, called| {

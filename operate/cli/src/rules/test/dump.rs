@@ -6,15 +6,15 @@ use anyhow::{Context, bail};
 use primer_diagnostic::Diagnostic;
 use primer_dump::{ScannedMessage, ScannedPlace};
 use primer_mapping::{
-    MessageContent, Msg, Origin,
-    dry_run::{DryRunTarget, Given},
+    MessageContent, MessageOrigin, Msg,
+    dry_run::{DryRunInput, DryRunTarget},
     record,
 };
 
 pub(super) fn feed(
     file: &Path,
     queue: Option<&str>,
-    take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
+    take: &mut dyn FnMut(DryRunInput<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let name = file.display().to_string();
     let opened = if file == Path::new("-") {
@@ -57,19 +57,19 @@ fn given(
     message: &ScannedMessage<'_>,
     queue: Option<&str>,
     last_unix_ms: &mut u64,
-) -> Vec<anyhow::Result<Given<'static>>> {
+) -> Vec<anyhow::Result<DryRunInput<'static>>> {
     let is_wanted = |place: &&ScannedPlace| queue.is_none_or(|queue| queue == place.queue);
-    let mut all: Vec<anyhow::Result<Given<'static>>> = Vec::new();
+    let mut all: Vec<anyhow::Result<DryRunInput<'static>>> = Vec::new();
     for place in message.places.iter().filter(is_wanted) {
         *last_unix_ms = place.published_unix_ms;
         let to = if all.is_empty() { DryRunTarget::All } else { DryRunTarget::Queue };
-        all.push(queued_message_from_dump(message, place).map(|message| Given { message, to }));
+        all.push(queued_message_from_dump(message, place).map(|message| DryRunInput { message, to }));
     }
     if let (true, None, Some(qos)) = (all.is_empty(), queue, message.retained) {
-        let origin = Origin { time_unix_ms: *last_unix_ms, attempt: 1, ..Origin::default() };
+        let origin = MessageOrigin { time_unix_ms: *last_unix_ms, attempt: 1, ..MessageOrigin::default() };
         let ttl = ttl(message.expires_unix_ms, *last_unix_ms);
         let message = Msg::new(MessageContent { qos, retain: true, ttl, ..content(message, origin) });
-        all.push(Ok(Given { message, to: DryRunTarget::All }));
+        all.push(Ok(DryRunInput { message, to: DryRunTarget::All }));
     }
     all
 }
@@ -83,7 +83,7 @@ fn queued_message_from_dump(message: &ScannedMessage<'_>, place: &ScannedPlace) 
             Some((Arc::from(&**queue), *known, *deliveries))
         }
     };
-    let origin = Origin {
+    let origin = MessageOrigin {
         client: place.publisher.as_deref().map(Into::into),
         user: place.user.as_deref().map(Into::into),
         time_unix_ms: place.published_unix_ms,
@@ -92,7 +92,7 @@ fn queued_message_from_dump(message: &ScannedMessage<'_>, place: &ScannedPlace) 
         attempt: 1,
         hops: place.hops,
         dead,
-        ..Origin::default()
+        ..MessageOrigin::default()
     };
     let expires = message.expires_unix_ms.into_iter().chain(place.expires_unix_ms).min();
     Ok(Msg::new(MessageContent {
@@ -106,7 +106,7 @@ fn queued_message_from_dump(message: &ScannedMessage<'_>, place: &ScannedPlace) 
     }))
 }
 
-fn content(message: &ScannedMessage<'_>, origin: Origin) -> MessageContent {
+fn content(message: &ScannedMessage<'_>, origin: MessageOrigin) -> MessageContent {
     MessageContent {
         topic: message.topic.into(),
         payload: message.payload.into(),

@@ -5,18 +5,18 @@ use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Ruleset,
     commands::{GetHistory, ListRules},
-    dry_run::{DryRunTarget, Given},
+    dry_run::{DryRunInput, DryRunTarget},
     record,
 };
 
-use crate::control::{ControlConnection, Target};
+use crate::control::{ControlConnection, TargetArgs};
 
 pub(super) fn feed(
-    target: &Target,
+    target: &TargetArgs,
     set: &Ruleset,
     only: Option<&str>,
     last: u64,
-    take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
+    take: &mut dyn FnMut(DryRunInput<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut control = ControlConnection::open(target)?;
     let known = control.call(&ListRules { node: None })?;
@@ -34,7 +34,7 @@ pub(super) fn feed(
         for (number, value) in (1..).zip(&history.messages) {
             let message = record::from_json(value);
             let message = message.with_context(|| format!("invalid message {number} in the history of rule {id:?}"))?;
-            take(Given { message, to: DryRunTarget::Rule(id) })?;
+            take(DryRunInput { message, to: DryRunTarget::Rule(id) })?;
         }
     }
     control.end()?;

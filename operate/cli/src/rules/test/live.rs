@@ -7,18 +7,18 @@ use std::{
 };
 
 use anyhow::bail;
-use primer_core::properties::{Property, put};
+use primer_core::properties::{MessageProperty, put};
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
-    MessageContent, Msg, Origin, Ruleset, Source,
-    dry_run::{DryRunTarget, Given},
+    MessageContent, MessageOrigin, Msg, RuleSource, Ruleset,
+    dry_run::{DryRunInput, DryRunTarget},
 };
 use primer_mqtt::codec::packet::{QoS, RetainHandling, SubscribeOptions};
 
 use crate::{
     control::{
-        Target,
-        client::{Client, ReceivedMessage},
+        TargetArgs,
+        client::{ControlClient, ReceivedMessage},
     },
     units,
 };
@@ -33,17 +33,17 @@ const OPTIONS: SubscribeOptions = SubscribeOptions {
 };
 
 pub(super) fn feed(
-    target: &Target,
+    target: &TargetArgs,
     set: &Ruleset,
     only: Option<&str>,
     time: Duration,
-    take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
+    take: &mut dyn FnMut(DryRunInput<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     let mut filters = BTreeSet::new();
     for rule in set.rules().iter().filter(|rule| only.is_none_or(|only| only == rule.id())) {
         match rule.source() {
-            Source::Topics(own) => filters.extend(own.iter().cloned()),
-            Source::Queue(queue) => {
+            RuleSource::Topics(own) => filters.extend(own.iter().cloned()),
+            RuleSource::Queue(queue) => {
                 let warning = format!("skipping rule {:?}: `--live` cannot read from queue {queue:?}", rule.id());
                 crate::report::warning(Diagnostic::new(warning).with_hint("use `--last` or `--dump` instead"));
             }
@@ -52,30 +52,30 @@ pub(super) fn feed(
     if filters.is_empty() {
         bail!("`--live` requires at least one rule with a topic filter as its source");
     }
-    let mut client = Client::connect(target, None)?;
+    let mut client = ControlClient::connect(target, None)?;
     for filter in &filters {
         client.subscribe(filter, OPTIONS)?;
     }
     let end = Instant::now() + time;
     while Instant::now() < end {
         let Some(arrived) = client.next(end)? else { break };
-        take(Given { message: message(&arrived), to: DryRunTarget::All })?;
+        take(DryRunInput { message: message(&arrived), to: DryRunTarget::All })?;
     }
     client.disconnect()
 }
 
 fn message(arrived: &ReceivedMessage) -> Msg {
     let mut properties = Vec::new();
-    let all = arrived.is_text.map(Property::IsText).into_iter();
-    let all = all.chain(arrived.content_type.as_deref().map(Property::ContentType));
-    let all = all.chain(arrived.response_topic.as_deref().map(Property::ResponseTopic));
-    let all = all.chain(arrived.correlation.as_deref().map(Property::CorrelationData));
-    let all = all.chain(arrived.headers.iter().map(|(name, value)| Property::User(name, value)));
+    let all = arrived.is_text.map(MessageProperty::IsText).into_iter();
+    let all = all.chain(arrived.content_type.as_deref().map(MessageProperty::ContentType));
+    let all = all.chain(arrived.response_topic.as_deref().map(MessageProperty::ResponseTopic));
+    let all = all.chain(arrived.correlation.as_deref().map(MessageProperty::CorrelationData));
+    let all = all.chain(arrived.headers.iter().map(|(name, value)| MessageProperty::User(name, value)));
     for property in all {
         // Cannot fail: a property that arrived in a packet fits in a packet.
         let _ = put(&mut properties, property);
     }
-    let origin = Origin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..Origin::default() };
+    let origin = MessageOrigin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..MessageOrigin::default() };
     Msg::new(MessageContent {
         topic: arrived.topic.as_str().into(),
         payload: arrived.payload.as_slice().into(),

@@ -22,14 +22,14 @@ use clap::{ArgGroup, Args};
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
     Host, LookupTables, Ruleset,
-    dry_run::{DryRun, Given},
+    dry_run::{DryRun, DryRunInput},
 };
 use serde_json::{Map, Value};
 
 use self::cases::Cases;
 use super::check;
 use crate::{
-    control::{Target, write},
+    control::{TargetArgs, write},
     units,
 };
 
@@ -79,7 +79,7 @@ pub(crate) struct Test {
     #[arg(long, value_name = "DIR")]
     tables: Option<PathBuf>,
     #[command(flatten)]
-    target: Target,
+    target: TargetArgs,
 }
 
 pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
@@ -132,7 +132,7 @@ pub(super) fn run(test: &Test) -> anyhow::Result<ExitCode> {
 }
 
 /// Passes the messages of the selected source to `take`.
-fn feed(test: &Test, set: &Ruleset, take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
+fn feed(test: &Test, set: &Ruleset, take: &mut dyn FnMut(DryRunInput<'_>) -> anyhow::Result<()>) -> anyhow::Result<()> {
     if let Some(last) = test.last {
         return history::feed(&test.target, set, test.rule.as_deref(), last, take);
     }

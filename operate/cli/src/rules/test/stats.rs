@@ -64,7 +64,7 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
 mod tests {
     use primer_mapping::{
         Host, MessageContent, Msg, Ruleset,
-        dry_run::{DryRun, DryRunTarget, Given},
+        dry_run::{DryRun, DryRunInput, DryRunTarget},
     };
     use serde_json::json;
 
@@ -86,7 +86,7 @@ mod tests {
         let take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
             let content =
                 MessageContent { topic: topic.into(), payload: text.as_bytes().into(), ..MessageContent::default() };
-            run.take(&Given { message: Msg::new(content), to: DryRunTarget::All }, &mut |_, _, _| ());
+            run.take(&DryRunInput { message: Msg::new(content), to: DryRunTarget::All }, &mut |_, _, _| ());
         };
         take(&mut run, "other", "");
         assert!(shown(&run).ends_with("1 seen, 0 matched, 0 changed\n"));

@@ -6,8 +6,8 @@ use anyhow::{Context, bail};
 use primer_core::topic::check_topic;
 use primer_diagnostic::Diagnostic;
 use primer_mapping::{
-    MessageContent, Msg, Origin,
-    dry_run::{DryRunTarget, Given},
+    MessageContent, MessageOrigin, Msg,
+    dry_run::{DryRunInput, DryRunTarget},
     record,
 };
 use serde_json::Value;
@@ -20,7 +20,7 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 pub(super) fn feed(
     input: &mut dyn BufRead,
     topic: Option<&str>,
-    take: &mut dyn FnMut(Given<'_>) -> anyhow::Result<()>,
+    take: &mut dyn FnMut(DryRunInput<'_>) -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
     if let Some(topic) = topic
         && let Err(why) = check_topic(topic)
@@ -46,13 +46,13 @@ pub(super) fn feed(
             None => message_from_json_line(text)
                 .with_context(|| format!("invalid message on line {number} of standard input"))?,
         };
-        take(Given { message, to: DryRunTarget::Publish })?;
+        take(DryRunInput { message, to: DryRunTarget::Publish })?;
     }
     Ok(())
 }
 
 fn message_from_payload(topic: &str, payload: &[u8]) -> Msg {
-    let origin = Origin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..Origin::default() };
+    let origin = MessageOrigin { time_unix_ms: units::now_unix_ms(), attempt: 1, ..MessageOrigin::default() };
     Msg::new(MessageContent {
         topic: topic.into(),
         payload: payload.into(),

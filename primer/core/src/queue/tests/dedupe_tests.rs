@@ -3,14 +3,14 @@
 use super::*;
 
 fn deduped(window_ms: u64) -> Queue<Letter> {
-    queue(Terms { dedupe_window_ms: window_ms, ..TERMS })
+    queue(QueueTerms { dedupe_window_ms: window_ms, ..TERMS })
 }
 
 /// Pushes a message with an ID. Returns true if the ID was new.
 fn push_id(queue: &mut Queue<Letter>, now_ms: u64, id: &str) -> bool {
     let pushed = queue.push(now_ms, 4, None, Some(id.as_bytes()), letter(0)).unwrap();
     check(queue);
-    matches!(pushed, Pushed::New(..))
+    matches!(pushed, PushOutcome::New(..))
 }
 
 fn forgotten(queue: &mut Queue<Letter>) -> Vec<String> {
@@ -23,7 +23,7 @@ fn id_is_deduplicated_only_within_window() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a"));
     assert!(push_id(&mut queue, 5, "b"));
-    let Pushed::Duplicate(position, _) = queue.push(9, 4, None, Some(b"a"), letter(1)).unwrap() else { panic!() };
+    let PushOutcome::Duplicate(position, _) = queue.push(9, 4, None, Some(b"a"), letter(1)).unwrap() else { panic!() };
     assert_eq!((position, queue.len(), queue.inspect().counts().duplicates), (Position(0), 2, 1));
     assert!(push_id(&mut queue, 10, "a"));
     assert!(!push_id(&mut queue, 14, "b"));
@@ -86,7 +86,7 @@ fn restored_ids_deduplicate_in_any_order() {
 
 #[test]
 fn rejected_push_does_not_record_id() {
-    let mut queue = queue(Terms { messages_max: 1, dedupe_window_ms: 10, ..TERMS });
+    let mut queue = queue(QueueTerms { messages_max: 1, dedupe_window_ms: 10, ..TERMS });
     assert!(push_id(&mut queue, 0, "a"));
     assert!(queue.push(0, 4, None, Some(b"b"), letter(1)).is_err());
     queue.purge();
@@ -100,7 +100,7 @@ fn id_limit_evicts_oldest_ids_of_largest_user() {
         let id = user_scoped_id(Some(user), id.to_string().as_bytes());
         let pushed = queue.push(0, 4, None, Some(&id), letter(0)).unwrap();
         queue.memory_mut().limit_ids(2_000);
-        matches!(pushed, Pushed::New(..))
+        matches!(pushed, PushOutcome::New(..))
     };
     assert!(is_new("y", 0) && (0..50).all(|id| is_new("x", id)));
     assert_eq!([is_new("y", 0), is_new("x", 49), is_new("x", 0)], [false, false, true]);

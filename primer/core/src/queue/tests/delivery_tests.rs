@@ -85,7 +85,7 @@ fn detach_requeues_unacked_messages_in_order() {
 
 #[test]
 fn nack_uses_explicit_or_default_delay() {
-    let (mut queue, group, _) = served(Terms { retry_delay_ms: Some(50), ..TERMS }, 2);
+    let (mut queue, group, _) = served(QueueTerms { retry_delay_ms: Some(50), ..TERMS }, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     given[0].settle(&mut queue, 0, NACK).unwrap();
@@ -99,7 +99,7 @@ fn nack_uses_explicit_or_default_delay() {
 
 #[test]
 fn release_redelivers_immediately_without_counting_attempt() {
-    let (mut queue, _, _) = served(Terms { retry_delay_ms: Some(50), deliveries_max: 1, ..TERMS }, 1);
+    let (mut queue, _, _) = served(QueueTerms { retry_delay_ms: Some(50), deliveries_max: 1, ..TERMS }, 1);
     push(&mut queue, letter(0));
     for _ in 0..5 {
         let given = dispatch(&mut queue, 0)[0];
@@ -111,7 +111,7 @@ fn release_redelivers_immediately_without_counting_attempt() {
 
 #[test]
 fn reject_or_delivery_limit_dead_letters_message() {
-    let (mut queue, group, consumer) = served(Terms { deliveries_max: 3, ..TERMS }, 2);
+    let (mut queue, group, consumer) = served(QueueTerms { deliveries_max: 3, ..TERMS }, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
@@ -123,10 +123,10 @@ fn reject_or_delivery_limit_dead_letters_message() {
     assert_eq!(dispatch(&mut queue, 0)[0].attempt(), 3);
     queue.handle_timeout(10);
     let events = queue.take_events();
-    let Some(Event::Gone {
+    let Some(QueueEvent::Gone {
         fate: EndReason::Dead(DeadLetterReason::Deliveries),
         attempts: 3,
-        left: Left::Item(item),
+        left: RemovedItem::Item(item),
         ..
     }) = events.first()
     else {
@@ -143,10 +143,10 @@ fn at_most_once_settles_before_delivery() {
     push_all(&mut queue, 0..5);
     queue.dispatch(0);
     let events = queue.take_events();
-    assert!(matches!(events[0], Event::Gone { position: Position(0), fate: EndReason::Acked, .. }));
+    assert!(matches!(events[0], QueueEvent::Gone { position: Position(0), fate: EndReason::Acked, .. }));
     assert!(matches!(
         events[1],
-        Event::Deliver { position: Position(0), lease: None, attempts: Attempts { failed: 0, unanswered: 0 }, .. }
+        QueueEvent::Deliver { position: Position(0), lease: None, attempts: Attempts { failed: 0, unanswered: 0 }, .. }
     ));
     assert_eq!((given(events).len(), queue.len()), (2, 3));
     assert!(dispatch(&mut queue, 0).is_empty(), "more than its credit");
@@ -230,7 +230,7 @@ fn expired_message_is_skipped_or_dropped_after_lease() {
 /// again. A queue that rejects new messages stayed full forever.
 #[test]
 fn message_expired_while_leased_is_dropped_on_return() {
-    let (mut queue, group, consumer) = served(Terms { messages_max: 1, retry_delay_ms: Some(1_000), ..TERMS }, 1);
+    let (mut queue, group, consumer) = served(QueueTerms { messages_max: 1, retry_delay_ms: Some(1_000), ..TERMS }, 1);
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 5, ..letter(0) }).unwrap();
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
     queue.handle_timeout(8);
@@ -293,7 +293,7 @@ fn expiry_scans_are_throttled_in_long_queue() {
 
 #[test]
 fn default_backoff_outlasts_one_hour_outage() {
-    let (mut queue, _, _) = served(Terms { retry_delay_ms: None, deliveries_max: 20, ..TERMS }, 1);
+    let (mut queue, _, _) = served(QueueTerms { retry_delay_ms: None, deliveries_max: 20, ..TERMS }, 1);
     push(&mut queue, letter(0));
     let died_s = (0..7_200).find(|second| {
         for given in tick(&mut queue, second * 1_000) {

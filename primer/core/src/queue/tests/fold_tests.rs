@@ -15,7 +15,7 @@ fn reading(id: u64) -> Letter {
     letter
 }
 
-fn backlog(terms: Terms, letter: impl Fn(u64) -> Letter) -> Queue<Letter> {
+fn backlog(terms: QueueTerms, letter: impl Fn(u64) -> Letter) -> Queue<Letter> {
     let mut queue = Queue::new(terms);
     for id in 0..BACKLOG {
         push(&mut queue, letter(id));
@@ -154,7 +154,7 @@ fn purge_works_per_span_and_keeps_leased_messages() {
 
 #[test]
 fn trim_stops_mid_span_at_low_watermark() {
-    let terms = Terms { messages_max: BACKLOG as usize, overflow: Overflow::DropOldest, ..TERMS };
+    let terms = QueueTerms { messages_max: BACKLOG as usize, overflow: Overflow::DropOldest, ..TERMS };
     let mut queue = backlog(terms, reading);
     push(&mut queue, reading(BACKLOG));
     assert_eq!((queue.len(), queue.inspect().floor()), (36_000, Position(4_001)));
@@ -179,7 +179,7 @@ fn trim_spares_small_users_among_large_messages() {
         0 => Letter { user: Some("camera".into()), cost: 50_000, ..reading(id) },
         sensor => Letter { user: Some(format!("sensor{}", sensor % 4).into()), ..reading(id) },
     };
-    let mut queue = backlog(Terms { bytes_max: 50 << 20, overflow: Overflow::DropOldest, ..TERMS }, mixed);
+    let mut queue = backlog(QueueTerms { bytes_max: 50 << 20, overflow: Overflow::DropOldest, ..TERMS }, mixed);
     assert!(
         queue.inspect().memory_bytes() < READY_HOT_BYTES + 4 * BACKLOG as usize,
         "{} bytes",
@@ -220,7 +220,7 @@ fn fail_all(queue: &mut Queue<Letter>, now_ms: u64, count_max: usize) -> Vec<u64
 /// Regression: each retry used 250 bytes, so a worker that failed an entire backlog exhausted memory.
 #[test]
 fn retries_of_whole_backlog_share_entries() {
-    let mut queue = backlog(Terms { retry_delay_ms: Some(160_000), ..TERMS }, reading);
+    let mut queue = backlog(QueueTerms { retry_delay_ms: Some(160_000), ..TERMS }, reading);
     let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(group, credit(10)).unwrap();
     (0..BACKLOG / 10).for_each(|now_ms| drop(fail_all(&mut queue, now_ms, 10)));
@@ -239,7 +239,7 @@ fn retries_of_whole_backlog_share_entries() {
 /// it could handle in one retry delay.
 #[test]
 fn retries_take_turns_with_first_deliveries() {
-    let mut queue = backlog(Terms { retry_delay_ms: Some(5), ..TERMS }, reading);
+    let mut queue = backlog(QueueTerms { retry_delay_ms: Some(5), ..TERMS }, reading);
     let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(group, credit(10)).unwrap();
     let newest = (0..400).flat_map(|now_ms| fail_all(&mut queue, now_ms, 10)).max();

@@ -18,7 +18,7 @@ fn message_reaches_all_groups_and_is_removed_after_last() {
     push_all(&mut queue, 0..2);
     queue.dispatch(0);
     let events = queue.take_events();
-    assert!(events.contains(&Event::Done {
+    assert!(events.contains(&QueueEvent::Done {
         group: audit,
         position: Position(0),
         fate: EndReason::Acked,
@@ -31,8 +31,11 @@ fn message_reaches_all_groups_and_is_removed_after_last() {
     assert_eq!(fates(&mut queue), [(0, EndReason::Acked)]);
     given[1].settle(&mut queue, 0, Verdict::Reject).unwrap();
     let events = queue.take_events();
-    let [Event::Done { fate: EndReason::Dead(DeadLetterReason::Rejected), left: Some(Left::Item(item)), .. }] =
-        &events[..]
+    let [
+        QueueEvent::Done {
+            fate: EndReason::Dead(DeadLetterReason::Rejected), left: Some(RemovedItem::Item(item)), ..
+        },
+    ] = &events[..]
     else {
         panic!("{events:?}");
     };

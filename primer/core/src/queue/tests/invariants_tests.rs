@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{super::*, Letter};
-use crate::queue::{group::ConsumerGroup, priority_list::GAPS_MAX};
+use crate::queue::{group::ConsumerGroupState, priority_list::GAPS_MAX};
 
 /// Panics if the queue violates an invariant.
 pub(super) fn check(queue: &Queue<Letter>) {
@@ -12,7 +12,7 @@ pub(super) fn check(queue: &Queue<Letter>) {
         assert!(list.entries.iter().is_sorted_by(|a, b| a.positions.last() < b.position()), "entries overlap");
         let gaps = list.entries.iter().filter(|entry| entry.is_gone()).count();
         assert_eq!(list.gaps, gaps);
-        let hot = list.entries.iter().filter(|entry| matches!(entry.place, Slot::Hot(_))).count();
+        let hot = list.entries.iter().filter(|entry| matches!(entry.place, MessageSlot::Hot(_))).count();
         assert_eq!(list.hot, hot);
         assert!(list.entries.front().is_none_or(|entry| !entry.is_gone()), "a gap stands at the front");
         assert!(gaps <= GAPS_MAX + list.entries.len() - gaps, "gaps are not swept");
@@ -33,7 +33,7 @@ fn check_sums(queue: &Queue<Letter>) {
     for entry in queue.tracker.messages.lists.iter().flat_map(|list| &list.entries).filter(|entry| !entry.is_gone()) {
         len += entry.count();
         bytes += u64::from(entry.cost);
-        if let Slot::Hot(_) = entry.place {
+        if let MessageSlot::Hot(_) = entry.place {
             hot += 1;
             hot_bytes += entry.cost as usize;
         }
@@ -53,7 +53,7 @@ fn check_sums(queue: &Queue<Letter>) {
 
 /// Checks that each message that a group needs is in exactly one of its lists, and that those lists contain nothing
 /// else.
-fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
+fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroupState) {
     let mut places: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
     for position in group.leases.keys().copied() {
         places.entry(position).or_default().push("leased");
@@ -74,7 +74,7 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
         places.entry(position).or_default().push("retry");
     }
     let keys = group.keys.iter().flat_map(|keys| keys.busy.values());
-    for position in keys.flat_map(keys::Key::waiting) {
+    for position in keys.flat_map(keys::KeyState::waiting) {
         places.entry(position).or_default().push("aside");
     }
     let mut pending = 0;
@@ -101,7 +101,7 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroup) {
     }
 }
 
-fn check_consumers(group: &ConsumerGroup) {
+fn check_consumers(group: &ConsumerGroupState) {
     assert!(group.consumers.is_sorted_by_key(|consumer| consumer.id));
     for consumer in &group.consumers {
         assert!(group.soonest_ms <= consumer.window.deadline_ms(), "nobody will see that its time is up");
@@ -122,7 +122,7 @@ fn check_consumers(group: &ConsumerGroup) {
 }
 
 /// Checks that each busy key is either parked once, at a consumer that can own it, or has one message in flight.
-fn check_keys(group: &ConsumerGroup) {
+fn check_keys(group: &ConsumerGroupState) {
     let Some(keys) = &group.keys else { return };
     let aside: usize = keys.busy.values().map(|key| key.waiting().count()).sum();
     assert_eq!(keys.aside, aside);

@@ -150,7 +150,7 @@ fn pull_consumers_share_keys_one_message_at_a_time() {
 /// ended.
 #[test]
 fn late_ack_unblocks_key() {
-    let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
+    let (mut queue, group) = grouped(QueueTerms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.consumers().attach(group, credit(2)).unwrap();
     push(&mut queue, keyed(0, 1));
     push(&mut queue, keyed(1, 1));
@@ -181,7 +181,7 @@ fn key_skips_removed_messages() {
 /// key's next message was not delivered until some other event occurred.
 #[test]
 fn key_unblocks_when_other_group_drops_void_message() {
-    let (mut queue, group) = grouped(Terms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
+    let (mut queue, group) = grouped(QueueTerms { retry_delay_ms: Some(1_000), ..TERMS }, BY_KEY);
     queue.consumers().attach(group, credit(2)).unwrap();
     let void = keyed(0, 1);
     push(&mut queue, void.clone());

@@ -1,5 +1,5 @@
 //! Checks the queue under random calls against a model that searches a plain list of messages. The model uses its own
-//! [`Window`] per consumer to decide when leases end; `worker_tests` covers that logic.
+//! [`DeliveryWindow`] per consumer to decide when leases end; `worker_tests` covers that logic.
 
 mod acts;
 
@@ -60,7 +60,7 @@ struct Worker {
     serial: u64,
     group: GroupId,
     id: ConsumerId,
-    window: Window,
+    window: DeliveryWindow,
 }
 
 /// A lease, active or ended.
@@ -91,7 +91,7 @@ enum Cause {
 #[derive(Debug, Default)]
 struct Model {
     now_ms: u64,
-    terms: Option<Terms>,
+    terms: Option<QueueTerms>,
     mails: Vec<ModelMessage>,
     crews: Vec<ModelGroup>,
     workers: Vec<Worker>,
@@ -108,7 +108,7 @@ struct Model {
 }
 
 impl Model {
-    fn terms(&self) -> Terms {
+    fn terms(&self) -> QueueTerms {
         self.terms.unwrap()
     }
 
@@ -199,21 +199,21 @@ impl Model {
     }
 
     /// Applies the queue's events, and checks that each is valid for the cause.
-    fn take(&mut self, events: Vec<Event<Letter>>, cause: Cause) {
+    fn take(&mut self, events: Vec<QueueEvent<Letter>>, cause: Cause) {
         for event in one_by_one(events) {
             match event {
-                Event::AllDone { .. } | Event::AllGone { .. } => unreachable!("they are taken one by one"),
-                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => unreachable!("they are taken one by one"),
+                QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
                     assert_eq!(cause, Cause::Dispatch);
                     self.delivered(Given { group, consumer, lease, position, attempts, id: item.id });
                 }
-                Event::Done { group, position, fate, left, .. } => {
+                QueueEvent::Done { group, position, fate, left, .. } => {
                     let serial = self.serial(group);
                     assert_eq!(left.is_some(), matches!(fate, EndReason::Dead(_)));
                     self.ended(serial, position, fate, cause);
                     assert!(self.mail(position).states.iter().any(|(_, state)| *state != State::Ended));
                 }
-                Event::Gone { group, position, fate, .. } => {
+                QueueEvent::Gone { group, position, fate, .. } => {
                     match group {
                         Some(group) => {
                             let serial = self.serial(group);

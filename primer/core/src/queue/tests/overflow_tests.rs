@@ -3,7 +3,7 @@
 use super::*;
 
 fn full(overflow: Overflow) -> Queue<Letter> {
-    let (mut queue, group) = grouped(Terms { messages_max: 20, overflow, ..TERMS }, GroupOptions::default());
+    let (mut queue, group) = grouped(QueueTerms { messages_max: 20, overflow, ..TERMS }, GroupOptions::default());
     queue.consumers().attach(group, credit(3)).unwrap();
     push_all(&mut queue, 0..20);
     queue
@@ -37,7 +37,7 @@ fn overflow_trims_oldest_unleased_to_low_watermark() {
 
 #[test]
 fn trim_drops_expired_then_lowest_priority() {
-    let mut queue = queue(Terms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
+    let mut queue = queue(QueueTerms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
     for id in 0..10 {
         let priority = if id < 9 { 9 } else { 0 };
         push_at(&mut queue, 0, priority, None, letter(id)).unwrap();
@@ -56,7 +56,7 @@ fn trim_drops_expired_then_lowest_priority() {
 
 #[test]
 fn byte_watermark_triggers_trim() {
-    let mut queue = queue(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS });
+    let mut queue = queue(QueueTerms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS });
     for id in 0..10 {
         push(&mut queue, Letter { cost: 10, ..letter(id) });
     }
@@ -72,7 +72,7 @@ fn byte_watermark_triggers_trim() {
 #[test]
 fn leased_messages_survive_trim_and_do_not_block_push() {
     let (mut queue, group) =
-        grouped(Terms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS }, GroupOptions::default());
+        grouped(QueueTerms { bytes_max: 100, overflow: Overflow::DropOldest, ..TERMS }, GroupOptions::default());
     let (other, _) = queue.consumers().add_group("other", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(group, credit(8)).unwrap();
     queue.consumers().attach(other, credit(8)).unwrap();
@@ -84,7 +84,7 @@ fn leased_messages_survive_trim_and_do_not_block_push() {
     assert_eq!((queue.len(), queue.inspect().counts().trimmed), (10, 0));
     assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 30, ..letter(11) }).is_ok());
     assert_eq!((queue.len(), queue.inspect().counts().trimmed), (9, 2));
-    queue.set_terms(Terms { messages_max: 0, ..*queue.terms() });
+    queue.set_terms(QueueTerms { messages_max: 0, ..*queue.terms() });
     assert!(push_at(&mut queue, 0, 4, None, letter(12)).is_err());
     assert_eq!(queue.len(), 9);
 }
@@ -92,7 +92,7 @@ fn leased_messages_survive_trim_and_do_not_block_push() {
 #[test]
 fn new_limits_apply_on_next_push() {
     let mut queue = full(Overflow::Reject);
-    queue.set_terms(Terms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
+    queue.set_terms(QueueTerms { messages_max: 10, overflow: Overflow::DropOldest, ..TERMS });
     assert_eq!(queue.len(), 20);
     push(&mut queue, letter(20));
     assert_eq!(queue.len(), 9);
@@ -103,7 +103,7 @@ fn purge_and_remove_skip_leased_messages() {
     let mut queue = full(Overflow::Reject);
     let leased = dispatch(&mut queue, 0);
     assert!(queue.remove_one(leased[0].position).is_none());
-    assert!(matches!(queue.remove_one(Position(7)), Some(Left::Item(Letter { id: 7, .. }))));
+    assert!(matches!(queue.remove_one(Position(7)), Some(RemovedItem::Item(Letter { id: 7, .. }))));
     assert!(queue.remove_one(Position(7)).is_none());
     assert!(queue.remove_one(Position(99)).is_none());
     assert_eq!(queue.purge(), 16);
@@ -130,14 +130,14 @@ fn of_user(name: &str, id: u64) -> Letter {
 
 #[test]
 fn full_rejecting_queue_keeps_reserve_for_other_users() {
-    let (mut queue, _) = grouped(Terms { messages_max: 20, ..TERMS }, GroupOptions::default());
+    let (mut queue, _) = grouped(QueueTerms { messages_max: 20, ..TERMS }, GroupOptions::default());
     let mut accepted = |name| (0..100).filter(|id| push_at(&mut queue, 0, 4, None, of_user(name, *id)).is_ok()).count();
     assert_eq!(["x", "y", "z", "x"].map(&mut accepted), [20, 4, 0, 0]);
 }
 
 #[test]
 fn largest_user_is_trimmed_first_regardless_of_priority() {
-    let terms = Terms { messages_max: 100, overflow: Overflow::DropOldest, ..TERMS };
+    let terms = QueueTerms { messages_max: 100, overflow: Overflow::DropOldest, ..TERMS };
     let (mut queue, group) = grouped(terms, GroupOptions::default());
     for id in 0..1_000 {
         let (name, priority) = if id < 15 { ("y", 0) } else { ("x", 9) };
@@ -153,7 +153,7 @@ fn largest_user_is_trimmed_first_regardless_of_priority() {
 #[test]
 fn watermark_above_4_gib_is_enforced() {
     const GIB: usize = 1 << 30;
-    let mut queue = queue(Terms { bytes_max: 5 * GIB as u64, ..TERMS });
+    let mut queue = queue(QueueTerms { bytes_max: 5 * GIB as u64, ..TERMS });
     for id in 0..5 {
         push(&mut queue, Letter { cost: GIB, ..written(id) });
         queue.tracker.messages.page_out_to(0, &queue.tracker.groups);

@@ -80,7 +80,10 @@ fn page_out_releases_newest_written_messages() {
     check(&queue);
     assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "what is not written stays");
     let last = queue.inspect().peek(Position(hot + 49), false, 2);
-    assert_eq!((&last[0].left, &last[1].left), (&Left::Stub(stub(hot + 49)), &Left::Item(letter(hot + 50))));
+    assert_eq!(
+        (&last[0].left, &last[1].left),
+        (&RemovedItem::Stub(stub(hot + 49)), &RemovedItem::Item(letter(hot + 50)))
+    );
     queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
     assert_eq!(ids(&all), (0..hot + 100).collect::<Vec<_>>());
@@ -161,7 +164,7 @@ fn paged_out_messages_preserve_key_order() {
 
 #[test]
 fn restored_queue_resumes_with_saved_state() {
-    let (mut queue, first) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
+    let (mut queue, first) = grouped(QueueTerms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
     let (second, _) = queue.consumers().add_group("second", GroupOptions::default(), false).unwrap();
     queue.storage().restore(4, Some(50), stub(3).into(), TenantId::NOBODY, |_| true);
     queue.storage().restore(4, None, stub(5).into(), TenantId::NOBODY, |group| group == second);
@@ -189,7 +192,7 @@ fn restored_queue_resumes_with_saved_state() {
 /// every restart.
 #[test]
 fn restored_message_at_delivery_limit_is_dead_lettered() {
-    let (mut queue, group) = grouped(Terms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
+    let (mut queue, group) = grouped(QueueTerms { deliveries_max: 3, ..TERMS }, GroupOptions::default());
     queue.storage().restore(4, None, stub(0).into(), TenantId::NOBODY, |_| true);
     queue.storage().restore_attempts(group, Position(0), 3);
     queue.consumers().attach(group, credit(9)).unwrap();
@@ -212,7 +215,7 @@ fn restore_skips_messages_finished_by_all_groups() {
 
 #[test]
 fn eviction_skips_leased_messages() {
-    let (mut queue, _, _) = served(Terms { overflow: Overflow::DropOldest, ..TERMS }, 1);
+    let (mut queue, _, _) = served(QueueTerms { overflow: Overflow::DropOldest, ..TERMS }, 1);
     for id in 0..6 {
         push(&mut queue, if id == 2 { letter(id) } else { written(id) });
     }
@@ -227,7 +230,7 @@ fn eviction_skips_leased_messages() {
 /// Regression test: a queue that rejects new messages dropped accepted messages.
 #[test]
 fn rejecting_queue_is_never_evicted() {
-    let (mut queue, _, _) = served(Terms { overflow: Overflow::Reject, ..TERMS }, 0);
+    let (mut queue, _, _) = served(QueueTerms { overflow: Overflow::Reject, ..TERMS }, 0);
     for id in 0..3 {
         push(&mut queue, written(id));
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::*;
 
-const LIMITED: Terms = Terms { deliveries_max: 3, ..TERMS };
+const LIMITED: QueueTerms = QueueTerms { deliveries_max: 3, ..TERMS };
 
 /// A worker that handles jobs sequentially.
 struct Worker {
@@ -66,7 +66,7 @@ impl Site {
         self.queue.dispatch(self.now_ms);
         let events = self.queue.take_events();
         for event in &events {
-            if let Event::Gone { position, fate: EndReason::Dead(_), .. } = event {
+            if let QueueEvent::Gone { position, fate: EndReason::Dead(_), .. } = event {
                 self.dead.push(position.0);
             }
         }
@@ -115,7 +115,7 @@ fn adaptive_window_holds_one_second_of_work() {
 #[test]
 fn window_grows_with_bursty_acks_on_slow_link() {
     for round_trip_ms in [1, 50, 600] {
-        let mut window = Window::new(adaptive(None));
+        let mut window = DeliveryWindow::new(adaptive(None));
         let mut leases = (0..).map(LeaseId);
         for round in 0..40 {
             let burst: Vec<LeaseId> = leases.by_ref().take(window.free() as usize).collect();

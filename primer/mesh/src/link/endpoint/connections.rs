@@ -5,7 +5,7 @@ use crate::{id::NodeId, link::frame::Frame};
 
 /// Where to open a new connection to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Target {
+pub enum DialTarget {
     /// A member, reached at the addresses in its row.
     Node(NodeId),
     /// The configured seed address with this index.
@@ -14,7 +14,7 @@ pub enum Target {
 
 /// A connection's state, as reported to its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LinkState {
+pub enum PeerLinkState {
     /// The task should continue.
     Open,
     /// The task must call [`Mesh::resume`](crate::link::mesh::Mesh::resume) and then continue.

@@ -13,14 +13,14 @@ use primer_core::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{link::wire::Content, membership::LogMember, table::RowValue};
+use crate::{link::wire::FrameContent, membership::LogMember, table::RowValue};
 
 const RETAIN: u8 = 4;
 const HAS_EXPIRY: u8 = 8;
 
 /// A message forwarded from a publisher on one node to subscribers on another.
 #[derive(Debug, Clone)]
-pub struct Forwarded {
+pub struct ForwardedMessage {
     /// Topic, properties and payload.
     pub message: Message,
     /// Quality of service: 0, 1 or 2.
@@ -29,7 +29,7 @@ pub struct Forwarded {
     pub retain: bool,
 }
 
-impl PartialEq for Forwarded {
+impl PartialEq for ForwardedMessage {
     fn eq(&self, other: &Self) -> bool {
         let parts = |one: &Self| (one.message.expires_at_ms(), one.qos, one.retain);
         let a = &self.message;
@@ -39,7 +39,7 @@ impl PartialEq for Forwarded {
     }
 }
 
-impl Content for Forwarded {
+impl FrameContent for ForwardedMessage {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
         let message = &self.message;
         let expires_at_ms = message.expires_at_ms();
@@ -71,7 +71,7 @@ impl Content for Forwarded {
 /// Information about a node that is replicated to all other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Member {
+pub struct MemberRecord {
     /// Human-readable node name.
     pub name: String,
     /// The site where the node is located.
@@ -107,9 +107,9 @@ pub struct Member {
 #[derive(Debug, Clone, PartialEq)]
 pub enum ReplicatedValue {
     /// Boxed, because every row is as large as the largest variant.
-    Member(Box<Member>),
+    Member(Box<MemberRecord>),
     /// A topic's retained message.
-    Retained(Forwarded),
+    Retained(ForwardedMessage),
     /// An entry in a shared or keyed table.
     Text(Box<[u8]>),
     /// A session row, whose stamp is a claim.
@@ -119,7 +119,7 @@ pub enum ReplicatedValue {
 }
 
 impl ReplicatedValue {
-    pub(super) fn as_member(&self) -> Option<&Member> {
+    pub(super) fn as_member(&self) -> Option<&MemberRecord> {
         match self {
             Self::Member(member) => Some(member),
             _ => None,
@@ -131,7 +131,7 @@ impl RowValue for ReplicatedValue {
     fn bytes(&self) -> usize {
         match self {
             Self::Member(member) => {
-                let Member { name, zone, addresses, host_names, version, .. } = &**member;
+                let MemberRecord { name, zone, addresses, host_names, version, .. } = &**member;
                 name.len()
                     + zone.len()
                     + version.len()
@@ -226,7 +226,7 @@ pub fn session_key(key: &str) -> Vec<u8> {
     [&[SESSION], key.as_bytes()].concat()
 }
 
-impl Content for ReplicatedValue {
+impl FrameContent for ReplicatedValue {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
         match self {
             Self::Member(member) => {
@@ -255,7 +255,7 @@ impl Content for ReplicatedValue {
             MEMBER => serde_json::from_slice(rest).ok().map(Self::Member),
             SESSION => Some(Self::Session(rest.into())),
             COMMON => Some(Self::Text(rest.into())),
-            RETAINED => Forwarded::decode(now_ms, rest).map(Self::Retained),
+            RETAINED => ForwardedMessage::decode(now_ms, rest).map(Self::Retained),
             _ => Some(Self::Unknown(bytes.into())),
         }
     }
@@ -263,11 +263,11 @@ impl Content for ReplicatedValue {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::Parts;
+    use primer_core::message::MessageParts;
 
     use super::*;
 
-    fn round_trip<C: Content>(content: &C, there_ms: u64) -> C {
+    fn round_trip<C: FrameContent>(content: &C, there_ms: u64) -> C {
         let mut bytes = Vec::new();
         content.encode(1_000, &mut bytes);
         C::decode(there_ms, &bytes).unwrap()
@@ -275,11 +275,11 @@ mod tests {
 
     #[test]
     fn remaining_ttl_is_preserved_across_clocks() {
-        let parts = Parts { topic: "a/b", properties: b"\x01\x00", payload: b"21.5", expires_at_ms: 4_000 };
+        let parts = MessageParts { topic: "a/b", properties: b"\x01\x00", payload: b"21.5", expires_at_ms: 4_000 };
         for (expires_at_ms, there_ms) in [(4_000, 53_000), (NEVER_MS, NEVER_MS)] {
-            let message = |expires_at_ms| Message::new(&Parts { expires_at_ms, ..parts });
-            let sent = Forwarded { message: message(expires_at_ms), qos: 2, retain: true };
-            let arrived = Forwarded { message: message(there_ms), ..sent.clone() };
+            let message = |expires_at_ms| Message::new(&MessageParts { expires_at_ms, ..parts });
+            let sent = ForwardedMessage { message: message(expires_at_ms), qos: 2, retain: true };
+            let arrived = ForwardedMessage { message: message(there_ms), ..sent.clone() };
             assert_eq!(round_trip(&sent, 50_000), arrived);
             assert_eq!(round_trip(&ReplicatedValue::Retained(sent), 50_000), ReplicatedValue::Retained(arrived));
         }
@@ -295,7 +295,8 @@ mod tests {
 
     #[test]
     fn unknown_values_round_trip_unchanged() {
-        let member = ReplicatedValue::Member(Box::new(Member { name: "kitchen".into(), ..Member::default() }));
+        let member =
+            ReplicatedValue::Member(Box::new(MemberRecord { name: "kitchen".into(), ..MemberRecord::default() }));
         assert_eq!(round_trip(&member, 0), member);
         let newer = ReplicatedValue::decode(0, b"zwhatever").unwrap();
         assert_eq!(round_trip(&newer, 0), newer);

@@ -2,21 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::content::{Forwarded, ReplicatedValue};
+use super::content::{ForwardedMessage, ReplicatedValue};
 use crate::{
     id::NodeId,
     limits::COPY_SHOWN_MS,
-    link::mesh::{Mesh, PeerInfo, Presence},
+    link::mesh::{Mesh, PeerInfo, PeerLiveness},
     wall_clock::Skew,
 };
 
-type NodeMesh = Mesh<ReplicatedValue, Forwarded>;
+type NodeMesh = Mesh<ReplicatedValue, ForwardedMessage>;
 
 /// A line to be written to the log.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogLine {
     /// The level to log at.
-    pub severity: Severity,
+    pub severity: LogSeverity,
     /// What happened. The remaining struct fields are logged as structured fields.
     pub message: &'static str,
     /// Name of the node that the line is about, if known.
@@ -34,7 +34,7 @@ pub struct LogLine {
 impl LogLine {
     /// Creates a line without fields.
     #[must_use]
-    pub const fn new(severity: Severity, message: &'static str) -> Self {
+    pub const fn new(severity: LogSeverity, message: &'static str) -> Self {
         Self { severity, message, node: None, node_id: None, peer: None, error: None, hint: None }
     }
 
@@ -53,7 +53,7 @@ impl LogLine {
 
 /// The log level of a [`LogLine`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
+pub enum LogSeverity {
     /// Useful for troubleshooting.
     Debug,
     /// Part of normal operation.
@@ -106,14 +106,17 @@ impl LogLines {
         }
     }
 
-    pub(super) fn handle_presence(&mut self, mesh: &NodeMesh, node: NodeId, presence: Presence) {
+    pub(super) fn handle_presence(&mut self, mesh: &NodeMesh, node: NodeId, presence: PeerLiveness) {
         match presence {
-            Presence::Steady => drop(self.newcomers.insert(node)),
-            Presence::Quiet => self.add(LogLine::new(Severity::Debug, "node is not responding").about(mesh, node)),
-            Presence::Lost => {
+            PeerLiveness::Steady => drop(self.newcomers.insert(node)),
+            PeerLiveness::Quiet => {
+                self.add(LogLine::new(LogSeverity::Debug, "node is not responding").about(mesh, node));
+            }
+            PeerLiveness::Lost => {
                 self.greeted.entry(node).and_modify(|greeted| greeted.is_lost = true);
                 self.add(
-                    LogLine::new(Severity::Warning, "node is unreachable; failing over its sessions").about(mesh, node),
+                    LogLine::new(LogSeverity::Warning, "node is unreachable; failing over its sessions")
+                        .about(mesh, node),
                 );
             }
         }
@@ -125,7 +128,7 @@ impl LogLines {
         self.add(LogLine {
             node: name,
             node_id: Some(node),
-            ..LogLine::new(Severity::Info, "node removed from cluster")
+            ..LogLine::new(LogSeverity::Info, "node removed from cluster")
         });
     }
 
@@ -134,7 +137,8 @@ impl LogLines {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let copy = RunningCopy { host: host.to_owned(), noticed_ms: mesh.next_deadline_ms() };
         if self.copies.insert(node, copy).is_none() {
-            let line = LogLine::new(Severity::Error, "duplicate node ID: a second machine is running as the same node");
+            let line =
+                LogLine::new(LogSeverity::Error, "duplicate node ID: a second machine is running as the same node");
             let hint =
                 "stop the machine whose data directory is a copy, then restart the other one if it does not rejoin";
             self.add(LogLine { peer: Some(host.to_owned()), ..line.about(mesh, node).with_hint(hint) });
@@ -156,7 +160,7 @@ impl LogLines {
         for node in named {
             let before = self.greeted.insert(node, LoggedPeer { name: member_name(mesh, node), is_lost: false });
             if before.is_none_or(|before| before.is_lost) {
-                self.add(LogLine::new(Severity::Info, "connected to peer").about(mesh, node));
+                self.add(LogLine::new(LogSeverity::Info, "connected to peer").about(mesh, node));
             }
         }
         std::mem::take(&mut self.untold)
@@ -169,20 +173,21 @@ impl LogLines {
 
     fn check_speed(&mut self, mesh: &NodeMesh, link: &PeerInfo) {
         if link.is_slow && self.slow.insert(link.node) {
-            let line = LogLine::new(Severity::Warning, "link to node is slow; messages are delayed by several seconds");
+            let line =
+                LogLine::new(LogSeverity::Warning, "link to node is slow; messages are delayed by several seconds");
             self.add(
                 line.about(mesh, link.node)
                     .with_hint("check the link's bandwidth and MTU, and the other node's health"),
             );
-        } else if !link.is_slow && self.slow.remove(&link.node) && link.presence == Presence::Steady {
-            self.add(LogLine::new(Severity::Info, "link to node is no longer slow").about(mesh, link.node));
+        } else if !link.is_slow && self.slow.remove(&link.node) && link.presence == PeerLiveness::Steady {
+            self.add(LogLine::new(LogSeverity::Info, "link to node is no longer slow").about(mesh, link.node));
         }
     }
 
     fn check_clock(&mut self, mesh: &NodeMesh, link: &PeerInfo) {
         // Delay the warning until a new node's name is known, which arrives after its time.
         let is_named = mesh.members().member(link.node).is_some();
-        if link.presence != Presence::Steady || !is_named || link.skew == self.skews.get(&link.node).copied() {
+        if link.presence != PeerLiveness::Steady || !is_named || link.skew == self.skews.get(&link.node).copied() {
             return;
         }
         if let Some(skew) = link.skew {
@@ -191,11 +196,11 @@ impl LogLines {
                 Skew::Ahead => "peer clock is more than a minute ahead",
                 Skew::Behind => "peer clock is more than a minute behind",
             };
-            let line = LogLine::new(Severity::Warning, message).about(mesh, link.node);
+            let line = LogLine::new(LogSeverity::Warning, message).about(mesh, link.node);
             self.add(line.with_hint("synchronize the clocks on both machines"));
         } else {
             self.skews.remove(&link.node);
-            self.add(LogLine::new(Severity::Info, "peer clock is back in sync").about(mesh, link.node));
+            self.add(LogLine::new(LogSeverity::Info, "peer clock is back in sync").about(mesh, link.node));
         }
     }
 }

@@ -23,23 +23,23 @@ use std::{collections::BTreeMap, ops::DerefMut, task::Waker};
 use primer_core::{commit::Refused, shares::TenantId};
 
 pub use self::{
-    connections::{FrameError, LinkState, Target},
-    log_lines::{LogLine, Severity},
+    connections::{DialTarget, FrameError, PeerLinkState},
+    log_lines::{LogLine, LogSeverity},
     peer::{Peer, blocked_pairs},
     saved_row::{SavedRow, read_writer, writer_entry},
     waits::Signal,
 };
 use self::{
-    content::{Forwarded, Member, RETAINED, ReplicatedValue, SESSION, read_common_key, retained_key},
+    content::{ForwardedMessage, MemberRecord, RETAINED, ReplicatedValue, SESSION, read_common_key, retained_key},
     log_lines::LogLines,
     send_buffers::SendBuffers,
     waits::WaitRegistry,
 };
 use super::{
-    forwards::{Parcel, QUOTA_EXCEEDED, Reply},
+    forwards::{ForwardParcel, QUOTA_EXCEEDED, Reply},
     frame::Frame,
-    mesh::{ConnectionId, Event, Mesh, MessageWeight, Output, Presence, Sent, Value},
-    shares::{Load, Usage},
+    mesh::{ConnectionId, Mesh, MeshEvent, MeshOutput, MeshValue, MessageWeight, PeerLiveness, SentForward},
+    shares::{LinkLoad, UserLinkUsage},
 };
 pub use crate::copies::redundancy::{CopySync, Redundancy};
 use crate::{
@@ -50,7 +50,7 @@ use crate::{
 };
 
 /// A frame sent between two nodes.
-pub type NodeFrame = Frame<Value<ReplicatedValue>, Forwarded>;
+pub type NodeFrame = Frame<MeshValue<ReplicatedValue>, ForwardedMessage>;
 
 /// A message received from another node.
 #[derive(Debug)]
@@ -58,7 +58,7 @@ pub struct InboundMessage {
     /// The sending node.
     pub from: NodeId,
     /// The message, with its QoS and retain flag.
-    pub forwarded: Forwarded,
+    pub forwarded: ForwardedMessage,
     /// The subscribers that should receive the message.
     pub audience: Audience,
     /// Where to send the response, or `None` if the message needs none.
@@ -81,18 +81,18 @@ pub struct ReplyTo {
 }
 
 /// The user whose publishes caused the outputs of a [`poll`](Endpoint::poll).
-pub trait Publisher {
+pub trait PublishingUser {
     /// Returns the user's tenant ID.
     fn tenant(&self) -> TenantId;
     /// Borrows the count of bytes that the user has added to the links.
-    fn usage(&self) -> impl DerefMut<Target = Usage>;
+    fn usage(&self) -> impl DerefMut<Target = UserLinkUsage>;
 }
 
 /// Work for the driver to do after releasing the lock.
 #[derive(Debug, Default)]
 pub struct DriverWork {
     /// Connections to open.
-    pub dials: Vec<Target>,
+    pub dials: Vec<DialTarget>,
     /// Messages to deliver.
     pub arrived: Vec<InboundMessage>,
     /// Lines to log.
@@ -126,14 +126,14 @@ pub enum Receivers<W> {
 #[derive(Debug)]
 pub struct Endpoint<W> {
     /// Rows, routes and members. The driver may use the mesh directly, as long as it polls the endpoint afterward.
-    pub mesh: Mesh<ReplicatedValue, Forwarded>,
+    pub mesh: Mesh<ReplicatedValue, ForwardedMessage>,
     outflow: SendBuffers,
     waits: WaitRegistry<W>,
     remarks: LogLines,
     /// The most recently assigned connection number.
     last_connection: u64,
     /// Number of connection attempts in progress, by target.
-    dialling: BTreeMap<Target, usize>,
+    dialling: BTreeMap<DialTarget, usize>,
     /// Number of messages dropped since the last poll.
     dropped: u64,
     started_ms: u64,
@@ -143,7 +143,7 @@ pub struct Endpoint<W> {
 
 impl<W: Clone> Endpoint<W> {
     /// Creates a node's endpoint; see [`Mesh::new`]. `new_waiter` creates a waiter for a given number of responses.
-    pub fn new(now_ms: u64, origin: Origin, member: Member, seeds: usize, new_waiter: fn(usize) -> W) -> Self {
+    pub fn new(now_ms: u64, origin: Origin, member: MemberRecord, seeds: usize, new_waiter: fn(usize) -> W) -> Self {
         Self {
             learns_addresses: member.addresses.is_empty(),
             mesh: Mesh::new(now_ms, origin, ReplicatedValue::Member(Box::new(member)), seeds),
@@ -158,27 +158,27 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Processes the mesh's outputs. `clock_ms` is the current time on the clock used for message expiry.
-    pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl Publisher>) -> DriverWork {
+    pub fn poll(&mut self, clock_ms: u64, publisher: Option<&impl PublishingUser>) -> DriverWork {
         let mut todo = DriverWork::default();
         for output in self.mesh.poll_outputs() {
             match output {
-                Output::Send(connection, frame) => {
+                MeshOutput::Send(connection, frame) => {
                     self.waits.wake(self.outflow.take_waker(connection));
                     let is_awaited = || self.mesh.members().is_awaited(connection);
                     let is_sent = self.outflow.send(clock_ms, connection, frame, publisher, is_awaited);
                     self.dropped += u64::from(!is_sent);
                 }
-                Output::Close(connection) => {
+                MeshOutput::Close(connection) => {
                     self.waits.wake(self.outflow.take_waker(connection));
                     self.outflow.close(connection);
                 }
-                Output::Resume(connection) => {
+                MeshOutput::Resume(connection) => {
                     self.waits.wake(self.outflow.take_waker(connection));
                     self.outflow.request_resume(connection);
                 }
-                Output::Dial(node) => todo.dials.push(Target::Node(node)),
-                Output::DialSeed(seed) => todo.dials.push(Target::Seed(seed)),
-                Output::Event(event) => self.on_event(event, &mut todo),
+                MeshOutput::Dial(node) => todo.dials.push(DialTarget::Node(node)),
+                MeshOutput::DialSeed(seed) => todo.dials.push(DialTarget::Seed(seed)),
+                MeshOutput::Event(event) => self.on_event(event, &mut todo),
             }
         }
         self.check_busy_period();
@@ -213,43 +213,46 @@ impl<W: Clone> Endpoint<W> {
     /// Returns true if no messages or frames are queued for any responsive node.
     #[must_use]
     pub fn is_idle(&self, now_ms: u64) -> bool {
-        let mut steady = self.mesh.members().infos(now_ms).into_iter().filter(|info| info.presence == Presence::Steady);
+        let mut steady =
+            self.mesh.members().infos(now_ms).into_iter().filter(|info| info.presence == PeerLiveness::Steady);
         self.outflow.is_idle() && steady.all(|info| info.waiting_bytes == 0)
     }
 
-    fn on_event(&mut self, event: Event<ReplicatedValue, Forwarded>, todo: &mut DriverWork) {
+    fn on_event(&mut self, event: MeshEvent<ReplicatedValue, ForwardedMessage>, todo: &mut DriverWork) {
         match event {
-            Event::Changed { key, .. } => {
+            MeshEvent::Changed { key, .. } => {
                 let rest = |kind: u8| std::str::from_utf8(key.strip_prefix(&[kind])?).ok().map(Box::from);
                 todo.retained.extend(rest(RETAINED));
                 todo.sessions.extend(rest(SESSION));
                 todo.common.extend(read_common_key(&key).map(|(table, key)| (table.to_owned(), key.to_owned())));
             }
-            Event::Known(_) => {} // each poll asks the mesh
-            Event::Arrived { from, number, audience, content } => {
+            MeshEvent::Known(_) => {} // each poll asks the mesh
+            MeshEvent::Arrived { from, number, audience, content } => {
                 let reply_to = number.map(|number| ReplyTo { from, number });
                 todo.arrived.push(InboundMessage { from: from.node, forwarded: content, audience, reply_to });
             }
-            Event::Redirected { from, number, sent } => {
+            MeshEvent::Redirected { from, number, sent } => {
                 if sent.is_awaited
                     && let Some(waiter) = self.waits.expect_another(from, number)
                 {
                     self.await_answer(sent, waiter);
                 }
             }
-            Event::Answered { by, number, answer } => self.waits.answer(by, number, answer.map_err(Refused::ByNode)),
-            Event::Presence(node, presence) => {
-                if presence != Presence::Steady {
+            MeshEvent::Answered { by, number, answer } => {
+                self.waits.answer(by, number, answer.map_err(Refused::ByNode));
+            }
+            MeshEvent::Presence(node, presence) => {
+                if presence != PeerLiveness::Steady {
                     self.waits.give_up_on(node);
                 }
                 self.remarks.handle_presence(&self.mesh, node, presence);
             }
-            Event::Left(node) => {
+            MeshEvent::Left(node) => {
                 self.waits.give_up_on(node);
                 self.remarks.handle_departure(node);
             }
-            Event::Dropped(messages) => self.dropped += messages,
-            Event::Copied(node, connection) => {
+            MeshEvent::Dropped(messages) => self.dropped += messages,
+            MeshEvent::Copied(node, connection) => {
                 self.remarks.handle_copy(&self.mesh, node, self.outflow.address(connection));
             }
         }
@@ -267,21 +270,21 @@ impl<W: Clone> Endpoint<W> {
 impl<W: Clone> Endpoint<W> {
     /// Starts a connection attempt and returns the addresses to try, or `None` if too many attempts are already in
     /// progress.
-    pub fn begin_dial(&mut self, target: Target, seeds: &[String]) -> Option<Vec<String>> {
+    pub fn begin_dial(&mut self, target: DialTarget, seeds: &[String]) -> Option<Vec<String>> {
         let attempts = self.dialling.entry(target).or_insert(0);
         if *attempts >= DIALS_MAX {
             return None;
         }
         *attempts += 1;
         Some(match target {
-            Target::Seed(seed) => seeds.get(seed).cloned().into_iter().collect(),
-            Target::Node(node) => self.addresses_to_dial(node),
+            DialTarget::Seed(seed) => seeds.get(seed).cloned().into_iter().collect(),
+            DialTarget::Node(node) => self.addresses_to_dial(node),
         })
     }
 
     fn addresses_to_dial(&self, node: NodeId) -> Vec<String> {
         let Some(member) = self.member(node) else { return Vec::new() };
-        let is_lost = self.mesh.members().peers().any(|peer| peer == (node, Presence::Lost));
+        let is_lost = self.mesh.members().peers().any(|peer| peer == (node, PeerLiveness::Lost));
         // A hostname that both machines share would resolve to this one.
         let is_own = |name: &String| self.member(self.mesh.node()).is_some_and(|own| own.host_names.contains(name));
         let host_names = member.host_names.iter().filter(|name| is_lost && !is_own(name));
@@ -291,17 +294,17 @@ impl<W: Clone> Endpoint<W> {
     /// Returns true if a connection attempt reached the wrong node and should try its next address. An unknown or
     /// unreachable node is never considered wrong, since it may have replaced the target.
     #[must_use]
-    pub fn is_wrong_node(&self, target: Target, reached: NodeId) -> bool {
-        let is_connected =
-            reached == self.mesh.node() || self.mesh.members().peers().any(|peer| peer == (reached, Presence::Steady));
-        is_connected && matches!(target, Target::Node(node) if node != reached)
+    pub fn is_wrong_node(&self, target: DialTarget, reached: NodeId) -> bool {
+        let is_connected = reached == self.mesh.node()
+            || self.mesh.members().peers().any(|peer| peer == (reached, PeerLiveness::Steady));
+        is_connected && matches!(target, DialTarget::Node(node) if node != reached)
     }
 
     /// Ends a connection attempt, regardless of its result.
     ///
     /// # Panics
     /// Panics if no attempt is in progress.
-    pub fn end_dial(&mut self, target: Target) {
+    pub fn end_dial(&mut self, target: DialTarget) {
         let attempts = self.dialling.get_mut(&target).filter(|attempts| **attempts > 0);
         *attempts.expect("each attempt ends once") -= 1;
     }
@@ -312,13 +315,13 @@ impl<W: Clone> Endpoint<W> {
         now_ms: u64,
         node: NodeId,
         address: String,
-        dialled: Option<Target>,
+        dialled: Option<DialTarget>,
     ) -> ConnectionId {
         self.last_connection += 1;
         let connection = ConnectionId(self.last_connection);
         let seed = match dialled {
-            Some(Target::Seed(seed)) => Some(seed),
-            Some(Target::Node(_)) | None => None,
+            Some(DialTarget::Seed(seed)) => Some(seed),
+            Some(DialTarget::Node(_)) | None => None,
         };
         self.outflow.open(connection, address);
         self.mesh.handle_handshake(now_ms, node);
@@ -346,13 +349,13 @@ impl<W: Clone> Endpoint<W> {
         out: &mut Vec<u8>,
         bytes_max: usize,
         waker: &Waker,
-    ) -> LinkState {
+    ) -> PeerLinkState {
         assert!(out.is_empty(), "the task has written all earlier bytes");
         let Some(must_resume) = self.outflow.take(clock_ms, connection, out, bytes_max, waker) else {
-            return LinkState::Closed;
+            return PeerLinkState::Closed;
         };
         self.check_busy_period();
-        if must_resume { LinkState::MustResume } else { LinkState::Open }
+        if must_resume { PeerLinkState::MustResume } else { PeerLinkState::Open }
     }
 
     /// Removes a connection whose task has exited.
@@ -366,7 +369,7 @@ impl<W: Clone> Endpoint<W> {
 /// Sending this node's messages and rows, and waiting for the responses.
 impl<W: Clone> Endpoint<W> {
     /// Sends a message to the nodes that have subscribers for it.
-    pub fn publish(&mut self, forwarded: &Forwarded, reach: &DeliveryScope, tenant: TenantId) -> Receivers<W> {
+    pub fn publish(&mut self, forwarded: &ForwardedMessage, reach: &DeliveryScope, tenant: TenantId) -> Receivers<W> {
         let message = &forwarded.message;
         let needs_answer = forwarded.qos > 0;
         let weight = MessageWeight { bytes: message.len(), tenant };
@@ -381,7 +384,7 @@ impl<W: Clone> Endpoint<W> {
     ///
     /// After a silence, the peer may consider this node steady first and start sending requests. Messages for a
     /// recently heard peer are therefore kept and sent, but the wait for them is abandoned immediately.
-    pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: Parcel<Forwarded>) -> W {
+    pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: ForwardParcel<ForwardedMessage>) -> W {
         if self.mesh.members().is_wavering(now_ms, node) {
             self.mesh.send_or_keep(node, parcel);
         } else if let Some(waiter) = self.try_send_to(node, parcel) {
@@ -393,7 +396,7 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Sends a message to one node. Returns `None` if it was not sent and will never arrive.
-    pub fn try_send_to(&mut self, node: NodeId, parcel: Parcel<Forwarded>) -> Option<W> {
+    pub fn try_send_to(&mut self, node: NodeId, parcel: ForwardParcel<ForwardedMessage>) -> Option<W> {
         let is_publish = parcel.audience.addressees.is_some();
         let number = self.mesh.send_to(node, parcel)?;
         let waiter = self.waits.waiter_for(1);
@@ -412,7 +415,7 @@ impl<W: Clone> Endpoint<W> {
 
     /// Writes a topic's retained message; an empty payload deletes it. Returns the waiter that the publisher must wait
     /// for, if any.
-    pub fn retain(&mut self, now_ms: u64, forwarded: &Forwarded, stamp: Stamp) -> Option<W> {
+    pub fn retain(&mut self, now_ms: u64, forwarded: &ForwardedMessage, stamp: Stamp) -> Option<W> {
         let message = &forwarded.message;
         let value = (!message.payload().is_empty()).then(|| ReplicatedValue::Retained(forwarded.clone()));
         let number = self.mesh.rows_mut().write_at(now_ms, &retained_key(message.topic()), value, stamp)?;
@@ -434,7 +437,7 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Returns a waiter if the user has used up its share of the links, or `None` if it has some left.
-    pub fn await_share(&mut self, usage: &mut Usage) -> Option<W> {
+    pub fn await_share(&mut self, usage: &mut UserLinkUsage) -> Option<W> {
         self.load().is_spent(usage).then(|| self.waits.await_share())
     }
 
@@ -445,7 +448,7 @@ impl<W: Clone> Endpoint<W> {
 
     /// Returns the current load on the links.
     #[must_use]
-    pub const fn load(&self) -> &Load {
+    pub const fn load(&self) -> &LinkLoad {
         &self.outflow.load
     }
 
@@ -456,14 +459,14 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Arranges for a message's response to be passed to `waiter`.
-    fn await_answer(&mut self, Sent { to, number, .. }: Sent, waiter: W) {
+    fn await_answer(&mut self, SentForward { to, number, .. }: SentForward, waiter: W) {
         match number {
             Some(number) => self.waits.await_message(to, number, waiter, self.is_impatient(to, number)),
             None => self.waits.signal(Signal::Answer(waiter, Err(Refused::ByNode(QUOTA_EXCEEDED)))),
         }
     }
 
-    fn await_answers(&mut self, mut sent: Vec<Sent>) -> Receivers<W> {
+    fn await_answers(&mut self, mut sent: Vec<SentForward>) -> Receivers<W> {
         // Nobody waits for an absent node. Messages that do not fit in its buffer are dropped.
         self.dropped += sent.iter().filter(|sent| !sent.is_awaited && sent.number.is_none()).count() as u64;
         sent.retain(|sent| sent.is_awaited);
@@ -499,7 +502,7 @@ impl<W: Clone> Endpoint<W> {
     }
 
     /// Updates this node's member data on all nodes.
-    pub fn change_member(&mut self, now_ms: u64, change: impl FnOnce(&mut Member)) {
+    pub fn change_member(&mut self, now_ms: u64, change: impl FnOnce(&mut MemberRecord)) {
         if let Some(mut member) = self.member(self.mesh.node()).cloned() {
             change(&mut member);
             self.mesh.members_mut().set_member(now_ms, ReplicatedValue::Member(Box::new(member)));
@@ -508,8 +511,8 @@ impl<W: Clone> Endpoint<W> {
 
     /// Adds an address at which another node reached this one, unless the addresses are configured explicitly.
     pub fn learn_address(&mut self, now_ms: u64, address: &str) {
-        let has_room = |own: &Member| own.addresses.len() < ADDRESSES_MAX;
-        let is_new = |own: &Member| own.addresses.iter().all(|known| known != address);
+        let has_room = |own: &MemberRecord| own.addresses.len() < ADDRESSES_MAX;
+        let is_new = |own: &MemberRecord| own.addresses.iter().all(|known| known != address);
         if self.learns_addresses && self.member(self.mesh.node()).is_some_and(|own| has_room(own) && is_new(own)) {
             self.change_member(now_ms, |own| own.addresses.push(address.to_owned()));
         }
@@ -522,15 +525,15 @@ impl<W: Clone> Endpoint<W> {
             return Vec::new(); // other nodes may not have answered yet
         }
         let Some(own) = self.member(self.mesh.node()) else { return Vec::new() };
-        let is_same_machine = |other: &Member| {
+        let is_same_machine = |other: &MemberRecord| {
             other.name == own.name && other.addresses.iter().any(|address| own.addresses.contains(address))
         };
         let lost =
-            self.mesh.members().peers().filter(|(_, presence)| *presence == Presence::Lost).map(|(node, _)| node);
+            self.mesh.members().peers().filter(|(_, presence)| *presence == PeerLiveness::Lost).map(|(node, _)| node);
         let predecessors: Vec<NodeId> = lost.filter(|node| self.member(*node).is_some_and(is_same_machine)).collect();
         for &node in &predecessors {
             let line =
-                LogLine::new(Severity::Info, "removed unreachable node with the same name and address as this node");
+                LogLine::new(LogSeverity::Info, "removed unreachable node with the same name and address as this node");
             self.remarks.add(line.about(&self.mesh, node));
             self.mesh.members_mut().forget(now_ms, node);
         }
@@ -577,7 +580,7 @@ impl<W: Clone> Endpoint<W> {
         log_lines::name_of(&self.mesh, node)
     }
 
-    fn member(&self, node: NodeId) -> Option<&Member> {
+    fn member(&self, node: NodeId) -> Option<&MemberRecord> {
         self.mesh.members().member(node)?.as_member()
     }
 }

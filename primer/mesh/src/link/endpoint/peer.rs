@@ -1,11 +1,11 @@
 //! The cluster's nodes, as seen by this node.
 
-use super::content::Member;
+use super::content::MemberRecord;
 use crate::{
     copies::placement::Candidate,
     id::NodeId,
     limits::{SETTLED_MS, SILENT_MS},
-    link::mesh::{PeerInfo, Presence},
+    link::mesh::{PeerInfo, PeerLiveness},
     membership::ObservedMember,
 };
 
@@ -17,7 +17,7 @@ pub struct Peer {
     /// A number that changes each time the node starts.
     pub term: u64,
     /// The node's name, zone, addresses and version.
-    pub member: Member,
+    pub member: MemberRecord,
     /// The link to the node, or `None` for the local node.
     pub link: Option<PeerInfo>,
     /// Address of a second machine that is running with this node's ID.
@@ -35,7 +35,7 @@ impl Peer {
     /// Returns true if the node is responding or is the local node.
     #[must_use]
     pub fn is_steady(&self) -> bool {
-        self.link.as_ref().is_none_or(|link| link.presence == Presence::Steady)
+        self.link.as_ref().is_none_or(|link| link.presence == PeerLiveness::Steady)
     }
 
     pub(super) fn into_observed(self) -> ObservedMember {

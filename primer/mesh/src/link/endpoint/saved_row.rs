@@ -11,7 +11,7 @@ use primer_core::time::SteadyTime;
 use prost::Message as _;
 
 use super::content::ReplicatedValue;
-use crate::{id::Stamp, link::wire::Content as _, table::SavedWriter};
+use crate::{id::Stamp, link::wire::FrameContent as _, table::SavedWriter};
 
 /// First byte of writer keys.
 const WRITER: u8 = 0;

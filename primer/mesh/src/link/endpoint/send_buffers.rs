@@ -8,25 +8,25 @@ use std::{
 
 use primer_core::shares::{Shares, TenantId};
 
-use super::{NodeFrame, Publisher, content::Forwarded};
+use super::{NodeFrame, PublishingUser, content::ForwardedMessage};
 use crate::{
     limits::{CHUNK_BYTES_MAX, OUTGOING_BYTES_MAX, PARCEL_BYTES},
-    link::{frame::Frame, mesh::ConnectionId, shares::Load, wire::Encoder},
+    link::{frame::Frame, mesh::ConnectionId, shares::LinkLoad, wire::FrameEncoder},
 };
 
 /// The open connections and their load.
 #[derive(Debug, Default)]
 pub(super) struct SendBuffers {
     /// A connection's task exits if it is missing from this map.
-    links: BTreeMap<ConnectionId, Link>,
-    pub(super) load: Load,
+    links: BTreeMap<ConnectionId, PeerLink>,
+    pub(super) load: LinkLoad,
     /// Total bytes ever added to busy links, excluding QoS 0 messages.
     pub(super) busy_bytes: u64,
 }
 
 impl SendBuffers {
     pub(super) fn open(&mut self, connection: ConnectionId, address: String) {
-        let earlier = self.links.insert(connection, Link { address, ..Link::default() });
+        let earlier = self.links.insert(connection, PeerLink { address, ..PeerLink::default() });
         assert!(earlier.is_none(), "each connection has a new number");
     }
 
@@ -50,7 +50,7 @@ impl SendBuffers {
         clock_ms: u64,
         connection: ConnectionId,
         frame: NodeFrame,
-        publisher: Option<&impl Publisher>,
+        publisher: Option<&impl PublishingUser>,
         is_awaited: impl FnOnce() -> bool,
     ) -> bool {
         let Some(link) = self.links.get_mut(&connection) else { return true };
@@ -105,18 +105,18 @@ impl SendBuffers {
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        self.links.values().all(Link::is_idle)
+        self.links.values().all(PeerLink::is_idle)
     }
 }
 
 /// A connection to another node.
 #[derive(Debug, Default)]
-struct Link {
+struct PeerLink {
     /// The remote address, for display.
     address: String,
-    encoder: Encoder,
+    encoder: FrameEncoder,
     /// QoS 0 messages that are sent only when nothing else is queued.
-    deferred: VecDeque<Deferred>,
+    deferred: VecDeque<DeferredFrame>,
     deferred_bytes: usize,
     deferred_shares: Shares,
     waker: Option<Waker>,
@@ -125,13 +125,13 @@ struct Link {
 }
 
 #[derive(Debug)]
-struct Deferred {
+struct DeferredFrame {
     frame: NodeFrame,
     tenant: TenantId,
     bytes: usize,
 }
 
-impl Link {
+impl PeerLink {
     /// Defers a message until the link is idle. Returns false if its tenant has no space left.
     fn defer(&mut self, frame: NodeFrame, tenant: TenantId, bytes: usize) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
@@ -139,7 +139,7 @@ impl Link {
         if has_room {
             self.deferred_bytes += bytes;
             self.deferred_shares.add(tenant, bytes);
-            self.deferred.push_back(Deferred { frame, tenant, bytes });
+            self.deferred.push_back(DeferredFrame { frame, tenant, bytes });
         }
         has_room
     }
@@ -147,7 +147,7 @@ impl Link {
     fn take(&mut self, clock_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {
         if self.encoder.is_empty() {
             while self.encoder.len() + CHUNK_BYTES_MAX < bytes_max
-                && let Some(Deferred { frame, tenant, bytes }) = self.deferred.pop_front()
+                && let Some(DeferredFrame { frame, tenant, bytes }) = self.deferred.pop_front()
             {
                 self.deferred_shares.remove(tenant, bytes);
                 self.deferred_bytes -= bytes;
@@ -166,7 +166,7 @@ impl Link {
 }
 
 /// Returns the frame's QoS 0 message, if it has one.
-fn live_message(frame: &NodeFrame) -> Option<&Forwarded> {
+fn live_message(frame: &NodeFrame) -> Option<&ForwardedMessage> {
     match frame {
         Frame::Live(_, forwarded) => Some(forwarded),
         Frame::Multicast(multicast) => Some(&multicast.content),
@@ -177,14 +177,14 @@ fn live_message(frame: &NodeFrame) -> Option<&Forwarded> {
 
 #[cfg(test)]
 mod tests {
-    use primer_core::message::{Message, NEVER_MS, Parts};
+    use primer_core::message::{Message, MessageParts, NEVER_MS};
 
     use super::*;
     use crate::{
         id::{NodeId, Origin},
         link::{
             endpoint::{content::ReplicatedValue, tests::NOBODY},
-            mesh::Value,
+            mesh::MeshValue,
         },
         routes::Audience,
         table::Feed,
@@ -196,11 +196,11 @@ mod tests {
         let id = ConnectionId(1);
         let mut outflow = SendBuffers::default();
         outflow.open(id, String::new());
-        let parts = Parts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };
-        let forwarded = Forwarded { message: Message::new(&parts), qos: 0, retain: true };
-        let mut feed: Feed<Value<ReplicatedValue>> = Feed::new(Origin { node: NodeId(1), term: 1 });
+        let parts = MessageParts { topic: "picture", properties: &[], payload: &[7; 1 << 20], expires_at_ms: NEVER_MS };
+        let forwarded = ForwardedMessage { message: Message::new(&parts), qos: 0, retain: true };
+        let mut feed: Feed<MeshValue<ReplicatedValue>> = Feed::new(Origin { node: NodeId(1), term: 1 });
         for _ in 0..40 {
-            let rows = feed.write(0, b"picture", Value::Host(ReplicatedValue::Retained(forwarded.clone())));
+            let rows = feed.write(0, b"picture", MeshValue::Host(ReplicatedValue::Retained(forwarded.clone())));
             assert!(outflow.send(0, id, Frame::Rows(rows), NOBODY, || false), "the receiver asks for missing rows");
         }
         let live = Frame::Live(Audience::subscribers(), forwarded);

@@ -2,7 +2,7 @@
 
 use std::task::Waker;
 
-use primer_core::message::{Message, NEVER_MS, Parts};
+use primer_core::message::{Message, MessageParts, NEVER_MS};
 
 use super::*;
 use crate::{
@@ -14,13 +14,13 @@ use crate::{
 /// The publisher for outputs that were not caused by a user.
 pub(super) const NOBODY: Option<&TenantId> = None;
 
-impl Publisher for TenantId {
+impl PublishingUser for TenantId {
     fn tenant(&self) -> TenantId {
         *self
     }
 
-    fn usage(&self) -> impl DerefMut<Target = Usage> {
-        Box::<Usage>::default()
+    fn usage(&self) -> impl DerefMut<Target = UserLinkUsage> {
+        Box::<UserLinkUsage>::default()
     }
 }
 
@@ -35,8 +35,8 @@ struct Side {
 }
 
 impl Side {
-    fn new(own: u64, other: u64, dialled: Option<Target>) -> Self {
-        let member = Member { name: format!("n{own}"), ..Member::default() };
+    fn new(own: u64, other: u64, dialled: Option<DialTarget>) -> Self {
+        let member = MemberRecord { name: format!("n{own}"), ..MemberRecord::default() };
         let origin = Origin { node: NodeId(own << 32), term: 1 };
         let mut endpoint = Endpoint::new(0, origin, member, 0, |answers| answers);
         let connection = endpoint.handle_opened(0, NodeId(other << 32), "there:1".to_owned(), dialled);
@@ -82,16 +82,16 @@ fn exchange_frames(a: &mut Side, b: &mut Side) {
 
 /// Returns two connected sides, the second of which has a subscriber to all topics.
 fn connected() -> (Side, Side) {
-    let mut a = Side::new(1, 2, Some(Target::Node(NodeId(2 << 32))));
+    let mut a = Side::new(1, 2, Some(DialTarget::Node(NodeId(2 << 32))));
     let mut b = Side::new(2, 1, None);
     b.endpoint.subscribe(0, ["#"].into_iter());
     exchange_frames(&mut a, &mut b);
     (a, b)
 }
 
-fn message() -> Forwarded {
-    let parts = Parts { topic: "valve", properties: &[], payload: b"open", expires_at_ms: NEVER_MS };
-    Forwarded { message: Message::new(&parts), qos: 1, retain: false }
+fn message() -> ForwardedMessage {
+    let parts = MessageParts { topic: "valve", properties: &[], payload: b"open", expires_at_ms: NEVER_MS };
+    ForwardedMessage { message: Message::new(&parts), qos: 1, retain: false }
 }
 
 #[test]
@@ -139,8 +139,8 @@ fn subscribe_waits_for_pending_retained_changes() {
 fn concurrent_dials_per_target_are_bounded() {
     let (mut a, _) = connected();
     let seeds = ["there:1".to_owned()];
-    let attempts = std::iter::from_fn(|| a.endpoint.begin_dial(Target::Seed(0), &seeds)).take(100).count();
+    let attempts = std::iter::from_fn(|| a.endpoint.begin_dial(DialTarget::Seed(0), &seeds)).take(100).count();
     assert_eq!(attempts, DIALS_MAX);
-    a.endpoint.end_dial(Target::Seed(0));
-    assert_eq!(a.endpoint.begin_dial(Target::Seed(0), &seeds), Some(seeds.to_vec()));
+    a.endpoint.end_dial(DialTarget::Seed(0));
+    assert_eq!(a.endpoint.begin_dial(DialTarget::Seed(0), &seeds), Some(seeds.to_vec()));
 }

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::{
     links::Links,
-    output::Output,
-    peer::{ConnectionId, Path},
+    output::MeshOutput,
+    peer::{ConnectionId, PeerPath},
     table_sync::TableSync,
-    value::Value,
+    value::MeshValue,
 };
 use crate::{
     id::{NodeId, Origin},
@@ -17,18 +17,18 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) struct Connections<V, C> {
-    open: BTreeMap<ConnectionId, Connection<V, C>>,
+pub(super) struct PeerConnections<V, C> {
+    open: BTreeMap<ConnectionId, PeerConnection<V, C>>,
 }
 
-impl<V: RowValue, C: Clone> Connections<V, C> {
+impl<V: RowValue, C: Clone> PeerConnections<V, C> {
     pub(super) const fn new() -> Self {
         Self { open: BTreeMap::new() }
     }
 
     /// Adds a connection. `seed` is the index of the configured address that was dialed.
     pub(super) fn open(&mut self, now_ms: u64, connection: ConnectionId, seed: Option<usize>) {
-        let open = Connection {
+        let open = PeerConnection {
             origin: None,
             seed,
             opened_ms: now_ms,
@@ -55,7 +55,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         let Some(open) = self.open.get_mut(&connection) else { return };
         open.waiting_bytes = if open.waiting.is_empty() { 0 } else { open.waiting_bytes + bytes };
         let peer = open.origin.and_then(|origin| links.peers.get_mut(&origin.node));
-        if let Some(peer) = peer.filter(|peer| peer.incarnation.receiving == Some(Path::Direct(connection))) {
+        if let Some(peer) = peer.filter(|peer| peer.incarnation.receiving == Some(PeerPath::Direct(connection))) {
             peer.hear(now_ms);
             peer.incarnation.traffic.recent_bytes += bytes;
             if peer.incarnation.traffic.recent_bytes >= BUSY_BYTES_MIN {
@@ -73,7 +73,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
     /// Closes connections that neither node is sending on, after allowing time for a hello or flush.
     pub(super) fn close_unused(&mut self, links: &mut Links<V, C>, now_ms: u64) {
         for (id, connection) in &mut self.open {
-            let path = Some(Path::Direct(*id));
+            let path = Some(PeerPath::Direct(*id));
             let peer = connection.origin.and_then(|origin| links.peers.get(&origin.node));
             let is_used = peer.is_some_and(|peer| peer.sending == path || peer.incarnation.receiving == path);
             connection.unused_ticks = if is_used { 0 } else { connection.unused_ticks + 1 };
@@ -83,11 +83,11 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         });
     }
 
-    pub(super) fn get_mut(&mut self, connection: ConnectionId) -> Option<&mut Connection<V, C>> {
+    pub(super) fn get_mut(&mut self, connection: ConnectionId) -> Option<&mut PeerConnection<V, C>> {
         self.open.get_mut(&connection)
     }
 
-    pub(super) fn get(&self, connection: ConnectionId) -> Option<&Connection<V, C>> {
+    pub(super) fn get(&self, connection: ConnectionId) -> Option<&PeerConnection<V, C>> {
         self.open.get(&connection)
     }
 
@@ -95,9 +95,9 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         self.open.is_empty()
     }
 
-    fn close_all(&mut self, links: &mut Links<V, C>, is_old: impl Fn(&Connection<V, C>) -> bool) {
+    fn close_all(&mut self, links: &mut Links<V, C>, is_old: impl Fn(&PeerConnection<V, C>) -> bool) {
         for (id, _) in self.open.extract_if(.., |_, connection| is_old(connection)) {
-            links.output(Output::Close(id));
+            links.output(MeshOutput::Close(id));
         }
     }
 }
@@ -108,14 +108,14 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
 /// travel along their tree, whereas messages are sent directly. Each message therefore names the last row before it,
 /// and waits at the receiver until that row arrives. Later messages on the connection wait behind it. Other frames are
 /// not held up, since they may carry the row.
-impl<V: RowValue, C: Clone> Connections<V, C> {
+impl<V: RowValue, C: Clone> PeerConnections<V, C> {
     /// Takes a connection's first waiting message and its sender, if the message no longer needs to wait.
     pub(super) fn take_ready(
         &mut self,
         links: &Links<V, C>,
         table: &TableSync<V>,
         connection: ConnectionId,
-    ) -> Option<(Origin, Frame<Value<V>, C>)> {
+    ) -> Option<(Origin, Frame<MeshValue<V>, C>)> {
         let sender = self.sender_of_next(links, table, connection)?;
         let frame = self.get_mut(connection).and_then(|open| open.waiting.pop_front());
         Some((sender, frame.expect("the next message waits")))
@@ -126,7 +126,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
         let ready = self.open.keys().copied().filter(|id| self.sender_of_next(links, table, *id).is_some());
         let ready: Vec<ConnectionId> = ready.collect();
         for connection in ready {
-            links.output(Output::Resume(connection));
+            links.output(MeshOutput::Resume(connection));
         }
     }
 
@@ -140,7 +140,7 @@ impl<V: RowValue, C: Clone> Connections<V, C> {
 }
 
 #[derive(Debug)]
-pub(super) struct Connection<V, C> {
+pub(super) struct PeerConnection<V, C> {
     /// The remote node, once known.
     pub(super) origin: Option<Origin>,
     pub(super) seed: Option<usize>,
@@ -148,19 +148,19 @@ pub(super) struct Connection<V, C> {
     /// Number of ticks since either node last sent on the connection.
     unused_ticks: u64,
     /// Messages waiting for a row, or queued behind one that is.
-    waiting: VecDeque<Frame<Value<V>, C>>,
+    waiting: VecDeque<Frame<MeshValue<V>, C>>,
     /// Bytes received since messages started waiting.
     waiting_bytes: usize,
 }
 
-impl<V, C> Connection<V, C> {
+impl<V, C> PeerConnection<V, C> {
     /// Returns true for a message that names a row, or that follows a waiting message.
-    pub(super) fn must_hold(&self, sender: Origin, frame: &Frame<Value<V>, C>) -> bool {
+    pub(super) fn must_hold(&self, sender: Origin, frame: &Frame<MeshValue<V>, C>) -> bool {
         frame.is_message() && (!self.waiting.is_empty() || frame.row_before(sender).is_some())
     }
 
-    /// Holds a message for [`Connections::take_ready`].
-    pub(super) fn hold(&mut self, frame: Frame<Value<V>, C>) {
+    /// Holds a message for [`PeerConnections::take_ready`].
+    pub(super) fn hold(&mut self, frame: Frame<MeshValue<V>, C>) {
         self.waiting.push_back(frame);
     }
 }

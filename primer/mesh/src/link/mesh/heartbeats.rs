@@ -7,7 +7,7 @@
 
 use super::{
     links::Links,
-    peer::{Merge, Presence},
+    peer::{Merge, PeerLiveness},
     table_sync::TableSync,
 };
 use crate::{
@@ -71,7 +71,7 @@ impl Heartbeats {
             return true;
         };
         let is_overdue = peer.incarnation.probes.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + PROBE_TIMEOUT_MS);
-        if is_overdue || peer.presence != Presence::Steady || !peer.is_direct(now_ms) {
+        if is_overdue || peer.presence != PeerLiveness::Steady || !peer.is_direct(now_ms) {
             return true;
         }
         peer.heard_ms = now_ms;

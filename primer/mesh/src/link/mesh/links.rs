@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, btree_map::Entry};
 use primer_core::shares::TenantId;
 
 use super::{
-    output::{Event, Output},
-    peer::{FormerPeer, Incarnation, Path, Peer, Presence},
-    value::Value,
+    output::{MeshEvent, MeshOutput},
+    peer::{FormerPeer, PeerLiveness, PeerPath, PeerState, PeerTerm},
+    value::MeshValue,
 };
 use crate::{
     id::{NodeId, Origin},
     limits::{FLUSH_MESSAGES_MAX, FLUSH_TICKS, WHOLE_MS},
     link::{
-        forwards::{Arrival, Forward, Outgoing, Reply},
+        forwards::{Forward, ForwardAction, OutgoingForwards, Reply},
         frame::Frame,
     },
     routes::Audience,
@@ -23,15 +23,15 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Links<V, C> {
     pub(super) origin: Origin,
-    pub(super) peers: BTreeMap<NodeId, Peer<C>>,
+    pub(super) peers: BTreeMap<NodeId, PeerState<C>>,
     /// Nodes that have left.
     former: BTreeMap<NodeId, FormerPeer>,
     /// Share group messages that were routed back to this node.
-    own: Outgoing<C>,
+    own: OutgoingForwards<C>,
     /// Number of the most recent path switch.
     switches: u64,
     flushes: BTreeMap<NodeId, Flush<V, C>>,
-    outputs: Vec<Output<V, C>>,
+    outputs: Vec<MeshOutput<V, C>>,
 }
 
 impl<V, C: Clone> Links<V, C> {
@@ -40,7 +40,7 @@ impl<V, C: Clone> Links<V, C> {
             origin,
             peers: BTreeMap::new(),
             former: BTreeMap::new(),
-            own: Outgoing::default(),
+            own: OutgoingForwards::default(),
             switches: 0,
             flushes: BTreeMap::new(),
             outputs: Vec::new(),
@@ -50,43 +50,43 @@ impl<V, C: Clone> Links<V, C> {
     /// Adds a node if it is not already known. Returns true if it is new.
     pub(super) fn add_peer(&mut self, now_ms: u64, node: NodeId) -> bool {
         let Entry::Vacant(entry) = self.peers.entry(node) else { return false };
-        entry.insert(Peer::new(now_ms, self.former.remove(&node).unwrap_or_default()));
+        entry.insert(PeerState::new(now_ms, self.former.remove(&node).unwrap_or_default()));
         true
     }
 
     /// Removes a node and returns the messages queued for it. Numbering continues if the node comes back.
-    pub(super) fn remove_peer(&mut self, node: NodeId) -> Option<Outgoing<C>> {
+    pub(super) fn remove_peer(&mut self, node: NodeId) -> Option<OutgoingForwards<C>> {
         let peer = self.peers.remove(&node)?;
-        let Incarnation { term, incoming, .. } = peer.incarnation;
+        let PeerTerm { term, incoming, .. } = peer.incarnation;
         self.former.insert(node, FormerPeer { last: peer.outgoing.last(), term, incoming });
         Some(peer.outgoing)
     }
 
     /// Takes the pending actions for the driver, in order.
-    pub(super) fn take_outputs(&mut self) -> Vec<Output<V, C>> {
+    pub(super) fn take_outputs(&mut self) -> Vec<MeshOutput<V, C>> {
         std::mem::take(&mut self.outputs)
     }
 
-    pub(super) fn output(&mut self, output: Output<V, C>) {
+    pub(super) fn output(&mut self, output: MeshOutput<V, C>) {
         self.outputs.push(output);
     }
 
-    pub(super) fn tell(&mut self, event: Event<V, C>) {
-        self.output(Output::Event(event));
+    pub(super) fn tell(&mut self, event: MeshEvent<V, C>) {
+        self.output(MeshOutput::Event(event));
     }
 
     /// Sends a frame on the peer's path, or drops it if there is none. Rows and unanswered messages are resent on the
     /// next path.
-    pub(super) fn send(&mut self, to: NodeId, frame: Frame<Value<V>, C>) {
+    pub(super) fn send(&mut self, to: NodeId, frame: Frame<MeshValue<V>, C>) {
         if let Some(path) = self.peers.get(&to).and_then(|peer| peer.sending) {
             self.send_on(path, to, frame);
         }
     }
 
-    pub(super) fn send_on(&mut self, path: Path, to: NodeId, frame: Frame<Value<V>, C>) {
+    pub(super) fn send_on(&mut self, path: PeerPath, to: NodeId, frame: Frame<MeshValue<V>, C>) {
         match path {
-            Path::Direct(connection) => self.output(Output::Send(connection, frame)),
-            Path::Relay(through) => {
+            PeerPath::Direct(connection) => self.output(MeshOutput::Send(connection, frame)),
+            PeerPath::Relay(through) => {
                 let to = Origin { node: to, term: self.peers.get(&to).map_or(0, |peer| peer.incarnation.term) };
                 self.send_relayed(through, self.origin, to, frame);
             }
@@ -94,17 +94,17 @@ impl<V, C: Clone> Links<V, C> {
     }
 
     /// Sends a relayed frame to its next hop, or drops it if there is no direct connection to that node.
-    pub(super) fn send_relayed(&mut self, next: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
-        if let Some(Path::Direct(connection)) = self.peers.get(&next).and_then(|peer| peer.sending) {
-            self.output(Output::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
+    pub(super) fn send_relayed(&mut self, next: NodeId, from: Origin, to: Origin, frame: Frame<MeshValue<V>, C>) {
+        if let Some(PeerPath::Direct(connection)) = self.peers.get(&next).and_then(|peer| peer.sending) {
+            self.output(MeshOutput::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
         } else if frame.is_live() {
-            self.tell(Event::Dropped(1));
+            self.tell(MeshEvent::Dropped(1));
         }
     }
 
     /// Notifies a node that the path to it has changed. `flushed` is the old path, if it carried messages that need no
     /// response.
-    pub(super) fn send_switch(&mut self, node: NodeId, flushed: Option<Path>) {
+    pub(super) fn send_switch(&mut self, node: NodeId, flushed: Option<PeerPath>) {
         self.switches += 1;
         if let Some(replaced) = flushed {
             self.begin_flush(node, replaced);
@@ -120,12 +120,12 @@ impl<V, C: Clone> Links<V, C> {
 
     /// Returns the other nodes that are responding.
     pub(super) fn steady_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, peer)| peer.presence == Presence::Steady).map(|(node, _)| *node)
+        self.peers.iter().filter(|(_, peer)| peer.presence == PeerLiveness::Steady).map(|(node, _)| *node)
     }
 
     /// Returns true for this node and for nodes that are responding.
     pub(super) fn is_steady(&self, node: NodeId) -> bool {
-        node == self.origin.node || self.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Steady)
+        node == self.origin.node || self.peers.get(&node).is_some_and(|peer| peer.presence == PeerLiveness::Steady)
     }
 
     pub(super) fn has_path_to(&self, node: NodeId) -> bool {
@@ -158,22 +158,22 @@ impl<V, C: Clone> Links<V, C> {
     pub(super) fn on_forward(&mut self, from: Origin, forward: Forward<C>) {
         let Some(peer) = self.peers.get_mut(&from.node) else { return };
         match peer.incarnation.incoming.receive(&forward) {
-            Arrival::New => {
+            ForwardAction::New => {
                 let Forward { number, audience, content, .. } = forward;
                 self.emit_arrival(from, Some(number), audience, content);
             }
-            Arrival::Answered(reply) => {
+            ForwardAction::Answered(reply) => {
                 let number = forward.number;
                 self.send(from.node, Frame::Answer { first: number, last: number, reply });
             }
-            Arrival::Ignored => {}
+            ForwardAction::Ignored => {}
         }
     }
 
     /// Passes a message from another node to the host.
     pub(super) fn emit_arrival(&mut self, from: Origin, number: Option<u64>, audience: Audience, content: C) {
         let audience = Audience { after_row: 0, ..audience };
-        self.tell(Event::Arrived { from, number, audience, content });
+        self.tell(MeshEvent::Arrived { from, number, audience, content });
     }
 
     /// Responds to messages received from another node.
@@ -202,7 +202,7 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    pub(super) fn outgoing_mut(&mut self, to: NodeId) -> Option<&mut Outgoing<C>> {
+    pub(super) fn outgoing_mut(&mut self, to: NodeId) -> Option<&mut OutgoingForwards<C>> {
         if to == self.origin.node {
             Some(&mut self.own)
         } else {
@@ -210,7 +210,7 @@ impl<V, C: Clone> Links<V, C> {
         }
     }
 
-    pub(super) fn outgoing(&self, to: NodeId) -> Option<&Outgoing<C>> {
+    pub(super) fn outgoing(&self, to: NodeId) -> Option<&OutgoingForwards<C>> {
         if to == self.origin.node { Some(&self.own) } else { self.peers.get(&to).map(|peer| &peer.outgoing) }
     }
 
@@ -231,7 +231,7 @@ impl<V, C: Clone> Links<V, C> {
 /// messages that arrive too late.
 impl<V, C: Clone> Links<V, C> {
     /// Sends a message that needs no response, after any pending flush. Drops it if there is no path.
-    pub(super) fn send_in_order(&mut self, to: NodeId, frame: Frame<Value<V>, C>) {
+    pub(super) fn send_in_order(&mut self, to: NodeId, frame: Frame<MeshValue<V>, C>) {
         if let Some(flush) = self.flushes.get_mut(&to) {
             flush.held.push(frame);
             if flush.held.len() >= FLUSH_MESSAGES_MAX {
@@ -242,7 +242,7 @@ impl<V, C: Clone> Links<V, C> {
             peer.incarnation.probes.has_sent_live = true;
             self.send(to, frame);
         } else {
-            self.tell(Event::Dropped(1));
+            self.tell(MeshEvent::Dropped(1));
         }
     }
 
@@ -262,7 +262,7 @@ impl<V, C: Clone> Links<V, C> {
     }
 
     /// Flushes the path that the latest switch replaced.
-    fn begin_flush(&mut self, node: NodeId, replaced: Path) {
+    fn begin_flush(&mut self, node: NodeId, replaced: PeerPath) {
         let number = self.switches;
         self.send_on(replaced, node, Frame::Flush(number));
         self.flushes.insert(node, Flush { number, ticks: 0, held: Vec::new() });
@@ -281,5 +281,5 @@ struct Flush<V, C> {
     /// Number of the switch that caused it.
     number: u64,
     ticks: u64,
-    held: Vec<Frame<Value<V>, C>>,
+    held: Vec<Frame<MeshValue<V>, C>>,
 }

@@ -2,8 +2,8 @@
 
 use super::{
     Mesh,
-    peer::{ConnectionId, PeerInfo, Presence},
-    value::{LIVE_ROUTE, MEMBER, ROUTE, Value, key_of},
+    peer::{ConnectionId, PeerInfo, PeerLiveness},
+    value::{LIVE_ROUTE, MEMBER, MeshValue, ROUTE, key_of},
 };
 use crate::{
     id::NodeId,
@@ -30,13 +30,13 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
     #[must_use]
     pub fn member(self, node: NodeId) -> Option<&'m V> {
         match self.mesh.table.feed.get(&key_of(MEMBER, node, "")) {
-            Some(Value::Member(value)) => Some(value),
+            Some(MeshValue::Member(value)) => Some(value),
             _ => self.mesh.remembered.get(&node),
         }
     }
 
     /// Returns the other nodes and their presence.
-    pub fn peers(self) -> impl Iterator<Item = (NodeId, Presence)> {
+    pub fn peers(self) -> impl Iterator<Item = (NodeId, PeerLiveness)> {
         self.mesh.links.peers.iter().map(|(node, peer)| (*node, peer.presence))
     }
 
@@ -54,7 +54,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
             .links
             .peers
             .iter()
-            .filter(|(_, peer)| peer.incarnation.flapping.is_unsteady && peer.presence == Presence::Steady)
+            .filter(|(_, peer)| peer.incarnation.flapping.is_unsteady && peer.presence == PeerLiveness::Steady)
             .map(|(node, _)| *node)
     }
 
@@ -70,7 +70,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
     pub fn is_awaited(self, connection: ConnectionId) -> bool {
         let origin = self.mesh.connections.get(connection).and_then(|connection| connection.origin);
         let peer = origin.and_then(|origin| self.mesh.links.peers.get(&origin.node));
-        peer.is_some_and(|peer| peer.presence == Presence::Steady && !peer.incarnation.flapping.is_unsteady)
+        peer.is_some_and(|peer| peer.presence == PeerLiveness::Steady && !peer.incarnation.flapping.is_unsteady)
     }
 
     /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),
@@ -110,7 +110,7 @@ impl<V: RowValue + PartialEq, C: Clone> MembersViewMut<'_, V, C> {
             &mut self.mesh.links,
             now_ms,
             &key_of(MEMBER, self.mesh.origin.node, ""),
-            Value::Member(member),
+            MeshValue::Member(member),
         );
         self.mesh.update_trees(self.mesh.origin.node);
     }
@@ -131,7 +131,7 @@ impl<V: RowValue + PartialEq, C: Clone> MembersViewMut<'_, V, C> {
 
     /// Removes a lost member that is known only from the host's store.
     pub fn drop_remembered(&mut self, node: NodeId) {
-        let is_lost = self.mesh.links.peers.get(&node).is_some_and(|peer| peer.presence == Presence::Lost);
+        let is_lost = self.mesh.links.peers.get(&node).is_some_and(|peer| peer.presence == PeerLiveness::Lost);
         if is_lost && self.mesh.remembered.contains_key(&node) {
             self.mesh.remove_peer(node);
         }

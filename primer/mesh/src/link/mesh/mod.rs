@@ -1,12 +1,12 @@
 //! A node's connections to all other nodes, and everything that is sent over them.
 //!
 //! A driver feeds in events ([`handle_opened`](Mesh::handle_opened), [`handle_frame`](Mesh::handle_frame),
-//! [`handle_closed`](Mesh::handle_closed), [`handle_tick`](Mesh::handle_tick)) and executes the [`Output`]s. Times are
-//! milliseconds on a monotonic clock, which the driver starts at the last cluster time that the node stored.
+//! [`handle_closed`](Mesh::handle_closed), [`handle_tick`](Mesh::handle_tick)) and executes the [`MeshOutput`]s. Times
+//! are milliseconds on a monotonic clock, which the driver starts at the last cluster time that the node stored.
 //!
 //! Rows spread along trees, and a message goes to every node with a matching route. [`RoutesViewMut::subscribe`] returns a row
-//! number. Once all steady nodes know that row ([`Event::Known`]), the subscription misses no message, wherever it is
-//! published.
+//! number. Once all steady nodes know that row ([`MeshEvent::Known`]), the subscription misses no message, wherever it
+//! is published.
 //!
 //! [`Mesh`] handles anything that involves several of its parts, such as a hello or the loss of a node. Each part has
 //! its own file, and takes the other parts that it needs as arguments: `Links` for sending, and `TableSync` for rows
@@ -34,26 +34,26 @@ use primer_core::{
 };
 
 use self::{
-    connections::Connections,
+    connections::PeerConnections,
     heartbeats::Heartbeats,
     links::Links,
     multicast::Multicaster,
-    peer::{Incarnation, Merge, Path, Peer, RivalProcess},
-    router::Router,
+    peer::{Merge, PeerPath, PeerState, PeerTerm, RivalProcess},
+    router::MeshRouter,
     table_sync::TableSync,
     value::{HOST, MEMBER, key_of, read_key},
     wall_clocks::WallClocks,
 };
 pub use self::{
     member_view::{MembersView, MembersViewMut},
-    output::{Event, Output, Sent},
-    peer::{ConnectionId, PeerInfo, Presence},
+    output::{MeshEvent, MeshOutput, SentForward},
+    peer::{ConnectionId, PeerInfo, PeerLiveness},
     route_view::{RoutesView, RoutesViewMut},
     table_view::{RowsView, RowsViewMut},
-    value::Value,
+    value::MeshValue,
 };
 use super::{
-    forwards::{Parcel, Reply},
+    forwards::{ForwardParcel, Reply},
     frame::{ClockReadings, Frame},
 };
 use crate::{
@@ -90,9 +90,9 @@ pub struct Mesh<V, C> {
     origin: Origin,
     member: V,
     links: Links<V, C>,
-    connections: Connections<V, C>,
+    connections: PeerConnections<V, C>,
     table: TableSync<V>,
-    router: Router,
+    router: MeshRouter,
     multicaster: Multicaster,
     heartbeats: Heartbeats,
     wall_clocks: WallClocks,
@@ -119,9 +119,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             origin,
             member: member.clone(),
             links: Links::new(origin),
-            connections: Connections::new(),
+            connections: PeerConnections::new(),
             table: TableSync::new(now_ms, origin),
-            router: Router::default(),
+            router: MeshRouter::default(),
             multicaster: Multicaster::default(),
             heartbeats: Heartbeats::new(now_ms),
             wall_clocks: WallClocks::new(now_ms),
@@ -134,13 +134,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             has_merged: false,
             has_member_change: true,
         };
-        mesh.table.write_row(&mut mesh.links, now_ms, &key_of(MEMBER, origin.node, ""), Value::Member(member));
+        mesh.table.write_row(&mut mesh.links, now_ms, &key_of(MEMBER, origin.node, ""), MeshValue::Member(member));
         mesh.update_trees(origin.node);
         mesh
     }
 
     /// Takes the pending actions for the driver, in order.
-    pub fn poll_outputs(&mut self) -> Vec<Output<V, C>> {
+    pub fn poll_outputs(&mut self) -> Vec<MeshOutput<V, C>> {
         self.links.take_outputs()
     }
 
@@ -184,18 +184,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         needs_answer: bool,
         weight: MessageWeight,
         content: &C,
-    ) -> Vec<Sent> {
+    ) -> Vec<SentForward> {
         let nodes = self.router.receivers(&self.links, topic, reach, needs_answer);
         if !needs_answer {
-            let all = nodes.keys().map(|to| Sent { to: *to, number: None, is_awaited: false }).collect();
+            let all = nodes.keys().map(|to| SentForward { to: *to, number: None, is_awaited: false }).collect();
             self.multicaster.send_live(&mut self.links, &self.table, nodes, content);
             return all;
         }
         let mut all = Vec::new();
         for (to, audience) in nodes {
             let topic = if audience.groups.is_empty() { Box::default() } else { topic.into() };
-            let parcel =
-                Parcel { topic, tenant: weight.tenant, ..Parcel::new(weight.bytes, audience, content.clone()) };
+            let parcel = ForwardParcel {
+                topic,
+                tenant: weight.tenant,
+                ..ForwardParcel::new(weight.bytes, audience, content.clone())
+            };
             all.extend(router::forward(&mut self.links, &self.table, to, parcel));
         }
         all
@@ -204,7 +207,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Sends a message from the host itself to all other nodes. It arrives with an empty audience.
     pub fn send_to_all(&mut self, bytes: usize, content: &C) {
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
-            let parcel = Parcel::new(bytes, Audience::default(), content.clone());
+            let parcel = ForwardParcel::new(bytes, Audience::default(), content.clone());
             // No acknowledgment depends on the confirmation.
             let _ = router::forward(&mut self.links, &self.table, node, parcel);
         }
@@ -212,7 +215,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Sends a message to one node and returns its number. Returns `None` without sending if the node is not steady or
     /// too many messages are queued.
-    pub fn send_to(&mut self, node: NodeId, parcel: Parcel<C>) -> Option<u64> {
+    pub fn send_to(&mut self, node: NodeId, parcel: ForwardParcel<C>) -> Option<u64> {
         if self.links.is_steady(node) {
             router::forward(&mut self.links, &self.table, node, parcel)?.number
         } else {
@@ -222,7 +225,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Sends a message to one node, or queues it if the node is not responding. Returns false if the node is unknown or
     /// too many messages are queued.
-    pub fn send_or_keep(&mut self, node: NodeId, parcel: Parcel<C>) -> bool {
+    pub fn send_or_keep(&mut self, node: NodeId, parcel: ForwardParcel<C>) -> bool {
         router::forward(&mut self.links, &self.table, node, parcel).is_some_and(|sent| sent.number.is_some())
     }
 
@@ -248,15 +251,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
 /// Cluster membership: what a node knows about the others, and how it forgets one.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    fn on_member(&mut self, now_ms: u64, row: &Row<Value<V>>) {
+    fn on_member(&mut self, now_ms: u64, row: &Row<MeshValue<V>>) {
         let Some((_, node, _)) = read_key(row) else {
             return;
         };
         self.has_member_change = true;
         if node == self.origin.node {
             // The row is from an earlier term, or from a clock that was ahead. Only this node knows its own addresses.
-            if row.value != Some(Value::Member(self.member.clone())) {
-                self.table.write_row(&mut self.links, now_ms, &row.key, Value::Member(self.member.clone()));
+            if row.value != Some(MeshValue::Member(self.member.clone())) {
+                self.table.write_row(&mut self.links, now_ms, &row.key, MeshValue::Member(self.member.clone()));
             }
             return;
         }
@@ -274,7 +277,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles another node's deletion of a member.
     fn on_member_gone(&mut self, node: NodeId) {
         match self.links.peers.get_mut(&node) {
-            Some(peer) if peer.presence == Presence::Steady => peer.incarnation.has_left = true,
+            Some(peer) if peer.presence == PeerLiveness::Steady => peer.incarnation.has_left = true,
             _ => self.remove_peer(node),
         }
     }
@@ -292,14 +295,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.has_member_change = true;
         self.update_trees(node);
         self.connections.close_all_to(&mut self.links, node);
-        self.links.tell(Event::Left(node));
+        self.links.tell(MeshEvent::Left(node));
         // All other messages either come from the node itself or have a copy here.
         let dropped = outgoing
             .unanswered()
             .filter(|forward| forward.audience.has_subscribers || !forward.audience.groups.is_empty())
             .count();
         if dropped > 0 {
-            self.links.tell(Event::Dropped(dropped as u64));
+            self.links.tell(MeshEvent::Dropped(dropped as u64));
         }
         self.table.report_known_rows(&mut self.links);
     }
@@ -363,13 +366,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
 /// Connection and frame handling.
 impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
-    /// Handles a new connection. `seed` is the index of the configured address from [`Output::DialSeed`]. `is_dialled`
-    /// is true if this node opened the connection.
+    /// Handles a new connection. `seed` is the index of the configured address from [`MeshOutput::DialSeed`].
+    /// `is_dialled` is true if this node opened the connection.
     pub fn handle_opened(&mut self, now_ms: u64, connection: ConnectionId, is_dialled: bool, seed: Option<usize>) {
         self.connections.open(now_ms, connection, seed);
         if is_dialled {
             let hello = self.hello(now_ms, false);
-            self.links.output(Output::Send(connection, hello));
+            self.links.output(MeshOutput::Send(connection, hello));
         }
     }
 
@@ -390,7 +393,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     /// Handles a closed connection. Frames that were sent on it may have been lost.
     pub fn handle_closed(&mut self, connection: ConnectionId) {
-        let path = Path::Direct(connection);
+        let path = PeerPath::Direct(connection);
         let Some(origin) = self.connections.remove(connection) else { return };
         let Some(peer) = self.links.peers.get_mut(&origin.node) else {
             return;
@@ -407,8 +410,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Handles a frame received on a connection.
-    pub fn handle_frame(&mut self, now_ms: u64, connection: ConnectionId, frame: Frame<Value<V>, C>) {
-        let path = Path::Direct(connection);
+    pub fn handle_frame(&mut self, now_ms: u64, connection: ConnectionId, frame: Frame<MeshValue<V>, C>) {
+        let path = PeerPath::Direct(connection);
         let Some(open) = self.connections.get_mut(connection) else {
             return;
         };
@@ -419,13 +422,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             }
             if origin.node == self.origin.node {
                 if origin != self.origin {
-                    self.links.tell(Event::Copied(origin.node, connection));
+                    self.links.tell(MeshEvent::Copied(origin.node, connection));
                 }
                 // The dialing side needs to learn that it reached itself or a clone, and then closes the connection.
                 let answer = if is_answer {
-                    Output::Close(connection)
+                    MeshOutput::Close(connection)
                 } else {
-                    Output::Send(connection, self.hello(now_ms, true))
+                    MeshOutput::Send(connection, self.hello(now_ms, true))
                 };
                 self.links.output(answer);
             } else {
@@ -442,14 +445,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Handles a connection's messages that no longer need to wait. The driver calls this in response to
-    /// [`Output::Resume`].
+    /// [`MeshOutput::Resume`].
     pub fn resume(&mut self, now_ms: u64, connection: ConnectionId) {
         while let Some((sender, frame)) = self.connections.take_ready(&self.links, &self.table, connection) {
-            self.on_frame(now_ms, Path::Direct(connection), sender, frame);
+            self.on_frame(now_ms, PeerPath::Direct(connection), sender, frame);
         }
     }
 
-    fn hello(&self, now_ms: u64, is_answer: bool) -> Frame<Value<V>, C> {
+    fn hello(&self, now_ms: u64, is_answer: bool) -> Frame<MeshValue<V>, C> {
         Frame::Hello {
             origin: self.origin,
             known: self.table.feed.known().clone(),
@@ -465,7 +468,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// disk. A lower term does not by itself prove that a process is older, because a node with a read-only or restored
     /// disk does not remember its last term. Such a node proves that it is the newer one by connecting after the known
     /// process has gone silent.
-    fn is_rival(&self, now_ms: u64, path: Path, origin: Origin) -> bool {
+    fn is_rival(&self, now_ms: u64, path: PeerPath, origin: Origin) -> bool {
         let Some(peer) = self.links.peers.get(&origin.node).filter(|peer| origin.term != peer.incarnation.term) else {
             return false;
         };
@@ -476,18 +479,18 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return peer.incarnation.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
         }
         let has_outlived = match path {
-            Path::Direct(id) => {
+            PeerPath::Direct(id) => {
                 self.connections.get(id).is_some_and(|connection| connection.opened_ms > peer.heard_ms + SILENT_MS)
             }
             // There is no way to know how long a frame waited at the relay.
-            Path::Relay(_) => now_ms >= peer.heard_ms + LOST_MS,
+            PeerPath::Relay(_) => now_ms >= peer.heard_ms + LOST_MS,
         };
         !has_outlived
     }
 
     /// Detects two processes for one node that both keep running. An older process would have gone silent.
-    fn on_rival(&mut self, now_ms: u64, path: Path, origin: Origin, times: ClockReadings) {
-        let (Path::Direct(connection), Some(peer)) = (path, self.links.peers.get_mut(&origin.node)) else { return };
+    fn on_rival(&mut self, now_ms: u64, path: PeerPath, origin: Origin, times: ClockReadings) {
+        let (PeerPath::Direct(connection), Some(peer)) = (path, self.links.peers.get_mut(&origin.node)) else { return };
         let since = self.table.feed.time(now_ms).max(times.cluster_time);
         let first_hello = RivalProcess { term: origin.term, since_ms: now_ms, since };
         let rival = peer.incarnation.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
@@ -499,14 +502,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.copy_term = Some(origin.term);
         }
         if peer.copy_term == Some(origin.term) {
-            self.links.tell(Event::Copied(origin.node, connection));
+            self.links.tell(MeshEvent::Copied(origin.node, connection));
         }
     }
 
     fn on_hello(
         &mut self,
         now_ms: u64,
-        path: Path,
+        path: PeerPath,
         origin: Origin,
         known: FeedDigest,
         is_answer: bool,
@@ -523,7 +526,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         let is_new_term = origin.term != peer.incarnation.term;
         if is_new_term {
-            peer.incarnation = Incarnation { term: origin.term, ..Incarnation::default() };
+            peer.incarnation = PeerTerm { term: origin.term, ..PeerTerm::default() };
             peer.copy_term.take_if(|term| *term == origin.term);
             self.has_member_change = true;
         }
@@ -550,7 +553,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Switches all frames for a peer to a new path, starting with everything that the peer may be missing.
-    fn switch_to(&mut self, node: NodeId, path: Path) {
+    fn switch_to(&mut self, node: NodeId, path: PeerPath) {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
         };
@@ -570,7 +573,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.links.resend_unanswered(node);
     }
 
-    fn on_frame(&mut self, now_ms: u64, path: Path, origin: Origin, frame: Frame<Value<V>, C>) {
+    fn on_frame(&mut self, now_ms: u64, path: PeerPath, origin: Origin, frame: Frame<MeshValue<V>, C>) {
         let node = origin.node;
         let Some(peer) = self.links.peers.get_mut(&node).filter(|peer| peer.incarnation.term == origin.term) else {
             return;
@@ -587,7 +590,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.switches.record_live_message(path) => {
                 multicast::on_live(&mut self.links, origin, frame);
             }
-            Frame::Live(..) | Frame::Multicast(_) => self.links.tell(Event::Dropped(1)),
+            Frame::Live(..) | Frame::Multicast(_) => self.links.tell(MeshEvent::Dropped(1)),
             _ if !is_present_path => {} // the peer has repeated on its present path whatever was not answered
             Frame::Beat { heard, misses, times, is_slow, is_reply } => {
                 peer.incarnation.responses.is_slow_there = is_slow;
@@ -635,8 +638,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    fn on_switch(&mut self, node: NodeId, path: Path, number: u64) {
-        let Some(Peer { incarnation, .. }) = self.links.peers.get_mut(&node) else { return };
+    fn on_switch(&mut self, node: NodeId, path: PeerPath, number: u64) {
+        let Some(PeerState { incarnation, .. }) = self.links.peers.get_mut(&node) else { return };
         if incarnation.switches.record(number, path) {
             incarnation.receiving = Some(path);
             incarnation.rows.has_received_all = false; // a difference follows each switch
@@ -646,7 +649,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
     }
 
-    fn on_difference(&mut self, now_ms: u64, node: NodeId, difference: Difference<Value<V>>) {
+    fn on_difference(&mut self, now_ms: u64, node: NodeId, difference: Difference<MeshValue<V>>) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
             peer.incarnation.rows.is_comparing = false;
             peer.incarnation.rows.has_received_all = !difference.has_more;
@@ -657,7 +660,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.on_rows(now_ms, node, node, &merged);
         self.table.announce_difference(&mut self.links, now_ms, node, &seen_before, &merged);
         // A difference contains rows from all nodes.
-        let has_news = |(writer, peer): &(&NodeId, &Peer<C>)| {
+        let has_news = |(writer, peer): &(&NodeId, &PeerState<C>)| {
             self.table.feed.seen_of(Origin { node: **writer, term: peer.incarnation.term })
                 > peer.incarnation.rows.confirmed_to_peer
         };
@@ -668,7 +671,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Handles a frame relayed via `through`, or forwards it to its receiver.
-    fn on_relay(&mut self, now_ms: u64, through: NodeId, from: Origin, to: Origin, frame: Frame<Value<V>, C>) {
+    fn on_relay(&mut self, now_ms: u64, through: NodeId, from: Origin, to: Origin, frame: Frame<MeshValue<V>, C>) {
         if to.node != self.origin.node {
             // If the node is silent from here too, it has stalled. The hello would make it abandon a working path when
             // it wakes up.
@@ -684,15 +687,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         match frame {
             Frame::Hello { origin, known, is_answer, times } if origin == from => {
-                self.on_hello(now_ms, Path::Relay(through), origin, known, is_answer, times);
+                self.on_hello(now_ms, PeerPath::Relay(through), origin, known, is_answer, times);
             }
             Frame::Relay { .. } | Frame::Hello { .. } => {} // one node between two others is enough
-            frame => self.on_frame(now_ms, Path::Relay(through), from, frame),
+            frame => self.on_frame(now_ms, PeerPath::Relay(through), from, frame),
         }
     }
 
     /// Applies changed rows and confirms them to their writer.
-    fn on_rows(&mut self, now_ms: u64, from: NodeId, writer: NodeId, merged: &MergeResult<Value<V>>) {
+    fn on_rows(&mut self, now_ms: u64, from: NodeId, writer: NodeId, merged: &MergeResult<MeshValue<V>>) {
         merged.written.iter().for_each(|batch| self.table.broadcast(&mut self.links, batch));
         for row in &merged.changed {
             match row.key.first() {
@@ -709,7 +712,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.connections.ask_to_resume(&mut self.links, &self.table);
     }
 
-    fn on_route(&mut self, now_ms: u64, row: &Row<Value<V>>) {
+    fn on_route(&mut self, now_ms: u64, row: &Row<MeshValue<V>>) {
         if let Some(node) = self.router.apply_route(&mut self.links, &mut self.table, now_ms, row) {
             // A node that was removed from the cluster may have subscribers before its member row is back.
             self.add_peer(now_ms, node);
@@ -717,10 +720,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     /// Notifies the host of a changed row, if it is one of the host's.
-    fn notify_host(&mut self, row: &Row<Value<V>>) {
+    fn notify_host(&mut self, row: &Row<MeshValue<V>>) {
         if let Some(key) = row.key.strip_prefix(&[HOST]) {
-            let value = row.value.as_ref().and_then(Value::as_host_value).cloned();
-            self.links.tell(Event::Changed { key: key.into(), value });
+            let value = row.value.as_ref().and_then(MeshValue::as_host_value).cloned();
+            self.links.tell(MeshEvent::Changed { key: key.into(), value });
         }
     }
 }
@@ -770,7 +773,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         };
         let presence = peer.presence_at(now_ms);
-        if peer.presence == Presence::Steady && presence != Presence::Steady {
+        if peer.presence == PeerLiveness::Steady && presence != PeerLiveness::Steady {
             peer.incarnation.flapping.record_silence(now_ms);
         } else if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNSTEADY_MS) {
             peer.incarnation.flapping.is_unsteady = false;
@@ -779,29 +782,29 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if before == presence {
             return;
         }
-        if (before, presence) == (Presence::Quiet, Presence::Steady) {
+        if (before, presence) == (PeerLiveness::Quiet, PeerLiveness::Steady) {
             // Rows written during the silence may still be in transit, because heartbeats overtake them.
             peer.incarnation.rows.merge = Merge::Rows(self.table.feed.written());
             peer.incarnation.rows.is_resuming = true;
         }
         self.has_member_change = true;
-        peer.steady_since_ms = (presence == Presence::Steady).then_some(now_ms);
-        if presence == Presence::Lost && peer.incarnation.has_left {
+        peer.steady_since_ms = (presence == PeerLiveness::Steady).then_some(now_ms);
+        if presence == PeerLiveness::Lost && peer.incarnation.has_left {
             return self.remove_peer(node);
         }
-        if presence == Presence::Lost {
+        if presence == PeerLiveness::Lost {
             peer.sending = None;
             peer.incarnation.receiving = None;
             self.connections.close_all_to(&mut self.links, node);
             self.table.catch_up_elsewhere(&mut self.links, node);
         }
         self.update_trees(node);
-        if presence != Presence::Steady {
+        if presence != PeerLiveness::Steady {
             // Redirect before emitting the event, which ends the waits for this node, so that publishers wait for the
             // next member instead.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
-        self.links.tell(Event::Presence(node, presence));
+        self.links.tell(MeshEvent::Presence(node, presence));
         self.table.report_known_rows(&mut self.links);
     }
 
@@ -811,28 +814,29 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return;
         };
         let is_silent = peer.sending.is_none() || peer.is_silent(now_ms);
-        if !is_silent && peer.sending.is_some_and(Path::is_direct) {
+        if !is_silent && peer.sending.is_some_and(PeerPath::is_direct) {
             return;
         }
-        let pause_ms = if peer.presence == Presence::Lost || !is_silent { REDIAL_MS } else { MESH_TICK_MS };
+        let pause_ms = if peer.presence == PeerLiveness::Lost || !is_silent { REDIAL_MS } else { MESH_TICK_MS };
         if now_ms < peer.dialled_ms + pause_ms * peer.backoff() {
             return;
         }
         peer.dialled_ms = now_ms;
-        if peer.presence == Presence::Lost {
+        if peer.presence == PeerLiveness::Lost {
             // Members of its share groups may have connected elsewhere.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
-        self.links.output(Output::Dial(node));
+        self.links.output(MeshOutput::Dial(node));
         if !is_silent {
             return self.resend_over_relay(node);
         }
-        let is_between =
-            |(_, middle): &(&NodeId, &Peer<C>)| middle.is_direct(now_ms) && !middle.incarnation.misses.contains(&node);
+        let is_between = |(_, middle): &(&NodeId, &PeerState<C>)| {
+            middle.is_direct(now_ms) && !middle.incarnation.misses.contains(&node)
+        };
         let middle = self.links.peers.iter().find(is_between).map(|(node, _)| *node);
         if let Some(middle) = middle {
             let hello = self.hello(now_ms, false);
-            self.links.send_on(Path::Relay(middle), node, hello);
+            self.links.send_on(PeerPath::Relay(middle), node, hello);
         }
     }
 
@@ -853,15 +857,15 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         // clients connect.
         self.next_seed_ms = now_ms + if now_ms < self.started_ms + LOST_MS { MESH_TICK_MS } else { REDIAL_MS };
         // A node on a saturated link is dialed at its own addresses instead, with backoff.
-        let is_found = |peer: &Peer<C>| {
-            peer.presence != Presence::Lost
+        let is_found = |peer: &PeerState<C>| {
+            peer.presence != PeerLiveness::Lost
                 || peer.backoff() > 1 && now_ms < peer.incarnation.openings.last_ms + SEED_PAUSE_MS
         };
         let is_there = |node: &NodeId| *node == self.origin.node || self.links.peers.get(node).is_some_and(is_found);
         let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_there));
         let missing: Vec<usize> = missing.map(|(seed, _)| seed).collect();
         for seed in missing {
-            self.links.output(Output::DialSeed(seed));
+            self.links.output(MeshOutput::DialSeed(seed));
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{links::Links, output::Event, peer::LastMulticast, table_sync::TableSync, value::Value};
+use super::{links::Links, output::MeshEvent, peer::LastMulticast, table_sync::TableSync, value::MeshValue};
 use crate::{
     id::{NodeId, Origin},
     link::frame::{Frame, Multicast},
@@ -41,7 +41,7 @@ impl Multicaster {
             } else if let Some(entry) = self.entry_for(links, table, to) {
                 by_entry.entry(entry).or_default().push((to, audience));
             } else {
-                links.tell(Event::Dropped(1));
+                links.tell(MeshEvent::Dropped(1));
             }
         }
         for (entry, receivers) in by_entry {
@@ -78,7 +78,7 @@ impl Multicaster {
 }
 
 /// Handles a frame for which [`Frame::is_live`] is true.
-pub(super) fn on_live<V, C: Clone>(links: &mut Links<V, C>, sender: Origin, frame: Frame<Value<V>, C>) {
+pub(super) fn on_live<V, C: Clone>(links: &mut Links<V, C>, sender: Origin, frame: Frame<MeshValue<V>, C>) {
     match frame {
         Frame::Live(audience, content) => links.emit_arrival(sender, None, audience, content),
         Frame::Multicast(multicast) => on_multicast(links, sender.node, multicast),
@@ -99,7 +99,7 @@ fn on_multicast<V, C: Clone>(
             let receivers = vec![(to, audience)];
             links.send_in_order(to, Frame::Multicast(Multicast { from, number, receivers, content }));
         } else {
-            links.tell(Event::Dropped(1));
+            links.tell(MeshEvent::Dropped(1));
         }
     }
 }

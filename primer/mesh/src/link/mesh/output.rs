@@ -3,37 +3,37 @@
 use std::sync::Arc;
 
 use super::{
-    peer::{ConnectionId, Presence},
-    value::Value,
+    peer::{ConnectionId, PeerLiveness},
+    value::MeshValue,
 };
 use crate::{
     id::{NodeId, Origin},
-    link::{forwards::Answer, frame::Frame},
+    link::{forwards::ForwardResult, frame::Frame},
     routes::Audience,
 };
 
 /// An action for the driver to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Output<V, C> {
+pub enum MeshOutput<V, C> {
     /// Connect to a node at the addresses in its [`member`](super::MembersView::member) row.
     Dial(NodeId),
     /// Connect to the configured address with this index.
     DialSeed(usize),
     /// Send a frame. A connection's frames arrive in order, or else the connection closes. If too many are queued, the
     /// driver may drop rows, relayed frames and messages that need no response.
-    Send(ConnectionId, Frame<Value<V>, C>),
+    Send(ConnectionId, Frame<MeshValue<V>, C>),
     /// Close a connection.
     Close(ConnectionId),
     /// Call [`Mesh::resume`](super::Mesh::resume) from the task that reads the connection. This way, messages reach the
     /// host in order even if other connections run on other threads.
     Resume(ConnectionId),
     /// Pass an event to the host.
-    Event(Event<V, C>),
+    Event(MeshEvent<V, C>),
 }
 
 /// An event for the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event<V, C> {
+pub enum MeshEvent<V, C> {
     /// Another node has written or deleted one of the host's values.
     Changed {
         /// The key that changed.
@@ -63,7 +63,7 @@ pub enum Event<V, C> {
         /// The message's number for that receiver.
         number: u64,
         /// The new receiver, and the message's number for it.
-        sent: Sent,
+        sent: SentForward,
     },
     /// A node has responded to a message. A share group that no longer has members does not cause a rejection.
     Answered {
@@ -72,11 +72,11 @@ pub enum Event<V, C> {
         /// The message's number.
         number: u64,
         /// Whether the message was accepted.
-        answer: Answer,
+        answer: ForwardResult,
     },
     /// A node has become steady, quiet or lost. Publishers do not wait for responses from a node that is not steady;
     /// messages for it are kept and sent later.
-    Presence(NodeId, Presence),
+    Presence(NodeId, PeerLiveness),
     /// A node is no longer in the cluster. Messages for it are dropped.
     Left(NodeId),
     /// Number of messages dropped because their node is unreachable or has left.
@@ -88,7 +88,7 @@ pub enum Event<V, C> {
 
 /// The result of sending a message to another node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Sent {
+pub struct SentForward {
     /// The receiving node.
     pub to: NodeId,
     /// The message's number. `None` if it needs no response, or if it was not sent because

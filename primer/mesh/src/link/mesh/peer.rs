@@ -1,10 +1,10 @@
 //! State for one peer: its connections, its liveness, and its in-flight messages.
 //!
-//! A [`Peer`] lasts for as long as the node is a member. Everything that only applies to one of that node's processes
-//! is in its [`Incarnation`], which is replaced when a hello arrives with a new term.
+//! A [`PeerState`] lasts for as long as the node is a member. Everything that only applies to one of that node's
+//! processes is in its [`PeerTerm`], which is replaced when a hello arrives with a new term.
 //!
-//! Each side chooses the [`Path`] that it sends on, and announces a change with a numbered *switch*. The two directions
-//! can therefore use different paths, and one can fail while the other still works.
+//! Each side chooses the [`PeerPath`] that it sends on, and announces a change with a numbered *switch*. The two
+//! directions can therefore use different paths, and one can fail while the other still works.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::{
         CONGESTED_SILENT_MS, DIAL_FACTOR, FLAPPING_MS, LATE_ANSWER_MS, LOST_MS, PROMPT_OPENINGS_MAX, QUIET_MS, SLOW_MS,
         SWITCHES_KEPT_MAX,
     },
-    link::forwards::{Incoming, Outgoing},
+    link::forwards::{IncomingForwards, OutgoingForwards},
     table::FeedDigest,
     wall_clock::{Skew, WallClock},
 };
@@ -28,13 +28,13 @@ pub struct ConnectionId(pub u64);
 
 /// How another node is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Path {
+pub(super) enum PeerPath {
     Direct(ConnectionId),
     /// Through a third node that can reach both.
     Relay(NodeId),
 }
 
-impl Path {
+impl PeerPath {
     pub(super) const fn is_direct(self) -> bool {
         matches!(self, Self::Direct(_))
     }
@@ -42,7 +42,7 @@ impl Path {
 
 /// A node's reachability, based on how long it has been silent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Presence {
+pub enum PeerLiveness {
     /// The node is responding.
     Steady,
     /// The node has been silent for [`QUIET_MS`]. Nothing waits for it.
@@ -57,7 +57,7 @@ pub struct PeerInfo {
     /// The node's ID.
     pub node: NodeId,
     /// Whether the node is steady, quiet or lost.
-    pub presence: Presence,
+    pub presence: PeerLiveness,
     /// See [`MembersView::unsteady`](super::MembersView::unsteady).
     pub is_unsteady: bool,
     /// True if the node responds to heartbeats, but messages to or from it are delayed by seconds.
@@ -86,11 +86,11 @@ pub struct PeerInfo {
 }
 
 #[derive(Debug)]
-pub(super) struct Peer<C> {
+pub(super) struct PeerState<C> {
     /// The path used to send frames to the peer.
-    pub(super) sending: Option<Path>,
-    pub(super) outgoing: Outgoing<C>,
-    pub(super) presence: Presence,
+    pub(super) sending: Option<PeerPath>,
+    pub(super) outgoing: OutgoingForwards<C>,
+    pub(super) presence: PeerLiveness,
     /// When the node became steady, or `None` if it is not steady.
     pub(super) steady_since_ms: Option<u64>,
     /// When the last frame from the peer arrived.
@@ -101,7 +101,7 @@ pub(super) struct Peer<C> {
     pub(super) dialled_ms: u64,
     /// Term of a process that has run alongside the known one, on a copy of its disk.
     pub(super) copy_term: Option<u64>,
-    pub(super) incarnation: Incarnation,
+    pub(super) incarnation: PeerTerm,
 }
 
 /// Another process that has sent a hello as a known node.
@@ -116,14 +116,14 @@ pub(super) struct RivalProcess {
 
 /// A peer's state within its current term. A node that has lost its state starts a new term.
 #[derive(Debug, Default)]
-pub(super) struct Incarnation {
+pub(super) struct PeerTerm {
     pub(super) term: u64,
     pub(super) rival: Option<RivalProcess>,
     /// True if the peer has left the cluster and its connection is about to close.
     pub(super) has_left: bool,
 
     /// The path on which the peer sends.
-    pub(super) receiving: Option<Path>,
+    pub(super) receiving: Option<PeerPath>,
     pub(super) switches: PathSwitches,
     /// True if messages that need no response were sent on the current path to the peer.
     pub(super) needs_flush: bool,
@@ -131,7 +131,7 @@ pub(super) struct Incarnation {
     /// Nodes that the peer knows about but cannot reach directly.
     pub(super) misses: BTreeSet<NodeId>,
 
-    pub(super) incoming: Incoming,
+    pub(super) incoming: IncomingForwards,
     pub(super) last_multicast: Option<LastMulticast>,
     pub(super) rows: RowSync,
 
@@ -152,7 +152,7 @@ pub(super) struct Incarnation {
 #[derive(Debug, Default)]
 pub(super) struct PathSwitches {
     /// Paths of the most recent switches, by number.
-    paths: BTreeMap<u64, Path>,
+    paths: BTreeMap<u64, PeerPath>,
     /// The highest number received.
     latest: u64,
     /// Number of the switch whose path carried the peer's last message that needs no response.
@@ -162,7 +162,7 @@ pub(super) struct PathSwitches {
 impl PathSwitches {
     /// Records a switch, and returns true if it is the latest one. The path of an overtaken switch is recorded too,
     /// because messages may still arrive on it.
-    pub(super) fn record(&mut self, number: u64, path: Path) -> bool {
+    pub(super) fn record(&mut self, number: u64, path: PeerPath) -> bool {
         self.paths.insert(number, path);
         if self.paths.len() > SWITCHES_KEPT_MAX {
             self.paths.pop_first();
@@ -173,7 +173,7 @@ impl PathSwitches {
     }
 
     /// Records a message that needs no response. Returns false if a message on a later path has overtaken it.
-    pub(super) fn record_live_message(&mut self, path: Path) -> bool {
+    pub(super) fn record_live_message(&mut self, path: PeerPath) -> bool {
         let switch = self.paths.range(self.live..).rfind(|(_, known)| **known == path);
         let Some((number, _)) = switch else { return false };
         self.live = *number;
@@ -182,7 +182,7 @@ impl PathSwitches {
 }
 
 /// The connections opened since the peer was last steady for [`LOST_MS`]. They determine the
-/// [backoff](Peer::backoff).
+/// [backoff](PeerState::backoff).
 #[derive(Debug, Default)]
 pub(super) struct Openings {
     pub(super) count: u32,
@@ -267,7 +267,7 @@ impl LinkTraffic {
     }
 }
 
-/// How promptly the peer responds to messages. See [`Peer::measure_response_time`].
+/// How promptly the peer responds to messages. See [`PeerState::measure_response_time`].
 #[derive(Debug, Default)]
 pub(super) struct ResponseTimes {
     timed: Option<TimedMessage>,
@@ -308,23 +308,23 @@ pub(super) struct FormerPeer {
     /// Number of the last message sent to the node.
     pub(super) last: u64,
     pub(super) term: u64,
-    pub(super) incoming: Incoming,
+    pub(super) incoming: IncomingForwards,
 }
 
-impl<C: Clone> Peer<C> {
+impl<C: Clone> PeerState<C> {
     pub(super) fn new(now_ms: u64, FormerPeer { last, term, incoming }: FormerPeer) -> Self {
         // A new peer counts as lost until it responds.
         let long_ago_ms = now_ms.saturating_sub(LOST_MS);
         Self {
             sending: None,
-            outgoing: Outgoing::after(last),
-            presence: Presence::Lost,
+            outgoing: OutgoingForwards::after(last),
+            presence: PeerLiveness::Lost,
             steady_since_ms: None,
             heard_ms: long_ago_ms,
             answered_ms: long_ago_ms,
             dialled_ms: 0,
             copy_term: None,
-            incarnation: Incarnation { term, incoming, ..Incarnation::default() },
+            incarnation: PeerTerm { term, incoming, ..PeerTerm::default() },
         }
     }
 
@@ -352,7 +352,7 @@ impl<C: Clone> Peer<C> {
     pub(super) fn measure_response_time(&mut self, now_ms: u64) {
         let responses = &mut self.incarnation.responses;
         // A silent peer is reported as quiet or lost, not as slow.
-        let timed = responses.timed.filter(|_| self.presence == Presence::Steady);
+        let timed = responses.timed.filter(|_| self.presence == PeerLiveness::Steady);
         let is_awaited = timed.is_some_and(|timed| self.outgoing.awaits_up_to(timed.number));
         match timed.filter(|timed| now_ms >= timed.since_ms + LATE_ANSWER_MS) {
             Some(late) => responses.late_since_ms = responses.late_since_ms.or(Some(late.since_ms)),
@@ -371,8 +371,8 @@ impl<C: Clone> Peer<C> {
 
     /// Returns the peer's state for the host. `own_clock` is the local wall clock.
     pub(super) fn info(&self, now_ms: u64, node: NodeId, own_clock: WallClock) -> PeerInfo {
-        let Incarnation { flapping, responses, rows, .. } = &self.incarnation;
-        let is_steady = self.presence == Presence::Steady;
+        let PeerTerm { flapping, responses, rows, .. } = &self.incarnation;
+        let is_steady = self.presence == PeerLiveness::Steady;
         PeerInfo {
             node,
             presence: self.presence,
@@ -381,7 +381,7 @@ impl<C: Clone> Peer<C> {
             is_slow: responses.is_slow || responses.is_slow_there && is_steady,
             is_syncing: is_steady && (!rows.has_received_all || rows.is_resuming),
             through: match self.sending {
-                Some(Path::Relay(through)) => Some(through),
+                Some(PeerPath::Relay(through)) => Some(through),
                 _ => None,
             },
             misses: self.incarnation.misses.iter().copied().collect(),
@@ -394,7 +394,7 @@ impl<C: Clone> Peer<C> {
             skew: self
                 .incarnation
                 .wall_clock
-                .filter(|_| self.presence != Presence::Lost)
+                .filter(|_| self.presence != PeerLiveness::Lost)
                 .and_then(|clock| clock.skew(own_clock)),
         }
     }
@@ -419,21 +419,21 @@ impl<C: Clone> Peer<C> {
 
     /// Returns true if the direct connection works.
     pub(super) fn is_direct(&self, now_ms: u64) -> bool {
-        self.sending.is_some_and(Path::is_direct) && !self.is_silent(now_ms)
+        self.sending.is_some_and(PeerPath::is_direct) && !self.is_silent(now_ms)
     }
 
-    pub(super) fn presence_at(&self, now_ms: u64) -> Presence {
+    pub(super) fn presence_at(&self, now_ms: u64) -> PeerLiveness {
         match self.silence_ms(now_ms) {
-            LOST_MS.. => Presence::Lost,
-            QUIET_MS.. => Presence::Quiet,
-            _ => Presence::Steady,
+            LOST_MS.. => PeerLiveness::Lost,
+            QUIET_MS.. => PeerLiveness::Quiet,
+            _ => PeerLiveness::Steady,
         }
     }
 
     /// Returns true if a new path should replace the sending path: if there is none, if it is silent, or if the new
     /// path avoids a relay. A working connection is kept, so two nodes that dialed each other simultaneously may use
     /// two connections, one per direction.
-    pub(super) fn needs(&self, now_ms: u64, path: Path) -> bool {
+    pub(super) fn needs(&self, now_ms: u64, path: PeerPath) -> bool {
         self.sending.is_none_or(|present| self.is_silent(now_ms) || path.is_direct() && !present.is_direct())
     }
 }
@@ -441,16 +441,16 @@ impl<C: Clone> Peer<C> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{link::forwards::Parcel, routes::Audience};
+    use crate::{link::forwards::ForwardParcel, routes::Audience};
 
     /// Returns true if a link is considered slow after ten round trips of this duration.
     fn is_slow_after(round_trip_ms: u64) -> bool {
-        let mut peer = Peer::new(0, FormerPeer::default());
-        peer.presence = Presence::Steady;
+        let mut peer = PeerState::new(0, FormerPeer::default());
+        peer.presence = PeerLiveness::Steady;
         for sent_ms in (0..10).map(|trip| trip * round_trip_ms) {
             // The previous message has been answered, and the next one is sent.
-            peer.outgoing = Outgoing::after(peer.outgoing.last());
-            peer.outgoing.push(Parcel::new(1, Audience::default(), ()));
+            peer.outgoing = OutgoingForwards::after(peer.outgoing.last());
+            peer.outgoing.push(ForwardParcel::new(1, Audience::default(), ()));
             peer.measure_response_time(sent_ms);
         }
         peer.incarnation.responses.is_slow

@@ -8,14 +8,14 @@ use std::{
 
 use super::{
     links::Links,
-    output::{Event, Sent},
+    output::{MeshEvent, SentForward},
     table_sync::TableSync,
-    value::{LIVE_ROUTE, ROUTE, Value, key_of, read_key},
+    value::{LIVE_ROUTE, MeshValue, ROUTE, key_of, read_key},
 };
 use crate::{
     id::NodeId,
     link::{
-        forwards::{Forward, NO_MEMBERS, Outgoing, Parcel, QUOTA_EXCEEDED, Reply},
+        forwards::{Forward, ForwardParcel, NO_MEMBERS, OutgoingForwards, QUOTA_EXCEEDED, Reply},
         frame::Frame,
     },
     routes::{Audience, DeliveryScope, OwnRoutes, RouteInterest, RoutingTable},
@@ -27,7 +27,7 @@ type Detours = BTreeMap<(NodeId, Option<u8>), Vec<Arc<str>>>;
 
 /// The routes of all nodes.
 #[derive(Debug, Default)]
-pub(super) struct Router {
+pub(super) struct MeshRouter {
     own_routes: OwnRoutes,
     routes: RoutingTable,
     /// Routes for [`RouteInterest::Live`].
@@ -37,7 +37,7 @@ pub(super) struct Router {
     absent_members: OwnRoutes,
 }
 
-impl Router {
+impl MeshRouter {
     /// Changes the local node's interests, and writes the rows for the routes that `change` returns.
     pub(super) fn change_interest<V: RowValue + PartialEq, C: Clone>(
         &mut self,
@@ -63,7 +63,7 @@ impl Router {
         links: &mut Links<V, C>,
         table: &mut TableSync<V>,
         now_ms: u64,
-        row: &Row<Value<V>>,
+        row: &Row<MeshValue<V>>,
     ) -> Option<NodeId> {
         let Some((kind @ (ROUTE | LIVE_ROUTE), node, route)) = read_key(row) else { return None };
         if node == links.origin.node {
@@ -71,7 +71,7 @@ impl Router {
             self.update_route(links, table, now_ms, kind, route);
             return None;
         }
-        let Some(Value::Route(readers)) = &row.value else {
+        let Some(MeshValue::Route(readers)) = &row.value else {
             self.remove_route(kind, node, route);
             return None;
         };
@@ -126,7 +126,7 @@ impl Router {
         route: &str,
     ) {
         let key = key_of(kind, links.origin.node, route);
-        match self.routing_tables_for(kind).0.readers(route).map(Value::Route) {
+        match self.routing_tables_for(kind).0.readers(route).map(MeshValue::Route) {
             wanted if wanted.as_ref() == table.feed.get(&key) => {}
             Some(value) => table.write_row(links, now_ms, &key, value),
             None => table.delete_row(links, now_ms, &key),
@@ -145,7 +145,7 @@ impl Router {
 ///
 /// A message is sent to a node once, for all the groups that the node was chosen for. Groups that it cannot serve are
 /// redirected to other nodes.
-impl Router {
+impl MeshRouter {
     /// Returns true if other reachable nodes have members of the share group that may read the topic.
     pub(super) fn has_members<V, C: Clone>(&self, links: &Links<V, C>, group: &str, topic: &str) -> bool {
         self.routes.members(group, topic).any(|node| links.is_steady(node))
@@ -159,7 +159,7 @@ impl Router {
         table: &TableSync<V>,
         lost: NodeId,
     ) {
-        for number in links.outgoing(lost).map(Outgoing::of_groups).unwrap_or_default() {
+        for number in links.outgoing(lost).map(OutgoingForwards::of_groups).unwrap_or_default() {
             let Some(parcel) = links.outgoing(lost).and_then(|outgoing| outgoing.get(number)) else { return };
             let mut detours = Detours::new();
             let mut staying = Vec::new();
@@ -218,7 +218,7 @@ impl Router {
             }
         }
         redirect(links, table, by, number, &parcel, detours);
-        links.tell(Event::Answered { by, number, answer });
+        links.tell(MeshEvent::Answered { by, number, answer });
     }
 
     /// Returns another node with members of the share group to receive a message. Prefers this node, then one that has
@@ -228,7 +228,7 @@ impl Router {
         links: &Links<V, C>,
         from: NodeId,
         group: &str,
-        parcel: &Parcel<C>,
+        parcel: &ForwardParcel<C>,
     ) -> Option<NodeId> {
         let topic = &parcel.topic;
         let own = self.own_routes.wants(group, topic).then_some(links.origin.node);
@@ -244,20 +244,20 @@ pub(super) fn forward<V: RowValue, C: Clone>(
     links: &mut Links<V, C>,
     table: &TableSync<V>,
     to: NodeId,
-    mut parcel: Parcel<C>,
-) -> Option<Sent> {
+    mut parcel: ForwardParcel<C>,
+) -> Option<SentForward> {
     parcel.audience.after_row = table.row_before_message(links, to);
     let is_awaited = links.is_steady(to);
     let forward = links.outgoing_mut(to)?.push(parcel);
     let number = forward.as_ref().map(|forward| forward.number);
     match forward {
         Some(Forward { number, audience, content, .. }) if to == links.origin.node => {
-            links.tell(Event::Arrived { from: links.origin, number: Some(number), audience, content });
+            links.tell(MeshEvent::Arrived { from: links.origin, number: Some(number), audience, content });
         }
         Some(forward) => links.send(to, Frame::Forward(forward)),
         None => {}
     }
-    Some(Sent { to, number, is_awaited })
+    Some(SentForward { to, number, is_awaited })
 }
 
 /// Returns the local node `own` with the `full` groups whose members on other nodes have just left, or `None` if every
@@ -276,21 +276,21 @@ fn redirect<V: RowValue, C: Clone>(
     table: &TableSync<V>,
     from: NodeId,
     number: u64,
-    parcel: &Parcel<C>,
+    parcel: &ForwardParcel<C>,
     detours: Detours,
 ) {
     let mut all = Vec::new();
     for ((to, refusal), groups) in detours {
         let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
-        all.extend(forward(links, table, to, Parcel { refusal, ..copy_for_audience(audience, parcel) }));
+        all.extend(forward(links, table, to, ForwardParcel { refusal, ..copy_for_audience(audience, parcel) }));
     }
-    all.into_iter().for_each(|sent| links.tell(Event::Redirected { from, number, sent }));
+    all.into_iter().for_each(|sent| links.tell(MeshEvent::Redirected { from, number, sent }));
 }
 
 /// Copies a message and its routing history for a different audience.
-fn copy_for_audience<C: Clone>(audience: Audience, parcel: &Parcel<C>) -> Parcel<C> {
-    let fresh = Parcel::new(parcel.bytes, audience, parcel.content.clone());
-    Parcel {
+fn copy_for_audience<C: Clone>(audience: Audience, parcel: &ForwardParcel<C>) -> ForwardParcel<C> {
+    let fresh = ForwardParcel::new(parcel.bytes, audience, parcel.content.clone());
+    ForwardParcel {
         topic: parcel.topic.clone(),
         tried: parcel.tried.clone(),
         refusal: parcel.refusal,

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use super::{
     links::Links,
-    output::Event,
-    peer::{Merge, Peer, Presence},
-    value::{MEMBER, Value},
+    output::MeshEvent,
+    peer::{Merge, PeerLiveness, PeerState},
+    value::{MEMBER, MeshValue},
 };
 use crate::{
     id::{Mark, NodeId, Origin},
     limits::{EXCHANGE_MS, FORGET_EVERY_MS, WAN_EXCHANGE_MS},
     link::frame::Frame,
     table::{
-        Batch, Feed, MergeResult, RowValue, Seen,
+        Batch, Feed, MergeResult, RowValue, SeenNumbers,
         plumtree::{Edge, Plumtree},
     },
 };
@@ -23,13 +23,13 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct TableSync<V> {
     origin: Origin,
-    pub(super) feed: Feed<Value<V>>,
+    pub(super) feed: Feed<MeshValue<V>>,
     pub(super) plumtree: Plumtree,
     /// The latest row received from each other writer since the previous tick.
-    unannounced: Seen,
+    unannounced: SeenNumbers,
     /// Number of the latest locally written row as of the previous tick.
     written_at_tick: u64,
-    /// The row number last reported in [`Event::Known`].
+    /// The row number last reported in [`MeshEvent::Known`].
     known: u64,
     next_exchange_ms: u64,
     /// Time of the last periodic comparison.
@@ -44,7 +44,7 @@ impl<V: RowValue> TableSync<V> {
             origin,
             feed: Feed::new(origin),
             plumtree: Plumtree::new(origin.node),
-            unannounced: Seen::new(),
+            unannounced: SeenNumbers::new(),
             written_at_tick: 0,
             known: 0,
             next_exchange_ms: now_ms + EXCHANGE_MS,
@@ -53,7 +53,13 @@ impl<V: RowValue> TableSync<V> {
         }
     }
 
-    pub(super) fn write_row<C: Clone>(&mut self, links: &mut Links<V, C>, now_ms: u64, key: &[u8], value: Value<V>) {
+    pub(super) fn write_row<C: Clone>(
+        &mut self,
+        links: &mut Links<V, C>,
+        now_ms: u64,
+        key: &[u8],
+        value: MeshValue<V>,
+    ) {
         let batch = self.feed.write(now_ms, key, value);
         self.broadcast(links, &batch);
         self.report_known_rows(links);
@@ -68,11 +74,11 @@ impl<V: RowValue> TableSync<V> {
 
     /// Notifies the host when the highest row number known to all steady nodes changes.
     pub(super) fn report_known_rows<C: Clone>(&mut self, links: &mut Links<V, C>) {
-        let steady = links.peers.values().filter(|peer| peer.presence == Presence::Steady);
+        let steady = links.peers.values().filter(|peer| peer.presence == PeerLiveness::Steady);
         let known =
             steady.map(|peer| peer.incarnation.rows.confirmed_by_peer).min().unwrap_or_else(|| self.feed.written());
         if std::mem::replace(&mut self.known, known) != known {
-            links.tell(Event::Known(known));
+            links.tell(MeshEvent::Known(known));
         }
     }
 
@@ -141,7 +147,7 @@ impl<V: RowValue> TableSync<V> {
     }
 
     pub(super) fn advance_merge<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
-        let Some(Peer { incarnation, .. }) = links.peers.get_mut(&node) else { return };
+        let Some(PeerState { incarnation, .. }) = links.peers.get_mut(&node) else { return };
         if !incarnation.rows.has_received_all || incarnation.rows.is_comparing {
             return;
         }
@@ -162,7 +168,7 @@ impl<V: RowValue> TableSync<V> {
     pub(super) fn catch_up_elsewhere<C: Clone>(&self, links: &mut Links<V, C>, lost: NodeId) {
         let was_partial =
             links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.incarnation.rows.is_partial));
-        let other = links.peers.iter_mut().find(|(_, peer)| peer.presence == Presence::Steady);
+        let other = links.peers.iter_mut().find(|(_, peer)| peer.presence == PeerLiveness::Steady);
         if let Some((node, peer)) = other.filter(|_| was_partial) {
             peer.incarnation.rows.is_partial = true;
             peer.incarnation.rows.is_comparing = false;
@@ -196,7 +202,7 @@ impl<V: RowValue> TableSync<V> {
 /// | any node | all nodes | the row of a member, if a comparison has brought it |
 impl<V: RowValue> TableSync<V> {
     /// Broadcasts locally written rows.
-    pub(super) fn broadcast<C: Clone>(&self, links: &mut Links<V, C>, batch: &Batch<Value<V>>) {
+    pub(super) fn broadcast<C: Clone>(&self, links: &mut Links<V, C>, batch: &Batch<MeshValue<V>>) {
         let mut receivers = self.plumtree.eager_peers(self.origin);
         receivers.extend(links.peers.keys().filter(|node| !self.is_in_own_tree(**node)));
         for node in receivers {
@@ -210,8 +216,8 @@ impl<V: RowValue> TableSync<V> {
         links: &mut Links<V, C>,
         now_ms: u64,
         from: NodeId,
-        batch: &Batch<Value<V>>,
-    ) -> MergeResult<Value<V>> {
+        batch: &Batch<MeshValue<V>>,
+    ) -> MergeResult<MeshValue<V>> {
         let seen_before = self.feed.seen_of(batch.origin);
         let merged = self.feed.apply_batch(now_ms, batch);
         let Some(last) = batch.rows.last().map(|row| row.mark).filter(|_| !merged.has_gap) else { return merged };
@@ -235,8 +241,8 @@ impl<V: RowValue> TableSync<V> {
         links: &mut Links<V, C>,
         now_ms: u64,
         from: NodeId,
-        seen_before: &Seen,
-        merged: &MergeResult<Value<V>>,
+        seen_before: &SeenNumbers,
+        merged: &MergeResult<MeshValue<V>>,
     ) {
         let seen = self.feed.known().seen.iter().map(|(origin, number)| Mark { origin: *origin, number: *number });
         let is_new = |last: &Mark| last.origin != self.origin && seen_before.get(&last.origin) < Some(&last.number);

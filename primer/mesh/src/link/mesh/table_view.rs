@@ -6,8 +6,8 @@ use primer_core::time::ClusterTime;
 
 use super::{
     Mesh,
-    peer::{Merge, Presence},
-    value::{Value, host_key},
+    peer::{Merge, PeerLiveness},
+    value::{MeshValue, host_key},
 };
 use crate::{
     id::{NodeId, Stamp},
@@ -33,7 +33,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
     #[must_use]
     pub fn row(self, key: &[u8]) -> Option<(Option<&'m V>, Stamp)> {
         let row = self.mesh.table.feed.row(&host_key(key))?;
-        Some((row.value.as_ref().and_then(Value::as_host_value), row.stamp))
+        Some((row.value.as_ref().and_then(MeshValue::as_host_value), row.stamp))
     }
 
     /// Returns the keys of the host's values that begin with `prefix`.
@@ -51,7 +51,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
 
     /// Returns the rows of all nodes.
     #[must_use]
-    pub const fn feed(self) -> &'m Feed<Value<V>> {
+    pub const fn feed(self) -> &'m Feed<MeshValue<V>> {
         &self.mesh.table.feed
     }
 
@@ -78,7 +78,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
     /// Returns true if all steady nodes know this node's rows up to `number`.
     #[must_use]
     pub fn is_known(self, number: u64) -> bool {
-        let mut steady = self.mesh.links.peers.values().filter(|peer| peer.presence == Presence::Steady);
+        let mut steady = self.mesh.links.peers.values().filter(|peer| peer.presence == PeerLiveness::Steady);
         steady.all(|peer| peer.incarnation.rows.confirmed_by_peer >= number)
     }
 
@@ -102,7 +102,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
             .links
             .peers
             .values()
-            .any(|peer| peer.presence == Presence::Steady && peer.incarnation.rows.merge != Merge::Done)
+            .any(|peer| peer.presence == PeerLiveness::Steady && peer.incarnation.rows.merge != Merge::Done)
     }
 
     /// Returns true if any other node has sent all its rows.
@@ -121,7 +121,7 @@ pub struct RowsViewMut<'m, V, C> {
 impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
     /// Writes a value to all nodes. Returns the row number.
     pub fn write(&mut self, now_ms: u64, key: &[u8], value: V) -> u64 {
-        self.mesh.table.write_row(&mut self.mesh.links, now_ms, &host_key(key), Value::Host(value));
+        self.mesh.table.write_row(&mut self.mesh.links, now_ms, &host_key(key), MeshValue::Host(value));
         self.mesh.table.feed.written()
     }
 
@@ -134,7 +134,7 @@ impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
     /// Writes or deletes a value with the given stamp. Returns the row number, or `None` if the key already has a row
     /// with the same or a later stamp.
     pub fn write_at(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp) -> Option<u64> {
-        let batch = self.mesh.table.feed.write_at(now_ms, &host_key(key), value.map(Value::Host), stamp)?;
+        let batch = self.mesh.table.feed.write_at(now_ms, &host_key(key), value.map(MeshValue::Host), stamp)?;
         self.mesh.table.broadcast(&mut self.mesh.links, &batch);
         self.mesh.table.report_known_rows(&mut self.mesh.links);
         Some(self.mesh.table.feed.written())
@@ -143,7 +143,7 @@ impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
     /// Restores a row that the host saved `age_ms` ago. Call this before the first connection.
     pub fn restore(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp, age_ms: u64) {
         assert!(self.mesh.connections.is_empty(), "no node is told of a restored row");
-        self.mesh.table.feed.restore(now_ms, &host_key(key), value.map(Value::Host), stamp, age_ms);
+        self.mesh.table.feed.restore(now_ms, &host_key(key), value.map(MeshValue::Host), stamp, age_ms);
     }
 
     /// Restores a writer's saved history.
@@ -164,10 +164,10 @@ impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
     /// Takes the changes to the rows that the host [saves](RowValue::is_saved), using the host's keys.
     pub fn poll_unsaved(&mut self) -> Vec<UnsavedChange<V>> {
         let of_host = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
-        let change = |unsaved: UnsavedChange<Value<V>>| match unsaved {
+        let change = |unsaved: UnsavedChange<MeshValue<V>>| match unsaved {
             UnsavedChange::Row { key, value, stamp } => UnsavedChange::Row {
                 key: of_host(key),
-                value: value.as_ref().and_then(Value::as_host_value).cloned(),
+                value: value.as_ref().and_then(MeshValue::as_host_value).cloned(),
                 stamp,
             },
             UnsavedChange::Gone(key) => UnsavedChange::Gone(of_host(key)),

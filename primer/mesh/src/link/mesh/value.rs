@@ -20,7 +20,7 @@ pub(super) const HOST: u8 = b'h';
 
 /// Value of a row.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Value<V> {
+pub enum MeshValue<V> {
     /// The node in the key has subscribers for the filter in the key.
     Route(Readers),
     /// Addresses and other data of the node in the key.
@@ -29,7 +29,7 @@ pub enum Value<V> {
     Host(V),
 }
 
-impl<V: RowValue> RowValue for Value<V> {
+impl<V: RowValue> RowValue for MeshValue<V> {
     fn bytes(&self) -> usize {
         match self {
             Self::Route(readers) => readers.bytes(),
@@ -60,7 +60,7 @@ impl<V: RowValue> RowValue for Value<V> {
     }
 }
 
-impl<V> Value<V> {
+impl<V> MeshValue<V> {
     pub(super) const fn as_host_value(&self) -> Option<&V> {
         match self {
             Self::Host(value) => Some(value),
@@ -78,7 +78,7 @@ pub(super) fn host_key(key: &[u8]) -> Vec<u8> {
 }
 
 /// Parses a row's key into its prefix, its node and, for a route, its filter.
-pub(super) fn read_key<V>(row: &Row<Value<V>>) -> Option<(u8, NodeId, &str)> {
+pub(super) fn read_key<V>(row: &Row<MeshValue<V>>) -> Option<(u8, NodeId, &str)> {
     let (table, rest) = row.key.split_first()?;
     let (node, rest) = rest.split_first_chunk()?;
     Some((*table, NodeId(u64::from_be_bytes(*node)), std::str::from_utf8(rest).ok()?))

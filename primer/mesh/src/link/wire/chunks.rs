@@ -9,12 +9,12 @@
 //! The chunks of an ordinary frame are sent in sequence, but chunks of urgent frames may be interleaved with them.
 
 use super::{
-    Content, NAME, VERSION, WireError,
-    frames::{Order, decode, encode, frame_priority},
+    FrameContent, NAME, VERSION, WireError,
+    frames::{FramePriority, decode, encode, frame_priority},
 };
 use crate::{
     limits::{CHUNK_BYTES_MAX, FRAME_BYTES_MAX},
-    link::{frame::Frame, mesh::Value},
+    link::{frame::Frame, mesh::MeshValue},
 };
 
 const HEAD_BYTES: usize = 3;
@@ -23,7 +23,7 @@ const URGENT: u8 = 2;
 
 /// Buffers the frames waiting to be written to a connection.
 #[derive(Debug)]
-pub struct Encoder {
+pub struct FrameEncoder {
     /// Chunks of urgent frames.
     urgent: Vec<u8>,
     /// Chunks of all other frames. The first `taken` bytes have already been handed out.
@@ -33,18 +33,19 @@ pub struct Encoder {
     switch_end: usize,
 }
 
-impl Default for Encoder {
+impl Default for FrameEncoder {
     fn default() -> Self {
         let urgent = NAME.iter().copied().chain([VERSION]).collect();
         Self { urgent, ordinary: Vec::new(), taken: 0, switch_end: 0 }
     }
 }
 
-impl Encoder {
+impl FrameEncoder {
     /// Encodes and enqueues a frame.
-    pub fn push<V: Content, C: Content>(&mut self, now_ms: u64, frame: &Frame<Value<V>, C>) {
+    pub fn push<V: FrameContent, C: FrameContent>(&mut self, now_ms: u64, frame: &Frame<MeshValue<V>, C>) {
         let order = frame_priority(frame);
-        let is_urgent = order == Order::First || order == Order::AfterSwitch && self.taken >= self.switch_end;
+        let is_urgent =
+            order == FramePriority::First || order == FramePriority::AfterSwitch && self.taken >= self.switch_end;
         let (out, flags) = if is_urgent { (&mut self.urgent, URGENT) } else { (&mut self.ordinary, 0) };
         let at = out.len();
         out.extend([0; HEAD_BYTES]);
@@ -52,7 +53,7 @@ impl Encoder {
         let len = out.len() - at - HEAD_BYTES;
         if len <= CHUNK_BYTES_MAX {
             out[at..at + HEAD_BYTES].copy_from_slice(&head(len, flags | LAST));
-            if order == Order::Switch {
+            if order == FramePriority::Switch {
                 self.switch_end = self.ordinary.len();
             }
             return;
@@ -123,11 +124,11 @@ impl Decoder {
     ///
     /// # Errors
     /// Fails if the bytes are invalid, in which case the connection must be closed.
-    pub fn read<V: Content, C: Content>(
+    pub fn read<V: FrameContent, C: FrameContent>(
         &mut self,
         now_ms: u64,
         bytes: &[u8],
-        frames: &mut Vec<Frame<Value<V>, C>>,
+        frames: &mut Vec<Frame<MeshValue<V>, C>>,
     ) -> Result<(), WireError> {
         if self.pending.is_empty() {
             let used = self.read_chunks(now_ms, bytes, frames)?;
@@ -143,11 +144,11 @@ impl Decoder {
     }
 
     /// Decodes all complete chunks and returns the number of bytes consumed.
-    fn read_chunks<V: Content, C: Content>(
+    fn read_chunks<V: FrameContent, C: FrameContent>(
         &mut self,
         now_ms: u64,
         bytes: &[u8],
-        frames: &mut Vec<Frame<Value<V>, C>>,
+        frames: &mut Vec<Frame<MeshValue<V>, C>>,
     ) -> Result<usize, WireError> {
         let mut rest = bytes;
         if !self.has_begun {

@@ -9,7 +9,7 @@ use primer_core::{
 use prost::Message;
 
 use super::{
-    Content, WireError,
+    FrameContent, WireError,
     heads::{
         AnnounceHead, AnswerHead, BeatHead, DifferenceHead, EdgeHead, HelloHead, KnownHead, ListHead, MarksHead,
         MessageHead, MulticastHead, NumberHead, ReadersHead, ReceiverHead, RelayHead, ReturnedHead, RowHead, RowsHead,
@@ -22,10 +22,10 @@ use crate::{
     link::{
         forwards::{Forward, Reply},
         frame::{ClockReadings, Frame, Multicast},
-        mesh::Value,
+        mesh::MeshValue,
     },
     routes::{Audience, Readers},
-    table::{Batch, Difference, FeedDigest, MarkList, Row, Seen},
+    table::{Batch, Difference, FeedDigest, MarkList, Row, SeenNumbers},
 };
 
 const HELLO: u8 = 1;
@@ -47,7 +47,7 @@ const FLUSH: u8 = 16;
 const FLUSHED: u8 = 17;
 
 /// Appends a frame: its kind, the header length as a varint, the header, and the content.
-pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>, C>, out: &mut Vec<u8>) {
+pub(super) fn encode<V: FrameContent, C: FrameContent>(now_ms: u64, frame: &Frame<MeshValue<V>, C>, out: &mut Vec<u8>) {
     match frame {
         Frame::Hello { origin, known, is_answer, times } => {
             let known = Some(known_head(known));
@@ -112,10 +112,10 @@ pub(super) fn encode<V: Content, C: Content>(now_ms: u64, frame: &Frame<Value<V>
 }
 
 /// Decodes a frame. Returns `None` if this version does not know the frame's kind.
-pub(super) fn decode<V: Content, C: Content>(
+pub(super) fn decode<V: FrameContent, C: FrameContent>(
     now_ms: u64,
     bytes: &[u8],
-) -> Result<Option<Frame<Value<V>, C>>, WireError> {
+) -> Result<Option<Frame<MeshValue<V>, C>>, WireError> {
     let (kind, mut rest) = bytes.split_first().ok_or(WireError::Damaged(0))?;
     let damaged = WireError::Damaged(*kind);
     let frame = match *kind {
@@ -181,7 +181,7 @@ pub(super) fn decode<V: Content, C: Content>(
 
 /// A frame's priority among those queued for the same connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Order {
+pub(super) enum FramePriority {
     /// May be sent between the chunks of a large frame.
     First,
     /// Like `First`, but never overtakes a queued switch, because the receiver would ignore the frame.
@@ -190,13 +190,13 @@ pub(super) enum Order {
     InTurn,
 }
 
-pub(super) fn frame_priority<V, C>(frame: &Frame<V, C>) -> Order {
+pub(super) fn frame_priority<V, C>(frame: &Frame<V, C>) -> FramePriority {
     match frame {
-        Frame::Beat { .. } | Frame::Flushed(_) => Order::First,
-        Frame::Relay { frame, .. } if matches!(**frame, Frame::Beat { .. }) => Order::First,
-        Frame::Knows(_) | Frame::Answer { .. } => Order::AfterSwitch,
-        Frame::Switch(_) => Order::Switch,
-        _ => Order::InTurn,
+        Frame::Beat { .. } | Frame::Flushed(_) => FramePriority::First,
+        Frame::Relay { frame, .. } if matches!(**frame, Frame::Beat { .. }) => FramePriority::First,
+        Frame::Knows(_) | Frame::Answer { .. } => FramePriority::AfterSwitch,
+        Frame::Switch(_) => FramePriority::Switch,
+        _ => FramePriority::InTurn,
     }
 }
 
@@ -278,11 +278,11 @@ const fn mark_of(SeenHead { node, term, number }: SeenHead) -> Mark {
     Mark { origin: Origin { node: NodeId(node), term }, number }
 }
 
-fn seen_heads(seen: &Seen) -> Vec<SeenHead> {
+fn seen_heads(seen: &SeenNumbers) -> Vec<SeenHead> {
     seen.iter().map(|(origin, number)| mark_head(Mark { origin: *origin, number: *number })).collect()
 }
 
-fn seen_of(heads: Vec<SeenHead>) -> Seen {
+fn seen_of(heads: Vec<SeenHead>) -> SeenNumbers {
     heads.into_iter().map(mark_of).map(|mark| (mark.origin, mark.number)).collect()
 }
 
@@ -296,8 +296,8 @@ fn decode_known(head: KnownHead) -> FeedDigest {
 
 /// Encodes rows, omitting anything that can be derived from the previous row's mark. `before` is the mark preceding the
 /// first row.
-fn row_heads<V: Content>(now_ms: u64, rows: &[Arc<Row<Value<V>>>], mut before: Mark) -> Vec<RowHead> {
-    let mut head = |row: &Arc<Row<Value<V>>>| {
+fn row_heads<V: FrameContent>(now_ms: u64, rows: &[Arc<Row<MeshValue<V>>>], mut before: Mark) -> Vec<RowHead> {
+    let mut head = |row: &Arc<Row<MeshValue<V>>>| {
         let Mark { origin, number } = row.mark;
         let last = std::mem::replace(&mut before, row.mark);
         let is_same = origin == last.origin;
@@ -319,7 +319,11 @@ fn row_heads<V: Content>(now_ms: u64, rows: &[Arc<Row<Value<V>>>], mut before: M
     rows.iter().map(&mut head).collect()
 }
 
-fn decode_row_heads<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Mark) -> Option<Vec<Arc<Row<Value<V>>>>> {
+fn decode_row_heads<V: FrameContent>(
+    now_ms: u64,
+    heads: Vec<RowHead>,
+    mut before: Mark,
+) -> Option<Vec<Arc<Row<MeshValue<V>>>>> {
     let mut row = |head: RowHead| {
         if head.node != 0 {
             before.origin = Origin { node: NodeId(head.node), term: head.term };
@@ -327,7 +331,7 @@ fn decode_row_heads<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Ma
         before.number = if head.number == 0 { before.number.checked_add(1)? } else { head.number };
         let node = if head.stamp_node == 0 { before.origin.node } else { NodeId(head.stamp_node) };
         let value = match head.value {
-            Some(bytes) => Some(Value::decode(now_ms, &bytes)?),
+            Some(bytes) => Some(MeshValue::decode(now_ms, &bytes)?),
             None => None,
         };
         let stamp = Stamp { time: ClusterTime::from_ms(head.cluster_ms), node };
@@ -339,7 +343,7 @@ fn decode_row_heads<V: Content>(now_ms: u64, heads: Vec<RowHead>, mut before: Ma
 /// The mark preceding the first row of a difference. Node ID 0 is never assigned.
 const NO_MARK: Mark = Mark { origin: Origin { node: NodeId(0), term: 0 }, number: 0 };
 
-fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -> DifferenceHead {
+fn difference_head<V: FrameContent>(now_ms: u64, difference: &Difference<MeshValue<V>>) -> DifferenceHead {
     let Difference { rows, seen, has_more, forgotten, forgotten_until, list, writers, restored } = difference;
     DifferenceHead {
         rows: row_heads(now_ms, rows, NO_MARK),
@@ -352,7 +356,7 @@ fn difference_head<V: Content>(now_ms: u64, difference: &Difference<Value<V>>) -
     }
 }
 
-fn decode_difference<V: Content>(now_ms: u64, head: DifferenceHead) -> Option<Difference<Value<V>>> {
+fn decode_difference<V: FrameContent>(now_ms: u64, head: DifferenceHead) -> Option<Difference<MeshValue<V>>> {
     let DifferenceHead { rows, known, has_more, forgotten_cluster_ms, list, writers, restored } = head;
     let FeedDigest { seen, forgotten } = decode_known(known.unwrap_or_default());
     let list = match list {
@@ -406,7 +410,7 @@ const ROUTE: u8 = 0;
 const MEMBER: u8 = 1;
 const HOST: u8 = 2;
 
-impl<V: Content> Content for Value<V> {
+impl<V: FrameContent> FrameContent for MeshValue<V> {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
         out.push(match self {
             Self::Route(_) => ROUTE,

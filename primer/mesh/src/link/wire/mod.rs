@@ -1,8 +1,8 @@
 //! Wire format of the frames exchanged between nodes. `docs/protocol.md` describes every field.
 //!
-//! An [`Encoder`] buffers the frames for one connection, and a [`Decoder`] reads them at the other end. A frame
-//! consists of a kind, a Protocol Buffers header, and content in an encoding defined by the host ([`Content`]). Frames
-//! are sent in chunks of at most 16 KiB, so heartbeats can be interleaved with the chunks of a large message.
+//! A [`FrameEncoder`] buffers the frames for one connection, and a [`Decoder`] reads them at the other end. A frame
+//! consists of a kind, a Protocol Buffers header, and content in an encoding defined by the host ([`FrameContent`]).
+//! Frames are sent in chunks of at most 16 KiB, so heartbeats can be interleaved with the chunks of a large message.
 //!
 //! Readers ignore unknown frame kinds and header fields, which keeps adjacent versions compatible.
 
@@ -12,12 +12,12 @@ mod heads;
 #[cfg(test)]
 mod tests;
 
-pub use self::chunks::{Decoder, Encoder};
+pub use self::chunks::{Decoder, FrameEncoder};
 
 /// The host-defined part of a frame: a row's value or a message.
 ///
 /// Times are sent as the time remaining, because clocks differ between nodes. `now_ms` is the host's local time.
-pub trait Content: Sized {
+pub trait FrameContent: Sized {
     /// Appends the encoded content to `out`.
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>);
 

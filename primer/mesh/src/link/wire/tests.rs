@@ -6,17 +6,17 @@ use primer_core::{
 };
 use proptest::{prelude::*, strategy::ValueTree, test_runner::TestRunner};
 
-use super::{frames::Order, *};
+use super::{frames::FramePriority, *};
 use crate::{
     id::{Mark, NodeId, Origin, Stamp},
     limits::{CHUNK_BYTES_MAX, HELLO_BYTES_MIN},
     link::{
         forwards::{Forward, Reply},
         frame::{ClockReadings, Frame, Multicast},
-        mesh::Value,
+        mesh::MeshValue,
     },
     routes::{Audience, Readers},
-    table::{Batch, Difference, FeedDigest, MarkList, Row, SavedWriter, Seen},
+    table::{Batch, Difference, FeedDigest, MarkList, Row, SavedWriter, SeenNumbers},
 };
 
 /// Content with a deadline, which is sent as the time remaining.
@@ -26,7 +26,7 @@ struct Text {
     text: Vec<u8>,
 }
 
-impl Content for Text {
+impl FrameContent for Text {
     fn encode(&self, now_ms: u64, out: &mut Vec<u8>) {
         out.extend((self.due_ms - now_ms).to_le_bytes());
         out.extend_from_slice(&self.text);
@@ -38,7 +38,7 @@ impl Content for Text {
     }
 }
 
-type Wire = Frame<Value<Text>, Text>;
+type Wire = Frame<MeshValue<Text>, Text>;
 
 const NOW_MS: u64 = 1_000;
 /// The receiver's clock, which differs from the sender's.
@@ -57,20 +57,23 @@ fn marks() -> impl Strategy<Value = Mark> {
     (origins(), 1..9_u64).prop_map(|(origin, number)| Mark { origin, number })
 }
 
-fn seens() -> impl Strategy<Value = Seen> {
+fn seens() -> impl Strategy<Value = SeenNumbers> {
     prop::collection::btree_map(origins(), any::<u64>(), 0..4)
 }
 
-fn rows() -> impl Strategy<Value = Arc<Row<Value<Text>>>> {
-    let values =
-        prop_oneof![readers().prop_map(Value::Route), texts().prop_map(Value::Member), texts().prop_map(Value::Host)];
+fn rows() -> impl Strategy<Value = Arc<Row<MeshValue<Text>>>> {
+    let values = prop_oneof![
+        readers().prop_map(MeshValue::Route),
+        texts().prop_map(MeshValue::Member),
+        texts().prop_map(MeshValue::Host)
+    ];
     let key = prop::collection::vec(any::<u8>(), 0..9);
     let stamps = (cluster_times(), 1..4_u64).prop_map(|(time, node)| Stamp { time, node: NodeId(node) });
     (key, prop::option::of(values), stamps, marks())
         .prop_map(|(key, value, stamp, mark)| Arc::new(Row { key: key.into(), value, stamp, mark }))
 }
 
-fn batches() -> impl Strategy<Value = Batch<Value<Text>>> {
+fn batches() -> impl Strategy<Value = Batch<MeshValue<Text>>> {
     (origins(), any::<u32>(), prop::collection::vec(rows(), 0..4)).prop_map(|(origin, after, rows)| {
         let numbered = rows.iter().zip(u64::from(after) + 1..).map(|(row, number)| {
             let mark = Mark { origin, number };
@@ -84,7 +87,7 @@ fn cluster_times() -> impl Strategy<Value = ClusterTime> {
     any::<u64>().prop_map(ClusterTime::from_ms)
 }
 
-fn differences() -> impl Strategy<Value = Difference<Value<Text>>> {
+fn differences() -> impl Strategy<Value = Difference<MeshValue<Text>>> {
     let lists = (prop::collection::btree_set(marks(), 0..9), seens(), cluster_times());
     let lists = lists.prop_map(|(marks, seen, forgotten_until)| MarkList { marks, seen, forgotten_until });
     let rows = prop::collection::vec(rows(), 0..4);
@@ -180,7 +183,7 @@ fn to_receiver_clock(frame: &Wire) -> Wire {
 }
 
 fn bytes_of(frames: &[Wire], take: usize) -> Vec<u8> {
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut bytes = Vec::new();
     frames.iter().for_each(|frame| encoder.push(NOW_MS, frame));
     while !encoder.is_empty() {
@@ -202,7 +205,8 @@ proptest! {
         frames in prop::collection::vec(frames(), 0..6),
         cuts in prop::collection::vec(1..200_usize, 1..9),
     ) {
-        let is_in_turn = |frame: &Wire| matches!(frames::frame_priority(frame), Order::InTurn | Order::Switch);
+        let is_in_turn =
+            |frame: &Wire| matches!(frames::frame_priority(frame), FramePriority::InTurn | FramePriority::Switch);
         let frames: Vec<Wire> = frames.into_iter().filter(is_in_turn).collect();
         let bytes = bytes_of(&frames, 100);
         let mut decoder = Decoder::default();
@@ -245,7 +249,7 @@ fn heartbeat_overtakes_large_message() {
         is_slow: false,
         is_reply: false,
     };
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut decoder = Decoder::default();
     let mut arrived = Vec::new();
     encoder.push(NOW_MS, &large);
@@ -271,7 +275,7 @@ fn only_heartbeats_overtake_switch_frame() {
         Wire::Beat { heard: 2, misses: vec![], times: ClockReadings::default(), is_slow: false, is_reply: false },
         Wire::Answer { first: 1, last: 1, reply: Ok(()).into() },
     ];
-    let mut encoder = Encoder::default();
+    let mut encoder = FrameEncoder::default();
     let mut order = |frames: &[Wire]| {
         frames.iter().for_each(|frame| encoder.push(NOW_MS, frame));
         let mut bytes = Vec::new();

@@ -11,19 +11,19 @@ const fn credit(messages: u32) -> Option<Credit> {
 }
 
 /// Returns a dispatcher holding as many of the records below `end` as fit. Each record's value is its offset.
-fn filled(progress: Progress, end: u64) -> Dispatcher<u64> {
-    let mut dispatcher = Dispatcher::new(progress, end);
+fn filled(progress: GroupProgress, end: u64) -> RecordDispatcher<u64> {
+    let mut dispatcher = RecordDispatcher::new(progress, end);
     dispatcher.set_deliveries_max(3);
     (0..end).for_each(|offset| dispatcher.offer(offset, None, 1, offset));
     dispatcher
 }
 
-fn dispatch(dispatcher: &mut Dispatcher<u64>, consumer: u64, prefetch: u32) -> Vec<u64> {
+fn dispatch(dispatcher: &mut RecordDispatcher<u64>, consumer: u64, prefetch: u32) -> Vec<u64> {
     dispatcher.hear(0, consumer, credit(prefetch));
     dispatcher.dispatch(0, &[consumer]).0.concat().into_iter().map(|dispatched| dispatched.record).collect()
 }
 
-fn dead(dispatcher: &Dispatcher<u64>) -> Vec<(u64, DeadRecordReason, u32)> {
+fn dead(dispatcher: &RecordDispatcher<u64>) -> Vec<(u64, DeadRecordReason, u32)> {
     dispatcher.dead().map(|(record, cause, failed)| (*record, cause.clone(), failed)).collect()
 }
 
@@ -32,8 +32,8 @@ proptest! {
     #[test]
     #[ignore = "slow"]
     fn delivery_guarantees_hold_under_random_operations(is_at_most_once: bool, steps in prop::collection::vec((0..8_u8, 0..3_u64), 0..200)) {
-        let mut stored = Progress { is_at_most_once, is_by_key: true, ..Progress::default() };
-        let mut dispatcher = Dispatcher::new(stored.clone(), END);
+        let mut stored = GroupProgress { is_at_most_once, is_by_key: true, ..GroupProgress::default() };
+        let mut dispatcher = RecordDispatcher::new(stored.clone(), END);
         let mut held = Vec::new();
         let mut seen = BTreeSet::new();
         let mut acked = BTreeSet::new();
@@ -45,7 +45,7 @@ proptest! {
             if must_commit || step == 7 {
                 stored = dispatcher.progress();
             }
-            for Dispatched { record: offset, attempts, is_doubtful } in hands.concat() {
+            for DispatchedRecord { record: offset, attempts, is_doubtful } in hands.concat() {
                 let is_marked = attempts.is_redelivery() || is_doubtful;
                 assert!(seen.insert(offset) || is_marked && !is_at_most_once, "{offset} comes again unmarked");
                 assert!(is_at_most_once || offset < 5 || acked.contains(&(offset - 5)), "{offset} is early");
@@ -64,7 +64,7 @@ proptest! {
             match step {
                 3 => dispatcher.leave(0, consumer),
                 4 => {
-                    dispatcher = Dispatcher::new(stored.clone(), END);
+                    dispatcher = RecordDispatcher::new(stored.clone(), END);
                     held.clear();
                 }
                 _ => {}
@@ -78,7 +78,7 @@ proptest! {
 /// Each worker gets a new dispatcher, as it would after a long pause or a change of head.
 #[test]
 fn only_poison_record_is_dead_lettered() {
-    let mut stored = Progress::default();
+    let mut stored = GroupProgress::default();
     let mut crashes = 0;
     loop {
         let mut dispatcher = filled(stored, 10);
@@ -98,7 +98,7 @@ fn only_poison_record_is_dead_lettered() {
 
 #[test]
 fn declined_record_waits_for_another_consumer() {
-    let mut dispatcher = filled(Progress::default(), 2);
+    let mut dispatcher = filled(GroupProgress::default(), 2);
     assert_eq!(dispatch(&mut dispatcher, 1, 1), [0]);
     dispatcher.decline(0, 1, 0);
     assert_eq!(dispatch(&mut dispatcher, 1, 1), [1]);
@@ -109,7 +109,7 @@ fn declined_record_waits_for_another_consumer() {
 
 #[test]
 fn records_declined_by_all_consumers_do_not_block_group() {
-    let mut dispatcher = filled(Progress::default(), 2 * WINDOW_RECORDS_MAX as u64);
+    let mut dispatcher = filled(GroupProgress::default(), 2 * WINDOW_RECORDS_MAX as u64);
     for offset in dispatch(&mut dispatcher, 1, u32::MAX) {
         dispatcher.decline(0, 1, offset);
     }
@@ -119,7 +119,7 @@ fn records_declined_by_all_consumers_do_not_block_group() {
 
 #[test]
 fn unwanted_records_are_skipped() {
-    let mut dispatcher = Dispatcher::new(Progress::default(), 4);
+    let mut dispatcher = RecordDispatcher::new(GroupProgress::default(), 4);
     for offset in 0..4 {
         if offset == 1 { dispatcher.offer(offset, None, 1, offset) } else { dispatcher.skip_to(offset + 1) }
     }

@@ -3,11 +3,11 @@
 use super::*;
 use crate::copies::placement::Candidate;
 
-const OWN: Incarnation = 10;
-const OTHER: Incarnation = 20;
+const OWN: IncarnationId = 10;
+const OTHER: IncarnationId = 20;
 
 fn incarnations() -> Incarnations {
-    Incarnations::new(0, Identity { incarnation: OWN, ..Identity::default() }, 5, 1_000)
+    Incarnations::new(0, NodeIdentity { incarnation: OWN, ..NodeIdentity::default() }, 5, 1_000)
 }
 
 fn member(node: u64, is_steady: bool, logs: Option<LogMember>) -> ObservedMember {
@@ -15,11 +15,11 @@ fn member(node: u64, is_steady: bool, logs: Option<LogMember>) -> ObservedMember
     ObservedMember { candidate, is_steady, logs, ..ObservedMember::default() }
 }
 
-fn other(incarnation: Incarnation, previous_start: u64, start: u64) -> ObservedMember {
+fn other(incarnation: IncarnationId, previous_start: u64, start: u64) -> ObservedMember {
     member(2, true, Some(LogMember { incarnation, start, previous_start, ..LogMember::default() }))
 }
 
-fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> Reach {
+fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> ReachableNodes {
     let members = [&[member(1, true, None)], others].concat();
     incarnations.look(
         0,

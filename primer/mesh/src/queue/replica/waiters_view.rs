@@ -2,7 +2,7 @@
 
 use super::QueueReplica;
 use crate::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     limits::PRUNE_INTERVAL,
     queue::sync_round::StreamMark,
 };
@@ -31,7 +31,7 @@ impl<W> WaitersView<'_, W> {
 
     /// Returns the next waiter that may proceed, and whether its message has fewer than `copies` copies. If
     /// `is_patient` is set, an under-replicated waiter keeps waiting.
-    pub fn take_settled(self, now_ms: u64, view: &View, copies: usize, is_patient: bool) -> Option<(W, bool)> {
+    pub fn take_settled(self, now_ms: u64, view: &ClusterView, copies: usize, is_patient: bool) -> Option<(W, bool)> {
         let awaits = |peer: &Candidate, mark| {
             self.replica.rounds.get(&peer.node).is_some_and(|round| round.is_awaited(now_ms, mark, peer.is_unsteady))
         };

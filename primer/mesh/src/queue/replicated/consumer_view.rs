@@ -10,14 +10,14 @@ use primer_sets::Bitmap;
 
 use super::{
     Replicable, ReplicatedQueue,
-    consumers::{Answer, Inbox, Inboxes, RemoteDispatcher},
+    consumers::{ConsumerResponse, DeliveryInbox, Inboxes, RemoteDispatcher},
 };
 use crate::{
-    copies::placement::View,
+    copies::placement::ClusterView,
     id::NodeId,
     limits::{LOST_MS, PAGE_BYTES_MAX, QUIET_MS},
     message_id::MessageId,
-    queue::wire::{self, Part, QueueMessage, VerdictKind},
+    queue::wire::{self, QueueMessage, QueuePart, VerdictKind},
 };
 
 /// Exchanges consumers, deliveries and verdicts with other nodes. Returned by [`ReplicatedQueue::consumers`].
@@ -41,7 +41,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
     /// Every replica ranks the same consumers by the same rule, so connected nodes pick the same node without a vote. A
     /// silent node keeps its rank until it is lost, so a brief stall does not move any work. After that, each side of a
     /// partition picks its own node, so exclusive work must tolerate running twice.
-    pub fn arrange<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+    pub fn arrange<I: DeliveryInbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         let leader = self.replicated.replica.summary().leader;
         if self.replicated.arranged.replace(leader) == Some(leader) {
             return;
@@ -68,7 +68,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
     }
 
     /// Detaches all proxies when the queue stops being replicated.
-    pub fn detach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+    pub fn detach_proxies<I: DeliveryInbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         for peer in self.replicated.peers.values_mut() {
             peer.consumers.listed.clear();
         }
@@ -77,7 +77,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
     }
 
     /// Returns true if the local consumers' standby state can be trusted. `latest` is the current cluster view.
-    pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<View>) -> bool {
+    pub fn knows_consumers(&mut self, now_ms: u64, latest: &Arc<ClusterView>) -> bool {
         // This only applies after startup. A later round must not interrupt the active node.
         self.replicated.is_informed = self.replicated.is_informed
             || self.replicated.replica.inspect().is_agreed(now_ms)
@@ -106,7 +106,13 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
     }
 
     /// Adds the verdicts for a node to `part`, along with the list of local consumers if the node does not have it.
-    pub fn send_consumers<I: Inbox<C>>(&mut self, queue: &Queue<C>, inboxes: &Inboxes<I>, to: NodeId, part: &mut Part) {
+    pub fn send_consumers<I: DeliveryInbox<C>>(
+        &mut self,
+        queue: &Queue<C>,
+        inboxes: &Inboxes<I>,
+        to: NodeId,
+        part: &mut QueuePart,
+    ) {
         let remote = &mut self.replicated.peers.entry(to).or_default().consumers;
         part.verdicts = std::mem::take(&mut remote.verdicts);
         let begins_round = part.update.as_ref().is_some_and(|update| update.number == 1);
@@ -117,18 +123,18 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
             let (Credit { messages, is_adaptive, lease_ms }, _) = queue.inspect().credit(*group, *id)?;
             let group = queue.inspect().group_name(*group)?.to_owned();
             let is_exclusive = inbox.is_exclusive();
-            Some(wire::Consumer { id: id.0, group, credit: messages, lease_ms, is_exclusive, is_adaptive })
+            Some(wire::ConsumerCredit { id: id.0, group, credit: messages, lease_ms, is_exclusive, is_adaptive })
         });
-        part.consumers = Some(wire::Consumers { all: all.collect() });
+        part.consumers = Some(wire::ConsumerList { all: all.collect() });
     }
 
     /// Adds up to about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
-    pub fn send_dispatches<I: Inbox<C>>(
+    pub fn send_dispatches<I: DeliveryInbox<C>>(
         &mut self,
         inboxes: &Inboxes<I>,
         to: NodeId,
         room: usize,
-        part: &mut Part,
+        part: &mut QueuePart,
         mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
     ) -> bool {
         let remote = &mut self.replicated.peers.entry(to).or_default().consumers;
@@ -140,7 +146,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
             while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX)) {
                 let message = encode(&parcel.item, self.replicated.replica.inspect().message_id_at(parcel.position.0));
                 bytes += message.content.len();
-                part.dispatches.push(wire::Dispatch {
+                part.dispatches.push(wire::QueueDispatch {
                     receiver: remote.writer,
                     consumer: *id,
                     lease: parcel.lease.map(|lease| lease.0),
@@ -163,19 +169,20 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
         group: GroupId,
         consumer: ConsumerId,
         dispatcher: &RemoteDispatcher,
-        answer: Answer,
+        answer: ConsumerResponse,
         reason: Option<String>,
     ) {
         let (kind, time_ms) = match answer {
-            Answer::End(verdict) => VerdictKind::of(verdict),
-            Answer::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
-            Answer::Taken => (VerdictKind::Taken, None),
+            ConsumerResponse::End(verdict) => VerdictKind::of(verdict),
+            ConsumerResponse::Extend(lease_ms) => (VerdictKind::Extend, lease_ms),
+            ConsumerResponse::Taken => (VerdictKind::Taken, None),
         };
         let RemoteDispatcher { node, writer, lease, position, message_id } = *dispatcher;
         let kind = kind.into();
-        let verdict = wire::Verdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
+        let verdict =
+            wire::QueueVerdict { receiver: writer, consumer: consumer.0, lease, position, kind, time_ms, reason };
         self.replicated.peers.entry(node).or_default().consumers.verdicts.push(verdict);
-        if let (Answer::End(Verdict::Ack), Some(message_id), Some(name)) =
+        if let (ConsumerResponse::End(Verdict::Ack), Some(message_id), Some(name)) =
             (answer, message_id, queue.inspect().group_name(group))
         {
             self.replicated.replica.finish(message_id, Some(name));
@@ -187,7 +194,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
 
     /// Records a part's writer. A new replica on that node reuses the old one's consumer IDs, so the old proxies are
     /// removed.
-    pub fn handle_writer<I: Inbox<C>>(
+    pub fn handle_writer<I: DeliveryInbox<C>>(
         &mut self,
         now_ms: u64,
         queue: &mut Queue<C>,
@@ -206,7 +213,13 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
 
     /// Replaces a node's list of consumers. A consumer responds to every message it has seen before it leaves the list,
     /// so its remaining messages were still in flight.
-    pub fn handle_consumers(&mut self, now_ms: u64, queue: &mut Queue<C>, from: NodeId, listed: Vec<wire::Consumer>) {
+    pub fn handle_consumers(
+        &mut self,
+        now_ms: u64,
+        queue: &mut Queue<C>,
+        from: NodeId,
+        listed: Vec<wire::ConsumerCredit>,
+    ) {
         let remote = &mut self.replicated.peers.entry(from).or_default().consumers;
         let staying: BTreeSet<u32> = listed.iter().map(|consumer| consumer.id).collect();
         for (_, proxy) in remote.proxies.iter().filter(|(id, _)| !staying.contains(id)) {

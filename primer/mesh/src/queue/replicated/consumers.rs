@@ -10,9 +10,9 @@ use primer_core::queue::{Attempts, ConsumerId, GroupId, LeaseId, Position, Verdi
 use crate::{id::NodeId, message_id::MessageId, queue::wire};
 
 /// Where the host collects the deliveries for one consumer.
-pub trait Inbox<C> {
+pub trait DeliveryInbox<C> {
     /// Creates an inbox for a proxy consumer.
-    fn for_proxy(consumer: &wire::Consumer) -> Self;
+    fn for_proxy(consumer: &wire::ConsumerCredit) -> Self;
     /// Returns true if the consumer is on another node.
     fn is_proxy(&self) -> bool;
     /// Returns true if such a consumer may only be active in the group on one node of the cluster at a time.
@@ -54,7 +54,7 @@ pub struct RemoteDispatcher {
 
 /// A consumer's response to a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answer {
+pub enum ConsumerResponse {
     /// Ends the lease with a verdict.
     End(Verdict),
     /// Extends the lease to this many milliseconds, or by the default duration if `None`.
@@ -69,7 +69,7 @@ impl<C> Parcel<C> {
     pub fn from_dispatch(
         node: NodeId,
         writer: u64,
-        dispatch: &wire::Dispatch,
+        dispatch: &wire::QueueDispatch,
         item: C,
         message_id: Option<MessageId>,
     ) -> Self {

@@ -5,7 +5,7 @@ use primer_core::{
     time::SteadyTime,
 };
 
-use crate::{message_id::MessageId, queue::Changes};
+use crate::{message_id::MessageId, queue::MergeChanges};
 
 /// The first message that [`CopyExchange::send_copies`](super::CopyExchange::send_copies) could not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub enum UnsentCopy {
 
 /// Result of reading one message from the store.
 #[derive(Debug)]
-pub enum Loaded<C> {
+pub enum LoadedCopy<C> {
     /// The message was read successfully.
     Message(C),
     /// The read failed, but may succeed later.
@@ -32,7 +32,7 @@ pub enum Loaded<C> {
 #[derive(Debug)]
 pub struct ReceivedUpdate {
     /// Changes that the host must [apply](super::ReplicatedQueue::apply).
-    pub changes: Changes,
+    pub changes: MergeChanges,
     /// True if the queue exists on the sender and the sender knows about its last deletion. A queue that the sender is
     /// about to delete must not be resurrected.
     pub proves_existence: bool,
@@ -42,7 +42,7 @@ pub struct ReceivedUpdate {
 
 /// The parts of another node's message that are needed to decide whether to accept it.
 #[derive(Debug, Clone, Copy)]
-pub struct Arrival<'a> {
+pub struct IncomingCopy<'a> {
     /// The message's cluster-wide ID.
     pub message_id: MessageId,
     /// See [`Replicable::unique_id`](super::Replicable::unique_id).

@@ -1,11 +1,11 @@
 //! Exchanges copies of messages with the queue's other replicas.
 
-use primer_core::queue::{Left, Position, Queue, Stub};
+use primer_core::queue::{Position, Queue, RemovedItem, Stub};
 use primer_sets::RangeSet;
 
 use super::{
     Replicable, ReplicatedQueue,
-    copies::{Arrival, CopyAdmission, Loaded, ReceivedUpdate, UnsentCopy},
+    copies::{CopyAdmission, IncomingCopy, LoadedCopy, ReceivedUpdate, UnsentCopy},
 };
 use crate::{
     id::NodeId,
@@ -13,7 +13,7 @@ use crate::{
     message_id::MessageId,
     queue::{
         MessageLookup,
-        wire::{Part, QueueMessage},
+        wire::{QueueMessage, QueuePart},
     },
 };
 
@@ -31,7 +31,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         queue: &Queue<C>,
         to: NodeId,
         mut room: usize,
-        part: &mut Part,
+        part: &mut QueuePart,
         mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
     ) -> Option<UnsentCopy> {
         let peer = self.replicated.peers.entry(to).or_default();
@@ -43,7 +43,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
             }
             let queued = queue.inspect().get(Position(position));
             let message = match &queued {
-                Some(Left::Item(message)) => Some(message),
+                Some(RemovedItem::Item(message)) => Some(message),
                 _ => stream.loaded(position),
             };
             let Some(message) = message.filter(|_| room > 0) else {
@@ -80,7 +80,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         let mut stubs = Vec::new();
         let mut bytes = 0;
         for peeked in queue.inspect().peek(from, false, PAGE_MESSAGES_MAX) {
-            if let Left::Stub(stub) = peeked.left
+            if let RemovedItem::Stub(stub) = peeked.left
                 && bytes < PAGE_BYTES_MAX
             {
                 bytes += stub.cost as usize;
@@ -96,7 +96,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         now_ms: u64,
         queue: &mut Queue<C>,
         to: NodeId,
-        loaded: impl Iterator<Item = (Position, Loaded<C>)>,
+        loaded: impl Iterator<Item = (Position, LoadedCopy<C>)>,
     ) {
         let Some(stream) = self.replicated.peers.get_mut(&to).map(|peer| &mut peer.copies) else { return };
         stream.is_loading = false;
@@ -105,21 +105,21 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         let mut expired = RangeSet::new();
         for (position, result) in loaded {
             match result {
-                Loaded::Message(message) => {
+                LoadedCopy::Message(message) => {
                     if now_ms > message.expires_at_ms() {
                         expired.insert(position.0, position.0);
                     }
                     stream.page.get_or_insert_default().insert(position.0, message);
                 }
-                Loaded::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
-                Loaded::Damaged => queue.storage().handle_load_failure(position),
+                LoadedCopy::Unreadable => stream.load_at_ms = now_ms + REFUSAL_MS,
+                LoadedCopy::Damaged => queue.storage().handle_load_failure(position),
             }
         }
         queue.storage().evict(&expired, &RangeSet::new());
     }
 
     /// Applies a part's update, or returns `None` if it has none.
-    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &Part) -> Option<ReceivedUpdate> {
+    pub fn handle_update(&mut self, now_ms: u64, from: NodeId, part: &QueuePart) -> Option<ReceivedUpdate> {
         let update = part.update.as_ref()?;
         let changes = self.replicated.replica.handle_update(now_ms, from, part.writer, update);
         let summary = self.replicated.replica.summary();
@@ -133,7 +133,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         now_ms: u64,
         queue: &mut Queue<C>,
         from: NodeId,
-        arrival: &Arrival<'_>,
+        arrival: &IncomingCopy<'_>,
     ) -> Option<CopyAdmission> {
         let message_id = arrival.message_id;
         let is_known = self.replicated.replica.inspect().has_seen(message_id)

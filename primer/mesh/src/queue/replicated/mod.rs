@@ -26,8 +26,8 @@ use std::{
 use primer_core::{
     commit::Refused,
     queue::{
-        ConsumerId, Credit, EndReason, Event, GroupId, GroupOptions, GroupStats, LeaseId, Left, Mode, Occupancy,
-        Overflow, Position, Queue, QueueItem, Receipt, Role,
+        ConsumerId, Credit, DeliveryRef, EndReason, GroupId, GroupOptions, GroupStats, LeaseId, Mode, Occupancy,
+        Overflow, Position, Queue, QueueEvent, QueueItem, RemovedItem, ReplicaRole,
     },
     time::ClusterTime,
 };
@@ -36,17 +36,17 @@ use primer_sets::{Bitmap, RangeSet, RunMap};
 use self::group_change::GroupChange;
 pub use self::{
     consumer_view::ConsumerExchange,
-    consumers::{Answer, Inbox, Inboxes, Parcel, RemoteDispatcher},
-    copies::{Arrival, CopyAdmission, Loaded, ReceivedUpdate, UnsentCopy},
+    consumers::{ConsumerResponse, DeliveryInbox, Inboxes, Parcel, RemoteDispatcher},
+    copies::{CopyAdmission, IncomingCopy, LoadedCopy, ReceivedUpdate, UnsentCopy},
     copy_view::CopyExchange,
 };
 use super::{
-    Changes, Leadership, QueueReplica, Summary,
+    Leadership, MergeChanges, QueueReplica, ReplicaSummary,
     wire::{self, FinishedId, Message as _, QueueStats, VerdictKind},
 };
 use crate::{
     copies::{
-        placement::View,
+        placement::ClusterView,
         redundancy::{Redundancy, UnderReplicated},
     },
     id::NodeId,
@@ -77,7 +77,8 @@ pub struct RecoveredReplica {
 /// A summary, encoded for the store.
 #[derive(Debug)]
 pub struct SummaryEntry {
-    /// The writer of the messages that have no `MessageId` (u64, little-endian), followed by the encoded [`Summary`].
+    /// The writer of the messages that have no `MessageId` (u64, little-endian), followed by the encoded
+    /// [`ReplicaSummary`].
     pub value: Box<[u8]>,
     /// True if anything other than the done messages has changed.
     pub has_new_header: bool,
@@ -119,7 +120,7 @@ pub struct Election {
 
 /// The node that performs a browse, purge or move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route {
+pub enum QueryRoute {
     /// The local node.
     Here,
     /// The leader, which is another node.
@@ -139,7 +140,7 @@ pub struct ReplicatedQueue<C, W> {
     /// Message IDs, rounds and roles.
     pub replica: QueueReplica<ReplicationWaiter<W>>,
     name: Arc<str>,
-    view: Arc<View>,
+    view: Arc<ClusterView>,
     /// Number of holders that the replica was last placed with.
     holders: usize,
     /// The writer of messages that were stored without a `MessageId`. Each such message is numbered by its position
@@ -178,10 +179,10 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     pub fn new(
         name: Arc<str>,
         writer: u64,
-        view: Arc<View>,
+        view: Arc<ClusterView>,
         queue: &mut Queue<C>,
         found: &RecoveredReplica,
-    ) -> (Self, Summary) {
+    ) -> (Self, ReplicaSummary) {
         assert!(writer % 2 == 1, "no other replica has the writer below this one");
         let (first_writer, stored) = match found.entry.split_first_chunk() {
             Some((first, rest)) => (u64::from_le_bytes(*first), rest),
@@ -206,11 +207,11 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             has_lost: false,
         };
         replicated.assign_message_ids(queue, found);
-        (replicated, Summary::decode(stored).unwrap_or_default())
+        (replicated, ReplicaSummary::decode(stored).unwrap_or_default())
     }
 
     /// Chooses the holders again after the view or the number of holders has changed.
-    pub fn place(&mut self, now_ms: u64, view: Arc<View>, holders: usize) {
+    pub fn place(&mut self, now_ms: u64, view: Arc<ClusterView>, holders: usize) {
         self.replica.place(now_ms, &view, &self.name, holders);
         self.view = view;
         self.holders = holders;
@@ -264,10 +265,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         now_ms: u64,
         redundancy: Redundancy,
     ) -> Option<(ReplicationWaiter<W>, ReplicationOutcome)> {
-        let Redundancy { copies, under_replicated: short, .. } = redundancy;
-        let (waiter, is_under_replicated) =
-            self.replica.waiters().take_settled(now_ms, &self.view, copies, short == UnderReplicated::Wait)?;
-        let copied = match short {
+        let Redundancy { copies, under_replicated, .. } = redundancy;
+        let (waiter, is_under_replicated) = self.replica.waiters().take_settled(
+            now_ms,
+            &self.view,
+            copies,
+            under_replicated == UnderReplicated::Wait,
+        )?;
+        let copied = match under_replicated {
             _ if !is_under_replicated => ReplicationOutcome::Fully,
             UnderReplicated::Reject => ReplicationOutcome::Refused,
             UnderReplicated::Accept | UnderReplicated::Wait => ReplicationOutcome::Partly,
@@ -304,7 +309,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Returns the view that the replica was last placed with.
     #[must_use]
-    pub const fn view(&self) -> &Arc<View> {
+    pub const fn view(&self) -> &Arc<ClusterView> {
         &self.view
     }
 
@@ -357,7 +362,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         let last_leader = std::mem::replace(&mut self.last_leader, self.replica.summary().leader.holder());
         let is_adopted = self.is_leader() && last_leader.is_some_and(|last| last != self.view.own);
         let has_token_moved = self.replica.pass_token(now_ms, &self.view, is_removed);
-        let awaits_token = self.role(now_ms) == Role::Successor && has_at_most_once_group(queue);
+        let awaits_token = self.role(now_ms) == ReplicaRole::Successor && has_at_most_once_group(queue);
         let silent_token_holder = self.stalled_by(queue).filter(|_| awaits_token && now_ms >= self.warn_at_ms);
         if silent_token_holder.is_some() {
             self.warn_at_ms = now_ms + TOKEN_HOLDER_WARNING_MS;
@@ -388,7 +393,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Returns the role in which the queue dispatches, assuming that the view can be trusted.
     #[must_use]
-    pub fn role(&self, now_ms: u64) -> Role {
+    pub fn role(&self, now_ms: u64) -> ReplicaRole {
         self.replica.role(now_ms, self.view.own)
     }
 
@@ -407,15 +412,15 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Returns the node that should perform an operation on all messages.
     #[must_use]
-    pub fn route(&self, membership: &Membership) -> Route {
+    pub fn route(&self, membership: &Membership) -> QueryRoute {
         // Other nodes may have replaced the holders one by one.
         if !self.reaches_holder(membership) && !self.replica.is_backlog_reachable() {
-            return Route::OutOfReach;
+            return QueryRoute::OutOfReach;
         }
         let has_all =
             self.is_holder() && self.replica.inspect().inventory().is_none() && !self.replica.inspect().is_behind();
         let leader = self.replica.summary().leader.holder().filter(|leader| *leader != self.view.own);
-        leader.map_or(Route::Here, |node| Route::Leader { node, has_all })
+        leader.map_or(QueryRoute::Here, |node| QueryRoute::Leader { node, has_all })
     }
 
     fn reaches_leader(&self) -> bool {
@@ -443,18 +448,18 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 /// Passing queue events to the replica, and applying the replica's merges to the queue.
 impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Passes message completions to the replica. `awaits_store` is true if publishers are notified of a failed commit.
-    pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[Event<C>], awaits_store: bool) {
+    pub fn handle_events(&mut self, now_ms: u64, queue: &Queue<C>, events: &[QueueEvent<C>], awaits_store: bool) {
         for event in events {
             match event {
-                Event::Deliver { .. }
-                | Event::Done { fate: EndReason::Removed, .. }
-                | Event::AllDone { fate: EndReason::Removed, .. } => {}
-                Event::AllDone { group, positions, .. } => {
+                QueueEvent::Deliver { .. }
+                | QueueEvent::Done { fate: EndReason::Removed, .. }
+                | QueueEvent::AllDone { fate: EndReason::Removed, .. } => {}
+                QueueEvent::AllDone { group, positions, .. } => {
                     let Some(name) = queue.inspect().group_name(*group) else { continue };
                     self.replica.finish_all(&self.replica.inspect().message_ids_at(positions), Some(name));
                 }
-                Event::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
-                Event::Done { group, position, fate, .. } => {
+                QueueEvent::AllGone { positions, fate } => self.on_all_gone(now_ms, queue, positions, *fate),
+                QueueEvent::Done { group, position, fate, .. } => {
                     let Some((message_id, name)) =
                         self.replica.inspect().message_id_at(position.0).zip(queue.inspect().group_name(*group))
                     else {
@@ -465,9 +470,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                         _ => self.replica.finish(message_id, Some(name)),
                     }
                 }
-                Event::Gone { position, fate: EndReason::Dead(_), .. } => self.begin_move(position.0),
-                Event::Gone { position, fate, left, .. } => {
-                    let id = if let Left::Item(item) = left { item.unique_id() } else { None };
+                QueueEvent::Gone { position, fate: EndReason::Dead(_), .. } => self.begin_move(position.0),
+                QueueEvent::Gone { position, fate, left, .. } => {
+                    let id = if let RemovedItem::Item(item) = left { item.unique_id() } else { None };
                     self.on_gone(now_ms, queue, *position, *fate, id.as_deref(), awaits_store);
                 }
             }
@@ -479,7 +484,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     pub fn apply(
         &mut self,
         queue: &mut Queue<C>,
-        changes: &Changes,
+        changes: &MergeChanges,
         read_options: fn(&[u8]) -> GroupOptions,
     ) -> Vec<GroupChange> {
         let mut made = Vec::new();
@@ -633,7 +638,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             EndReason::Lost => RemovalScope::Lost,
             EndReason::Evicted if !self.is_leader() => RemovalScope::Lost,
             // The local clock may have jumped while the node was off.
-            EndReason::Expired if queue.inspect().role() == Role::Follower => RemovalScope::Here,
+            EndReason::Expired if queue.inspect().role() == ReplicaRole::Follower => RemovalScope::Here,
             _ => RemovalScope::Everywhere,
         }
     }
@@ -702,15 +707,15 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// completes together with that original; if it completed immediately, each node would complete the other's message
     /// and both would be lost. If the original has already left the queue, the duplicate is completed, unless this node
     /// may have lost the original before it was delivered.
-    fn absorb_duplicate(&mut self, now_ms: u64, queue: &mut Queue<C>, arrival: &Arrival<'_>) -> bool {
-        let Arrival { message_id, unique_id: Some(id), window_ms, .. } = *arrival else { return false };
+    fn absorb_duplicate(&mut self, now_ms: u64, queue: &mut Queue<C>, arrival: &IncomingCopy<'_>) -> bool {
+        let IncomingCopy { message_id, unique_id: Some(id), window_ms, .. } = *arrival else { return false };
         // A known duplicate is resent in every round, even after its deduplication window has passed.
         if window_ms == 0 && self.duplicates.values().any(|duplicates| duplicates.contains(&message_id)) {
             return true;
         }
         let Some(original) = queue.inspect().find_original(now_ms, id, window_ms, LOST_MS) else { return false };
         match queue.inspect().get(original) {
-            Some(Left::Item(message)) if message.is_void() => false,
+            Some(RemovedItem::Item(message)) if message.is_void() => false,
             Some(_) => {
                 self.duplicates.entry(original.0).or_default().insert(message_id);
                 true
@@ -730,14 +735,15 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns the local lease that another node's verdict refers to, along with the response. Returns `None` if the
     /// proxy no longer exists.
     #[must_use]
-    pub fn lease_of(&self, from: NodeId, verdict: &wire::Verdict) -> Option<(Receipt, Answer)> {
+    pub fn lease_of(&self, from: NodeId, verdict: &wire::QueueVerdict) -> Option<(DeliveryRef, ConsumerResponse)> {
         let peer = self.peers.get(&from).filter(|_| verdict.receiver == self.writer())?;
         let ConsumerProxy { group, consumer, .. } = *peer.consumers.proxies.get(&verdict.consumer)?;
-        let receipt = Receipt { group, consumer, position: Position(verdict.position), lease: LeaseId(verdict.lease) };
+        let receipt =
+            DeliveryRef { group, consumer, position: Position(verdict.position), lease: LeaseId(verdict.lease) };
         let answer = match verdict.kind().verdict(verdict.time_ms) {
-            Some(verdict) => Answer::End(verdict),
-            None if verdict.kind() == VerdictKind::Extend => Answer::Extend(verdict.time_ms),
-            None => Answer::Taken,
+            Some(verdict) => ConsumerResponse::End(verdict),
+            None if verdict.kind() == VerdictKind::Extend => ConsumerResponse::Extend(verdict.time_ms),
+            None => ConsumerResponse::Taken,
         };
         Some((receipt, answer))
     }
@@ -833,8 +839,8 @@ impl<C> CopyStream<C> {
 
     /// Returns the delay for a message from the peer. Compensates for varying transit times, so that messages with
     /// equal delays stay in order. Never shortens a delay.
-    fn delay_ms(&mut self, now_ms: u64, arrival: &Arrival<'_>) -> u64 {
-        let Arrival { delay_ms, due_at, published_unix_ms, .. } = *arrival;
+    fn delay_ms(&mut self, now_ms: u64, arrival: &IncomingCopy<'_>) -> u64 {
+        let IncomingCopy { delay_ms, due_at, published_unix_ms, .. } = *arrival;
         let Some(theirs) = due_at.filter(|_| delay_ms > 0) else { return delay_ms };
         let offset_ms = i128::from(now_ms) + i128::from(delay_ms) - i128::from(theirs.as_ms());
         // The influence of an earlier slow message fades with the time since it was published.
@@ -860,9 +866,9 @@ struct DelayedCopy {
 struct RemoteConsumers<C> {
     /// The remote replica's writer ID.
     writer: u64,
-    listed: Vec<wire::Consumer>,
+    listed: Vec<wire::ConsumerCredit>,
     proxies: BTreeMap<u32, ConsumerProxy<C>>,
-    verdicts: Vec<wire::Verdict>,
+    verdicts: Vec<wire::QueueVerdict>,
     /// True if the node has the current list of local consumers.
     has_own_list: bool,
     absent_since_ms: Option<u64>,
@@ -883,7 +889,7 @@ impl<C> Default for RemoteConsumers<C> {
 
 impl<C: Replicable> RemoteConsumers<C> {
     /// Updates the proxies to match the listed consumers.
-    fn attach_proxies<I: Inbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
+    fn attach_proxies<I: DeliveryInbox<C>>(&mut self, now_ms: u64, queue: &mut Queue<C>, inboxes: &mut Inboxes<I>) {
         let mut old = std::mem::take(&mut self.proxies);
         for remote in &self.listed {
             let Some(group) = queue.inspect().group_named(&remote.group) else { continue };
@@ -920,7 +926,7 @@ fn has_at_most_once_group<C: Replicable>(queue: &Queue<C>) -> bool {
 fn collect_queue_stats<C: Replicable>(queue: &Queue<C>) -> QueueStats {
     let groups = queue.inspect().groups().map(|(group, name, _)| {
         let GroupStats { pending, leased, waiting, .. } = queue.inspect().group_stats(group);
-        let stats = wire::GroupStats { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
+        let stats = wire::WireGroupStats { pending: pending as u64, leased: leased as u64, waiting: waiting as u64 };
         (name.to_owned(), stats)
     });
     let Occupancy { messages, bytes } = queue.inspect().occupancy();

@@ -2,7 +2,7 @@
 
 use primer_core::{
     message::NEVER_MS,
-    queue::{Event, Overflow, Position, Pushed, Terms},
+    queue::{Overflow, Position, PushOutcome, QueueEvent, QueueTerms},
     time::SteadyTime,
 };
 
@@ -52,8 +52,8 @@ impl Replicable for Order {
 /// Returns a two-node queue containing one locally published message.
 fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
     let nodes = [OWN, OTHER].map(|node| Candidate { node, ..Candidate::default() });
-    let view = Arc::new(View { own: OWN, nodes: nodes.into(), copies: 1, ..View::default() });
-    let terms = Terms {
+    let view = Arc::new(ClusterView { own: OWN, nodes: nodes.into(), copies: 1, ..ClusterView::default() });
+    let terms = QueueTerms {
         messages_max: 10,
         bytes_max: 10,
         overflow: Overflow::Reject,
@@ -62,19 +62,21 @@ fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
         dedupe_window_ms: 60_000,
     };
     let mut queue = Queue::new(terms);
-    let Ok(Pushed::New(position, _)) = queue.push(0, 4, None, Some(b"order-7"), Order) else { panic!("it is new") };
+    let Ok(PushOutcome::New(position, _)) = queue.push(0, 4, None, Some(b"order-7"), Order) else {
+        panic!("it is new")
+    };
     let (mut replicated, _) =
         ReplicatedQueue::new("jobs".into(), 3, Arc::clone(&view), &mut queue, &Default::default());
     replicated.place(0, view, 2);
     (replicated, queue, position)
 }
 
-fn arrival(unique_id: Option<&[u8]>) -> Arrival<'_> {
-    Arrival { message_id: THEIRS, unique_id, window_ms: 60_000, delay_ms: 0, due_at: None, published_unix_ms: 0 }
+fn arrival(unique_id: Option<&[u8]>) -> IncomingCopy<'_> {
+    IncomingCopy { message_id: THEIRS, unique_id, window_ms: 60_000, delay_ms: 0, due_at: None, published_unix_ms: 0 }
 }
 
 fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Order>) {
-    let mut events: Vec<Event<Order>> = Vec::new();
+    let mut events: Vec<QueueEvent<Order>> = Vec::new();
     queue.swap_events(&mut events);
     replicated.handle_events(0, queue, &events, true);
 }
@@ -107,8 +109,12 @@ fn equally_delayed_copies_keep_their_order() {
     let (mut replicated, mut queue, _) = with_one_order();
     let mut due_ms = |now_ms, number| {
         let message_id = MessageId { number, ..THEIRS };
-        let delayed =
-            Arrival { message_id, delay_ms: 1_000, due_at: Some(SteadyTime::from_ms(1_000 + number)), ..arrival(None) };
+        let delayed = IncomingCopy {
+            message_id,
+            delay_ms: 1_000,
+            due_at: Some(SteadyTime::from_ms(1_000 + number)),
+            ..arrival(None)
+        };
         now_ms + replicated.copies().handle_copy(now_ms, &mut queue, OTHER, &delayed).unwrap().delay_ms
     };
     assert!(due_ms(500, 1) < due_ms(500, 2));
@@ -117,8 +123,8 @@ fn equally_delayed_copies_keep_their_order() {
 #[test]
 fn publish_is_rejected_only_when_required_copies_exceed_nodes() {
     let (replicated, ..) = with_one_order();
-    let next = |copies, short| {
-        replicated.next_message_id(Redundancy { copies, under_replicated: short, ..Redundancy::default() }).err()
+    let next = |copies, under_replicated| {
+        replicated.next_message_id(Redundancy { copies, under_replicated, ..Redundancy::default() }).err()
     };
     assert_eq!(next(3, UnderReplicated::Reject), Some(Refused::TooFewCopies));
     assert_eq!(

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use primer_core::time::ClusterTime;
 use primer_mesh::log::{
     LogNode, LogPeer, LogView,
-    wire::{HardState, Incarnation},
+    wire::{HardState, IncarnationId},
 };
 
-const FIRST: Incarnation = 1;
-const SECOND: Incarnation = 2;
-const WITNESS: Incarnation = 3;
+const FIRST: IncarnationId = 1;
+const SECOND: IncarnationId = 2;
+const WITNESS: IncarnationId = 3;
 
-fn view_of(incarnations: &[Incarnation]) -> LogView {
+fn view_of(incarnations: &[IncarnationId]) -> LogView {
     let peers = incarnations.iter().map(|incarnation| LogPeer {
         incarnation: *incarnation,
         is_witness: *incarnation == WITNESS,
@@ -22,7 +22,7 @@ fn view_of(incarnations: &[Incarnation]) -> LogView {
 }
 
 /// Runs all nodes for one second starting at `from_ms`. Packets to and from the node `slow` are dropped.
-fn run(nodes: &mut BTreeMap<Incarnation, LogNode>, view: &LogView, from_ms: u64, slow: Option<Incarnation>) {
+fn run(nodes: &mut BTreeMap<IncarnationId, LogNode>, view: &LogView, from_ms: u64, slow: Option<IncarnationId>) {
     for now_ms in (from_ms..from_ms + 1_000).step_by(10) {
         let mut under_way = Vec::new();
         for (from, node) in nodes.iter_mut() {

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use primer_mesh::log::{
-    Register,
-    wire::{Ballot, Directory, Incarnation, Message, Vote, Voter},
+    PaxosRegister,
+    wire::{Ballot, Directory, IncarnationId, Message, Vote, Voter},
 };
 use stateright::{Checker, Model, Property, util::HashableHashSet};
 
@@ -25,9 +25,9 @@ enum Mutant {
 
 #[derive(Debug, Clone, PartialEq, Hash)]
 struct State {
-    registers: Vec<Register>,
+    registers: Vec<PaxosRegister>,
     /// Sender, receiver and encoded vote.
-    network: BTreeSet<(Incarnation, Incarnation, Vec<u8>)>,
+    network: BTreeSet<(IncarnationId, IncarnationId, Vec<u8>)>,
     proposals: usize,
     has_restarted: bool,
     decisions: HashableHashSet<Directory>,
@@ -35,16 +35,16 @@ struct State {
 
 #[derive(Debug, Clone, PartialEq)]
 enum Action {
-    Propose(Incarnation),
+    Propose(IncarnationId),
     Restart,
-    Deliver((Incarnation, Incarnation, Vec<u8>)),
+    Deliver((IncarnationId, IncarnationId, Vec<u8>)),
 }
 
 /// The nodes that propose, in order, and the node that may restart.
-struct Paxos(&'static [Incarnation], Incarnation, Option<Mutant>);
+struct Paxos(&'static [IncarnationId], IncarnationId, Option<Mutant>);
 
 impl Paxos {
-    fn deliver(&self, state: &mut State, from: Incarnation, to: Incarnation, mut vote: Vote) {
+    fn deliver(&self, state: &mut State, from: IncarnationId, to: IncarnationId, mut vote: Vote) {
         let register = &mut state.registers[to as usize];
         if self.2 == Some(Mutant::BaseIgnored) {
             vote.base = register.rank();
@@ -62,7 +62,7 @@ impl Paxos {
         self.send(state, to, votes);
     }
 
-    fn send(&self, state: &mut State, from: Incarnation, votes: Vec<(Incarnation, Vote)>) {
+    fn send(&self, state: &mut State, from: IncarnationId, votes: Vec<(IncarnationId, Vote)>) {
         for (to, vote) in votes {
             if to == from {
                 self.deliver(state, from, to, vote);
@@ -80,7 +80,7 @@ impl Model for Paxos {
 
     fn init_states(&self) -> Vec<State> {
         let voter = Voter { decided: Directory { voters: vec![0, 1, 2], ..Directory::default() }, ..Voter::default() };
-        let registers = (0..4).map(|incarnation| Register::new(incarnation, 0, voter.clone())).collect();
+        let registers = (0..4).map(|incarnation| PaxosRegister::new(incarnation, 0, voter.clone())).collect();
         vec![State {
             registers,
             network: BTreeSet::new(),
@@ -113,7 +113,7 @@ impl Model for Paxos {
                     voter.promised = Ballot::default();
                 }
                 state.registers[incarnation as usize] =
-                    Register::new(incarnation, u64::from(self.2 != Some(Mutant::BallotReused)), voter);
+                    PaxosRegister::new(incarnation, u64::from(self.2 != Some(Mutant::BallotReused)), voter);
                 state.has_restarted = true;
             }
             Action::Deliver(one) => {
@@ -128,7 +128,7 @@ impl Model for Paxos {
         vec![Property::always("one value for each version", |_, state: &State| {
             // Two values in one ballot are the first step toward two decisions.
             let accepted: Vec<_> =
-                state.registers.iter().map(Register::voter).filter(|voter| voter.accepted.is_some()).collect();
+                state.registers.iter().map(PaxosRegister::voter).filter(|voter| voter.accepted.is_some()).collect();
             let agree = |a: &Voter, b: &Voter| {
                 (a.decided.rank, a.accepted_in) != (b.decided.rank, b.accepted_in) || a.accepted == b.accepted
             };

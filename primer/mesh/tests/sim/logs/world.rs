@@ -8,8 +8,8 @@ use primer_mesh::{
     log::{
         AdmittedRequest, Amendment, DurableWrites, Entries, LogNode, LogPeer, LogView, StoredReplica,
         wire::{
-            Append, Batch, Bytes, ClosedRange, Directory, HardState, Incarnation, Layout, Packet, Rank, Submission,
-            Voter,
+            AppendRequest, Bytes, ClosedRange, Directory, DirectoryRank, HardState, IncarnationId, LogBatch, LogLayout,
+            LogPacket, Submission, Voter,
         },
     },
     wall_clock::WallTime,
@@ -41,13 +41,13 @@ pub(super) struct World {
     now_ms: u64,
     hosts: Vec<Host>,
     /// Arrival time, sender, receiver and packet.
-    network: Vec<(u64, Incarnation, Incarnation, Packet)>,
-    cuts: BTreeSet<(Incarnation, Incarnation)>,
-    ended: Vec<Incarnation>,
+    network: Vec<(u64, IncarnationId, IncarnationId, LogPacket)>,
+    cuts: BTreeSet<(IncarnationId, IncarnationId)>,
+    ended: Vec<IncarnationId>,
     /// Number of acknowledged records per client.
     clients: [u64; 2],
     faults: u64,
-    directories: BTreeMap<Rank, Directory>,
+    directories: BTreeMap<DirectoryRank, Directory>,
     /// Records that were acknowledged or read.
     records: BTreeMap<u64, Bytes>,
     entries: BTreeMap<u64, Entries>,
@@ -62,13 +62,13 @@ impl World {
         let mut random = Random::new(seed);
         let copies = 2 + random.below(2);
         let is_parallel = random.one_in(2);
-        let layout = Layout {
+        let layout = LogLayout {
             id: LOG,
             epoch: 1,
             chain: (1..=copies).collect(),
             copies: copies as u32,
             is_parallel,
-            ..Layout::default()
+            ..LogLayout::default()
         };
         let decided = Directory { logs: vec![layout], ..Directory::founded(1, ClusterTime::ZERO) };
         let hard_state = HardState { voter: Voter { decided, ..Voter::default() }, orphans: Vec::new() };
@@ -160,8 +160,8 @@ impl World {
 
     /// Returns true if the guarantees cover losing this disk, meaning that its node has never been an entire chain and
     /// is not the only voter.
-    fn may_lose(&self, incarnation: Incarnation) -> bool {
-        let is_shared = |all: &Vec<Incarnation>| *all != [incarnation];
+    fn may_lose(&self, incarnation: IncarnationId) -> bool {
+        let is_shared = |all: &Vec<IncarnationId>| *all != [incarnation];
         let mut known = self.hosts.iter().map(|host| &host.hard_state.voter.decided);
         self.ended.is_empty()
             && known.all(|directory| directory.voters.len() > 1)
@@ -203,7 +203,7 @@ impl World {
         )
     }
 
-    fn view(&mut self, own: Incarnation) -> LogView {
+    fn view(&mut self, own: IncarnationId) -> LogView {
         let overlooked = if self.fails_once_in(100) { self.random.below(6) } else { 0 };
         let answers = |host: &Host| {
             host.machine.is_some()
@@ -263,13 +263,13 @@ impl World {
             vec![Submission { record: record(client, number), producer: producer.to_owned(), sequence: number }];
         let admitted = machine.replica_mut(LOG).unwrap().append(
             WallTime::Agreed(self.now_ms),
-            &Append { appender: appender + 1, number, records, is_late: false },
+            &AppendRequest { appender: appender + 1, number, records, is_late: false },
             usize::MAX,
         );
         self.hosts[at].waiting.extend(admitted.map(|admitted| (client, number, admitted)));
     }
 
-    fn close_range_unsafely(&mut self, own: Incarnation, machine: &mut LogNode) {
+    fn close_range_unsafely(&mut self, own: IncarnationId, machine: &mut LogNode) {
         let replica = machine.replica(LOG).unwrap();
         let end = match self.mutant {
             Some(Mutant::EndIsWatermark) => replica.committed(),
@@ -312,7 +312,7 @@ impl World {
         }
     }
 
-    fn send(&mut self, from: Incarnation, packets: BTreeMap<Incarnation, Packet>) {
+    fn send(&mut self, from: IncarnationId, packets: BTreeMap<IncarnationId, LogPacket>) {
         for (to, packet) in packets {
             let is_lost = self.cuts.contains(&(from, to)) || self.fails_once_in(30);
             for _ in 0..usize::from(!is_lost) + usize::from(self.fails_once_in(20)) {
@@ -322,12 +322,12 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, machine: &mut LogNode, from: Incarnation, to: Incarnation, mut packet: Packet) {
+    fn deliver(&mut self, machine: &mut LogNode, from: IncarnationId, to: IncarnationId, mut packet: LogPacket) {
         if ONLY.is_some() {
             println!("{} {from} > {to}: {packet:?}", self.now_ms);
         }
         let forged = |is_seal| {
-            let mut answer = Packet { rank: packet.rank, parts: packet.parts.clone(), ..Packet::default() };
+            let mut answer = LogPacket { rank: packet.rank, parts: packet.parts.clone(), ..LogPacket::default() };
             answer.parts.retain(|part| part.is_seal == is_seal && part.confirmed.is_none());
             answer
                 .parts
@@ -368,7 +368,7 @@ impl World {
         }
     }
 
-    fn read(&mut self, batch: &Batch) {
+    fn read(&mut self, batch: &LogBatch) {
         (batch.first()..).zip(&batch.records).for_each(|(offset, record)| self.see(offset, record));
     }
 

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use primer_core::{queue::Role, time::ClusterTime};
+use primer_core::{queue::ReplicaRole, time::ClusterTime};
 use primer_mesh::{
-    copies::placement::{Candidate, View},
+    copies::placement::{Candidate, ClusterView},
     id::NodeId,
     limits::PAGE_BYTES_MAX,
     message_id::{MessageId, new_writer},
-    queue::{MessageLookup, QueueReplica, Summary, wire::Update},
+    queue::{MessageLookup, QueueReplica, ReplicaSummary, wire::ReplicaUpdate},
 };
 use primer_random::Random;
 
@@ -47,10 +47,10 @@ type Message = (MessageId, u64);
 
 struct Node {
     own: Candidate,
-    view: View,
+    view: ClusterView,
     replica: QueueReplica<u64>,
     queue: BTreeMap<u64, Message>,
-    disk: (BTreeMap<u64, Message>, Summary),
+    disk: (BTreeMap<u64, Message>, ReplicaSummary),
     side: u64,
 }
 
@@ -73,7 +73,7 @@ impl Node {
 }
 
 /// The sender and its writer, the update, and the copies.
-type Packet = ((NodeId, u64), Update, Vec<Message>);
+type Packet = ((NodeId, u64), ReplicaUpdate, Vec<Message>);
 
 pub(super) struct World {
     seed: u64,
@@ -148,7 +148,7 @@ impl World {
         let own = Candidate { node, zone: self.random.below(2).to_string(), ..Candidate::default() };
         Node {
             own,
-            view: View { own: node, copies: 1, ..View::default() },
+            view: ClusterView { own: node, copies: 1, ..ClusterView::default() },
             replica: QueueReplica::new(self.writer(node)),
             queue: BTreeMap::new(),
             disk: Default::default(),
@@ -249,9 +249,9 @@ impl World {
         let node = &self.nodes[at];
         let name = GROUPS[group];
         let may_dispatch = match node.replica.role(self.now_ms, node.view.own) {
-            Role::Leader => true,
-            Role::Successor => name != "once" || self.is(Mutant::IgnoresToken),
-            Role::Follower => {
+            ReplicaRole::Leader => true,
+            ReplicaRole::Successor => name != "once" || self.is(Mutant::IgnoresToken),
+            ReplicaRole::Follower => {
                 self.is(Mutant::DispatchesWithoutAgreement) && node.view.successor("q") == Some(node.view.own)
             }
         };
@@ -387,7 +387,10 @@ impl World {
             assert!(!node.replica.inspect().is_behind(), "seed {seed}: behind");
         }
         let roles = self.nodes.iter().map(|node| node.replica.role(self.now_ms, node.view.own));
-        assert!(roles.filter(|role| *role != Role::Follower).eq([Role::Leader]), "seed {seed}: not one leader");
+        assert!(
+            roles.filter(|role| *role != ReplicaRole::Follower).eq([ReplicaRole::Leader]),
+            "seed {seed}: not one leader"
+        );
         assert!(self.waiting.is_empty(), "seed {seed}: a publisher waits for ever");
     }
 

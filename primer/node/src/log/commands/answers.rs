@@ -1,7 +1,7 @@
 //! Response types for log commands. Most commands respond with a [`LogInfo`].
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use primer_core::properties::{Properties, Property};
+use primer_core::properties::{MessageProperty, PropertyIter};
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -105,7 +105,7 @@ impl LogRecord {
     pub(super) fn of(record: &Record, payload_max: usize) -> Self {
         let part = record.payload().get(..payload_max).unwrap_or(record.payload());
         let header = |property| match property {
-            Property::User(name, value) => Some([String::from(name), String::from(value)]),
+            MessageProperty::User(name, value) => Some([String::from(name), String::from(value)]),
             _ => None,
         };
         Self {
@@ -113,7 +113,7 @@ impl LogRecord {
             time_unix_ms: unix_ms_of(record.time),
             topic: record.topic().to_owned(),
             publisher: record.origin().publisher.map(String::from),
-            headers: Properties::of(record.message().properties()).filter_map(header).collect(),
+            headers: PropertyIter::of(record.message().properties()).filter_map(header).collect(),
             bytes: record.payload().len() as u64,
             payload: STANDARD.encode(part),
             text: std::str::from_utf8(part).ok().filter(|text| !text.contains('\0')).map(str::to_owned),

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     commands::{
-        Caller, CommandContext, CommandError, DefinitionKind, Router,
+        CommandCaller, CommandContext, CommandError, CommandRouter, DefinitionKind,
         page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
     definition::Definition,
@@ -56,8 +56,8 @@ impl From<LogError> for CommandError {
     }
 }
 
-pub(crate) fn router(host: Handle<LogHost>) -> Router<Handle<LogHost>> {
-    Router::new(move || Some(host.handle()))
+pub(crate) fn router(host: Handle<LogHost>) -> CommandRouter<Handle<LogHost>> {
+    CommandRouter::new(move || Some(host.handle()))
         .on_with_context(list)
         .on(get)
         .on(create)
@@ -128,7 +128,7 @@ async fn reset_group(host: Handle<LogHost>, request: ResetGroup) -> CommandResul
 
 async fn remove_group(
     host: Handle<LogHost>,
-    RemoveGroup { name, group, topic }: RemoveGroup,
+    RemoveLogGroup { name, group, topic }: RemoveLogGroup,
 ) -> CommandResult<LogInfo> {
     filtered(&host, &name, topic.as_deref())?.group(&group).remove().await?;
     info(&host, &name).await
@@ -191,7 +191,7 @@ struct RecordPageBuilder {
     hidden: u64,
     records_max: usize,
     payload_max: usize,
-    caller: Option<Arc<dyn Caller>>,
+    caller: Option<Arc<dyn CommandCaller>>,
 }
 
 impl RecordPageBuilder {

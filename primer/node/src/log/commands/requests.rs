@@ -21,7 +21,7 @@ crate::commands! {
     Reads "readLast": ReadLastRecords => LastRecords;
     Changes "trim": TrimLog => LogInfo;
     Changes "resetGroup": ResetGroup => LogInfo;
-    Changes "removeGroup": RemoveGroup => LogInfo;
+    Changes "removeGroup": RemoveLogGroup => LogInfo;
     Changes "forceClose": ForceClose => LogInfo;
 }
 
@@ -188,7 +188,7 @@ pub struct ResetGroup {
 /// Removes a consumer group and its position.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RemoveGroup {
+pub struct RemoveLogGroup {
     /// Name of the log.
     pub name: String,
     /// Name of the group.

@@ -1,13 +1,13 @@
 //! Encodes message copies for replication to other nodes.
 
 use primer_mesh::{
-    link::wire::Content as _,
+    link::wire::FrameContent as _,
     message_id::MessageId,
     queue::wire::{Bytes, BytesMut, QueueMessage},
 };
 
 use crate::{
-    cluster::Forwarded,
+    cluster::ForwardedMessage,
     limits::{COPIES_BUFFER_BYTES, COPY_HEAD_BYTES},
     message::item::Item,
     queue::{queues::Queues, record},
@@ -16,12 +16,12 @@ use crate::{
 
 /// Encodes messages for another node.
 #[derive(Debug, Default)]
-pub(crate) struct Encoder {
+pub(crate) struct CopyEncoder {
     scratch: Vec<u8>,
     buffer: BytesMut,
 }
 
-impl Encoder {
+impl CopyEncoder {
     /// Encodes a message. Deadlines are sent as the time remaining.
     pub(crate) fn encode(
         &mut self,
@@ -34,7 +34,7 @@ impl Encoder {
         scratch.reserve(item.message.len() + COPY_HEAD_BYTES);
         record::note(scratch, item.priority, item.time_unix_ms, &item.extra(), message_id);
         let note_len = scratch.len();
-        Forwarded { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
+        ForwardedMessage { message: item.message.clone(), qos: 1, retain: false }.encode(now_ms, scratch);
         let mut content = self.take_encoded();
         let note = content.split_to(note_len);
         let due_ms = item.due_at().map(|due| queues.services.clock.from_steady(Some(due)));
@@ -58,6 +58,6 @@ impl Encoder {
 
 pub(crate) fn decode(now_ms: u64, message: &QueueMessage) -> Option<(Item, Option<MessageId>)> {
     let note = record::read_note(&message.note)?;
-    let content = Forwarded::decode(now_ms, &message.content)?;
+    let content = ForwardedMessage::decode(now_ms, &message.content)?;
     Some((Item::new(content.message, Location::Nowhere, note.time_unix_ms, note.priority, note.extra), note.message_id))
 }

@@ -9,13 +9,13 @@ use primer_mesh::{
     link::congestion_window::CongestionWindow,
     queue::{
         schedule::RoundRobin,
-        wire::{Message as _, Packet},
+        wire::{Message as _, QueuePacket},
     },
 };
 use tokio::{sync::Semaphore, time::Instant};
 
 use super::replicator::Replicator;
-use crate::cluster::{Cluster, Encoded};
+use crate::cluster::{Cluster, EncodedRequest};
 
 /// Maximum number of store pages held in memory per node.
 const READS_MAX: usize = 64;
@@ -26,7 +26,7 @@ pub(crate) struct PacketOutbox {
     pub(crate) reads: Arc<Semaphore>,
     /// Encoded packets. Concatenated packets decode as a single packet.
     filling: Vec<u8>,
-    unsent: VecDeque<Encoded<Packet>>,
+    unsent: VecDeque<EncodedRequest<QueuePacket>>,
     window: Arc<Mutex<CongestionWindow>>,
     /// Queues waiting for space in the window.
     line: RoundRobin,
@@ -62,7 +62,7 @@ impl PacketOutbox {
         self.line.take_if(|| self.window.lock().room(now_ms) > 0)
     }
 
-    pub(super) fn add(&mut self, now_ms: u64, packet: &Packet) {
+    pub(super) fn add(&mut self, now_ms: u64, packet: &QueuePacket) {
         let before = self.filling.len();
         // Encoding into a vector cannot fail.
         let _ = packet.encode(&mut self.filling);
@@ -92,7 +92,7 @@ impl PacketOutbox {
     fn seal(&mut self) {
         let payload = &std::mem::take(&mut self.filling);
         if !payload.is_empty() {
-            self.unsent.push_back(Encoded::of_bytes(payload));
+            self.unsent.push_back(EncodedRequest::of_bytes(payload));
         }
     }
 }

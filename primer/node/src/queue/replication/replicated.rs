@@ -10,13 +10,13 @@ use primer_mesh::{id::NodeId, queue::replicated::ReplicatedQueue};
 use primer_storage::CommitId;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::{cluster::Confirmation, message::item::Shared};
+use crate::{cluster::Confirmation, message::item::SharedItem};
 
-pub(crate) type Machine = ReplicatedQueue<Shared, Arc<Confirmation>>;
+pub(crate) type ReplicationMachine = ReplicatedQueue<SharedItem, Arc<Confirmation>>;
 
 #[derive(Debug)]
-pub(crate) struct Replicated {
-    machine: Machine,
+pub(crate) struct QueueReplication {
+    machine: ReplicationMachine,
     /// One permit per node for which a store page is held in memory.
     pub(crate) permits: BTreeMap<NodeId, OwnedSemaphorePermit>,
     pub(crate) unsynced: Option<UnsyncedCommits>,
@@ -41,8 +41,8 @@ pub(crate) enum HeldParts {
     Everything,
 }
 
-impl Replicated {
-    pub(crate) const fn new(machine: Machine) -> Self {
+impl QueueReplication {
+    pub(crate) const fn new(machine: ReplicationMachine) -> Self {
         Self { machine, permits: BTreeMap::new(), unsynced: None, is_scheduled: false }
     }
 
@@ -52,22 +52,22 @@ impl Replicated {
     }
 }
 
-impl Deref for Replicated {
-    type Target = Machine;
+impl Deref for QueueReplication {
+    type Target = ReplicationMachine;
 
-    fn deref(&self) -> &Machine {
+    fn deref(&self) -> &ReplicationMachine {
         &self.machine
     }
 }
 
-impl DerefMut for Replicated {
-    fn deref_mut(&mut self) -> &mut Machine {
+impl DerefMut for QueueReplication {
+    fn deref_mut(&mut self) -> &mut ReplicationMachine {
         &mut self.machine
     }
 }
 
 /// A deleted queue needs no copies.
-impl Drop for Replicated {
+impl Drop for QueueReplication {
     fn drop(&mut self) {
         for waiter in self.machine.replica.waiters().take_all() {
             waiter.token.confirm(Ok(()));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use primer_mesh::queue::wire::Packet;
+use primer_mesh::queue::wire::QueuePacket;
 use tokio::sync::Notify;
 
 use crate::cluster::{Confirmation, Redundancy, Responder};
@@ -25,7 +25,7 @@ const NAMES_MAX: usize = 1_000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct QueueReplicationStats {
     /// Number of queue messages and log records acknowledged while under-replicated.
-    pub short: u64,
+    pub under_replicated: u64,
     /// Number of queues taken over from another leader.
     pub adopted: u64,
     /// Number of messages merged in late, by queue. Queues beyond the first 1,000 are counted under the empty name.
@@ -50,7 +50,7 @@ pub(crate) struct Replicator {
 /// Pending work for the task. Queues are identified by key.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicationWork {
-    pub(super) packets: Vec<(Packet, Responder)>,
+    pub(super) packets: Vec<(QueuePacket, Responder)>,
     pub(crate) changed: Vec<u64>,
     /// The source queue and position of each message that is now safely in another queue.
     pub(super) moved: Vec<(u64, u64)>,
@@ -85,7 +85,7 @@ impl Replicator {
 
     /// Counts messages that were acknowledged while under-replicated.
     pub(crate) fn count_under_replicated(&self, messages: u64) {
-        self.counters.lock().short += messages;
+        self.counters.lock().under_replicated += messages;
         self.are_queues_under_replicated.store(true, Ordering::Relaxed);
     }
 

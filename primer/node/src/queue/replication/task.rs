@@ -9,11 +9,11 @@ use std::{
 
 use primer_core::commit::Refused;
 use primer_mesh::{
-    copies::placement::View,
+    copies::placement::ClusterView,
     limits::QUEUES_PER_TURN_MAX,
     queue::{
         schedule::{QueueSchedule, RemainingWork},
-        wire::{Packet, Part},
+        wire::{QueuePacket, QueuePart},
     },
 };
 
@@ -61,7 +61,7 @@ struct ReplicationTask {
     outboxes: BTreeMap<NodeId, PacketOutbox>,
     schedule: QueueSchedule,
     /// The view for which every queue has been given a turn.
-    view: Arc<View>,
+    view: Arc<ClusterView>,
     /// The last failed commit whose messages have been removed from their queues.
     cleared: Option<CommitId>,
 }
@@ -162,9 +162,9 @@ impl ReplicationTask {
         }
     }
 
-    fn receive(queues: &Arc<Queues>, packets: Vec<Packet>) {
+    fn receive(queues: &Arc<Queues>, packets: Vec<QueuePacket>) {
         let mut wakers = Vec::new();
-        for Packet { from, parts } in packets {
+        for QueuePacket { from, parts } in packets {
             for part in parts {
                 let Ok(queue) = queues.registry.get_or_add(&part.queue) else { continue };
                 queue.with(queues, |state, now_ms| {
@@ -212,7 +212,7 @@ impl ReplicationTask {
         let mut has_more = false;
         for (to, writer) in known.iter().flat_map(|(view, writer)| view.others().map(|to| (to, *writer))) {
             let outbox = self.outboxes.entry(to).or_default();
-            let mut part = Part::default();
+            let mut part = QueuePart::default();
             let room = outbox.room(now_ms);
             let has_copies = holds.is_none() && queue.send_copies(queues, state, now_ms, to, outbox, &mut part);
             let has_rest = state.send_dispatches(queues, now_ms, to, room, &mut part) || has_copies;
@@ -221,9 +221,9 @@ impl ReplicationTask {
             }
             is_waiting |= has_rest;
             has_more |= !part.copies.is_empty() || !part.dispatches.is_empty();
-            if part != Part::default() {
-                let parts = vec![Part { queue: queue.name.to_string(), writer, exists: queue.is_known(), ..part }];
-                outbox.add(now_ms, &Packet { from: self.cluster.node().0, parts });
+            if part != QueuePart::default() {
+                let parts = vec![QueuePart { queue: queue.name.to_string(), writer, exists: queue.is_known(), ..part }];
+                outbox.add(now_ms, &QueuePacket { from: self.cluster.node().0, parts });
             }
         }
         if let Some(replicated) = &mut state.replicated {

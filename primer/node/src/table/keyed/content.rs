@@ -14,8 +14,8 @@ use super::row::{KeyedRow, RecordLocation, keyed_name, read_keyed_name};
 use crate::{
     budget::{Budget, MessageCharge},
     store::{
-        Change, Destinations, Draft, Location, Move, NodeStorage, QueueId, StoreState, Stored, StoredMessage,
-        Sync as StoreSync, Ticket,
+        Draft, DraftDestinations, Location, Move, NodeStorage, QueueId, StoreChange, StoreState, StoredMessage,
+        StoredMessageView, Sync as StoreSync, Ticket,
     },
 };
 
@@ -118,7 +118,7 @@ impl KeyedContent {
         let queue = *self.queue.get_or_insert_with(|| {
             let queue = storage.store().new_queue();
             let mut definition = Draft::default();
-            definition.change(Change::Define { queue, name: keyed_name(name) });
+            definition.change(StoreChange::Define { queue, name: keyed_name(name) });
             storage.store().note(definition);
             queue
         });
@@ -137,7 +137,7 @@ impl KeyedContent {
             return None;
         }
         let ticket = Arc::new(Ticket::new());
-        let mut destinations = Destinations::default();
+        let mut destinations = DraftDestinations::default();
         ticket.add();
         destinations.push(queue, self.next_position, &[]);
         let record = StoredMessage::with(self.next_position, &ticket);
@@ -227,7 +227,7 @@ pub struct FoundRows {
 
 impl FoundRows {
     /// Adds a record. Returns false if the record does not belong to a keyed table.
-    pub fn take(&mut self, state: &StoreState, stored: &Stored<'_>) -> bool {
+    pub fn take(&mut self, state: &StoreState, stored: &StoredMessageView<'_>) -> bool {
         if state.queue(stored.queue).and_then(|queue| read_keyed_name(&queue.name)).is_none() {
             return false;
         }

@@ -19,7 +19,7 @@ use self::{
 use super::TABLE_KEY_BYTES_MAX;
 use crate::{
     cluster::{Cluster, Stamp},
-    services::{Handle, Services},
+    services::{Handle, NodeServices},
     store::{Draft, StoredMessage},
 };
 
@@ -28,19 +28,19 @@ use crate::{
 /// The rows are charged to the node's budgets. The owner is responsible for limiting their number and size.
 #[derive(Debug, Clone)]
 pub struct KeyedTable {
-    services: Handle<Services>,
+    services: Handle<NodeServices>,
     name: Arc<str>,
     content: Arc<Mutex<KeyedContent>>,
 }
 
 /// Announces the rows of all shared keyed tables to the cluster.
-pub(crate) fn announce_all(tables: &KeyedTables, services: &Arc<Services>) {
+pub(crate) fn announce_all(tables: &KeyedTables, services: &Arc<NodeServices>) {
     let names: Vec<Arc<str>> = tables.0.lock().keys().cloned().collect();
     names.iter().for_each(|name| KeyedTable::open(tables, services, name).announce());
 }
 
 impl KeyedTable {
-    pub(crate) fn open(tables: &KeyedTables, services: &Arc<Services>, name: &str) -> Self {
+    pub(crate) fn open(tables: &KeyedTables, services: &Arc<NodeServices>, name: &str) -> Self {
         let name = Arc::<str>::from(name);
         let content = Arc::clone(tables.0.lock().entry(Arc::clone(&name)).or_default());
         Self { services: services.handle(services), name, content }

@@ -7,7 +7,7 @@
 //! ```
 //! If several records have the same key, the one with the highest position wins.
 
-use primer_core::row::{Reader, Writer};
+use primer_core::row::{RowReader, RowWriter};
 use primer_mesh::id::Stamp;
 
 /// Prefix byte of a keyed table's name in the store.
@@ -65,7 +65,7 @@ impl<'a> KeyedRow<'a> {
 
     /// Packs the row into the value of its in-memory entry.
     pub(super) fn pack(&self, place: Option<RecordLocation>) -> Vec<u8> {
-        let mut entry = Writer(Vec::with_capacity(self.len() + 16));
+        let mut entry = RowWriter(Vec::with_capacity(self.len() + 16));
         entry.0.push(self.flags() | if place.is_some() { HAS_PLACE } else { 0 });
         if let Some((position, sequence, len)) = place {
             entry.number(position).number(sequence).number(len.into());
@@ -75,7 +75,7 @@ impl<'a> KeyedRow<'a> {
 
     /// Decodes an entry whose value was produced by [`pack`](Self::pack).
     pub(super) fn unpack((key, packed): (&'a [u8], &'a [u8])) -> Option<(Self, Option<RecordLocation>)> {
-        let (&flags, mut rest) = packed.split_first().map(|(flags, rest)| (flags, Reader(rest)))?;
+        let (&flags, mut rest) = packed.split_first().map(|(flags, rest)| (flags, RowReader(rest)))?;
         let place = match flags & HAS_PLACE {
             0 => None,
             _ => Some((rest.number()?, rest.number()?, rest.number()?.try_into().ok()?)),

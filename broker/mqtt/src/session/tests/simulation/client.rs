@@ -13,7 +13,7 @@ use super::{
 use crate::{
     ReasonCode, Version,
     codec::{
-        AckKind, Decoded, Role, Rules, decode, encode, encode_ack,
+        AckKind, DecodeOptions, Decoded, EndpointRole, decode, encode, encode_ack,
         packet::{Connect, Packet, Publish, QoS},
         properties::{PropertiesBuf, Property},
     },
@@ -263,7 +263,8 @@ impl Client {
     pub(super) fn hear(&mut self, bytes: &[u8], plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         self.inbox.extend_from_slice(bytes);
         let inbox = std::mem::take(&mut self.inbox);
-        let rules = Rules { role: Role::Client, version: Some(self.version), max_packet_size: u32::MAX };
+        let rules =
+            DecodeOptions { role: EndpointRole::Client, version: Some(self.version), max_packet_size: u32::MAX };
         let mut rest = &inbox[..];
         loop {
             match decode(rest, &rules) {

@@ -9,7 +9,7 @@ use super::{
 use crate::{
     ReasonCode, Version,
     codec::{
-        Decoded, Role, Rules, decode,
+        DecodeOptions, Decoded, EndpointRole, decode,
         packet::{Packet, QoS},
     },
     session::tests::rig::{ServerPacket, said},
@@ -202,7 +202,8 @@ impl Ledger {
 
     /// Checks complete packets written by the server.
     pub(super) fn look_at(&mut self, mut bytes: &[u8]) {
-        let rules = Rules { role: Role::Client, version: Some(self.version), max_packet_size: u32::MAX };
+        let rules =
+            DecodeOptions { role: EndpointRole::Client, version: Some(self.version), max_packet_size: u32::MAX };
         while !bytes.is_empty() {
             let Ok(Decoded::Packet { len, .. }) = decode(bytes, &rules) else {
                 panic!("the server writes what no client can read: {bytes:02x?}")

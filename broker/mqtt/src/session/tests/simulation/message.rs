@@ -26,7 +26,7 @@ pub(super) struct Queued {
     pub(super) qos: QoS,
 }
 
-impl backlog::Item for Queued {
+impl backlog::BacklogItem for Queued {
     fn cost(&self) -> usize {
         1
     }

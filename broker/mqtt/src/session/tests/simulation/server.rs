@@ -2,7 +2,7 @@
 
 use primer_core::{
     backlog::{Backlog, BacklogBounds, OverflowPolicy},
-    commit::{CommitNotifier, Outcome, PendingAck, Refused},
+    commit::{CommitNotifier, CommitOutcome, PendingAck, Refused},
 };
 use primer_random::Random;
 
@@ -14,11 +14,11 @@ use super::{
 use crate::{
     ReasonCode,
     codec::{
-        Decoded, Role, Rules, decode,
+        DecodeOptions, Decoded, EndpointRole, decode,
         packet::{Connect, Packet, QoS},
     },
     session::{
-        ConnAckOptions, Delivery, PublishToken, Sent, Session, SessionStep, Terms, WriteOrder,
+        ConnAckOptions, ConnectionTerms, OutboundMessage, PublishToken, SendOutcome, Session, SessionStep, WriteOrder,
         tests::rig::{committed, delivery},
     },
 };
@@ -73,8 +73,8 @@ impl Server {
     /// Uses up packet identifiers, so that they wrap around during the run.
     fn exhaust_packet_ids(&mut self, plan: &Plan) {
         let connect = crate::session::tests::rig::connect(plan.version);
-        let terms = Terms::negotiate(&connect, &plan.options).unwrap();
-        let opening = committed(crate::session::Opening { session_present: false }, true);
+        let terms = ConnectionTerms::negotiate(&connect, &plan.options).unwrap();
+        let opening = committed(crate::session::OpenToken { session_present: false }, true);
         self.session.accept(opening, &terms, &plan.options, ConnAckOptions::default(), &mut self.fresh);
         for number in 1..65_520 {
             let id = crate::session::tests::rig::ack(number, ReasonCode::SUCCESS);
@@ -125,8 +125,8 @@ impl Server {
                 let number = item.number;
                 let payload = payload_of(item.number);
                 let topic = topic_of("down", item.number);
-                let delivery = Delivery { topic: &topic, payload: &payload, ..delivery(item.qos) };
-                if self.session.send_again(resend, &delivery, &mut self.fresh) == Sent::TooLarge {
+                let delivery = OutboundMessage { topic: &topic, payload: &payload, ..delivery(item.qos) };
+                if self.session.send_again(resend, &delivery, &mut self.fresh) == SendOutcome::TooLarge {
                     self.queue.ack(resend.position);
                     ledger.leave_out(number);
                 }
@@ -135,15 +135,15 @@ impl Server {
                 let number = item.number;
                 let payload = payload_of(item.number);
                 let topic = topic_of("down", item.number);
-                let delivery = Delivery { topic: &topic, payload: &payload, ..delivery(item.qos) };
+                let delivery = OutboundMessage { topic: &topic, payload: &payload, ..delivery(item.qos) };
                 let sent = match item.qos {
                     QoS::AtMostOnce => self.session.send_at_most_once(&delivery, &mut self.fresh),
                     _ => self.session.send(&delivery, position, WriteOrder::Immediate, &mut self.fresh),
                 };
-                if sent == Sent::TooLarge {
+                if sent == SendOutcome::TooLarge {
                     ledger.leave_out(number);
                 }
-                if sent == Sent::TooLarge || delivery.qos == QoS::AtMostOnce {
+                if sent == SendOutcome::TooLarge || delivery.qos == QoS::AtMostOnce {
                     self.queue.ack(position);
                 }
             }
@@ -158,7 +158,8 @@ impl Server {
         let mut rest = &inbox[..];
         loop {
             let version = (self.attached == Some(wire)).then_some(plan.version);
-            let rules = Rules { role: Role::Server, version, max_packet_size: plan.options.packet_bytes_max };
+            let rules =
+                DecodeOptions { role: EndpointRole::Server, version, max_packet_size: plan.options.packet_bytes_max };
             match decode(rest, &rules) {
                 Ok(Decoded::Incomplete { .. }) => break,
                 Ok(Decoded::Packet { packet: Packet::Connect(connect), len }) => {
@@ -216,11 +217,11 @@ impl Server {
         notifier.answer(ack, answer);
         ledger.decide(instance, !is_refused);
         let ends = match notifier.release() {
-            Some(Outcome::Committed(proof)) => {
+            Some(CommitOutcome::Committed(proof)) => {
                 self.session.acknowledge(proof, &mut self.fresh);
                 false
             }
-            Some(Outcome::Refused { token, .. }) => {
+            Some(CommitOutcome::Refused { token, .. }) => {
                 self.session.refuse(token, ReasonCode::QUOTA_EXCEEDED, "full", &mut self.fresh).is_err()
             }
             None => panic!("an answered acknowledgement is released"),
@@ -231,7 +232,7 @@ impl Server {
 
     fn accept(&mut self, connect: &Connect<'_>, wire: u32, plan: &Plan, ledger: &mut Ledger) {
         self.detach(ledger);
-        let terms = Terms::negotiate(connect, &plan.options).unwrap();
+        let terms = ConnectionTerms::negotiate(connect, &plan.options).unwrap();
         let session_present = self.has_session && !terms.clean_start;
         if !session_present {
             self.forget(ledger);
@@ -240,7 +241,7 @@ impl Server {
         self.has_session = true;
         self.session_expiry_s = terms.session_expiry_s;
         self.attached = Some(wire);
-        let opening = committed(crate::session::Opening { session_present }, true);
+        let opening = committed(crate::session::OpenToken { session_present }, true);
         self.session.accept(opening, &terms, &plan.options, ConnAckOptions::default(), &mut self.fresh);
     }
 

@@ -39,7 +39,7 @@ fn decode(bytes: &[u8], piece: usize) -> (Vec<u8>, Vec<Vec<u8>>, Option<StreamEn
     (data, pings, None)
 }
 
-fn fault(bytes: &[u8]) -> (&'static str, Close) {
+fn fault(bytes: &[u8]) -> (&'static str, CloseStatus) {
     let (data, _, end) = decode(bytes, bytes.len());
     assert!(data.is_empty(), "nothing of a wrong frame is handed on");
     let end = end.unwrap();
@@ -114,7 +114,7 @@ fn violations_report_reason_and_close_code() {
     for (bytes, says, code) in cases {
         let (why, answer) = fault(&bytes);
         assert!(why.contains(says), "{why}");
-        assert_eq!(answer, Close(Some(code)), "{why}");
+        assert_eq!(answer, CloseStatus(Some(code)), "{why}");
     }
 }
 
@@ -122,9 +122,9 @@ fn violations_report_reason_and_close_code() {
 fn close_frame_echoes_valid_status_code() {
     for code in [1000_u16, 1001, 1011, 3000, 4999] {
         let bytes = frame(0x88, &[&code.to_be_bytes()[..], b"bye"].concat());
-        assert_eq!(decode(&bytes, 1).2, Some(StreamEnd::closed(Close(Some(code)))));
+        assert_eq!(decode(&bytes, 1).2, Some(StreamEnd::closed(CloseStatus(Some(code)))));
     }
-    assert_eq!(decode(&frame(0x88, b""), 3).2, Some(StreamEnd::closed(Close(None))));
+    assert_eq!(decode(&frame(0x88, b""), 3).2, Some(StreamEnd::closed(CloseStatus(None))));
     for code in [0_u16, 999, 1004, 1005, 1006, 1015, 2999, 5000] {
         assert!(fault(&frame(0x88, &code.to_be_bytes())).0.contains("status code"), "{code}");
     }
@@ -153,7 +153,7 @@ fn server_frames_encode_correctly() {
     assert_eq!(*head(Opcode::Binary, 125), [0x82, 125]);
     assert_eq!(*head(Opcode::Binary, 126), [0x82, 126, 0, 126]);
     assert_eq!(*head(Opcode::Binary, 65_535), [0x82, 126, 0xff, 0xff]);
-    assert_eq!(Close::NORMAL.frame(), [0x88, 2, 3, 232]);
-    assert_eq!(Close(None).frame(), [0x88, 0]);
+    assert_eq!(CloseStatus::NORMAL.frame(), [0x88, 2, 3, 232]);
+    assert_eq!(CloseStatus(None).frame(), [0x88, 0]);
     assert_eq!(control(Opcode::Pong, b"x"), [0x8a, 1, b'x']);
 }

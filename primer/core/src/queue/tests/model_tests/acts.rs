@@ -138,11 +138,11 @@ impl Pair {
         self.take(Cause::Push);
         let terms = self.model.terms();
         match pushed {
-            Ok(Pushed::Duplicate(position, _)) => {
+            Ok(PushOutcome::Duplicate(position, _)) => {
                 assert_eq!(Some(position), known);
                 self.model.counts.duplicates += 1;
             }
-            Ok(Pushed::New(position, _)) => {
+            Ok(PushOutcome::New(position, _)) => {
                 assert_eq!(known, None, "it was known");
                 let mut states: Vec<(u64, State)> = Vec::new();
                 states.extend(self.model.crews.iter().map(|crew| (crew.serial, State::Ready(Attempts::default()))));
@@ -306,7 +306,12 @@ impl Pair {
     fn attach(&mut self, n: usize, credit: Credit) {
         let Some(crew) = self.model.crews.get(n) else { return };
         let id = self.queue.consumers().attach(crew.id, credit).unwrap();
-        self.model.workers.push(Worker { serial: crew.serial, group: crew.id, id, window: Window::new(credit) });
+        self.model.workers.push(Worker {
+            serial: crew.serial,
+            group: crew.id,
+            id,
+            window: DeliveryWindow::new(credit),
+        });
     }
 
     fn detach(&mut self, n: usize) {
@@ -472,11 +477,11 @@ impl Pair {
     }
 }
 
-fn terms() -> impl Strategy<Value = Terms> {
+fn terms() -> impl Strategy<Value = QueueTerms> {
     let overflow = prop_oneof![Just(Overflow::Reject), Just(Overflow::DropOldest), Just(Overflow::DeadLetter)];
     let retry_delay_ms = prop_oneof![Just(0_u64), 1_u64..30].prop_map(Some);
     (1_usize..16, 4_u64..40, overflow, 0_u32..4, retry_delay_ms, 0_u64..40).prop_map(
-        |(messages_max, bytes_max, overflow, deliveries_max, retry_delay_ms, dedupe_window_ms)| Terms {
+        |(messages_max, bytes_max, overflow, deliveries_max, retry_delay_ms, dedupe_window_ms)| QueueTerms {
             messages_max,
             bytes_max,
             overflow,

@@ -69,7 +69,7 @@ struct Open {
 pub(super) struct World {
     random: Random,
     now_ms: u64,
-    terms: Terms,
+    terms: QueueTerms,
     queue: Queue<Letter>,
     store: Store,
     crews: Vec<Crew>,
@@ -103,7 +103,7 @@ impl World {
     pub(super) fn new(seed: u64, is_traced: bool) -> Self {
         let mut random = Random::new(seed.wrapping_mul(0x2545_f491_4f6c_dd1d));
         let overflow = [Overflow::Reject, Overflow::DropOldest, Overflow::DeadLetter];
-        let terms = Terms {
+        let terms = QueueTerms {
             messages_max: 3 + random.below(20) as usize,
             bytes_max: 10 + random.below(60),
             overflow: random.pick(&overflow).unwrap(),
@@ -220,7 +220,7 @@ impl World {
         let id_bytes = id.map(|id| [id]);
         let id_bytes = id_bytes.as_ref().map(<[u8; 1]>::as_slice);
         match self.queue.push(self.now_ms, priority, due_ms, id_bytes, letter.clone()) {
-            Ok(Pushed::New(position, _)) => {
+            Ok(PushOutcome::New(position, _)) => {
                 note!(self, "{} published at {} of key {key:?}", letter.id, position.0);
                 let until_ms = self.now_ms + self.terms.dedupe_window_ms;
                 let id = id.filter(|_| self.terms.dedupe_window_ms > 0);
@@ -235,7 +235,7 @@ impl World {
                 let record = Record { letter, priority, due_ms };
                 self.store.log.push_back(Entry::Put(position.0, record, id.map(|id| (id, until_ms))));
             }
-            Ok(Pushed::Duplicate(position, _)) => note!(self, "{} is a duplicate of {}", letter.id, position.0),
+            Ok(PushOutcome::Duplicate(position, _)) => note!(self, "{} is a duplicate of {}", letter.id, position.0),
             Err(why) => note!(self, "{} is refused: {why:?}", letter.id),
         }
     }
@@ -363,12 +363,14 @@ impl World {
     fn handle_events(&mut self) {
         for event in one_by_one(self.queue.take_events()) {
             match event {
-                Event::AllDone { .. } | Event::AllGone { .. } => unreachable!("they are taken one by one"),
-                Event::Deliver { group, consumer, lease, position, attempts, item } => {
+                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => unreachable!("they are taken one by one"),
+                QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
                     self.deliver(Given { group, consumer, lease, position, attempts, id: item.id });
                 }
-                Event::Done { group, position, fate, .. } => self.end(Some(usize::from(group.0)), position.0, fate),
-                Event::Gone { group, position, fate, .. } => {
+                QueueEvent::Done { group, position, fate, .. } => {
+                    self.end(Some(usize::from(group.0)), position.0, fate);
+                }
+                QueueEvent::Gone { group, position, fate, .. } => {
                     let n = group.map(|group| usize::from(group.0));
                     self.end(n, position.0, fate);
                     for (of, open) in self.open.iter().enumerate() {

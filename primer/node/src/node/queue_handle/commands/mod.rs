@@ -13,10 +13,10 @@ use super::{QueueInfo, catalog::NOT_STORED};
 use crate::{
     clock::time_of,
     commands::{
-        CommandContext, CommandError, DefinitionKind, Router,
+        CommandContext, CommandError, CommandRouter, DefinitionKind,
         page::{MESSAGES_DEFAULT, PAGE_MAX, PageBuilder, within},
     },
-    node::{Node, queue::Queue},
+    node::{Node, queue_handle::Queue},
     queue::{Browse, Page, QueueError, definitions},
 };
 
@@ -29,7 +29,7 @@ const LIST_DEFAULT: usize = 100;
 /// Maximum payload bytes per message in a response. Consumers receive the full payload.
 const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 
-type Outcome<T> = Result<T, CommandError>;
+type QueueCommandResult<T> = Result<T, CommandError>;
 
 impl From<QueueError> for CommandError {
     fn from(error: QueueError) -> Self {
@@ -43,8 +43,8 @@ impl From<QueueError> for CommandError {
     }
 }
 
-pub(crate) fn router(node: Node) -> Router<Node> {
-    Router::new(move || Some(node.clone()))
+pub(crate) fn router(node: Node) -> CommandRouter<Node> {
+    CommandRouter::new(move || Some(node.clone()))
         .with_request_bytes_max(REQUEST_BYTES_MAX)
         .on_with_context(list)
         .on(get)
@@ -60,7 +60,7 @@ pub(crate) fn router(node: Node) -> Router<Node> {
         .on(totals)
 }
 
-async fn list(node: Node, request: ListQueues, context: CommandContext) -> Outcome<QueueList> {
+async fn list(node: Node, request: ListQueues, context: CommandContext) -> QueueCommandResult<QueueList> {
     let limit = within("limit", request.limit, LIST_DEFAULT, 1..=PAGE_MAX)?;
     let queues = node.queues(request.after.as_deref(), limit);
     catch_up(&queues).await;
@@ -76,14 +76,14 @@ async fn list(node: Node, request: ListQueues, context: CommandContext) -> Outco
     Ok(QueueList { queues: page.items, next, missing })
 }
 
-async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> Outcome<QueueDetails> {
+async fn get(node: Node, GetQueue { name, node: only }: GetQueue) -> QueueCommandResult<QueueDetails> {
     catch_up(registered(&node, &name).as_slice()).await;
     let mut details = QueueDetails::of(&existing(&node, &name)?).await;
     details.missing = gather_counts(&node, vec![&mut details.summary], only.as_deref()).await?;
     Ok(details)
 }
 
-async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Outcome<QueueDetails> {
+async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> QueueCommandResult<QueueDetails> {
     let definition = definition.unwrap_or_default().apply(&node.backend().default_definition_for(&name))?;
     if node.find_queue(&name).is_some_and(|queue| *queue.definition() != definition) {
         check_unmanaged(&node, &name)?;
@@ -93,7 +93,7 @@ async fn create(node: Node, CreateQueue { name, definition }: CreateQueue) -> Ou
     Ok(details)
 }
 
-async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Outcome<QueueDetails> {
+async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> QueueCommandResult<QueueDetails> {
     if definition.0.is_empty() {
         return Err("`definition` must contain at least one setting".into());
     }
@@ -105,7 +105,7 @@ async fn update(node: Node, UpdateQueue { name, definition }: UpdateQueue) -> Ou
     Ok(QueueDetails::of(&queue).await)
 }
 
-async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<RemovedMessages> {
+async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> QueueCommandResult<RemovedMessages> {
     catch_up(registered(&node, &name).as_slice()).await;
     existing(&node, &name)?;
     check_unmanaged(&node, &name)?;
@@ -114,25 +114,25 @@ async fn delete(node: Node, DeleteQueue { name }: DeleteQueue) -> Outcome<Remove
     Ok(RemovedMessages { name, messages })
 }
 
-async fn purge(node: Node, PurgeQueue { name }: PurgeQueue) -> Outcome<RemovedMessages> {
+async fn purge(node: Node, PurgeQueue { name }: PurgeQueue) -> QueueCommandResult<RemovedMessages> {
     let messages = existing(&node, &name)?.purge().await? as u64;
     settle(&node, &name).await?;
     Ok(RemovedMessages { name, messages })
 }
 
-async fn pause(node: Node, PauseQueue { name }: PauseQueue) -> Outcome<QueuePause> {
+async fn pause(node: Node, PauseQueue { name }: PauseQueue) -> QueueCommandResult<QueuePause> {
     existing(&node, &name)?.pause();
     settle(&node, &name).await?;
     Ok(QueuePause { name, is_paused: true })
 }
 
-async fn resume(node: Node, ResumeQueue { name }: ResumeQueue) -> Outcome<QueuePause> {
+async fn resume(node: Node, ResumeQueue { name }: ResumeQueue) -> QueueCommandResult<QueuePause> {
     existing(&node, &name)?.resume();
     settle(&node, &name).await?;
     Ok(QueuePause { name, is_paused: false })
 }
 
-async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages) -> Outcome<MovedMessages> {
+async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages) -> QueueCommandResult<MovedMessages> {
     let max = within("max", max, usize::MAX, 1..=usize::MAX)?;
     let source = existing(&node, &from)?;
     let target = resolve_move_target(&node, &from, to.as_deref())?;
@@ -142,7 +142,7 @@ async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages)
 }
 
 /// Returns `None` if dead letters should be returned to their original queues.
-fn resolve_move_target(node: &Node, from: &str, to: Option<&str>) -> Outcome<Option<Queue>> {
+fn resolve_move_target(node: &Node, from: &str, to: Option<&str>) -> QueueCommandResult<Option<Queue>> {
     match to {
         None if from.starts_with(name::DEAD_OF_LOG) => Err(CommandError::invalid(
             "`to` is required: returning records to their log would redeliver them to all groups",
@@ -156,7 +156,7 @@ fn resolve_move_target(node: &Node, from: &str, to: Option<&str>) -> Outcome<Opt
     }
 }
 
-async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Outcome<BrowsedMessages> {
+async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> QueueCommandResult<BrowsedMessages> {
     if let Some(filter) = &request.topic {
         check_filter(filter).map_err(|why| format!("invalid `topic` filter {filter:?}: {why}"))?;
     }
@@ -183,7 +183,10 @@ async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Ou
     Ok(BrowsedMessages { name: request.name, messages: page.items, next, unreadable, is_partial })
 }
 
-async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> Outcome<RemovedGroup> {
+async fn remove_group(
+    node: Node,
+    RemoveQueueGroup { name, group }: RemoveQueueGroup,
+) -> QueueCommandResult<RemovedGroup> {
     let queue = existing(&node, &name)?;
     if !queue.info().groups.iter().any(|known| known.name == group) {
         return Err(CommandError::not_found(format!("group {group:?} not found in queue {name:?}")));
@@ -193,7 +196,7 @@ async fn remove_group(node: Node, RemoveGroup { name, group }: RemoveGroup) -> O
     Ok(RemovedGroup { name, group })
 }
 
-async fn totals(node: Node, request: GetTotals) -> Outcome<QueueTotals> {
+async fn totals(node: Node, request: GetTotals) -> QueueCommandResult<QueueTotals> {
     let (counts, missing) = counts::total(&node, request.node.as_deref()).await?;
     let mut totals =
         QueueTotals { counts, missing, uptime_ms: node.parts.services.clock.now_ms(), ..QueueTotals::default() };
@@ -211,12 +214,12 @@ async fn visit_all(node: &Node, mut visit: impl FnMut(&QueueInfo)) {
     }
 }
 
-fn check_unmanaged(node: &Node, name: &str) -> Outcome<()> {
+fn check_unmanaged(node: &Node, name: &str) -> QueueCommandResult<()> {
     node.backend().definition_files().check_unmanaged(&DefinitionKind::Queue.key(name))
 }
 
 /// Rejects an update that would silently detach a queue from a pattern in a file.
-fn check_pattern_unmanaged(node: &Node, queue: &Queue) -> Outcome<()> {
+fn check_pattern_unmanaged(node: &Node, queue: &Queue) -> QueueCommandResult<()> {
     let patterns = node.parts.queues.registry.patterns();
     let pattern = patterns.closest(queue.name()).filter(|_| !queue.shared_queue.state.lock().is_own);
     let Some(pattern) = pattern.map(|pattern| DefinitionKind::Queue.key(pattern)) else { return Ok(()) };
@@ -226,7 +229,7 @@ fn check_pattern_unmanaged(node: &Node, queue: &Queue) -> Outcome<()> {
         .with_hint(format!("edit that table or add [{key}] to the file, then run `primer reload`")))
 }
 
-fn existing(node: &Node, name: &str) -> Outcome<Queue> {
+fn existing(node: &Node, name: &str) -> QueueCommandResult<Queue> {
     node.find_queue(name).ok_or_else(|| QueueError::Unknown(name.to_owned()).into())
 }
 
@@ -249,13 +252,13 @@ async fn catch_up(queues: &[Queue]) {
 }
 
 /// Like [`settle`], but for a queue that was created, redefined or deleted.
-async fn sync_definition_change(node: &Node, name: &str) -> Outcome<()> {
+async fn sync_definition_change(node: &Node, name: &str) -> QueueCommandResult<()> {
     definitions::persist_in_memory_definition(&node.parts.queues, name).context(NOT_STORED)?;
     settle(node, name).await
 }
 
 /// Waits until a change to a queue has reached the other nodes and the disk.
-async fn settle(node: &Node, name: &str) -> Outcome<()> {
+async fn settle(node: &Node, name: &str) -> QueueCommandResult<()> {
     if let Some(known) = registered(node, name).and_then(|queue| queue.backend().known_everywhere()) {
         // Offline nodes learn of the change when they return.
         let _ = known.wait().await;

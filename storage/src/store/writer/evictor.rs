@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Instant};
 
 use super::{
     selection::{Recount, SparedMessages, VictimSelection},
-    stream::Stream,
+    stream::WriteStream,
 };
 use crate::{
     files::run::MetaReader,
@@ -48,12 +48,12 @@ impl Evictor {
     }
 
     /// Returns true if eviction cannot be expected to free space.
-    pub(super) fn is_exhausted(&self, stream: &Stream) -> bool {
+    pub(super) fn is_exhausted(&self, stream: &WriteStream) -> bool {
         matches!(self.phase, EvictionPhase::Exhausted { .. }) || !stream.shared.options.load().evicts
     }
 
     /// Returns true if [`step`](Self::step) can make progress.
-    pub(super) fn has_work(&self, stream: &Stream) -> bool {
+    pub(super) fn has_work(&self, stream: &WriteStream) -> bool {
         match self.phase {
             EvictionPhase::Idle | EvictionPhase::Exhausted { .. } => false,
             EvictionPhase::Selecting(_) => true,
@@ -68,7 +68,7 @@ impl Evictor {
     }
 
     /// Starts an eviction and returns true, unless one is already running or the last one just failed.
-    pub(super) fn start(&mut self, stream: &Stream) -> bool {
+    pub(super) fn start(&mut self, stream: &WriteStream) -> bool {
         let is_due = match self.phase {
             EvictionPhase::Idle => true,
             EvictionPhase::Exhausted { until, active_number } => {
@@ -87,7 +87,7 @@ impl Evictor {
     }
 
     /// Performs one step of an eviction that [has work](Self::has_work). Returns true when the eviction has finished.
-    pub(super) fn step(&mut self, stream: &mut Stream) -> bool {
+    pub(super) fn step(&mut self, stream: &mut WriteStream) -> bool {
         let answer = std::mem::take(&mut *stream.shared.eviction.lock());
         match (std::mem::replace(&mut self.phase, EvictionPhase::Idle), answer) {
             (EvictionPhase::Selecting(mut selection), _) => {
@@ -118,12 +118,12 @@ impl Evictor {
     }
 }
 
-fn request(stream: &Stream, request: EvictionRequest) {
+fn request(stream: &WriteStream, request: EvictionRequest) {
     *stream.shared.eviction.lock() = EvictionExchange::Request(request);
     stream.shared.call();
 }
 
-fn sealed_positions(stream: &Stream) -> u64 {
+fn sealed_positions(stream: &WriteStream) -> u64 {
     let sealed = stream.ledger.segments().filter(|number| *number != stream.active_number);
     sealed.map(|number| stream.ledger.held_in(number)).sum()
 }

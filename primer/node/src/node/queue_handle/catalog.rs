@@ -10,7 +10,7 @@ use crate::{
         parse_definition,
     },
     definition::Definition,
-    node::{Node, queue::Queue},
+    node::{Node, queue_handle::Queue},
     queue::{
         QueueError, definitions,
         registry::{QUEUES_MAX, check_definition},

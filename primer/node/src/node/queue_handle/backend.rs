@@ -18,7 +18,7 @@ use crate::{
         state::QueueState,
     },
     store::Ticket,
-    store::content::Destination,
+    store::content::SoleDestination,
 };
 
 /// The queue interface used by frontends. Returned by [`Queue::backend`].
@@ -203,7 +203,7 @@ impl QueueBackend<'_> {
                 state.deferred.get_or_insert_default().add(one);
                 awaited.map_or(OfferOutcome::Accepted(accepted), OfferOutcome::Deferred)
             }
-            (Some(Destination { queue, position, note, .. }), None) => {
+            (Some(SoleDestination { queue, position, note, .. }), None) => {
                 OfferOutcome::ToStore { queue, position, note, at_once: is_at_once.then_some(accepted) }
             }
             (None, _) if is_duplicate => OfferOutcome::Duplicate { at_once: state.kept.is_none().then_some(accepted) },

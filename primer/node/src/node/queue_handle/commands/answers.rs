@@ -9,7 +9,7 @@ use crate::{
     clock::{Clock, unix_ms_of},
     cluster::NodeId,
     definition::Definition,
-    node::queue::{Queue, QueueInfo},
+    node::queue_handle::{Queue, QueueInfo},
     queue::{BrowseFrom, GroupInfo, Moved, Seen},
 };
 use primer_core::queue::{Counts, DeliveryState, Mode, Order, name};

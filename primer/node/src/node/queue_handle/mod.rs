@@ -15,14 +15,14 @@ use std::{
 
 use primer_core::{
     limits::PEEK_MAX,
-    queue::{Counts, DeliveryState, GroupOptions, Left, PeekedMessage, Position, name},
+    queue::{Counts, DeliveryState, GroupOptions, PeekedMessage, Position, RemovedItem, name},
     shares::TenantId,
 };
 use primer_mesh::{
     limits::WINDOW_BYTES_MAX,
     queue::{
-        query::{Cursor, MoveQuery, Operation, Query, Reply, SeenMessage},
-        replicated::{Route, stats::count},
+        query::{MoveQuery, PageCursor, QueryOperation, QueryReply, QueueQuery, SeenMessage},
+        replicated::{QueryRoute, stats::count},
     },
 };
 use prost::Message as _;
@@ -40,7 +40,7 @@ use crate::{
     limits::QUERY_TIMEOUT,
     message::{
         Message,
-        item::{PushOptions, Shared},
+        item::{PushOptions, SharedItem},
     },
     queue::{
         Consumer, DEFAULT_GROUP, Envelope, Group, GroupInfo, Moved, Pusher, QueueError,
@@ -423,35 +423,39 @@ impl Queue {
 impl Queue {
     /// Returns a page of the leader's messages.
     pub(crate) async fn browse_at_leader(&self, browse: &Browse) -> LeaderOutcome<Page> {
-        self.ask_leader(Operation::Browse(browse.into())).await.map(|Reply { messages, next, unreadable, .. }| {
-            let now_ms = self.node.parts.services.clock.now_ms();
-            let messages = messages.iter().filter_map(|message| decode_seen(now_ms, message)).collect();
-            Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
-        })
+        self.ask_leader(QueryOperation::Browse(browse.into())).await.map(
+            |QueryReply { messages, next, unreadable, .. }| {
+                let now_ms = self.node.parts.services.clock.now_ms();
+                let messages = messages.iter().filter_map(|message| decode_seen(now_ms, message)).collect();
+                Page { messages, next: next.map(BrowseFrom::from), unreadable: count(unreadable), is_partial: false }
+            },
+        )
     }
 
     /// Asks the leader to purge the queue.
     pub(crate) async fn purge_at_leader(&self) -> LeaderOutcome<usize> {
-        self.ask_leader(Operation::Purge(())).await.map(|reply| count(reply.removed))
+        self.ask_leader(QueryOperation::Purge(())).await.map(|reply| count(reply.removed))
     }
 
     /// Asks the leader to move messages.
     pub(crate) async fn move_at_leader(&self, target: Option<&Self>, messages_max: usize) -> LeaderOutcome<Moved> {
         let target = target.map(|target| target.name().to_owned());
-        self.ask_leader(Operation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(|reply| {
-            let Reply { removed, refused, unreadable, orphaned, .. } = reply;
-            Moved {
-                moved: count(removed),
-                refused: count(refused),
-                unreadable: count(unreadable),
-                orphaned: count(orphaned),
-            }
-        })
+        self.ask_leader(QueryOperation::Move(MoveQuery { target, messages_max: messages_max as u64 })).await.map(
+            |reply| {
+                let QueryReply { removed, refused, unreadable, orphaned, .. } = reply;
+                Moved {
+                    moved: count(removed),
+                    refused: count(refused),
+                    unreadable: count(unreadable),
+                    orphaned: count(orphaned),
+                }
+            },
+        )
     }
 
     /// Sends an operation to the leader. If it is unresponsive and this node doesn't have all messages, waits for the
     /// next leader.
-    async fn ask_leader(&self, operation: Operation) -> LeaderOutcome<Reply> {
+    async fn ask_leader(&self, operation: QueryOperation) -> LeaderOutcome<QueryReply> {
         let queues = &self.node.parts.queues;
         let deadline = Instant::now() + QUERY_TIMEOUT;
         while Instant::now() < deadline {
@@ -466,9 +470,9 @@ impl Queue {
                 .as_ref()
                 .map(|replicated| replicated.route(&cluster.membership()));
             let (leader, has_all) = match route {
-                None | Some(Route::Here) => return LeaderOutcome::Here,
-                Some(Route::OutOfReach) => return LeaderOutcome::Unanswered,
-                Some(Route::Leader { node, has_all }) => (node, has_all),
+                None | Some(QueryRoute::Here) => return LeaderOutcome::Here,
+                Some(QueryRoute::OutOfReach) => return LeaderOutcome::Unanswered,
+                Some(QueryRoute::Leader { node, has_all }) => (node, has_all),
             };
             match self.ask(cluster, leader, operation.clone(), deadline).await {
                 Some(outcome) => return outcome,
@@ -484,16 +488,16 @@ impl Queue {
         &self,
         cluster: &Cluster,
         to: NodeId,
-        operation: Operation,
+        operation: QueryOperation,
         end: Instant,
-    ) -> Option<LeaderOutcome<Reply>> {
-        let is_move = matches!(operation, Operation::Move(_));
-        let is_browse = matches!(operation, Operation::Browse(_));
-        let query = Query { queue: self.name().to_owned(), operation: Some(operation) };
+    ) -> Option<LeaderOutcome<QueryReply>> {
+        let is_move = matches!(operation, QueryOperation::Move(_));
+        let is_browse = matches!(operation, QueryOperation::Browse(_));
+        let query = QueueQuery { queue: self.name().to_owned(), operation: Some(operation) };
         let call = cluster.call_bytes(to, CALL, query.encode_to_vec());
         let reply = if is_move { call.await } else { timeout_at(end, call).await.unwrap_or(Err(NoReply::Unanswered)) };
         match reply {
-            Ok(body) => Some(Reply::decode(body).map_or(LeaderOutcome::Unanswered, LeaderOutcome::Answered)),
+            Ok(body) => Some(QueryReply::decode(body).map_or(LeaderOutcome::Unanswered, LeaderOutcome::Answered)),
             Err(NoReply::Unsent) => None,
             // Repeating a move would duplicate messages, and repeating a purge would remove those that have arrived
             // since.
@@ -502,11 +506,11 @@ impl Queue {
         }
     }
 
-    async fn carry_out(&self, operation: Operation) -> Reply {
+    async fn carry_out(&self, operation: QueryOperation) -> QueryReply {
         let moved = match operation {
-            Operation::Browse(query) => return self.reply_with_page(&query.into()).await,
-            Operation::Purge(()) => Moved { moved: self.purge_locally(), ..Moved::default() },
-            Operation::Move(MoveQuery { target, messages_max }) => {
+            QueryOperation::Browse(query) => return self.reply_with_page(&query.into()).await,
+            QueryOperation::Purge(()) => Moved { moved: self.purge_locally(), ..Moved::default() },
+            QueryOperation::Move(MoveQuery { target, messages_max }) => {
                 let find = |name: String| self.node.find_queue(&name).map_or_else(|| self.node.queue(&name), Ok);
                 match target.map(find).transpose() {
                     Ok(target) => self.move_here(target.as_ref(), count(messages_max)).await,
@@ -519,19 +523,20 @@ impl Queue {
             let _ = known.wait().await;
         }
         let Moved { moved, refused, unreadable, orphaned } = moved;
-        Reply {
+        QueryReply {
             removed: moved as u64,
             refused: refused as u64,
             unreadable: unreadable as u64,
             orphaned: orphaned as u64,
-            ..Reply::default()
+            ..QueryReply::default()
         }
     }
 
     /// Returns a page, truncated so that it doesn't monopolize the link.
-    async fn reply_with_page(&self, browse: &Browse) -> Reply {
+    async fn reply_with_page(&self, browse: &Browse) -> QueryReply {
         let Page { messages, next, unreadable, .. } = self.browse_locally(browse).await;
-        let mut reply = Reply { unreadable: unreadable as u64, next: next.map(Cursor::from), ..Reply::default() };
+        let mut reply =
+            QueryReply { unreadable: unreadable as u64, next: next.map(PageCursor::from), ..QueryReply::default() };
         let mut bytes = 0;
         for seen in messages {
             if bytes > WINDOW_BYTES_MAX {
@@ -738,8 +743,8 @@ impl Queue {
             let queue = kept.id;
             let position = position.0;
             let at = match &left {
-                Left::Item(item) => item.0.at.clone(),
-                Left::Stub(_) => Location::Nowhere,
+                RemovedItem::Item(item) => item.0.at.clone(),
+                RemovedItem::Stub(_) => Location::Nowhere,
             };
             draft.when_durable(Move::Gone { queue, position, at });
             state.hold_floor(Position(position));
@@ -821,10 +826,10 @@ impl Queue {
 }
 
 /// Returns how many of the leading messages fit in one disk read. At least one always does.
-fn read_batch_len(peeked: &[PeekedMessage<Shared>]) -> usize {
+fn read_batch_len(peeked: &[PeekedMessage<SharedItem>]) -> usize {
     let mut bytes = 0;
-    let fills_page = |one: &PeekedMessage<Shared>| {
-        if let Left::Stub(stub) = &one.left {
+    let fills_page = |one: &PeekedMessage<SharedItem>| {
+        if let RemovedItem::Stub(stub) = &one.left {
             bytes += stub.len as usize;
         }
         bytes >= PAGE_BYTES_MAX
@@ -836,7 +841,7 @@ fn encode_seen(queues: &Queues, Seen { envelope, state }: &Seen) -> SeenMessage 
     let now_ms = queues.services.clock.now_ms();
     SeenMessage {
         position: envelope.position().0,
-        message: copies::Encoder::default().encode(queues, now_ms, envelope.item(), None),
+        message: copies::CopyEncoder::default().encode(queues, now_ms, envelope.item(), None),
         is_leased: *state == DeliveryState::Leased,
         wait_ms: if let DeliveryState::Waiting(due_ms) = state { Some(due_ms.saturating_sub(now_ms)) } else { None },
     }

@@ -8,10 +8,10 @@ use std::{collections::BTreeMap, sync::Arc};
 use primer_core::queue::Counts;
 use serde::{Deserialize, Serialize};
 
-use super::{Outcome, QueueSummary, answers::counts_by_outcome, visit_all};
+use super::{QueueCommandResult, QueueSummary, answers::counts_by_outcome, visit_all};
 use crate::{
     cluster::{Call, Replies},
-    node::{Node, parts::NodeParts, queue::QueueInfo},
+    node::{Node, parts::NodeParts, queue_handle::QueueInfo},
 };
 
 type CountsByOutcome = BTreeMap<String, u64>;
@@ -72,7 +72,7 @@ pub async fn gather_counts(
     node: &Node,
     mut queues: Vec<&mut QueueSummary>,
     only: Option<&str>,
-) -> Outcome<Vec<String>> {
+) -> QueueCommandResult<Vec<String>> {
     queues.retain(|queue| only.is_some() || queue.leader.is_some());
     let names = queues.iter().map(|queue| queue.name.clone()).collect();
     let replies = ask(node, Some(names), only).await?;
@@ -85,12 +85,16 @@ pub async fn gather_counts(
 }
 
 /// Returns the totals over all queues, and the nodes that did not respond.
-pub(super) async fn total(node: &Node, only: Option<&str>) -> Outcome<(CountsByOutcome, Vec<String>)> {
+pub(super) async fn total(node: &Node, only: Option<&str>) -> QueueCommandResult<(CountsByOutcome, Vec<String>)> {
     let replies = ask(node, None, only).await?;
     Ok((sum(&replies, 0), replies.missing))
 }
 
-async fn ask(node: &Node, names: Option<Vec<String>>, only: Option<&str>) -> Outcome<Replies<Vec<CountsByOutcome>>> {
+async fn ask(
+    node: &Node,
+    names: Option<Vec<String>>,
+    only: Option<&str>,
+) -> QueueCommandResult<Replies<Vec<CountsByOutcome>>> {
     let call = QueueCountsCall { names, with_copies: only.is_some() };
     node.backend().gather(call, &node.parts, only).await
 }

@@ -7,7 +7,7 @@ use primer_core::queue::Position;
 use primer_mesh::{
     log::wire::Bytes,
     queue::{
-        query::{BrowseQuery, Cursor, Query, Reply},
+        query::{BrowseQuery, PageCursor, QueryReply, QueueQuery},
         replicated::stats::count,
     },
 };
@@ -28,10 +28,10 @@ pub(crate) fn serve(node: &Node) {
 }
 
 async fn reply_to(node: Node, body: Bytes) -> Option<Vec<u8>> {
-    let query = Query::decode(body).ok()?;
+    let query = QueueQuery::decode(body).ok()?;
     let reply = match node.find_queue(&query.queue) {
         Some(queue) => queue.carry_out(query.operation?).await,
-        None => Reply::default(),
+        None => QueryReply::default(),
     };
     Some(reply.encode_to_vec())
 }
@@ -67,7 +67,7 @@ impl From<BrowseQuery> for Browse {
 }
 
 #[doc(hidden)]
-impl From<BrowseFrom> for Cursor {
+impl From<BrowseFrom> for PageCursor {
     fn from(from: BrowseFrom) -> Self {
         match from {
             BrowseFrom::Oldest => Self { position: 0, is_backward: false },
@@ -79,8 +79,8 @@ impl From<BrowseFrom> for Cursor {
 }
 
 #[doc(hidden)]
-impl From<Cursor> for BrowseFrom {
-    fn from(Cursor { position, is_backward }: Cursor) -> Self {
+impl From<PageCursor> for BrowseFrom {
+    fn from(PageCursor { position, is_backward }: PageCursor) -> Self {
         if is_backward { Self::Before(Position(position)) } else { Self::Position(Position(position)) }
     }
 }

@@ -22,7 +22,7 @@ crate::commands! {
     Changes "resumeQueue": ResumeQueue => QueuePause;
     Changes "moveMessages": MoveMessages => MovedMessages;
     Reads "browse": BrowseQueue => BrowsedMessages;
-    Changes "removeGroup": RemoveGroup => RemovedGroup;
+    Changes "removeGroup": RemoveQueueGroup => RemovedGroup;
     Reads "stats": GetTotals => QueueTotals;
 }
 
@@ -148,7 +148,7 @@ pub struct HeaderFilter {
 /// Removes a consumer group and its progress.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RemoveGroup {
+pub struct RemoveQueueGroup {
     /// Name of the queue.
     pub name: String,
     /// Name of the group.

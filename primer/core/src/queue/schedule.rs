@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
-use super::verdict::Attempts;
+use super::attempts::Attempts;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Waiting {
+pub(super) struct DelayedMessage {
     /// Previous deliveries; none for a scheduled message.
     pub(super) attempts: Attempts,
     /// The message's key, if it is known and the group is key-ordered. A message holds its key during a retry delay.
@@ -18,7 +18,7 @@ pub(super) struct Waiting {
 /// Delayed messages, ordered by due time.
 #[derive(Debug, Default)]
 pub(super) struct Delays {
-    by_time: BTreeMap<(u64, u64), Waiting>,
+    by_time: BTreeMap<(u64, u64), DelayedMessage>,
     /// Due time by position, for finding messages that are removed from the queue.
     until_ms: HashMap<u64, u64, FixedState>,
 }
@@ -36,14 +36,14 @@ impl Delays {
         self.until_ms.contains_key(&position)
     }
 
-    pub(super) fn insert(&mut self, until_ms: u64, position: u64, waiting: Waiting) {
+    pub(super) fn insert(&mut self, until_ms: u64, position: u64, waiting: DelayedMessage) {
         self.remove(position);
         self.by_time.insert((until_ms, position), waiting);
         self.until_ms.insert(position, until_ms);
         assert_eq!(self.by_time.len(), self.until_ms.len(), "each delayed message has one end of its delay");
     }
 
-    pub(super) fn remove(&mut self, position: u64) -> Option<Waiting> {
+    pub(super) fn remove(&mut self, position: u64) -> Option<DelayedMessage> {
         if self.until_ms.is_empty() {
             return None;
         }
@@ -52,7 +52,7 @@ impl Delays {
     }
 
     /// Removes and returns the next message whose delay has elapsed.
-    pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(u64, Waiting)> {
+    pub(super) fn pop_due(&mut self, now_ms: u64) -> Option<(u64, DelayedMessage)> {
         let first = self.by_time.first_entry().filter(|first| first.key().0 <= now_ms)?;
         let ((_, position), waiting) = first.remove_entry();
         self.until_ms.remove(&position);
