@@ -567,7 +567,7 @@ impl Frontend for MqttFrontend {
 
     fn apply_session_rows(&self, keys: &[Box<str>]) {
         if let Some(hub) = self.0.upgrade() {
-            reconcile::changed(&hub, keys);
+            reconcile::apply_changed_rows(&hub, keys);
         }
     }
 

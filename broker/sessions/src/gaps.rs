@@ -135,7 +135,7 @@ impl Gaps {
     }
 
     /// Returns true if any of the messages is known to exist.
-    pub(super) fn is_any_elsewhere(&self, missing: &MessageIdSet) -> bool {
+    pub(super) fn contains_known_message(&self, missing: &MessageIdSet) -> bool {
         !self.elsewhere.intersection(missing).is_empty()
     }
 

@@ -55,7 +55,7 @@ pub use self::{
     report::{ReplicaReport, ReportPurpose},
     send_order::in_sending_order,
     sending_view::SendingView,
-    storage_view::SessionStorageView,
+    storage_view::ReplicaStorageView,
 };
 use crate::limits::{DONE_RUNS_MAX, OFFER_PAUSE_MS, RUNS_PER_WRITER_MAX};
 
@@ -592,7 +592,7 @@ impl SessionReplica {
             }
         }
         // Answers take a long time on a slow link, and a message that is known to exist is worth waiting for.
-        let is_patient = self.gaps.is_any_elsewhere(&catch_up.gaps().without(&self.seen));
+        let is_patient = self.gaps.contains_known_message(&catch_up.gaps().without(&self.seen));
         match catch_up.step(now_ms, view, &self.order.without_spares(&self.seen), self.rounds, is_patient) {
             CatchUpStep::Wait => {}
             CatchUpStep::Ask(purpose) => self.replies.extend(view.others().map(|node| (node, purpose))),
@@ -761,8 +761,8 @@ impl SessionReplica {
     }
 
     /// Collects and restores the state that the host persists.
-    pub const fn storage(&mut self) -> SessionStorageView<'_> {
-        SessionStorageView { replica: self }
+    pub const fn storage(&mut self) -> ReplicaStorageView<'_> {
+        ReplicaStorageView { replica: self }
     }
 
     /// Looks up messages and the progress of replication.

@@ -6,11 +6,11 @@ use crate::{SessionReplica, limits::RUNS_PER_WRITER_MAX};
 
 /// Collects the changes to persist, and restores them after a restart. Returned by [`SessionReplica::storage`].
 #[derive(Debug)]
-pub struct SessionStorageView<'r> {
+pub struct ReplicaStorageView<'r> {
     pub(super) replica: &'r mut SessionReplica,
 }
 
-impl<'r> SessionStorageView<'r> {
+impl<'r> ReplicaStorageView<'r> {
     /// Returns the done messages of each writer that has changed since the last call, for the host to persist. After a
     /// restart, the host passes their union to [`SessionReplica::new`].
     pub fn take_unstored_done(self) -> Vec<(u64, MessageIdSet)> {

@@ -51,13 +51,13 @@ pub(crate) async fn run(
             is_pipelined = !is_pipelined;
             consumer.set_pipelined(is_pipelined);
         }
-        watch.look(&shared, &instance, &consumer).await;
+        watch.check_if_due(&shared, &instance, &consumer).await;
         if backlog.is_empty() {
             backlog = tokio::select! {
                 biased;
                 _ = stop.wait_for(|is_stopped| *is_stopped) => break,
                 batch = consumer.next_batch(BATCH_MAX) => batch,
-                () = watch.is_due(&shared, &instance) => continue,
+                () = watch.wait_until_due(&shared, &instance) => continue,
             };
             if backlog.is_empty() {
                 break;

@@ -1,5 +1,9 @@
 //! Runs silence rules and timers. A check runs when the next topic or tick is due. Checks run on the same task that
 //! processes the rule's messages, so a message cannot race with its topic's silence or with a tick.
+//!
+//! Silence is measured in the rule's *running time*, a millisecond clock that is saved with the rule's state. It
+//! resumes from the saved value after a restart or failover, so downtime does not count as silence. Ticks use Unix
+//! time.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -24,14 +28,14 @@ use crate::{
 };
 
 /// Maximum time between checks. A check also records the rule's running time.
-const LOOK_MAX: Duration = Duration::from_secs(60);
+const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// Delay before retrying a failed call for a silent topic. The rule may have been fixed by then.
 const RETRY: Duration = Duration::from_secs(60);
 
 /// Minimum interval between saves of the running time, since each is a write. A restart extends a silence by up to this
 /// long, or by an eighth of its length if that is longer.
-const NOTE_MIN: Duration = Duration::from_secs(60);
+const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 
 /// Interval between checks for a rule that has neither a silence nor a timer.
 const IDLE: Duration = Duration::from_secs(3600);
@@ -46,75 +50,91 @@ const FAILOVER_MS: u64 = 10_000;
 /// Schedules the checks for silent topics.
 #[derive(Debug)]
 pub(crate) struct CheckSchedule {
-    look_at: Instant,
-    /// The number of messages to process before the check, and the running time at which the check became due. Those
-    /// messages were already queued by then, so their topics are not silent.
-    first: Option<(usize, u64)>,
+    check_at: Instant,
+    /// The check that is due but waiting for earlier messages. `None` if no check is due, or if the messages must be
+    /// recounted.
+    pending: Option<PendingCheck>,
     /// The other nodes' reachability as of a silence rule's last check.
     nodes: Reachability,
 }
 
+/// A check that must wait for the messages that were queued when it became due, because their topics are not silent.
+#[derive(Debug, Clone, Copy)]
+struct PendingCheck {
+    /// Number of those messages that have not been processed yet.
+    messages_left: usize,
+    /// The running time at which the check became due.
+    running_ms: u64,
+}
+
 impl CheckSchedule {
     pub(crate) fn new() -> Self {
-        Self { look_at: Instant::now(), first: None, nodes: Reachability::default() }
+        Self { check_at: Instant::now(), pending: None, nodes: Reachability::default() }
     }
 
     /// Waits until the next check is due. Returns early if the rule changes, because its silence may now be shorter.
-    pub(crate) async fn is_due(&mut self, shared: &MappingState, instance: &RuleInstance) {
+    pub(crate) async fn wait_until_due(&mut self, shared: &MappingState, instance: &RuleInstance) {
         let soon = Instant::now() + COUNT_AGAIN;
         // Another node may run the rule for a while, receive messages on new topics, and then fail.
         let may_move = shared.node.cluster().is_some() && instance.rule().silence().is_some();
-        let look_at = match self.first {
+        let check_at = match self.pending {
             Some(_) => soon,
-            None if may_move => self.look_at.min(soon),
-            None => self.look_at,
+            None if may_move => self.check_at.min(soon),
+            None => self.check_at,
         };
         tokio::select! {
             biased;
-            () = tokio::time::sleep_until(look_at) => {}
-            () = instance.changed.notified() => self.look_at = Instant::now(),
+            () = tokio::time::sleep_until(check_at) => {}
+            () = instance.changed.notified() => self.check_at = Instant::now(),
         }
-        self.first = None;
+        self.pending = None;
     }
 
     /// Reschedules the next check after processing messages, because their topics may now be due first.
     pub(crate) fn heard(&mut self, instance: &RuleInstance, messages: usize) {
         if let Some(silence) = instance.rule().silence() {
-            self.look_at = self.look_at.min(Instant::now() + silence.after);
+            self.check_at = self.check_at.min(Instant::now() + silence.after);
         }
-        if let Some((left, _)) = &mut self.first {
-            *left = left.saturating_sub(messages);
+        if let Some(PendingCheck { messages_left, .. }) = &mut self.pending {
+            *messages_left = messages_left.saturating_sub(messages);
         }
     }
 
-    /// Calls the rule for all silent topics, if a check is due.
-    pub(crate) async fn look(&mut self, shared: &Arc<MappingState>, instance: &Arc<RuleInstance>, consumer: &Consumer) {
+    /// Calls the rule for silent topics or a tick, if a check is due and the messages ahead of it have been processed.
+    pub(crate) async fn check_if_due(
+        &mut self,
+        shared: &Arc<MappingState>,
+        instance: &Arc<RuleInstance>,
+        consumer: &Consumer,
+    ) {
         let rule = instance.rule();
         let nodes = rule.silence().map(|_| reachability(shared)).unwrap_or_default();
-        if Instant::now() < self.look_at && !instance.is_outdated() && nodes == self.nodes {
+        if Instant::now() < self.check_at && !instance.is_outdated() && nodes == self.nodes {
             return;
         }
         if !rule.needs_clock() {
-            self.look_at = Instant::now() + IDLE;
+            self.check_at = Instant::now() + IDLE;
             return;
         }
         if !consumer.is_active() {
+            // The rule is running on another node, or cannot run at all right now. Treat ticks older than the failover
+            // period as handled, so that a takeover only repeats recent ones, and keep polling for that takeover.
             let handled_unix_ms = shared.node.backend().clock().unix_ms().saturating_sub(FAILOVER_MS);
             instance.ticked_unix_ms.fetch_max(handled_unix_ms, Ordering::Relaxed);
-            self.first = None;
-            self.look_at = Instant::now() + COUNT_AGAIN;
+            self.pending = None;
+            self.check_at = Instant::now() + COUNT_AGAIN;
             return;
         }
         if instance.refresh(&shared.node) {
-            self.first = None;
+            self.pending = None;
         }
-        let (left, running_ms) = *self.first.get_or_insert_with(|| {
-            let left = RuleQueue::of(&rule).map_or(0, |place| place.deliverable(&shared.node));
-            (left, instance.running_ms(shared.node.backend().clock().now_ms()))
+        let PendingCheck { messages_left, running_ms } = *self.pending.get_or_insert_with(|| {
+            let messages_left = RuleQueue::of(&rule).map_or(0, |place| place.deliverable(&shared.node));
+            PendingCheck { messages_left, running_ms: instance.running_ms(shared.node.backend().clock().now_ms()) }
         });
-        if left == 0 {
-            self.first = None;
-            self.look_at = Instant::now() + look(shared, instance, running_ms, nodes.clone()).await;
+        if messages_left == 0 {
+            self.pending = None;
+            self.check_at = Instant::now() + run_check(shared, instance, running_ms, nodes.clone()).await;
             self.nodes = nodes;
         }
     }
@@ -133,16 +153,19 @@ fn reachability(shared: &MappingState) -> Reachability {
 }
 
 /// Calls the rule for topics that are due and commits the results. Returns the time until the next check.
-async fn look(
+async fn run_check(
     shared: &Arc<MappingState>,
     instance: &Arc<RuleInstance>,
     running_ms: u64,
     nodes: Reachability,
 ) -> Duration {
-    let its_shared = Arc::clone(shared);
-    let its_member = Arc::clone(instance);
-    let Ok(CheckResults { outages, calls, noted, has_more, ticked_unix_ms }) =
-        primer::frontend::system::spawn_blocking(move || work(&its_shared, &its_member, running_ms, &nodes)).await
+    let task_shared = Arc::clone(shared);
+    let task_instance = Arc::clone(instance);
+    let Ok(CheckResults { outages, calls, running_time_changes, has_more, ticked_unix_ms }) =
+        primer::frontend::system::spawn_blocking(move || {
+            call_due_topics(&task_shared, &task_instance, running_ms, &nodes)
+        })
+        .await
     else {
         tracing::error!("panic during silence or timer check; retrying later");
         return RETRY;
@@ -150,9 +173,9 @@ async fn look(
     let mut transaction = shared.node.transaction();
     let mut changes = outages;
     let mut outputs = 0;
-    let mut pause = LOOK_MAX;
+    let mut pause = CHECK_INTERVAL_MAX;
     // Topics whose calls always fail must not delay the others.
-    let goes_on = has_more && calls.iter().any(|called| !called.changes.is_empty());
+    let should_continue = has_more && calls.iter().any(|called| !called.changes.is_empty());
     let is_retried = calls.iter().any(|called| matches!(called.result, Ok(RuleVerdict::Retry(_))));
     let mut calls = calls.into_iter();
     while let Some(mut called) = calls.next() {
@@ -176,7 +199,7 @@ async fn look(
         outputs += products.len();
         changes.extend(made);
     }
-    changes.extend(noted);
+    changes.extend(running_time_changes);
     for StateChange { key, after, .. } in &changes {
         if let Err(error) = transaction.set(&instance.table, key, after.clone()) {
             tracing::error!(key, %error, "failed to save rule state entry");
@@ -191,14 +214,20 @@ async fn look(
         return AGAIN;
     }
     Stats::add(&instance.stats.outputs, outputs as u64);
+    // `pause == AGAIN` means that an output was rejected and the remaining calls were reverted (or that the rule asked
+    // to retry after exactly that delay). Either way, wait before calling the rule again.
     if let Some(unix_ms) = ticked_unix_ms {
         if is_retried || pause == AGAIN {
             return pause; // the tick stays due
-        } else if !goes_on {
+        } else if !should_continue {
             instance.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
         }
     }
-    if goes_on && pause != AGAIN { Duration::ZERO } else { time_until_next_check(shared, instance, running_ms, pause) }
+    if should_continue && pause != AGAIN {
+        Duration::ZERO
+    } else {
+        time_until_next_check(shared, instance, running_ms, pause)
+    }
 }
 
 /// Returns the time until the next check. Topics that are still due after a call wait for `pause`.
@@ -209,6 +238,8 @@ fn time_until_next_check(shared: &MappingState, instance: &RuleInstance, running
     let silence_ms = rule.next_silence_ms(&instance.state.lock(), running_ms).map(|at_ms| at_ms.saturating_sub(now_ms));
     let tick_unix_ms = rule.next_tick_unix_ms(instance.ticked_unix_ms.load(Ordering::Relaxed));
     let tick_ms = tick_unix_ms.map(|at_ms| at_ms.saturating_sub(clock.unix_ms()).max(1));
+    // A rule cannot have both a silence and a timer, so at most one of these is set. If neither is, nothing is
+    // scheduled to become due.
     silence_ms.or(tick_ms).map_or(pause, |ms| pause.min(Duration::from_millis(ms)))
 }
 
@@ -217,7 +248,7 @@ struct CheckResults {
     outages: Vec<StateChange>,
     calls: Vec<CallResult>,
     /// The state change that records the rule's running time, if any.
-    noted: Vec<StateChange>,
+    running_time_changes: Vec<StateChange>,
     /// True if more topics are due or the tick must be repeated.
     has_more: bool,
     /// The time of the tick, if one of the calls was a tick.
@@ -225,7 +256,12 @@ struct CheckResults {
 }
 
 /// Calls the rule for due topics until the time slice runs out.
-fn work(shared: &MappingState, instance: &RuleInstance, running_ms: u64, nodes: &Reachability) -> CheckResults {
+fn call_due_topics(
+    shared: &MappingState,
+    instance: &RuleInstance,
+    running_ms: u64,
+    nodes: &Reachability,
+) -> CheckResults {
     let begun = Instant::now();
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
@@ -258,13 +294,13 @@ fn work(shared: &MappingState, instance: &RuleInstance, running_ms: u64, nodes: 
             break;
         }
     }
-    let mut noted = Vec::new();
-    let apart = rule.silence().map_or(NOTE_MIN, |silence| (silence.after / 8).max(NOTE_MIN));
-    let apart_ms = u64::try_from(apart.as_millis()).unwrap_or(u64::MAX);
-    if rule.next_silence_ms(&state, 0).is_some() && running_ms.saturating_sub(state.running_ms()) >= apart_ms {
-        noted = state.record_running_time(running_ms);
+    let mut running_time_changes = Vec::new();
+    let save_interval = rule.silence().map_or(SAVE_INTERVAL_MIN, |silence| (silence.after / 8).max(SAVE_INTERVAL_MIN));
+    let save_interval_ms = u64::try_from(save_interval.as_millis()).unwrap_or(u64::MAX);
+    if rule.next_silence_ms(&state, 0).is_some() && running_ms.saturating_sub(state.running_ms()) >= save_interval_ms {
+        running_time_changes = state.record_running_time(running_ms);
     }
     let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(crate::timer::has_more);
     let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
-    CheckResults { outages: outages.unwrap_or_default(), calls, noted, has_more, ticked_unix_ms }
+    CheckResults { outages: outages.unwrap_or_default(), calls, running_time_changes, has_more, ticked_unix_ms }
 }

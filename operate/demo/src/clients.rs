@@ -120,6 +120,8 @@ impl DemoConsumer {
     ) -> anyhow::Result<Infallible> {
         let mut options = options(self.name, port);
         options.set_manual_acks(true).set_receive_maximum(Some(RECEIVE_MAX));
+        // Only this client uses a plain subscription, so it needs a persistent session to receive what is published
+        // while it is offline. The others read from a queue or a log, which keeps their messages for them.
         if self.route == DemoRoute::Cloud {
             options.set_clean_start(false).set_session_expiry_interval(Some(u32::MAX));
         }
@@ -145,6 +147,8 @@ impl DemoConsumer {
                         ledger.lock().deliver(self.route, number);
                     }
                     client.try_ack(&message)?;
+                    // The worker subscribes through `$ack/`, where the PUBACK above only confirms receipt. Publishing
+                    // "ack" to the topic that the job arrived on is what completes it.
                     if self.route == DemoRoute::Worker {
                         client.try_publish(String::from_utf8_lossy(&message.topic), QoS::AtMostOnce, false, "ack")?;
                     }

@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn taken_ticket_ignores_release_and_stays_written() {
+    fn ticket_cannot_be_released_or_withdrawn_after_take() {
         let ticket = Ticket::new();
         ticket.add();
         ticket.add();

@@ -57,8 +57,8 @@ impl OfflineStore {
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let gathered = recover::gather(&view, &Options::default(), &Arc::new(StoreCounters::default()), &[])?;
-        Ok(Self { recovered: gathered.recovered, names })
+        let rebuilt = recover::rebuild_store(&view, &Options::default(), &Arc::new(StoreCounters::default()), &[])?;
+        Ok(Self { recovered: rebuilt.recovered, names })
     }
 
     /// Returns a view of the directory's files. Changes stay in memory.
@@ -86,7 +86,7 @@ impl OfflineStore {
     /// # Errors
     /// Returns an error if a file cannot be read to the end.
     pub fn visit(&mut self, visit: &mut dyn FnMut(&StoreState, StoredMessageView<'_>)) -> Result<(), OpenError> {
-        self.recovered.show(&mut |state, scan_item| {
+        self.recovered.scan_messages(&mut |state, scan_item| {
             let ScanItem::Message(stored) = scan_item else { return }; // only summaries have runs
             visit(state, stored);
         })

@@ -6,7 +6,7 @@
 //!    journal; see `rebuild` and `journal`. After corruption, the backup copy fills the gaps; see `mirror`.
 //! 4. Salvaged records are written to a fresh segment. Only then are the files that failed to open renamed, so that
 //!    after a crash, the next recovery still finds them in place.
-//! 5. The owner visits every message that a queue still holds; see `show`.
+//! 5. The owner visits every message that a queue still holds; see `scan_messages`.
 
 pub(crate) mod rebuild;
 pub(crate) mod rescue;
@@ -162,7 +162,7 @@ pub(crate) struct RecoveredStore {
     /// Space used by the newest segment's rows, in bytes.
     pub(crate) active_bytes: u64,
     /// Size of the journal rows that a fresh segment started with.
-    fresh_weight: RowSizes,
+    fresh_row_sizes: RowSizes,
     /// Corrupt row counts, by segment.
     pub(crate) suspects: BTreeMap<u64, u64>,
     /// Segments that were not read because they have a summary.
@@ -180,71 +180,87 @@ pub(crate) struct PartialRecovery {
     known_damaged: u64,
 }
 
+/// Recovers the store on `disk`, following the steps in the module documentation, and passes its live messages to
+/// `visit`.
+///
+/// If `use_summaries` is set, older segments are loaded from their summaries where possible, so `visit` may receive a
+/// run in place of individual messages. Otherwise, every segment is read. Unused summaries are deleted.
 pub(crate) fn recover(
     disk: &Arc<dyn Disk>,
     options: &Options,
     stats: &Arc<StoreCounters>,
-    takes_runs: bool,
+    use_summaries: bool,
     visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<RecoveredStore, OpenError> {
     let names = disk.list().map_err(OpenError::Disk)?;
     let summarized: Vec<u64> =
-        names.iter().filter(|_| takes_runs).filter_map(|name| summary::number_of(name)).collect();
-    let PartialRecovery { mut recovered, is_fresh, known_damaged } = gather(disk, options, stats, &summarized)?;
+        names.iter().filter(|_| use_summaries).filter_map(|name| summary::number_of(name)).collect();
+    let PartialRecovery { mut recovered, is_fresh, known_damaged } = rebuild_store(disk, options, stats, &summarized)?;
     if let Err(error) = remove_summaries(&**disk, &recovered.summaries) {
         tracing::debug!(%error, "failed to remove unused segment summaries");
     }
-    recovered.show(visit)?;
+    recovered.scan_messages(visit)?;
+    // The scan can find corrupt rows that the rebuild did not. That is a new loss, so it starts a new incarnation. A
+    // fresh segment's header persists both the incarnation and the corrupt row count, so that the next startup does not
+    // count the same loss again. If the rebuild started a fresh segment, the store is either empty or already in a new
+    // incarnation.
     if !is_fresh && recovered.report.damaged > known_damaged {
         recovered.report.incarnation += 1;
         let number = recovered.segments.keys().next_back().map_or(1, |newest| newest + 1);
         recovered.start_fresh(number, &[])?;
+        // The scan has already filled the ledger, so the new segment must be added separately.
         if let Some((number, segment)) = recovered.segments.last_key_value() {
             recovered.ledger.add_segment(*number, segment.about.base);
-            recovered.ledger.add_row_sizes(*number, recovered.fresh_weight);
+            recovered.ledger.add_row_sizes(*number, recovered.fresh_row_sizes);
         }
         recovered.ledger.checkpointed(recovered.next_sequence);
         recovered.report.segments = recovered.segments.len() as u64;
     }
-    recovered.list();
+    recovered.write_manifest();
     Ok(recovered)
 }
 
-/// Performs every recovery step except the last. Tries to use summaries for the `summarized` segments.
-pub(crate) fn gather(
+/// Rebuilds the state from the store's files and repairs any damage (steps 1 to 4), without scanning the messages.
+/// Tries to use summaries for the `summarized` segments.
+pub(crate) fn rebuild_store(
     disk: &Arc<dyn Disk>,
     options: &Options,
     stats: &Arc<StoreCounters>,
     summarized: &[u64],
 ) -> Result<PartialRecovery, OpenError> {
+    // Open the segments. The newest one is not sealed, so its summary is never used.
     let mut opener = SegmentOpener::new(Arc::clone(disk), Arc::clone(stats), options.segment_bytes(), 0);
     let names = disk.list().map_err(OpenError::Disk)?;
     let numbers = segment_numbers(&names);
-    let known = read_salt(&**disk)?;
-    opener.salt = known.unwrap_or(0);
+    let stored_salt = read_salt(&**disk)?;
+    opener.salt = stored_salt.unwrap_or(0);
     let is_sealed = |number: &&u64| numbers.binary_search(number).is_ok_and(|index| index + 1 < numbers.len());
     let read_head = |number: &u64| Some((*number, summary::read(&opener, *number).ok()?.head));
     let mut summaries = summarized.iter().filter(is_sealed).filter_map(read_head).collect();
-    let SegmentFiles { opened, mut refused } = sources::open_all(&mut opener, known, &numbers, &mut summaries)?;
+    let SegmentFiles { opened, mut refused } = sources::open_all(&mut opener, stored_salt, &numbers, &mut summaries)?;
     // Only now is the directory known to use this format.
     remove_unfinished(&**disk, &names);
-    if known.is_none() {
+    if stored_salt.is_none() {
         identity::write(&**disk, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
+
+    // Find out what was lost, by comparing the segments with the manifest, the journal and the backup copy.
     let unreadable = |source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source };
     let (manifest, listed) = Manifest::read(&**disk, opener.salt).map_err(unreadable)?;
     let left_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
     let mut report = RecoveryReport { missing: missing(&listed.numbers, &names), left_aside, ..Default::default() };
-    let last = last_row_overall(&opened, &refused);
-    let tail = read_journal(&opener, last, &mut refused, &mut report)?;
-    report.was_unclean = last.is_some_and(|(_, kind)| kind != Some(RowKind::Clean));
-    let last = tail.keys().next_back().copied().or(last.map(|(last, _)| last));
+    let last_segment_row = last_row_overall(&opened, &refused);
+    let tail = read_journal(&opener, last_segment_row, &mut refused, &mut report)?;
+    report.was_unclean = last_segment_row.is_some_and(|(_, kind)| kind != Some(RowKind::Clean));
+    let last_stored = tail.keys().next_back().copied().or(last_segment_row.map(|(sequence, _)| sequence));
     let mirror = mirror::read(&opener);
     let is_file_damaged = !refused.is_empty() || !report.missing.is_empty();
     // If the journal's last commits are corrupt, they look unfinished. The backup copy reveals the difference.
-    let lacks_commits = mirror.last_sequence() > last.unwrap_or(0);
+    let lacks_commits = mirror.last_sequence() > last_stored.unwrap_or(0);
     report.damaged += u64::from(lacks_commits && !is_file_damaged);
     let has_lost = is_file_damaged || report.damaged > 0;
+
+    // Rebuild the state. After a loss, salvaged rows and the backup copy fill the gaps.
     let useful_mirror = Some(&mirror).filter(|mirror| has_lost && !is_superseded(mirror, &opened, &refused));
     let found: Vec<&SalvagedFile> = refused.iter().map(|file| &file.found).chain(useful_mirror).collect();
     let state = rebuild(&opened, &found, &tail, opener.seal(), &mut report);
@@ -252,22 +268,28 @@ pub(crate) fn gather(
         // The state may once again hold messages that the summaries omitted as settled.
         remove_summaries(&**disk, &BTreeMap::new()).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
+
+    // Check the summaries, which is only possible now that the state is known.
     let is_usable = |number: &u64| summary::read(&opener, *number).is_ok_and(|summary| !summary.is_outdated(&state));
     // The segments that the state is rebuilt from must be verified, or corrupt deltas would go unnoticed.
-    let verified_from = last_snapshot(&opened).map_or(0, |about| about.number);
+    let verified_from = last_snapshot(&opened).map_or(0, |header| header.number);
     let usable: Vec<u64> = summaries.range(..verified_from).map(|(number, _)| *number).filter(is_usable).collect();
     if usable.len() < summaries.len() {
+        // Some segments were left unverified because of a summary that is unusable after all. Close the files and start
+        // over without those summaries. The list shrinks each time, so the recursion terminates.
         drop((opened, refused, mirror, state));
-        return gather(disk, options, stats, &usable);
+        return rebuild_store(disk, options, stats, &usable);
     }
-    let last = last.max(lacks_commits.then(|| mirror.last_sequence()));
+
+    // Choose the next incarnation, queue ID and sequence number, skipping any that lost data may have used.
+    let last_sequence = last_stored.max(lacks_commits.then(|| mirror.last_sequence()));
     let needs_fresh = opened.is_empty() || has_lost;
-    let abouts = || opened.values().map(|segment| &segment.about).chain(found.iter().flat_map(|file| &file.about));
-    report.incarnation = abouts().map(|about| about.incarnation).max().unwrap_or(0) + u64::from(has_lost);
-    let next_queue = abouts().map(|about| about.next_queue).max().unwrap_or(0).max(state.next_id());
+    let headers = || opened.values().map(|segment| &segment.about).chain(found.iter().flat_map(|file| &file.about));
+    report.incarnation = headers().map(|header| header.incarnation).max().unwrap_or(0) + u64::from(has_lost);
+    let next_queue = headers().map(|header| header.next_queue).max().unwrap_or(0).max(state.next_id());
     let next_queue = next_queue.saturating_add(if has_lost { QUEUE_GAP } else { 0 });
     // Also skip a missing segment's sequence numbers, in case the file turns up again.
-    let used = if report.missing.is_empty() { 0 } else { listed.next_sequence + SEQUENCE_GAP };
+    let first_safe_sequence = if report.missing.is_empty() { 0 } else { listed.next_sequence + SEQUENCE_GAP };
     let known_damaged = opened.values().next_back().map_or(0, |segment| segment.about.damaged);
     let mut recovered = RecoveredStore {
         opener,
@@ -275,17 +297,19 @@ pub(crate) fn gather(
         tail,
         state,
         ledger: Ledger::default(),
-        next_sequence: last.map_or(1, |last| (last + 1).max(used) + SEQUENCE_GAP),
-        last_sequence: last.unwrap_or(0),
+        next_sequence: last_sequence.map_or(1, |sequence| (sequence + 1).max(first_safe_sequence) + SEQUENCE_GAP),
+        last_sequence: last_sequence.unwrap_or(0),
         next_queue,
         report,
         manifest,
         active_bytes: 0,
-        fresh_weight: RowSizes::default(),
+        fresh_row_sizes: RowSizes::default(),
         suspects: BTreeMap::new(),
         summaries,
         indexes: Indexes::default(),
     };
+
+    // Save the state and the salvaged records before renaming the damaged files that they came from.
     if needs_fresh {
         recovered.start_fresh(numbers.last().max(listed.numbers.last()).map_or(1, |newest| newest + 1), &refused)?;
     }
@@ -294,9 +318,9 @@ pub(crate) fn gather(
     Ok(PartialRecovery { recovered, is_fresh: needs_fresh, known_damaged })
 }
 
-/// Returns the description of the newest segment that has a snapshot.
+/// Returns the header of the newest segment that has a snapshot.
 pub(crate) fn last_snapshot(segments: &BTreeMap<u64, Arc<Segment>>) -> Option<&SegmentHeader> {
-    segments.values().map(|segment| &segment.about).rfind(|about| about.parts.is_some())
+    segments.values().map(|segment| &segment.about).rfind(|header| header.has_snapshot())
 }
 
 /// Removes all summaries except those in `stay`.
@@ -321,21 +345,21 @@ pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
 /// that the copy's deltas would undo.
 fn is_superseded(mirror: &SalvagedFile, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[UnusableFile]) -> bool {
     let Some(own) = &mirror.about else { return false };
-    let is_later = |about: &SegmentHeader| about.number > own.number && about.parts.is_some();
+    let is_later = |header: &SegmentHeader| header.number > own.number && header.has_snapshot();
     let is_later_and_whole =
         |file: &UnusableFile| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
     opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(is_later_and_whole)
 }
 
-/// Returns the journal rows that follow the `last` row in the segments, and reports any losses. Older rows are added to
+/// Returns the journal rows that follow `last_segment_row`, and reports any losses. Older rows are added to
 /// a corrupt segment's salvaged rows.
 pub(crate) fn read_journal(
     opener: &SegmentOpener,
-    last: Option<LastRow>,
+    last_segment_row: Option<LastRow>,
     refused: &mut [UnusableFile],
     report: &mut RecoveryReport,
 ) -> Result<RowMap, OpenError> {
-    let (covered, kind) = last.unwrap_or((0, None));
+    let (covered, kind) = last_segment_row.unwrap_or((0, None));
     let replayed = journal::replay(&*opener.disk, opener.salt, covered);
     let ReplayedJournal { tail, older, damaged, exists, has_label } =
         replayed.map_err(|source| OpenError::Unreadable { file: journal::NAME.to_owned(), source })?;
@@ -412,6 +436,8 @@ impl RecoveredStore {
         self.tail.first_key_value().map_or(self.next_sequence, |(first, _)| *first)
     }
 
+    /// Starts segment `number` with a snapshot of the state, the journal's messages, and the live records salvaged from
+    /// the `refused` files. Salvaged records that don't fit go into further segments.
     fn start_fresh(&mut self, number: u64, refused: &[UnusableFile]) -> Result<(), OpenError> {
         let rescue = Rescue::new(refused.iter().map(|file| &file.found), &self.segments, &self.state);
         let mut batches = rescue.peekable();
@@ -428,7 +454,7 @@ impl RecoveredStore {
     fn start_segment_with(&mut self, number: u64, batches: &mut Peekable<Rescue<'_>>) -> Result<(), OpenError> {
         let unwritable = |error: segment::SegmentError| OpenError::Unwritable(error.to_string());
         let snapshot = self.state.snapshot();
-        let about = SegmentHeader {
+        let header = SegmentHeader {
             salt: self.opener.salt,
             number,
             base: self.journal_start_sequence(),
@@ -452,19 +478,21 @@ impl RecoveredStore {
         let needed = batches.peek().map_or(0, |batch| batch.cost);
         let len_max = self.opener.len_max;
         self.opener.len_max = len_max.max((needed + snapshot_bytes) * 2 + SEGMENT_SLACK_BYTES);
-        let mut made = self.opener.make(about.clone(), &snapshot, rows, ACTIVE_CACHE_BYTES);
+        let mut made = self.opener.make(header.clone(), &snapshot, rows, ACTIVE_CACHE_BYTES);
         if matches!(made, Err(segment::SegmentError::DiskFull)) {
             reserve::remove(&*self.opener.disk);
-            made = self.opener.make(about, &snapshot, rows, ACTIVE_CACHE_BYTES);
+            made = self.opener.make(header, &snapshot, rows, ACTIVE_CACHE_BYTES);
         }
         self.opener.len_max = len_max;
-        let (segment, weight) = made.map_err(unwritable)?;
-        self.fresh_weight = weight;
-        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + weight.file_bytes);
+        let (segment, row_sizes) = made.map_err(unwritable)?;
+        self.fresh_row_sizes = row_sizes;
+        // Leave an eighth of the capacity as headroom, which fills about three quarters of the file. The limit is based
+        // on this segment's own capacity, because a large snapshot or record makes it larger than usual.
+        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + row_sizes.file_bytes);
         while let Some(batch) = batches.next_if(|batch| batch.cost <= room) {
             let kept: Vec<_> = batch.rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
-            let weight = segment.append(CommitRows { stream: &[], kept: &kept }).map_err(unwritable)?;
-            room = room.saturating_sub(weight.file_bytes);
+            let row_sizes = segment.append(CommitRows { stream: &[], kept: &kept }).map_err(unwritable)?;
+            room = room.saturating_sub(row_sizes.file_bytes);
         }
         self.segments.insert(number, Arc::new(segment));
         Ok(())
@@ -493,7 +521,7 @@ impl RecoveredStore {
     }
 
     /// Writes the manifest with the current segments.
-    fn list(&mut self) {
+    fn write_manifest(&mut self) {
         let numbers: Vec<u64> = self.segments.keys().copied().collect();
         let SegmentOpener { disk, salt, .. } = &self.opener;
         if let Err(error) = self.manifest.write(&**disk, *salt, &numbers, self.next_sequence) {
@@ -501,7 +529,9 @@ impl RecoveredStore {
         }
     }
 
-    pub(crate) fn show(&mut self, visit: &mut dyn FnMut(&StoreState, ScanItem<'_>)) -> Result<(), OpenError> {
+    /// Passes every live message to `visit` (step 5). The same pass fills the ledger, builds the newest segment's
+    /// index, and adds corrupt rows and lost messages to the report.
+    pub(crate) fn scan_messages(&mut self, visit: &mut dyn FnMut(&StoreState, ScanItem<'_>)) -> Result<(), OpenError> {
         for (number, segment) in &self.segments {
             self.ledger.add_segment(*number, segment.about.base);
         }
@@ -509,9 +539,9 @@ impl RecoveredStore {
         let mut cursors = ScanCursor::all(&self.ledger, &self.summaries, &self.tail, self.journal_start_sequence());
         let files = StoppedFiles { opener: &self.opener, segments: &self.segments };
         let newest = self.ledger.segments().last().unwrap_or(0);
-        let mut show = MessageVisitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
-        show.index = Some((newest, self.indexes.building(newest)));
-        self.suspects = show.all(&mut cursors, &files, self.opener.seal())?;
+        let mut visitor = MessageVisitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
+        visitor.index = Some((newest, self.indexes.building(newest)));
+        self.suspects = visitor.all(&mut cursors, &files, self.opener.seal())?;
         for (number, head) in &self.summaries {
             self.ledger.add_row_sizes(*number, head.weight);
             self.ledger.recount(*number, head.live);

@@ -271,7 +271,7 @@ impl<'s> MessageVisitor<'s> {
     /// Visits the messages in a run that are still held and haven't been visited yet, and counts them in the ledger.
     fn run(&mut self, number: u64, run: &MessageRun) {
         let Some((ledger, queue)) = self.ledger.as_mut().zip(self.state.queue(run.queue)) else { return };
-        let positions = ledger.untracked_positions(run.queue, queue.held_among(&run.positions));
+        let positions = ledger.untracked_positions(run.queue, queue.live_positions(&run.positions));
         if positions.is_empty() {
             return;
         }
@@ -284,7 +284,7 @@ impl<'s> MessageVisitor<'s> {
     /// Reports the IDs of the messages that are still held.
     fn message_ids(&mut self, id: QueueId, lane: &RunLane<(u64, u64)>) {
         let Some(queue) = self.state.queue(id) else { return };
-        if let Some(held) = lane.with_keys(&queue.held_among(lane.keys())) {
+        if let Some(held) = lane.with_keys(&queue.live_positions(lane.keys())) {
             (self.visit)(self.state, ScanItem::MessageIds(id, &held));
         }
     }

@@ -55,7 +55,7 @@ impl StoredQueueState {
 
     /// Returns the positions in a [`MessageRun`](crate::MessageRun) that were not removed.
     #[must_use]
-    pub fn held_among(&self, positions: &Bitmap) -> Bitmap {
+    pub fn live_positions(&self, positions: &Bitmap) -> Bitmap {
         let mut held = positions.slice(self.floor..u64::MAX);
         held.subtract(&self.gone.intersection(&held));
         held

@@ -153,7 +153,7 @@ fn failing_key_blocks_no_other_key_and_raises_alarm() {
 /// Regression: retained and delayed messages used up the memory that on-disk backlogs were charged for.
 #[test]
 #[ignore = "slow"]
-fn retained_and_delayed_messages_at_their_limit_do_not_displace_backlog() {
+fn backlog_survives_when_retained_and_delayed_storage_is_full() {
     let place = Place::new();
     let broker = site(&place, &["--memory-limit", "32M"], &bridge(""), "");
     let mut hoarder = connect(&broker, "sensor");

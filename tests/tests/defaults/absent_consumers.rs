@@ -58,7 +58,7 @@ fn bound_queue_trims_before_memory_runs_out() {
 }
 
 #[test]
-fn full_queue_trims_for_bound_topic_but_rejects_push() {
+fn full_queue_accepts_bound_topic_but_rejects_direct_push() {
     let rules = ScratchDir::new("defaults");
     rules.write("a.rhai", r#"rule("copy", "p/alarm", #{ stage: "ingress" }, |msg| { enqueue("ruled", msg); ok });"#);
     let broker = Broker::with_args(&["--rules", &rules.arg(".")]);

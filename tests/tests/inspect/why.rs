@@ -46,7 +46,7 @@ fn why_reports_rule_that_redirects_topic() {
 }
 
 #[test]
-fn why_reports_duplicate_client_id() {
+fn why_command_reports_duplicate_client_id() {
     let broker = Broker::start();
     let mut last = subscriber(&broker, "esp", "a");
     for _ in 0..5 {

@@ -99,7 +99,7 @@ fn failing_rule_follows_on_error_policy() {
 }
 
 #[test]
-fn rules_run_in_order_and_emit_outputs_with_publish() {
+fn rules_run_in_order_and_publish_their_outputs() {
     let folder = Place::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");

@@ -98,7 +98,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let rows = SessionRows::lock(hub)?;
     let client_id = &*identity.client_id;
     let (row, stamp) = rows.session(client_id)?;
-    reconcile::session(&rows, client_id);
+    reconcile::apply_session_row(&rows, client_id);
     let row = row.filter(|row| row.is_persistent)?;
     let session = hub.registry.get(client_id)?;
     let mut state = session.lock();
@@ -128,7 +128,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         ));
     }
     drop(state);
-    reconcile::session(&rows, client_id);
+    reconcile::apply_session_row(&rows, client_id);
     Some(session)
 }
 
@@ -140,7 +140,7 @@ async fn finish_move(hub: Arc<Hub>, session: Arc<SharedSession>, claimed: Option
     }
     // Wait briefly for any earlier connection on this node to close.
     let _ = timeout(MOVE_TIMEOUT, session.until(SessionState::is_free)).await;
-    reconcile::changed(&hub, &[Box::from(&*session.client_id)]);
+    reconcile::apply_changed_rows(&hub, &[Box::from(&*session.client_id)]);
     session.lock().replica.iter_mut().for_each(|replica| replica.ownership.handle_claimed());
     reports::poll(&hub, [Arc::clone(&session)]);
     let all_have_answered = session
@@ -223,7 +223,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
     }
     drop(state);
     if is_new {
-        reconcile::subscriptions(&rows, session);
+        reconcile::apply_subscription_rows(&rows, session);
     }
 }
 

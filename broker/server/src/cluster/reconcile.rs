@@ -1,5 +1,13 @@
 //! Reconciles a node's sessions with the cluster's rows. Each function reads the current row, so late or repeated calls
 //! are harmless. The decisions are made by [`ownership`].
+//!
+//! - A session's *row key* is its client ID. A subscription's is the client ID, a NUL and the full filter, including
+//!   any prefix such as `$share/group/`.
+//! - A *claim* is the stamp with which a connection takes a session. The later claim wins.
+//! - To *revise* a row is to change or delete it under its existing claim. A revision never beats a later claim.
+//! - An *epoch* distinguishes successive sessions with the same client ID. Messages and subscriptions from an earlier
+//!   epoch are obsolete.
+//! - A *sweep* checks every session row for something that this node must take over or report; see `take_over`.
 
 use std::sync::Arc;
 
@@ -26,22 +34,24 @@ use crate::{
 };
 
 /// Applies rows that other nodes have changed.
-pub(crate) fn changed(hub: &Hub, keys: &[Box<str>]) {
+pub(crate) fn apply_changed_rows(hub: &Hub, keys: &[Box<str>]) {
+    // Apply sessions first. A subscription row is ignored unless the session has a local replica, and is judged by that
+    // replica's epoch. The session's row may create the replica or change its epoch.
     let (subscriptions, sessions): (Vec<&Box<str>>, _) = keys.iter().partition(|key| key.contains('\0'));
     for key in sessions.into_iter().chain(subscriptions) {
         let Some(rows) = SessionRows::lock(hub) else { return };
         match key.split_once('\0') {
-            Some((client_id, whole)) => {
-                hub.registry.get(client_id).iter().for_each(|local| subscription(&rows, local, whole));
+            Some((client_id, full_filter)) => {
+                hub.registry.get(client_id).iter().for_each(|local| apply_subscription_row(&rows, local, full_filter));
             }
-            None => session(&rows, key),
+            None => apply_session_row(&rows, key),
         }
     }
 }
 
 /// Announces the sessions of a node that is starting or joining. The cluster's rows take precedence over existing local
 /// sessions.
-pub(crate) fn begin(rows: &SessionRows<'_>) {
+pub(crate) fn announce_sessions(rows: &SessionRows<'_>) {
     let hub = rows.hub;
     let first = claim::of(rows.cluster.rows().first_stamp());
     for local in hub.registry.all() {
@@ -60,19 +70,28 @@ pub(crate) fn begin(rows: &SessionRows<'_>) {
         }
         state.announce_all(hub);
         drop(state);
-        session(rows, &local.client_id);
-        subscriptions(rows, &local);
+        apply_session_row(rows, &local.client_id);
+        apply_subscription_rows(rows, &local);
     }
-    rows.cluster.sessions().keys("").iter().filter(|key| !key.contains('\0')).for_each(|key| session(rows, key));
+    rows.cluster
+        .sessions()
+        .keys("")
+        .iter()
+        .filter(|key| !key.contains('\0'))
+        .for_each(|key| apply_session_row(rows, key));
 }
 
 /// Applies a session's row.
-pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
+pub(crate) fn apply_session_row(rows: &SessionRows<'_>, client_id: &str) {
     let hub = rows.hub;
-    let is_partial = rows.cluster.rows().is_partial();
+    let was_partial = rows.cluster.rows().is_partial();
+    // There are three cases. With neither a stamp nor a row, the table has no entry for the client. With only a stamp,
+    // the session has ended (or its row failed to decode). With both, the session exists.
     let (row, stamp) = rows.session(client_id).unzip();
     let row = row.flatten();
     if let Some(row) = row.as_ref().filter(|row| row.leader != rows.own.0) {
+        // Schedule a sweep if the session may need a new leader: once an absent leader counts as lost, or immediately
+        // if the leader is draining.
         match hub.replication.view().get(NodeId(row.leader)) {
             None => {
                 let now_ms = hub.plane.clock.now_ms();
@@ -88,9 +107,12 @@ pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
         if state.is_connected() {
             return stamp
                 .into_iter()
-                .for_each(|stamp| reconcile_connected(rows, &local, &mut state, row.as_ref(), stamp));
+                .for_each(|stamp| apply_to_connected(rows, &local, &mut state, row.as_ref(), stamp));
         }
-        if !state.is_free() || stamp.is_none() && (is_partial || rows.cluster.rows().is_partial()) {
+        // Retry later if a connection is opening or releasing the session, or if a missing row may still be in transit.
+        // Rows arrive concurrently, so `is_partial` is read both before and after the lookup: a transfer may have
+        // finished just after it, or started just before it.
+        if !state.is_free() || stamp.is_none() && (was_partial || rows.cluster.rows().is_partial()) {
             return hub.replication.defer(client_id);
         }
         if state.replica.as_ref().is_some_and(|replica| !ownership::continues(row.as_ref(), replica.note.epoch)) {
@@ -101,6 +123,7 @@ pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
         }
     }
     // After starting from an outdated disk, other nodes may report connections that ended with the previous process.
+    // The sweep handles the end of such a connection.
     if let Some((row, stamp)) = row.as_ref().zip(stamp)
         && row.leader == rows.own.0
         && row.is_connected
@@ -109,12 +132,17 @@ pub(crate) fn session(rows: &SessionRows<'_>, client_id: &str) {
         hub.replication.sweep_at(hub.plane.clock.now_ms() + SWEEP_PAUSE_MS);
     }
     if let Some((row, stamp)) = row.filter(|row| row.is_persistent).zip(stamp) {
-        follow(rows, &hub.registry.get_or_create(&hub.settings.queue_bounds(), &client_id.into()), &row, stamp);
+        apply_to_disconnected(
+            rows,
+            &hub.registry.get_or_create(&hub.settings.queue_bounds(), &client_id.into()),
+            &row,
+            stamp,
+        );
     }
 }
 
 /// Applies a row while the client is connected to this node.
-fn reconcile_connected(
+fn apply_to_connected(
     rows: &SessionRows<'_>,
     session: &SharedSession,
     state: &mut SessionState,
@@ -130,6 +158,8 @@ fn reconcile_connected(
         LocalConnection { node: rows.own, claim, is_closing: state.attachment.close_reason().is_some(), is_waking };
     match connection.judge(row, stamp) {
         OwnershipDecision::Keep => {}
+        // The guard has a side effect. If the other claim may come from a client that this node rejected, `defend`
+        // makes a newer claim, announces it and defers the row. The connection then stays open.
         OwnershipDecision::Yield if client_ids::defend(&hub.plane, &hub.replication, state, stamp) => {}
         OwnershipDecision::Yield => {
             replicas::yield_to_newer_connection(hub, state);
@@ -148,8 +178,8 @@ fn reconcile_connected(
         OwnershipDecision::TakeBack => {
             if row.is_none() {
                 // The other node ended the session and deleted its subscriptions too.
-                for whole in state.subscriptions.filters().all() {
-                    hub.replication.defer(&subscription_key(client_id, &whole));
+                for full_filter in state.subscriptions.filters().all() {
+                    hub.replication.defer(&subscription_key(client_id, &full_filter));
                 }
             }
             // A session that has no will and ends with its connection needs no row.
@@ -162,7 +192,7 @@ fn reconcile_connected(
 }
 
 /// Updates a disconnected session to match its row.
-fn follow(rows: &SessionRows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
+fn apply_to_disconnected(rows: &SessionRows<'_>, session: &Arc<SharedSession>, row: &SessionRow, stamp: Stamp) {
     let hub = rows.hub;
     let mut guard = session.lock();
     let state = &mut *guard;
@@ -184,17 +214,18 @@ fn follow(rows: &SessionRows<'_>, session: &Arc<SharedSession>, row: &SessionRow
     {
         rows.revise(&session.client_id, Some(&corrected.encode_to_vec()), stamp);
         drop(guard);
-        return self::session(rows, &session.client_id);
+        // Apply the corrected row. It names this node as the leader, so it is not corrected again.
+        return apply_session_row(rows, &session.client_id);
     }
-    let followed = replica.ownership.handle_row(now_ms, row, stamp, known_claim);
-    if followed == RowEffect::Known {
+    let effect = replica.ownership.handle_row(now_ms, row, stamp, known_claim);
+    if effect == RowEffect::Known {
         return;
     }
     let has_new_epoch = std::mem::replace(&mut replica.note.epoch, row.epoch) != row.epoch;
     state.claim = Some(Box::new(claim::of(stamp)));
     // Such a will comes from a disk that missed the DISCONNECT or the will's publication.
     let has_stale_will = state.will.is_some() && row.will.is_none() && !row.is_connected;
-    if followed == RowEffect::NewTerms || has_stale_will {
+    if effect == RowEffect::NewTerms || has_stale_will {
         apply_row_terms(hub, session, state, row);
     }
     replicas::store_note(state);
@@ -203,7 +234,7 @@ fn follow(rows: &SessionRows<'_>, session: &Arc<SharedSession>, row: &SessionRow
     state.account(&hub.plane);
     drop(guard);
     if is_new || has_new_epoch {
-        subscriptions(rows, session);
+        apply_subscription_rows(rows, session);
     }
 }
 
@@ -232,31 +263,31 @@ fn apply_row_terms(hub: &Hub, session: &SharedSession, state: &mut SessionState,
 }
 
 /// Applies the rows for all of a session's subscriptions.
-pub(crate) fn subscriptions(rows: &SessionRows<'_>, session: &Arc<SharedSession>) {
+pub(crate) fn apply_subscription_rows(rows: &SessionRows<'_>, session: &Arc<SharedSession>) {
     let prefix = subscription_key(&session.client_id, "");
     let mut all = session.lock().subscriptions.filters().all();
     all.extend(rows.cluster.sessions().keys(&prefix).iter().filter_map(|key| key.strip_prefix(&prefix)).map(Box::from));
     all.sort_unstable();
     all.dedup();
-    all.iter().for_each(|whole| subscription(rows, session, whole));
+    all.iter().for_each(|full_filter| apply_subscription_row(rows, session, full_filter));
 }
 
 /// Applies a subscription's row.
-fn subscription(rows: &SessionRows<'_>, session: &Arc<SharedSession>, whole: &str) {
+fn apply_subscription_row(rows: &SessionRows<'_>, session: &Arc<SharedSession>, full_filter: &str) {
     let Some(epoch) = session.lock().replica.as_ref().map(|replica| replica.note.epoch) else { return };
     let session_row = rows.session(&session.client_id).and_then(|(row, _)| row);
     if !ownership::continues(session_row.as_ref(), epoch) {
         return; // the replica is about to be discarded
     }
     let hub = rows.hub;
-    let key = subscription_key(&session.client_id, whole);
+    let key = subscription_key(&session.client_id, full_filter);
     let row = rows.cluster.sessions().get(&key);
     let row = row.as_ref().map(|(value, stamp)| (value.as_deref(), *stamp));
-    let own = stored::get(&hub.plane, session, whole);
+    let own = stored::get(&hub.plane, session, full_filter);
     match ownership::merge_subscription(epoch, own.as_deref(), row) {
         SubscriptionStep::Keep => {}
-        SubscriptionStep::Set(wanted) => stored::set(hub, session, whole, Some(wanted)),
-        SubscriptionStep::Remove => stored::set(hub, session, whole, None),
+        SubscriptionStep::Set(wanted) => stored::set(hub, session, full_filter, Some(wanted)),
+        SubscriptionStep::Remove => stored::set(hub, session, full_filter, None),
         SubscriptionStep::Restore(own) => {
             let stamp = match row {
                 Some((_, stamp)) => claim::revise(stamp, rows.own),

@@ -108,7 +108,7 @@ fn unknown_session_reply(asked: &SessionReport, purpose: ReportPurpose) -> Optio
 /// connection's will, so the new connection's publishes are ordered after it.
 fn apply_urgent_row(hub: &Arc<Hub>, row: &UrgentRow) -> Option<Arc<Confirmation>> {
     hub.plane.node.cluster()?.sessions().put(&row.key, row.value.as_deref(), Stamp::read(&row.stamp)?.0);
-    reconcile::changed(hub, &[Box::from(&*row.key)]);
+    reconcile::apply_changed_rows(hub, &[Box::from(&*row.key)]);
     let ends_connection = hub.registry.get(&row.key).is_some_and(|session| is_ending(&session.lock()));
     ends_connection.then(|| when_ended(hub, Box::from(&*row.key)))
 }
@@ -127,7 +127,7 @@ fn when_ended(hub: &Arc<Hub>, client_id: Box<str>) -> Arc<Confirmation> {
             // State that does not arrive in time is merged later.
             let _ = timeout(NODES_TIMEOUT, session.until(|state| !is_ending(state))).await;
         }
-        reconcile::changed(&hub, &[client_id]);
+        reconcile::apply_changed_rows(&hub, &[client_id]);
         match SessionRows::lock(&hub).and_then(|rows| rows.barrier([])) {
             Some(sent) => sent.then(move |_| released.confirm(Ok(()))),
             None => released.confirm(Ok(())),

@@ -46,7 +46,7 @@ pub(super) fn look_at(rows: &SessionRows<'_>, client_id: &str) {
             let is_presumed = row.is_presumed || row.is_connected;
             let adopted = SessionRow { leader: rows.own.0, is_connected: false, absent_ms, is_presumed, ..row };
             rows.revise(client_id, Some(&adopted.encode_to_vec()), stamp);
-            reconcile::session(rows, client_id);
+            reconcile::apply_session_row(rows, client_id);
         }
         TakeoverAction::PublishWill => {
             hub.stats.counters.wills_adopted.add(u64::from(row.will.is_some() && row.leader != rows.own.0));

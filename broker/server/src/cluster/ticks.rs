@@ -23,7 +23,7 @@ use crate::{
 pub(crate) fn start(hub: &Arc<Hub>) {
     let Some(rows) = SessionRows::lock(hub) else { return };
     hub.replication.set_lost_before_start(lost_contacts::load(&hub.plane));
-    reconcile::begin(&rows);
+    reconcile::announce_sessions(&rows);
     update_packet_ids(&hub.replication, rows.cluster); // before the first client
     let hub = Arc::clone(hub);
     let cluster = rows.cluster.clone();
@@ -56,7 +56,7 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
         }
         in_cluster::release_confirmed(&hub);
         let deferred = replication.agenda.lock().take_deferred();
-        reconcile::changed(&hub, &deferred);
+        reconcile::apply_changed_rows(&hub, &deferred);
         let awaiting = replication.agenda.lock().awaiting();
         let view = replication.view_number();
         if replication.agenda.lock().take_sweep(now_ms, view) {

@@ -197,7 +197,7 @@ pub struct ClientDetails {
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ClientMessages {
     /// The messages, except for those on topics that the caller may not read.
-    pub messages: Vec<ClientMessage>,
+    pub messages: Vec<ClientMessageInfo>,
     /// Total number of queued or in-flight messages.
     pub count: usize,
     /// Position of the next page, if there is one.
@@ -206,7 +206,7 @@ pub struct ClientMessages {
 
 /// A message in a client's session.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct ClientMessage {
+pub struct ClientMessageInfo {
     /// Position in the session's queue.
     pub position: u64,
     /// Topic of the message.

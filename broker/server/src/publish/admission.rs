@@ -89,7 +89,7 @@ pub(super) fn route(
         }
         // An unauthenticated client must not reach the rules or the delayed message queue.
         Ok(_) if identity.is_provisioning() => {
-            destinations::deliver_via_device_service(hub, batch, burst, &mut collector)
+            destinations::deliver_via_device_service(hub, batch, burst, &mut collector);
         }
         Ok(TopicTarget { delay_s: None, .. }) => ingress::route(hub, batch, &publications, &mut collector, None),
         Ok(TopicTarget { address: Address::Queue(_), delay_s: Some(seconds), .. }) => {

@@ -6,8 +6,8 @@ use crate::limits::SHARE_LOOKS_MAX;
 
 /// Distributes `messages` among `members` round robin, starting at `start`. Each message goes to the next online member
 /// with capacity, or failing that to the next online member. If all are offline, it goes to the member whose turn it
-/// is, and that session queues it. Calls `room` once per member, and examines at most [`SHARE_LOOKS_MAX`] members per
-/// message.
+/// is, and that session queues it. Calls `room` once per member, and examines at most [`SHARE_LOOKS_MAX`] online
+/// members per message.
 ///
 /// Returns a member index for each message, or 0 if there are no members.
 pub(crate) fn dispatch(

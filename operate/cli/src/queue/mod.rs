@@ -195,12 +195,12 @@ pub(crate) fn run(queue: QueueCommand) -> anyhow::Result<ExitCode> {
             control::show(&target, &PauseQueue { name: named.name() }, |queue| {
                 let quoted = primer_diagnostic::escape::shell_word(&queue.name);
                 format!("paused queue {:?}; run `primer queue resume {quoted}` to resume delivery\n", queue.name)
-            })?
+            })?;
         }
         QueueCommand::Resume(SingleQueueArgs { named, target }) => {
             control::show(&target, &ResumeQueue { name: named.name() }, |queue| {
                 format!("resumed queue {:?}\n", queue.name)
-            })?
+            })?;
         }
         QueueCommand::Move(MoveArgs { named, to, max, target }) => {
             control::show(&target, &MoveMessages { from: named.name(), to, max }, show::moved)?;

@@ -10,7 +10,7 @@ use axum::{
 };
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer_broker::commands::client::{
-    ClientCursor, ClientDetails, ClientMessage, DisconnectClient, DisconnectClients, GetClient, ListClientMessages,
+    ClientCursor, ClientDetails, ClientMessageInfo, DisconnectClient, DisconnectClients, GetClient, ListClientMessages,
     ListClients,
 };
 use serde::{Deserialize, Serialize};
@@ -309,7 +309,7 @@ async fn list_messages(
         }
         _ => base64,
     };
-    let row = |ClientMessage { position, topic, qos, payload }| Held {
+    let row = |ClientMessageInfo { position, topic, qos, payload }| Held {
         msgid: position.to_string(),
         topic,
         qos,

@@ -2,6 +2,12 @@
 //!
 //! The dispatcher runs at the head. Its host reads the records, moves dead letters to their queue, and commits the
 //! [`GroupProgress`] as a log entry. Prefetch, leases and blame work as they do for queues; see [`DeliveryWindow`].
+//!
+//! The *window* is the set of unacknowledged records in memory. The progress is described by two offsets:
+//!
+//! - `next`: no record at or after it has been acknowledged. Unacknowledged offsets below it are *pending*.
+//! - `horizon`: no record at or after it has been delivered. It is committed ahead of the deliveries, so that few of
+//!   them wait for a commit. A new dispatcher treats the unacknowledged records below it as possibly delivered.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -15,9 +21,10 @@ use super::{
 /// Dispatches records of type `T` to consumers, which are identified by number.
 #[derive(Debug)]
 pub struct RecordDispatcher<T> {
-    /// The options, the horizon, and the offset from which no records have been acknowledged.
+    /// The group's options, `next` and `horizon`. Its `pending` and `tried` lists are kept empty here. That data lives
+    /// in `pending`, `tried_before` and `window`, and [`Self::progress`] reassembles it.
     progress: GroupProgress,
-    /// Unacknowledged offsets below that offset.
+    /// Unacknowledged offsets below `progress.next`.
     pending: BTreeSet<u64>,
     /// Delivery attempts by earlier dispatchers, for records that are not in the window yet.
     tried_before: BTreeMap<u64, Attempts>,
@@ -27,6 +34,7 @@ pub struct RecordDispatcher<T> {
     dispatched_below: u64,
     /// Offset below which all unacknowledged records are in the window.
     cursor: u64,
+    /// The unacknowledged records in memory, by offset.
     window: BTreeMap<u64, RecordSlot<T>>,
     bytes: usize,
     members: BTreeMap<u64, DispatchMember>,
@@ -64,7 +72,8 @@ pub enum DeadRecordReason {
 struct DispatchMember {
     /// Time of the last request.
     heard_ms: u64,
-    window: DeliveryWindow,
+    /// The consumer's credit, and its leases on records in the window.
+    leases: DeliveryWindow,
 }
 
 #[derive(Debug)]
@@ -149,7 +158,9 @@ impl<T: Clone> RecordDispatcher<T> {
 
     /// Skips the records before `offset`, because the log no longer has them or the group does not want them.
     pub fn skip_to(&mut self, offset: u64) {
-        self.advance_to(self.cursor);
+        // Records that are already in the window are not skipped. Mark them as pending first, or moving `next` past
+        // them would count them as acknowledged.
+        self.advance_next_to(self.cursor);
         while let Some(skipped) = self.pending.range(self.cursor..).next().copied().filter(|first| *first < offset) {
             self.pending.remove(&skipped);
         }
@@ -161,11 +172,11 @@ impl<T: Clone> RecordDispatcher<T> {
 
     /// Records that a consumer is alive. `credit` is only present on a request for records.
     pub fn hear(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
-        let new = || DispatchMember { heard_ms: now_ms, window: DeliveryWindow::new(Credit::default()) };
+        let new = || DispatchMember { heard_ms: now_ms, leases: DeliveryWindow::new(Credit::default()) };
         let member = self.members.entry(consumer).or_insert_with(new);
         member.heard_ms = now_ms;
         if let Some(credit) = credit {
-            member.window.set_credit(credit);
+            member.leases.set_credit(credit);
         }
     }
 
@@ -176,7 +187,10 @@ impl<T: Clone> RecordDispatcher<T> {
         }
     }
 
-    /// Removes the consumers whose nodes had timed out as of `listened_ms`, and expires overdue leases.
+    /// Removes the consumers that had timed out as of `listened_ms`, and expires overdue leases.
+    ///
+    /// `listened_ms` is when the host last listened for requests. Silence is measured up to then rather than `now_ms`,
+    /// so that consumers are not blamed for time that the host spent on a slow commit.
     pub fn expire(&mut self, now_ms: u64, listened_ms: u64) {
         let silent = self.members.iter().filter(|(_, member)| listened_ms >= member.heard_ms + CONSUMER_SILENT_MS);
         let mut lost = Vec::new();
@@ -186,7 +200,7 @@ impl<T: Clone> RecordDispatcher<T> {
         let others =
             OtherConsumers { has_consumers: self.members.len() > 1, has_messages: self.window.len() > self.held() };
         for member in self.members.values_mut() {
-            lost.extend(member.window.expire(now_ms, others));
+            lost.extend(member.leases.expire(now_ms, others));
         }
         for (assignment, verdict) in lost {
             self.end_assignment(now_ms, assignment.position, verdict, None);
@@ -219,12 +233,15 @@ impl<T: Clone> RecordDispatcher<T> {
     pub fn extend(&mut self, now_ms: u64, consumer: u64, offset: u64, lease_ms: Option<u64>) {
         let lease = self.lease_of(consumer, offset);
         if let Some((member, lease)) = self.members.get_mut(&consumer).zip(lease) {
-            member.window.extend(now_ms, lease, lease_ms);
+            member.leases.extend(now_ms, lease, lease_ms);
         }
     }
 
     /// Completes a record that has been processed or dead-lettered.
     pub fn acknowledge(&mut self, now_ms: u64, offset: u64) {
+        // Ignore acknowledgments for records that cannot have been delivered. Also ignore those more than a window
+        // ahead of `next`, because every offset in between would become pending. Such a record is delivered again
+        // later.
         let is_near = offset < self.progress.next.saturating_add(WINDOW_RECORDS_MAX as u64);
         if offset >= self.dispatched_below || !is_near {
             return;
@@ -235,12 +252,12 @@ impl<T: Clone> RecordDispatcher<T> {
             if let Some((holder, lease)) = slot.holder
                 && let Some(member) = self.members.get_mut(&holder)
             {
-                member.window.answer(now_ms, lease, Verdict::Release);
+                member.leases.answer(now_ms, lease, Verdict::Release);
             }
         }
         self.dead.remove(&offset);
         self.tried_before.remove(&offset);
-        self.finish(offset);
+        self.mark_acknowledged(offset);
     }
 
     /// Dispatches records round-robin to the given consumers. Returns each consumer's records, and whether the progress
@@ -292,7 +309,7 @@ impl<T: Clone> RecordDispatcher<T> {
             self.progress.horizon = self.dispatched_below + HORIZON;
         }
         if self.progress.is_at_most_once {
-            dispatched.into_iter().for_each(|offset| self.finish(offset));
+            dispatched.into_iter().for_each(|offset| self.mark_acknowledged(offset));
         }
         (hands, is_beyond || self.progress.is_at_most_once)
     }
@@ -354,7 +371,7 @@ impl<T: Clone> RecordDispatcher<T> {
     }
 
     fn held(&self) -> usize {
-        self.members.values().map(|member| member.window.len() as usize).sum()
+        self.members.values().map(|member| member.leases.len() as usize).sum()
     }
 
     fn lease_of(&self, consumer: u64, offset: u64) -> Option<LeaseId> {
@@ -367,19 +384,19 @@ impl<T: Clone> RecordDispatcher<T> {
         for slot in self.window.values_mut() {
             slot.declined_by.retain(|other| *other != consumer);
         }
-        Some(member.window)
+        Some(member.leases)
     }
 
     /// Releases a record from the consumer that is settling it. Returns false if the lease has already ended.
     fn take_back(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict) -> bool {
         let Some(member) = self.members.get_mut(&consumer) else { return false };
-        member.window.hear(now_ms, |overdue| overdue.position == offset);
+        member.leases.hear(now_ms, |overdue| overdue.position == offset);
         let holder =
             self.window.get_mut(&offset).and_then(|slot| slot.holder.take_if(|(holder, _)| *holder == consumer));
-        holder.and_then(|(_, lease)| member.window.answer(now_ms, lease, verdict)).is_some()
+        holder.and_then(|(_, lease)| member.leases.answer(now_ms, lease, verdict)).is_some()
     }
 
-    /// Completes, dead-letters or reschedules a record that has left a consumer's window.
+    /// Completes, dead-letters or reschedules a record that a consumer no longer holds.
     fn end_assignment(&mut self, now_ms: u64, offset: u64, verdict: Verdict, why: Option<String>) {
         let Some(slot) = self.window.get_mut(&offset) else { return };
         slot.holder = None;
@@ -406,12 +423,14 @@ impl<T: Clone> RecordDispatcher<T> {
         self.dead.extend(declined.map(|(offset, _)| (*offset, DeadRecordReason::Declined)));
     }
 
-    fn finish(&mut self, offset: u64) {
-        self.advance_to(offset + 1);
+    /// Records `offset` as acknowledged in the progress, without changing the window.
+    fn mark_acknowledged(&mut self, offset: u64) {
+        self.advance_next_to(offset + 1);
         self.pending.remove(&offset);
     }
 
-    fn advance_to(&mut self, offset: u64) {
+    /// Moves `next` forward to `offset`, if it is not there yet. The offsets that it passes become pending.
+    fn advance_next_to(&mut self, offset: u64) {
         self.pending.extend(self.progress.next..offset);
         self.progress.next = self.progress.next.max(offset);
     }
@@ -429,12 +448,12 @@ fn assign(
 ) -> Option<ConsumerTurn> {
     loop {
         let turn = turns.remove(turns.iter().position(|turn| !declined_by.contains(&turn.consumer))?)?;
-        let window = members.get_mut(&turn.consumer).map(|member| &mut member.window);
-        if !window.is_some_and(|window| window.free() > 0 && window.assign(now_ms, assignment, is_isolated)) {
+        let leases = members.get_mut(&turn.consumer).map(|member| &mut member.leases);
+        if !leases.is_some_and(|leases| leases.free() > 0 && leases.assign(now_ms, assignment, is_isolated)) {
             continue;
         }
         if is_isolated {
-            members.values_mut().for_each(|member| member.window.stop_draining());
+            members.values_mut().for_each(|member| member.leases.stop_draining());
         }
         return Some(turn);
     }

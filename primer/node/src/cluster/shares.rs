@@ -62,7 +62,7 @@ impl ClusterShares<'_> {
 
     /// Returns the number of the current busy period if the user has exhausted their share of it.
     #[must_use]
-    pub fn spent_period(self, share: &LinkShare) -> Option<u64> {
+    pub fn exhausted_period(self, share: &LinkShare) -> Option<u64> {
         if !share.usage.lock().has_bytes() {
             return None; // the usual case needs no lock that users share
         }

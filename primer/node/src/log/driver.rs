@@ -231,7 +231,7 @@ impl LogDriver {
     }
 
     fn look(&mut self, host: &Arc<LogHost>) {
-        let reach = incarnations::look(&mut self.incarnations, host);
+        let reach = incarnations::sync_with_cluster(&mut self.incarnations, host);
         self.logs.reach.update(|known| std::mem::replace(known, reach) != *known);
     }
 

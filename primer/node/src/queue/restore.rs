@@ -78,7 +78,7 @@ impl FoundQueue {
             // Find the messages needed by the same groups as the first one.
             let mut alike = rest.clone();
             for FoundGroup { id, from } in self.groups.values() {
-                let needed = state.queue(*id).map(|known| known.held_among(&alike.slice(*from..u64::MAX)));
+                let needed = state.queue(*id).map(|known| known.live_positions(&alike.slice(*from..u64::MAX)));
                 match needed.unwrap_or_default() {
                     needed if needed.contains(rest.first()) => alike = needed,
                     needed => alike.subtract(&needed),

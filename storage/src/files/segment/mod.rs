@@ -105,6 +105,10 @@ pub(crate) fn snapshot_bytes(parts: u32) -> u64 {
 }
 
 impl SegmentHeader {
+    pub(crate) const fn has_snapshot(&self) -> bool {
+        self.parts.is_some()
+    }
+
     /// Returns the number of rows in the snapshot, or 0 if there is no snapshot.
     pub(crate) fn snapshot_rows(&self) -> u32 {
         self.parts.unwrap_or(0)

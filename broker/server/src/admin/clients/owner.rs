@@ -18,7 +18,7 @@ use crate::{
         listing::{RowCollector, RowRange},
     },
     commands::{
-        client::{AddSubscription, ClientMessage, ClientMessages, SubscriptionDetails},
+        client::{AddSubscription, ClientMessageInfo, ClientMessages, SubscriptionDetails},
         listing::Listing,
     },
     limits::LIST_ROWS_MAX,
@@ -127,8 +127,8 @@ fn is_owner(console: &Console, client: &str) -> bool {
     console.session(client).is_some_and(|session| session.leader.is_none())
 }
 
-fn client_message(SessionMessage { position, qos, message }: &SessionMessage, with_payload: bool) -> ClientMessage {
-    ClientMessage {
+fn client_message(SessionMessage { position, qos, message }: &SessionMessage, with_payload: bool) -> ClientMessageInfo {
+    ClientMessageInfo {
         position: *position,
         topic: message.topic().to_owned(),
         qos: *qos as u8,

@@ -123,7 +123,7 @@ impl SessionView {
                 credit: state.active.machine.credit(),
                 is_full: state.active.queue.is_full(),
                 oldest_ms: state.active.oldest_ms(now_ms),
-                packet_bytes_max: state.active.machine.packet_bytes_max(),
+                packet_bytes_max: state.active.machine.inspect().packet_bytes_max(),
             },
             traffic: SessionTraffic {
                 bytes: state.traffic.bytes,

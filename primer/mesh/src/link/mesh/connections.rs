@@ -55,12 +55,12 @@ impl<V: RowValue, C: Clone> PeerConnections<V, C> {
         let Some(open) = self.open.get_mut(&connection) else { return };
         open.waiting_bytes = if open.waiting.is_empty() { 0 } else { open.waiting_bytes + bytes };
         let peer = open.origin.and_then(|origin| links.peers.get_mut(&origin.node));
-        if let Some(peer) = peer.filter(|peer| peer.incarnation.receiving == Some(PeerPath::Direct(connection))) {
+        if let Some(peer) = peer.filter(|peer| peer.term_state.receiving == Some(PeerPath::Direct(connection))) {
             peer.hear(now_ms);
-            peer.incarnation.traffic.recent_bytes += bytes;
-            if peer.incarnation.traffic.recent_bytes >= BUSY_BYTES_MIN {
+            peer.term_state.traffic.recent_bytes += bytes;
+            if peer.term_state.traffic.recent_bytes >= BUSY_BYTES_MIN {
                 peer.answered_ms = now_ms;
-                peer.incarnation.traffic.busy_until_ms = now_ms + LOST_MS;
+                peer.term_state.traffic.busy_until_ms = now_ms + LOST_MS;
             }
         }
     }
@@ -75,7 +75,7 @@ impl<V: RowValue, C: Clone> PeerConnections<V, C> {
         for (id, connection) in &mut self.open {
             let path = Some(PeerPath::Direct(*id));
             let peer = connection.origin.and_then(|origin| links.peers.get(&origin.node));
-            let is_used = peer.is_some_and(|peer| peer.sending == path || peer.incarnation.receiving == path);
+            let is_used = peer.is_some_and(|peer| peer.sending == path || peer.term_state.receiving == path);
             connection.unused_ticks = if is_used { 0 } else { connection.unused_ticks + 1 };
         }
         self.close_all(links, |connection| {

@@ -70,17 +70,17 @@ impl Heartbeats {
         else {
             return true;
         };
-        let is_overdue = peer.incarnation.probes.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + PROBE_TIMEOUT_MS);
-        if is_overdue || peer.presence != PeerLiveness::Steady || !peer.is_direct(now_ms) {
+        let is_overdue = peer.term_state.probes.sent_ms.is_some_and(|sent_ms| now_ms >= sent_ms + PROBE_TIMEOUT_MS);
+        if is_overdue || peer.liveness != PeerLiveness::Steady || !peer.is_direct(now_ms) {
             return true;
         }
         peer.heard_ms = now_ms;
         peer.answered_ms = now_ms;
-        let incarnation = &mut peer.incarnation;
+        let term_state = &mut peer.term_state;
         let lacks_rows =
-            incarnation.rows.confirmed_by_peer < table.feed.written() || incarnation.rows.merge != Merge::Done;
-        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || incarnation.responses.is_slow_there;
-        let probes = &mut incarnation.probes;
+            term_state.rows.confirmed_by_peer < table.feed.written() || term_state.rows.merge != Merge::Done;
+        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || term_state.responses.is_slow_there;
+        let probes = &mut term_state.probes;
         let interval_ms = if probes.has_sent_live { PROBE_MS } else { interval_ms };
         let is_due = is_awaited || probes.is_wanted || now_ms >= probes.answered_ms + interval_ms;
         if !is_due || probes.sent_ms.is_some() {
@@ -100,8 +100,8 @@ impl Heartbeats {
         is_reply: bool,
     ) {
         let Some(peer) = links.peers.get(&to) else { return };
-        let heard = peer.incarnation.heard.here;
-        let is_slow = peer.incarnation.responses.is_slow;
+        let heard = peer.term_state.heard.here;
+        let is_slow = peer.term_state.responses.is_slow;
         links.send(to, Frame::Beat { heard, misses: self.misses.clone(), times, is_slow, is_reply });
     }
 

@@ -57,7 +57,7 @@ impl<V, C: Clone> Links<V, C> {
     /// Removes a node and returns the messages queued for it. Numbering continues if the node comes back.
     pub(super) fn remove_peer(&mut self, node: NodeId) -> Option<OutgoingForwards<C>> {
         let peer = self.peers.remove(&node)?;
-        let PeerTerm { term, incoming, .. } = peer.incarnation;
+        let PeerTerm { term, incoming, .. } = peer.term_state;
         self.former.insert(node, FormerPeer { last: peer.outgoing.last(), term, incoming });
         Some(peer.outgoing)
     }
@@ -87,7 +87,7 @@ impl<V, C: Clone> Links<V, C> {
         match path {
             PeerPath::Direct(connection) => self.output(MeshOutput::Send(connection, frame)),
             PeerPath::Relay(through) => {
-                let to = Origin { node: to, term: self.peers.get(&to).map_or(0, |peer| peer.incarnation.term) };
+                let to = Origin { node: to, term: self.peers.get(&to).map_or(0, |peer| peer.term_state.term) };
                 self.send_relayed(through, self.origin, to, frame);
             }
         }
@@ -114,18 +114,18 @@ impl<V, C: Clone> Links<V, C> {
 
     pub(super) fn probe_soon(&mut self, node: NodeId) {
         if let Some(peer) = self.peers.get_mut(&node) {
-            peer.incarnation.probes.is_wanted = true;
+            peer.term_state.probes.is_wanted = true;
         }
     }
 
     /// Returns the other nodes that are responding.
     pub(super) fn steady_peers(&self) -> impl Iterator<Item = NodeId> {
-        self.peers.iter().filter(|(_, peer)| peer.presence == PeerLiveness::Steady).map(|(node, _)| *node)
+        self.peers.iter().filter(|(_, peer)| peer.liveness == PeerLiveness::Steady).map(|(node, _)| *node)
     }
 
     /// Returns true for this node and for nodes that are responding.
     pub(super) fn is_steady(&self, node: NodeId) -> bool {
-        node == self.origin.node || self.peers.get(&node).is_some_and(|peer| peer.presence == PeerLiveness::Steady)
+        node == self.origin.node || self.peers.get(&node).is_some_and(|peer| peer.liveness == PeerLiveness::Steady)
     }
 
     pub(super) fn has_path_to(&self, node: NodeId) -> bool {
@@ -138,18 +138,18 @@ impl<V, C: Clone> Links<V, C> {
         let has_lasted = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
         self.peers
             .values()
-            .all(|peer| peer.incarnation.rows.has_received_all && peer.steady_since_ms.is_some_and(has_lasted))
+            .all(|peer| peer.term_state.rows.has_received_all && peer.steady_since_ms.is_some_and(has_lasted))
     }
 
     /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
     /// arrive.
     pub(super) fn is_partial(&self) -> bool {
-        self.peers.values().any(|peer| peer.incarnation.rows.is_partial)
+        self.peers.values().any(|peer| peer.term_state.rows.is_partial)
     }
 
     /// Returns true if `node` has confirmed this node's rows up to `number`.
     pub(super) fn is_known_by(&self, node: NodeId, number: u64) -> bool {
-        self.peers.get(&node).is_some_and(|peer| peer.incarnation.rows.confirmed_by_peer >= number)
+        self.peers.get(&node).is_some_and(|peer| peer.term_state.rows.confirmed_by_peer >= number)
     }
 }
 
@@ -157,7 +157,7 @@ impl<V, C: Clone> Links<V, C> {
 impl<V, C: Clone> Links<V, C> {
     pub(super) fn on_forward(&mut self, from: Origin, forward: Forward<C>) {
         let Some(peer) = self.peers.get_mut(&from.node) else { return };
-        match peer.incarnation.incoming.receive(&forward) {
+        match peer.term_state.incoming.receive(&forward) {
             ForwardAction::New => {
                 let Forward { number, audience, content, .. } = forward;
                 self.emit_arrival(from, Some(number), audience, content);
@@ -178,8 +178,7 @@ impl<V, C: Clone> Links<V, C> {
 
     /// Responds to messages received from another node.
     pub(super) fn send_answers(&mut self, from: Origin, replies: impl IntoIterator<Item = (u64, Reply)>) {
-        let present =
-            self.peers.get_mut(&from.node).map(|peer| (peer.incarnation.term, &mut peer.incarnation.incoming));
+        let present = self.peers.get_mut(&from.node).map(|peer| (peer.term_state.term, &mut peer.term_state.incoming));
         let former = self.former.get_mut(&from.node).map(|former| (former.term, &mut former.incoming));
         let Some((_, incoming)) = present.or(former).filter(|(term, _)| *term == from.term) else { return };
         let is_due = |(number, reply): &(u64, Reply)| incoming.answer(*number, reply);
@@ -238,8 +237,8 @@ impl<V, C: Clone> Links<V, C> {
                 self.end_flush(to);
             }
         } else if let Some(peer) = self.peers.get_mut(&to).filter(|peer| peer.sending.is_some()) {
-            peer.incarnation.needs_flush = true;
-            peer.incarnation.probes.has_sent_live = true;
+            peer.term_state.needs_flush = true;
+            peer.term_state.probes.has_sent_live = true;
             self.send(to, frame);
         } else {
             self.tell(MeshEvent::Dropped(1));

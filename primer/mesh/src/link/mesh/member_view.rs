@@ -37,13 +37,13 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
 
     /// Returns the other nodes and their presence.
     pub fn peers(self) -> impl Iterator<Item = (NodeId, PeerLiveness)> {
-        self.mesh.links.peers.iter().map(|(node, peer)| (*node, peer.presence))
+        self.mesh.links.peers.iter().map(|(node, peer)| (*node, peer.liveness))
     }
 
     /// Returns information about all other nodes, except those that are leaving.
     #[must_use]
     pub fn infos(self, now_ms: u64) -> Vec<PeerInfo> {
-        let members = self.mesh.links.peers.iter().filter(|(_, peer)| !peer.incarnation.has_left);
+        let members = self.mesh.links.peers.iter().filter(|(_, peer)| !peer.term_state.has_left);
         members.map(|(node, peer)| peer.info(now_ms, *node, self.mesh.wall_clocks.own())).collect()
     }
 
@@ -54,7 +54,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
             .links
             .peers
             .iter()
-            .filter(|(_, peer)| peer.incarnation.flapping.is_unsteady && peer.presence == PeerLiveness::Steady)
+            .filter(|(_, peer)| peer.term_state.flapping.is_flapping && peer.liveness == PeerLiveness::Steady)
             .map(|(node, _)| *node)
     }
 
@@ -70,7 +70,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
     pub fn is_awaited(self, connection: ConnectionId) -> bool {
         let origin = self.mesh.connections.get(connection).and_then(|connection| connection.origin);
         let peer = origin.and_then(|origin| self.mesh.links.peers.get(&origin.node));
-        peer.is_some_and(|peer| peer.presence == PeerLiveness::Steady && !peer.incarnation.flapping.is_unsteady)
+        peer.is_some_and(|peer| peer.liveness == PeerLiveness::Steady && !peer.term_state.flapping.is_flapping)
     }
 
     /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),
@@ -131,7 +131,7 @@ impl<V: RowValue + PartialEq, C: Clone> MembersViewMut<'_, V, C> {
 
     /// Removes a lost member that is known only from the host's store.
     pub fn drop_remembered(&mut self, node: NodeId) {
-        let is_lost = self.mesh.links.peers.get(&node).is_some_and(|peer| peer.presence == PeerLiveness::Lost);
+        let is_lost = self.mesh.links.peers.get(&node).is_some_and(|peer| peer.liveness == PeerLiveness::Lost);
         if is_lost && self.mesh.remembered.contains_key(&node) {
             self.mesh.remove_peer(node);
         }

@@ -170,7 +170,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     fn has_all_peer_rows(&self) -> bool {
-        self.links.peers.values().all(|peer| peer.incarnation.rows.has_received_all)
+        self.links.peers.values().all(|peer| peer.term_state.rows.has_received_all)
     }
 }
 
@@ -244,7 +244,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// is then briefly considered slow, however promptly the node responds.
     pub fn handle_long_wait(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.responses.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
+            peer.term_state.responses.long_wait_until_ms = now_ms + LATE_ANSWER_MS;
         }
     }
 }
@@ -269,7 +269,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         }
         self.add_peer(now_ms, node);
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.has_left = false;
+            peer.term_state.has_left = false;
         }
         self.update_trees(node);
     }
@@ -277,7 +277,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Handles another node's deletion of a member.
     fn on_member_gone(&mut self, node: NodeId) {
         match self.links.peers.get_mut(&node) {
-            Some(peer) if peer.presence == PeerLiveness::Steady => peer.incarnation.has_left = true,
+            Some(peer) if peer.liveness == PeerLiveness::Steady => peer.term_state.has_left = true,
             _ => self.remove_peer(node),
         }
     }
@@ -355,8 +355,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn on_times(&mut self, now_ms: u64, from: NodeId, times: ClockReadings) {
         let Some(peer) = self.links.peers.get_mut(&from).filter(|_| times != ClockReadings::default()) else { return };
-        peer.incarnation.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
-        peer.incarnation.reported_time = times.cluster_time;
+        peer.term_state.wall_clock = Some(WallClock::new(now_ms, times.wall_ms));
+        peer.term_state.reported_time = times.cluster_time;
         if std::mem::replace(&mut self.has_heard_time, true) {
             return self.table.feed.advance(now_ms, times.cluster_time);
         }
@@ -379,8 +379,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// Records that the transport has reached a node. On a saturated link, the hello that follows may never arrive.
     pub fn handle_handshake(&mut self, now_ms: u64, node: NodeId) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.openings.count = peer.incarnation.openings.count.saturating_add(1);
-            peer.incarnation.openings.last_ms = now_ms;
+            peer.term_state.openings.count = peer.term_state.openings.count.saturating_add(1);
+            peer.term_state.openings.last_ms = now_ms;
         }
     }
 
@@ -398,12 +398,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.links.peers.get_mut(&origin.node) else {
             return;
         };
-        if peer.incarnation.receiving == Some(path) {
-            peer.incarnation.receiving = None;
+        if peer.term_state.receiving == Some(path) {
+            peer.term_state.receiving = None;
         }
         if peer.sending == Some(path) {
             peer.sending = None;
-            if let Some(other) = peer.incarnation.receiving {
+            if let Some(other) = peer.term_state.receiving {
                 self.switch_to(origin.node, other);
             }
         }
@@ -469,14 +469,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     /// disk does not remember its last term. Such a node proves that it is the newer one by connecting after the known
     /// process has gone silent.
     fn is_rival(&self, now_ms: u64, path: PeerPath, origin: Origin) -> bool {
-        let Some(peer) = self.links.peers.get(&origin.node).filter(|peer| origin.term != peer.incarnation.term) else {
+        let Some(peer) = self.links.peers.get(&origin.node).filter(|peer| origin.term != peer.term_state.term) else {
             return false;
         };
         if peer.copy_term == Some(origin.term) {
             return now_ms < peer.heard_ms + COPY_KEPT_OUT_MS;
         }
-        if origin.term > peer.incarnation.term {
-            return peer.incarnation.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
+        if origin.term > peer.term_state.term {
+            return peer.term_state.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
         }
         let has_outlived = match path {
             PeerPath::Direct(id) => {
@@ -493,11 +493,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let (PeerPath::Direct(connection), Some(peer)) = (path, self.links.peers.get_mut(&origin.node)) else { return };
         let since = self.table.feed.time(now_ms).max(times.cluster_time);
         let first_hello = RivalProcess { term: origin.term, since_ms: now_ms, since };
-        let rival = peer.incarnation.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
-        peer.incarnation.rival = Some(rival);
+        let rival = peer.term_state.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
+        peer.term_state.rival = Some(rival);
         // A slow link can keep delivering a dead process's frames for a long time, but they carry old timestamps.
         let has_gone_on =
-            peer.heard_ms > rival.since_ms + LOST_MS && peer.incarnation.reported_time > rival.since.plus_ms(LOST_MS);
+            peer.heard_ms > rival.since_ms + LOST_MS && peer.term_state.reported_time > rival.since.plus_ms(LOST_MS);
         if has_gone_on {
             peer.copy_term = Some(origin.term);
         }
@@ -524,21 +524,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
         };
-        let is_new_term = origin.term != peer.incarnation.term;
+        let is_new_term = origin.term != peer.term_state.term;
         if is_new_term {
-            peer.incarnation = PeerTerm { term: origin.term, ..PeerTerm::default() };
+            peer.term_state = PeerTerm { term: origin.term, ..PeerTerm::default() };
             peer.copy_term.take_if(|term| *term == origin.term);
             self.has_member_change = true;
         }
-        peer.incarnation.rows.digest = known;
+        peer.term_state.rows.digest = known;
         let needs_it = is_new_term || peer.needs(now_ms, path);
-        peer.incarnation.traffic.is_congested |=
-            needs_it && peer.sending.is_some() && peer.incarnation.traffic.is_busy(now_ms);
+        peer.term_state.traffic.is_congested |=
+            needs_it && peer.sending.is_some() && peer.term_state.traffic.is_busy(now_ms);
         peer.hear(now_ms);
         // An unsolicited hello does not prove that the peer can hear this node. It is counted once, so that both ends
         // of a new connection become steady together, but no more, since a peer whose responses are being lost keeps
         // redialing.
-        if is_answer || !std::mem::replace(&mut peer.incarnation.heard.is_unproven, true) {
+        if is_answer || !std::mem::replace(&mut peer.term_state.heard.is_unproven, true) {
             peer.answered_ms = now_ms;
         }
         self.on_times(now_ms, node, times);
@@ -549,7 +549,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if needs_it {
             self.switch_to(node, path);
         }
-        self.update_presence(now_ms, node);
+        self.update_liveness(now_ms, node);
     }
 
     /// Switches all frames for a peer to a new path, starting with everything that the peer may be missing.
@@ -557,12 +557,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
         };
-        let needs_flush = std::mem::take(&mut peer.incarnation.needs_flush);
+        let needs_flush = std::mem::take(&mut peer.term_state.needs_flush);
         let replaced = peer.sending.replace(path);
-        peer.incarnation.rows.is_comparing = false;
-        peer.incarnation.rows.merge = Merge::Rows(self.table.feed.written());
-        let is_partial = peer.incarnation.rows.is_partial;
-        let difference = self.table.feed.difference(&peer.incarnation.rows.digest);
+        peer.term_state.rows.is_comparing = false;
+        peer.term_state.rows.merge = Merge::Rows(self.table.feed.written());
+        let is_partial = peer.term_state.rows.is_partial;
+        let difference = self.table.feed.difference(&peer.term_state.rows.digest);
         self.links.send_switch(node, replaced.filter(|_| needs_flush));
         self.table.confirm(&mut self.links, node);
         self.links.send(node, Frame::Difference(difference));
@@ -575,10 +575,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
 
     fn on_frame(&mut self, now_ms: u64, path: PeerPath, origin: Origin, frame: Frame<MeshValue<V>, C>) {
         let node = origin.node;
-        let Some(peer) = self.links.peers.get_mut(&node).filter(|peer| peer.incarnation.term == origin.term) else {
+        let Some(peer) = self.links.peers.get_mut(&node).filter(|peer| peer.term_state.term == origin.term) else {
             return;
         };
-        let is_present_path = peer.incarnation.receiving == Some(path);
+        let is_present_path = peer.term_state.receiving == Some(path);
         if is_present_path {
             peer.hear(now_ms);
         }
@@ -587,20 +587,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Switch(number) => self.on_switch(node, path, number),
             Frame::Flush(number) => self.links.send(node, Frame::Flushed(number)),
             Frame::Flushed(number) => self.links.on_flushed(node, number),
-            Frame::Live(..) | Frame::Multicast(_) if peer.incarnation.switches.record_live_message(path) => {
+            Frame::Live(..) | Frame::Multicast(_) if peer.term_state.switches.record_live_message(path) => {
                 multicast::on_live(&mut self.links, origin, frame);
             }
             Frame::Live(..) | Frame::Multicast(_) => self.links.tell(MeshEvent::Dropped(1)),
             _ if !is_present_path => {} // the peer has repeated on its present path whatever was not answered
             Frame::Beat { heard, misses, times, is_slow, is_reply } => {
-                peer.incarnation.responses.is_slow_there = is_slow;
+                peer.term_state.responses.is_slow_there = is_slow;
                 peer.handle_beat(now_ms, heard);
-                let missed_before = std::mem::replace(&mut peer.incarnation.misses, misses.iter().copied().collect());
+                let missed_before = std::mem::replace(&mut peer.term_state.misses, misses.iter().copied().collect());
                 for missed in misses.into_iter().filter(|peer_id| !missed_before.contains(peer_id)) {
                     self.links.probe_soon(missed);
                 }
                 self.on_times(now_ms, node, times);
-                self.update_presence(now_ms, node);
+                self.update_liveness(now_ms, node);
                 if !is_reply && self.heartbeats.probe_interval_ms(&self.links, &self.table, node).is_some() {
                     let times = self.times(now_ms);
                     self.heartbeats.send_beat(&mut self.links, node, times, true);
@@ -609,7 +609,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Relay { from, to, frame } => self.on_relay(now_ms, node, from, to, *frame),
             Frame::Rows(batch) => {
                 if batch.rows.is_empty() {
-                    peer.incarnation.rows.is_comparing = false; // the peer repeats what may be lost
+                    peer.term_state.rows.is_comparing = false; // the peer repeats what may be lost
                 }
                 let merged = self.table.on_push(&mut self.links, now_ms, node, &batch);
                 self.on_rows(now_ms, node, batch.origin.node, &merged);
@@ -622,11 +622,11 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Difference(difference) => self.on_difference(now_ms, node, difference),
             Frame::Compare(known) => {
                 let difference = self.table.feed.difference(&known);
-                peer.incarnation.rows.digest = known;
+                peer.term_state.rows.digest = known;
                 self.links.send(node, Frame::Difference(difference));
             }
             Frame::Knows(number) => {
-                peer.incarnation.rows.confirmed_by_peer = number.max(peer.incarnation.rows.confirmed_by_peer);
+                peer.term_state.rows.confirmed_by_peer = number.max(peer.term_state.rows.confirmed_by_peer);
                 self.table.report_known_rows(&mut self.links);
             }
             Frame::Forward(forward) => self.links.on_forward(origin, forward),
@@ -639,21 +639,21 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     }
 
     fn on_switch(&mut self, node: NodeId, path: PeerPath, number: u64) {
-        let Some(PeerState { incarnation, .. }) = self.links.peers.get_mut(&node) else { return };
-        if incarnation.switches.record(number, path) {
-            incarnation.receiving = Some(path);
-            incarnation.rows.has_received_all = false; // a difference follows each switch
-            incarnation.rows.merge = Merge::Rows(self.table.feed.written());
-            incarnation.rows.is_comparing = false;
+        let Some(PeerState { term_state, .. }) = self.links.peers.get_mut(&node) else { return };
+        if term_state.switches.record(number, path) {
+            term_state.receiving = Some(path);
+            term_state.rows.has_received_all = false; // a difference follows each switch
+            term_state.rows.merge = Merge::Rows(self.table.feed.written());
+            term_state.rows.is_comparing = false;
             self.links.resend_unanswered(node); // answers may be lost with the earlier path
         }
     }
 
     fn on_difference(&mut self, now_ms: u64, node: NodeId, difference: Difference<MeshValue<V>>) {
         if let Some(peer) = self.links.peers.get_mut(&node) {
-            peer.incarnation.rows.is_comparing = false;
-            peer.incarnation.rows.has_received_all = !difference.has_more;
-            peer.incarnation.rows.is_partial = difference.has_more;
+            peer.term_state.rows.is_comparing = false;
+            peer.term_state.rows.has_received_all = !difference.has_more;
+            peer.term_state.rows.is_partial = difference.has_more;
         }
         let seen_before = self.table.feed.known().seen.clone();
         let merged = self.table.feed.apply(now_ms, difference);
@@ -661,8 +661,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.announce_difference(&mut self.links, now_ms, node, &seen_before, &merged);
         // A difference contains rows from all nodes.
         let has_news = |(writer, peer): &(&NodeId, &PeerState<C>)| {
-            self.table.feed.seen_of(Origin { node: **writer, term: peer.incarnation.term })
-                > peer.incarnation.rows.confirmed_to_peer
+            self.table.feed.seen_of(Origin { node: **writer, term: peer.term_state.term })
+                > peer.term_state.rows.confirmed_to_peer
         };
         let writers: Vec<NodeId> = self.links.peers.iter().filter(has_news).map(|(writer, _)| *writer).collect();
         for writer in writers {
@@ -739,20 +739,20 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let times = if self.heartbeats.poll_times(now_ms) { self.times(now_ms) } else { ClockReadings::default() };
         let has_new_misses = self.heartbeats.update_misses(&self.links, now_ms);
         for node in self.links.peers.keys().copied().collect::<Vec<_>>() {
-            self.update_presence(now_ms, node);
+            self.update_liveness(now_ms, node);
             self.table.advance_merge(&mut self.links, node);
             let Some(peer) = self.links.peers.get_mut(&node) else {
                 continue;
             };
             if peer.outgoing.bytes() >= BUSY_BYTES_MIN {
-                peer.incarnation.traffic.busy_until_ms = now_ms + LOST_MS;
+                peer.term_state.traffic.busy_until_ms = now_ms + LOST_MS;
             }
-            peer.incarnation.traffic.is_congested &= peer.incarnation.traffic.is_busy(now_ms);
+            peer.term_state.traffic.is_congested &= peer.term_state.traffic.is_busy(now_ms);
             if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + LOST_MS) {
-                peer.incarnation.openings.count = 0;
+                peer.term_state.openings.count = 0;
             }
             peer.measure_response_time(now_ms);
-            peer.incarnation.probes.is_wanted |= has_new_misses;
+            peer.term_state.probes.is_wanted |= has_new_misses;
             if self.heartbeats.poll_beat(&mut self.links, &self.table, now_ms, node) {
                 self.heartbeats.send_beat(&mut self.links, node, times, false);
             }
@@ -766,45 +766,45 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.table.tick_exchange(&mut self.links, now_ms, self.heartbeats.is_wan());
     }
 
-    /// Updates a peer's presence and notifies the host of any change. A lost node's connections are closed, since
+    /// Updates a peer's liveness and notifies the host of any change. A lost node's connections are closed, since
     /// frames would otherwise pile up in their buffers.
-    fn update_presence(&mut self, now_ms: u64, node: NodeId) {
+    fn update_liveness(&mut self, now_ms: u64, node: NodeId) {
         let Some(peer) = self.links.peers.get_mut(&node) else {
             return;
         };
-        let presence = peer.presence_at(now_ms);
-        if peer.presence == PeerLiveness::Steady && presence != PeerLiveness::Steady {
-            peer.incarnation.flapping.record_silence(now_ms);
+        let liveness = peer.liveness_at(now_ms);
+        if peer.liveness == PeerLiveness::Steady && liveness != PeerLiveness::Steady {
+            peer.term_state.flapping.record_silence(now_ms);
         } else if peer.steady_since_ms.is_some_and(|since_ms| now_ms >= since_ms + UNSTEADY_MS) {
-            peer.incarnation.flapping.is_unsteady = false;
+            peer.term_state.flapping.is_flapping = false;
         }
-        let before = std::mem::replace(&mut peer.presence, presence);
-        if before == presence {
+        let before = std::mem::replace(&mut peer.liveness, liveness);
+        if before == liveness {
             return;
         }
-        if (before, presence) == (PeerLiveness::Quiet, PeerLiveness::Steady) {
+        if (before, liveness) == (PeerLiveness::Quiet, PeerLiveness::Steady) {
             // Rows written during the silence may still be in transit, because heartbeats overtake them.
-            peer.incarnation.rows.merge = Merge::Rows(self.table.feed.written());
-            peer.incarnation.rows.is_resuming = true;
+            peer.term_state.rows.merge = Merge::Rows(self.table.feed.written());
+            peer.term_state.rows.is_resuming = true;
         }
         self.has_member_change = true;
-        peer.steady_since_ms = (presence == PeerLiveness::Steady).then_some(now_ms);
-        if presence == PeerLiveness::Lost && peer.incarnation.has_left {
+        peer.steady_since_ms = (liveness == PeerLiveness::Steady).then_some(now_ms);
+        if liveness == PeerLiveness::Lost && peer.term_state.has_left {
             return self.remove_peer(node);
         }
-        if presence == PeerLiveness::Lost {
+        if liveness == PeerLiveness::Lost {
             peer.sending = None;
-            peer.incarnation.receiving = None;
+            peer.term_state.receiving = None;
             self.connections.close_all_to(&mut self.links, node);
             self.table.catch_up_elsewhere(&mut self.links, node);
         }
         self.update_trees(node);
-        if presence != PeerLiveness::Steady {
+        if liveness != PeerLiveness::Steady {
             // Redirect before emitting the event, which ends the waits for this node, so that publishers wait for the
             // next member instead.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
-        self.links.tell(MeshEvent::Presence(node, presence));
+        self.links.tell(MeshEvent::Presence(node, liveness));
         self.table.report_known_rows(&mut self.links);
     }
 
@@ -817,12 +817,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         if !is_silent && peer.sending.is_some_and(PeerPath::is_direct) {
             return;
         }
-        let pause_ms = if peer.presence == PeerLiveness::Lost || !is_silent { REDIAL_MS } else { MESH_TICK_MS };
+        let pause_ms = if peer.liveness == PeerLiveness::Lost || !is_silent { REDIAL_MS } else { MESH_TICK_MS };
         if now_ms < peer.dialled_ms + pause_ms * peer.backoff() {
             return;
         }
         peer.dialled_ms = now_ms;
-        if peer.presence == PeerLiveness::Lost {
+        if peer.liveness == PeerLiveness::Lost {
             // Members of its share groups may have connected elsewhere.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
@@ -831,7 +831,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return self.resend_over_relay(node);
         }
         let is_between = |(_, middle): &(&NodeId, &PeerState<C>)| {
-            middle.is_direct(now_ms) && !middle.incarnation.misses.contains(&node)
+            middle.is_direct(now_ms) && !middle.term_state.misses.contains(&node)
         };
         let middle = self.links.peers.iter().find(is_between).map(|(node, _)| *node);
         if let Some(middle) = middle {
@@ -858,8 +858,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.next_seed_ms = now_ms + if now_ms < self.started_ms + LOST_MS { MESH_TICK_MS } else { REDIAL_MS };
         // A node on a saturated link is dialed at its own addresses instead, with backoff.
         let is_found = |peer: &PeerState<C>| {
-            peer.presence != PeerLiveness::Lost
-                || peer.backoff() > 1 && now_ms < peer.incarnation.openings.last_ms + SEED_PAUSE_MS
+            peer.liveness != PeerLiveness::Lost
+                || peer.backoff() > 1 && now_ms < peer.term_state.openings.last_ms + SEED_PAUSE_MS
         };
         let is_there = |node: &NodeId| *node == self.origin.node || self.links.peers.get(node).is_some_and(is_found);
         let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_there));

@@ -108,17 +108,17 @@ fn on_multicast<V, C: Clone>(
 ///
 /// Numbers need not ascend on a single route, because the host defers a busy user's messages in favor of others.
 fn is_in_order<V, C: Clone>(links: &mut Links<V, C>, from: Origin, sender: NodeId, number: u64) -> bool {
-    let Some(incarnation) = links.peers.get_mut(&from.node).map(|peer| &mut peer.incarnation) else { return true };
-    if incarnation.term != from.term {
+    let Some(term_state) = links.peers.get_mut(&from.node).map(|peer| &mut peer.term_state) else { return true };
+    if term_state.term != from.term {
         // An entry may still be forwarding an earlier process's messages while the current one's are arriving.
-        let is_overtaken = from.term < incarnation.term && incarnation.last_multicast.is_some();
+        let is_overtaken = from.term < term_state.term && term_state.last_multicast.is_some();
         return !is_overtaken;
     }
-    let last = incarnation.last_multicast;
+    let last = term_state.last_multicast;
     let highest = last.map_or(0, |last| last.number);
     let is_in_order = last.is_some_and(|last| last.sender == sender) || number > highest;
     if is_in_order {
-        incarnation.last_multicast = Some(LastMulticast { number: number.max(highest), sender });
+        term_state.last_multicast = Some(LastMulticast { number: number.max(highest), sender });
     }
     is_in_order
 }

@@ -5,6 +5,10 @@
 //!
 //! Each side chooses the [`PeerPath`] that it sends on, and announces a change with a numbered *switch*. The two
 //! directions can therefore use different paths, and one can fail while the other still works.
+//!
+//! *Live* messages, such as QoS 0 publishes, need no response and are never resent. To keep them in order across a
+//! switch, the sender *flushes* the old path: it sends a final frame there, and holds back further live messages until
+//! the peer confirms that frame or the flush times out. The receiver drops live messages that have been overtaken.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +62,8 @@ pub struct PeerInfo {
     pub node: NodeId,
     /// Whether the node is steady, quiet or lost.
     pub presence: PeerLiveness,
-    /// See [`MembersView::unsteady`](super::MembersView::unsteady).
+    /// True if the node is flapping, meaning that it goes silent repeatedly. See
+    /// [`MembersView::unsteady`](super::MembersView::unsteady).
     pub is_unsteady: bool,
     /// True if the node responds to heartbeats, but messages to or from it are delayed by seconds.
     pub is_slow: bool,
@@ -90,7 +95,7 @@ pub(super) struct PeerState<C> {
     /// The path used to send frames to the peer.
     pub(super) sending: Option<PeerPath>,
     pub(super) outgoing: OutgoingForwards<C>,
-    pub(super) presence: PeerLiveness,
+    pub(super) liveness: PeerLiveness,
     /// When the node became steady, or `None` if it is not steady.
     pub(super) steady_since_ms: Option<u64>,
     /// When the last frame from the peer arrived.
@@ -99,9 +104,12 @@ pub(super) struct PeerState<C> {
     pub(super) answered_ms: u64,
     /// When this node last dialed the peer.
     pub(super) dialled_ms: u64,
-    /// Term of a process that has run alongside the known one, on a copy of its disk.
+    /// Term of a [rival](PeerTerm::rival) that is confirmed to run on a copy of the peer's disk, because the known
+    /// process kept running for [`LOST_MS`] after the rival's first hello. The known process must be silent for longer
+    /// than usual before this term can replace it.
     pub(super) copy_term: Option<u64>,
-    pub(super) incarnation: PeerTerm,
+    /// State of the peer's current process. Replaced when a new term is accepted.
+    pub(super) term_state: PeerTerm,
 }
 
 /// Another process that has sent a hello as a known node.
@@ -118,6 +126,8 @@ pub(super) struct RivalProcess {
 #[derive(Debug, Default)]
 pub(super) struct PeerTerm {
     pub(super) term: u64,
+    /// The latest process whose hello was rejected because the known process may still be running. It is either a
+    /// restarted peer or a copy; see [`PeerState::copy_term`].
     pub(super) rival: Option<RivalProcess>,
     /// True if the peer has left the cluster and its connection is about to close.
     pub(super) has_left: bool,
@@ -125,7 +135,7 @@ pub(super) struct PeerTerm {
     /// The path on which the peer sends.
     pub(super) receiving: Option<PeerPath>,
     pub(super) switches: PathSwitches,
-    /// True if messages that need no response were sent on the current path to the peer.
+    /// True if live messages were sent on the current path to the peer, so the next switch must flush that path.
     pub(super) needs_flush: bool,
     pub(super) openings: Openings,
     /// Nodes that the peer knows about but cannot reach directly.
@@ -155,7 +165,7 @@ pub(super) struct PathSwitches {
     paths: BTreeMap<u64, PeerPath>,
     /// The highest number received.
     latest: u64,
-    /// Number of the switch whose path carried the peer's last message that needs no response.
+    /// Number of the switch whose path carried the peer's last live message.
     live: u64,
 }
 
@@ -172,7 +182,7 @@ impl PathSwitches {
         is_latest
     }
 
-    /// Records a message that needs no response. Returns false if a message on a later path has overtaken it.
+    /// Records a live message. Returns false if a message on a later path has overtaken it.
     pub(super) fn record_live_message(&mut self, path: PeerPath) -> bool {
         let switch = self.paths.range(self.live..).rfind(|(_, known)| **known == path);
         let Some((number, _)) = switch else { return false };
@@ -240,13 +250,13 @@ pub(super) struct HeardCounts {
 pub(super) struct Flapping {
     /// When the peer last went silent.
     last_silence_ms: Option<u64>,
-    pub(super) is_unsteady: bool,
+    pub(super) is_flapping: bool,
 }
 
 impl Flapping {
-    /// Records the start of a silence. The peer is unsteady if the previous one started less than [`FLAPPING_MS`] ago.
+    /// Records the start of a silence. The peer is flapping if the previous one started less than [`FLAPPING_MS`] ago.
     pub(super) fn record_silence(&mut self, now_ms: u64) {
-        self.is_unsteady = self.last_silence_ms.replace(now_ms).is_some_and(|last_ms| now_ms < last_ms + FLAPPING_MS);
+        self.is_flapping = self.last_silence_ms.replace(now_ms).is_some_and(|last_ms| now_ms < last_ms + FLAPPING_MS);
     }
 }
 
@@ -273,7 +283,9 @@ pub(super) struct ResponseTimes {
     timed: Option<TimedMessage>,
     /// Start of the current streak of timed messages that each waited at least [`LATE_ANSWER_MS`].
     late_since_ms: Option<u64>,
-    /// Until this time, messages are considered to be delayed by seconds at the host.
+    /// The link counts as slow until this time, however promptly the peer responds. Set when the host (the local code
+    /// that drives the mesh) reports that messages waited [`SLOW_MS`] before it could send them. Response times don't
+    /// include that wait.
     pub(super) long_wait_until_ms: u64,
     /// True if responses have been late for [`SLOW_MS`], or messages have waited that long at the host.
     pub(super) is_slow: bool,
@@ -318,30 +330,30 @@ impl<C: Clone> PeerState<C> {
         Self {
             sending: None,
             outgoing: OutgoingForwards::after(last),
-            presence: PeerLiveness::Lost,
+            liveness: PeerLiveness::Lost,
             steady_since_ms: None,
             heard_ms: long_ago_ms,
             answered_ms: long_ago_ms,
             dialled_ms: 0,
             copy_term: None,
-            incarnation: PeerTerm { term, incoming, ..PeerTerm::default() },
+            term_state: PeerTerm { term, incoming, ..PeerTerm::default() },
         }
     }
 
     /// Records that something was received from the peer.
     pub(super) const fn hear(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
-        self.incarnation.heard.here += 1;
+        self.term_state.heard.here += 1;
     }
 
     /// Records a heartbeat from a peer that has heard from this node `heard` times.
     pub(super) const fn handle_beat(&mut self, now_ms: u64, heard: u64) {
-        self.incarnation.traffic.recent_bytes = 0;
-        if heard != self.incarnation.heard.there {
-            self.incarnation.heard.there = heard;
+        self.term_state.traffic.recent_bytes = 0;
+        if heard != self.term_state.heard.there {
+            self.term_state.heard.there = heard;
             self.answered_ms = now_ms;
-            self.incarnation.heard.is_unproven = false;
-            self.incarnation.probes.handle_answer(now_ms);
+            self.term_state.heard.is_unproven = false;
+            self.term_state.probes.handle_answer(now_ms);
         }
     }
 
@@ -350,9 +362,9 @@ impl<C: Clone> PeerState<C> {
     ///
     /// Consecutive late responses add up, just as they do for a publish that needs several round trips.
     pub(super) fn measure_response_time(&mut self, now_ms: u64) {
-        let responses = &mut self.incarnation.responses;
+        let responses = &mut self.term_state.responses;
         // A silent peer is reported as quiet or lost, not as slow.
-        let timed = responses.timed.filter(|_| self.presence == PeerLiveness::Steady);
+        let timed = responses.timed.filter(|_| self.liveness == PeerLiveness::Steady);
         let is_awaited = timed.is_some_and(|timed| self.outgoing.awaits_up_to(timed.number));
         match timed.filter(|timed| now_ms >= timed.since_ms + LATE_ANSWER_MS) {
             Some(late) => responses.late_since_ms = responses.late_since_ms.or(Some(late.since_ms)),
@@ -371,12 +383,12 @@ impl<C: Clone> PeerState<C> {
 
     /// Returns the peer's state for the host. `own_clock` is the local wall clock.
     pub(super) fn info(&self, now_ms: u64, node: NodeId, own_clock: WallClock) -> PeerInfo {
-        let PeerTerm { flapping, responses, rows, .. } = &self.incarnation;
-        let is_steady = self.presence == PeerLiveness::Steady;
+        let PeerTerm { flapping, responses, rows, .. } = &self.term_state;
+        let is_steady = self.liveness == PeerLiveness::Steady;
         PeerInfo {
             node,
-            presence: self.presence,
-            is_unsteady: flapping.is_unsteady,
+            presence: self.liveness,
+            is_unsteady: flapping.is_flapping,
             // The peer's own verdict is outdated once its heartbeats stop.
             is_slow: responses.is_slow || responses.is_slow_there && is_steady,
             is_syncing: is_steady && (!rows.has_received_all || rows.is_resuming),
@@ -384,17 +396,17 @@ impl<C: Clone> PeerState<C> {
                 Some(PeerPath::Relay(through)) => Some(through),
                 _ => None,
             },
-            misses: self.incarnation.misses.iter().copied().collect(),
+            misses: self.term_state.misses.iter().copied().collect(),
             steady_ms: self.steady_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
             steady_since_ms: self.steady_since_ms.unwrap_or(0),
-            term: self.incarnation.term,
+            term: self.term_state.term,
             heard_ms_ago: now_ms.saturating_sub(self.heard_ms),
             answered_ms_ago: now_ms.saturating_sub(self.answered_ms),
             waiting_bytes: self.outgoing.bytes(),
             skew: self
-                .incarnation
+                .term_state
                 .wall_clock
-                .filter(|_| self.presence != PeerLiveness::Lost)
+                .filter(|_| self.liveness != PeerLiveness::Lost)
                 .and_then(|clock| clock.skew(own_clock)),
         }
     }
@@ -407,14 +419,14 @@ impl<C: Clone> PeerState<C> {
     /// Returns true if the current path has been silent for long enough to look for another one.
     pub(super) fn is_silent(&self, now_ms: u64) -> bool {
         // Wait longer on a congested link, because a new connection would resend large messages from the start.
-        let limit_ms = if self.incarnation.traffic.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS };
+        let limit_ms = if self.term_state.traffic.is_congested { CONGESTED_SILENT_MS } else { QUIET_MS };
         self.silence_ms(now_ms) >= limit_ms
     }
 
     /// Returns the multiplier for the redial delay. Connections that open but do not help indicate a saturated link,
     /// and each additional one costs it more than 10 KB.
     pub(super) fn backoff(&self) -> u64 {
-        DIAL_FACTOR.nth(self.incarnation.openings.count.saturating_sub(PROMPT_OPENINGS_MAX))
+        DIAL_FACTOR.nth(self.term_state.openings.count.saturating_sub(PROMPT_OPENINGS_MAX))
     }
 
     /// Returns true if the direct connection works.
@@ -422,7 +434,7 @@ impl<C: Clone> PeerState<C> {
         self.sending.is_some_and(PeerPath::is_direct) && !self.is_silent(now_ms)
     }
 
-    pub(super) fn presence_at(&self, now_ms: u64) -> PeerLiveness {
+    pub(super) fn liveness_at(&self, now_ms: u64) -> PeerLiveness {
         match self.silence_ms(now_ms) {
             LOST_MS.. => PeerLiveness::Lost,
             QUIET_MS.. => PeerLiveness::Quiet,
@@ -446,14 +458,14 @@ mod tests {
     /// Returns true if a link is considered slow after ten round trips of this duration.
     fn is_slow_after(round_trip_ms: u64) -> bool {
         let mut peer = PeerState::new(0, FormerPeer::default());
-        peer.presence = PeerLiveness::Steady;
+        peer.liveness = PeerLiveness::Steady;
         for sent_ms in (0..10).map(|trip| trip * round_trip_ms) {
             // The previous message has been answered, and the next one is sent.
             peer.outgoing = OutgoingForwards::after(peer.outgoing.last());
             peer.outgoing.push(ForwardParcel::new(1, Audience::default(), ()));
             peer.measure_response_time(sent_ms);
         }
-        peer.incarnation.responses.is_slow
+        peer.term_state.responses.is_slow
     }
 
     /// Regression: a publish to a log waited 10 s across several round trips while the status reported no problem.

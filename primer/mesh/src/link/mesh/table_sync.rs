@@ -74,9 +74,9 @@ impl<V: RowValue> TableSync<V> {
 
     /// Notifies the host when the highest row number known to all steady nodes changes.
     pub(super) fn report_known_rows<C: Clone>(&mut self, links: &mut Links<V, C>) {
-        let steady = links.peers.values().filter(|peer| peer.presence == PeerLiveness::Steady);
+        let steady = links.peers.values().filter(|peer| peer.liveness == PeerLiveness::Steady);
         let known =
-            steady.map(|peer| peer.incarnation.rows.confirmed_by_peer).min().unwrap_or_else(|| self.feed.written());
+            steady.map(|peer| peer.term_state.rows.confirmed_by_peer).min().unwrap_or_else(|| self.feed.written());
         if std::mem::replace(&mut self.known, known) != known {
             links.tell(MeshEvent::Known(known));
         }
@@ -91,8 +91,8 @@ impl<V: RowValue> TableSync<V> {
         let Some(peer) = links.peers.get_mut(&writer) else {
             return;
         };
-        let known = self.feed.seen_of(Origin { node: writer, term: peer.incarnation.term });
-        peer.incarnation.rows.confirmed_to_peer = known;
+        let known = self.feed.seen_of(Origin { node: writer, term: peer.term_state.term });
+        peer.term_state.rows.confirmed_to_peer = known;
         links.send(writer, Frame::Knows(known));
     }
 
@@ -102,7 +102,7 @@ impl<V: RowValue> TableSync<V> {
         let written = self.feed.written();
         // Transferring the rows of a merge can take minutes, so messages never wait for them.
         let lacks_new_rows = links.peers.get(&to).is_some_and(|peer| {
-            peer.incarnation.rows.merge == Merge::Done && peer.incarnation.rows.confirmed_by_peer < written
+            peer.term_state.rows.merge == Merge::Done && peer.term_state.rows.confirmed_by_peer < written
         });
         let may_overtake =
             lacks_new_rows && self.is_in_own_tree(to) && !self.plumtree.eager_peers(self.origin).contains(&to);
@@ -111,7 +111,7 @@ impl<V: RowValue> TableSync<V> {
 
     /// Returns true if the row has not arrived yet and its writer is still responsive.
     pub(super) fn is_row_in_flight<C: Clone>(&self, links: &Links<V, C>, Mark { origin, number }: Mark) -> bool {
-        let is_present = links.peers.get(&origin.node).is_some_and(|peer| peer.incarnation.term == origin.term);
+        let is_present = links.peers.get(&origin.node).is_some_and(|peer| peer.term_state.term == origin.term);
         self.feed.seen_of(origin) < number && is_present && links.is_steady(origin.node)
     }
 }
@@ -141,24 +141,24 @@ impl<V: RowValue> TableSync<V> {
         let Some(peer) = links.peers.get_mut(&node) else {
             return;
         };
-        if !std::mem::replace(&mut peer.incarnation.rows.is_comparing, true) {
+        if !std::mem::replace(&mut peer.term_state.rows.is_comparing, true) {
             links.send(node, Frame::Compare(self.feed.known().clone()));
         }
     }
 
     pub(super) fn advance_merge<C: Clone>(&self, links: &mut Links<V, C>, node: NodeId) {
-        let Some(PeerState { incarnation, .. }) = links.peers.get_mut(&node) else { return };
-        if !incarnation.rows.has_received_all || incarnation.rows.is_comparing {
+        let Some(PeerState { term_state, .. }) = links.peers.get_mut(&node) else { return };
+        if !term_state.rows.has_received_all || term_state.rows.is_comparing {
             return;
         }
-        match incarnation.rows.merge {
-            Merge::Rows(number) if incarnation.rows.confirmed_by_peer >= number => {
-                incarnation.rows.merge = Merge::Backlog;
+        match term_state.rows.merge {
+            Merge::Rows(number) if term_state.rows.confirmed_by_peer >= number => {
+                term_state.rows.merge = Merge::Backlog;
                 self.compare_with(links, node);
             }
             Merge::Backlog => {
-                incarnation.rows.merge = Merge::Done;
-                incarnation.rows.is_resuming = false;
+                term_state.rows.merge = Merge::Done;
+                term_state.rows.is_resuming = false;
             }
             Merge::Rows(_) | Merge::Done => {}
         }
@@ -167,11 +167,11 @@ impl<V: RowValue> TableSync<V> {
     /// If a lost node had sent only part of a difference, requests the rest from another node.
     pub(super) fn catch_up_elsewhere<C: Clone>(&self, links: &mut Links<V, C>, lost: NodeId) {
         let was_partial =
-            links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.incarnation.rows.is_partial));
-        let other = links.peers.iter_mut().find(|(_, peer)| peer.presence == PeerLiveness::Steady);
+            links.peers.get_mut(&lost).is_some_and(|peer| std::mem::take(&mut peer.term_state.rows.is_partial));
+        let other = links.peers.iter_mut().find(|(_, peer)| peer.liveness == PeerLiveness::Steady);
         if let Some((node, peer)) = other.filter(|_| was_partial) {
-            peer.incarnation.rows.is_partial = true;
-            peer.incarnation.rows.is_comparing = false;
+            peer.term_state.rows.is_partial = true;
+            peer.term_state.rows.is_comparing = false;
             let node = *node;
             self.compare_with(links, node);
         }
@@ -184,7 +184,7 @@ impl<V: RowValue> TableSync<V> {
         self.exchanged_with = next;
         let Some(node) = next else { return };
         if let Some(peer) = links.peers.get_mut(&node) {
-            peer.incarnation.rows.is_comparing = false; // an earlier answer may be lost
+            peer.term_state.rows.is_comparing = false; // an earlier answer may be lost
         }
         self.compare_with(links, node);
     }
@@ -329,7 +329,7 @@ impl<V: RowValue> TableSync<V> {
     fn known_in_zone_of<C: Clone>(&self, links: &Links<V, C>, node: NodeId) -> u64 {
         let entry = self.plumtree.zone_of(node).and_then(|zone| self.plumtree.entry(zone, self.origin.node));
         let entry = entry.filter(|entry| *entry != node).and_then(|entry| links.peers.get(&entry));
-        entry.map_or(self.feed.written(), |entry| entry.incarnation.rows.confirmed_by_peer)
+        entry.map_or(self.feed.written(), |entry| entry.term_state.rows.confirmed_by_peer)
     }
 
     /// Announces other writers' new rows to the neighbors that cannot reach those writers directly.
@@ -337,7 +337,7 @@ impl<V: RowValue> TableSync<V> {
         let news = std::mem::take(&mut self.unannounced);
         let mut announcements = Vec::new();
         for (node, peer) in links.peers.iter().filter(|(_, peer)| peer.is_direct(now_ms)) {
-            let missed = news.iter().filter(|(origin, _)| peer.incarnation.misses.contains(&origin.node));
+            let missed = news.iter().filter(|(origin, _)| peer.term_state.misses.contains(&origin.node));
             let marks: Vec<Mark> = missed.map(|(origin, number)| Mark { origin: *origin, number: *number }).collect();
             if !marks.is_empty() {
                 announcements.push((*node, marks));

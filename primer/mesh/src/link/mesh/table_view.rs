@@ -78,8 +78,8 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
     /// Returns true if all steady nodes know this node's rows up to `number`.
     #[must_use]
     pub fn is_known(self, number: u64) -> bool {
-        let mut steady = self.mesh.links.peers.values().filter(|peer| peer.presence == PeerLiveness::Steady);
-        steady.all(|peer| peer.incarnation.rows.confirmed_by_peer >= number)
+        let mut steady = self.mesh.links.peers.values().filter(|peer| peer.liveness == PeerLiveness::Steady);
+        steady.all(|peer| peer.term_state.rows.confirmed_by_peer >= number)
     }
 
     /// Returns true if `node` has confirmed this node's rows up to `number`.
@@ -102,13 +102,13 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
             .links
             .peers
             .values()
-            .any(|peer| peer.presence == PeerLiveness::Steady && peer.incarnation.rows.merge != Merge::Done)
+            .any(|peer| peer.liveness == PeerLiveness::Steady && peer.term_state.rows.merge != Merge::Done)
     }
 
     /// Returns true if any other node has sent all its rows.
     #[must_use]
     pub fn has_synced_any_peer(self) -> bool {
-        self.mesh.links.peers.values().any(|peer| peer.incarnation.rows.has_received_all)
+        self.mesh.links.peers.values().any(|peer| peer.term_state.rows.has_received_all)
     }
 }
 

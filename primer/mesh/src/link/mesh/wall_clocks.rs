@@ -64,7 +64,7 @@ impl WallClocks {
 
     /// Returns the local wall clock, followed by those of all peers that are not lost.
     fn all<V, C: Clone>(&self, links: &Links<V, C>) -> impl Iterator<Item = WallClock> {
-        let present = links.peers.values().filter(|peer| peer.presence != PeerLiveness::Lost);
-        std::iter::once(self.own).chain(present.filter_map(|peer| peer.incarnation.wall_clock))
+        let present = links.peers.values().filter(|peer| peer.liveness != PeerLiveness::Lost);
+        std::iter::once(self.own).chain(present.filter_map(|peer| peer.term_state.wall_clock))
     }
 }
