@@ -126,7 +126,9 @@ pub(crate) fn check_suback(
         return Ok(());
     }
     let message = format!("the broker rejected the subscription to {}", rejected.join(", "));
-    let hint = (!is_v5).then(|| "the broker's ACL probably denies it; use `-V 5` to see the reason".to_owned());
+    let hint = (!is_v5).then(|| {
+        "the broker's ACL probably denies it, or a quota was exceeded; use `-V 5` to see the reason".to_owned()
+    });
     Err(ClientError::Denied(Diagnostic { message, hint }))
 }
 

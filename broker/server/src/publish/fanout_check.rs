@@ -94,7 +94,8 @@ fn inspect<'n>(hub: &Hub, topic: &str, nodes: impl Iterator<Item = &'n FilterSub
         cut(topic),
         tally.idle,
     );
-    let hint = "narrow the topic filters, delete unused sessions in the dashboard, or run `primer user rm NAME`";
+    let hint = "narrow the topic filters, delete unused sessions in the dashboard, or delete the user and all \
+                of their queued messages with `primer user rm`";
     Some(Finding {
         client: Some(client.to_owned()),
         ..Finding::new(Severity::Warning, "subscription_load", text, hint)

@@ -216,6 +216,7 @@ fn print_site(site: &RestoreSite, rebuilt: &RebuiltSite, restored: &RestoreSumma
     }
     if let Some(path) = &rebuilt.replaced_store {
         println!("  Previous data:  saved as {}; its users and passwords no longer apply", path.display());
+        println!("  Context:        may still have the previous password; check with `primer context ls`");
     }
     if !renamed.is_empty() {
         let names = renamed.iter().map(|path| path.strip_prefix(&site.directory).unwrap_or(path).display().to_string());
