@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use primer::frontend::definitions::{
-    Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, parse_definition,
+    Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, RedefinedQueue,
+    parse_definition,
 };
 use primer_diagnostic::Diagnostic;
 use serde_json::Value;
@@ -11,6 +12,8 @@ use serde_json::Value;
 use crate::{
     definition::BridgeDefinition,
     limits::BRIDGES_MAX,
+    outbox,
+    plan::BridgePlan,
     registry::{self, BridgeRegistry},
 };
 
@@ -78,6 +81,18 @@ impl Catalog for BridgeCatalog {
             return Err(format!("bridge limit reached ({BRIDGES_MAX})").into());
         }
         Ok(())
+    }
+
+    fn redefined_queues(&self, changes: &CatalogChanges) -> Result<Vec<RedefinedQueue>, Diagnostic> {
+        let mut redefined = Vec::new();
+        for (key, value) in changes {
+            let Some(value) = value else { continue };
+            let plan = BridgePlan::new(&key.name, parse_definition(value)?)?;
+            for (name, definition) in outbox::queue_definitions(&self.0.around.broker, &key.name, &plan) {
+                redefined.push(RedefinedQueue { key: key.clone(), name, definition });
+            }
+        }
+        Ok(redefined)
     }
 
     fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {

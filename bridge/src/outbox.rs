@@ -1,6 +1,7 @@
 //! A bridge's outbox: one queue per lane, and the logic that picks the next message.
 
 use std::{
+    collections::BTreeSet,
     sync::Arc,
     task::{Context, Poll},
     time::Duration,
@@ -56,11 +57,10 @@ pub(crate) fn prepare(
     bridge: &str,
     plan: &BridgePlan,
 ) -> Result<(Vec<LaneSpec>, Vec<OutletRoute>), QueueError> {
-    let main = format!("{OF_BRIDGES}{bridge}");
     let node = broker.node();
     let mut lanes = Vec::<LaneSpec>::new();
     let mut lane_of = |(lane, priority): (Option<&str>, u8)| -> Result<LaneSpec, QueueError> {
-        let name = lane.map_or_else(|| main.clone(), |lane| format!("{main}/{lane}"));
+        let name = queue_name(bridge, lane);
         if let Some(known) = lanes.iter().find(|known| known.queue.name() == name) {
             return Ok(known.clone());
         }
@@ -86,7 +86,7 @@ pub(crate) fn prepare(
             is_live_first: mapping.live_first.unwrap_or(plan.definition.live_first),
         });
     }
-    let prefix = format!("{main}/");
+    let prefix = queue_name(bridge, Some(""));
     for queue in node.queues(Some(&prefix), 4 * PARTS_MAX).into_iter().filter(|queue| queue.name().starts_with(&prefix))
     {
         let is_lane = queue.info().groups.iter().any(|group| GROUPS.contains(&&*group.name));
@@ -96,6 +96,21 @@ pub(crate) fn prepare(
         }
     }
     Ok((lanes, routes))
+}
+
+/// Returns the name and definition of each queue that the plan routes messages to.
+pub(crate) fn queue_definitions(broker: &BridgeHandle, bridge: &str, plan: &BridgePlan) -> Vec<(String, Definition)> {
+    let lanes = BTreeSet::from_iter(plan.out.iter().map(|route| plan.lane_of(route).0).chain([None]));
+    let define = |lane| {
+        let name = queue_name(bridge, lane);
+        let definition = definition(broker, &name, plan, lane);
+        (name, definition)
+    };
+    lanes.into_iter().map(define).collect()
+}
+
+fn queue_name(bridge: &str, lane: Option<&str>) -> String {
+    lane.map_or_else(|| format!("{OF_BRIDGES}{bridge}"), |lane| format!("{OF_BRIDGES}{bridge}/{lane}"))
 }
 
 fn definition(broker: &BridgeHandle, name: &str, plan: &BridgePlan, lane: Option<&str>) -> Definition {

@@ -235,7 +235,7 @@ impl<'l> BridgeLink<'l> {
         link
     }
 
-    /// Switches to a new plan that [connects like](crate::plan::Plan::connects_like) the current one.
+    /// Switches to a new plan that [connects like](crate::plan::BridgePlan::connects_like) the current one.
     pub(crate) fn follow(&mut self, orders: &LinkDirectives, is_retry: bool) {
         self.context.plan = Arc::clone(&orders.plan);
         self.lanes.change(&orders.lanes, prefetch(&self.context.plan, &self.context.terms));

@@ -252,6 +252,31 @@ fn prune_requires_confirmation_to_discard_messages() {
     assert_eq!(code(&site.broker, &sensor()), WRONG);
 }
 
+/// Regression: `apply` lowered a limit below the backlog without asking, and the next message trimmed it.
+#[test]
+fn lower_limit_requires_confirmation_to_trim_backlog() {
+    const DEFINITIONS: [&str; 5] = [
+        "[queues.bound]\nbind = ['t']\n",
+        "[queues.'implicit/#']\noverflow = 'drop_oldest'\n",
+        "[logs.history]\nbind = ['t']\n",
+        "[bridges.cloud]\naddress = 'mqtt://127.0.0.1:1'\nout = [{ topic = 't' }]\n",
+        "[queues.strict]\nbind = ['t']\noverflow = 'reject'\n",
+    ];
+    let site = Site::start("");
+    let limited = |limit: &str| DEFINITIONS.map(|definition| format!("{definition}{limit}\n")).concat();
+    site.with_file("apply", &format!("{SENSOR}{}", limited(""))).text();
+    site.publish("t", 3);
+    (0..3).for_each(|_| _ = site.run("queue put implicit/1 -m x").text());
+
+    site.with_file("apply", &limited("max_messages = 3")).printed(0, &["5 updated"]);
+    let changes = site.with_file("diff", &limited("max_messages = 1"));
+    changes.printed(3, &["~ queues.bound (discards some of the 3 messages", "~ queues.strict\n"]);
+    let refused = site.with_file("apply", &limited("max_messages = 1"));
+    refused.failed(1, &["queue \"bound\"", "queue \"implicit/1\"", "logs.history", "bridges.cloud", "--yes"]);
+    site.with_file("diff", &limited("max_messages = 3")).printed(0, &["No changes."]);
+    site.with_file("apply --yes", &limited("max_messages = 1")).printed(0, &["5 updated"]);
+}
+
 #[test]
 fn export_rebuilds_busy_site_on_empty_machine() {
     let old = Site::start("");

@@ -46,7 +46,7 @@ pub struct ApplyDefinitions {
     pub definitions: Vec<SiteDefinition>,
     /// Whether to delete definitions that are in neither this file nor a node's own files.
     pub prune: bool,
-    /// Definitions that may be deleted even though this discards data. Any other such deletion fails the command.
+    /// Definitions whose deletion or new limits may discard data. Any other such change fails the command.
     pub discard: Vec<DefinitionKey>,
 }
 
@@ -95,7 +95,7 @@ pub struct DefinitionChange {
     pub action: ChangeAction,
     /// Settings that change. Empty for a deletion.
     pub fields: Vec<FieldChange>,
-    /// Data that a deletion discards, if any.
+    /// Data that the change discards, if any.
     pub discards: Option<String>,
 }
 

@@ -32,7 +32,8 @@ impl LinkUsage {
         self.is_waiting = false;
         batch.link_share = Some(Arc::clone(&self.share));
         let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;
-        let is_share_spent = cluster.link_shares().exhausted_period(&self.share).is_some_and(|period| !is_modest(period));
+        let is_share_spent =
+            cluster.link_shares().exhausted_period(&self.share).is_some_and(|period| !is_modest(period));
         let is_cut_short = self.is_cut_short;
         LinkAdmission {
             is_share_spent: is_share_spent || is_cut_short,

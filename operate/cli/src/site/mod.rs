@@ -144,13 +144,13 @@ pub(crate) fn apply(ApplyArgs { yes, options }: &ApplyArgs) -> anyhow::Result<()
         );
     }
     let mut request = options.request(&file);
-    if options.prune && (*yes || confirmation::is_interactive()) {
+    if *yes || confirmation::is_interactive() {
         let mut changes = control.call(&site::DiffDefinitions(request.clone()))?.changes;
         changes.retain(|change| change.discards.is_some());
         if !yes && !changes.is_empty() {
             control.end()?; // the answer may take longer than the keep alive
             let list: String = changes.iter().map(describe).collect();
-            confirmation::ask(&format!("{}Delete these?", primer_diagnostic::escape::multiline(list.as_bytes())))?;
+            confirmation::ask(&format!("{}Discard this data?", primer_diagnostic::escape::multiline(list.as_bytes())))?;
             control = ControlConnection::open(&options.target)?;
         }
         request.discard = changes.into_iter().map(|change| change.key).collect();

@@ -12,7 +12,7 @@ use primer::{
         command::CommandError,
         definitions::{
             Catalog, CatalogChanges, DefinitionAuthor, DefinitionFile, DefinitionKey, DefinitionKind, Definitions,
-            FileSource,
+            FileSource, RedefinedQueue,
         },
     },
 };
@@ -202,6 +202,20 @@ impl SitePlan {
     /// Returns a definition's stored value as of when the plan was built.
     pub(super) fn stored(&self, key: &DefinitionKey) -> Option<&Value> {
         self.batches.iter().find_map(|batch| batch.stored.get(key))
+    }
+
+    /// Returns the value that the plan would store for a definition.
+    pub(super) fn wanted(&self, key: &DefinitionKey) -> Option<&Value> {
+        self.batches.iter().find_map(|batch| batch.changes.get(key))?.as_ref()
+    }
+
+    /// Returns the queues that the plan would redefine.
+    pub(super) fn redefined_queues(&self) -> Result<Vec<RedefinedQueue>, Diagnostic> {
+        let mut redefined = Vec::new();
+        for CatalogPlan { catalog, changes, .. } in self.batches.iter().filter(|batch| !batch.changes.is_empty()) {
+            redefined.extend(catalog.redefined_queues(changes)?);
+        }
+        Ok(redefined)
     }
 
     /// Stores the changes for which `is_wanted` returns true.

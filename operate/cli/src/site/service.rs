@@ -1,17 +1,17 @@
 //! The broker's side of `primer export`, `diff` and `apply`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use primer::{
-    Node,
+    LogDefinition, Node,
     frontend::{
         cluster::Call,
         command::{
-            CommandContext, CommandError, CommandRouter, call,
+            CommandContext, CommandError, CommandRouter, ErrorCode, call,
             logs::{DeleteLog, GetLog},
             queues::{DeleteQueue, GetQueue},
         },
-        definitions::{Catalog, DefinitionKey, DefinitionKind},
+        definitions::{Catalog, DefinitionKey, DefinitionKind, parse_definition},
         system::spawn_blocking,
     },
 };
@@ -89,10 +89,13 @@ impl SiteService {
         .await??;
         plan.check_cluster().await?;
         let caller = context.caller.as_ref().and_then(|caller| caller.user()).map(|it| DefinitionKind::User.key(it));
+        let mut trimmed = self.trimmed_backlogs(&plan).await?;
         let mut changes = std::mem::take(&mut plan.report.changes);
-        for change in
-            changes.iter_mut().filter(|change| change.action == ChangeAction::Delete && holds_data(&change.key))
-        {
+        for change in &mut changes {
+            if change.action != ChangeAction::Delete || !holds_data(&change.key) {
+                change.discards = trimmed.remove(&change.key).map(|backlogs| backlogs.join(" and "));
+                continue;
+            }
             if caller.as_ref() == Some(&change.key) {
                 let error =
                     Diagnostic::new(format!("cannot delete {} because you are logged in as that user", change.key));
@@ -103,6 +106,42 @@ impl SiteService {
         }
         plan.report.changes = changes;
         Ok(plan)
+    }
+
+    /// Describes the backlogs that would exceed their new limits, grouped by the definition that sets those limits.
+    async fn trimmed_backlogs(&self, plan: &SitePlan) -> Result<BTreeMap<DefinitionKey, Vec<String>>, CommandError> {
+        let mut trimmed = BTreeMap::<_, Vec<_>>::new();
+        for redefined in plan.redefined_queues()? {
+            // Skip the cluster-wide query for a queue that is new, or that no backlog could overflow.
+            if self.node.find_queue(&redefined.name).is_none() || !redefined.would_trim(u64::MAX, u64::MAX) {
+                continue;
+            }
+            let request = GetQueue { name: redefined.name.clone(), node: None };
+            let queue = call(&self.node, request, usize::MAX).await?.summary;
+            if redefined.would_trim(queue.messages, queue.bytes) {
+                let backlog = format!("some of the {} in queue {:?}", count_of(queue.messages, "message"), queue.name);
+                trimmed.entry(redefined.key).or_default().push(backlog);
+            }
+        }
+        for key in plan.report.changes.iter().map(|change| &change.key).filter(|key| key.kind == DefinitionKind::Log) {
+            let Some(wanted) = plan.wanted(key) else { continue };
+            let new: LogDefinition = parse_definition(wanted)?;
+            let log = match call(&self.node, GetLog { name: key.name.clone() }, usize::MAX).await {
+                Err(error) if error.code == ErrorCode::NotFound => continue,
+                log => log?,
+            };
+            let old = &log.definition;
+            let age = log.first_unix_ms.map(|first| self.node.backend().clock().unix_ms().saturating_sub(first));
+            // Retention removes records in batches, so a log can be slightly over a limit that has not changed.
+            let exceeds_limit = new.max_bytes != old.max_bytes && log.bytes > new.max_bytes
+                || new.max_messages != old.max_messages && new.max_messages.is_some_and(|max| log.messages > max)
+                || new.max_age != old.max_age
+                    && new.max_age.is_some_and(|max| age.map(Duration::from_millis) > Some(max));
+            if exceeds_limit {
+                trimmed.insert(key.clone(), vec![format!("the oldest of {}", count_of(log.messages, "record"))]);
+            }
+        }
+        Ok(trimmed)
     }
 
     /// Describes the data that deleting a definition would discard.
@@ -209,7 +248,8 @@ async fn apply(
     let confirmed = std::mem::take(&mut request.discard);
     let mut plan = site.plan(request, &context).await?;
     let unconfirmed = plan.report.changes.iter().filter(|change| !confirmed.contains(&change.key)).filter_map(|it| {
-        let error = Diagnostic::new(format!("deleting {} would discard {}", it.key, it.discards.as_ref()?));
+        let verb = if it.action == ChangeAction::Delete { "deleting" } else { "applying" };
+        let error = Diagnostic::new(format!("{verb} {} would discard {}", it.key, it.discards.as_ref()?));
         Some(error.with_hint("pass `--yes` to confirm"))
     });
     plan::combine(std::mem::take(&mut plan.conflicts).into_iter().chain(unconfirmed).collect())?;

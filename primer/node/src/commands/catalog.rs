@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, fmt, pin::Pin};
 
+use primer_core::queue::{Overflow, name};
 use primer_diagnostic::Diagnostic;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::CommandError;
-use crate::definition::setting::DefinitionSettings;
+use crate::definition::{Definition, setting::DefinitionSettings};
 
 /// The kind of a definition. Definitions are applied and exported in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -103,6 +104,27 @@ pub enum DefinitionAuthor {
     Client,
 }
 
+/// A queue that a change redefines, either directly or through its pattern or bridge.
+#[derive(Debug)]
+pub struct RedefinedQueue {
+    /// The definition that changes.
+    pub key: DefinitionKey,
+    /// The queue's name.
+    pub name: String,
+    /// The queue's new definition.
+    pub definition: Definition,
+}
+
+impl RedefinedQueue {
+    /// Returns true if the new limits would drop part of a backlog of this size, once the next message arrives.
+    #[must_use]
+    pub fn would_trim(&self, messages: u64, bytes: u64) -> bool {
+        let new = &self.definition;
+        let is_over_limit = messages > new.max_messages as u64 || bytes > new.max_bytes;
+        is_over_limit && new.terms(self.name.starts_with(name::DEAD)).overflow == Overflow::DropOldest
+    }
+}
+
 /// The stored definitions for one component, such as the bridges.
 ///
 /// A caller resolves and checks all changes in all catalogs before storing any of them. Only the methods that return a
@@ -132,6 +154,14 @@ pub trait Catalog: Send + Sync {
     /// Returns an error if the changes conflict with each other or exceed a limit.
     fn check(&self, _changes: &CatalogChanges) -> Result<(), Diagnostic> {
         Ok(())
+    }
+
+    /// Returns the queues that the changes would redefine, so that the caller can ask before a backlog is trimmed.
+    ///
+    /// # Errors
+    /// Returns an error if a change is not in canonical form.
+    fn redefined_queues(&self, _changes: &CatalogChanges) -> Result<Vec<RedefinedQueue>, Diagnostic> {
+        Ok(Vec::new())
     }
 
     /// Stores the changes and puts them into effect. Never discards messages: a queue or log whose definition is

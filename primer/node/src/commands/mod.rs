@@ -17,7 +17,7 @@ pub(crate) use self::router::downcast;
 pub use self::{
     catalog::{
         Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions,
-        non_default_settings, parse_definition,
+        RedefinedQueue, non_default_settings, parse_definition,
     },
     changes::DefinitionChanges,
     command::{Command, CommandEffect, Empty},

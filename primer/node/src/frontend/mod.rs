@@ -222,7 +222,7 @@ pub mod definitions {
     pub use crate::{
         commands::{
             Catalog, CatalogChanges, CatalogFuture, DefinitionAuthor, DefinitionChanges, DefinitionKey, DefinitionKind,
-            Definitions, non_default_settings, parse_definition,
+            Definitions, RedefinedQueue, non_default_settings, parse_definition,
         },
         definition::setting::{DefinitionSettings, SettingInfo},
         table::definition_files::{DefinitionFile, DefinitionFiles, FileSource},

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use crate::{
     commands::{
-        Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, non_default_settings,
-        parse_definition,
+        Catalog, CatalogChanges, DefinitionAuthor, DefinitionKey, DefinitionKind, Definitions, RedefinedQueue,
+        non_default_settings, parse_definition,
     },
     definition::Definition,
     node::{Node, queue_handle::Queue},
@@ -59,27 +59,42 @@ impl Catalog for QueueCatalog {
         if changes.keys().filter(is_new).count() > registry.remaining_slots() {
             return Err(QueueError::TooMany(QUEUES_MAX).into());
         }
-        let old_patterns = registry.patterns();
-        let mut patterns = old_patterns.clone();
-        for (DefinitionKey { name, .. }, value) in changes {
-            let definition: Option<Definition> = value.as_ref().map(parse_definition).transpose()?;
-            if name::is_pattern(name) {
-                patterns.set(name, definition);
-            } else if let Some(definition) = definition {
-                self.0.check_queue(name, &definition)?;
-            }
-        }
-        for queue in self.0.queues(None, usize::MAX).iter().filter(|queue| !queue.shared_queue.state.lock().is_own) {
-            let (definition, _) = patterns.of(queue.name());
-            let gets_own = matches!(changes.get(&DefinitionKind::Queue.key(queue.name())), Some(Some(_)));
-            if definition != *queue.definition() && !gets_own {
-                self.0.check_queue(queue.name(), &definition)?;
-                let pattern = old_patterns.closest(queue.name()).map(|pattern| DefinitionKind::Queue.key(pattern));
-                let removed = pattern.filter(|pattern| changes.get(pattern) == Some(&None));
-                removed.map_or(Ok(()), |pattern| check_fallback(queue, &pattern, &definition))?;
+        for RedefinedQueue { key, name, definition } in self.redefined_queues(changes)? {
+            self.0.check_queue(&name, &definition)?;
+            if changes.get(&key) == Some(&None)
+                && let Some(queue) = self.0.find_queue(&name)
+            {
+                check_fallback(&queue, &key, &definition)?;
             }
         }
         Ok(())
+    }
+
+    fn redefined_queues(&self, changes: &CatalogChanges) -> Result<Vec<RedefinedQueue>, Diagnostic> {
+        let old_patterns = self.0.parts.queues.registry.patterns();
+        let mut patterns = old_patterns.clone();
+        let mut redefined = Vec::new();
+        for (key, value) in changes {
+            let definition: Option<Definition> = value.as_ref().map(parse_definition).transpose()?;
+            if name::is_pattern(&key.name) {
+                patterns.set(&key.name, definition);
+            } else if let Some(definition) = definition {
+                redefined.push(RedefinedQueue { key: key.clone(), name: key.name.clone(), definition });
+            }
+        }
+        for queue in self.0.queues(None, usize::MAX).iter().filter(|queue| !queue.shared_queue.state.lock().is_own) {
+            let name = queue.name();
+            let (definition, _) = patterns.of(name);
+            let gets_own = matches!(changes.get(&DefinitionKind::Queue.key(name)), Some(Some(_)));
+            if definition != *queue.definition() && !gets_own {
+                // The cause is either the removal of the queue's old pattern, or the pattern that matches it now.
+                let is_removed = |pattern: &&str| changes.get(&DefinitionKind::Queue.key(pattern)) == Some(&None);
+                let cause = old_patterns.closest(name).filter(is_removed).or(patterns.closest(name)).unwrap_or(name);
+                let key = DefinitionKind::Queue.key(cause);
+                redefined.push(RedefinedQueue { key, name: name.to_owned(), definition });
+            }
+        }
+        Ok(redefined)
     }
 
     fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
