@@ -1,5 +1,5 @@
 //! Target table of a PostgreSQL bridge: its name and the source of each column's value.
-#![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
+#![cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are validated in every build"))]
 
 use primer_diagnostic::Diagnostic;
 

@@ -35,17 +35,17 @@ pub(crate) enum RemoteKind {
         /// Path and query.
         target: String,
     },
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is validated in every build"))]
     Postgres(PostgresUrl),
     Kafka {
         /// Default topic for mappings without `to`.
-        #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the address is checked in every build"))]
+        #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the address is validated in every build"))]
         topic: Option<String>,
     },
 }
 
 /// Parts of a PostgreSQL URL (libpq, "Connection URIs").
-#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is checked in every build"))]
+#[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the address is validated in every build"))]
 pub(crate) struct PostgresUrl {
     pub(crate) name: String,
     pub(crate) username: String,

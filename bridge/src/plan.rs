@@ -36,7 +36,7 @@ pub(crate) struct BridgePlan {
     pub(crate) out: Vec<MappingRoute>,
     pub(crate) inward: Vec<MappingRoute>,
     /// Target table of a PostgreSQL bridge.
-    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are checked in every build"))]
+    #[cfg_attr(not(feature = "postgres"), expect(dead_code, reason = "the keys are validated in every build"))]
     pub(crate) table: SqlTable,
     /// Routes from earlier definitions, for messages that were queued under them.
     former: OnceLock<Vec<MappingRoute>>,
@@ -49,7 +49,7 @@ pub(crate) struct MappingRoute {
     pub(crate) qos: QoS,
     map: TopicMap,
     /// Maps a topic to a Kafka record key.
-    #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the keys are checked in every build"))]
+    #[cfg_attr(not(feature = "kafka"), expect(dead_code, reason = "the keys are validated in every build"))]
     pub(crate) key: TopicMap,
     /// True for a subscription to a queue or a log.
     is_queue: bool,

@@ -186,7 +186,7 @@ mod tests {
             ("$SYS/#", "$SYS/#", "$SYS/broker/uptime", false),
         ] {
             let map = TopicMap::new(filter, Some(to)).unwrap();
-            assert_eq!(map.is_escape(&map.apply(name)), is_escape, "{name} by {filter} to {to}");
+            assert_eq!(map.is_escape(&map.apply(name)), is_escape, "{name} mapped from {filter} to {to}");
         }
     }
 

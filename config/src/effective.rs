@@ -146,7 +146,7 @@ impl EffectiveConfig {
 
     /// Returns the origin of a key's value, for use in error messages.
     pub(crate) fn origin(&self, name: &str) -> ValueOrigin {
-        debug_assert!(schema::find(name).is_some(), "there is no key {name}");
+        debug_assert!(schema::find(name).is_some(), "unknown key {name}");
         self.get(name).map_or(ValueOrigin::Default, |entry| entry.origin.clone())
     }
 
@@ -170,7 +170,7 @@ impl EffectiveConfig {
         for entry in names.filter_map(|name| self.get(&name)) {
             let Some(value) = &entry.value else { continue };
             let layer = C::Layer::deserialize(entry.key.layer(value.exact.clone()));
-            merged = layer.expect("the same type has checked the value").with_fallback(merged);
+            merged = layer.expect("the value was already validated as the same type").with_fallback(merged);
         }
         C::from_layer(merged).expect("each key is optional or has a default")
     }

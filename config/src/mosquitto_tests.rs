@@ -14,7 +14,10 @@ fn imported(text: &str) -> (String, String) {
     let notes: Vec<String> = imported.notes.iter().map(ToString::to_string).collect();
     let body: Vec<&str> = imported.toml.lines().filter(|line| !line.starts_with('#') && !line.is_empty()).collect();
     for note in &notes {
-        assert!(imported.toml.contains(&format!("# {}\n", note.replace('\n', "\n# "))), "the file does not say {note}");
+        assert!(
+            imported.toml.contains(&format!("# {}\n", note.replace('\n', "\n# "))),
+            "the imported file is missing the note {note}"
+        );
     }
     (body.join("\n"), notes.join("\n"))
 }

@@ -88,10 +88,10 @@ mod tests {
         assert_eq!(of("jobs").map(|jobs| jobs.max_deliveries), Some(5));
         assert_eq!(queues.len(), 5);
         let serde_json::Value::Object(fields) = serde_json::to_value(Definition::default()).unwrap() else {
-            panic!("a definition is an object");
+            panic!("a definition must serialize to an object");
         };
         for field in fields.keys() {
-            assert!(text.contains(&format!("{field} =")), "the sample does not show {field}");
+            assert!(text.contains(&format!("{field} =")), "the sample is missing {field}");
         }
     }
 

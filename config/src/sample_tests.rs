@@ -138,7 +138,7 @@ fn checked_in_sample_is_up_to_date() {
         fs::write(&path, text()).unwrap();
     }
     let there = fs::read_to_string(&path).unwrap_or_default();
-    assert!(there == text(), "config/primer.toml is not what the structs say: UPDATE=1 cargo test -p primer-config");
+    assert!(there == text(), "config/primer.toml is out of date; run UPDATE=1 cargo test -p primer-config");
     assert!(text().lines().all(|line| line.chars().count() <= 120));
 }
 
@@ -175,6 +175,6 @@ fn sample_keeps_defaults_and_lists_every_key() {
     let settings = machine.load(&Flags::default()).unwrap();
     assert_eq!(settings.effective.listeners().count(), ListenerTransport::ALL.len());
     for (name, entry) in settings.effective.entries() {
-        assert!(entry.value.is_some() && entry.origin != ValueOrigin::Default, "the sample does not show {name}");
+        assert!(entry.value.is_some() && entry.origin != ValueOrigin::Default, "the sample is missing {name}");
     }
 }

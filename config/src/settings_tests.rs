@@ -53,7 +53,11 @@ fn empty_config_matches_broker_defaults() {
     assert_eq!((settings.rules, settings.drain_timeout), (None, Duration::from_secs(5)));
     let stored = load_text("[storage]\ndirectory = 'd'").broker.data.unwrap();
     let defaults = StoreOptions { budget_bytes: 512 << 20, ..StoreOptions::default() };
-    assert_eq!(format!("{:?}", stored.store), format!("{defaults:?}"), "half of what is free");
+    assert_eq!(
+        format!("{:?}", stored.store),
+        format!("{defaults:?}"),
+        "the default budget must be half of the free space"
+    );
     assert_eq!(stored.directory, Path::new("d"));
 }
 
@@ -68,12 +72,12 @@ fn default_disk_limit_accounts_for_existing_data() {
         machine.load(&Flags::default()).unwrap().broker.data.unwrap().store.budget_bytes / MIB
     };
     assert_eq!(limit(150, 0), 75);
-    assert_eq!(limit(110, 40), 75, "at the next start");
-    assert_eq!(limit(60, 75), 112, "others have filled the disk");
-    assert_eq!(limit(0, 75), 75, "nothing is free");
+    assert_eq!(limit(110, 40), 75, "after a restart");
+    assert_eq!(limit(60, 75), 112, "other data has filled the disk");
+    assert_eq!(limit(0, 75), 75, "no free space");
     assert_eq!(limit(10, 0), 35, "the least");
     assert_eq!(limit(1 << 20, 0), 4096);
-    assert_eq!(limit(1 << 20, 6000), 9000, "it was run with a larger limit");
+    assert_eq!(limit(1 << 20, 6000), 9000, "a previous run had a larger limit");
 }
 
 /// Regression test: restarting on a disk that another program had filled deleted the oldest records.
@@ -113,7 +117,7 @@ fn later_layers_override_earlier_and_record_origin() {
         "mqtt.max_packet_size = 19  # --set",
         "mqtt.topic_alias_maximum = 32  # default",
     ] {
-        assert!(origins.contains(line), "no {line} in {origins}");
+        assert!(origins.contains(line), "{line} not found in {origins}");
     }
     let protocol = &settings.broker.protocol;
     assert_eq!((protocol.qos_max, protocol.receive_maximum), (QoS::AtMostOnce, 2));
@@ -125,7 +129,7 @@ fn listener_settings_merge_across_files() {
     let machine = with("include = 'conf.d/*.toml'\n[listeners.tcp.a]\nenabled = false\n[listeners.tcp.b]\nbind = ':1'")
         .file("conf.d/a.toml", "[listeners.tcp.a]\nbind = ':2'\n[listeners.tcp.b]\nmax_connections = 3\n");
     let settings = machine.load(&Flags::default()).unwrap();
-    assert_eq!(binds(&settings), ["tcp:b [::]:1"], "what is off stays off");
+    assert_eq!(binds(&settings), ["tcp:b [::]:1"], "a disabled listener must stay disabled");
     assert_eq!(settings.broker.listeners.first().map(|it| it.connections_max), Some(3));
     let machine = machine.variable("PRIMER_LISTENERS__TCP__A__ENABLED", "true");
     assert_eq!(binds(&machine.load(&Flags::default()).unwrap()), ["tcp:a [::]:2", "tcp:b [::]:1"]);
@@ -350,7 +354,7 @@ fn env_vars_set_any_key_and_typos_are_rejected() {
     ] {
         let loaded = FakeMachine::default().file("pw", "").variable(name, value).load(&Flags::default());
         match loaded {
-            Ok(_) => assert!(says.is_empty(), "{name}={value} is read"),
+            Ok(_) => assert!(says.is_empty(), "{name}={value} was unexpectedly accepted"),
             Err(faults) => {
                 let text = faults.to_string();
                 assert!(!says.is_empty() && text.contains(says), "{name}: {text}");
@@ -528,7 +532,7 @@ fn all_errors_are_reported_together() {
         "listeners.ssl.a.certfile",
         "listeners.ssl.a.keyfile",
     ] {
-        assert!(said.contains(word), "no {word} in {said}");
+        assert!(said.contains(word), "{word} not found in {said}");
     }
     let many: String = (0..50).map(|number| format!("no_{number} = 1\n")).collect();
     assert!(faults(&with(&many)).ends_with("and 30 more"));
@@ -600,7 +604,7 @@ fn explain_shows_value_origin_and_default() {
         "  variable  PRIMER_MQTT__MAX_QOS\n",
         "  reload    changes apply on reload; applies to new connections only\n",
     ] {
-        assert!(text.contains(line), "no {line} in {text}");
+        assert!(text.contains(line), "{line} not found in {text}");
     }
     let text = explain::key(&settings, "node.memory_limit").unwrap();
     let limit = if cfg!(target_pointer_width = "32") { "1G" } else { "4G" };
@@ -694,7 +698,7 @@ fn explain_accepts_mosquitto_options_and_short_keys() {
         ("receive_maximum", &["mqtt.receive_maximum = 65535\n", "reload"]),
         ("enabled", &["listeners.tcp.default.enabled = true", "http.enabled = true"]),
     ] {
-        let text = explain::key(&settings, word).unwrap_or_else(|| panic!("{word} is not found"));
+        let text = explain::key(&settings, word).unwrap_or_else(|| panic!("{word} not found"));
         assert!(texts.iter().all(|wanted| text.contains(wanted)), "{word}: {text}");
     }
     for (word, says) in [

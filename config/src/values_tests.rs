@@ -79,7 +79,7 @@ fn untyped_strings_parse_as_key_type() {
         assert_eq!(word(key, text).map(|value| value.shown.to_string()), Ok(back.to_owned()), "{text}");
     }
     let users = word("access.users", "a:1, 2 ").unwrap();
-    assert_eq!(users.exact, vec!["a:1, 2 "].into(), "a password is kept as it is");
+    assert_eq!(users.exact, vec!["a:1, 2 "].into(), "a password must be kept verbatim");
 }
 
 #[test]
@@ -128,13 +128,13 @@ fn invalid_values_report_requirement() {
         ("listeners.unix.a.mode", "'7777'", "must be an octal file mode"),
     ] {
         match read(key, toml) {
-            Ok(value) => assert!(says.is_empty(), "{toml} is read as {value:?}"),
+            Ok(value) => assert!(says.is_empty(), "{toml} was unexpectedly parsed as {value:?}"),
             Err(why) => assert!(!says.is_empty() && why.message.contains(says), "{toml}: {why}"),
         }
     }
     assert!(
         !format!("{:?}", read("access.users", "[':secret']").unwrap_err()).contains("secret"),
-        "no password is shown"
+        "the error must not reveal the password"
     );
     let hint = read("listeners.unix.a.mode", "660").unwrap_err().hint;
     assert_eq!(hint.as_deref(), Some("use a value such as \"0660\""));

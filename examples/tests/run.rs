@@ -29,9 +29,9 @@ fn output(program: &str) -> String {
 /// Starts a program on an ephemeral port. Returns its first line of output, which contains the address.
 fn start(program: &str) -> (Running, String) {
     let mut child = Command::new(program).arg("0").stdout(Stdio::piped()).spawn().expect("it starts");
-    let stdout = child.stdout.take().expect("it is a pipe");
+    let stdout = child.stdout.take().expect("stdout is piped");
     let mut first = String::new();
-    BufReader::new(stdout).read_line(&mut first).expect("it says where it listens");
+    BufReader::new(stdout).read_line(&mut first).expect("the example must print its listen address");
     (Running(child), first)
 }
 
@@ -61,26 +61,26 @@ fn chat_example_shows_history_to_new_guests() {
     let (_running, line) = start(env!("CARGO_BIN_EXE_chat"));
     let enter = |name: &str| {
         let stream = TcpStream::connect(("127.0.0.1", port(&line))).expect("it listens");
-        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("a time limit");
+        stream.set_read_timeout(Some(Duration::from_secs(10))).expect("failed to set the read timeout");
         let mut guest = (BufReader::new(stream.try_clone().expect("a clone")), stream);
         assert_eq!(read(&mut guest.0), "your name?");
-        writeln!(guest.1, "{name}").expect("it is read");
+        writeln!(guest.1, "{name}").expect("failed to send the name");
         guest
     };
     let mut ann = enter("ann");
     assert_eq!(read(&mut ann.0), "welcome");
-    writeln!(ann.1, "anybody here?").expect("it is read");
+    writeln!(ann.1, "anybody here?").expect("failed to send the message");
     assert_eq!(read(&mut ann.0), "ann: anybody here?");
     let mut bob = enter("bob");
     assert_eq!(read(&mut bob.0), "ann: anybody here?");
     assert_eq!(read(&mut bob.0), "welcome");
-    writeln!(bob.1, "me").expect("it is read");
+    writeln!(bob.1, "me").expect("failed to send the message");
     assert_eq!((read(&mut ann.0), read(&mut bob.0)), ("bob: me".to_owned(), "bob: me".to_owned()));
 }
 
 fn read(from: &mut impl BufRead) -> String {
     let mut line = String::new();
-    from.read_line(&mut line).expect("a line in time");
+    from.read_line(&mut line).expect("a line must arrive before the timeout");
     line.trim_end().to_owned()
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct DeclaredRule {
 pub(crate) struct RuleCollector(pub(crate) Arc<Mutex<Vec<DeclaredRule>>>);
 
 #[rhai::plugin::export_module]
-#[expect(unreachable_pub, reason = "the macro exports what is pub")]
+#[expect(unreachable_pub, reason = "the macro only exports pub items")]
 pub(crate) mod declarations {
     use rhai::{ImmutableString, plugin::*};
 

@@ -271,7 +271,7 @@ mod tests {
 
     #[test]
     fn publish_runs_ingress_rules_then_matching_queued_rules() {
-        let set = Ruleset::load(&Host::new(), &[("f", RULES)]).expect("the rules compile");
+        let set = Ruleset::load(&Host::new(), &[("f", RULES)]).expect("the rules must compile");
         let mut run = DryRun::new(&set, None);
         let mut rules = Vec::new();
         let mut take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(counts(&run), [case("gate", 4, 0), case("count", 2, 0), case("raw", 0, 0), case("work", 1, 1)]);
         assert_eq!(run.seen(), 5);
         let kept = run.runs[0].state.entries().next().map(|(_, value)| value.last().copied());
-        assert_eq!(kept, Some(Some(3)), "not what was refused");
+        assert_eq!(kept, Some(Some(3)), "the rejected message must not be counted");
         assert_eq!(rules, ["gate", "count", "gate", "gate", "gate", "count", "work"]);
     }
 

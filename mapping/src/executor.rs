@@ -100,7 +100,7 @@ pub(crate) struct RuleFunction {
 }
 
 /// Constants that Rhai resolves under `global::`.
-#[expect(clippy::disallowed_types, reason = "the lock is Rhai's")]
+#[expect(clippy::disallowed_types, reason = "Rhai's API requires this lock type")]
 pub(crate) type Constants = Shared<rhai::Locked<std::collections::BTreeMap<rhai::ImmutableString, Dynamic>>>;
 
 /// Scope, caches and call state, reused across a rule's calls.
@@ -237,7 +237,7 @@ impl Executor {
         RawCallResult { result, took: begun.elapsed(), operations, trace }
     }
 
-    #[expect(deprecated, reason = "the other ways to call a function make Rhai's cache anew each time")]
+    #[expect(deprecated, reason = "the other call APIs rebuild Rhai's cache on every call")]
     fn evaluate(
         &self,
         context: &mut CallContext,

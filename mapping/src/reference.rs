@@ -224,7 +224,7 @@ mod tests {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/rules.md");
         let made = reference(&Host::new());
         if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(path, &made).expect("can be written");
+            std::fs::write(path, &made).expect("failed to write the reference");
         }
         let there = std::fs::read_to_string(path).expect("is there");
         assert!(there == made, "docs/reference/rules.md is out of date: run this test with UPDATE=1");

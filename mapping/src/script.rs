@@ -86,7 +86,7 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
 type EvaluatedScript = (Vec<DeclaredRule>, Option<Constants>);
 
 /// Evaluates a file and returns its declared rules and constants.
-#[expect(deprecated, reason = "it is the way that leaves the constants of the file at hand")]
+#[expect(deprecated, reason = "this API keeps the file's constants accessible")]
 fn evaluate(
     engine: &Engine,
     ast: &AST,

@@ -45,7 +45,8 @@ fn host() -> Host {
 /// Loads the code block that contains this rule.
 fn rules_with(id: &str) -> Ruleset {
     let scripts = blocks("rhai");
-    let script = scripts.iter().find(|script| script.contains(&format!("({id:?}, "))).expect("is in the guide");
+    let script =
+        scripts.iter().find(|script| script.contains(&format!("({id:?}, "))).expect("the rule must be in the guide");
     Ruleset::load(&host(), &[("guide.rhai", script)]).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
@@ -103,7 +104,7 @@ fn all_guide_scripts_load() {
         let rules = Ruleset::load(&host(), &[("guide.rhai", script)]).unwrap_or_else(|errors| panic!("{errors}"));
         assert!(!rules.rules().is_empty());
     }
-    assert!(blocks("rust").iter().all(|block| !block.contains("rule(")), "scripts are marked as rhai");
+    assert!(blocks("rust").iter().all(|block| !block.contains("rule(")), "scripts must be tagged as rhai");
 }
 
 #[test]
@@ -207,7 +208,7 @@ fn silence_example_reports_quiet_fridge() {
     let rule = &rules.rules()[0];
     let later_ms = *now_ms + 600_000;
     assert!(rule.silent(state, later_ms - 1, 1).is_empty());
-    let last = rule.silent(state, later_ms, 1).pop().expect("ten minutes are over");
+    let last = rule.silent(state, later_ms, 1).pop().expect("ten minutes have passed");
     let called = rule.call(&last, state, CallOptions { now_unix_ms: later_ms, running_ms: later_ms, is_traced: false });
     let told: Vec<String> = called.outputs.iter().map(output).collect();
     assert_eq!(told, ["queue alarms: $queue/alarms 7 is silent; its last word was 4.5 at 2026-11-28T20:15:00Z"]);
@@ -222,7 +223,11 @@ fn state_and_lookup_examples_work() {
         player.outputs("motors/7/current", r#"{"ampere": 9.75}"#),
         [r#"warnings/7 {"ampere":9.75,"average":4.67}"#, "trend/7 9.75"]
     );
-    assert_eq!(player.outputs("motors/7/current", r#"{"ampere": 99}"#), ["trend/7 99"], "it was said already");
+    assert_eq!(
+        player.outputs("motors/7/current", r#"{"ampere": 99}"#),
+        ["trend/7 99"],
+        "the warning must not be repeated"
+    );
     assert!(player.outputs("motors//current", "{}").is_empty());
     let mut player = Player::of("enrich");
     assert_eq!(

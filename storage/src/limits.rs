@@ -126,7 +126,7 @@ pub const BUDGET_BYTES_MIN: u64 = segment_bytes(DOUBLINGS_MIN) * SEGMENTS_PER_BU
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
 const _: () = assert!(
     GROUP_BYTES_MAX as u64 * 2 <= segment_bytes(DOUBLINGS_MIN) / 2,
-    "half of the smallest segment has room for a full group, whose rows may take twice their length"
+    "a full group must fit in half of the smallest segment, even if its rows take twice their length"
 );
 
 /// Maximum number of messages in one commit.
@@ -282,7 +282,7 @@ pub const CLEAN_BYTES: usize = 512 << 10;
 pub const CLEAN_ROWS: usize = 1 << 15;
 const _: () = assert!(
     segment_bytes(DOUBLINGS_MAX) / 2 / PAGE_BYTES < CLEAN_ROWS as u64,
-    "cleaning reads the longest record, half of a segment, at once"
+    "cleaning must be able to read the longest record (half a segment) at once"
 );
 
 /// Number of failed attempts to clean a segment before it is skipped until the next startup.

@@ -71,5 +71,5 @@ fn long_workload_survives_sampled_crash_points() {
         }
         crashes.pass(op);
     }
-    assert!(cuts > 300, "only {cuts} of {} places", log.len());
+    assert!(cuts > 300, "only {cuts} of {} crash points tested", log.len());
 }

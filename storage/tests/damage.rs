@@ -43,10 +43,10 @@ fn reopen(folder: &Folder, says: &str) -> (Store, Found, SimDisk) {
 /// Checks that a second start finds the same messages and incarnation, and no damage.
 fn assert_stable_across_restart(store: Store, found: &Found, disk: &SimDisk, says: &str) {
     drop(store);
-    let (_store, again) = open(disk, &small()).unwrap_or_else(|error| panic!("{says}, again: {error}"));
+    let (_store, again) = open(disk, &small()).unwrap_or_else(|error| panic!("{says}, second restart: {error}"));
     assert_eq!(again.messages, found.messages, "{says}");
     assert_eq!(again.report.files_damaged(), 0, "{says}: {:?}", again.report);
-    assert_eq!(again.report.incarnation, found.report.incarnation, "{says}: a new incarnation at every start");
+    assert_eq!(again.report.incarnation, found.report.incarnation, "{says}: the incarnation changed again on restart");
 }
 
 #[test]
@@ -71,18 +71,18 @@ fn bit_flip_loses_at_most_one_block() {
             found.assert_only_submitted_messages(&driver, &says);
             let lost = MESSAGES + 1 - found.messages.len() as u64;
             let is_told = !found.report.set_aside.is_empty() || found.report.damaged > 0;
-            assert!(lost == 0 || is_told, "{says}: {lost} are lost, and nothing is said: {:?}", found.report);
+            assert!(lost == 0 || is_told, "{says}: {lost} messages lost but not reported: {:?}", found.report);
             if found.state.queues().next().is_none() {
                 // The flip corrupted the queue definition, so the messages no longer belong to any queue.
                 queueless += 1;
             } else {
-                assert!(lost <= MESSAGES_OF_A_BLOCK, "{says}: {lost} are lost, {:?}", found.report);
+                assert!(lost <= MESSAGES_OF_A_BLOCK, "{says}: {lost} messages lost, {:?}", found.report);
                 lost_of_all += lost;
             }
             assert_stable_across_restart(store, &found, &disk, &says);
         }
     }
-    assert!(queueless <= 1, "{queueless} flips cost the queue");
+    assert!(queueless <= 1, "{queueless} bit flips destroyed the queue");
     println!("{lost_of_all} messages lost by flips in {pages} pages, {queueless} flips cost the queue");
 }
 
@@ -120,7 +120,7 @@ fn truncated_segment_is_salvaged() {
         most = most.max(found.messages.len() as u64);
         assert_stable_across_restart(store, &found, &disk, &says);
     }
-    assert!(most >= MESSAGES, "only {most} were ever found");
+    assert!(most >= MESSAGES, "at most {most} messages were recovered");
 }
 
 /// Creates a store with several segments, each with live messages.
@@ -169,7 +169,7 @@ fn invalid_or_misnamed_segments_are_set_aside() {
         (
             "renamed to another number",
             change(&|f| {
-                let file = f.names.remove(&names[1]).expect("it is there");
+                let file = f.names.remove(&names[1]).expect("the segment file exists");
                 f.names.insert("0000000009.redb".to_owned(), file);
             }),
             true,
@@ -210,15 +210,19 @@ fn missing_segments_are_reported_once() {
     assert_eq!((&found.report.missing, found.messages.len(), found.report.incarnation), (&names, 0, 1));
     store.close();
     let next = disk.snapshot().segments();
-    assert!(next.iter().all(|name| !names.contains(name)), "{next:?}: a file that turns up again has its place");
+    assert!(next.iter().all(|name| !names.contains(name)), "{next:?}: names of missing segments must not be reused");
     assert_eq!(reopen(&disk.snapshot(), "all, again").1.report.missing, Vec::<String>::new());
 
     let mut without_list = folder.clone();
     without_list.lose("SEGMENTS");
     let (_store, found, disk) = reopen(&without_list, "the list");
     assert_eq!(found.differs(driver.model()), None);
-    assert_eq!((found.report.files_damaged(), found.report.incarnation), (0, 0), "nobody can tell");
-    assert!(disk.snapshot().names.contains_key("SEGMENTS"), "from now on it can be told");
+    assert_eq!(
+        (found.report.files_damaged(), found.report.incarnation),
+        (0, 0),
+        "a missing segment list must not count as damage"
+    );
+    assert!(disk.snapshot().names.contains_key("SEGMENTS"), "the segment list must be recreated");
 
     // A manifest from another store and a damaged manifest are both ignored.
     let mut foreign = folder.clone();
@@ -265,11 +269,11 @@ fn corrupt_row_is_counted_once_then_cleaned_up() {
     let (driver, folder) = small_store(3);
     let disk = SimDisk::of(folder);
     let name = disk.snapshot().segments()[0].clone();
-    let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
+    let file = primer_storage::Disk::open(&disk, &name, false).expect("the segment file exists");
     let database = redb::Database::builder().create_with_backend(BoxedBackend(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
     {
-        let mut table = transaction.open_table(STREAM).expect("it is there");
+        let mut table = transaction.open_table(STREAM).expect("the table exists");
         let next = redb::ReadableTable::range(&table, 20..).expect("a read").next().expect("a row");
         let (key, mut row) = next.map(|(key, row)| (key.value(), row.value().to_vec())).expect("a read");
         *row.last_mut().expect("a byte") ^= 1;
@@ -281,12 +285,12 @@ fn corrupt_row_is_counted_once_then_cleaned_up() {
     let incarnation = found.report.incarnation;
     let lost = MESSAGES + 1 - found.messages.len() as u64;
     assert_eq!((found.report.damaged, incarnation), (1, 1));
-    assert!((1..=MESSAGES_OF_A_BLOCK).contains(&lost), "{lost} are lost");
+    assert!((1..=MESSAGES_OF_A_BLOCK).contains(&lost), "{lost} messages lost");
     found.assert_only_submitted_messages(&driver, "a damaged row");
     let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let is_cleaned = |disk: &SimDisk| !disk.snapshot().names.contains_key(&name);
     while !is_cleaned(&disk) {
-        assert!(std::time::Instant::now() < end, "its segment is still there: {:?}", store.stats());
+        assert!(std::time::Instant::now() < end, "the damaged segment still exists: {:?}", store.stats());
         std::thread::yield_now();
     }
     drop(store);
@@ -307,12 +311,12 @@ fn assert_format_rejected_untouched(format: u8) {
     let salt = read_store_salt(&folder);
     let disk = SimDisk::of(folder);
     let name = disk.snapshot().segments()[0].clone();
-    let file = primer_storage::Disk::open(&disk, &name, false).expect("it is there");
+    let file = primer_storage::Disk::open(&disk, &name, false).expect("the segment file exists");
     let database = redb::Database::builder().create_with_backend(BoxedBackend(file)).expect("it opens");
     let transaction = database.begin_write().expect("a transaction");
     transaction
         .open_table(STATE)
-        .expect("it is there")
+        .expect("the table exists")
         .insert(0, &*segment_description_row(salt, format))
         .expect("a row");
     transaction.commit().expect("a commit");
@@ -332,7 +336,7 @@ fn assert_format_rejected_untouched(format: u8) {
     for mut folder in [nameless.clone(), identity.clone()] {
         let disk = SimDisk::of(folder.clone());
         assert!(open(&disk, &small()).is_err());
-        assert!(disk.snapshot().file(&name).bytes() == folder.file(&name).bytes(), "the segment was written");
+        assert!(disk.snapshot().file(&name).bytes() == folder.file(&name).bytes(), "the segment was modified");
     }
     for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
@@ -372,7 +376,7 @@ impl redb::StorageBackend for BoxedBackend {
 #[test]
 fn salvage_ignores_forged_rows_in_payload() {
     let disk = SimDisk::new();
-    let (store, _) = open(&disk, &small()).expect("an empty disk");
+    let (store, _) = open(&disk, &small()).expect("the store must open on an empty disk");
     let victim = store.new_queue();
     let own = store.new_queue();
     let mut draft = Draft::default();
@@ -431,7 +435,7 @@ fn salvage_ignores_forged_rows_in_payload() {
         let (_store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
         assert_eq!(found.report.set_aside.len(), 1, "{says}");
         assert!(found.state.queue(victim).is_some(), "{says}: the queue was dropped");
-        assert!(!found.messages.contains_key(&(victim.0, 99)), "{says}: a forged message");
+        assert!(!found.messages.contains_key(&(victim.0, 99)), "{says}: a forged message was recovered");
         if !says.contains("around") {
             assert_eq!(found.messages.len(), 22, "{says}");
         }

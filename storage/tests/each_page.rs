@@ -101,7 +101,7 @@ impl SteppedStore {
                 stored.len,
             ));
         });
-        Self { opened: opened.expect("a sound store"), now, messages }
+        Self { opened: opened.expect("an intact store must open"), now, messages }
     }
 
     fn pass(&mut self, time: Duration) {
@@ -112,7 +112,7 @@ impl SteppedStore {
                 let steps = [writer.step(self.now, Waker::noop()), loader.step(self.now, Waker::noop())];
                 steps.iter().any(|step| matches!(step, StepOutcome::Again))
             };
-            assert!((0..10_000).any(|_| !is_busy()), "the store never waits");
+            assert!((0..10_000).any(|_| !is_busy()), "the store never goes idle");
             self.now += Duration::from_millis(100);
         }
     }
@@ -134,7 +134,7 @@ impl SteppedStore {
         for _ in 0..5 {
             let (answer, answered) = sync_channel(1);
             let wants = self.messages.iter().map(|(want, _)| *want).collect();
-            self.opened.store.load(wants, move |loaded| answer.send(loaded).expect("the test waits"));
+            self.opened.store.load(wants, move |loaded| answer.send(loaded).expect("the test holds the receiver"));
             self.pass(Duration::from_secs(4));
             let loaded = answered.try_recv().expect("an answer");
             if loaded.iter().any(|result| result.is_unreadable) {
@@ -147,7 +147,7 @@ impl SteppedStore {
             let lost = self.messages.iter().zip(loaded).filter(|(_, result)| result.message.is_none());
             return lost.map(|(message, _)| *message).collect();
         }
-        panic!("{says}: the messages stay unreadable");
+        panic!("{says}: the messages are still unreadable");
     }
 
     fn release(&mut self, messages: &[(LoadRequest, u32)]) {
@@ -169,12 +169,16 @@ fn try_each_page_of_a_stopped_store(harm: PageDamage) {
         damage(&disk, &name, page, harm);
         let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
         let lost = count_lost(&found, driver.model(), &says);
-        assert!(lost <= MESSAGES_OF_A_PAGE, "{says}: {lost} are lost");
-        assert!(lost == 0 || found.report.incarnation == 1, "{says}: nothing is said of {lost}: {:?}", found.report);
+        assert!(lost <= MESSAGES_OF_A_PAGE, "{says}: {lost} messages lost");
+        assert!(
+            lost == 0 || found.report.incarnation == 1,
+            "{says}: {lost} messages lost but not reported: {:?}",
+            found.report
+        );
         let killed = SimDisk::of(disk.snapshot());
         drop(store);
         let (_store, again) = open(&killed, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-        assert_eq!(count_lost(&again, driver.model(), &says), lost, "{says}, at the next start");
+        assert_eq!(count_lost(&again, driver.model(), &says), lost, "{says}, after the next restart");
     }
 }
 
@@ -193,14 +197,17 @@ fn try_each_page_of_a_running_store(harm: PageDamage) {
         running.checkpoint();
 
         let lost = running.read_all(driver.model(), &says);
-        assert!(lost.len() <= MESSAGES_OF_A_PAGE, "{says}: {} are lost", lost.len());
-        assert!(lost.is_empty() || running.opened.store.stats().damaged_files == 1, "{says}: nothing is said");
-        assert!(running.checkpoint(), "{says}: the store takes no writes");
+        assert!(lost.len() <= MESSAGES_OF_A_PAGE, "{says}: {} messages lost", lost.len());
+        assert!(
+            lost.is_empty() || running.opened.store.stats().damaged_files == 1,
+            "{says}: the loss was not reported"
+        );
+        assert!(running.checkpoint(), "{says}: the store rejects writes");
         pages_with_losses += usize::from(!lost.is_empty());
         let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
         assert!(count_lost(&found, driver.model(), &says) <= lost.len(), "{says}");
     }
-    assert!(pages_with_losses > 15, "the damage has not reached the reader");
+    assert!(pages_with_losses > 15, "too few damaged pages affected reads");
 }
 
 /// Regression: a single flipped bit in the snapshot lost nearly all queues and entries.
@@ -233,7 +240,7 @@ fn missing_file_loses_no_queues_or_entries() {
         rest.lose(name);
         let (_store, found) = open(&SimDisk::of(rest), &small()).expect("it opens");
         let lost = count_lost(&found, driver.model(), name);
-        assert_eq!(lost > 0, name == "JOURNAL" || name.ends_with(".redb"), "{name}: {lost} are lost");
+        assert_eq!(lost > 0, name == "JOURNAL" || name.ends_with(".redb"), "{name}: {lost} messages lost");
     }
 }
 
@@ -257,7 +264,7 @@ fn scrub_detects_unread_damage_and_reports_lost_records() {
     damage(&disk, &name, 200, PageDamage::Zeros);
     running.pass(Duration::from_secs(120));
 
-    let lost = running.opened.store.take_lost().expect("the damage is found");
+    let lost = running.opened.store.take_lost().expect("the damage must be detected");
     let is_named = |(want, _): &(LoadRequest, u32)| lost[&want.queue].contains(want.position);
     let named: Vec<_> = running.messages.iter().copied().filter(is_named).collect();
     assert_eq!(named.len(), 4);
@@ -313,7 +320,7 @@ fn large_message_with_damaged_page_is_reported_lost() {
     let mut running = SteppedStore::start(&disk);
     damage(&disk, "0000000001.redb", 200, PageDamage::Zeros);
     running.pass(Duration::from_secs(120));
-    let lost = running.opened.store.take_lost().expect("the damage is found");
+    let lost = running.opened.store.take_lost().expect("the damage must be detected");
     assert_eq!(running.messages.iter().filter(|(want, _)| lost[&want.queue].contains(want.position)).count(), 1);
 }
 

@@ -17,7 +17,7 @@ const PROFILE: Profile = Profile { messages: 5, bytes: 500, long_in: 12, long_by
 fn wait_until_writable(store: &Store) {
     let end = Instant::now() + 10 * RETRY_PAUSE;
     while let Err(refusal) = store.admits() {
-        assert!(Instant::now() < end, "the fault is over, and still: {refusal}");
+        assert!(Instant::now() < end, "still rejecting writes after the fault cleared: {refusal}");
         std::thread::yield_now();
     }
 }
@@ -40,7 +40,7 @@ fn run_with_fault(fault: Fault, seed: u64) {
     wait_until_writable(&driver.store);
     for _ in 0..3 {
         driver.random_step(&mut random, &PROFILE);
-        assert!(driver.submit(), "{says}: the fault is over");
+        assert!(driver.submit(), "{says}: commit failed after the fault cleared");
     }
     let check = |folder, how: &str| {
         let (_store, found) = open(&SimDisk::of(folder), &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
@@ -60,12 +60,12 @@ fn load_all(driver: &Driver) -> Vec<String> {
     let mut wants = Vec::new();
     for (id, queue) in &driver.model().queues {
         for position in queue.messages.keys() {
-            let (sequence, _) = driver.where_is[&(*id, *position)].written().expect("it is durable");
+            let (sequence, _) = driver.where_is[&(*id, *position)].written().expect("the message is durable");
             wants.push(LoadRequest { slack: 0, queue: QueueId(*id), position: *position, sequence });
         }
     }
     let (sender, receiver) = mpsc::sync_channel(1);
-    driver.store.load(wants, move |loaded| sender.send(loaded).expect("the test waits"));
+    driver.store.load(wants, move |loaded| sender.send(loaded).expect("the test holds the receiver"));
     let loaded = receiver.recv_timeout(Duration::from_secs(20)).expect("an answer");
     let mut wrong = Vec::new();
     for result in loaded {
@@ -99,7 +99,7 @@ fn store_recovers_from_faults_with_all_durable_data() {
                 scope.spawn(move || cases.iter().skip(first).step_by(8).for_each(|(f, seed)| run_with_fault(*f, *seed)))
             })
             .collect();
-        threads.into_iter().for_each(|thread| thread.join().expect("a case failed"));
+        threads.into_iter().for_each(|thread| thread.join().expect("a test case failed"));
     });
 }
 
@@ -276,7 +276,7 @@ fn oversized_message_is_rejected_without_affecting_others() {
     assert!(driver.submit());
     driver.message(&[queue], 3 << 20);
     assert!(!driver.submit());
-    driver.store.admits().expect("others are taken in");
+    driver.store.admits().expect("other messages must still be accepted");
     driver.message(&[queue], driver.store.draft_bytes_max() - 1_000);
     assert!(driver.submit());
     assert!(driver.store.stats().segments <= 2, "{:?}", driver.store.stats());
@@ -389,13 +389,13 @@ fn failed_move_keeps_message_in_source_queue() {
         for position in [0, 2] {
             driver.gone(from, position);
         }
-        let last = *driver.model().queues[&to].messages.keys().next_back().expect("it has moved");
+        let last = *driver.model().queues[&to].messages.keys().next_back().expect("the message must have moved");
         driver.gone(to, last);
         assert!(driver.submit());
         let end = Instant::now() + Duration::from_secs(10);
         // A rejected message may still be in the file.
         while driver.store.stats().live_records > u64::from(what == What::Sync) {
-            assert!(Instant::now() < end, "it is not known as gone: {:?}", driver.store.stats());
+            assert!(Instant::now() < end, "the removed message still counts as live: {:?}", driver.store.stats());
             std::thread::yield_now();
         }
     }

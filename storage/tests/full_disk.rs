@@ -37,8 +37,8 @@ struct Owner {
 impl Owner {
     fn new(seed: u64, pages: usize, options: Options) -> Self {
         let disk = SimDisk::new().with_capacity(pages);
-        let (store, ..) =
-            Store::open(Arc::new(disk.clone()), options.clone(), None, &mut |_, _| {}).expect("an empty disk");
+        let (store, ..) = Store::open(Arc::new(disk.clone()), options.clone(), None, &mut |_, _| {})
+            .expect("the store must open on an empty disk");
         let queue = store.new_queue();
         let mut draft = Draft::default();
         draft.change(StoreChange::Define { queue, name: b"queue".as_slice().into() });
@@ -124,7 +124,7 @@ impl Owner {
         for some in positions.chunks(messages / 20 + 1) {
             let mut draft = Draft::default();
             for position in some {
-                let at = self.held.remove(position).expect("it is held");
+                let at = self.held.remove(position).expect("the message is held");
                 let floor = self.held.keys().next().copied().unwrap_or(self.next_position);
                 draft.change(StoreChange::Gone { queue: self.queue, position: *position, floor, at });
             }

@@ -41,10 +41,10 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
 
 fn read() -> Folder {
     let mut folder = Folder::default();
-    for entry in fs::read_dir(golden()).expect("the golden files") {
+    for entry in fs::read_dir(golden()).expect("failed to list golden files") {
         let entry = entry.expect("a file");
         let name = entry.file_name().into_string().expect("a name");
-        folder.put(&name, &inflate(&fs::read(entry.path()).expect("a golden file")));
+        folder.put(&name, &inflate(&fs::read(entry.path()).expect("failed to read golden file")));
     }
     folder
 }
@@ -87,7 +87,7 @@ fn write() {
     // Zero the journal's unused pages, which are irrelevant and would not compress.
     folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 251 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
-        fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("a golden file");
+        fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("failed to write golden file");
     }
 }
 
@@ -106,7 +106,7 @@ fn golden_store_opens_and_accepts_writes() {
         assert!(wait(&store, store.submit(draft)));
     }
     let killed = disk.snapshot();
-    assert_content(&open(&SimDisk::of(killed), &small()).expect("it opens again").1);
+    assert_content(&open(&SimDisk::of(killed), &small()).expect("the store must reopen").1);
 }
 
 fn assert_content(found: &Found) {
@@ -122,8 +122,11 @@ fn assert_content(found: &Found) {
     assert_eq!(entries, [(&b"key"[..], 5), (&b"longer than a row"[..], 70_000)]);
     let wanted = (0..2_u32).flat_map(|queue| (1..10).map(move |position| (queue, position)));
     let wanted = wanted.filter(|place| *place != (0, 3)).chain([(1, 10), (1, 11)]);
-    let lens: Vec<((u32, u64), usize)> =
-        found.messages.iter().map(|(place, what)| (*place, what[0].as_ref().expect("a sound message").1)).collect();
+    let lens: Vec<((u32, u64), usize)> = found
+        .messages
+        .iter()
+        .map(|(place, what)| (*place, what[0].as_ref().expect("the message must be intact").1))
+        .collect();
     let len = |place: (u32, u64)| match place {
         (1, 10) => 70_000,
         (1, 11) => 100,

@@ -64,7 +64,7 @@ fn power_cut_across_journal_wraparound_preserves_durable_data() {
     let journal = driver.disk.snapshot().names["JOURNAL"];
     let begin = log.iter().position(|op| matches!(op, Op::Submitted(_))).expect("a commit");
     let laps = log[begin..].iter().filter(|op| matches!(op, Op::Write { file, offset: 0, .. } if *file == journal));
-    assert!(laps.count() >= 3, "the ring has wrapped twice");
+    assert!(laps.count() >= 3, "the ring must have wrapped twice");
     let mut crashes = CrashSimulator::default();
     let mut random = Random::new(seed(2));
     let mut cuts = 0;
@@ -79,7 +79,7 @@ fn power_cut_across_journal_wraparound_preserves_durable_data() {
         }
         crashes.pass(op);
     }
-    assert!(cuts > 300, "only {cuts} cuts");
+    assert!(cuts > 300, "only {cuts} crash points tested");
 }
 
 /// A cheap card may corrupt the entire page being written, not just the sectors that were sent.
@@ -92,7 +92,7 @@ fn synced_pages_are_not_rewritten_before_checkpoint() {
     for op in driver.disk.log().iter().skip_while(|op| !matches!(op, Op::Submitted(_))) {
         match op {
             Op::Write { file, offset, data } if *file == journal => {
-                assert!(offset + data.len() as u64 <= JOURNAL_BYTES, "the file does not grow");
+                assert!(offset + data.len() as u64 <= JOURNAL_BYTES, "the journal file must not grow");
                 open_pages.extend(offset / PAGE..(offset + data.len() as u64).div_ceil(PAGE));
                 assert!(open_pages.is_disjoint(&needed_pages), "at {offset}");
             }
@@ -131,7 +131,7 @@ fn mid_journal_damage_is_reported_and_loses_one_commit() {
             assert_eq!(reopen(disk.snapshot()).messages, found.messages, "after another kill");
             drop(store);
             let again = reopen(disk.snapshot());
-            assert_eq!((again.messages, again.report.damaged), (found.messages, 0), "after a stop");
+            assert_eq!((again.messages, again.report.damaged), (found.messages, 0), "after a clean shutdown");
         }
     }
 }
@@ -149,7 +149,7 @@ fn hole_in_unsynced_tail_ends_journal() {
     let (store, found) = open(&disk, &small()).expect("it opens");
     assert_eq!((found.messages.len(), found.report.damaged), (3 + 6, 0));
     drop(store);
-    assert_eq!(reopen(disk.snapshot()).messages, found.messages, "the commits behind the hole never come back");
+    assert_eq!(reopen(disk.snapshot()).messages, found.messages, "commits after the hole must never reappear");
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn full_disk_with_full_journal_accepts_checkpoint_and_acks() {
     driver.gone(queue, 0);
     assert!(driver.submit());
     let killed = SimDisk::of(driver.disk.snapshot()).with_capacity(used);
-    let (_store, found) = open(&killed, &small()).expect("it opens on the full disk");
+    let (_store, found) = open(&killed, &small()).expect("the store must open on a full disk");
     assert_eq!(found.diff_ignoring_rejected(driver.model(), &driver.refused), None);
 }
 
@@ -277,7 +277,7 @@ fn read_only_disk_serves_journal_only_messages() {
     });
     let OpenedStore { store, mut loader, .. } = opened.expect("it opens");
     let (sender, receiver) = std::sync::mpsc::sync_channel(1);
-    store.load(wants, move |loaded| sender.send(loaded).expect("the test listens"));
+    store.load(wants, move |loaded| sender.send(loaded).expect("the test holds the receiver"));
     assert_eq!([(); 2].map(|()| loader.step(now, Waker::noop())), [StepOutcome::Again, StepOutcome::Wait(None)]);
     let loaded = receiver.try_recv().expect("an answer").into_iter();
     let loaded: Vec<_> = loaded.map(|result| identify(&result.message.expect("a message").content)).collect();

@@ -125,7 +125,7 @@ fn inspect_and_check_do_not_modify_files() {
     let damaged: Vec<&str> =
         checked.files.iter().filter(|file| file.problems > 0).map(|file| file.name.as_str()).collect();
     assert_eq!((damaged, checked.unfinished.len()), (vec!["0000000098.redb"], 1));
-    assert!(bytes(&place) == before, "a file was changed");
+    assert!(bytes(&place) == before, "a file was modified");
 }
 
 /// Flips single bits at many offsets. Each flip must be reported, unless it hit unused space.
@@ -148,7 +148,7 @@ fn check_detects_bit_flips_that_affect_messages() {
                     found.insert((stored.queue.0, stored.position), stored.content.to_vec());
                 })
                 .unwrap();
-            assert!(found == kept, "byte {at} is damaged, and nobody said so");
+            assert!(found == kept, "damage at byte {at} was not reported");
         }
     }
 }

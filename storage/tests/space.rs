@@ -25,7 +25,7 @@ fn full() -> (Driver, u32) {
         for _ in 0..40 {
             driver.message(&[queue], 4_000);
         }
-        assert!(driver.submit(), "what was admitted was refused: {:?}", driver.store.stats());
+        assert!(driver.submit(), "an admitted commit was rejected: {:?}", driver.store.stats());
     }
     assert!(driver.store.stats().file_bytes <= options().budget_bytes);
     (driver, queue)
@@ -142,7 +142,11 @@ fn plain_backlog_is_evicted_without_compaction() {
     assert!(stats.file_bytes <= small().budget_bytes, "{stats:?}");
     assert!(stats.payload_bytes > small().budget_bytes && evicted > 0, "{stats:?}");
     assert_eq!(stats.cleaned_bytes, 0);
-    assert_eq!(driver.model().queues[&queue].messages.keys().next(), Some(&evicted), "the oldest were evicted");
+    assert_eq!(
+        driver.model().queues[&queue].messages.keys().next(),
+        Some(&evicted),
+        "the oldest messages must be evicted"
+    );
     driver.store.close();
     let (_store, found) = open(&driver.disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
@@ -172,7 +176,10 @@ fn eviction_handles_position_written_out_of_order() {
     driver.next_position.insert(queue, next);
     (0..300).for_each(|_| flood(&mut driver, &terms(queue), 0));
     let old = driver.model().queues[&queue].messages.range(..next).map(|(position, _)| *position);
-    assert!(old.eq((1..next).filter(|position| (position - 1) % 40 < 16)), "only the sensor's old messages are left");
+    assert!(
+        old.eq((1..next).filter(|position| (position - 1) % 40 < 16)),
+        "only the sensor's old messages must remain"
+    );
 }
 
 /// Every message spared between evicted ones costs memory.
@@ -312,7 +319,7 @@ fn lowered_budget_keeps_newest_messages() {
     let end = Instant::now() + Duration::from_secs(20);
     while driver.store.stats().file_bytes > budget {
         assert!(Instant::now() < end, "{:?}", driver.store.stats());
-        driver.store.admits().expect("messages are taken in meanwhile");
+        driver.store.admits().expect("messages must still be accepted");
         driver.message(&[queue], 100);
         assert!(driver.submit());
         evict(&mut driver, queue);
@@ -324,7 +331,11 @@ fn lowered_budget_keeps_newest_messages() {
     let stayed = driver.model().queues[&queue].messages.values().filter(|(_, len)| *len == 8_000).count();
     println!("{stayed} of {before} stay: {:?}", driver.store.stats());
     assert!(stayed * 8_000 > budget as usize / 5, "{stayed} of {before}");
-    assert_eq!(last - first + 1, driver.model().queues[&queue].messages.len() as u64, "without a gap");
+    assert_eq!(
+        last - first + 1,
+        driver.model().queues[&queue].messages.len() as u64,
+        "the remaining messages must be contiguous"
+    );
     driver.store.close();
     let (_store, found) = open(&driver.disk, &small()).expect("it opens");
     assert_eq!(found.differs(driver.model()), None);
@@ -400,7 +411,7 @@ fn state_larger_than_segment_is_persisted() {
     let before = driver.model().clone();
     driver.put(queue, b"huge", &vec![1; 5 << 20]);
     assert!(!driver.submit());
-    driver.store.admits().expect("others are taken in");
+    driver.store.admits().expect("other messages must still be accepted");
     driver.store.close();
     let (_store, found) = open(&driver.disk, &options()).expect("it opens");
     assert_eq!(found.differs(&before), None);
@@ -424,7 +435,7 @@ fn large_messages_use_budget_as_efficiently_as_small_ones() {
         let percent = stats.payload_bytes * 100 / options().budget_bytes;
         let written = stats.written_bytes as f64 / stats.payload_bytes as f64;
         println!("{len} bytes: {percent} % of the budget, {written:.2} bytes written a byte");
-        assert!(percent >= 55 && written < 1.7, "{len} bytes: {percent} %, {written:.2}");
+        assert!(percent >= 55 && written < 1.7, "{len} bytes: {percent}%, {written:.2}");
     }
 }
 

@@ -78,7 +78,7 @@ fn submitted_data_survives_restart() {
     let (store, state, report, found) = open(&place, &Options::default());
     assert!(!report.was_unclean);
     let contents: Vec<(u32, u64, usize)> = found.iter().map(|(q, p, _, _, c)| (*q, *p, c.len())).collect();
-    assert_eq!(contents, [(b.0, 0, 4), (a.0, 1, 300_000), (b.0, 1, 6)], "in the order in which they were submitted");
+    assert_eq!(contents, [(b.0, 0, 4), (a.0, 1, 300_000), (b.0, 1, 6)], "messages must be in submission order");
     let queue = state.queue(a).unwrap();
     assert_eq!((&*queue.name, queue.floor(), queue.leases.get(&1)), (&b"a"[..], 1, Some(&9)));
     assert_eq!(queue.entries.get(b"k"), Some(&b"v"[..]));
@@ -95,7 +95,7 @@ fn submitted_data_survives_restart() {
         let message = one.message.as_ref().unwrap();
         assert_eq!((&message.note[..], &message.content), (&b"note"[..], content));
     }
-    assert!(store.new_queue().0 > b.0, "a number was used twice");
+    assert!(store.new_queue().0 > b.0, "a queue ID was reused");
 }
 
 /// Regression: one client in forty waited out the whole gather window if it had been opened by a change that no caller
@@ -209,7 +209,7 @@ fn full_store_rejects_messages_but_accepts_changes() {
         for _ in 0..50 {
             tickets.push(put(&mut draft, &[(queue, tickets.len() as u64)], &payload));
         }
-        assert!(wait(&store, store.submit(draft)), "what was admitted was refused: {:?}", store.stats());
+        assert!(wait(&store, store.submit(draft)), "an admitted commit was rejected: {:?}", store.stats());
         assert!(store.stats().file_bytes <= options.budget_bytes, "{:?}", store.stats());
     }
     assert!(tickets.len() * 4000 > 16 << 20, "only {} messages fit", tickets.len());
@@ -220,10 +220,10 @@ fn full_store_rejects_messages_but_accepts_changes() {
         let at = Location::At { sequence, len };
         draft.change(StoreChange::Gone { queue, position, floor: position + 1, at });
     }
-    assert!(wait(&store, store.submit(draft)), "room cannot be made when there is none");
+    assert!(wait(&store, store.submit(draft)), "a full store must accept removals");
     let end = Instant::now() + Duration::from_secs(20);
     while store.admits().is_err() {
-        assert!(Instant::now() < end, "room was made, and messages are still refused: {:?}", store.stats());
+        assert!(Instant::now() < end, "messages are still rejected after freeing space: {:?}", store.stats());
         std::thread::yield_now();
     }
 }
@@ -240,7 +240,7 @@ fn last_commit_completes_without_later_draft() {
     let commit = store.note(draft);
     assert_eq!(store.last(), commit);
     assert!(wait(&store, store.last()));
-    assert!(wait(&store, store.submit(Draft::default())), "an empty draft is durable with the one before it");
+    assert!(wait(&store, store.submit(Draft::default())), "an empty draft must become durable with the previous one");
 }
 
 /// The only copy of a record is in a damaged file, and the record is larger than a segment under the current budget.
@@ -296,7 +296,7 @@ fn cleaning_skips_draining_backlog_but_moves_stragglers() {
     finish(position + 1..tickets.len() as u64, position);
     let end = Instant::now() + Duration::from_secs(30);
     while store.stats().segments > 1 {
-        assert!(Instant::now() < end, "one message keeps its segment");
+        assert!(Instant::now() < end, "a single message still pins its segment");
         std::thread::park_timeout(Duration::from_millis(20));
     }
 }

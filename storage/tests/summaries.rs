@@ -90,7 +90,7 @@ fn sparse_queues_are_summarized_and_loaded_by_index() {
     };
     bytes_to_load(); // the first read verifies each file
     let bytes_each = bytes_to_load() / wants.len() as u64;
-    assert!(bytes_each < 10_000, "{bytes_each} bytes read for each message");
+    assert!(bytes_each < 10_000, "{bytes_each} bytes read per message");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn startup_skips_removed_messages_and_fully_reads_leased_ones() {
     driver.lease(second, 500, 7);
     assert!(driver.submit());
     let after = start(&driver);
-    assert!((before.in_runs / 5 * 4..before.in_runs).contains(&after.in_runs), "only one segment more is read");
+    assert!((before.in_runs / 5 * 4..before.in_runs).contains(&after.in_runs), "only one more segment should be read");
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn corrupt_missing_or_mismatched_summary_loses_nothing() {
         assert!(start(&driver).in_runs < in_runs);
     }
     driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, &sound[..sound.len() - 1]));
-    assert_eq!(start(&driver).in_runs, in_runs, "startup does not need the index");
+    assert_eq!(start(&driver).in_runs, in_runs, "startup must not need the index");
     driver.disk.edit(|folder| folder.lose(FIRST_SUMMARY));
     assert!(start(&driver).in_runs < in_runs);
 }
@@ -133,14 +133,17 @@ fn scrub_finds_damage_skipped_at_startup() {
     let OpenedStore { store, mut writer, report, .. } = opened.expect("it opens");
     assert_eq!(report.files_damaged(), 0);
     for _ in 0..90 {
-        assert!((0..10_000).any(|_| writer.step(now, Waker::noop()) != StepOutcome::Again), "the writer never waits");
+        assert!(
+            (0..10_000).any(|_| writer.step(now, Waker::noop()) != StepOutcome::Again),
+            "the writer never goes idle"
+        );
         now += Duration::from_secs(1);
     }
-    let lost = store.take_lost().expect("the damage is found");
+    let lost = store.take_lost().expect("the damage must be detected");
     let count: u64 = lost.values().flat_map(|positions| positions.iter()).map(|(first, last)| last + 1 - first).sum();
     assert!((4..=6).contains(&count), "{lost:?}");
     let (_store, found) = open_from_summaries(&SimDisk::of(disk.snapshot()), &short_segments()).expect("it opens");
-    assert_eq!(found.report.files_damaged(), 1, "a start has to see the damage until the owner has acted");
+    assert_eq!(found.report.files_damaged(), 1, "startup must report the damage until the owner has handled it");
 }
 
 #[test]
@@ -158,7 +161,7 @@ fn backup_reads_closed_segments_after_deletion() {
     driver.define();
     assert!(driver.submit());
     assert_eq!(driver.disk.snapshot().names.keys().filter(|name| name.starts_with("00")).count(), 1);
-    image.visit(&mut |_, _| {}).expect("all files can be read");
+    image.visit(&mut |_, _| {}).expect("all files must be readable");
     assert_eq!((image.report().messages, image.report().damaged), (MESSAGES, 0));
 }
 

@@ -63,7 +63,7 @@ fn ack_writes_one_page_plus_amortized_checkpoint() {
         quiet.driver.advance_clock_ms(2_000);
     }
     let bytes = (quiet.driver.store.stats().written_bytes - before) / 1_000;
-    assert!((4_096..4_600).contains(&bytes), "{bytes} bytes a message");
+    assert!((4_096..4_600).contains(&bytes), "{bytes} bytes per message");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn unawaited_commit_is_written_immediately_and_synced_after_5s() {
     quiet.driver.advance_clock_ms(25);
     assert_eq!((quiet.traffic(), IdleStore::messages_after(&disk.after_power_cut(0).0)), ((0, 1), 25));
     quiet.driver.advance_clock_ms(86_400_000);
-    assert_eq!(quiet.traffic(), (0, 0), "an idle store");
+    assert_eq!(quiet.traffic(), (0, 0), "an idle store must not write or sync");
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn prompt_delivery_avoids_disk_write() {
         });
         quiet.driver.hand_over(Store::note);
         quiet.driver.advance_clock_ms(19);
-        assert_eq!(quiet.driver.store.outcome(commit), None, "there is no proof yet");
+        assert_eq!(quiet.driver.store.outcome(commit), None, "the commit must still be pending");
         quiet.driver.gone(quiet.queue, position);
         quiet.driver.hand_over(Store::note);
         assert_eq!((quiet.driver.time_until(commit), quiet.driver.store.outcome(commit)), (0, Some(true)));
@@ -163,7 +163,7 @@ fn fifty_sensors_meet_write_budget_and_150_ms_ack_latency() {
         assert!(earlier.is_none_or(|commit| quiet.driver.store.outcome(commit) == Some(true)));
     }
     let a_day = (quiet.driver.store.stats().written_bytes - before) * 86_400 / 120;
-    assert!(a_day < small().daily_write_budget_bytes / 10 * 11, "{a_day} bytes a day");
+    assert!(a_day < small().daily_write_budget_bytes / 10 * 11, "{a_day} bytes per day");
 }
 
 #[test]

@@ -24,7 +24,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
 }
 
 /// Fetches the database; returns true if the database is present and up to date.
-#[expect(clippy::disallowed_methods, reason = "the task has one thread and nothing else to do")]
+#[expect(clippy::disallowed_methods, reason = "the task is single-threaded and has no other work to block")]
 fn fetch_database(workspace: &Workspace) -> Result<bool> {
     let mut child = workspace
         .cargo(&["deny", "fetch", "db"])
@@ -33,7 +33,7 @@ fn fetch_database(workspace: &Workspace) -> Result<bool> {
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()
-        .context("cargo-deny does not start")?;
+        .context("failed to start cargo-deny")?;
     let deadline = Instant::now() + Duration::from_secs(FETCH_SECONDS_MAX);
     while Instant::now() < deadline {
         if let Some(status) = child.try_wait()? {

@@ -77,12 +77,12 @@ fn list(workspace: &Workspace) -> Result<Listings> {
     let public = read_items(&document(&artifacts, &folder.join("public"), Hidden::Omit)?)?;
     let all = read_items(&document(&artifacts, &folder.join("all"), Hidden::Include)?)?;
     for module in HIDDEN_MODULES {
-        ensure!(all.keys().any(|path| path.starts_with(module)), "rustdoc has omitted primer::{module}");
+        ensure!(all.keys().any(|path| path.starts_with(module)), "rustdoc omitted primer::{module}");
     }
 
     let gaps: Vec<String> =
         public.iter().flat_map(|(path, item)| item.gaps.iter().map(move |gap| format!("{path}: {gap}"))).collect();
-    ensure!(gaps.is_empty(), "the documentation has gaps:\n{}", gaps.join("\n"));
+    ensure!(gaps.is_empty(), "the documentation is incomplete:\n{}", gaps.join("\n"));
     Ok(Listings { public: render("Public", &public), unstable: render("Unstable", &subtract(all, &public)) })
 }
 
@@ -112,7 +112,7 @@ fn render(title: &str, items: &Items) -> String {
 
 fn read_items(pages: &Path) -> Result<Items> {
     let index = fs::read_to_string(pages.join("all.html"))?;
-    let (_, links) = index.split_once("class=\"all-items\"").context("rustdoc has written no list of items")?;
+    let (_, links) = index.split_once("class=\"all-items\"").context("rustdoc did not generate an item list")?;
     let mut items = Items::new();
     for (file, path) in between(links, "<li><a href=\"", "</a>").filter_map(|link| link.split_once("\">")) {
         let page = fs::read_to_string(pages.join(file)).with_context(|| file.to_owned())?;
@@ -155,9 +155,9 @@ fn document(artifacts: &[Artifact], folder: &Path, hidden: Hidden) -> Result<Pat
 /// Builds the library as `cargo test` does, which is with all features, and returns all built crates.
 fn build_library(workspace: &Workspace) -> Result<Vec<Artifact>> {
     let mut cargo = workspace.cargo(&["test", "--workspace", "--test=node", "--no-run", "--message-format=json"]);
-    let output = cargo.stderr(Stdio::inherit()).output().context("cargo does not start")?;
-    ensure!(output.status.success(), "the crate does not build: run `cargo test`");
-    let lines = String::from_utf8(output.stdout).context("cargo writes text")?;
+    let output = cargo.stderr(Stdio::inherit()).output().context("failed to start cargo")?;
+    ensure!(output.status.success(), "failed to build the crate; run `cargo test`");
+    let lines = String::from_utf8(output.stdout).context("cargo output is not valid UTF-8")?;
     Ok(lines.lines().filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 

@@ -14,7 +14,7 @@ pub(crate) fn preprocess() -> Result<()> {
     let items = book["items"].as_array_mut().context("the book needs mdBook 0.5 or later")?;
     for chapter in items.iter_mut().filter_map(|item| item.get_mut("Chapter")) {
         let page = format!("docs/{}", chapter["path"].as_str().context("a chapter has no path")?);
-        let content = chapter["content"].as_str().context("a chapter has no text")?;
+        let content = chapter["content"].as_str().context("a chapter has no content")?;
         chapter["content"] = replace_source_links(&page, content).into();
     }
     Ok(serde_json::to_writer(io::stdout().lock(), &book)?)

@@ -45,7 +45,7 @@ impl Processor {
 
     pub(crate) fn for_host() -> Result<&'static Self> {
         let found = PROCESSORS.iter().find(|processor| processor.is_native());
-        found.context("Primer is not shipped for this processor: use `cargo build --profile dist`")
+        found.context("Primer is not released for this architecture; use `cargo build --profile dist`")
     }
 
     /// Returns a cargo command that builds for this architecture.
@@ -99,7 +99,7 @@ fn program_in(directory: &Path, profile: &str) -> PathBuf {
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().display().to_string();
     let status = command.status().with_context(|| format!("{program} does not start"))?;
-    ensure!(status.success(), "{program} has failed: {status}");
+    ensure!(status.success(), "{program} failed: {status}");
     Ok(())
 }
 
@@ -107,6 +107,6 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let program = command.get_program().display().to_string();
     let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{program} does not start"))?;
-    ensure!(output.status.success(), "{program} has failed: {}", output.status);
+    ensure!(output.status.success(), "{program} failed: {}", output.status);
     String::from_utf8(output.stdout).with_context(|| format!("the output of {program} is not UTF-8"))
 }

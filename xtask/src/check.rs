@@ -58,6 +58,6 @@ pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
 
 /// Runs cargo with its output passed through.
 pub(crate) fn cargo(workspace: &Workspace, args: &[&str]) -> Result<()> {
-    let status = workspace.cargo(args).status().context("cargo does not start")?;
+    let status = workspace.cargo(args).status().context("failed to start cargo")?;
     if status.success() { Ok(()) } else { bail!("cargo {}: {status}", args.join(" ")) }
 }

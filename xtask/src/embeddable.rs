@@ -16,15 +16,15 @@ const DECLARES_ONLY: &[&str] = &["windows-sys", "linux-raw-sys"];
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     let args =
         ["tree", "-p", "primer-mq", "-e", "normal,build", "--prefix", "none", "--format", "{p}", "--target", "all"];
-    let output = workspace.cargo(&args).output().context("cargo does not start")?;
+    let output = workspace.cargo(&args).output().context("failed to start cargo")?;
     if !output.status.success() {
         bail!("cargo {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr));
     }
-    let tree = String::from_utf8(output.stdout).context("cargo tree writes text")?;
+    let tree = String::from_utf8(output.stdout).context("cargo tree output is not valid UTF-8")?;
     let found = banned(&tree);
     if !found.is_empty() {
         bail!(
-            "the crate primer has to do without {}: see who brings it with cargo tree -p primer-mq -i",
+            "the primer crate must not depend on {}; find what pulls it in with cargo tree -p primer-mq -i",
             found.join(", ")
         );
     }

@@ -60,7 +60,7 @@ fn is_in_tree(tree: &str, one: &Crate) -> bool {
 }
 
 fn read_notices(one: &Crate) -> Result<Vec<String>> {
-    let folder = one.manifest_path.parent().context("a manifest is in a folder")?;
+    let folder = one.manifest_path.parent().context("the manifest path has no parent directory")?;
     let mut texts = Vec::new();
     // The C library bundled with `tikv-jemalloc-sys` has its own license.
     let bundled = fs::read_dir(folder.join("jemalloc")).into_iter().flatten();

@@ -48,8 +48,8 @@ pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
     let mut args = args.iter().copied();
     while let Some(word) = args.next() {
         match word {
-            "--profile" => profile = args.next().context("--profile needs the name of a profile")?,
-            "--native" => native = Some(PathBuf::from(args.next().context("--native needs a path")?)),
+            "--profile" => profile = args.next().context("--profile requires a profile name")?,
+            "--native" => native = Some(PathBuf::from(args.next().context("--native requires a path")?)),
             name => processors.push(Processor::named(name)?),
         }
     }
@@ -88,7 +88,7 @@ impl Release<'_> {
         fs::create_dir_all(&self.out).with_context(|| self.out.display().to_string())?;
         build::run(self.workspace.cargo(&["install", "--quiet", "--locked", SBOM_TOOL, "--root"]).arg(&self.work))?;
         build::run(Command::new("python3").args(["-m", "venv"]).arg(self.work.join("venv")))
-            .context("the wheel needs Python with its module venv")?;
+            .context("building the wheel requires Python with the venv module")?;
         build::run(self.pip().args(["install", "--quiet", "--requirement", "packaging/python/requirements-build.txt"]))
     }
 

@@ -236,7 +236,7 @@ mod tests {
             assert!(!code.contains("dbg!") && code.starts_with("f(") && code.ends_with(')'), "{text}: {code}");
         }
         assert!(code_of("\"a // b\"; c").ends_with("; c"));
-        assert!(code_of("writer\"x\"; c").contains("; c"), "r at the end of a word starts no raw text");
+        assert!(code_of("writer\"x\"; c").contains("; c"), "a trailing r in an identifier must not start a raw string");
     }
 
     #[test]

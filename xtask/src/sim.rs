@@ -25,7 +25,7 @@ pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
     let Options { seed, from, seeds, rewrites_list } = Options::parse(options)?;
     if let Some(seed) = seed {
         if !simulator(workspace).env("PRIMER_SEED", seed.to_string()).status()?.success() {
-            bail!("the simulator has failed; its output above says why");
+            bail!("the simulator failed; see its output above");
         }
         return Ok(());
     }
@@ -42,7 +42,7 @@ pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
         }
     }
     if !failed.is_empty() {
-        bail!("the simulator has failed among the seeds {failed:?}; its output above says why");
+        bail!("the simulator failed in seed ranges {failed:?}; see its output above");
     }
     Ok(())
 }
@@ -75,7 +75,7 @@ impl Options {
                 "--seeds" => options.seeds = number()?,
                 "--from" => options.from = number()?,
                 "--record" => options.rewrites_list = true,
-                _ => bail!("sim has no option {option}: it takes --seed N, --seeds N, --from N and --record"),
+                _ => bail!("unknown sim option {option}; valid options are --seed N, --seeds N, --from N and --record"),
             }
         }
         Ok(options)

@@ -18,7 +18,10 @@ const NO_TESTS: i32 = 4;
 /// Runs the slow tests whose names contain one of the `filters`, or all of them if there are no filters.
 pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     let has_nextest = workspace.cargo(&["nextest", "--version"]).output()?.status.success();
-    ensure!(has_nextest, "cargo-nextest is missing: `.ci/install` installs it, and all that the slow tests need");
+    ensure!(
+        has_nextest,
+        "cargo-nextest is missing; run `.ci/install` to install it and the other slow test dependencies"
+    );
     let mut cargo = workspace.cargo(&["build", "--profile", PROFILE, FEATURES]);
     build::run(cargo.args(["--bin=primer", "--bin=primer-bench", "--test=*"]))?;
     let program = workspace.target_directory()?.join(PROFILE).join("primer");
@@ -48,6 +51,6 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
         }
     }
     ensure!(has_run, "no slow test has {filters:?} in its name");
-    ensure!(failed.is_empty(), "failures among: {}. `cargo xtask slow NAME` repeats a test", failed.join(", "));
+    ensure!(failed.is_empty(), "failures in: {}; rerun a test with `cargo xtask slow NAME`", failed.join(", "));
     Ok(())
 }

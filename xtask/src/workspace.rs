@@ -49,16 +49,17 @@ struct Metadata {
 impl Workspace {
     /// Returns the workspace in which this program was built.
     pub(crate) fn find() -> Result<Self> {
-        let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("xtask lies in the workspace")?.to_owned();
+        let root =
+            Path::new(env!("CARGO_MANIFEST_DIR")).parent().context("the xtask directory has no parent")?.to_owned();
         let output = Command::new("git")
             .args(["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
             .current_dir(&root)
             .output()
-            .context("git does not start")?;
+            .context("failed to start git")?;
         if !output.status.success() {
             bail!("git ls-files: {}", String::from_utf8_lossy(&output.stderr));
         }
-        let names = String::from_utf8(output.stdout).context("a file name is not UTF-8")?;
+        let names = String::from_utf8(output.stdout).context("a file name is not valid UTF-8")?;
         let mut files: Vec<String> = names.split('\0').filter(|name| !name.is_empty()).map(str::to_owned).collect();
         // Git still lists deleted files until the deletion is staged.
         files.retain(|name| root.join(name).is_file());

@@ -19,7 +19,7 @@ pub(super) struct WindowRefill {
 
 impl WindowRefill {
     /// Records an acknowledgment that arrived after `took` and freed a slot in a full window of size `window`.
-    #[expect(clippy::disallowed_methods, reason = "the sleep is on a thread that may block")]
+    #[expect(clippy::disallowed_methods, reason = "the sleep runs on a thread that is allowed to block")]
     pub(super) fn handle_freed_slot(&mut self, took: Duration, window: u16) {
         let is_near = !took.is_zero() && took < NEAR;
         if self.pause.is_none() && is_near && window <= SMALL_WINDOW_MAX {

@@ -47,7 +47,7 @@ fn replay<T>(seed: u64, scenario: &impl AsyncFn(&Network) -> T) -> T {
 async fn within(seconds: u32, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SECOND * seconds;
     while !is_so().await {
-        assert!(Instant::now() < deadline, "{what}: not within {seconds} s");
+        assert!(Instant::now() < deadline, "timed out waiting for {what} after {seconds} s");
         sleep(SECOND / 20).await;
     }
 }
@@ -118,7 +118,7 @@ impl Site {
 #[track_caller]
 fn repetitions(arrived: &[u32], count: u32) -> usize {
     let next = arrived.iter().fold(0, |next, number| {
-        assert!(*number <= next, "{number} has arrived before {next}");
+        assert!(*number <= next, "{number} arrived before {next}");
         next.max(number + 1)
     });
     assert_eq!(next, count, "messages are missing");

@@ -98,7 +98,7 @@ async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], 
 fn flapping_link_loses_nothing_in_either_direction() {
     for (version, qos) in [("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2)] {
         let all = simulate(5, async |network| exchange(network, version, qos).await);
-        assert!(all.iter().any(|(_, _, again)| *again > 0), "no break has hit a message");
+        assert!(all.iter().any(|(_, _, again)| *again > 0), "no outage interrupted a message in flight");
     }
 }
 

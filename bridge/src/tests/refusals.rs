@@ -54,7 +54,10 @@ fn quota_exceeded_pauses_only_affected_lane() {
         sleep(600 * SECOND).await;
         edge.publish("alarm", 0..5, 1).await;
         within(1, "the other lane", async || remote.numbers("alarm").len() == 5).await;
-        assert!((100..140).contains(&edge.status().await.counters.refused["quota_exceeded"]), "the pauses grow");
+        assert!(
+            (100..140).contains(&edge.status().await.counters.refused["quota_exceeded"]),
+            "the retry delay must grow"
+        );
         remote.react(|_| Reaction::Accept);
         edge.await_drained(32).await;
         assert_eq!((repetitions(&remote.numbers("a/1"), 100), network.dials("far")), (0, 1));
@@ -105,7 +108,7 @@ fn aws_hostname_applies_aws_limits() {
         edge.publish("a/2/3/4/5/6/7/8/9", 0..1, 2).await;
         edge.publish("a/1", 0..450, 2).await;
         sleep(2 * SECOND).await;
-        assert!((150..=200).contains(&remote.numbers("a/1").len()), "90 a second");
+        assert!((150..=200).contains(&remote.numbers("a/1").len()), "the rate must be about 90 per second");
         edge.await_drained(5).await;
         assert_eq!(edge.status().await.lanes[0].dead_letters, 1);
         let script = remote.script();

@@ -127,7 +127,7 @@ fn survives_outage(failure: Failure, messages: u32, seconds: u32) {
         assert_eq!(dead_letters(&edge).await, 0);
         assert_eq!(cloud.lock().accepted_set(), BTreeSet::from_iter(0..messages));
         let steps_back = cloud.lock().accepted.windows(2).filter(|pair| pair[0] > pair[1]).count();
-        assert!(steps_back <= 1, "only the message that finds the remote recovered may be out of order: {steps_back}");
+        assert!(steps_back <= 1, "only the first message after the remote recovers may be out of order: {steps_back}");
         within(5, "no alarm", async || alarms(&edge.status().await).is_empty()).await;
     });
 }
@@ -187,7 +187,7 @@ fn only_bad_messages_become_dead_letters_in_mixed_traffic() {
         let mut count = 0;
         // Traffic continues to the end, because only an accepted message can prove that another one is bad.
         while count < 300 || edge.status().await.backlog > 0 {
-            assert!(count < 3_000, "the outbox is not drained");
+            assert!(count < 3_000, "the outbox did not drain");
             let topic = format!("{}/{}", ["a", "b"][network.below(2) as usize], network.below(8));
             assert_eq!(sensor.publish(&topic, &count.to_string(), 1 + network.below(2) as u8, false).await & 0x80, 0);
             count += 1;

@@ -51,7 +51,7 @@ fn qos0_retained_changes_sync_both_ways_after_outage() {
             assert_eq!(here.remove("a/there/gone").is_some(), session_expiry == "0");
             assert_eq!(here, state(&expected), "{version}, {session_expiry}");
             assert_eq!(retained(&far).await, state(&expected), "{version}, {session_expiry}");
-            assert_eq!(watcher.count(), 1, "an unchanged message is not delivered again");
+            assert_eq!(watcher.count(), 1, "an unchanged message must not be redelivered");
         });
     }
 }

@@ -59,7 +59,7 @@ fn copied_mark_is_not_treated_as_loop() {
         edge.publish("switch/1", 0..10, 1).await;
         sleep(SECOND).await;
         for heard in flow.messages() {
-            assert!(!heard.props.is_empty(), "the message has a mark to copy");
+            assert!(!heard.props.is_empty(), "the message must carry a mark to copy");
             let command = wire::publish(Version::V5, "lamp/1/set", &heard.payload).qos(1, 1);
             flow.send(command.props(&heard.props)).await;
         }
@@ -94,13 +94,13 @@ fn uplink_has_minimal_overhead_and_compresses_for_primer() {
         let (bytes, payload_bytes) = bytes_per_message(network, || drop(Remote::start(network, "far"))).await;
         // The overhead is the fixed header, length fields and packet ID of an MQTT 5.0 PUBLISH. This remote doesn't
         // support topic aliases.
-        assert!(bytes <= payload_bytes + topic_bytes + 8, "{bytes} bytes for {payload_bytes}");
+        assert!(bytes <= payload_bytes + topic_bytes + 8, "{bytes} bytes sent for {payload_bytes} payload bytes");
     });
     simulate(1, async |network| {
         let mut far = None;
         let (bytes, payload_bytes) =
             bytes_per_message(network, || far = Some(Site::start(network, "far", json!({})))).await;
-        assert!(bytes <= (payload_bytes + topic_bytes) / 3, "{bytes} bytes for {payload_bytes}");
+        assert!(bytes <= (payload_bytes + topic_bytes) / 3, "{bytes} bytes sent for {payload_bytes} payload bytes");
     });
 }
 

@@ -41,7 +41,7 @@ async fn assert_no_traffic(sites: &[Site]) {
     sleep(5 * SECOND).await;
     let before = sent(sites).await;
     sleep(5 * SECOND).await;
-    assert_eq!(sent(sites).await, before, "messages still circle");
+    assert_eq!(sent(sites).await, before, "messages are still looping");
 }
 
 #[test]

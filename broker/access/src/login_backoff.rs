@@ -245,8 +245,11 @@ mod tests {
             .collect();
         assert_eq!(waits, [0, 0, 0, 0, 1000, 2000, 4000, 8000, 8000, 8000, 8000, 8000]);
         assert_eq!(wait(&guesses, here, 8_499), 1);
-        assert_eq!(wait(&guesses, here, 8_500), 0, "the wait is over");
-        assert!(guesses.is_throttled(guesses.lane(here, guess(1, 0)), 8_500), "and one is looked at after another");
+        assert_eq!(wait(&guesses, here, 8_500), 0, "the delay must have elapsed");
+        assert!(
+            guesses.is_throttled(guesses.lane(here, guess(1, 0)), 8_500),
+            "attempts must still be checked one at a time"
+        );
         fail(&mut guesses, here, 100, 40_000);
         assert_eq!(wait(&guesses, here, 40_000), 8_000, "however often");
     }
@@ -280,7 +283,7 @@ mod tests {
         assert!(guesses.is_throttled(lane, QUIET_MS - 1));
         assert!(!guesses.is_throttled(lane, QUIET_MS));
         fail(&mut guesses, ip("192.0.2.9"), 1, 2 * QUIET_MS);
-        assert_eq!(guesses.failing.entries.len(), 1, "who is forgotten takes no memory");
+        assert_eq!(guesses.failing.entries.len(), 1, "expired entries must be removed");
     }
 
     /// When devices share a user name, one with an old password only slows down those that have not logged in yet.
@@ -297,11 +300,11 @@ mod tests {
         let unknown = guesses.lane(here, wrong);
         assert!(known.is_known() && !unknown.is_known());
         assert_eq!((guesses.wait_ms(known, 1), guesses.wait_ms(unknown, 1)), (0, 8000));
-        assert_eq!(guesses.lane(there, right), known, "wherever it comes from");
-        assert!(!guesses.lane(here, guess(2, 7)).is_known(), "the password of another user");
+        assert_eq!(guesses.lane(there, right), known, "the lane must not depend on the address");
+        assert!(!guesses.lane(here, guess(2, 7)).is_known(), "another user's password must not count as known");
         // The password file has changed, so this password is now wrong.
         (0..9).for_each(|_| guesses.failed(known, 2));
-        assert_eq!(guesses.wait_ms(known, 2), 8000, "its own failures count");
+        assert_eq!(guesses.wait_ms(known, 2), 8000, "failures in the known lane must count");
         guesses.succeeded(here, right, 3);
         assert_eq!(guesses.wait_ms(guesses.lane(here, right), 3), 0);
     }
@@ -351,7 +354,7 @@ mod tests {
         assert!(wait(&guesses, first, 5) > 0);
         fail(&mut guesses, address(LANES_MAX), 1, 70_000);
         assert_eq!((guesses.failing.entries.len(), guesses.failing.by_age.len()), (LANES_MAX, LANES_MAX));
-        assert_eq!(wait(&guesses, first, 70_000), 0, "it was the oldest");
+        assert_eq!(wait(&guesses, first, 70_000), 0, "the oldest entry must be evicted");
         for n in 0..USERS_MAX + 10 {
             guesses.succeeded(first, guess(n as u64, 0), n as u64);
         }

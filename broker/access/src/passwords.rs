@@ -270,7 +270,7 @@ mod tests {
         ] {
             let error = refused(&[format!("alice:{SHA512}\n").as_bytes(), line, b"\n"].concat());
             for word in words {
-                assert!(error.contains(word), "no {word:?} in {error}");
+                assert!(error.contains(word), "{word:?} not found in {error}");
             }
         }
         let twice = format!("\nalice:{SHA512}\n#\n alice:{SHA512}\n");

@@ -111,7 +111,7 @@ async fn read<const N: usize>(stream: &mut TcpStream) -> Result<[u8; N], Diagnos
     Ok(bytes)
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "it is what map_err gives")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn lost(error: io::Error) -> Diagnostic {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => "proxy closed the connection".into(),

@@ -92,7 +92,7 @@ fn decode_puback(bencher: Bencher<'_, '_>, version: Version) {
 
 #[divan::bench]
 fn encode_puback(bencher: Bencher<'_, '_>) {
-    let packet_id = PacketId::new(7).expect("7 is an identifier");
+    let packet_id = PacketId::new(7).expect("7 is a valid packet ID");
     let mut out = Vec::with_capacity(64);
     bencher.bench_local(|| {
         out.clear();

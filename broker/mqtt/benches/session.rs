@@ -47,7 +47,7 @@ fn proof<T>(notifier: &mut CommitNotifier<T>, token: T) -> Committed<T> {
     notifier.close(ack);
     match notifier.release() {
         Some(CommitOutcome::Committed(proof)) => proof,
-        _ => unreachable!("a closed acknowledgement without a refusal is committed"),
+        _ => unreachable!("a closed acknowledgment with no rejection always commits"),
     }
 }
 
@@ -64,7 +64,7 @@ fn connected(version: Version) -> Session {
         properties: Properties::EMPTY,
     };
     let options = ServerOptions::default();
-    let terms = ConnectionTerms::negotiate(&connect, &options).expect("nothing special is asked for");
+    let terms = ConnectionTerms::negotiate(&connect, &options).expect("the CONNECT requests no special features");
     let mut session = Session::default();
     let opening = proof(&mut CommitNotifier::default(), OpenToken { session_present: false });
     assert!(session.accept(opening, &terms, &options, ConnAckOptions::default(), &mut Vec::new()));
@@ -110,7 +110,7 @@ fn send_and_puback(bencher: Bencher<'_, '_>, in_flight: usize) {
     bencher.bench_local(|| {
         send(&mut session);
         oldest = oldest.checked_add(1).unwrap_or(1);
-        let packet_id = PacketId::new(oldest).expect("it is not 0");
+        let packet_id = PacketId::new(oldest).expect("the packet ID is nonzero");
         let ack = Ack { packet_id, reason: ReasonCode::SUCCESS, properties: Properties::EMPTY };
         let step = session.handle_packet(Packet::PubAck(ack), &mut Vec::new());
         assert!(matches!(step, Ok(SessionStep::Delivered { .. })));
@@ -142,7 +142,7 @@ fn take_in_and_acknowledge(bencher: Bencher<'_, '_>) {
         let Ok(SessionStep::Publish { token: Some(token), .. }) =
             session.handle_packet(Packet::Publish(publish), &mut out)
         else {
-            unreachable!("the window is open");
+            unreachable!("the receive window is not full");
         };
         session.acknowledge(proof(&mut notifier, token), &mut out);
     });

@@ -42,7 +42,7 @@ mod tests {
         let wait = bucket.spend(50, 0);
         assert!((500..=501).contains(&wait), "{wait}");
         assert_eq!(bucket.spend(0, wait), 0);
-        assert!(bucket.spend(1000, 10_000) > 8_000, "no more than a second's worth is saved up");
+        assert!(bucket.spend(1000, 10_000) > 8_000, "the bucket must hold at most one second's worth of tokens");
     }
 
     #[test]

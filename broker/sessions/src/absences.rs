@@ -101,7 +101,7 @@ mod tests {
             assert!(!absences.handle_tick(100, &whole, "before"));
             assert!(absences.handle_tick(200, &ClusterView::default(), "during"));
             assert!(!absences.handle_tick(return_ms, &whole, "after"));
-            assert_eq!(absences.take_healed_partition(return_ms, false), None, "the merge is not over");
+            assert_eq!(absences.take_healed_partition(return_ms, false), None, "the merge has not finished");
             assert_eq!(absences.take_healed_partition(return_ms, true).map(|heal| heal.counters), report);
             assert_eq!(absences.take_healed_partition(return_ms, true), None);
         }

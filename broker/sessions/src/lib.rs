@@ -528,7 +528,7 @@ impl SessionReplica {
         }
         let removed: Vec<u64> = self.find(&new).map(|(position, _)| position).collect();
         for position in &removed {
-            let message_id = self.held.remove(*position).expect("the message has just been found");
+            let message_id = self.held.remove(*position).expect("the message was just looked up");
             self.order.remove(message_id);
         }
         self.done.add(&new);
@@ -696,7 +696,7 @@ impl SessionReplica {
     /// # Panics
     /// Panics if the replica has numbered another message in the meantime.
     pub fn handle_own_refusal(&mut self, own: NodeId, message: &mut AddressedMessage) -> bool {
-        assert_eq!(message.message_id, self.last, "no other node has seen the ID, and taking it back leaves no gap");
+        assert_eq!(message.message_id, self.last, "only the latest ID can be rolled back without leaving a gap");
         let is_refused = message.first == Some(own) || message.under_replicated != UnderReplicated::Accept;
         if is_refused {
             self.revoke_message_id();
@@ -780,7 +780,7 @@ impl SessionReplica {
     /// # Panics
     /// Panics if the replica holds any messages.
     pub fn take_stub(&mut self) -> ReplicaStub {
-        assert!(self.held.message_ids().is_empty(), "a stub has no messages");
+        assert!(self.held.message_ids().is_empty(), "a stub must have no messages");
         let holders = std::mem::take(&mut self.holders).into();
         let Self { last, placement, is_new_holder, defers_backlog, rounds, .. } = *self;
         ReplicaStub { last, holders, placement, is_new_holder, defers_backlog, rounds, past: None }

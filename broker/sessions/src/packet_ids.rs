@@ -34,7 +34,7 @@ mod tests {
         for members in 1..=100 {
             let mut last = 0;
             for ids in (0..members).flat_map(|rank| [true, false].map(|is_whole| range(rank, members, is_whole))) {
-                assert!(*ids.start() > last && ids.len() >= 32_767 / members, "{ids:?} of {members} members");
+                assert!(*ids.start() > last && ids.len() >= 32_767 / members, "{ids:?} with {members} members");
                 last = *ids.end();
             }
         }

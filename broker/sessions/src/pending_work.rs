@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn alarm_raises_once_and_clears_when_fully_replicated() {
         let mut alarm = UnderReplicationAlarm::default();
-        assert_eq!(alarm.update(0, 0, false), None, "no message has lacked a copy");
+        assert_eq!(alarm.update(0, 0, false), None, "no message has been under-replicated yet");
         assert_eq!(alarm.update(1, 1, true), Some(true));
         assert_eq!(alarm.update(2, 2, true), None);
         assert_eq!(alarm.update(9 * UNDER_REPLICATION_ALARM_MS_MIN, 2, false), None);

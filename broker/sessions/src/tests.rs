@@ -106,7 +106,7 @@ fn new_message_restarts_search_for_older_ones() {
     replica.poll(end_ms, &view);
     assert!(replica.inspect().is_catching_up());
     replica.poll(end_ms + GAP_TIMEOUT_MS, &view);
-    assert!(!replica.inspect().is_catching_up(), "the wait is bounded");
+    assert!(!replica.inspect().is_catching_up(), "the wait must be bounded");
 }
 
 /// Returns the ID of a message published on `OTHER`.
@@ -277,7 +277,10 @@ fn new_holder_parks_messages_behind_spare_copies() {
     let spare = replica.next_message_id();
     hold(&mut replica, 0, spare, DeliveryPath::Spare);
     hold(&mut replica, 0, remote_message_id(1), PUBLISHED);
-    assert!(replica.inspect().first_reserved().is_some(), "the fetched twin of the spare copy gets a place before");
+    assert!(
+        replica.inspect().first_reserved().is_some(),
+        "an earlier position must be reserved for the fetched duplicate of the spare copy"
+    );
 }
 
 #[test]
@@ -287,7 +290,7 @@ fn message_waits_for_backlog_while_silent_node_is_awaited() {
     assert_eq!(search(&mut replica, 0, &alone), [0; 0]);
     let own = replica.next_message_id();
     hold(&mut replica, 50_000, own, PUBLISHED);
-    assert_eq!(deliver(&mut replica, 50_000), [1], "this side of the cut goes on");
+    assert_eq!(deliver(&mut replica, 50_000), [1], "this side of the partition must keep delivering");
     assert_eq!(search(&mut replica, 60_000, &ClusterView { awaited: Vec::new(), ..alone }), [6]);
 }
 

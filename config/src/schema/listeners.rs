@@ -1,6 +1,6 @@
 //! Listener keys, declared like those in [`super::tables`], and the listener types that each applies to.
 
-#![expect(unused_qualifications, reason = "confique derives them for nested structs")]
+#![expect(unused_qualifications, reason = "confique's derive generates them for nested structs")]
 
 use confique::Config;
 use serde::{Deserialize, Serialize};

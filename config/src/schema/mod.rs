@@ -53,7 +53,7 @@ pub fn listener_sections() -> Vec<ConfigSection> {
 fn sections_from_meta<C: Config<Layer: Serialize>>() -> Vec<ConfigSection> {
     let sections = C::META.fields.iter().filter_map(|table| {
         let FieldKind::Nested { meta } = table.kind else { return None };
-        let describe = |field| ConfigKey::of::<C>(table.name, field).expect("a key is optional or has a default");
+        let describe = |field| ConfigKey::of::<C>(table.name, field).expect("each key is optional or has a default");
         let keys = meta.fields.iter().map(describe).collect();
         Some(ConfigSection { name: table.name, doc: key::first_paragraph(meta.doc), keys })
     });
@@ -120,7 +120,7 @@ mod tests {
             match key.default {
                 KeyDefault::Value(_) => assert!(key.default_value().is_some(), "{name}"),
                 KeyDefault::Nothing { example, means } => {
-                    assert!(!means.is_empty(), "the comment of {name} lacks `- Not set: `");
+                    assert!(!means.is_empty(), "the doc comment for {name} is missing `- Not set: `");
                     let value = toml::de::DeValue::parse(example).unwrap_or_else(|why| panic!("{name}: {why}"));
                     let read = key.read(RawKeyValue::Toml(value.get_ref()), "".as_ref());
                     if matches!(&*name, "cluster.join" | "cluster.secret") {
@@ -150,7 +150,7 @@ mod tests {
         let mut flags: Vec<_> = named_keys().filter_map(|(_, key)| key.flag.map(|flag| flag.long)).collect();
         let mut variables: Vec<_> = named_keys().map(|(name, _)| env_var_name(&name)).collect();
         variables.extend(named_keys().filter_map(|(_, key)| key.variable.map(str::to_owned)));
-        assert_eq!(flags.len(), flags::FLAGS.len(), "each option has its key");
+        assert_eq!(flags.len(), flags::FLAGS.len(), "every flag must map to a key");
         let count = (flags.len(), variables.len());
         flags.sort_unstable();
         flags.dedup();

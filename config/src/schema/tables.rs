@@ -9,7 +9,7 @@
 //!
 //! `env` gives a key a short environment variable in addition to the one derived from its full name.
 
-#![expect(unused_qualifications, reason = "confique derives them for nested structs")]
+#![expect(unused_qualifications, reason = "confique's derive generates them for nested structs")]
 
 use confique::Config;
 use primer::{CopySync, UnderReplicated, frontend::storage::BUDGET_BYTES_MIN};

@@ -190,7 +190,7 @@ mod tests {
     fn save_rate_is_bounded_under_client_churn() {
         assert_eq!(saves_per_day(SAVE_INTERVAL_MS.1, true, true), 10 + 8, "below 1 MB");
         assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, true, true), 10 + 1_440);
-        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, false, true), 144, "one sign of life in ten minutes");
+        assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, false, true), 144, "one heartbeat every ten minutes");
         assert_eq!(saves_per_day(SAVE_INTERVAL_MS.0, false, false), 0);
     }
 }

@@ -122,7 +122,7 @@ fn short(reason: &str) -> String {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro exports what is pub")]
+#[expect(unreachable_pub, reason = "the macro only exports pub items")]
 pub(crate) mod output_functions {
     use super::*;
 
@@ -223,7 +223,11 @@ pub(crate) mod output_functions {
 }
 
 #[export_module]
-#[expect(unreachable_pub, clippy::unwrap_used, reason = "the macro exports what is pub, and takes what it checked")]
+#[expect(
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "the macro only exports pub items and unwraps values it has already checked"
+)]
 pub(crate) mod verdict_functions {
     use super::*;
 

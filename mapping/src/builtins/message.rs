@@ -168,7 +168,11 @@ fn set_encoded(
 }
 
 #[export_module]
-#[expect(unreachable_pub, clippy::unwrap_used, reason = "the macro exports what is pub, and takes what it checked")]
+#[expect(
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "the macro only exports pub items and unwraps values it has already checked"
+)]
 pub(crate) mod message_functions {
     use super::*;
 

@@ -73,7 +73,11 @@ fn optional_text(what: &str, value: &Dynamic) -> NativeResult<Option<ImmutableSt
 }
 
 #[export_module]
-#[expect(unreachable_pub, clippy::unwrap_used, reason = "the macro exports what is pub, and takes what it checked")]
+#[expect(
+    unreachable_pub,
+    clippy::unwrap_used,
+    reason = "the macro only exports pub items and unwraps values it has already checked"
+)]
 pub(crate) mod property_functions {
     use super::*;
 

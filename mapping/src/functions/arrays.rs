@@ -128,7 +128,7 @@ fn keep_last<T: Clone>(items: &mut Vec<T>, len: INT) -> Vec<T> {
 #[expect(
     unreachable_pub,
     clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
+    reason = "the macro only registers pub items, and unwraps values it has checked"
 )]
 mod array_functions {
     /// Returns `true` if the array contains the value.

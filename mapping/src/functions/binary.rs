@@ -72,7 +72,7 @@ fn read(bytes: &[u8], form: NumberFormat) -> Dynamic {
     match form.kind {
         NumberKind::Unsigned => Number::from_i128(value.into()),
         NumberKind::Signed => Dynamic::from_int(signed(value, form.bytes * 8)),
-        #[expect(clippy::cast_possible_truncation, reason = "it is of 4 bytes")]
+        #[expect(clippy::cast_possible_truncation, reason = "the value is 4 bytes wide")]
         NumberKind::Float if form.bytes == 4 => Dynamic::from_float(f32::from_bits(value as u32).into()),
         NumberKind::Float => Dynamic::from_float(FLOAT::from_bits(value)),
     }
@@ -87,7 +87,7 @@ fn signed(value: u64, bits: usize) -> INT {
 fn write(ctx: &NativeCallContext, value: &Dynamic, form: NumberFormat) -> NativeResult<Blob> {
     let bits = form.bytes * 8;
     let word = match form.kind {
-        #[expect(clippy::cast_possible_truncation, reason = "32 bits are what was asked for")]
+        #[expect(clippy::cast_possible_truncation, reason = "the caller asked for a 32-bit float")]
         NumberKind::Float if form.bytes == 4 => u64::from((number(ctx, value)? as f32).to_bits()),
         NumberKind::Float => number(ctx, value)?.to_bits(),
         kind => {
@@ -119,7 +119,7 @@ fn integer(value: &Dynamic) -> Option<i128> {
     if let Some(number) = value.read_lock::<Number>() {
         return number.as_str().parse().ok();
     }
-    #[expect(clippy::cast_possible_truncation, reason = "it was asked whether there is a fraction")]
+    #[expect(clippy::cast_possible_truncation, reason = "the value has no fractional part")]
     values::as_float(value).filter(|float| float.fract() == 0.0).map(|float| float as i128)
 }
 
@@ -150,7 +150,7 @@ fn reversed(ctx: &NativeCallContext, mut blob: Blob, piece: usize, part: usize) 
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod binary_functions {
     /// Reads a number at a byte offset. `format` is `u8`, `i8`, or a type followed by a byte order, such as `u16be` or
     /// `f32le`. The types are `u` and `i` (16, 24, 32 or 64 bits) and `f` (32 or 64 bits). The byte order is `be`

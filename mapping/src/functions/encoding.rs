@@ -41,7 +41,7 @@ fn decoded(ctx: &NativeCallContext, result: Result<Blob, impl ToString>) -> Nati
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod encoding_functions {
     /// Encodes a string or blob in lowercase hexadecimal.
     #[rhai_fn(return_raw)]

@@ -16,7 +16,7 @@ fn written(ctx: &NativeCallContext, value: &Dynamic) -> NativeResult<ImmutableSt
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod format_functions {
     /// Parses a string or blob as JSON. Numbers keep their full precision. Objects become maps, sorted by key.
     #[rhai_fn(return_raw)]

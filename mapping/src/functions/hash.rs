@@ -15,7 +15,7 @@ pub(crate) fn fnv(bytes: &[u8]) -> u64 {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod hash_functions {
     /// Returns the SHA-256 hash of a string or blob, in hexadecimal.
     #[rhai_fn(return_raw)]

@@ -21,7 +21,7 @@ fn delegate(ctx: &NativeCallContext, function: &str, arguments: impl FuncArgs) -
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod string_functions {
     /// Returns the string without leading and trailing whitespace.
     #[rhai_fn(return_raw)]

@@ -75,7 +75,7 @@ fn point_time(call: &CallState, time_unix_ms: INT) -> i128 {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod influx_functions {
     /// Formats a point in InfluxDB line protocol. `time` is in milliseconds. All numbers are written as floats, because
     /// InfluxDB rejects a field whose type changes. Tags and fields that are `()` are omitted. If `time` is `msg.time`

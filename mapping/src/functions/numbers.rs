@@ -19,7 +19,7 @@ pub(super) fn module() -> Module {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod number_functions {
     /// Converts degrees Celsius to degrees Fahrenheit.
     #[rhai_fn(return_raw)]

@@ -86,7 +86,7 @@ fn groups(regex: &Regex, captures: &Captures<'_>) -> Dynamic {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod pattern_functions {
     /// Returns `true` if the pattern matches anywhere in the text.
     #[rhai_fn(return_raw)]

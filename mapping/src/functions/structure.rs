@@ -122,7 +122,7 @@ fn merged(ctx: &NativeCallContext, mut base: Map, over: Map, depth: usize) -> Na
 #[expect(
     unreachable_pub,
     clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
+    reason = "the macro only registers pub items, and unwraps values it has checked"
 )]
 mod structure_functions {
     /// Returns the value at a path, or `default` if there is none: `get(value, "sensors.0.name", "")`. Numbers are

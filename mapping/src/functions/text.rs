@@ -26,7 +26,7 @@ fn halves(parts: Option<(&str, &str)>) -> Dynamic {
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod text_functions {
     /// Left-pads a string with the character `fill` to the given length.
     #[rhai_fn(return_raw)]

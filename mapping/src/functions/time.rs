@@ -72,7 +72,7 @@ fn parsed(text: &str, format: &str, usual: TimeZone) -> Result<INT, jiff::Error>
 }
 
 #[export_module]
-#[expect(unreachable_pub, reason = "the macro registers what is public")]
+#[expect(unreachable_pub, reason = "the macro only registers pub items")]
 mod time_functions {
     /// Returns the time at which the call started, in milliseconds since the Unix epoch.
     #[rhai_fn(return_raw)]

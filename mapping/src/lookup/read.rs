@@ -120,7 +120,7 @@ pub(super) fn key_of(value: &Dynamic) -> Option<String> {
     values::as_int(value).map(|int| int.to_string())
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "map_err gives it away")]
+#[expect(clippy::needless_pass_by_value, reason = "map_err passes the error by value")]
 fn unreadable(error: csv::Error) -> LookupError {
     let line = error.position().map_or(1, csv::Position::line);
     LookupError::Malformed { line, what: error.to_string() }

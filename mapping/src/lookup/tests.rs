@@ -103,12 +103,12 @@ fn reload_applies_changes_and_keeps_table_on_error() {
     directory.replace("devices.csv", "key,name\n1\n");
     let said = reload(&lookups);
     assert!(said.len() == 1 && said[0].starts_with("devices: line 2"), "{said:?}");
-    assert!(reload(&lookups).is_empty(), "it is said once");
+    assert!(reload(&lookups).is_empty(), "the error must be reported only once");
     assert_eq!(lookups.table("devices").map(|table| table.rows.len()), Some(2));
 
     directory.replace("devices.csv", "key,name\n");
     assert_eq!(reload(&lookups), ["devices 0"]);
-    assert_eq!(table.rows.len(), 2, "who has a table keeps it");
+    assert_eq!(table.rows.len(), 2, "existing references must keep the old table");
 
     fs::remove_file(directory.file("devices.csv")).expect("removed");
     assert_eq!(reload(&lookups), ["devices gone"]);

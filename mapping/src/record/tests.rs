@@ -127,6 +127,6 @@ fn invalid_record_error_lists_allowed_values() {
         (with("dead", json!({"why": 1})), &["unknown field \"why\""]),
     ] {
         let error = from_json(&value).expect_err("no message").to_string();
-        assert!(words.iter().all(|word| error.contains(word)), "{words:?} are not in: {error}");
+        assert!(words.iter().all(|word| error.contains(word)), "expected {words:?} in: {error}");
     }
 }

@@ -86,7 +86,7 @@ mod tests {
         (0..20).for_each(|_| history.add(&message(200_000)));
         assert!(history.bytes <= BYTES_MAX && history.last(100).len() == 5);
         history.add(&message(BYTES_MAX));
-        assert_eq!(history.last(100).len(), 5, "one that is too large for it is left out");
+        assert_eq!(history.last(100).len(), 5, "an oversized message must be skipped");
         history.share(64);
         assert!(history.bytes <= ALL_BYTES_MAX / 64 && history.last(100).len() == 2);
         history.share(1);

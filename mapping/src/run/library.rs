@@ -284,7 +284,7 @@ mod tests {
         let kept = (0..10).map(|number| library.add(&number.to_string(), &text, VersionSource::Applied, number).1);
         let kept: Vec<Result<(), TableError>> = kept.collect();
         assert!(kept.iter().any(|kept| matches!(kept, Err(TableError::Full { .. }))), "{kept:?}");
-        assert_eq!(library.active().len(), 10, "all act, kept or not");
+        assert_eq!(library.active().len(), 10, "all scripts must be active, even if not persisted");
         node.shutdown(std::time::Duration::ZERO).await;
     }
 }

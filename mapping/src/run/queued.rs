@@ -228,7 +228,7 @@ enum CallDisposition {
 }
 
 /// Adds a call's results to the transaction. On error, none of them are added.
-#[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+#[expect(clippy::result_large_err, reason = "the error returns ownership of the delivery to the caller")]
 fn finish_call(
     transaction: &mut Transaction,
     instance: &RuleInstance,
@@ -261,7 +261,7 @@ fn finish_call(
 }
 
 /// Handles a message whose call failed, according to the rule's `on_error`.
-#[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+#[expect(clippy::result_large_err, reason = "the error returns ownership of the delivery to the caller")]
 fn failed(
     transaction: &mut Transaction,
     instance: &RuleInstance,

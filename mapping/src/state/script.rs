@@ -238,7 +238,7 @@ pub(super) fn int(value: u64) -> INT {
 #[expect(
     unreachable_pub,
     clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
+    reason = "the macro only registers pub items, and unwraps values it has checked"
 )]
 mod state_functions {
     /// Returns the value for a key, or `()` if it is not set.

@@ -218,7 +218,7 @@ pub(crate) fn module() -> Module {
 #[expect(
     unreachable_pub,
     clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
+    reason = "the macro only registers pub items, and unwraps values it has checked"
 )]
 mod sparkplug_functions {
     /// Decodes the metrics of a birth or data message (up to 4,000). Returns an empty array for other topics. Each

@@ -96,7 +96,7 @@ pub(crate) fn module() -> Module {
 #[expect(
     unreachable_pub,
     clippy::unwrap_used,
-    reason = "the macro registers what is public, and takes what it checked"
+    reason = "the macro only registers pub items, and unwraps values it has checked"
 )]
 mod tumbling_functions {
     /// Adds a number to the key's window that contains the message's publish time. `length` is a duration such as

@@ -107,7 +107,7 @@ impl SlidingWindow {
     }
 
     pub(super) fn average(&self) -> f64 {
-        #[expect(clippy::cast_precision_loss, reason = "no window has 2^53 values")]
+        #[expect(clippy::cast_precision_loss, reason = "a window never holds 2^53 values")]
         let count = self.count() as f64;
         self.sum() / count
     }

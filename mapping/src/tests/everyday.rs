@@ -24,7 +24,7 @@ fn arithmetic_is_consistent_across_number_types() {
         ("21.5", "v in 0..100", "true"),
         ("9223372036854775807", "v + 1 > 0", "true"),
     ] {
-        assert_eq!(with_field(value, expression), expected, "{expression} of {value}");
+        assert_eq!(with_field(value, expression), expected, "{expression} with value {value}");
     }
     assert!(with_field("0", "5 / v").contains("division by zero"));
     assert!(with_field("2.5", "v & 1").contains("requires a 64-bit integer"));

@@ -15,7 +15,7 @@ const PATIENT: Limits = Limits { timeout: Duration::from_secs(60), memory_bytes:
 
 /// Returns this thread's CPU time. The time limit uses the same clock, and other tests don't advance it.
 fn thread_cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("a time after the start")
+    Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).expect("CPU time is never negative")
 }
 
 /// Runs a script under the [`PATIENT`] limits and returns its failure.
@@ -383,7 +383,7 @@ fn top_level_variables_do_not_change_between_calls() {
     for _ in 0..2 {
         assert_eq!(super::text(&call(&rules.rules()[0], &message("a", "")).message), "1");
         for changes in &rules.rules()[1..3] {
-            let failure = call(changes, &message("b", "")).result.expect_err("it is constant");
+            let failure = call(changes, &message("b", "")).result.expect_err("modifying a constant must fail");
             assert_eq!(failure.reason, FailureReason::Error, "{failure}");
         }
         assert_eq!(super::text(&call(&rules.rules()[3], &message("d", "")).message), "1 0");
@@ -398,7 +398,7 @@ fn import_eval_and_sleep_are_disabled() {
     }
     let failure = failure("sleep(10); ok");
     assert!(failure.message.contains("`sleep` is not available"), "{failure}");
-    assert_eq!(run("print(msg.topic); debug(1); ok").trace.expect("is asked for").prints.len(), 2);
+    assert_eq!(run("print(msg.topic); debug(1); ok").trace.expect("tracing is enabled").prints.len(), 2);
 }
 
 /// Found by adversarial testing: callbacks from Rhai's functions have a separate operation count, and some functions

@@ -35,12 +35,12 @@ fn silent_topic_is_reported_once_with_last_message() {
     assert_eq!(
         (rule.next_silence_ms(&state, 0), report_silent_topics(rule, &mut state, 99).len()),
         (None, 0),
-        "nobody was heard yet"
+        "no topic has been seen yet"
     );
     assert_eq!(
         receive_message(rule, &mut state, 100, "t/a", "1").outputs.len(),
         0,
-        "a message is no reason to call it"
+        "a message must not trigger the rule"
     );
     receive_message(rule, &mut state, 105, "t/a", "2");
     receive_message(rule, &mut state, 106, "t/b", "3");
@@ -50,10 +50,10 @@ fn silent_topic_is_reported_once_with_last_message() {
     assert_eq!(
         (report_silent_topics(rule, &mut state, 500).len(), state.len()),
         (0, 0),
-        "once, and nothing is kept of it"
+        "a topic must be reported once, then untracked"
     );
     receive_message(rule, &mut state, 501, "t/a", "4");
-    assert_eq!(report_silent_topics(rule, &mut state, 511), ["silent/a 4"], "it has spoken, and is silent again");
+    assert_eq!(report_silent_topics(rule, &mut state, 511), ["silent/a 4"], "a new silence must be reported again");
 }
 
 #[test]
@@ -98,10 +98,10 @@ fn excess_topics_fail_without_affecting_tracked_ones() {
     receive_message(rule, &mut state, 0, "t/a", "");
     receive_message(rule, &mut state, 0, "t/b", "");
     let beyond = rule.call(&message("t/c", ""), &mut state, at(0));
-    let failure = beyond.result.expect_err("two are there");
+    let failure = beyond.result.expect_err("a third topic must exceed the limit");
     assert_eq!((failure.reason, beyond.outputs.len(), beyond.changes.len()), (FailureReason::State, 0, 0));
     assert!(failure.message.contains("\"t/c\"") && failure.message.contains("2 keys"), "{failure}");
-    assert_eq!(rule.options().on_error, crate::OnError::Pass, "the message itself is no dead letter");
+    assert_eq!(rule.options().on_error, crate::OnError::Pass, "the message itself must not be dead-lettered");
     assert_eq!(report_silent_topics(rule, &mut state, 10), ["x t/a", "x t/b"]);
 }
 

@@ -272,7 +272,7 @@ fn write(out: &mut CborEncoder, value: &Dynamic, depth: usize) -> Result<(), Val
 
 /// Writes a float, using 32 bits if that is lossless.
 pub(crate) fn write_float(out: &mut CborEncoder, float: FLOAT) -> Result<(), ValueError> {
-    #[expect(clippy::cast_possible_truncation, reason = "whether anything was lost is what is asked")]
+    #[expect(clippy::cast_possible_truncation, reason = "the cast tests whether precision is lost")]
     let short = float as f32;
     if FLOAT::from(short).to_bits() == float.to_bits() { done(out.f32(short)) } else { done(out.f64(float)) }
 }

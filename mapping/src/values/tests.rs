@@ -259,7 +259,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_decode_without_panic(bytes in collection::vec(any::<u8>(), 0..64)) {
         if let Ok(value) = from_cbor(&bytes) {
-            let written = to_cbor(&value).expect("what was read can be written");
+            let written = to_cbor(&value).expect("a decoded value must be encodable");
             prop_assert_eq!(to_cbor(&from_cbor(&written).expect("CBOR")).expect("CBOR"), written);
         }
         let _ = from_json(&bytes);

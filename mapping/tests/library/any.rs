@@ -84,7 +84,7 @@ proptest! {
                 player.now_ms += ms;
                 let message = player::publish(TOPICS[*at], payload, player.now_ms);
                 if let Err(failure) = player.try_message(&message) {
-                    prop_assert!(false, "{}: {} of {}", file, failure, message);
+                    prop_assert!(false, "{}: {} for {}", file, failure, message);
                 }
             }
         }

@@ -24,7 +24,8 @@ fn text_of(file: &str) -> String {
 /// Returns the file names of all bundled rules.
 fn files() -> Vec<String> {
     let entries = fs::read_dir(directory()).expect("is there");
-    let names = entries.map(|entry| entry.expect("can be read").file_name().to_string_lossy().into_owned());
+    let names =
+        entries.map(|entry| entry.expect("failed to read directory entry").file_name().to_string_lossy().into_owned());
     let mut names: Vec<String> = names.filter(|name| name.ends_with(".rhai")).collect();
     names.sort();
     names
@@ -36,7 +37,7 @@ fn bundled_rules_load_together_without_loops() {
     let rules = Ruleset::load(&Host::new(), &texts).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(rules.warnings(), []);
     for name in files() {
-        assert!(rules.rules().iter().any(|rule| rule.file() == name), "{name} makes no rule");
+        assert!(rules.rules().iter().any(|rule| rule.file() == name), "{name} defines no rules");
     }
 }
 

@@ -12,7 +12,7 @@ fn dedupe_passes_each_id_once() {
     let mut say = |topic: &str, payload: &str| player.publish(topic, payload);
     assert_eq!(say("gateway/7/up", r#"{"id": "a1", "v": 1}"#), [r#"once/7/up {"id": "a1", "v": 1}"#]);
     assert!(say("gateway/7/up", r#"{"id": "a1", "v": 1}"#).is_empty());
-    assert!(say("gateway/8/up", r#"{"v": 2, "id": "a1"}"#).is_empty(), "by whichever gateway");
+    assert!(say("gateway/8/up", r#"{"v": 2, "id": "a1"}"#).is_empty(), "duplicates must be dropped across gateways");
     assert_eq!(say("gateway/7/up", r#"{"id": "a2", "v": 1}"#).len(), 1);
     assert_eq!(say("gateway/7/up", r#"{"id": 7}"#).len(), 1);
     assert_eq!(say("gateway/7/up", r#"{"id": "7"}"#).len(), 1);

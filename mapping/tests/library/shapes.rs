@@ -71,6 +71,6 @@ fn fan_out_is_all_or_nothing() {
     let parts = |count: usize| format!("[{}]", vec!["1"; count].join(","));
     assert_eq!(player.publish("batches/a", parts(1_001)).len(), 1_001);
     let message = player::publish(&format!("batches/{}", "a".repeat(50_000)), parts(1_001).as_bytes(), player.now_ms);
-    let failure = player.try_message(&message).expect_err("are too many");
+    let failure = player.try_message(&message).expect_err("the outputs must exceed the size limit");
     assert_eq!(failure.reason, FailureReason::Size);
 }

@@ -28,7 +28,7 @@ fn threshold_alarm_raises_and_clears_once() {
     for below in ["75.1", "79.9", "-40"] {
         assert!(say(below).is_empty(), "{below}");
     }
-    assert_eq!(say("80").len(), 1, "the limit itself is too high");
+    assert_eq!(say("80").len(), 1, "a value equal to the limit must raise the alarm");
     assert_eq!(say("18446744073709551615").len(), 0);
     assert_eq!(say("-1e300").len(), 1);
 }
@@ -44,7 +44,7 @@ fn threshold_alarm_tracks_devices_separately() {
     for device in ["a", "b", "", "~ä b"] {
         assert_eq!(player.publish(&format!("sensors/{device}/temperature"), r#"{"celsius":0}"#).len(), 1);
     }
-    assert_eq!(player.state_bytes(), 0, "what is well is forgotten");
+    assert_eq!(player.state_bytes(), 0, "healthy devices must not keep any state");
 }
 
 #[test]
@@ -55,11 +55,18 @@ fn dead_band_forwards_large_changes_or_after_timeout() {
     assert!(player.publish(topic, r#"{"percent": 41.2}"#).is_empty());
     assert!(player.publish(topic, r#"{"percent": 40.1}"#).is_empty());
     assert_eq!(player.publish(topic, r#"{"percent": 42.1}"#), [r#"slow/hall/humidity {"percent": 42.1}"#]);
-    assert!(player.publish(topic, r#"{"percent": 41.2}"#).is_empty(), "the band is about what was passed on");
+    assert!(
+        player.publish(topic, r#"{"percent": 41.2}"#).is_empty(),
+        "the band must be centered on the last forwarded value"
+    );
     assert_eq!(player.publish("sensors/yard/humidity", r#"{"percent": 42}"#).len(), 1);
 
     assert!(player.after(899_999).publish(topic, r#"{"percent": 42.2}"#).is_empty());
-    assert_eq!(player.after(1).publish(topic, r#"{"percent": 42.3}"#).len(), 1, "it was silent for long enough");
+    assert_eq!(
+        player.after(1).publish(topic, r#"{"percent": 42.3}"#).len(),
+        1,
+        "a value must be forwarded after the timeout"
+    );
     assert!(player.after(899_999).publish(topic, r#"{"percent": 43.2}"#).is_empty());
     player.after(3_600_000).ignores(topic, ODD);
     assert_eq!(player.publish(topic, r#"{"percent": 43.2}"#).len(), 1);

@@ -80,17 +80,17 @@ async fn check(folder: Folder, durable: usize, says: &str) {
         })
         > 0
     {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{says}: the rules do not go on");
+        assert!(begun.elapsed() < Duration::from_secs(20), "{says}: the rules are stalled");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     let right = drain_queue_texts(&node, "right").await;
     let far = drain_queue_texts(&node, "far").await;
     let twice = drain_queue_texts(&node, "twice").await;
-    assert!(twice.is_empty(), "{says}: came to the second rule twice: {twice:?}, of {far:?} and {right:?}");
+    assert!(twice.is_empty(), "{says}: delivered to the second rule twice: {twice:?}, far: {far:?}, right: {right:?}");
     assert_eq!(right, far, "{says}");
-    assert!(right.len() >= durable, "{says}: {} of {durable} are there", right.len());
+    assert!(right.len() >= durable, "{says}: only {} of {durable} durable messages survived", right.len());
     for (at, text) in right.iter().enumerate() {
-        assert_eq!(*text, format!("{} {at}", at + 1), "{says}: the state goes with the outputs");
+        assert_eq!(*text, format!("{} {at}", at + 1), "{says}: the state must be consistent with the outputs");
     }
     node.shutdown(Duration::from_secs(5)).await;
     drop(rules);
@@ -117,5 +117,5 @@ async fn outputs_appear_exactly_once_after_any_crash() {
         }
         all += published;
     }
-    assert!(cuts > 40 && all > 100, "little happened: {cuts} cuts, {all} messages");
+    assert!(cuts > 40 && all > 100, "too little coverage: {cuts} cuts, {all} messages");
 }

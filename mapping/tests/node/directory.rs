@@ -36,7 +36,7 @@ async fn changed_files_are_reloaded() {
         if texts(&mut out, 1).await == ["two x"] {
             break;
         }
-        assert!(begun.elapsed() < Duration::from_secs(20), "it was never read again");
+        assert!(begun.elapsed() < Duration::from_secs(20), "the file was never reloaded");
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     fs::remove_file(folder.file("r.rhai")).unwrap();

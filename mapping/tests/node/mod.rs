@@ -43,7 +43,7 @@ fn consumer(node: &Node, queue: &str) -> Consumer {
 }
 
 async fn next(consumer: &mut Consumer) -> Delivery {
-    tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node runs")
+    tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node is running")
 }
 
 /// Acknowledges the next `count` messages and returns their payloads as strings.
@@ -61,14 +61,14 @@ async fn texts(consumer: &mut Consumer, count: usize) -> Vec<String> {
 async fn until(what: &str, is_so: impl Fn() -> bool) {
     let begun = tokio::time::Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < LONG, "not in time: {what}");
+        assert!(begun.elapsed() < LONG, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 /// Runs a rule command as if it had been received over MQTT.
 async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String> {
-    let Value::Object(fields) = fields else { panic!("no fields: {fields}") };
+    let Value::Object(fields) = fields else { panic!("expected a JSON object, got {fields}") };
     node.backend()
         .commands(primer_mapping::COMMANDS)
         .unwrap()

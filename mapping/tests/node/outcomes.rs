@@ -19,7 +19,7 @@ async fn failed_message_is_dead_lettered_with_script_location() {
     assert_eq!(letter.text(), Some("no json"));
     let reason = letter.envelope().header("primer-reason").unwrap_or_default().to_owned();
     assert!(reason.starts_with("test.rhai:3:") && reason.contains("JSON"), "{reason}");
-    assert_eq!(waiting(&node, "out"), 0, "nothing of a call that fails counts");
+    assert_eq!(waiting(&node, "out"), 0, "a failed call's outputs must be discarded");
     let stats = stats(&node, "r").await;
     assert_eq!((&stats["stats"]["failures"]["error"], &stats["stats"]["dead"]), (&json!(1), &json!(1)));
     assert!(stats["last_failure"].as_str().unwrap().contains("test.rhai:3"), "{stats}");
@@ -50,7 +50,7 @@ async fn exhausted_retries_are_dead_lettered() {
     assert_eq!(letter.envelope().header("primer-reason"), Some("not wanted"));
     until("it is done with", || waiting(&node, "rules/pass") == 0).await;
     assert_eq!(waiting(&node, "$dead/rules/pass"), 0);
-    assert_eq!(waiting(&node, "seen"), 0, "nothing of a call that fails counts");
+    assert_eq!(waiting(&node, "seen"), 0, "a failed call's outputs must be discarded");
     assert_eq!(stats(&node, "r").await["stats"]["retried"], 2);
 }
 
@@ -268,7 +268,7 @@ async fn quickly_readded_rule_keeps_its_state() {
     let count = waiting(&node, "out");
     let numbers = texts(&mut consumer(&node, "out"), count).await;
     let distinct: std::collections::BTreeSet<&String> = numbers.iter().collect();
-    assert_eq!(distinct.len(), numbers.len(), "a number came twice");
+    assert_eq!(distinct.len(), numbers.len(), "duplicate number");
 }
 
 /// A retried message only delays messages with the same key, even if they were all fetched in one batch.
@@ -303,7 +303,7 @@ async fn retry_preserves_per_key_order() {
             assert_eq!(of_topic, expected.iter().collect::<Vec<_>>(), "{queue}: {topic} is out of order");
         }
         let last = all.iter().position(|text| text == "a/2 19");
-        assert!(last < all.iter().position(|text| text == "a/1 2"), "{queue}: another key has waited: {all:?}");
+        assert!(last < all.iter().position(|text| text == "a/1 2"), "{queue}: the retry blocked another key: {all:?}");
     }
 }
 
@@ -323,7 +323,7 @@ async fn blocked_rule_does_not_delay_shutdown() {
         let begun = std::time::Instant::now();
         let report = node.shutdown(Duration::from_secs(60)).await;
         assert_eq!(report.unsettled, 0, "{mode}");
-        assert!(begun.elapsed() < Duration::from_secs(30), "{mode}: it took {:?}", begun.elapsed());
+        assert!(begun.elapsed() < Duration::from_secs(30), "{mode}: shutdown took {:?}", begun.elapsed());
         rules.stop().await;
         let abandoned = if mode == "at_most_once" { 3 } else { 0 };
         assert_eq!(node.drops().get(primer::drops::Reason::Abandoned), abandoned);

@@ -40,9 +40,12 @@ async fn script_can_be_applied_rolled_back_and_removed() {
     let text = ask(&node, "getScript", json!({"name": "test", "version": 1})).await.unwrap();
     assert_eq!(text["text"], script("one"));
     ask(&node, "removeScript", json!({"name": "test"})).await.unwrap();
-    assert!(node.find_queue("rules/r").is_none(), "an empty queue of a rule goes with it");
+    assert!(node.find_queue("rules/r").is_none(), "a rule's empty queue must be deleted with the rule");
     let shared = node.shared_table("rules/active").get("test.rhai");
-    assert!(shared.is_some_and(|text| text.is_empty()), "a backup and a later cluster learn of the removal");
+    assert!(
+        shared.is_some_and(|text| text.is_empty()),
+        "the removal must be recorded for backups and future cluster nodes"
+    );
     publish(&node, "a/1", "x").await;
     assert_eq!(shown(&node).await["rules"], json!([]));
     assert_eq!(ask(&node, "rollbackScript", json!({"name": "test", "version": 1})).await.unwrap()["version"], 1);

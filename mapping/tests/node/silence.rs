@@ -11,7 +11,7 @@ const RULE: &str = r#"silence("quiet", "t/+", "300ms", |msg| { enqueue("alarms",
 async fn wait_for_calls(node: &Node, messages: u64) {
     let begun = tokio::time::Instant::now();
     while stats(node, "quiet").await["stats"]["calls"].as_u64().is_none_or(|calls| calls < messages) {
-        assert!(begun.elapsed() < LONG, "the rule has not heard {messages} messages");
+        assert!(begun.elapsed() < LONG, "the rule did not receive {messages} messages");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
@@ -27,7 +27,7 @@ async fn silent_device_is_reported_with_last_message() {
     assert_eq!((alarm.topic(), alarm.text()), ("t/fridge", Some("4.6")));
     alarm.ack().unwrap();
     publish(&node, "t/fridge", "4.7").await;
-    assert_eq!(texts(&mut alarms, 1).await, ["4.7"], "once for each silence");
+    assert_eq!(texts(&mut alarms, 1).await, ["4.7"], "each silence must be reported once");
     let listed = ask(&node, "listRules", json!({})).await.unwrap();
     assert_eq!(listed["rules"][0]["silence_ms"], 300);
     mapping.stop().await;

@@ -297,7 +297,7 @@ impl RuleArgs {
     }
 }
 
-#[expect(clippy::needless_pass_by_value, reason = "clap passes the value")]
+#[expect(clippy::needless_pass_by_value, reason = "clap passes the argument by value")]
 fn access(word: String) -> anyhow::Result<Access> {
     let Some(access) = Access::parse(&word) else { bail!("invalid access type {word:?}") };
     Ok(access)

@@ -184,7 +184,7 @@ mod tests {
             count += 1;
             assert_eq!((message.topic, message.payload, message.retained), ("a/b", &b"42"[..], Some(1)));
             assert_eq!(PropertyIter::of(message.properties).user("unit"), Some("bar"));
-            let [place] = &message.places[..] else { panic!("one place: {message:?}") };
+            let [place] = &message.places[..] else { panic!("expected exactly one place: {message:?}") };
             assert_eq!((&*place.queue, place.position, place.priority, place.published_unix_ms), ("q", 4, 7, 99));
             assert_eq!((place.publisher.as_deref(), place.key.as_deref()), (Some("shop"), Some(&b"\xFF"[..])));
             assert_eq!((place.qos, place.retain, place.hops), (2, true, 3));

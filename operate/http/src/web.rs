@@ -84,7 +84,9 @@ impl Asset {
     fn of(plain: Bytes) -> Self {
         let mut gzip = Vec::new();
         let text = String::from_utf8_lossy(&plain);
-        GzEncoder::new(&*plain, Compression::default()).read_to_end(&mut gzip).expect("memory can be read");
+        GzEncoder::new(&*plain, Compression::default())
+            .read_to_end(&mut gzip)
+            .expect("reading from memory cannot fail");
         // An import map must be inline, so the policy allows it by hash.
         let map = text.split_once(r#"<script type="importmap">"#).and_then(|(_, rest)| rest.split_once("</script>"));
         let hash = map.map_or_else(String::new, |(map, _)| format!(" 'sha256-{}'", digest(map)));

@@ -42,7 +42,7 @@ fn push_lease_ack(bencher: Bencher<'_, '_>, in_flight: usize) {
     let mut turn = move || {
         let accepted = queue.push(0, BenchItem(message.clone()));
         assert!(accepted.is_ok());
-        leased.push_back(queue.lease(0).expect("a message waits").0);
+        leased.push_back(queue.lease(0).expect("a message is queued").0);
         if leased.len() > in_flight { queue.ack(leased.pop_front()?) } else { None }
     };
     (0..in_flight).for_each(|_| assert!(turn().is_none()));
@@ -53,7 +53,7 @@ fn push_lease_ack(bencher: Bencher<'_, '_>, in_flight: usize) {
 #[divan::bench]
 fn message_in_a_run(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);
-    let topic = std::str::from_utf8(&source[..11]).expect("the topic is text");
+    let topic = std::str::from_utf8(&source[..11]).expect("the topic is valid UTF-8");
     let parts = MessageParts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
     let mut run = MessageFactory::of(&source);
     bencher.bench_local(|| black_box_drop(run.message(black_box(&parts))));
@@ -63,7 +63,7 @@ fn message_in_a_run(bencher: Bencher<'_, '_>) {
 #[divan::bench]
 fn message_of_its_own(bencher: Bencher<'_, '_>) {
     let source = [b"bench/topic".as_slice(), b"id", &PAYLOAD].concat().repeat(40);
-    let topic = std::str::from_utf8(&source[..11]).expect("the topic is text");
+    let topic = std::str::from_utf8(&source[..11]).expect("the topic is valid UTF-8");
     let parts = MessageParts { topic, properties: &[], payload: &source[13..77], expires_at_ms: NEVER_MS };
     let message = MessageFactory::of(&source).message(&parts);
     bencher.bench_local(|| black_box_drop(black_box(&message).compact()));

@@ -64,7 +64,10 @@ impl QueueBench {
         let letter = Letter { message: Message::new(&parts), key: None };
         let mut queue = Queue::new(TERMS);
         for n in 0..groups {
-            let (group, _) = queue.consumers().add_group(&n.to_string(), options, false).expect("there are few groups");
+            let (group, _) = queue
+                .consumers()
+                .add_group(&n.to_string(), options, false)
+                .expect("the group count is within the limit");
             for _ in 0..consumers {
                 let credit = Credit { messages: 1_000, is_adaptive: false, lease_ms: Some(30_000) };
                 assert!(queue.consumers().attach(group, credit).is_some());
@@ -132,12 +135,12 @@ fn three_groups(bencher: Bencher<'_, '_>, batch: usize) {
 #[divan::bench(args = [1, 100])]
 fn at_most_once(bencher: Bencher<'_, '_>, batch: usize) {
     let mut bench = QueueBench::new(1, 0, ONCE, batch);
-    let (group, _) = bench.queue.consumers().add_group("0", ONCE, false).expect("it is there");
+    let (group, _) = bench.queue.consumers().add_group("0", ONCE, false).expect("the group already exists");
     let consumer = bench
         .queue
         .consumers()
         .attach(group, Credit { messages: 1_000, is_adaptive: false, lease_ms: None })
-        .expect("it is the first");
+        .expect("this is the first consumer");
     let mut turn = move |group: GroupId| {
         assert!(bench.turn() <= 2 * batch);
         (0..batch).for_each(|_| bench.queue.consumers().handle_taken(0, group, consumer));

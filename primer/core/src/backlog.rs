@@ -584,7 +584,7 @@ impl<T: BacklogItem> Backlog<T> {
 
     /// Removes gaps from the front, or all gaps if there are too many.
     fn sweep(&mut self) {
-        assert!(self.leased_count <= self.leased_entries, "each leased message has an entry");
+        assert!(self.leased_count <= self.leased_entries, "each leased message must have an entry");
         while self.leased_entries > 0 && self.entries.front().is_some_and(|entry| entry.item.is_none()) {
             self.entries.pop_front();
             self.leased_entries -= 1;

@@ -338,7 +338,7 @@ mod tests {
     fn committed(outcome: Option<CommitOutcome<u32>>) -> u32 {
         match outcome {
             Some(CommitOutcome::Committed(proof)) => proof.into_token(),
-            other => panic!("no proof: {other:?}"),
+            other => panic!("expected a commit proof, got {other:?}"),
         }
     }
 
@@ -364,7 +364,7 @@ mod tests {
         notifier.close(slow);
         notifier.record(fast, Ok(Accepted::new()));
         notifier.close(fast);
-        assert!(notifier.release().is_none(), "the second overtook the first");
+        assert!(notifier.release().is_none(), "the second outcome overtook the first");
         notifier.answer(slow, Ok(Accepted::new()));
         assert_eq!(committed(notifier.release()), 1);
         assert_eq!(committed(notifier.release()), 2);

@@ -48,7 +48,7 @@ impl<K: Clone + Eq + Hash> Deadlines<K> {
             self.order.remove(&old);
         }
         self.order.insert(place, key);
-        assert_eq!(self.order.len(), self.places.len(), "each key has one deadline");
+        assert_eq!(self.order.len(), self.places.len(), "each key must have exactly one deadline");
     }
 
     /// Removes the deadline for `key`. Returns true if there was one.

@@ -377,7 +377,7 @@ mod tests {
             let message = run.message(&MessageParts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
             assert_eq!((message.topic(), message.payload()), (topic, payload));
             assert!(message.memory.len() <= RUN_BYTES);
-            assert_eq!(message.compact().memory.len(), 90, "with the two bytes between topic and payload");
+            assert_eq!(message.compact().memory.len(), 90, "must include the two bytes between topic and payload");
             if memories.last().is_none_or(|last| !Arc::ptr_eq(last, &message.memory)) {
                 memories.push(message.memory);
             }

@@ -115,7 +115,7 @@ mod tests {
         fn released(&mut self) -> Vec<Result<u32, (u32, Refused)>> {
             for (source, pending) in [&mut self.store, &mut self.follower] {
                 while let Some(ResolvedCommit { commit, value: ack, .. }) = pending.take_resolved(source) {
-                    self.acks.answer(ack, Accepted::by(source, commit).expect("it is decided"));
+                    self.acks.answer(ack, Accepted::by(source, commit).expect("the commit is resolved"));
                 }
             }
             let outcome = |outcome| match outcome {
@@ -134,7 +134,7 @@ mod tests {
         pending.add(1, 'a');
         pending.add(2, 'c');
         source.accepted.push(2);
-        assert_eq!(pending.take_resolved(&source), None, "the second commit has overtaken the first");
+        assert_eq!(pending.take_resolved(&source), None, "the second commit overtook the first");
         source.refused.push(1);
         assert_eq!((pending.first(), pending.last()), (Some(1), Some(2)));
         let all: Vec<_> = std::iter::from_fn(|| pending.take_resolved(&source)).collect();

@@ -172,7 +172,7 @@ mod tests {
         for len in 0..bytes.len() {
             assert!(PropertyIter::of(&bytes[..len]).count() < all.len());
         }
-        assert_eq!(PropertyIter::of(&[0x23, 0, 1]).count(), 0, "a topic alias is not in a message");
+        assert_eq!(PropertyIter::of(&[0x23, 0, 1]).count(), 0, "a topic alias is not a message property");
         let long = "x".repeat(65_536);
         assert!(!put(&mut bytes, MessageProperty::User("a", &long)));
     }

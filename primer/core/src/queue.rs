@@ -275,7 +275,7 @@ impl<T: QueueItem> Queue<T> {
     /// # Panics
     /// Panics if `events` is not empty.
     pub fn swap_events(&mut self, events: &mut Vec<QueueEvent<T>>) {
-        assert!(events.is_empty(), "all earlier events have been carried out");
+        assert!(events.is_empty(), "all earlier events must have been handled");
         std::mem::swap(&mut self.tracker.events, events);
     }
 
@@ -305,7 +305,7 @@ impl<T: QueueItem> Queue<T> {
     /// # Panics
     /// Panics if there is no active hold.
     pub fn release_hold(&mut self) {
-        assert!(self.holds > 0, "a hold is released as often as it is taken");
+        assert!(self.holds > 0, "hold released more often than it was taken");
         self.holds -= 1;
     }
 

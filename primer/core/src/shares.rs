@@ -78,7 +78,7 @@ impl Shares {
     #[inline]
     pub fn remove(&mut self, tenant: TenantId, amount: usize) {
         let Some(held) = self.0.as_mut().filter(|_| tenant != TenantId::NOBODY) else { return };
-        match held.of(tenant).checked_sub(amount as u64).expect("only what was added is removed") {
+        match held.of(tenant).checked_sub(amount as u64).expect("cannot remove more than was added") {
             0 => held.by_tenant.remove(&tenant),
             left => held.by_tenant.insert(tenant, left),
         };

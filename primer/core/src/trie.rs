@@ -88,7 +88,7 @@ impl<K: Copy + Eq + Hash, V> Trie<K, V> {
     pub fn remove(&mut self, filter: &str, share: Option<&str>, key: K) -> Option<V> {
         let id = self.find(filter)?;
         let removed = self.nodes.get_mut(id).subscribers.remove(share, key)?;
-        assert!(self.subscriptions > 0, "the trie removes only subscriptions that it counts");
+        assert!(self.subscriptions > 0, "subscription count underflow");
         self.subscriptions -= 1;
         self.shared -= usize::from(share.is_some());
         self.nodes.prune(id);

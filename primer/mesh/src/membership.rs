@@ -380,7 +380,7 @@ impl Membership {
             AbsentNode { heard_ms: now_ms.saturating_sub(QUIET_MS), cut_at: time.minus_ms(QUIET_MS + SILENT_MS / 2) };
         for node in self.sessions.others().filter(|node| view.get(*node).is_none()) {
             let earlier = self.absences.insert(node, absence);
-            assert!(earlier.is_none(), "a node in the view is not absent");
+            assert!(earlier.is_none(), "a node in the view must not be marked absent");
         }
         let returned = self.absences.extract_if(.., |node, _| view.get(*node).is_some());
         let cut_at = returned.map(|(_, absence)| absence.cut_at).min();

@@ -2,7 +2,7 @@
 //! number of cases.
 
 #[path = "../../../tests/fuzz/src/peer.rs"]
-#[expect(unreachable_pub, reason = "the fuzzer has the same file as a public module")]
+#[expect(unreachable_pub, reason = "the fuzzer includes this file as a public module")]
 mod peer;
 
 use primer_mesh::{

@@ -121,8 +121,9 @@ fn idle_queue_memory() {
         println!("at rest   {QUEUES} queues with a group: {} bytes each", grown / QUEUES as u64);
         for n in 0..QUEUES {
             let queue = node.queue(&format!("plant/{n}/alarms")).expect("a queue");
-            queue.push(message()).await.expect("it is taken");
-            let pulled = queue.group("default").expect("a group").pull(1, Duration::ZERO).await.expect("it is there");
+            queue.push(message()).await.expect("the push must succeed");
+            let pulled =
+                queue.group("default").expect("a group").pull(1, Duration::ZERO).await.expect("the pull must succeed");
             Delivery::ack_all(pulled);
         }
         let grown = (resident_kib() - before) * 1024;
@@ -171,7 +172,7 @@ fn browse() {
             let mut waits = Vec::new();
             for _ in 0..5_000 {
                 let begin = Instant::now();
-                queue.push(message().priority(9)).await.expect("it is taken");
+                queue.push(message().priority(9)).await.expect("the push must succeed");
                 let delivery = consumer.next().await.expect("it comes");
                 waits.push(begin.elapsed());
                 delivery.ack().map(drop).unwrap_or_default();

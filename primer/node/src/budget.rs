@@ -278,8 +278,8 @@ mod tests {
             budget.lacks_disk_for_messages(taken, 100)
         };
         assert!(!lacks(80, 80));
-        assert!(!lacks(80, 100), "others have the rest, and make room of it");
+        assert!(!lacks(80, 100), "other data uses the rest and can be evicted");
         assert!(lacks(81, 81));
-        assert!(!lacks(300, 80), "small messages take less there than in memory");
+        assert!(!lacks(300, 80), "small messages use less space on disk than in memory");
     }
 }

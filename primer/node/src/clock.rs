@@ -418,9 +418,9 @@ mod tests {
     fn downtime_counts_only_with_plausible_wall_clock() {
         let last = stamp(1000, TODAY_MS);
         assert_eq!(off_ms(last, TODAY_MS + HOUR_MS), HOUR_MS);
-        assert_eq!(off_ms(last, TODAY_MS - HOUR_MS), 0, "an hour late");
+        assert_eq!(off_ms(last, TODAY_MS - HOUR_MS), 0, "clock is an hour behind");
         assert_eq!(off_ms(last, 5), 0, "1970");
-        assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "set since 1970");
+        assert_eq!(off_ms(stamp(1000, 5), TODAY_MS), 0, "clock was corrected from 1970");
     }
 
     /// Regression: a node's clock was a month ahead and was corrected while it was off. It started during a partition
@@ -438,8 +438,8 @@ mod tests {
     fn clock_reset_to_1970_counts_as_lagging() {
         let in_1970 = ClockStamp { lag_ms: lag_ms(TODAY_MS, 5).unwrap(), ..stamp(1000, 5) };
         assert_eq!(in_1970.probable_wall_ms(), TODAY_MS);
-        assert_eq!(off_ms(in_1970, 5 + HOUR_MS), HOUR_MS, "a clock that runs on from 1970");
-        assert_eq!(lag_ms(TODAY_MS + 2 * OFF_MS_MAX, TODAY_MS), None, "a clock that was two weeks ahead");
+        assert_eq!(off_ms(in_1970, 5 + HOUR_MS), HOUR_MS, "clock kept running from 1970");
+        assert_eq!(lag_ms(TODAY_MS + 2 * OFF_MS_MAX, TODAY_MS), None, "clock was two weeks ahead");
     }
 
     #[test]
@@ -510,8 +510,8 @@ mod tests {
         let clock = Clock::start();
         let true_ms = wall_ms() + HOUR_MS;
         clock.resume_from(stamp(true_ms, true_ms + 4 * OFF_MS_MAX));
-        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "the first stamp finds the lag");
-        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "later stamps keep it");
+        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "the first stamp must detect the lag");
+        assert!(clock.stamp().lag_ms > HOUR_MS / 2, "later stamps must keep the lag");
     }
 
     #[test]
@@ -522,7 +522,7 @@ mod tests {
         assert!(later(TODAY_MS).has_jumped_since(last) && later(0).has_jumped_since(last));
         assert!(
             ClockStamp { lag_ms: HOUR_MS, ..last }.has_jumped_since(last),
-            "the cluster has shown that the clock is late"
+            "a lag detected by the cluster counts as a jump"
         );
         let stamp = later(TODAY_MS);
         assert_eq!(stamp.to_wall_ms(SteadyTime::from_ms(3 * HOUR_MS)), TODAY_MS + HOUR_MS);

@@ -139,7 +139,7 @@ pub fn spawn_blocking<R: Send + 'static>(
 ) -> impl Future<Output = Result<R, JoinError>> + Send {
     // Erase both types so that tokio's code for these tasks is only instantiated once.
     let task = spawn_erased(Box::new(move || Box::new(work())));
-    async move { Ok(*task.await?.downcast().expect("the work has returned this type")) }
+    async move { Ok(*task.await?.downcast().expect("the closure returns this type")) }
 }
 
 fn spawn_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> JoinHandle<Box<dyn Any + Send>> {

@@ -109,7 +109,7 @@ async fn groups_drain_cold_backlog_from_different_positions() {
     for task in tasks {
         if timeout(LONG, task).await.is_err() {
             is_over.store(true, Ordering::Relaxed);
-            panic!("somebody is stuck: {:?}", jobs.info());
+            panic!("a consumer is stuck: {:?}", jobs.info());
         }
     }
     let took = begun.elapsed();
@@ -123,7 +123,7 @@ async fn groups_drain_cold_backlog_from_different_positions() {
                 assert!(numbers.is_sorted(), "{name}");
             }
             numbers.sort_unstable();
-            assert!(numbers.windows(2).all(|two| two[0] < two[1]), "{name}: something came twice");
+            assert!(numbers.windows(2).all(|two| two[0] < two[1]), "{name}: duplicate delivery");
         }
     }
     assert_eq!(jobs.info().messages, 0);

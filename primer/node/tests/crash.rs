@@ -69,7 +69,7 @@ impl Incarnation {
         }
         let receipts = self.jobs.push_all(&messages).await;
         for (number, receipt) in (self.next..).zip(receipts) {
-            receipt.expect("the disk takes it");
+            receipt.expect("the write must succeed");
             self.confirm(UserAction::Push(number));
         }
         self.next += count;
@@ -90,14 +90,14 @@ impl Incarnation {
             0 => drop(delivery),
             1 if group == "any" => {
                 self.begin(UserAction::Reject(number));
-                let settled = delivery.reject("bad").expect("nobody else has it");
+                let settled = delivery.reject("bad").expect("no other consumer holds the message");
                 if settled.durable().await.is_ok() {
                     self.confirm(UserAction::Reject(number));
                 }
             }
             _ => {
                 self.begin(UserAction::Ack(group, number));
-                let settled = delivery.ack().expect("nobody else has it");
+                let settled = delivery.ack().expect("no other consumer holds the message");
                 if self.random.below(3) > 0 && settled.durable().await.is_ok() {
                     self.confirm(UserAction::Ack(group, number));
                 }
@@ -160,7 +160,8 @@ async fn drain(queue: &Queue, name: &str) -> Vec<u64> {
     let mut consumer = group.consume(100).unwrap();
     let mut all = Vec::new();
     while all.len() < pending {
-        let delivery = tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node runs");
+        let delivery =
+            tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node is running");
         all.push(number_of(&delivery));
         delivery.ack().map(drop).unwrap_or_default();
     }
@@ -182,8 +183,8 @@ async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], s
     let began = |deed: UserAction| begun.contains(&deed);
     for (group, numbers) in &found {
         let once: BTreeSet<&u64> = numbers.iter().collect();
-        assert_eq!(once.len(), numbers.len(), "{says}: {group} got something twice: {numbers:?}");
-        assert!(numbers.iter().all(|number| began(UserAction::Push(*number))), "{says}: {group}: a phantom");
+        assert_eq!(once.len(), numbers.len(), "{says}: {group} received duplicates: {numbers:?}");
+        assert!(numbers.iter().all(|number| began(UserAction::Push(*number))), "{says}: {group}: phantom message");
         for key in 0..5 {
             let its = numbers.iter().filter(|number| **number % 5 == key);
             assert!(*group != "keys" || its.is_sorted(), "{says}: key {key} out of order: {numbers:?}");
@@ -191,26 +192,29 @@ async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], s
     }
     let has = |group: &str, number: u64| found.get(group).is_some_and(|numbers| numbers.contains(&number));
     let once: BTreeSet<&u64> = dead.iter().collect();
-    assert_eq!(once.len(), dead.len(), "{says}: a dead letter twice: {dead:?}");
+    assert_eq!(once.len(), dead.len(), "{says}: duplicate dead letter: {dead:?}");
     for deed in confirmed {
         match deed {
             UserAction::Push(number) => {
                 let number = *number;
                 let is_done = began(UserAction::Ack("any", number)) || dead.contains(&number);
-                assert!(has("any", number) || is_done, "{says}: {number} is lost for any");
+                assert!(has("any", number) || is_done, "{says}: group `any` lost {number}");
                 assert!(
                     has("keys", number) || began(UserAction::Ack("keys", number)),
-                    "{says}: {number} is lost for keys"
+                    "{says}: group `keys` lost {number}"
                 );
             }
             UserAction::Ack(group, number) => {
-                assert!(!has(group, *number), "{says}: {number} was done with in {group} and is there again");
+                assert!(!has(group, *number), "{says}: {number} was acked in {group} but reappeared");
             }
             UserAction::Reject(number) => {
-                assert!(dead.contains(number) && !has("any", *number), "{says}: {number} was rejected");
+                assert!(
+                    dead.contains(number) && !has("any", *number),
+                    "{says}: rejected message {number} must be dead-lettered"
+                );
             }
             UserAction::Once(number) => {
-                assert!(!has("once", *number), "{says}: {number} comes twice where once is enough");
+                assert!(!has("once", *number), "{says}: {number} was redelivered to an at-most-once group");
             }
         }
     }
@@ -244,7 +248,7 @@ async fn confirmed_operations_survive_crash_at_any_point() {
         let end = "at the end";
         check(crashes.cut(1), &incarnation.begun, &incarnation.confirmed, end).await;
     }
-    assert!(cuts > 100, "only {cuts} cuts");
+    assert!(cuts > 100, "only {cuts} crash points tested");
 }
 
 /// Regression: a trimmed message that is only on disk must be loaded before it is dead-lettered. In the meantime,
@@ -305,5 +309,5 @@ async fn overflow_dead_letter_is_in_exactly_one_queue_after_crash() {
         }
         crashes.pass(op);
     }
-    assert!(dead_seen > 100, "little made room: {dead_seen}");
+    assert!(dead_seen > 100, "too few overflow dead letters: {dead_seen}");
 }

@@ -81,11 +81,14 @@ async fn at_most_once_consumer_recovers_from_disk_failure() {
     let mut worker = group.consume(2).unwrap();
     assert!(
         tokio::time::timeout(Duration::from_millis(300), worker.next()).await.is_err(),
-        "the disk does not know it"
+        "delivery must wait until it is recorded on disk"
     );
     disk.set_fault(None);
     push_with_retry(&jobs, &Message::new("c")).await;
-    let c = tokio::time::timeout(LONG, worker.next()).await.expect("it has room").expect("the node runs");
+    let c = tokio::time::timeout(LONG, worker.next())
+        .await
+        .expect("the consumer must regain its credit")
+        .expect("the node is running");
     assert_eq!(c.text(), Some("c"));
     node.shutdown(Duration::ZERO).await;
 }
@@ -132,7 +135,7 @@ async fn publisher_does_not_confirm_past_gap() {
     push_with_retry(&jobs, &Message::new("disk")).await;
     publisher.send("3").await.unwrap();
     publisher.flush().await.unwrap();
-    assert_eq!(publisher.confirmed(), 1, "2 is missing");
+    assert_eq!(publisher.confirmed(), 1, "must not confirm past missing message 2");
     node.shutdown(Duration::ZERO).await;
 }
 

@@ -29,7 +29,7 @@ async fn push(queue: &Queue, texts: impl IntoIterator<Item = &str>) {
 }
 
 async fn next(consumer: &mut primer::Consumer) -> Delivery {
-    timeout(LONG, consumer.next()).await.expect("a message in time").expect("the node runs")
+    timeout(LONG, consumer.next()).await.expect("timed out waiting for a message").expect("the node is running")
 }
 
 async fn open(folder: &Path) -> Node {
@@ -45,7 +45,7 @@ async fn group_removal_ends_waiting_consumer() {
     let waiting = tokio::spawn(async move { worker.next().await.is_none() });
     tokio::time::sleep(SOON).await;
     jobs.group("g").unwrap().remove();
-    assert!(timeout(LONG, waiting).await.expect("it is woken").unwrap());
+    assert!(timeout(LONG, waiting).await.expect("the consumer must be woken").unwrap());
 }
 
 /// Regression: group IDs are reused, so a handle to a removed group acted on a later group.
@@ -62,7 +62,7 @@ async fn stale_group_handle_does_not_affect_new_group() {
     assert!(matches!(old.consume(1), Err(QueueError::Unknown(_))));
     assert!(matches!(old.pull(1, Duration::ZERO).await, Err(QueueError::Unknown(_))));
     older.remove();
-    assert_eq!(new.pull(1, LONG).await.unwrap().len(), 1, "nobody has removed it");
+    assert_eq!(new.pull(1, LONG).await.unwrap().len(), 1, "the new group must not be removed");
 }
 
 /// Regression: two pulls on one handle shared a membership, so the second stole the first one's waker, and later its
@@ -92,7 +92,7 @@ async fn concurrent_pulls_on_one_handle_do_not_interfere() {
     for pull in pulls {
         assert_eq!(pull.await.unwrap(), 1);
     }
-    assert!(begun.elapsed() < LONG / 2, "nobody has waited to the end");
+    assert!(begun.elapsed() < LONG / 2, "no pull should wait until its timeout");
     assert_eq!(jobs.info().messages, 0);
     assert!(group.info().unwrap().stats.consumers <= 1, "{:?}", group.info());
 }
@@ -179,7 +179,7 @@ async fn queue_redefined_as_durable_survives_restart() {
     push(&jobs, ["a", "b"]).await;
     jobs.resume();
     let pulled = group.pull(2, LONG).await.unwrap();
-    assert_eq!(pulled[0].text(), Some("before"), "what was in memory is delivered as ever");
+    assert_eq!(pulled[0].text(), Some("before"), "in-memory messages must still be delivered");
     Delivery::ack_all(pulled);
     assert!(jobs.redefine(memory).unwrap_err().to_string().contains("already stored on disk"));
     push(&jobs, ["c"]).await;
@@ -265,7 +265,7 @@ fn deliveries_outlive_their_runtime() {
                 }
             }
         });
-        let node = node.await.expect("the directory is free when the last handle is gone");
+        let node = node.await.expect("dropping the last handle must release the directory");
         let mut worker = node.queue("jobs").unwrap().consume(2).unwrap();
         let a = next(&mut worker).await;
         assert!(a.text() == Some("a") && a.attempt() > 1);
@@ -322,7 +322,7 @@ async fn short_lived_groups_and_queues_leave_no_state() {
         let by_key = GroupOptions { mode: Mode::AtLeastOnce, order: Order::ByKey };
         let group = jobs.group_with(&format!("g{round}"), by_key, false).unwrap();
         let mut workers = [group.consume(1).unwrap(), group.consume(1).unwrap()];
-        let job = workers.iter_mut().find_map(primer::Consumer::try_next).expect("one has it");
+        let job = workers.iter_mut().find_map(primer::Consumer::try_next).expect("one worker must have the job");
         match round % 3 {
             0 => drop(job),
             1 => drop(job.ack().unwrap()),

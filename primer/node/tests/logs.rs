@@ -42,7 +42,7 @@ async fn acked_records_survive_power_loss_during_move_to_files() {
         acknowledged_at.push(disk.log().len());
     }
     node.shutdown(Duration::ZERO).await;
-    assert!(disk.list().unwrap().iter().any(|name| name.ends_with(".log")), "records have moved");
+    assert!(disk.list().unwrap().iter().any(|name| name.ends_with(".log")), "records must have moved to log files");
     let mut crashes = CrashSimulator::default();
     for (step, op) in disk.log().iter().enumerate() {
         crashes.pass(op);

@@ -29,7 +29,10 @@ fn texts(deliveries: &[Delivery]) -> Vec<&str> {
 }
 
 async fn next(consumer: &mut primer::Consumer) -> Delivery {
-    tokio::time::timeout(LONG, consumer.next()).await.expect("a message in time").expect("the node runs")
+    tokio::time::timeout(LONG, consumer.next())
+        .await
+        .expect("timed out waiting for a message")
+        .expect("the node is running")
 }
 
 #[tokio::test]
@@ -118,7 +121,10 @@ async fn lease_expires_unless_extended() {
     let first = next(&mut slow).await;
     first.extend(LONG).unwrap();
     let mut other = group.consume(1).unwrap();
-    assert!(tokio::time::timeout(Duration::from_millis(300), other.next()).await.is_err(), "it was extended");
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), other.next()).await.is_err(),
+        "the extended lease must not expire"
+    );
     first.extend(Duration::from_millis(1)).unwrap();
     let second = next(&mut other).await;
     assert_eq!(second.attempt(), 2);
@@ -167,7 +173,7 @@ async fn each_key_is_delivered_in_order_to_one_consumer() {
         for (at, worker) in workers.iter_mut().enumerate() {
             let Some(delivery) = worker.try_next() else { continue };
             let entry = seen.entry(delivery.topic().to_owned()).or_insert((at, Vec::new()));
-            assert_eq!(entry.0, at, "the key moved");
+            assert_eq!(entry.0, at, "the key moved to another consumer");
             entry.1.push(delivery.text().unwrap().parse().unwrap());
             delivery.ack().unwrap();
             count += 1;
@@ -208,7 +214,10 @@ async fn duplicate_id_is_dropped_within_window() {
     assert!(!first.is_duplicate() && second.is_duplicate());
     assert_eq!((jobs.info().messages, first.position()), (1, second.position()));
     tokio::time::sleep(Duration::from_millis(300)).await;
-    assert!(!jobs.push(Message::new("x").id("7")).await.unwrap().is_duplicate(), "the window is over");
+    assert!(
+        !jobs.push(Message::new("x").id("7")).await.unwrap().is_duplicate(),
+        "the deduplication window must have expired"
+    );
 }
 
 #[tokio::test]
@@ -221,7 +230,7 @@ async fn at_most_once_group_does_not_redeliver() {
     push(&jobs, ["a", "b"]).await;
     drop(next(&mut worker).await);
     let second = next(&mut worker).await;
-    assert_eq!(second.text(), Some("b"), "credit comes back with the next look");
+    assert_eq!(second.text(), Some("b"), "the next poll must restore credit");
     assert_eq!(jobs.info().messages, 0);
 }
 
@@ -235,7 +244,7 @@ async fn queue_can_be_paused_purged_and_deleted() {
     assert!(worker.try_next().is_none());
     jobs.resume();
     let held = next(&mut worker).await;
-    assert_eq!(jobs.purge().await.unwrap(), 2, "what a consumer has stays");
+    assert_eq!(jobs.purge().await.unwrap(), 2, "purge must skip in-flight messages");
     held.ack().unwrap();
     push(&jobs, ["d"]).await;
     assert_eq!(node.delete_queue("jobs").unwrap(), 1);
@@ -306,14 +315,14 @@ async fn publish_reaches_subscribers_and_bound_queues() {
     assert!(node.publish(Message::new("1").topic("plant/7/x")).await.unwrap());
     assert!(node.publish(Message::new("2").topic("other")).await.unwrap());
     assert!(node.publish(Message::new("3").topic("$queue/alarms")).await.unwrap());
-    assert_eq!(alarms.info().messages, 2, "a queue that two filters bind gets a message once");
+    assert_eq!(alarms.info().messages, 2, "a queue bound by two filters must get the message once");
     assert_eq!(all.next().await.unwrap().topic(), "plant/7/x");
     for _ in 0..3 {
         node.publish(Message::new("4").topic("other")).await.unwrap();
     }
     assert_eq!(all.missed(), 2);
     drop(all);
-    assert!(!node.publish(Message::new("5").topic("other")).await.unwrap(), "nobody is there");
+    assert!(!node.publish(Message::new("5").topic("other")).await.unwrap(), "no subscriber should match");
     let error = node.publish(Message::new("6").topic("a/+")).await.unwrap_err().to_string();
     assert!(error.starts_with(r#"invalid publish topic "a/+": "#), "{error}");
     assert!(node.queue("a//b").unwrap_err().to_string().contains("must not start or end with '/' or contain \"//\""));
@@ -332,7 +341,11 @@ async fn definition_comes_from_most_specific_pattern() {
     let of = |name: &str| node.queue(name).unwrap().definition().max_deliveries;
     assert_eq!((of("jobs/scan"), of("jobs/print"), of("jobs/x/urgent"), of("other")), (1, 2, 3, 20));
     let names: Vec<String> = node.queues(None, 10).iter().map(|queue| queue.name().to_owned()).collect();
-    assert_eq!(names, ["jobs/print", "jobs/scan", "jobs/x/urgent"], "one that nobody has defined or used is not shown");
+    assert_eq!(
+        names,
+        ["jobs/print", "jobs/scan", "jobs/x/urgent"],
+        "queues that were never defined or used must not be listed"
+    );
     let error = node.create_queue("jobs/print", Definition::default()).unwrap_err();
     assert_eq!(error.to_string(), r#"queue "jobs/print" already exists with a different definition"#);
 }
@@ -348,7 +361,11 @@ async fn dropped_consumer_returns_unread_messages() {
     let mut second = jobs.consume(10).unwrap();
     let b = next(&mut second).await;
     let c = next(&mut second).await;
-    assert_eq!((b.text(), b.attempt(), c.text()), (Some("b"), 1, Some("c")), "nobody had looked at them");
+    assert_eq!(
+        (b.text(), b.attempt(), c.text()),
+        (Some("b"), 1, Some("c")),
+        "unread messages must not count as attempted"
+    );
     held.ack().unwrap();
     b.ack().unwrap();
     c.ack().unwrap();
@@ -387,9 +404,9 @@ async fn dead_letter_carries_latest_reject_reason() {
     assert_eq!(seen.dead_letter().unwrap().reason, "rejected");
     assert_eq!(seen.reject_reason(), Some("no such article: pumps"));
 
-    assert_eq!(dead.move_to(None, usize::MAX).await.unwrap().moved, 1, "back to its queue");
+    assert_eq!(dead.move_to(None, usize::MAX).await.unwrap().moved, 1, "the dead letter must return to its queue");
     let again = worker.next().await.unwrap();
-    assert_eq!((again.text(), again.reject_reason()), (Some("7 pumps"), None), "it is no dead letter now");
+    assert_eq!((again.text(), again.reject_reason()), (Some("7 pumps"), None), "it must no longer be a dead letter");
     again.nack(Duration::ZERO).unwrap(); // the only attempt
     let seen = dead.browse(&Browse::default()).await.messages.pop().unwrap().envelope;
     assert_eq!((seen.dead_letter().unwrap().reason, seen.reject_reason()), ("max_deliveries", None));
@@ -408,7 +425,7 @@ async fn delivery_reports_last_attempt() {
         job.nack(Duration::ZERO).unwrap();
     }
     let letter = node.dead_letters("jobs").unwrap().consume(1).unwrap().next().await.unwrap();
-    assert!(!letter.is_last_attempt(), "dead letters are delivered for as long as it takes");
+    assert!(!letter.is_last_attempt(), "dead letters have no attempt limit");
     letter.ack().unwrap();
 }
 

@@ -52,7 +52,7 @@ async fn messages_and_group_progress_survive_restart() {
     stop(node).await;
 
     let node = open(&folder).await;
-    let jobs = node.find_queue("jobs").expect("it was there");
+    let jobs = node.find_queue("jobs").expect("the queue must survive the restart");
     let info = jobs.info();
     let pending: Vec<_> = info.groups.iter().map(|group| (&*group.name, group.stats.pending)).collect();
     assert_eq!((info.messages, pending), (5, vec![("a", 3), ("b", 5)]));
@@ -98,8 +98,8 @@ async fn attempts_accumulate_across_restarts_until_dead_lettered() {
     let next = copy(&folder);
     let node = open(&next).await;
     let jobs = node.find_queue("jobs").unwrap();
-    assert_eq!(count_deliveries(&jobs).await, 0, "four times is enough");
-    let dead = node.find_queue("$dead/jobs").expect("it was delivered too often");
+    assert_eq!(count_deliveries(&jobs).await, 0, "delivery must stop after four attempts");
+    let dead = node.find_queue("$dead/jobs").expect("the message must be dead-lettered");
     assert_eq!((jobs.info().messages, dead.info().messages), (0, 1));
     stop(node).await;
 }
@@ -269,7 +269,7 @@ async fn dropped_node_releases_data_directory() {
         take(&jobs, "default", 1).await
     };
     drop((node, jobs));
-    assert!(Node::builder().data_dir(&folder).start().await.is_err(), "a delivery holds it");
+    assert!(Node::builder().data_dir(&folder).start().await.is_err(), "a delivery must keep the directory locked");
     drop(held);
     let mut again = Node::builder().data_dir(&folder).start().await;
     for _ in 0..100 {

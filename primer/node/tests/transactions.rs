@@ -25,7 +25,7 @@ fn into(queue: &str, payload: &str) -> IngressOutput {
 }
 
 async fn next(consumer: &mut Consumer) -> primer::Delivery {
-    tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node runs")
+    tokio::time::timeout(LONG, consumer.next()).await.expect("in time").expect("the node is running")
 }
 
 /// Acknowledges all of a group's pending messages, and returns their numbers in order.
@@ -111,15 +111,18 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
     let far = drain(&node, "far", "rule").await;
     let right = drain(&node, "right", "rule").await;
     for queue in [&source, &left, &right, &far] {
-        assert!(queue.windows(2).all(|pair| pair[0] < pair[1]), "{says}: twice, or out of order: {queue:?}");
+        assert!(queue.windows(2).all(|pair| pair[0] < pair[1]), "{says}: duplicated or out of order: {queue:?}");
     }
-    assert_eq!(right.len(), count, "{says}: the count goes with the messages");
+    assert_eq!(right.len(), count, "{says}: the count must match the messages");
     for number in confirmed {
         let in_source = source.contains(number);
         let in_right = right.contains(number);
         let behind = [left.contains(number), far.contains(number)];
-        assert!(in_source != in_right, "{says}: {number} is in the source: {in_source}, in its output: {in_right}");
-        assert!(in_source || behind[0] != behind[1], "{says}: {number} is in left and far: {behind:?}");
+        assert!(in_source != in_right, "{says}: {number} in source: {in_source}, in output: {in_right}");
+        assert!(
+            in_source || behind[0] != behind[1],
+            "{says}: {number} must be in exactly one of left and far: {behind:?}"
+        );
     }
     node.shutdown(Duration::ZERO).await;
     count
@@ -145,7 +148,7 @@ async fn transaction_is_atomic_at_any_crash_point() {
             crashes.pass(op);
         }
     }
-    assert!(cuts > 60 && processed > 1_000, "little happened: {cuts} cuts, {processed} processed");
+    assert!(cuts > 60 && processed > 1_000, "too little activity: {cuts} crash points, {processed} processed");
 }
 
 fn break_disk(disk: &SimDisk) {
@@ -188,7 +191,7 @@ async fn disk_failure_rolls_back_whole_transaction() {
     node.shutdown(Duration::ZERO).await;
     let node = open(&disk).await;
     assert_eq!((drain(&node, "in", "default").await, drain(&node, "out", "x").await), (vec![2], vec![1]));
-    assert_eq!(node.table("counts").get("done"), None, "what was refused did not come with a later commit");
+    assert_eq!(node.table("counts").get("done"), None, "a later commit must not include the rejected write");
     node.shutdown(Duration::ZERO).await;
 }
 
@@ -236,7 +239,11 @@ async fn dropped_transaction_has_no_effect() {
         assert_eq!(out.info().messages, 1);
         drop(transaction);
         node.publish(Message::new("behind it").topic("alarms/kitchen")).await.unwrap();
-        assert_eq!(screen.next().await.unwrap().text(), Some("behind it"), "nobody has seen what was given up");
+        assert_eq!(
+            screen.next().await.unwrap().text(),
+            Some("behind it"),
+            "the dropped transaction's message must not be delivered"
+        );
         assert_eq!((out.info().messages, next(&mut worker).await.attempt()), (0, 2));
         node.shutdown(Duration::ZERO).await;
     }
@@ -365,7 +372,7 @@ async fn transactional_push_is_not_delivered_before_commit() {
     step.produce(&[into("left", "2")]).unwrap();
     step.ack(delivery);
     let early = tokio::time::timeout(Duration::from_millis(100), consumer.next()).await;
-    assert!(early.is_err(), "it was delivered before it was handed over");
+    assert!(early.is_err(), "message was delivered before the commit");
     step.commit().await.unwrap();
     for text in ["1", "2"] {
         let delivery = next(&mut consumer).await;
@@ -431,5 +438,5 @@ async fn chained_transactions_become_durable_in_order() {
             crashes.pass(op);
         }
     }
-    assert!(cuts > 60 && moved > 1_000, "little happened: {cuts} cuts, {moved} moved");
+    assert!(cuts > 60 && moved > 1_000, "too little activity: {cuts} crash points, {moved} moved");
 }

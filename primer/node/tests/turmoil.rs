@@ -134,7 +134,7 @@ async fn concurrent_operations_neither_deadlock_nor_lose_messages() {
     is_over.store(true, Ordering::Relaxed);
     let rounds = timeout(LONG, meddler).await.expect("no deadlock").unwrap();
     println!("{rounds} rounds of meddling");
-    assert!(!keys.lock().is_out_of_order, "keys are in order");
+    assert!(!keys.lock().is_out_of_order, "each key's messages must stay in order");
     assert_eq!(jobs.info().messages, 0);
     node.shutdown(LONG).await;
 }

@@ -155,7 +155,11 @@ mod tests {
     fn large_group_is_not_delayed() {
         let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
         let large = GROUP_BYTES_WORTH / 250;
-        assert_eq!(commit_delay.plan(waiting(large - 100), 2000, COMMIT), None, "a seventh more is not worth a wait");
+        assert_eq!(
+            commit_delay.plan(waiting(large - 100), 2000, COMMIT),
+            None,
+            "a seventh more is not worth waiting for"
+        );
         assert_eq!(commit_delay.plan(waiting(large / 2), 2000, COMMIT).map(|plan| plan.messages), Some(large));
         let large_messages = PendingLoad { messages: 20, bytes: 20 * 50_000 };
         assert_eq!(commit_delay.plan(large_messages, 100, COMMIT), None);

@@ -133,7 +133,7 @@ impl PreparedCommit {
             let len = u32::try_from(entry.end - start).unwrap_or(u32::MAX);
             self.messages.push(PlacedMessage { ticket: Arc::clone(&entry.ticket), sequence, len, rows: entry.rows });
         }
-        assert_eq!(begin, draft.memory.len(), "each byte of a draft belongs to a message");
+        assert_eq!(begin, draft.memory.len(), "every byte of a draft must belong to a message");
         places
     }
 
@@ -214,7 +214,7 @@ impl PreparedCommit {
 
     /// Returns the rows in sequence number order.
     pub(crate) fn rows(&self) -> impl Iterator<Item = NumberedRow<'_>> {
-        assert_eq!(self.drafts.len(), self.places.len(), "each draft has a list of its rows");
+        assert_eq!(self.drafts.len(), self.places.len(), "every draft must have a row list");
         let messages = self.drafts.iter().zip(&self.places).flat_map(|(draft, places)| {
             places.iter().map(|(sequence, from, to)| (*sequence, draft.memory.get(*from..*to).unwrap_or_default()))
         });

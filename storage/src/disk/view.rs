@@ -188,7 +188,7 @@ impl StorageBackend for Overlay {
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let written = self.sheet.written.lock();
         let len = written.len.unwrap_or(0);
-        assert!(written.real_len <= len, "the real file counts only up to the length in the view");
+        assert!(written.real_len <= len, "the real length must not exceed the view's length");
         if offset + out.len() as u64 > len {
             return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
@@ -316,7 +316,7 @@ mod tests {
         let mut after = vec![0; before.len()];
         inner.read(0, &mut after).unwrap();
         assert!(after == before, "the file was written to");
-        assert!(overlay.read(model.len() as u64, &mut [0]).is_err(), "beyond the end");
+        assert!(overlay.read(model.len() as u64, &mut [0]).is_err(), "a read past the end must fail");
     }
 
     #[derive(Debug)]

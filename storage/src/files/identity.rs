@@ -23,7 +23,7 @@ const UNFINISHED: &str = "STORE.new";
 const MAGIC: &[u8; 8] = b"PrimerSt";
 const BYTES: usize = 28;
 const COPIES_AT: [usize; 2] = [0, 512];
-const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies do not overlap");
+const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies must not overlap");
 
 /// The file's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -182,7 +182,7 @@ impl Journal {
     /// # Panics
     /// Panics unless the journal [accepts](Self::takes) the commit.
     pub(crate) fn append(&mut self, prepared: &mut PreparedCommit, seal: RowSeal, sync_at: Instant) -> io::Result<()> {
-        assert!(self.takes(prepared), "the journal has neither gaps nor overwritten rows");
+        assert!(self.takes(prepared), "the journal must have no gaps or overwritten rows");
         let mut body = Vec::new();
         varint::put(&mut body, self.synced);
         prepared.add_row(RowKind::Commit, &body, seal);

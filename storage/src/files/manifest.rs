@@ -130,7 +130,7 @@ fn encode(turn: u64, next_sequence: u64, numbers: &[u64], salt: u64) -> Vec<u8> 
     bytes.extend_from_slice(&list);
     let crc = checksum(&bytes, salt);
     bytes.extend_from_slice(&crc.to_le_bytes());
-    assert!(bytes.len() <= PLACE_BYTES, "the list does not reach into the next slot");
+    assert!(bytes.len() <= PLACE_BYTES, "the list must not overflow into the next slot");
     bytes
 }
 
@@ -142,7 +142,7 @@ fn encode_list(numbers: &[u64]) -> Vec<u8> {
     for stretch in numbers.chunk_by(|a, b| a + 1 == *b) {
         let before = list.len();
         let first = stretch.first().copied().unwrap_or(next);
-        assert!(first >= next, "segment numbers ascend");
+        assert!(first >= next, "segment numbers must be ascending");
         varint::put(&mut list, first - next);
         varint::put(&mut list, stretch.len() as u64);
         if list.len() > LIST_BYTES_MAX {

@@ -9,7 +9,7 @@ const PAGE_BYTES: usize = 4096;
 const PAGE_ROOM: usize = PAGE_BYTES - 4;
 const ENTRY_BYTES: usize = 12;
 
-const _: () = assert!(HEADER_BYTES + PART_BYTES + ENTRY_BYTES <= PAGE_ROOM, "a full part of a record fits into a page");
+const _: () = assert!(HEADER_BYTES + PART_BYTES + ENTRY_BYTES <= PAGE_ROOM, "a full record part must fit in a page");
 
 /// Returns the file space that a row occupies, in bytes. A page holds only whole rows, and a row longer than a page
 /// occupies a power-of-two number of pages.
@@ -46,17 +46,21 @@ mod tests {
 
     /// Returns the number of pages that redb uses for rows appended in one commit.
     fn pages(rows: u64, len: usize) -> u64 {
-        let database = Builder::new().create_with_backend(InMemoryBackend::new()).expect("a table in memory");
-        let transaction = database.begin_write().expect("a table in memory");
+        let database =
+            Builder::new().create_with_backend(InMemoryBackend::new()).expect("in-memory table operations cannot fail");
+        let transaction = database.begin_write().expect("in-memory table operations cannot fail");
         {
-            let mut table = transaction.open_table(TABLE).expect("a table in memory");
-            let mut cursor = table.upper_bound_mut(std::ops::Bound::<u64>::Unbounded).expect("a table in memory");
+            let mut table = transaction.open_table(TABLE).expect("in-memory table operations cannot fail");
+            let mut cursor = table
+                .upper_bound_mut(std::ops::Bound::<u64>::Unbounded)
+                .expect("in-memory table operations cannot fail");
             let row = vec![7; len];
-            (0..rows).for_each(|key| cursor.insert_before(key, &row[..]).expect("a table in memory"));
-            cursor.close().expect("a table in memory");
-            assert!(table.last().expect("a table in memory").is_some());
+            (0..rows)
+                .for_each(|key| cursor.insert_before(key, &row[..]).expect("in-memory table operations cannot fail"));
+            cursor.close().expect("in-memory table operations cannot fail");
+            assert!(table.last().expect("in-memory table operations cannot fail").is_some());
         }
-        transaction.stats().expect("a table in memory").allocated_pages()
+        transaction.stats().expect("in-memory table operations cannot fail").allocated_pages()
     }
 
     /// Regression: 2,030-byte rows were counted as one page each, although two fit in a page. Half of every file, and
@@ -69,7 +73,7 @@ mod tests {
             let taken = pages(ROWS, len) * PAGE_BYTES as u64;
             let said = ROWS * row_cost(len);
             // Besides the rows, there are branch pages and partly filled pages at the edges.
-            assert!(taken >= said && taken < said + said / 16 + 80_000, "{len}: {taken} and not {said}");
+            assert!(taken >= said && taken < said + said / 16 + 80_000, "{len}: used {taken} bytes, estimated {said}");
         }
     }
 }

@@ -24,7 +24,7 @@ pub(crate) const HEADER_BYTES: usize = 16;
 /// First bytes of every row.
 pub(crate) const MAGIC: [u8; 2] = *b"Pr";
 
-const _: () = assert!(BODY_BYTES_MAX <= u16::MAX as usize, "the length of a body is a u16");
+const _: () = assert!(BODY_BYTES_MAX <= u16::MAX as usize, "the body length must fit in a u16");
 
 const VERSION: u8 = 1;
 const SEQUENCE_BYTES: usize = 6;
@@ -122,7 +122,7 @@ impl RowSeal {
     /// Completes a row with its sequence number, length and checksum.
     pub(crate) fn close(self, row: &mut [u8], sequence: u64) {
         let is_row = (HEADER_BYTES..=HEADER_BYTES + BODY_BYTES_MAX).contains(&row.len());
-        assert!(is_row, "a row has a header, and longer bodies are split");
+        assert!(is_row, "a row must have a header and a body within the size limit");
         let len = row.len() - HEADER_BYTES;
         let sequence = sequence.to_le_bytes();
         row[8..14].copy_from_slice(&sequence[..SEQUENCE_BYTES]);
@@ -206,7 +206,7 @@ mod tests {
                 seal.read(&sound, 0xFFFF_1234_5678),
                 Some(VerifiedRow { kind: RowKind::Message, sequence: 0xFFFF_1234_5678, body })
             );
-            assert_eq!(seal.read(&sound, 1), None, "another row's key");
+            assert_eq!(seal.read(&sound, 1), None, "another row's key must be rejected");
             for bit in 0..sound.len().min(200) * 8 {
                 let mut damaged = sound.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);

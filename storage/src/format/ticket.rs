@@ -99,7 +99,7 @@ impl Ticket {
     }
 
     pub(crate) fn set_written(&self, sequence: u64, len: u32) {
-        assert!(self.word.load(Ordering::Relaxed) & PHASE != WRITTEN, "a message is written once");
+        assert!(self.word.load(Ordering::Relaxed) & PHASE != WRITTEN, "a message must be written only once");
         self.len.store(len, Ordering::Relaxed);
         self.word.store(WRITTEN | sequence, Ordering::Release);
     }
@@ -124,7 +124,7 @@ mod tests {
         assert!(ticket.release_unwritten());
         assert!(ticket.release_unwritten());
         assert_eq!(ticket.take(), 0);
-        assert!(!ticket.release_unwritten(), "nobody is left to settle");
+        assert!(!ticket.release_unwritten(), "nothing should be left to release");
     }
 
     #[test]
@@ -139,6 +139,6 @@ mod tests {
         ticket.set_written(77, 5);
         assert_eq!(ticket.written(), Some((77, 5)));
         ticket.withdraw();
-        assert!(!ticket.is_withdrawn(), "what is durable stays");
+        assert!(!ticket.is_withdrawn(), "a durable message must not be withdrawn");
     }
 }

@@ -107,6 +107,6 @@ mod tests {
         assert_eq!((reader.bytes(), reader.is_empty()), (Some(&b"abc"[..]), true));
         assert_eq!(VarintReader::new(&[0xFF; 10]).number(), None, "more than 64 bits");
         assert_eq!(VarintReader::new(&[0x80]).number(), None, "cut off");
-        assert_eq!(VarintReader::new(&[5, 1, 2]).bytes(), None, "shorter than it says");
+        assert_eq!(VarintReader::new(&[5, 1, 2]).bytes(), None, "shorter than its declared length");
     }
 }

@@ -129,8 +129,8 @@ mod tests {
         })
         .unwrap();
         found.sort();
-        assert!(directory.join("0000000001.redb.damaged-1").exists(), "what was set aside stays");
-        assert_eq!(fs::read_dir(directory).unwrap().count(), found.len() + 2, "something was left behind");
+        assert!(directory.join("0000000001.redb.damaged-1").exists(), "quarantined files must be kept");
+        assert_eq!(fs::read_dir(directory).unwrap().count(), found.len() + 2, "stray files were left behind");
         found
     }
 

@@ -122,7 +122,7 @@ impl Tally {
     }
 
     fn discount(&mut self, gone: LiveTotals) {
-        assert!(gone.records <= self.held.records, "each position of an extent is counted");
+        assert!(gone.records <= self.held.records, "every position in an extent must be counted");
         self.held.records -= gone.records;
         self.held.bytes = if self.held.records == 0 { 0 } else { self.held.bytes.saturating_sub(gone.bytes) };
         self.ceiling = self.live();
@@ -439,7 +439,7 @@ mod tests {
             }
             ledger.write(2, 100 + position, 10, &[(A, position ^ 1)]);
         }
-        assert_eq!(ledger.extents.len(), 2, "one in the segment, and one in the journal");
+        assert_eq!(ledger.extents.len(), 2, "expected one extent in the segment and one in the journal");
         ledger.remove(A, &(0..900).into(), None);
         assert_eq!(ledger.live(2), LiveTotals { records: 100, bytes: 1_000 });
     }

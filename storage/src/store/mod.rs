@@ -106,7 +106,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails for the same reasons as [`open`](Self::open).
-    #[expect(clippy::needless_pass_by_value, reason = "the store keeps it")]
+    #[expect(clippy::needless_pass_by_value, reason = "the store retains this argument")]
     pub fn open_without_threads(
         disk: Arc<dyn Disk>,
         options: Options,

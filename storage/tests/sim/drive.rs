@@ -115,14 +115,14 @@ fn open_with(disk: &SimDisk, options: &Options, meta_reader: Option<MetaReader>)
             let want = |position| LoadRequest { sequence: run.sequence_at(position), slack, queue, position };
             wants.extend(run.positions.iter().map(want));
         }
-        ScanItem::MessageIds(..) => panic!("no message has an ID"),
+        ScanItem::MessageIds(..) => panic!("unexpected message IDs"),
     };
     let (store, state, report) = Store::open(Arc::new(disk.clone()), options.clone(), meta_reader, &mut visit)?;
     let read_bytes = store.stats().read_bytes;
     let in_runs = wants.len();
     if in_runs > 0 {
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
-        let take = move |loaded| answer.send(loaded).expect("the test waits");
+        let take = move |loaded| answer.send(loaded).expect("the test holds the receiver");
         store.load_with(wants, |_, message| identify(message.content), take);
         for result in answered.recv().expect("an answer") {
             let what = result.message.unwrap_or_else(|| Err("it cannot be loaded".to_owned()));
@@ -139,7 +139,7 @@ pub fn wait(store: &Store, commit: CommitId) -> bool {
         if let Poll::Ready(is_durable) = ended.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             return is_durable;
         }
-        assert!(Instant::now() < end, "a commit did not come to its end: {:?}", store.stats());
+        assert!(Instant::now() < end, "a commit did not complete: {:?}", store.stats());
         std::thread::yield_now();
     }
 }
@@ -211,7 +211,7 @@ impl Found {
 
     /// Checks that the scan returned all messages in commit order.
     pub fn assert_order(&self) {
-        assert!(self.sequences.is_sorted(), "not in the order of the commits");
+        assert!(self.sequences.is_sorted(), "messages are not in commit order");
         for (queue, positions) in &self.order {
             assert!(positions.is_sorted(), "queue {queue}: {positions:?}");
         }
@@ -260,7 +260,7 @@ pub struct Driver {
 
 impl Driver {
     pub fn new(disk: &SimDisk, options: &Options) -> Self {
-        let (store, found) = open_from_summaries(disk, options).expect("an empty disk");
+        let (store, found) = open_from_summaries(disk, options).expect("the store must open on an empty disk");
         assert_eq!(found.messages.len(), 0);
         Self::of(disk, store, None)
     }
@@ -270,7 +270,7 @@ impl Driver {
         let now = Instant::now();
         let opened =
             Store::open_without_threads(Arc::new(disk.clone()), options.clone(), now, Some(meta), &mut |_, _| {});
-        let OpenedStore { store, writer, .. } = opened.expect("an empty disk");
+        let OpenedStore { store, writer, .. } = opened.expect("the store must open on an empty disk");
         Self::of(disk, store, Some((writer, now)))
     }
 
@@ -307,7 +307,7 @@ impl Driver {
 
     pub fn drop_queue(&mut self, id: u32) {
         self.draft.change(StoreChange::Drop(QueueId(id)));
-        for position in self.model.queues.remove(&id).expect("it is there").messages.into_keys() {
+        for position in self.model.queues.remove(&id).expect("the queue exists").messages.into_keys() {
             let _ = Store::release(&self.where_is[&(id, position)]);
         }
     }
@@ -322,7 +322,7 @@ impl Driver {
             let position = self.next_position.entry(*id).or_default();
             ticket.add();
             destinations.push(QueueId(*id), *position, b"note");
-            let queue = self.model.queues.get_mut(id).expect("it is there");
+            let queue = self.model.queues.get_mut(id).expect("the queue exists");
             queue.messages.insert(*position, (identity, content.len()));
             self.ever.insert((*id, *position), (identity, content.len()));
             self.where_is.insert((*id, *position), Arc::clone(&ticket));
@@ -333,7 +333,7 @@ impl Driver {
     }
 
     pub fn gone(&mut self, id: u32, position: u64) {
-        let queue = self.model.queues.get_mut(&id).expect("it is there");
+        let queue = self.model.queues.get_mut(&id).expect("the queue exists");
         queue.messages.remove(&position);
         queue.leases.remove(&position);
         let moved = self.moved.iter().filter(|((from, _), ..)| *from == id).map(|((_, position), ..)| *position);
@@ -348,8 +348,8 @@ impl Driver {
 
     /// Moves a message to another queue, provided the draft becomes durable.
     pub fn move_on(&mut self, id: u32, position: u64, to: u32) {
-        let queue = self.model.queues.get_mut(&id).expect("it is there");
-        let message = queue.messages.remove(&position).expect("it is there");
+        let queue = self.model.queues.get_mut(&id).expect("the queue exists");
+        let message = queue.messages.remove(&position).expect("the message exists");
         self.moved.push(((id, position), message, queue.leases.remove(&position)));
         queue.gone.insert(position);
         let at = Location::With(Arc::clone(&self.where_is[&(id, position)]));
@@ -358,17 +358,17 @@ impl Driver {
     }
 
     pub fn lease(&mut self, id: u32, position: u64, tag: u16) {
-        self.model.queues.get_mut(&id).expect("it is there").leases.insert(position, tag);
+        self.model.queues.get_mut(&id).expect("the queue exists").leases.insert(position, tag);
         self.draft.change(StoreChange::Lease { queue: QueueId(id), position, tag, ticket: None });
     }
 
     pub fn put(&mut self, id: u32, key: &[u8], value: &[u8]) {
-        self.model.queues.get_mut(&id).expect("it is there").entries.insert(key.to_vec(), value.into());
+        self.model.queues.get_mut(&id).expect("the queue exists").entries.insert(key.to_vec(), value.into());
         self.draft.change(StoreChange::Put { queue: QueueId(id), key: key.into(), value: value.into() });
     }
 
     pub fn remove(&mut self, id: u32, key: &[u8]) {
-        self.model.queues.get_mut(&id).expect("it is there").entries.remove(key);
+        self.model.queues.get_mut(&id).expect("the queue exists").entries.remove(key);
         self.draft.change(StoreChange::Remove { queue: QueueId(id), key: key.into() });
     }
 
@@ -409,12 +409,12 @@ impl Driver {
             self.advance_clock_ms(u64::from(*waited > 0));
             self.store.outcome(commit).is_some()
         };
-        (0..100_000).find(has_ended).expect("the commit ends")
+        (0..100_000).find(has_ended).expect("the commit must complete")
     }
 
     /// Runs the writer for `milliseconds` of simulated time, and then until it is idle.
     pub fn advance_clock_ms(&mut self, milliseconds: u64) {
-        let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
+        let (writer, now) = self.stepped.as_mut().expect("requires a driver without threads");
         let end = *now + Duration::from_millis(milliseconds);
         for _ in 0..1_000_000 {
             match writer.step(*now, Waker::noop()) {
@@ -423,12 +423,12 @@ impl Driver {
                 StepOutcome::Wait(_) | StepOutcome::Stopped => return *now = end,
             }
         }
-        panic!("the writer never waits");
+        panic!("the writer never goes idle");
     }
 
     /// Runs one writer step and advances the simulated clock by `takes`.
     pub fn slow_step(&mut self, takes: Duration) {
-        let (writer, now) = self.stepped.as_mut().expect("a driver without threads");
+        let (writer, now) = self.stepped.as_mut().expect("requires a driver without threads");
         assert!(!matches!(writer.step(*now, Waker::noop()), StepOutcome::Stopped));
         *now += takes;
     }
@@ -436,7 +436,7 @@ impl Driver {
     /// Rolls back the model after a rejected draft: drops new messages and restores moved ones. Changes are kept.
     fn roll_back_model(&mut self) {
         for ((id, position), message, lease) in std::mem::take(&mut self.moved) {
-            let queue = self.model.queues.get_mut(&id).expect("it is there");
+            let queue = self.model.queues.get_mut(&id).expect("the queue exists");
             queue.gone.remove(&position);
             // A message added in the same draft was never written.
             if self.where_is[&(id, position)].written().is_some() {
@@ -460,7 +460,8 @@ impl Driver {
             self.define();
         }
         if self.model.queues.len() > 4 && random.below(12) == 0 {
-            let last = *self.model.queues.keys().nth(1 + random.below(3) as usize).expect("there are more");
+            let last =
+                *self.model.queues.keys().nth(1 + random.below(3) as usize).expect("there are more than four queues");
             self.drop_queue(last);
         }
         let ids: Vec<u32> = self.model.queues.keys().copied().collect();

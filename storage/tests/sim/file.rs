@@ -89,7 +89,7 @@ impl Pages {
 
     pub fn bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.len as usize];
-        self.read(0, &mut bytes).expect("it is as long as it is");
+        self.read(0, &mut bytes).expect("the buffer matches the file length");
         bytes
     }
 

@@ -5,7 +5,7 @@
 //! torn at 512-byte boundaries. Directory changes become durable when the directory is synced; until then, any of them
 //! may be lost.
 
-#![expect(dead_code, unreachable_pub, reason = "each test binary uses a part of it")]
+#![expect(dead_code, unreachable_pub, reason = "each test binary uses only part of this module")]
 
 pub mod drive;
 pub mod file;
@@ -173,13 +173,13 @@ impl SimDisk {
     pub fn after_power_cut(&self, seed: u64) -> (Self, usize) {
         let inner = self.0.lock();
         let mut crashes = CrashSimulator { sure: inner.before_log.clone(), ..CrashSimulator::default() };
-        inner.log.as_ref().expect("a recorded disk").iter().for_each(|op| crashes.pass(op));
+        inner.log.as_ref().expect("requires a disk with recording enabled").iter().for_each(|op| crashes.pass(op));
         (Self::of(crashes.cut(seed)).record(), crashes.open.len())
     }
 
     /// Truncates the log to its first `entries` entries, so that a power cut happens before the rest.
     pub fn truncate_log(&self, entries: usize) {
-        self.0.lock().log.as_mut().expect("a recorded disk").truncate(entries);
+        self.0.lock().log.as_mut().expect("requires a disk with recording enabled").truncate(entries);
     }
 
     pub fn set_bad_page(&self, name: &str, page: u64) {
@@ -260,7 +260,7 @@ impl Folder {
     }
 
     pub fn lose(&mut self, name: &str) {
-        self.names.remove(name).expect("it is there");
+        self.names.remove(name).expect("the file exists");
     }
 
     /// Returns the names of all segments, in ascending order.

@@ -80,8 +80,8 @@ mod tests {
         assert_eq!(flow.room(0), 10);
         assert_eq!(flow.room(7), 3);
         assert_eq!(flow.room(10), 0);
-        assert!(!flow.delivered(9), "four messages and a half");
-        assert!(flow.delivered(1), "five messages at both subscribers");
+        assert!(!flow.delivered(9), "only 4.5 messages delivered");
+        assert!(flow.delivered(1), "five messages delivered to both subscribers");
         assert!(!flow.delivered(2), "told twice");
         assert_eq!(flow.room(10), 6);
     }

@@ -39,12 +39,12 @@ pub(crate) fn per(number: f64, of: f64) -> f64 {
     if of > 0.0 { number / of } else { 0.0 }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "for rates and ratios 53 bits are plenty")]
+#[expect(clippy::cast_precision_loss, reason = "53 bits are plenty for rates and ratios")]
 pub(crate) const fn float(number: u64) -> f64 {
     number as f64
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate for people to read")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the rate is only for display")]
 pub(crate) fn whole(number: f64) -> String {
     grouped(number.round() as u64)
 }

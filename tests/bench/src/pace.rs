@@ -9,7 +9,7 @@ pub(crate) struct Pace {
     next: u64,
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a nanosecond more or less in a run of hours")]
+#[expect(clippy::cast_precision_loss, reason = "a nanosecond of error is negligible over hours")]
 impl Pace {
     pub(crate) const fn new(rate: f64) -> Self {
         Self { rate, start_ns: 0, next: 0 }
@@ -41,7 +41,7 @@ impl Pace {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a cast to an integer saturates")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "float-to-integer casts saturate")]
 const fn as_u64(number: f64) -> u64 {
     number as u64
 }
@@ -57,7 +57,7 @@ mod tests {
         assert_eq!(pace.next_due(4_999_999), None);
         assert_eq!(pace.next_due(5_000_000), Some((0, 5_000_000)));
         assert_eq!(pace.next_due(5_500_000), None);
-        assert_eq!(pace.next_due(9_000_000), Some((1, 6_000_000)), "a late one keeps its time");
+        assert_eq!(pace.next_due(9_000_000), Some((1, 6_000_000)), "an overdue message must keep its due time");
         assert_eq!(pace.next_due(9_000_000), Some((2, 7_000_000)));
         assert_eq!(pace.next_ns(), 8_000_000);
     }

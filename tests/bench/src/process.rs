@@ -101,7 +101,10 @@ mod tests {
         while found.usage().unwrap().cpu_ns == 0 {
             work = work.wrapping_mul(31).wrapping_add(1);
         }
-        assert!(Process::of_listener("192.0.2.1:1883".parse().unwrap()).is_none(), "not on this machine");
+        assert!(
+            Process::of_listener("192.0.2.1:1883".parse().unwrap()).is_none(),
+            "a remote address has no local process"
+        );
         assert!(Process::find_by_pid(u32::MAX).is_none());
     }
 

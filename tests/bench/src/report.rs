@@ -306,7 +306,7 @@ mod tests {
         assert!(
             unsent.to_string().starts_with("pub: 100 publishers, 0 subscribers, QoS 0, 64 B, protocol level 4, 1,2")
         );
-        assert!(!unsent.to_string().contains("received "), "nobody subscribes: {unsent}");
+        assert!(!unsent.to_string().contains("received "), "must omit received counts without subscribers: {unsent}");
         let errors = vec![("the broker closed the connection".to_owned(), 3)];
         let failed = Report::new(&load, &Outcome { errors, ..Outcome::empty() }, None);
         assert!(!failed.is_clean());
@@ -328,7 +328,7 @@ mod tests {
         let load = Load { subscribers: 1024, ..Load::new(Scenario::Conn) };
         let process = Process::find_by_pid(std::process::id());
         let broker = Report::new(&load, &outcome, process).broker.unwrap();
-        assert!((broker.cpu_seconds - 0.5).abs() < 1e-9, "without the time that they only stayed");
+        assert!((broker.cpu_seconds - 0.5).abs() < 1e-9, "CPU time must exclude the idle period");
         assert_eq!(broker.memory_bytes_per_connection, Some(4096.0));
     }
 

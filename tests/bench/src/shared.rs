@@ -60,7 +60,7 @@ impl Mailbox {
 
     fn wake(&self) {
         if let Some(Err(error)) = self.waker.get().map(mio::Waker::wake) {
-            debug_assert!(false, "a worker cannot be woken: {error}");
+            debug_assert!(false, "failed to wake worker: {error}");
         }
     }
 }
@@ -165,7 +165,7 @@ impl Shared {
         clippy::cast_precision_loss,
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "a connection more or less"
+        reason = "being off by one connection is harmless"
     )]
     fn connects_allowed(&self, now_ns: u64) -> u64 {
         if self.connect_rate > 0.0 {
@@ -267,7 +267,7 @@ mod tests {
         let shared = shared(&[10], 0.5);
         let at = |seconds: u64| shared.started_ns() + seconds * 1_000_000_000;
         assert!(shared.may_connect(0, at(0)));
-        assert!(!shared.may_connect(0, at(1)), "one in two seconds");
+        assert!(!shared.may_connect(0, at(1)), "the limit is one connection every two seconds");
         assert!(shared.may_connect(0, at(2)));
         assert!(!shared.may_connect(0, at(3)));
     }
@@ -278,7 +278,7 @@ mod tests {
         let mut poll = Poll::new().unwrap();
         shared.mailbox(1).open(mio::Waker::new(poll.registry(), Token(0)).unwrap());
         shared.wake_marked(0);
-        assert!(!is_woken(&mut poll), "it is empty");
+        assert!(!is_woken(&mut poll), "an empty mailbox must not wake the worker");
         shared.mailbox(1).put(3);
         shared.mailbox(1).put(4);
         shared.wake_marked(0);
@@ -287,7 +287,7 @@ mod tests {
         shared.wake_marked(0);
         assert!(!is_woken(&mut poll));
         shared.enter(Phase::Load);
-        assert!(is_woken(&mut poll), "a phase wakes everybody");
+        assert!(is_woken(&mut poll), "a phase change must wake every worker");
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl Stage {
     }
 }
 
-#[expect(clippy::cast_precision_loss, reason = "counts of clients are small")]
+#[expect(clippy::cast_precision_loss, reason = "client counts are small")]
 fn proportional_rate(rate: f64, mine: usize, all: usize) -> f64 {
     rate * mine as f64 / all as f64
 }
@@ -224,7 +224,7 @@ pub(crate) fn ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX / 4)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a run has no 2^53 nanoseconds")]
+#[expect(clippy::cast_precision_loss, reason = "a run is shorter than 2^53 nanoseconds")]
 pub(crate) fn seconds(from_ns: u64, to_ns: u64) -> f64 {
     to_ns.saturating_sub(from_ns) as f64 / 1e9
 }

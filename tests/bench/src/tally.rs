@@ -19,7 +19,7 @@ pub(crate) struct Latencies {
 
 impl Latencies {
     fn new() -> Self {
-        let histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("bounds that a histogram takes");
+        let histogram = Histogram::new_with_bounds(1, LATENCY_NS_MAX, 3).expect("the histogram bounds are valid");
         Self { histogram, from_ns: u64::MAX, to_ns: u64::MAX }
     }
 

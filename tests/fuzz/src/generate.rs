@@ -166,7 +166,7 @@ impl<'a> Source<'a> {
     /// Panics if `choices` is empty.
     pub fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
         let at = self.below(choices.len());
-        *choices.get(at).expect("the index is below the length")
+        *choices.get(at).expect("the index is in bounds")
     }
 
     /// Returns a length, usually a short one. Some lengths need a three-byte remaining length, but a string of that

@@ -39,9 +39,9 @@ pub fn check_roundtrip(sample: &Sample, sender: EndpointRole) {
     let receiver = if sender == EndpointRole::Server { EndpointRole::Client } else { EndpointRole::Server };
     let rules = rules(&packet, sample.version, receiver);
     let mut bytes = vec![0xAA];
-    encode(&packet, sample.version, &mut bytes).expect("a valid packet has an encoding");
+    encode(&packet, sample.version, &mut bytes).expect("a valid packet must encode");
     assert_eq!(bytes.remove(0), 0xAA, "encoding appends");
-    let decoded = decode(&bytes, &rules).expect("what we encode is valid");
+    let decoded = decode(&bytes, &rules).expect("an encoded packet must decode");
     assert_eq!(decoded, Decoded::Packet { packet: packet.clone(), len: bytes.len() });
     check_packet(&packet, sample.version, receiver);
     let total = bytes.len();
@@ -51,11 +51,15 @@ pub fn check_roundtrip(sample: &Sample, sender: EndpointRole) {
             Ok(Decoded::Incomplete { need }) => {
                 assert!(need.is_none_or(|need| need == total), "{need:?} of {total}");
             }
-            other => panic!("{len} of {total} bytes are {other:?}"),
+            other => panic!("{len} of {total} bytes decoded as {other:?}"),
         }
     }
     bytes.extend_from_slice(&[0x30, 0xFF]);
-    assert_eq!(decode(&bytes, &rules), Ok(Decoded::Packet { packet, len: total }), "the next packet is left alone");
+    assert_eq!(
+        decode(&bytes, &rules),
+        Ok(Decoded::Packet { packet, len: total }),
+        "the next packet must not be consumed"
+    );
 }
 
 fn decode_stream(data: &[u8], role: EndpointRole) {
@@ -78,9 +82,9 @@ fn decode_stream(data: &[u8], role: EndpointRole) {
                 if let Packet::Connect(connect) = &packet {
                     rules.version = Some(connect.version);
                 }
-                let version = rules.version.expect("known since CONNECT");
+                let version = rules.version.expect("CONNECT sets the version");
                 check_packet(&packet, version, role);
-                rest = rest.get(len..).expect("a packet is within its buffer");
+                rest = rest.get(len..).expect("a packet must fit in its buffer");
             }
             Ok(Decoded::Incomplete { need }) => {
                 assert!(need.is_none_or(|need| need > rest.len()), "{need:?} of {} bytes", rest.len());
@@ -102,8 +106,8 @@ fn rules(packet: &Packet<'_>, version: Version, role: EndpointRole) -> DecodeOpt
 /// Checks that a decoded packet can be encoded and decodes to the same packet, and that its lists are consistent.
 fn check_packet(packet: &Packet<'_>, version: Version, receiver: EndpointRole) {
     let mut bytes = Vec::new();
-    encode(packet, version, &mut bytes).expect("a decoded packet has an encoding");
-    let again = decode(&bytes, &rules(packet, version, receiver)).expect("a decoded packet is valid");
+    encode(packet, version, &mut bytes).expect("a decoded packet must re-encode");
+    let again = decode(&bytes, &rules(packet, version, receiver)).expect("a re-encoded packet must decode");
     assert_eq!(again, Decoded::Packet { packet: packet.clone(), len: bytes.len() });
     match packet {
         Packet::Connect(connect) => {
@@ -157,10 +161,10 @@ fn check_publish(publish: &Publish<'_>, version: Version, receiver: EndpointRole
     let mut bytes = Vec::new();
     frame.encode(version, &mut bytes);
     assert_eq!(bytes.len(), frame.encoded_len(version));
-    assert_eq!(bytes.len(), len, "the same properties in another order");
+    assert_eq!(bytes.len(), len, "reordering properties must not change the length");
     let rules = DecodeOptions { role: receiver, version: Some(version), max_packet_size: u32::MAX };
     let Ok(Decoded::Packet { packet: Packet::Publish(got), .. }) = decode(&bytes, &rules) else {
-        panic!("a frame is a PUBLISH");
+        panic!("a frame must decode as a PUBLISH");
     };
     assert_eq!(Publish { properties: publish.properties, ..got }, *publish);
     let forwarded = |property: &Property<'_>| {

@@ -129,7 +129,7 @@ impl Launch {
             Err(story) => return story,
         };
         // The broker opens its listeners one at a time, so an open port does not prove that startup succeeded.
-        let status = broker.wait(TIMEOUT).expect("the broker has started, and should have refused that");
+        let status = broker.wait(TIMEOUT).expect("the broker should have refused to start");
         format!("the broker ended at once with {status}:\n{}", broker.stderr())
     }
 
@@ -211,7 +211,7 @@ impl Broker {
     pub fn start_again(&mut self) {
         self.respawn_without_waiting();
         if let Err(story) = self.wait_until_listening() {
-            panic!("the broker did not come back: {story}");
+            panic!("the broker failed to restart: {story}");
         }
     }
 
@@ -247,7 +247,7 @@ impl Broker {
     pub fn kill9(&mut self) {
         // An error means that the process has already exited.
         let _ = self.child.kill();
-        self.child.wait().expect("a killed process ends");
+        self.child.wait().expect("failed to wait for the killed broker");
     }
 
     /// Sends SIGTERM and returns immediately. Does nothing if the process has exited.
@@ -297,7 +297,8 @@ impl Broker {
         {
             use rustix::process::{Resource, Rlimit, prlimit};
             let limit = Rlimit { current: fails.then_some(0), maximum: None };
-            prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit).expect("a limit for the broker");
+            prlimit(Some(Pid::from_child(&self.child)), Resource::Fsize, limit)
+                .expect("failed to set the broker's file size limit");
         }
         #[cfg(not(target_os = "linux"))]
         panic!("fail_writes({fails}) requires Linux");
@@ -310,7 +311,7 @@ impl Broker {
     #[must_use]
     pub fn resident_bytes(&self) -> u64 {
         let status = read_lossy(Path::new(&format!("/proc/{}/status", self.pid())));
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the broker runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("the broker must be running");
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
@@ -330,7 +331,7 @@ impl Broker {
     pub fn wait(&mut self, timeout: Duration) -> Option<ExitStatus> {
         let deadline = Instant::now() + timeout;
         loop {
-            if let Some(status) = self.child.try_wait().expect("the state of the process") {
+            if let Some(status) = self.child.try_wait().expect("failed to get the process status") {
                 return Some(status);
             }
             if Instant::now() >= deadline {
@@ -353,7 +354,7 @@ impl Broker {
             if let Some(line) = output.lines().find(|line| line.contains(text)) {
                 return line.to_owned();
             }
-            assert!(Instant::now() < deadline, "the broker did not say {text:?} within {TIMEOUT:?}:\n{output}");
+            assert!(Instant::now() < deadline, "the broker did not print {text:?} within {TIMEOUT:?}:\n{output}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -372,7 +373,7 @@ impl Broker {
             if output.get(before..).is_some_and(|output| output.contains(text)) {
                 return;
             }
-            assert!(Instant::now() < deadline, "the broker did not say {text:?} within {TIMEOUT:?}:\n{output}");
+            assert!(Instant::now() < deadline, "the broker did not print {text:?} within {TIMEOUT:?}:\n{output}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -415,7 +416,7 @@ impl Broker {
 
     fn signal(&mut self, signal: Signal) {
         // The OS may have reused the PID of an exited process.
-        if self.child.try_wait().expect("the state of the process").is_some() {
+        if self.child.try_wait().expect("failed to get the process status").is_some() {
             return;
         }
         program::signal(&self.child, signal);
@@ -428,7 +429,7 @@ impl Broker {
             let accepts = is_listening(self.child.id(), self.port)
                 .unwrap_or_else(|| TcpStream::connect_timeout(&self.addr(), Duration::from_secs(1)).is_ok());
             // Check this after the port, since another process may hold the port, in which case this broker exits.
-            if let Some(status) = self.child.try_wait().expect("the state of the process") {
+            if let Some(status) = self.child.try_wait().expect("failed to get the process status") {
                 return Err(format!("the broker ended at once with {status}:\n{}", self.stderr()));
             }
             if accepts {
@@ -490,7 +491,7 @@ fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
         .stdin(Stdio::null())
         .stdout(open("stdout"))
         .stderr(open("stderr"));
-    command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"))
+    command.spawn().unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"))
 }
 
 fn read_lossy(path: &Path) -> String {

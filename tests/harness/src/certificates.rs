@@ -118,7 +118,9 @@ impl Authority {
     /// Strips the version and extensions from a certificate and re-signs it.
     fn age(&self, certificate_pem: &str) -> String {
         let certificate = pem::parse(certificate_pem).expect("PEM").into_contents();
-        let [to_be_signed, algorithm, ..] = &*parts(&certificate) else { panic!("a certificate has three parts") };
+        let [to_be_signed, algorithm, ..] = &*parts(&certificate) else {
+            panic!("a certificate must have three parts")
+        };
         // Version, serial number, algorithm, issuer, validity, subject, key, extensions.
         let [_, kept @ .., _] = &*parts(to_be_signed) else { panic!("eight parts") };
         let to_be_signed = tagged(0x30, &kept.concat());
@@ -181,7 +183,7 @@ impl IssuedCertificate {
 #[must_use]
 pub fn write(folder: &Path, name: &str, text: &str) -> PathBuf {
     let path = folder.join(name);
-    fs::write(&path, text).expect("a folder that can be written to");
+    fs::write(&path, text).expect("the directory must be writable");
     path
 }
 
@@ -224,7 +226,7 @@ fn tagged(tag: u8, content: &[u8]) -> Vec<u8> {
 
 fn server_params(hosts: &[&str]) -> CertificateParams {
     let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-    let mut params = CertificateParams::new(hosts).expect("names or addresses of hosts");
+    let mut params = CertificateParams::new(hosts).expect("hosts must be valid names or addresses");
     params.distinguished_name = subject("server", None);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params

@@ -89,7 +89,7 @@ impl Http {
         let root = if path.starts_with('/') { "" } else { "/api/v5/" };
         let headers = &self.headers;
         let length = body.len();
-        let mut stream = TcpStream::connect(self.address).expect("the server listens");
+        let mut stream = TcpStream::connect(self.address).expect("failed to connect to the server");
         stream.set_read_timeout(Some(4 * TIMEOUT)).expect("a socket");
         let head = format!("{method} {root}{path} HTTP/1.0\r\n{headers}Content-Type: application/json\r\n");
         // The server may reject the request before reading all of it.
@@ -118,7 +118,10 @@ impl Http {
     pub fn expect(&self, request: &str, status: u16, words: &[&str]) -> Reply {
         let reply = self.send(request);
         let missing = words.iter().find(|word| !reply.head.contains(**word) && !reply.body.contains(**word));
-        assert!(reply.status == status && missing.is_none(), "{request:.200}: no {status} {missing:?}: {reply:?}");
+        assert!(
+            reply.status == status && missing.is_none(),
+            "{request:.200}: expected status {status} (missing text: {missing:?}), got {reply:?}"
+        );
         reply
     }
 
@@ -149,7 +152,7 @@ impl Reply {
     #[must_use]
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("no JSON: {self:?}"))
+        serde_json::from_str(&self.body).unwrap_or_else(|_| panic!("invalid JSON: {self:?}"))
     }
 
     /// Returns a header's value, up to the first semicolon.

@@ -15,7 +15,7 @@
 //! Failures panic at the calling line in the test, and print the expected and actual values. Every wait is bounded by
 //! [`TIMEOUT`], unless the call takes its own timeout.
 
-#![expect(clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
+#![expect(clippy::expect_used, clippy::panic, reason = "tests fail by panicking")]
 
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ pub const SILENCE: Duration = Duration::from_millis(200);
 pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let deadline = std::time::Instant::now() + TIMEOUT;
     while !is_so() {
-        assert!(std::time::Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
+        assert!(std::time::Instant::now() < deadline, "timed out waiting until {what} (after {TIMEOUT:?})");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

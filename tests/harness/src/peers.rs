@@ -143,7 +143,10 @@ fn interop_dir() -> PathBuf {
 fn require<T>(name: &str, found: Option<T>) -> T {
     // Without this check, a quick test that needs a tool would pass for its author and fail for a newcomer.
     let runs_ignored_tests = std::env::args().any(|word| word == "--ignored" || word == "--include-ignored");
-    assert!(runs_ignored_tests, "a plain `cargo test` needs no tools: give this test #[ignore = \"needs {name}\"]");
-    let Some(found) = found else { panic!("this test needs {name}, which is missing: `.ci/install` installs it") };
+    assert!(
+        runs_ignored_tests,
+        "plain `cargo test` must not need external tools; mark this test #[ignore = \"needs {name}\"]"
+    );
+    let Some(found) = found else { panic!("this test needs {name}; run `.ci/install` to install it") };
     found
 }

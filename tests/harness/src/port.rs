@@ -69,7 +69,7 @@ fn reserve_block() -> Range<u16> {
             return first..first + BLOCK;
         }
     }
-    panic!("no port in {PORTS:?} is free");
+    panic!("no free port in {PORTS:?}");
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(crate) fn primer() -> &'static Path {
     static PATH: OnceLock<PathBuf> = OnceLock::new();
     PATH.get_or_init(|| match find() {
         Ok(path) => path,
-        Err(error) => panic!("the program `primer` is not there to test: {error:#}"),
+        Err(error) => panic!("the `primer` binary is unavailable: {error:#}"),
     })
 }
 
@@ -141,7 +141,7 @@ fn build(profile_dir: &Path) -> Result<()> {
 /// Sends a signal to a child process that has not been reaped yet.
 #[track_caller]
 pub fn signal(child: &std::process::Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).expect("a signal to a child");
+    kill_process(Pid::from_child(child), signal).expect("failed to signal the child process");
 }
 
 /// Returns the workspace root, two directories above this package.
@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn workspace_root_contains_workspace_manifest() {
-        let manifest = fs::read_to_string(workspace().join("Cargo.toml")).expect("the manifest of the workspace");
+        let manifest =
+            fs::read_to_string(workspace().join("Cargo.toml")).expect("failed to read the workspace manifest");
         assert!(manifest.contains("[workspace]"));
     }
 }

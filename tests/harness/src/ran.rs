@@ -27,7 +27,7 @@ pub struct Ran {
 pub fn start(arguments: &[&str]) -> Child {
     let mut command = program::command();
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.spawn().expect("the program starts")
+    command.spawn().expect("failed to start the binary")
 }
 
 /// Waits for the process to exit.
@@ -38,7 +38,7 @@ pub fn start(arguments: &[&str]) -> Child {
 #[track_caller]
 pub fn end(child: Child) -> Ran {
     let output = child.wait_with_output().expect("its end");
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("text from the program");
+    let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output must be valid UTF-8");
     let ran = Ran { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) };
     assert!(!ran.stderr.contains("panicked"), "{ran:?}");
     ran
@@ -52,7 +52,7 @@ pub fn end(child: Child) -> Ran {
 #[track_caller]
 pub fn run(arguments: &[&str], input: &[u8]) -> Ran {
     let mut child = start(arguments);
-    let mut stdin = child.stdin.take().expect("its standard input");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
     let input = input.to_vec();
     // Ignore write errors, since a process that does not read its input may have already exited.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
@@ -74,7 +74,7 @@ impl Ran {
     pub fn printed(&self, code: i32, words: &[&str]) {
         assert!(
             self.code == Some(code) && words.iter().all(|word| self.stdout.contains(word)),
-            "no {words:?}: {self:?}"
+            "expected {words:?} in stdout: {self:?}"
         );
     }
 
@@ -94,7 +94,7 @@ impl Ran {
     /// Panics if the run failed or the output is not JSON.
     #[track_caller]
     pub fn json(&self) -> Value {
-        serde_json::from_str(self.text()).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
+        serde_json::from_str(self.text()).unwrap_or_else(|error| panic!("invalid JSON ({error}): {self:?}"))
     }
 
     /// Returns the JSON output of a run with the given exit code.
@@ -104,7 +104,7 @@ impl Ran {
     #[track_caller]
     pub fn json_with(&self, code: i32) -> Value {
         assert_eq!(self.code, Some(code), "{self:?}");
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("invalid JSON ({error}): {self:?}"))
     }
 
     /// Checks the exit code, that stdout is empty, and that stderr contains all of `words`.
@@ -125,7 +125,7 @@ impl Ran {
     pub fn said(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         for word in words {
-            assert!(self.stderr.contains(word), "no {word:?}: {self:?}");
+            assert!(self.stderr.contains(word), "expected {word:?} in stderr: {self:?}");
         }
     }
 }

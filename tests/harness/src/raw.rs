@@ -38,7 +38,7 @@ impl Raw {
     #[track_caller]
     pub fn connect(addr: SocketAddr) -> Self {
         let stream = TcpStream::connect_timeout(&addr, TIMEOUT)
-            .unwrap_or_else(|error| panic!("no connection to {addr}: {error}"));
+            .unwrap_or_else(|error| panic!("failed to connect to {addr}: {error}"));
         Self::over(stream)
     }
 
@@ -50,7 +50,7 @@ impl Raw {
     #[track_caller]
     pub fn connect_from(host: u8, addr: SocketAddr) -> Self {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
-        socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into()).expect("an address of the loopback");
+        socket.bind(&SocketAddr::from(([127, 0, 0, host], 0)).into()).expect("failed to bind to a loopback address");
         socket.connect_timeout(&addr.into(), TIMEOUT).expect("a connection");
         Self::over(socket.into())
     }
@@ -63,7 +63,7 @@ impl Raw {
     #[track_caller]
     pub fn over(stream: TcpStream) -> Self {
         stream.set_nodelay(true).expect("TCP_NODELAY");
-        stream.set_write_timeout(Some(TIMEOUT)).expect("a limit on writes");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("failed to set the write timeout");
         Self { stream, buffer: Vec::new(), timeout: TIMEOUT }
     }
 
@@ -98,7 +98,7 @@ impl Raw {
     #[track_caller]
     pub fn send(&mut self, bytes: &[u8]) {
         if let Err(error) = self.try_send(bytes) {
-            panic!("{} bytes were not sent: {error}", bytes.len());
+            panic!("failed to send {} bytes: {error}", bytes.len());
         }
     }
 
@@ -132,7 +132,7 @@ impl Raw {
             Received::Packet(bytes) => Some(bytes),
             Received::Closed => None,
             Received::Silence => {
-                panic!("no packet within {:?}; begun: {:02x?}", self.timeout, self.buffer)
+                panic!("no packet within {:?}; buffered: {:02x?}", self.timeout, self.buffer)
             }
         }
     }
@@ -145,7 +145,7 @@ impl Raw {
     pub fn recv(&mut self, v5: bool) -> Packet {
         match self.recv_packet() {
             Some(bytes) => wire::parse(&bytes, v5),
-            None => panic!("the connection was closed where a packet was awaited"),
+            None => panic!("connection closed while waiting for a packet"),
         }
     }
 
@@ -190,7 +190,7 @@ impl Raw {
             }
         }
         let got = &self.buffer[..self.buffer.len().min(bytes.len())];
-        assert!(got == bytes, "awaited {bytes:02x?}, received {got:02x?}");
+        assert!(got == bytes, "expected {bytes:02x?}, received {got:02x?}");
         self.buffer.drain(..bytes.len());
     }
 
@@ -236,7 +236,7 @@ impl Raw {
             None => None,
             Some(Packet::Disconnect { reason, .. }) if packets.len() == 1 && v5 => Some(reason),
             Some(Packet::Connack { code, session_present: false, .. }) if packets.len() == 1 && code != 0 => Some(code),
-            Some(_) => panic!("awaited a refusal, received {packets:02x?}"),
+            Some(_) => panic!("expected the connection to be refused, received {packets:02x?}"),
         }
     }
 
@@ -247,9 +247,9 @@ impl Raw {
     #[track_caller]
     pub fn expect_silence(&mut self, wait: Duration) {
         match self.recv_within(wait) {
-            Received::Silence => assert!(self.buffer.is_empty(), "awaited nothing, received {:02x?}", self.buffer),
-            Received::Packet(bytes) => panic!("awaited nothing, received {bytes:02x?}"),
-            Received::Closed => panic!("awaited nothing, but the connection was closed"),
+            Received::Silence => assert!(self.buffer.is_empty(), "expected no data, received {:02x?}", self.buffer),
+            Received::Packet(bytes) => panic!("expected no data, received {bytes:02x?}"),
+            Received::Closed => panic!("the connection was closed unexpectedly"),
         }
     }
 
@@ -270,7 +270,7 @@ impl Raw {
     /// Panics if the connection is already gone.
     #[track_caller]
     pub fn half_close(&mut self) {
-        self.stream.shutdown(Shutdown::Write).expect("the sending side closes");
+        self.stream.shutdown(Shutdown::Write).expect("failed to shut down the write half");
     }
 
     /// Closes the connection with FIN, like a process that exits.
@@ -298,7 +298,7 @@ impl Raw {
     #[track_caller]
     fn fill(&mut self, wait: Duration) -> ReadOutcome {
         // Zero is not a valid read timeout.
-        self.stream.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).expect("a limit on reads");
+        self.stream.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).expect("failed to set the read timeout");
         let mut chunk = [0; 16 * 1024];
         match self.stream.read(&mut chunk) {
             Ok(0) => ReadOutcome::End,
@@ -310,7 +310,7 @@ impl Raw {
                 ErrorKind::WouldBlock | ErrorKind::TimedOut => ReadOutcome::TimedOut,
                 ErrorKind::Interrupted => ReadOutcome::Some,
                 ErrorKind::ConnectionReset | ErrorKind::BrokenPipe | ErrorKind::ConnectionAborted => ReadOutcome::End,
-                _ => panic!("reading from the broker: {error}"),
+                _ => panic!("failed to read from the broker: {error}"),
             },
         }
     }

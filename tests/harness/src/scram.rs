@@ -44,9 +44,9 @@ impl ScramClient {
         let mut attributes = server_first.split(',');
         let mut next = |name| attributes.next().and_then(|attribute| attribute.strip_prefix(name)).expect(server_first);
         let nonce = next("r=");
-        let salt = STANDARD.decode(next("s=")).expect("a salt in base64");
-        let iterations = next("i=").parse().expect("a number of iterations");
-        assert!(nonce.starts_with(&self.nonce) && nonce != self.nonce, "a wrong nonce in {server_first}");
+        let salt = STANDARD.decode(next("s=")).expect("the salt must be valid base64");
+        let iterations = next("i=").parse().expect("invalid iteration count");
+        assert!(nonce.starts_with(&self.nonce) && nonce != self.nonce, "invalid nonce in {server_first}");
 
         let mut salted = [0; digest::SHA256_OUTPUT_LEN];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, &salt, &self.password, &mut salted);

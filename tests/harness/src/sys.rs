@@ -23,5 +23,5 @@ pub fn await_sys(broker: &Broker, name: &str, is_it: impl Fn(u64) -> bool) -> u6
         }
         last = Some(value);
     }
-    panic!("$SYS/broker/{name} did not become what it should within {TIMEOUT:?}; it is {last:?}");
+    panic!("$SYS/broker/{name} did not reach the expected value within {TIMEOUT:?}; last value: {last:?}");
 }

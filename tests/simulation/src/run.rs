@@ -59,7 +59,7 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
     let nodes = schedule.nodes - usize::from(schedule.has_join());
     let world = &mut World::start_with(schedule.seed, nodes, schedule.workloads.clone(), observers);
     let mut load = Load::begin(world);
-    assert!(world.steps < BEGIN, "the load is set up before the first fault");
+    assert!(world.steps < BEGIN, "the load must be set up before the first fault");
     let mut nemesis = Nemesis::new(schedule);
     while world.steps < schedule.end() {
         nemesis.act(world);
@@ -97,7 +97,7 @@ fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
     world.await_whole();
     world.machines.iter_mut().for_each(|machine| machine.is_in_service = true);
     let Some(loss) = schedule.spells.iter().find(|spell| spell.fault.loses_disk()) else { return };
-    let at = world.all().find(|at| *at != loss.node).expect("a cluster has another node");
+    let at = world.all().find(|at| *at != loss.node).expect("a cluster has at least two nodes");
     load.rest(world, 5 * SECOND);
     if loss.fault == Fault::NeverReturns {
         world.command(at, "cluster", &json!({"command": "forget", "node": world.machines[loss.node].id.to_string()}));

@@ -25,7 +25,7 @@ const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failure
 /// Parses a number from an environment variable.
 pub(crate) fn number_from_env(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} takes a number, and not {text:?}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, got {text:?}")))
 }
 
 /// Runs `work` for each seed, using all cores.
@@ -69,7 +69,7 @@ fn replay(seed: u64) {
     let known = known_failures();
     let is_known = violations.keys().all(|checker| known.contains(&(seed, (*checker).to_owned())));
     let remark = if is_known { "as known-failures.txt says" } else { "which known-failures.txt does not list" };
-    assert!(violations.is_empty(), "the seed {seed} violates {:?}, {remark}", violations.keys());
+    assert!(violations.is_empty(), "seed {seed} violates {:?}, {remark}", violations.keys());
     println!("The seed {seed} keeps all invariants.");
 }
 
@@ -112,9 +112,9 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
     if let Some((seed, checker)) = new.first() {
         println!("{}", story::explain_failure(&Schedule::of(*seed), checker));
     }
-    assert!(new.is_empty(), "these failures are new, and `cargo xtask sim --seed N` replays one: {new:?}");
+    assert!(new.is_empty(), "new failures (replay one with `cargo xtask sim --seed N`): {new:?}");
     let mended: Vec<_> = known.difference(&failures).collect();
-    assert!(mended.is_empty(), "these do not fail any more, and `cargo xtask sim --record` says so: {mended:?}");
+    assert!(mended.is_empty(), "known failures now pass (update the list with `cargo xtask sim --record`): {mended:?}");
 }
 
 /// With correct clocks, and disks that keep what they have synced, no failure may be listed as known.
@@ -149,7 +149,7 @@ fn assert_pass_from(first: u64) {
     let seeds = first..first + number_from_env("PRIMER_SEEDS").unwrap_or(24);
     let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
     results.retain(|_, violations| !violations.is_empty());
-    assert!(results.is_empty(), "`cargo xtask sim --seed N` replays one of these: {results:#?}");
+    assert!(results.is_empty(), "failing seeds (replay one with `cargo xtask sim --seed N`): {results:#?}");
 }
 
 /// Hash tables and tokio are seeded differently on each run, so any dependence on either shows up here.
@@ -173,10 +173,13 @@ fn assert_replay(seeds: impl Iterator<Item = u64> + Send) {
         let [first, second] = [(); 2].map(|()| {
             let trace = Trace::recording();
             let violations = run(&Schedule::of(seed), Observers { trace: trace.clone(), ..Observers::default() });
-            assert!(violations.is_empty(), "`cargo xtask sim --seed {seed}` replays this: {violations:#?}");
+            assert!(violations.is_empty(), "violations (replay with `cargo xtask sim --seed {seed}`): {violations:#?}");
             trace.events()
         });
-        assert!(first.iter().any(|event| matches!(event.place, Place::Disk { .. })), "the disks are recorded");
+        assert!(
+            first.iter().any(|event| matches!(event.place, Place::Disk { .. })),
+            "the trace must include disk events"
+        );
         println!("seed {seed} has the digest {:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(&first));
         let index = (0..first.len().max(second.len())).find(|index| first.get(*index) != second.get(*index))?;
         Some(format!("seed {seed}, event {index}: first {:?}, then {:?}", first.get(index), second.get(index)))

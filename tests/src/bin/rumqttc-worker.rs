@@ -46,7 +46,7 @@ macro_rules! run {
                 break;
             }
         }
-        network.join().expect("the connection ends");
+        network.join().expect("the network thread panicked");
     }};
 }
 

@@ -65,7 +65,8 @@ fn files(place: &Place) -> (String, String) {
     }
     fs::write(&rules, RULES).expect("a file");
     fs::set_permissions(&place.0, PermissionsExt::from_mode(0o755)).expect("its mode");
-    fs::set_permissions(&passwords, PermissionsExt::from_mode(0o644)).expect("mosquitto may have another user");
+    fs::set_permissions(&passwords, PermissionsExt::from_mode(0o644))
+        .expect("failed to make the file readable for mosquitto");
     (passwords, rules)
 }
 
@@ -86,7 +87,7 @@ fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> (
 fn hold(port: u16, readers: &[Reader]) {
     for (id, user, _) in readers.iter().copied() {
         let subscribed = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-E"]);
-        assert!(subscribed.0, "{id} subscribes to what it may read in part");
+        assert!(subscribed.0, "{id} must be able to subscribe to a partly readable filter");
     }
     for topic in TOPICS {
         let published = client("mosquitto_pub", port, Some("writer"), &["-V", "5", "-t", topic, "-m", topic]);

@@ -87,7 +87,7 @@ fn assert_flood_was_trimmed(broker: &Broker, flood_len: u32) {
     for consumer in [worker(broker, "$queue/jobs/#"), office(broker)] {
         let (sensor, flood) = drain(consumer, flood_len - 1);
         assert_eq!(sensor, Vec::from_iter(0..100));
-        assert!(flood[0] > 0 && flood.iter().copied().eq(flood[0]..flood_len), "the flood begins at {}", flood[0]);
+        assert!(flood[0] > 0 && flood.iter().copied().eq(flood[0]..flood_len), "the flood starts at {}", flood[0]);
     }
 }
 
@@ -184,14 +184,14 @@ fn messages_of_missing_segment_are_counted_at_startup() {
     let mut broker = site(&place, SMALL_DISK, "", "");
     publish(&broker, "flood", 0..COUNT, 10_000, &[]);
     broker.kill9();
-    std::fs::remove_file(place.path("data/0000000002.redb")).expect("a second segment");
+    std::fs::remove_file(place.path("data/0000000002.redb")).expect("failed to remove the second segment");
     let backup = ran::run(&["backup", &place.path("backup"), "--data", &place.path("data")], b"");
     broker.start_again();
     let status = against(&broker, "status").stdout;
     let lost = COUNT as usize - drain(office(&broker), COUNT - 1).1.len();
     assert!(
         lost > 100 && status.contains(&format!("{lost} messages dropped for office")),
-        "{lost} were lost: {status}"
+        "{lost} messages lost: {status}"
     );
     assert_eq!(against(&broker, "queue show jobs --json").json()["messages"], COUNT as usize - lost);
     // Each message was in both the queue and the session. The file may also have held a few device registry rows.
@@ -208,7 +208,7 @@ fn messages_of_missing_newest_segment_are_counted_after_clean_stop() {
     let mut broker = site(&place, SMALL_DISK, "", "");
     publish(&broker, "flood", 0..400, 10_000, &[]);
     stop(&mut broker);
-    std::fs::remove_file(place.path("data/0000000002.redb")).expect("a second segment");
+    std::fs::remove_file(place.path("data/0000000002.redb")).expect("failed to remove the second segment");
     broker.start_again();
     let lost = 400 - against(&broker, "queue show jobs --json").json()["messages"].as_u64().expect("a number");
     await_alarm(&broker, &format!("messages lost: {lost} from queue \"jobs\", {lost} from sessions"));

@@ -109,5 +109,5 @@ fn worker_can_forward_job_with_unwritable_original_topic() {
     client.subscribe("$queue/in", 1);
     assert_eq!(client.publish_with("$queue/out", "x", 1, &[user_property("primer-topic", "sensors/7")]), 0);
     client.subscribe("$queue/out/#", 1);
-    assert_eq!(client.recv().topic, "$queue/out", "the denied topic is not shown");
+    assert_eq!(client.recv().topic, "$queue/out", "the denied topic must be hidden");
 }

@@ -72,7 +72,7 @@ fn hook_receives_login_and_decides_access() {
     service.set(answer(&json!({"result": "allow", "expire_at": now_s() + 3})));
     assert_eq!(Client::open(broker.addr(), &login("c", "pump", PASSWORD)).expect_closed(), Some(NOT_AUTHORIZED));
     service.set(Reply::Hangup);
-    assert_eq!(pump(&broker), UNAVAILABLE, "a remembered answer expires too");
+    assert_eq!(pump(&broker), UNAVAILABLE, "a cached response must expire too");
     let log = broker.stderr();
     assert!([PASSWORD, "key-of-the-broker", "in-the-query"].iter().all(|secret| !log.contains(secret)), "{log}");
 }
@@ -156,7 +156,7 @@ fn cached_login_is_dropped_on_denial_new_password_or_expiry() {
     steps(&broker, &[(away, "new", 0)]);
     reload(&place, &mut broker, &config(&service, "cache_ttl = '1s'"));
     assert!(!broker.stderr().contains("in-the-query"));
-    eventually("the login is too old", || code(&broker, &login("c", "pump", "new")) == UNAVAILABLE);
+    eventually("the cached login expires", || code(&broker, &login("c", "pump", "new")) == UNAVAILABLE);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn hung_service_gets_bounded_requests_and_spares_local_users() {
     let address = broker.addr();
     let comes = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
     let waiting: Vec<_> = (0..6).map(|number| thread::spawn(move || comes(number))).collect();
-    eventually("two requests are open", || service.requests().len() >= 2);
+    eventually("two requests are pending", || service.requests().len() >= 2);
     assert_eq!([0; 3].map(|_| code(&broker, &login("r", "root", "r"))), [0; 3]);
     assert_eq!(service.requests().len(), 2);
     broker.kill9();

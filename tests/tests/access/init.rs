@@ -19,7 +19,7 @@ fn two_boxes(kind: &str) {
     // All processes are killed along with their namespace.
     command.args(["--mount-proc", "--pid", "--net", "--kill-child", "timeout", "300", "bash", "two_boxes.sh", kind]);
     command.arg(program::command().get_program()).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging"));
-    let output = command.current_dir(&place.0).output().expect("the script runs");
+    let output = command.current_dir(&place.0).output().expect("failed to run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -64,7 +64,7 @@ fn node_that_lost_data_directory_is_not_ready() {
     let mut broker = site(&place);
     against(&broker, "health").printed(0, &["ready"]);
     broker.kill9();
-    std::fs::remove_dir_all(place.path("data")).expect("a data directory");
+    std::fs::remove_dir_all(place.path("data")).expect("failed to remove the data directory");
     broker.start_again();
     against(&broker, "health").failed(1, &["primer cluster join"]);
 }

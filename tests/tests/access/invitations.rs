@@ -28,7 +28,7 @@ fn spawn_init(place: &Place, join: &str) -> Child {
     let mut command = program::command();
     command.args(["init", &place.path("."), "--join", join]);
     command.env("PRIMER_CLUSTER__BIND", format!("127.0.0.1:{}", free_port()));
-    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts")
+    command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start the binary")
 }
 
 fn launch(join: &str) -> Launch {
@@ -39,7 +39,7 @@ fn launch(join: &str) -> Launch {
 #[track_caller]
 fn assert_rejected(join: &str, words: &[&str]) {
     let output = launch(join).refusal();
-    assert!(words.iter().all(|word| output.contains(word)), "no {words:?}: {output}");
+    assert!(words.iter().all(|word| output.contains(word)), "expected {words:?} in: {output}");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn interrupted_init_resumes_with_same_invitation() {
     let mut command = program::command();
     command.args(["init", &new.path("."), "--join", &join]);
     command.env("PRIMER_CLUSTER__BIND", taken.local_addr().expect("an address").to_string());
-    assert!(!command.output().expect("the program runs").status.success());
+    assert!(!command.output().expect("failed to run the binary").status.success());
 
     assert_rejected(&join, &["already used"]);
     ran::end(spawn_init(&new, &join)).said(0, &[]);

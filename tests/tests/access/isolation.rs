@@ -26,7 +26,7 @@ fn connect(broker: &Broker, user: &str) -> Client {
 
 /// Returns the process's peak memory use, in megabytes.
 fn peak_mb(broker: &Broker) -> u64 {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker runs");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker is running");
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).expect("a line");
     line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") / 1_000
 }
@@ -175,7 +175,7 @@ fn topic_alias_does_not_amplify_memory_use() {
     let before = peak_mb(&broker);
     eve.send(&publish("").repeat(3_000));
     eve.ping();
-    assert!(peak_mb(&broker) < before + 128, "{before} MB, then {} MB", peak_mb(&broker));
+    assert!(peak_mb(&broker) < before + 128, "peak memory grew from {before} MB to {} MB", peak_mb(&broker));
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn browsing_does_not_amplify_memory_use() {
     deaf.recv(true);
     deaf.recv(true);
     assert!(eve.subscribe_with(&[("$browse/q", 0); 64], &[]).contains(&QUOTA_EXCEEDED));
-    assert!(peak_mb(&broker) < before + 64, "{before} MB, then {} MB", peak_mb(&broker));
+    assert!(peak_mb(&broker) < before + 64, "peak memory grew from {before} MB to {} MB", peak_mb(&broker));
 }
 
 #[test]
@@ -203,10 +203,12 @@ fn fake_database_does_not_receive_cleartext_password() {
     let broker = start(&place, &format!("[bridges.up]\naddress = '{address}'\nout = [{{ topic = 'a' }}]"));
     let (mut stream, _) = server.accept().expect("the bridge");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
-    stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("no TLS, and the password in clear");
+    stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("failed to decline TLS and request a cleartext password");
     let mut heard = Vec::new();
     // A bridge that has sent the password waits for a response.
     let _ = stream.read_to_end(&mut heard);
     assert!(!String::from_utf8_lossy(&heard).contains("hunter2"));
-    eventually("the bridge says why", || against(&broker, "bridge show up").stdout.contains("cleartext password"));
+    eventually("the bridge reports the reason", || {
+        against(&broker, "bridge show up").stdout.contains("cleartext password")
+    });
 }

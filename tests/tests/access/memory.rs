@@ -146,8 +146,8 @@ fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
             let devices = USERS.map(|user| scope.spawn(move || publish_mixed(broker, user, is_done)));
             let attacked = scope.spawn(|| attack(broker)).join();
             is_done.store(true, Relaxed);
-            attacked.expect("the attack has run");
-            devices.map(|device| device.join().expect("the device has published"))
+            attacked.expect("the attack thread panicked");
+            devices.map(|device| device.join().expect("a device thread panicked"))
         });
         for mut consumer in [worker(broker, "$queue/jobs/#"), office(broker)] {
             let all = USERS.iter().zip(counts).flat_map(|(user, count)| (0..count).map(move |number| (user, number)));
@@ -160,7 +160,7 @@ fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
             }
         }
     });
-    eventually("the memory is returned", || anonymous_mib(&broker) <= LIMIT_MIB / 2);
+    eventually("the memory is released", || anonymous_mib(&broker) <= LIMIT_MIB / 2);
 }
 
 /// Regression: unwritten messages escaped the memory limit if each came from a different connection.

@@ -54,13 +54,17 @@ fn share_groups_are_limited_per_user_across_restarts() {
     let mut broker = site(&place, "");
     let mut first = connect(&broker, "first", "eve");
     assert_eq!(subscribe(&mut first, 0..1_100, share_group), 1_000);
-    assert_eq!(subscribe(&mut first, 0..20, share_group), 20, "resubscribing needs no quota");
+    assert_eq!(subscribe(&mut first, 0..20, share_group), 20, "resubscribing must not use quota");
     first.disconnect();
     broker.restart();
 
     let mut second = connect(&broker, "second", "eve");
-    assert_eq!(subscribe(&mut second, 0..100, share_group), 10, "only the guaranteed subscriptions are left");
-    assert_eq!(subscribe(&mut connect(&broker, "third", "eve"), 5_000..5_010, share_group), 0, "no new groups");
+    assert_eq!(subscribe(&mut second, 0..100, share_group), 10, "only the guaranteed subscriptions must remain");
+    assert_eq!(
+        subscribe(&mut connect(&broker, "third", "eve"), 5_000..5_010, share_group),
+        0,
+        "new groups must be rejected"
+    );
     assert!(alarm(&broker, "subscribe_refused").contains("user \"eve\""));
     let mut door = connect(&broker, "door", "door");
     eventually("the alarm names the user and the session", || {
@@ -68,7 +72,7 @@ fn share_groups_are_limited_per_user_across_restarts() {
         let text = alarm(&broker, "subscription_load");
         text.contains("user \"eve\"") && text.contains("\"first\"")
     });
-    assert_eq!(subscribe(&mut door, 0..100, share_group), 100, "other users are unaffected");
+    assert_eq!(subscribe(&mut door, 0..100, share_group), 100, "other users must be unaffected");
 
     // Both unsubscribing and ending a session release the quota.
     second.unsubscribe(&share_group(0));
@@ -99,11 +103,15 @@ fn devices_sharing_login_subscribe_beyond_filter_quota() {
     for device in 0..3 {
         let mut client = connect(&broker, &format!("device-{device}"), "fleet");
         assert_eq!(subscribe(&mut client, 0..1, |_| format!("own/{device}/+/+/+/+")), 1);
-        assert_eq!(subscribe(&mut client, 0..19, share_group), 19, "common groups count once");
+        assert_eq!(subscribe(&mut client, 0..19, share_group), 19, "shared groups must count only once");
         assert_eq!(subscribe(&mut client, 0..50, |number| format!("commands/{device}/{number}/+/#")), 50);
         assert_eq!(subscribe(&mut client, 19..20, share_group), 0);
     }
-    assert_eq!(subscribe(&mut connect(&broker, "new", "fleet"), 19..20, share_group), 0, "a new session adds no group");
+    assert_eq!(
+        subscribe(&mut connect(&broker, "new", "fleet"), 19..20, share_group),
+        0,
+        "a new session must not add a group"
+    );
 }
 
 /// No quota applies to these sessions, because each looks like one device in a fleet.

@@ -132,13 +132,13 @@ fn remote_administrator_bans_login_at_connection_limit() {
     }
     let http = Http::as_role(&broker, "administrator");
     let mut clients = Vec::new();
-    eventually("one login has every connection", || {
+    eventually("one login holds every connection", || {
         clients.extend(Client::try_open(broker.addr(), &login("", "hog", "secret")).ok());
         clients.len() == 3
     });
     let _silent: Vec<_> = (0..40).map(|_| TcpStream::connect(broker.addr()).expect("a connection")).collect();
     http.expect(r#"POST banned {"as":"username","who":"pest"}"#, 200, &[]);
-    eventually("the administrator gets in", || against(&broker, "ban ls -u boss -P secret").code == Some(0));
+    eventually("the administrator can connect", || against(&broker, "ban ls -u boss -P secret").code == Some(0));
     assert_eq!(code(&broker, &login("", "hog", "secret")), SERVER_BUSY);
     against(&broker, "ban create --user hog -u boss -P secret").printed(0, &[]);
 }
@@ -151,7 +151,7 @@ fn operator_bans_login_at_connection_limit() {
     let broker = site_with(&place, "[mqtt]\nmax_connections = 3\n");
     add_user(&broker, &["hog", "--permissions", "app"]).text();
     let mut clients = Vec::new();
-    eventually("one login has every connection", || {
+    eventually("one login holds every connection", || {
         clients.extend(Client::try_open(broker.addr(), &login("", "hog", "secret")).ok());
         clients.len() == 3
     });

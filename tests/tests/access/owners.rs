@@ -29,7 +29,7 @@ fn connect_as_user(version: Version, client_id: &str, user: &str) -> Connect {
 
 fn refused(broker: &Broker, connect: &Connect) -> Option<u8> {
     match Client::try_open(broker.addr(), connect) {
-        Ok(_) => panic!("it was let in"),
+        Ok(_) => panic!("the connection was unexpectedly accepted"),
         Err(refused) => refused.code,
     }
 }

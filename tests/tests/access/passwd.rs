@@ -40,8 +40,12 @@ fn user_edits_preserve_rest_of_file() {
     user("rm dev", &file, "").text();
     assert!(!place.passwords("users").knows("dev"));
     let after = fs::metadata(&file).expect("the file");
-    assert_eq!((after.permissions().mode() & 0o777, after.uid()), (0o640, owner), "it keeps its mode and owner");
-    assert_eq!(place.names(), ["users"], "nothing is left beside it");
+    assert_eq!(
+        (after.permissions().mode() & 0o777, after.uid()),
+        (0o640, owner),
+        "the file must keep its mode and owner"
+    );
+    assert_eq!(place.names(), ["users"], "no other files must be left behind");
 }
 
 #[test]
@@ -124,7 +128,8 @@ fn mosquitto_accepts_primer_password_file() {
     user("create alice --hash-function sha512-pbkdf2 --iterations 1000", &file, "secret").text();
     user("create bob --hash-function sha512", &file, "secret").text();
     fs::set_permissions(&place.0, PermissionsExt::from_mode(0o755)).expect("its mode");
-    fs::set_permissions(&file, PermissionsExt::from_mode(0o644)).expect("mosquitto may have another user");
+    fs::set_permissions(&file, PermissionsExt::from_mode(0o644))
+        .expect("failed to make the file readable for mosquitto");
     fs::write(&config, format!("password_file {file}\nallow_anonymous false\n")).expect("a file");
     let broker = mosquitto.args(&["-c", &config]).start();
     for (user, password, wanted) in

@@ -22,7 +22,7 @@ impl Place {
     }
 
     pub(crate) fn passwords(&self, name: &str) -> Passwords {
-        Passwords::parse(self.read(name).as_bytes()).expect("a password file")
+        Passwords::parse(self.read(name).as_bytes()).expect("invalid password file")
     }
 
     /// Returns the sorted names of all files in the directory.

@@ -14,7 +14,7 @@ fn line(user: &str, password: &str) -> String {
 }
 
 fn write(place: &Place, config: &str, users: &[String]) {
-    fs::write(place.path("users"), users.concat()).expect("a password file");
+    fs::write(place.path("users"), users.concat()).expect("failed to write the password file");
     fs::write(place.path("primer.toml"), format!("[access]\npassword_file = 'users'\n{config}")).expect("a file");
 }
 

@@ -93,7 +93,8 @@ fn http_publish_fails_if_key_is_removed_before_body() {
     let broker = site(&place, &[]);
     let key = BASE64_STANDARD.encode(against(&broker, "key create stolen --role publisher").text().trim_end());
     let link = http::link(&broker);
-    let mut stream = TcpStream::connect(link.split('/').nth(2).expect("an address")).expect("the server accepts");
+    let mut stream =
+        TcpStream::connect(link.split('/').nth(2).expect("an address")).expect("failed to connect to the server");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a valid timeout");
     let body = r#"{"topic":"a","payload":"late"}"#;
     let head = format!(
@@ -101,13 +102,13 @@ fn http_publish_fails_if_key_is_removed_before_body() {
          Expect: 100-continue\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
-    stream.write_all(head.as_bytes()).expect("the head is sent");
+    stream.write_all(head.as_bytes()).expect("failed to send the headers");
     let mut interim = [0; 25];
     stream.read_exact(&mut interim).expect("100 Continue");
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
 
     against(&broker, "key rm stolen").said(0, &[]);
-    stream.write_all(body.as_bytes()).expect("the body is sent");
+    stream.write_all(body.as_bytes()).expect("failed to send the body");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
     assert!(response.starts_with("HTTP/1.1 401"), "{response}");

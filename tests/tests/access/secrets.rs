@@ -31,7 +31,7 @@ fn named_context_withholds_credentials_from_other_broker() {
     let run = |line: &str| {
         let mut command = program::command();
         command.args(line.split(' ')).env("XDG_CONFIG_HOME", home.path(".")).env("PRIMER_CONTEXT", "van");
-        command.output().expect("the program runs").status.code()
+        command.output().expect("failed to run the binary").status.code()
     };
     assert_eq!(run(&format!("context create van -h 127.0.0.1 -p {} -u van -P SEKRET", own.port())), Some(0));
     assert_eq!(run(&format!("pub a b -h 127.0.0.1 -p {}", own.port())), Some(0));

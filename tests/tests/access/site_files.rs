@@ -169,7 +169,11 @@ fn users_follow_the_configuration() {
     let mut client = Client::open(site.broker.addr(), &login("c", "u", "one"));
     assert_eq!(may_write(&mut client, ["a", "b"]), [true, false]);
     site.reload(&user("one", "b")).printed(0, &["users.u: changed write"]);
-    assert_eq!(may_write(&mut client, ["a", "b"]), [false, true], "an unchanged password keeps the connection");
+    assert_eq!(
+        may_write(&mut client, ["a", "b"]),
+        [false, true],
+        "the connection must stay open if the password is unchanged"
+    );
     site.reload(&user("two", "b")).text();
     assert!(client.expect_closed().is_some());
     assert_eq!([code(&site.broker, &login("c", "u", "one")), code(&site.broker, &login("c", "u", "two"))], [WRONG, 0]);
@@ -361,7 +365,9 @@ fn config_file_on_one_node_applies_to_whole_cluster() {
     pair.nodes[0].restart();
     let [first, second] = &pair.nodes;
     eventually("the definitions arrive", || against(second, "export").text().contains("max_messages = 5"));
-    eventually("the file is known", || against(second, "queue create jobs").stderr.contains("on node \"node0\""));
+    eventually("the second node knows about the file", || {
+        against(second, "queue create jobs").stderr.contains("on node \"node0\"")
+    });
     against(second, "queue rm jobs").failed(1, &[&file]);
     against(second, "queue put w/1 -m x").text();
     write(&place, "primer.toml", &tables(7));
@@ -370,7 +376,7 @@ fn config_file_on_one_node_applies_to_whole_cluster() {
     eventually("the pattern applies to the existing queue", || limit() == json!(7));
     write(&place, "site.toml", "[logs.history]\nbind = ['t']\n[devices.pump]\n");
     against(second, &format!("apply {}", place.path("site.toml"))).printed(0, &["2 created"]);
-    eventually("both nodes export the same", || against(first, "export").text() == against(second, "export").text());
+    eventually("both nodes' exports match", || against(first, "export").text() == against(second, "export").text());
 }
 
 /// Regression: the new node wrote the device without a secret, which locked it out of the whole cluster.

@@ -50,11 +50,11 @@ fn all_algorithms_verify_with_pem_and_jwks_keys() {
         assert_eq!(code_of(&broker, &shared.using(algorithm).token(&claims)), 0, "{algorithm}");
     }
     assert_eq!(code(&broker, &connect(Version::V5, "c").password(shared.token(&claims).as_bytes())), 0);
-    assert_eq!(code(&broker, &connect(Version::V5, "c")), NOT_AUTHORIZED, "anonymous clients are off by default");
+    assert_eq!(code(&broker, &connect(Version::V5, "c")), NOT_AUTHORIZED, "anonymous access must be off by default");
     assert_eq!(code(&broker, &login("c", "pump", "no token")), WRONG);
     for source in ["public_key = 'keys.pem'", "public_key = 'certificates.pem'", "jwks_file = 'keys.json'"] {
         reload(&place, &mut broker, &format!("[jwt]\n{source}"));
-        assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the secret is gone");
+        assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the removed secret must no longer work");
         for signer in signers.iter().chain(&with_rsa_key) {
             let token = signer.token(&claims);
             let other = signer.token(&json!({"sub": source}));
@@ -103,12 +103,16 @@ fn claims_determine_user_groups_and_topics() {
         ],
     }));
     assert_eq!(code(&broker, &login("other", "admin", &token)), NOT_AUTHORIZED);
-    assert_eq!(code(&broker, &login("c", "root", &token)), WRONG, "the listed user comes first");
+    assert_eq!(code(&broker, &login("c", "root", &token)), WRONG, "the listed user must take precedence");
     assert_eq!(code_of(&broker, &signer.token(&json!({"sub": "root", "id": "c"}))), NOT_AUTHORIZED);
     assert_eq!(code_of(&broker, &signer.token(&json!({"id": "c", "nbf": now_s() + 3600}))), NOT_AUTHORIZED);
     assert_eq!(code_of(&broker, &signer.token(&json!({"id": "c", "acl": [{"topic": "a"}]}))), NOT_AUTHORIZED);
     let mut nameless = Client::open(broker.addr(), &login("c", "admin", &signer.token(&json!({"id": "c"}))));
-    assert_eq!(may_write(&mut nameless, ["admin"]), [false], "a token without a user proves no name");
+    assert_eq!(
+        may_write(&mut nameless, ["admin"]),
+        [false],
+        "a token without a user must not authenticate the username"
+    );
     nameless.disconnect();
     let will = Will::new("site/8/state", b"");
     assert_eq!(code(&broker, &login("c", "admin", &token).will(will)), NOT_AUTHORIZED);
@@ -128,7 +132,7 @@ fn claims_determine_user_groups_and_topics() {
     let log = broker.stderr();
     assert!(!log.contains(SECRET) && !log.contains(token.rsplit('.').next().expect("a signature")), "{log}");
     let is_spoofed = |line: &str| line.contains("New client connected") && line.contains("u'admin'");
-    assert!(!log.lines().any(is_spoofed), "an unproven name is dropped: {log}");
+    assert!(!log.lines().any(is_spoofed), "an unverified username must be dropped: {log}");
 }
 
 #[test]
@@ -300,15 +304,15 @@ fn jwks_url_keys_follow_rotation_and_survive_outage() {
     service.set(key_set(&[old.jwk("old")]));
     reload(&place, &mut broker, &config);
     assert_eq!([0; 3].map(|_| code_of(&broker, &old_token)), [0; 3]);
-    assert_eq!((service.requests().len(), service.connections()), (2, 2), "a known key causes no request");
+    assert_eq!((service.requests().len(), service.connections()), (2, 2), "a known key must not trigger a request");
 
     service.set(key_set(&[new.jwk("new")]));
     let mut attempts = 0;
-    eventually("an unknown key causes a fetch", || {
+    eventually("an unknown key triggers a fetch", || {
         attempts += 1;
         code(&broker, &login("c", &attempts.to_string(), &new_token)) == 0
     });
-    assert_eq!(service.requests().len(), 3, "{attempts} attempts cause a single request");
+    assert_eq!(service.requests().len(), 3, "{attempts} attempts must trigger only one request");
     assert_eq!(code_of(&broker, &old_token), WRONG);
 
     service.set(Reply::With(200, "<html>".to_owned()));

@@ -31,7 +31,7 @@ fn on_terminal(broker: &Broker, words: &str) -> String {
     let line = format!("{:?} {words} -p {}", program::command().get_program().to_string_lossy(), broker.port());
     let mut script = peers::command("script");
     script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = script.spawn().expect("script is installed");
+    let mut child = script.spawn().expect("`script` must be installed");
     let _keyboard = child.stdin.take();
     ran::end(child).stdout
 }

@@ -59,7 +59,7 @@ fn broker_directory_is_provided_and_removed() {
     let ran = compare("--row p2p-q0 --json", &[&broker]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     assert_ran_cleanly(&ran.json()["rows"][0]["brokers"][0], "filed");
-    let folder = std::fs::read_to_string(&config).expect("the command ran");
+    let folder = std::fs::read_to_string(&config).expect("the command must have written the file");
     assert!(!folder.is_empty() && !std::path::Path::new(&folder).exists(), "{folder} was left behind");
 }
 

@@ -21,7 +21,7 @@ fn survival(ran: &Ran) -> Value {
 }
 
 fn number(survival: &Value, name: &str) -> u64 {
-    survival[name].as_u64().unwrap_or_else(|| panic!("{name} of {survival}"))
+    survival[name].as_u64().unwrap_or_else(|| panic!("missing or invalid {name} in {survival}"))
 }
 
 #[test]

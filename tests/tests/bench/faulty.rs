@@ -28,7 +28,7 @@ fn lost_messages_are_counted_without_stalling_run() {
     let report = against(BrokerFault::DropsTenth, "p2p -c 1 --rate 1000").faulty();
     let sent = count(&report, "sent");
     let lost = count(&report, "lost");
-    assert!(lost >= 20 && lost <= sent / 10 + 10, "one in ten of 300: {report}");
+    assert!(lost >= 20 && lost <= sent / 10 + 10, "expected about a tenth of 300 to be lost: {report}");
     assert_eq!((count(&report, "doubled"), count(&report, "reordered")), (0, 0), "{report}");
     // A closed loop must keep going. Lost messages must not fill its window of 10, which would happen after 100
     // messages.
@@ -51,7 +51,7 @@ fn reordered_messages_are_counted() {
     let report = against(BrokerFault::SwapsTenth, "p2p -c 1 --rate 1000").faulty();
     assert!(count(&report, "reordered") >= 20, "{report}");
     assert_eq!(count(&report, "doubled"), 0, "{report}");
-    assert!(count(&report, "lost") <= 1, "the last one may be held back for ever: {report}");
+    assert!(count(&report, "lost") <= 1, "only the last message may be held back forever: {report}");
 }
 
 /// Coordinated omission: a pause of 300 ms delays every message that was due during the pause, not just one message.
@@ -147,7 +147,7 @@ fn trimmed_backlog_counts_as_lost() {
         Launch::new().args(&["--set", "sessions.max_queued_messages=1", "--set", "sessions.overflow=reject"]).start();
     let words = format!("p2p -c 1 -V 5 -d 0.3 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
-    assert!(count(&report, "refused") > 200, "more than two windows: {report}");
+    assert!(count(&report, "refused") > 200, "more than two windows of messages must be rejected: {report}");
     assert_eq!((count(&report, "lost"), count(&report, "unacknowledged")), (0, 0), "{report}");
 }
 

@@ -40,7 +40,7 @@ pub(crate) fn start(words: &str, more: &[&str]) -> Running {
     let mut command = program::bench();
     command.args(words.split_ascii_whitespace()).args(more);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the program starts");
+    let mut child = command.spawn().expect("failed to start the binary");
     let stdout = child.stdout.take().map(read_all);
     let stderr = child.stderr.take().map(read_all);
     Running { child, stdout, stderr, words: format!("{words} {}", more.join(" ")) }
@@ -49,7 +49,7 @@ pub(crate) fn start(words: &str, more: &[&str]) -> Running {
 fn read_all(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
     thread::spawn(move || {
         let mut text = String::new();
-        pipe.read_to_string(&mut text).expect("text from the program");
+        pipe.read_to_string(&mut text).expect("failed to read the output");
         text
     })
 }
@@ -66,10 +66,10 @@ impl Running {
     pub(crate) fn end(mut self) -> Ran {
         let deadline = Instant::now() + RUN_MAX;
         let status = loop {
-            if let Some(status) = self.child.try_wait().expect("the state of the program") {
+            if let Some(status) = self.child.try_wait().expect("failed to poll the child process") {
                 break status;
             }
-            assert!(Instant::now() < deadline, "`primer-bench {}` still runs after {RUN_MAX:?}", self.words);
+            assert!(Instant::now() < deadline, "`primer-bench {}` is still running after {RUN_MAX:?}", self.words);
             thread::sleep(Duration::from_millis(5));
         };
         let mut text = |pipe: fn(&mut Self) -> &mut Option<JoinHandle<String>>| {
@@ -92,7 +92,7 @@ impl Ran {
     /// Parses the report of a `--json` run.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {
-        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("no JSON ({error}): {self:?}"))
+        serde_json::from_str(&self.stdout).unwrap_or_else(|error| panic!("invalid JSON ({error}): {self:?}"))
     }
 
     /// Asserts that the run had no faults, and returns its report.
@@ -119,7 +119,7 @@ impl Ran {
     pub(crate) fn failed(&self, code: i32, words: &[&str]) {
         assert_eq!((self.code, self.stdout.as_str()), (Some(code), ""), "{self:?}");
         for word in words {
-            assert!(self.stderr.contains(word), "{}: no {word:?}: {self:?}", self.words);
+            assert!(self.stderr.contains(word), "{}: expected {word:?} in stderr: {self:?}", self.words);
         }
         assert!(!self.stderr.contains("panicked"), "{self:?}");
     }
@@ -128,11 +128,11 @@ impl Ran {
 /// Returns a count from the report.
 #[track_caller]
 pub(crate) fn count(report: &Value, name: &str) -> u64 {
-    report[name].as_u64().unwrap_or_else(|| panic!("{name} is no count: {report}"))
+    report[name].as_u64().unwrap_or_else(|| panic!("{name} is not a valid count: {report}"))
 }
 
 /// Returns a number from the report.
 #[track_caller]
 pub(crate) fn number(report: &Value, pointer: &str) -> f64 {
-    report.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("{pointer} is no number: {report}"))
+    report.pointer(pointer).and_then(Value::as_f64).unwrap_or_else(|| panic!("{pointer} is not a number: {report}"))
 }

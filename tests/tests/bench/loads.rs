@@ -68,7 +68,7 @@ fn fan_shared_and_wildcard_work_with_multiple_threads() {
     let report = run(&broker, "fan-out -c 5");
     let sent = count(&report, "sent");
     let received = count(&report, "received");
-    assert!(received > sent, "five get each message: {report}");
+    assert!(received > sent, "each message must reach five subscribers: {report}");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn open_loops_keep_their_rate() {
     });
     let broker = Broker::start();
     let report = run(&broker, "pub -c 4 -I 10 -q 1");
-    assert_eq!(report["rate"].to_string(), "400.0", "4 publishers with a message each 10 ms: {report}");
+    assert_eq!(report["rate"].to_string(), "400.0", "4 publishers, each sending every 10 ms: {report}");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn conn_reports_memory_and_honors_interval() {
     assert!(number(&report, "/connects_per_second") > 0.0, "{report}");
     assert!(report["broker"]["memory_bytes_per_connection"].is_number(), "{report}");
     let report = run(&broker, "conn -c 5 -i 40");
-    assert!(number(&report, "/connect_seconds") >= 0.16, "four times 40 ms: {report}");
+    assert!(number(&report, "/connect_seconds") >= 0.16, "expected at least four 40 ms intervals: {report}");
 }
 
 #[test]

@@ -83,8 +83,8 @@ fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
 
 /// Serves a connection until it closes.
 fn serve(state: &Mutex<State>, mut stream: TcpStream) {
-    let mut ours = stream.try_clone().expect("a second handle");
-    lock(state).connections.push(stream.try_clone().expect("a second handle"));
+    let mut ours = stream.try_clone().expect("failed to clone the stream");
+    lock(state).connections.push(stream.try_clone().expect("failed to clone the stream"));
     while let Some((first, body)) = packet(&mut stream) {
         let mut state = lock(state);
         if state.is_dead {
@@ -114,7 +114,7 @@ impl State {
     fn subscribe(&mut self, body: &[u8], stream: &mut TcpStream) {
         let length = usize::from(body[3]);
         let qos = if self.oddity == Downgrades { 0 } else { body[4 + length] };
-        self.subscribers.push((body[4..4 + length].to_vec(), stream.try_clone().expect("a second handle")));
+        self.subscribers.push((body[4..4 + length].to_vec(), stream.try_clone().expect("failed to clone the stream")));
         write(stream, &[0x90, 3, body[0], body[1], qos]);
     }
 
@@ -123,7 +123,7 @@ impl State {
         let is_tenth = self.messages % 10 == 5;
         let is_hundredth = self.messages == 100;
         let topic = body[2..2 + usize::from(body[1])].to_vec();
-        let mut bytes = vec![first, u8::try_from(body.len()).expect("a small packet")];
+        let mut bytes = vec![first, u8::try_from(body.len()).expect("the packet length must fit in one byte")];
         bytes.extend_from_slice(body);
         match self.oddity {
             DropsTenth if is_tenth => return,
@@ -162,7 +162,7 @@ fn write(stream: &mut TcpStream, bytes: &[u8]) {
 fn packet(stream: &mut TcpStream) -> Option<(u8, Vec<u8>)> {
     let mut header = [0; 2];
     stream.read_exact(&mut header).ok()?;
-    assert!(header[1] < 0x80, "a packet of more than 127 bytes");
+    assert!(header[1] < 0x80, "packet exceeds 127 bytes");
     let mut body = vec![0; usize::from(header[1])];
     stream.read_exact(&mut body).ok()?;
     Some((header[0], body))

@@ -24,10 +24,10 @@ fn smoke_run_measures_all_sections_and_writes_pages() {
             None => script.env_remove(name),
         };
     }
-    let output = script.output().expect("the script runs");
+    let output = script.output().expect("failed to run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 
-    let read = |path: &str| fs::read_to_string(scratch.file(path)).expect("a file that the script has written");
+    let read = |path: &str| fs::read_to_string(scratch.file(path)).expect("the script must have written the file");
     let page = read("docs/performance.md");
     assert!(page.contains("from a smoke run") && !page.contains("failed: "), "{page}");
     assert!(!page.contains("Primer had faults"), "{page}");

@@ -36,7 +36,7 @@ impl Tally {
     #[track_caller]
     fn count(&mut self, payload: &[u8]) {
         let number = number_of(payload);
-        assert!(number <= self.next, "{} is lost or late", self.next);
+        assert!(number <= self.next, "message {} was lost or is late", self.next);
         *(if number == self.next { &mut self.next } else { &mut self.twice }) += 1;
     }
 }

@@ -67,7 +67,7 @@ impl Database {
                         -c synchronous_commit=off -c unix_socket_directories= -c dynamic_shared_memory_type=mmap";
         let begun = Instant::now();
         while self.try_query("SELECT 1").is_err() {
-            assert!(begun.elapsed() < TIMEOUT, "the database does not start: {}", self.log());
+            assert!(begun.elapsed() < TIMEOUT, "the database failed to start: {}", self.log());
             // The server refuses to start while a process from the previous one is still exiting.
             if self.server.as_mut().is_none_or(|server| server.try_wait().is_ok_and(|end| end.is_some())) {
                 let log = fs::File::options().create(true).append(true).open(self.files.join("log")).expect("a file");
@@ -107,7 +107,7 @@ impl Database {
         signal("STOP", &pid);
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
         signal("KILL", &format!("{pid} {children}"));
-        server.wait().expect("the server ends");
+        server.wait().expect("failed to wait for the server to exit");
     }
 
     pub(crate) fn address(&self) -> String {
@@ -139,7 +139,7 @@ impl Database {
             let count = self.try_query(&format!("SELECT count(*) FROM {table}"));
             match count.as_ref().map(|count| count.parse().expect("a number")) {
                 Ok(count) if count >= least => return count,
-                _ => assert!(begun.elapsed() < TIMEOUT, "{count:?} of {least} rows: {}", self.log()),
+                _ => assert!(begun.elapsed() < TIMEOUT, "got {count:?} of {least} rows: {}", self.log()),
             }
         }
     }

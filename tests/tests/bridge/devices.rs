@@ -133,7 +133,8 @@ fn shipped_rules_accept_every_sample_payload() {
     let mut missing = Vec::from_iter(CORPUS.iter().map(|sample| sample.output));
     let mut heard = Vec::new();
     while !missing.is_empty() {
-        let message = listener.recv_publish(20 * SILENCE).unwrap_or_else(|| panic!("{missing:?} are not in {heard:?}"));
+        let message =
+            listener.recv_publish(20 * SILENCE).unwrap_or_else(|| panic!("{missing:?} missing from {heard:?}"));
         missing.retain(|(topic, part)| message.topic != *topic || !message.text().contains(part));
         heard.push((message.text(), message.topic));
     }

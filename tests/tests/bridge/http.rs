@@ -29,7 +29,8 @@ struct Post {
 
 impl Post {
     fn answer(mut self, status: &str) {
-        write!(self.stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\nno").expect("the bridge waits");
+        write!(self.stream, "HTTP/1.1 {status}\r\nContent-Length: 2\r\n\r\nno")
+            .expect("failed to respond to the bridge");
     }
 
     fn lines(&self) -> Vec<&str> {
@@ -169,7 +170,7 @@ fn timeout_halves_batch_and_unfinished_200_counts_as_success() {
     let _too_slow = next(&posts);
     let mut second = next(&posts);
     assert_eq!(second.lines(), ["0", "1", "2", "3"]);
-    write!(second.stream, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").expect("the bridge waits");
+    write!(second.stream, "HTTP/1.1 200 OK\r\nContent-Length: 100\r\n\r\n").expect("failed to respond to the bridge");
     assert_eq!(next(&posts).lines()[0], "4");
 }
 

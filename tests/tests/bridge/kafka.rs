@@ -49,7 +49,8 @@ impl Kafka {
     }
 
     fn order(&mut self, line: &str) {
-        writeln!(self.process.stdin.as_ref().expect("a pipe"), "{line}").expect("the cluster listens");
+        writeln!(self.process.stdin.as_ref().expect("a pipe"), "{line}")
+            .expect("failed to send the command to the cluster");
         assert_eq!(self.line(), "done");
     }
 
@@ -80,7 +81,7 @@ impl Kafka {
 
 impl Drop for Kafka {
     fn drop(&mut self) {
-        self.process.kill().and_then(|()| self.process.wait()).expect("the cluster ends");
+        self.process.kill().and_then(|()| self.process.wait()).expect("failed to stop the cluster");
     }
 }
 

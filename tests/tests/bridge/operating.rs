@@ -18,7 +18,7 @@ fn url(remote: &Broker) -> String {
 }
 
 fn text_of(path: &Path) -> &str {
-    path.to_str().expect("a path in UTF-8")
+    path.to_str().expect("the path must be valid UTF-8")
 }
 
 #[track_caller]
@@ -114,7 +114,7 @@ fn disconnected_bridge_shows_error_and_time_until_full() {
     let listed = against(&edge, "bridge ls --check");
     listed.printed(3, &["disconnected for", "up: failed to connect to"]);
     let row = &ran::lines(&listed.stdout)[1];
-    assert_eq!(row.matches(" - ").count(), 1, "only the time until it is empty is unknown: {row}");
+    assert_eq!(row.matches(" - ").count(), 1, "only the time until empty must be unknown: {row}");
     against(&edge, "bridge test up").printed(3, &["FAILED  failed to connect to"]);
     assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_fine"], false);
 
@@ -189,7 +189,7 @@ fn config_check_reads_bridge_files() {
     let folder = ScratchDir::new("bridge");
     let text = "[bridges.up]\naddress = \"mqtts://remote.example\"\ncafile = \"ca.crt\"\npassword_file = \"token\"";
     let file = certificates::write(&folder, "primer.toml", text);
-    let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("a new file");
+    let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("failed to write the file");
     let check = || ran::run(&["config", "check", "-c", text_of(&file)], b"");
     check()
         .failed(1, &["primer.toml:3: bridges.up.cafile: ", "primer.toml:4: bridges.up.password_file: failed to read"]);
@@ -216,14 +216,14 @@ fn imported_bridge_works_against_mosquitto() {
     let conf = certificates::write(&folder, "mosquitto.conf", &conf);
     let toml = folder.join("primer.toml");
     ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["bridge renamed to \"head-office\""]);
-    assert!(fs::read_to_string(&toml).expect("the new file").contains("[[bridges.head-office.in]]"));
+    assert!(fs::read_to_string(&toml).expect("failed to read the new file").contains("[[bridges.head-office.in]]"));
     ran::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
 
     let edge = Broker::with_args(&["-c", text_of(&toml)]);
     assert_next(&mut there, "site/online", "1");
     await_state(&edge, "head-office", "connected");
     let mut here = subscriber(&edge, "#");
-    eventually("the state is here too", || here.recv().text() == "1");
+    eventually("the state is also published locally", || here.recv().text() == "1");
     let mut sensor = Client::v5(edge.addr(), "sensor");
     let mut office = Client::v5(remote.addr(), "office");
     for (is_local, topic_here, topic_there) in [

@@ -34,7 +34,7 @@ fn healthy_link_skips_disk_for_qos_0_and_held_messages() {
         expect_numbers(&mut there, "a/1", number..number + 1);
     }
     let written = store_bytes_written(&edge) - before;
-    assert!(written < 10_000, "{written} bytes for 100,000");
+    assert!(written < 10_000, "wrote {written} bytes for 100,000 bytes of payload");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn full_local_queue_leaves_messages_on_remote() {
     worker.subscribe("$queue/jobs", 1);
     while next < 25 {
         let number = number_of(&worker.recv().payload);
-        assert!(number <= next, "{next} is lost");
+        assert!(number <= next, "message {next} was lost");
         next = next.max(number + 1);
     }
 }

@@ -24,7 +24,7 @@ fn messages_are_inserted_exactly_once_across_repeated_kills() {
     let mut round = 0;
     // Whether a kill lands between a batch's commit and its acknowledgment is down to chance.
     while round < 20 || !database.log().contains("duplicate key") {
-        assert!(round < 60, "no kill has made a batch come again");
+        assert!(round < 60, "no kill caused a batch to be resent");
         // A backlog ensures that the bridge is busy during both kills.
         database.kill9();
         publish_numbers(edge.addr(), "a/1", round * 5_000..(round + 1) * 5_000, 1);

@@ -111,7 +111,7 @@ fn loop_through_mosquitto_bridge_terminates() {
         publish_numbers(edge.addr(), "t/1", 0..1, 1);
         for reader in &mut readers {
             let times = std::iter::from_fn(|| reader.recv_publish(8 * SILENCE)).take(100).count();
-            assert!((1..=times_max).contains(&times), "{version}: {times} times");
+            assert!((1..=times_max).contains(&times), "{version}: received {times} times");
         }
     }
 }

@@ -82,7 +82,7 @@ fn proxy_resolves_host_and_tunnels_bridge() {
         thread::spawn(move || -> io::Result<()> {
             let mut near = listener.accept()?.0;
             let mut far = TcpStream::connect(target)?;
-            tell.send(grant(&mut near, proxy.starts_with("socks"))?).expect("the test waits");
+            tell.send(grant(&mut near, proxy.starts_with("socks"))?).expect("the test is still receiving");
             let mut from = far.try_clone()?;
             let mut to = near.try_clone()?;
             thread::spawn(move || io::copy(&mut from, &mut to));

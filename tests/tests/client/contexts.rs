@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 fn run(home: &ScratchDir, line: &str) -> Ran {
     let mut command = program::command();
     command.args(line.split(' ')).env("XDG_CONFIG_HOME", home.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    ran::end(command.spawn().expect("the program starts"))
+    ran::end(command.spawn().expect("failed to start the binary"))
 }
 
 #[test]
@@ -89,7 +89,14 @@ fn named_context_overrides_environment_variables() {
     run(&home, &format!("context create van -h 127.0.0.1 -p {}", van.port())).text();
     let mut command = program::command();
     command.args(["queue", "create", "jobs", "--context", "van"]).env("XDG_CONFIG_HOME", home.path());
-    assert!(command.env("PRIMER_PORT", hall.port().to_string()).output().expect("the program runs").status.success());
+    assert!(
+        command
+            .env("PRIMER_PORT", hall.port().to_string())
+            .output()
+            .expect("failed to run the binary")
+            .status
+            .success()
+    );
     against(&van, "queue show jobs").text();
 }
 

@@ -35,7 +35,7 @@ impl Left {
     pub(crate) fn failed(&self, code: i32, words: &[&str]) {
         assert_eq!((self.code, self.stdout()), (Some(code), ""), "{self:?}");
         for word in words {
-            assert!(self.stderr.contains(word), "no {word:?}: {}", self.stderr);
+            assert!(self.stderr.contains(word), "expected {word:?} in stderr: {}", self.stderr);
         }
     }
 }
@@ -51,13 +51,13 @@ pub(crate) fn ours(port: u16, tool: &str, args: &[&str]) -> Command {
 #[track_caller]
 pub(crate) fn start(command: &mut Command) -> Child {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"))
+    command.spawn().unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"))
 }
 
 /// Writes the input to the client's standard input and waits until the client exits.
 #[track_caller]
 pub(crate) fn end(mut child: Child, input: &[u8]) -> Left {
-    let mut stdin = child.stdin.take().expect("its standard input");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
     let input = input.to_vec();
     // Ignore write errors, since a client that does not read its input may have already exited.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));

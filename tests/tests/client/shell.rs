@@ -11,7 +11,7 @@ fn each_client_has_help_with_examples() {
     ] {
         let help = ran::run(&[tool, "--help"], b"");
         for word in words {
-            assert!(help.text().contains(word), "no {word:?}: {}", help.stdout);
+            assert!(help.text().contains(word), "expected {word:?} in the help: {}", help.stdout);
         }
         assert_eq!(ran::run(&["help", tool], b"").text().lines().next(), help.stdout.lines().next());
         assert!(ran::run(&["--help"], b"").text().contains(&format!("  {tool} ")));
@@ -27,7 +27,7 @@ fn completions_cover_commands_and_client_options() {
     ] {
         let script = ran::run(&["completions", shell], b"");
         for word in words {
-            assert!(script.text().contains(word), "{shell} has no {word}");
+            assert!(script.text().contains(word), "{shell} completions are missing {word}");
         }
     }
     ran::run(&["completions", "cmd"], b"").failed(2, &["'cmd'", "bash"]);

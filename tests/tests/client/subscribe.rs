@@ -38,7 +38,7 @@ fn persistent_session_receives_offline_messages() {
     }
     assert_eq!(run(&broker, "sub", &[&args[..], &["-C", "1"]].concat(), b"").text(), "one\n");
     let rest = run(&broker, "sub", &[&args[..], &["-C", "2"]].concat(), b"");
-    assert_eq!(rest.text(), "two\nthree\n", "what was not printed was not acknowledged");
+    assert_eq!(rest.text(), "two\nthree\n", "unprinted messages must not be acknowledged");
 }
 
 #[test]
@@ -54,7 +54,11 @@ fn sub_exits_cleanly_on_signal() {
         let child = subscribe(&broker, &["-V", "5", "-t", "a", "--will-topic", "will", "--will-payload", "bye"]);
         signal(&child, ending);
         assert_eq!(end(child, b"").text(), "");
-        assert_eq!(listener.recv().payload, b"bye", "MQTT 5.0 can ask for the will, and mosquitto_sub does");
+        assert_eq!(
+            listener.recv().payload,
+            b"bye",
+            "an MQTT 5.0 disconnect must request the will, as mosquitto_sub does"
+        );
     }
 }
 

@@ -41,13 +41,13 @@ fn connect_anonymously(node: &Broker) -> Result<Client, Option<u8>> {
 fn open_cluster_can_be_locked_down_step_by_step() {
     let cluster = Cluster::start_with(3, DATA);
     let [first, second, third] = &cluster.nodes[..] else { unreachable!() };
-    let mut legacy = log_in(third, "legacy", "anything").expect("an open broker");
+    let mut legacy = log_in(third, "legacy", "anything").expect("an open broker must accept any login");
     against(first, "user require on").failed(1, &["because no users exist"]);
 
     with_password(first, "create", "ann", "secret").said(0, &["anonymous clients can still connect"]);
     legacy.ping();
     assert_eq!(log_in(second, "ann", "wrong").err(), Some(Some(BAD_PASSWORD)));
-    let mut ann = log_in(third, "ann", "secret").expect("the user is at all nodes when the command ends");
+    let mut ann = log_in(third, "ann", "secret").expect("the user must exist on all nodes when the command returns");
     with_password(second, "create", "ann", "other").failed(1, &["exists"]);
 
     against(second, "user require on").printed(0, &["enabled mandatory authentication"]);
@@ -88,7 +88,7 @@ fn user_deletion_reaches_node_that_was_down() {
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
     let _line = cluster.nodes[1].wait_for_line("allows=\"authenticated users\"");
-    let mut bob = log_in(&cluster.nodes[1], "bob", "secret").expect("the node cannot know yet");
+    let mut bob = log_in(&cluster.nodes[1], "bob", "secret").expect("the node cannot know about the deletion yet");
     cluster.nodes[0].start_again();
     assert_eq!(bob.expect_closed(), Some(NOT_AUTHORIZED));
     for node in &cluster.nodes {
@@ -124,7 +124,7 @@ fn access_files_are_authoritative_until_acl_import() {
     broker.restart();
     with_password(&broker, "passwd", "van", "new").printed(0, &["changed"]);
     assert_eq!(log_in(&broker, "van", "secret").err(), Some(Some(BAD_PASSWORD)));
-    assert_eq!(log_in(&broker, "van", "new").expect("the new password").recv().text(), "seven");
+    assert_eq!(log_in(&broker, "van", "new").expect("the new password must be accepted").recv().text(), "seven");
 }
 
 /// Regression: a removed or banned administrator kept their `primer dashboard` session.
@@ -196,7 +196,7 @@ fn differing_acl_files_raise_one_alarm() {
     assert_eq!(alarms(&cluster)[0]["text"], text);
     folder.write("acl", format!("# a comment is no difference\n{rules}topic deny safe\n"));
     cluster.nodes[0].sighup_and_wait_for("reloaded configuration");
-    eventually("the alarm ends", || alarms(&cluster).is_empty());
+    eventually("the alarm clears", || alarms(&cluster).is_empty());
 }
 
 /// Regression: one corrupt byte wiped out the login requirement, and the broker admitted everyone.
@@ -268,7 +268,7 @@ fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     with_password(first, "create", "ann", "secret").said(0, &[]);
     second.kill9();
     // The node must learn of the change from the table alone, not from the command.
-    eventually("the node is lost", || status_of(first, 1)["state"] == "lost");
+    eventually("the node is reported as lost", || status_of(first, 1)["state"] == "lost");
     against(first, "user require on").said(0, &[]);
 
     let marker = second.dir().join("data/REQUIRE_LOGIN");
@@ -334,7 +334,7 @@ fn control_request_stops_after_deleting_own_login() {
     let create = json!({"command": "createUser", "name": "heir", "password": "x"});
     let request = json!({"commands": [remove, create]}).to_string();
     log_in(&broker, "eve", "secret").expect("a user").publish("$CONTROL/access/v1", request, 0);
-    eventually("the request has ended", || against(&broker, "audit").stdout.contains("deleteUser"));
+    eventually("the request has finished", || against(&broker, "audit").stdout.contains("deleteUser"));
     assert_eq!(json(&broker, &["user", "ls"])["users"], json!([]));
 }
 

@@ -6,7 +6,7 @@ use primer_harness::{peers, program};
 
 #[track_caller]
 fn assert_succeeds(command: &mut Command) {
-    let output = command.output().expect("the command starts");
+    let output = command.output().expect("failed to run the command");
     let [stdout, stderr] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(output.status.success(), "{stdout}{stderr}");
 }

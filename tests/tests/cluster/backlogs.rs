@@ -40,15 +40,16 @@ fn expect_readings(mut client: Client, numbers: Range<u32>) {
 
 fn segment_bytes(node: &Broker) -> u64 {
     use std::os::unix::fs::MetadataExt;
-    let files = std::fs::read_dir(node.dir().join("data")).expect("a data directory").flatten();
+    let files = std::fs::read_dir(node.dir().join("data")).expect("failed to read the data directory").flatten();
     let segments = files.filter(|file| file.path().extension().is_some_and(|end| end == "redb"));
     segments.map(|file| file.metadata().expect("a file").blocks() * 512).sum()
 }
 
 /// Returns the bytes that a node has read from its files so far.
 fn read_bytes(node: &Broker) -> u64 {
-    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid())).expect("the figures of a process");
-    figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("the bytes read")
+    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid()))
+        .expect("failed to read the process's I/O statistics");
+    figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("missing or invalid rchar field")
 }
 
 /// Regression: the outbox kept one message per 256 bytes of the memory limit, and startup needed an entry for each.
@@ -70,7 +71,12 @@ fn outbox_queue_and_session_backlogs_can_exceed_memory() {
 
     node.kill9();
     node.start_again();
-    assert!(read_bytes(&node) < segment_bytes(&node) / 2, "{} of {}", read_bytes(&node), segment_bytes(&node));
+    assert!(
+        read_bytes(&node) < segment_bytes(&node) / 2,
+        "startup read {} of {} bytes",
+        read_bytes(&node),
+        segment_bytes(&node)
+    );
     assert_eq!(worker(&node, "route").recv().text(), "north");
     await_messages(&node, "bridge/office", BACKLOG);
     expect_readings(resume(&node, "office"), 0..BACKLOG);
@@ -89,10 +95,14 @@ fn long_backlog_is_compressed_refills_empty_node_and_purges() {
     json(&nodes[0], &["queue", "create", "q", "--bind", "van/#"]);
     publish_readings(&nodes[0], 0..MESSAGES);
     let payload_bytes: usize = (0..MESSAGES).map(|number| reading(number).len()).sum();
-    assert!(segment_bytes(&nodes[0]) < payload_bytes as u64, "{} of {payload_bytes}", segment_bytes(&nodes[0]));
+    assert!(
+        segment_bytes(&nodes[0]) < payload_bytes as u64,
+        "{} bytes on disk for {payload_bytes} bytes of payload",
+        segment_bytes(&nodes[0])
+    );
 
     nodes[1].kill9();
-    std::fs::remove_dir_all(nodes[1].dir().join("data")).expect("a data directory");
+    std::fs::remove_dir_all(nodes[1].dir().join("data")).expect("failed to remove the data directory");
     nodes[1].start_again();
     wait_for_condition("the refill", Duration::from_secs(120), || against(&nodes[0], "cluster ready").code == Some(0));
     nodes[0].kill9();

@@ -30,7 +30,7 @@ fn start() -> Cluster {
 
 fn restore(place: &ScratchDir) -> Output {
     let words = ["restore", "--data", &place.arg("restored"), &place.arg("backup")];
-    program::command().args(words).output().expect("the program runs")
+    program::command().args(words).output().expect("failed to run the binary")
 }
 
 /// Checks that the restored broker has all numbers below `count`, in order. A duplicate would appear among them or
@@ -40,7 +40,7 @@ fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
     let restored = Broker::with_args(&["--data", &place.arg("restored")]);
     for topic in (0..TOPICS).map(|at| format!("t{at}")) {
         let messages = queue_info(&restored, &topic)["messages"].as_u64().expect("a queue");
-        assert!(messages <= u64::from(count_max), "{messages} in {topic}");
+        assert!(messages <= u64::from(count_max), "too many messages ({messages}) in {topic}");
         let mut session = resume(&restored, &topic);
         expect_numbers(&mut session, 0..count);
         if count == count_max {
@@ -69,7 +69,7 @@ fn backup_contains_messages_from_all_nodes_once() {
                 rounds.store(number + 1, SeqCst);
             }
         });
-        eventually("the load has begun", || rounds.load(SeqCst) > 10);
+        eventually("the load has started", || rounds.load(SeqCst) > 10);
         let before = rounds.load(SeqCst);
         let ran = against(&cluster.nodes[0], &format!("backup {}", place.arg("backup")));
         is_over.store(true, SeqCst);
@@ -79,7 +79,7 @@ fn backup_contains_messages_from_all_nodes_once() {
     assert!(restore(&place).status.success());
     let restored = expect_all(&place, before, rounds.load(SeqCst));
     let retained: u32 = worker(&restored, "t0").recv().text().parse().expect("a number");
-    assert!(retained + 1 >= before, "{retained} of {before}");
+    assert!(retained + 1 >= before, "retained value {retained} lags behind {before}");
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn backup_reports_missing_node_and_restore_detects_truncation() {
     (0..TOPICS).for_each(|at| publish_numbers(&cluster.nodes[at % 3], &format!("t{at}"), 0..20));
     await_ready(&cluster.nodes[2]);
     cluster.nodes[2].kill9();
-    eventually("the node is lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
+    eventually("the node is reported as lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
     let ran = against(&cluster.nodes[0], &format!("backup --compress {file}"));
     assert!(ran.code == Some(2) && ran.stderr.contains("missing data from node2"), "{}", ran.stderr);
     let whole = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;

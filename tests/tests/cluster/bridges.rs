@@ -55,7 +55,7 @@ fn any_node_shows_bridge_state_and_cluster_wide_counters() {
     let asked = (first + 1) % 3;
     let shown = |cluster: &Cluster| json(&cluster.nodes[asked], &["bridge", "show", "up"]);
     publish_numbers(&cluster.nodes[asked], "a/1", 0..10);
-    eventually("the counters of the runner", || shown(&cluster)["counters"]["acknowledged"] == 10);
+    eventually("the counters of the bridge's node are shown", || shown(&cluster)["counters"]["acknowledged"] == 10);
     let all = shown(&cluster);
     assert_eq!(json!([all["state"], all["node"], all["missing"]]), json!(["connected", format!("node{first}"), []]));
     let own = status_at(&cluster.nodes, asked);
@@ -72,7 +72,7 @@ fn any_node_shows_bridge_state_and_cluster_wide_counters() {
     json(&cluster.nodes[asked], &["bridge", "update", "up", &format!("--node=node{pinned}")]);
     eventually("the bridge has moved", || status_at(&cluster.nodes, first)["state"] == "standby");
     publish_numbers(&cluster.nodes[asked], "a/1", 10..15);
-    eventually("the sum of two nodes", || shown(&cluster)["counters"]["acknowledged"] == 15);
+    eventually("the counters of both nodes are summed", || shown(&cluster)["counters"]["acknowledged"] == 15);
     assert_eq!(shown(&cluster)["node"], format!("node{pinned}"));
     // Messages whose completion had reached only the killed node would be sent again.
     for node in &cluster.nodes {
@@ -105,7 +105,7 @@ fn bridge_fails_over_when_its_node_loses_power() {
     expect_numbers(&mut here, 0..100);
     while next < 3_000 {
         let number: u32 = there.recv().text().parse().expect("a number");
-        assert!(number <= next, "{next} is lost");
+        assert!(number <= next, "message {next} was lost");
         *(if number == next { &mut next } else { &mut twice }) += 1;
     }
     println!("take-over after {took:.1?}: 3,000 acknowledged, 0 lost, {twice} twice");
@@ -123,11 +123,11 @@ fn bridge_resumes_after_partition_whichever_side_had_session() {
     let is = |at: usize, state: &str| status_at(&sites.nodes, at)["state"] == state;
     let mut there = worker(&far, "a/#");
     sites.split(&[0, 1]);
-    eventually("the other side has taken the session", || is(1 - first, "connected") && is(first, "disconnected"));
+    eventually("the other side has taken over the session", || is(1 - first, "connected") && is(first, "disconnected"));
     json(&sites.nodes[first], &["bridge", "retry", "up"]);
-    eventually("the first side has it back", || is(first, "connected") && is(1 - first, "disconnected"));
+    eventually("the first side has regained the session", || is(first, "connected") && is(1 - first, "disconnected"));
     sites.heal();
-    eventually("one node rests", || is(0, "standby") || is(1, "standby"));
+    eventually("one node is on standby", || is(0, "standby") || is(1, "standby"));
     for node in &sites.nodes {
         publish_numbers(node, "a/1", 0..10);
         expect_numbers(&mut there, 0..10);
@@ -146,15 +146,15 @@ fn rows_are_inserted_once_despite_partition_and_node_failure() {
     publish_numbers(&sites.nodes[0], "a/1", 0..2_000);
     publish_numbers(&sites.nodes[1], "a/1", 2_000..4_000);
     sites.split(&[0, 1]);
-    eventually("both sides write", || are_all(&sites.nodes, "state", "connected".into()));
+    eventually("both sides are writing", || are_all(&sites.nodes, "state", "connected".into()));
     database.await_rows("messages", 4_000);
     sites.heal();
-    eventually("one node rests", || (0..2).any(|at| status_at(&sites.nodes, at)["state"] == "standby"));
+    eventually("one node is on standby", || (0..2).any(|at| status_at(&sites.nodes, at)["state"] == "standby"));
     let writer = usize::from(status_at(&sites.nodes, 0)["state"] == "standby");
     publish_numbers(&sites.nodes[1 - writer], "a/1", 4_000..6_000);
     sites.nodes[writer].kill9();
     database.await_rows("messages", 6_000);
     eventually("the outbox is empty", || status_at(&sites.nodes, 1 - writer)["backlog"] == 0);
     database.expect_each_once(6_000);
-    assert!(database.log().contains("duplicate key"), "no message has come twice");
+    assert!(database.log().contains("duplicate key"), "expected at least one message to be resent");
 }

@@ -76,7 +76,7 @@ fn commands_manage_client_on_another_node() {
     run(&mut ann, "ban", "createBan", ban.clone());
     assert_eq!(send(&mut ann, "ban", "createBan", ban.clone())["code"], "ALREADY_EXISTS");
     assert_eq!(column(&run(&mut ann, "ban", "listBans", json!({}))["rows"], "who"), json!(["van"]));
-    eventually("the ban applies", || log_in(&cluster.nodes[1], "van", "secret").err() == Some(Some(BANNED)));
+    eventually("the ban takes effect", || log_in(&cluster.nodes[1], "van", "secret").err() == Some(Some(BANNED)));
     run(&mut ann, "ban", "deleteBan", ban);
     eventually("the ban is lifted", || log_in(&cluster.nodes[1], "van", "secret").is_ok());
     against(&cluster.nodes[0], "audit").printed(0, &["disconnectClient van", "createBan clientid van"]);
@@ -92,7 +92,9 @@ fn commands_hide_messages_that_caller_may_not_read() {
         van.recv();
     }
     let open = json!({"topic": "open/door"});
-    eventually("it is replicated", || send(&mut ann, "retained", "getRetained", open.clone())["error"].is_null());
+    eventually("the message is replicated", || {
+        send(&mut ann, "retained", "getRetained", open.clone())["error"].is_null()
+    });
 
     let page = run(&mut ann, "client", "listClientMessages", json!({"client": "van", "in_flight": true}));
     assert_eq!((column(&page["messages"], "topic"), &page["count"]), (json!(["open/door"]), &json!(2)));

@@ -46,7 +46,9 @@ impl ClockedSites {
     /// Waits until a node reports another node's clock as `ahead`, `behind`, or neither.
     #[track_caller]
     fn await_skew(&self, at: usize, other: usize, side: Option<&str>) {
-        eventually("the status shows the clock", || status_of(&self.sites.nodes[at], other)["clock"].as_str() == side);
+        eventually("the status shows the expected clock skew", || {
+            status_of(&self.sites.nodes[at], other)["clock"].as_str() == side
+        });
     }
 }
 
@@ -67,7 +69,7 @@ fn node_rebooting_from_same_image_in_1970_reaches_peers() {
     for numbers in [0..100, 100..150, 150..200, 200..250] {
         shell("rm -r data; cp -a image data", nodes[1].dir());
         nodes[1].start_again();
-        eventually("the nodes have met", || status_of(&nodes[1], 0)["state"] == "connected");
+        eventually("the nodes are connected", || status_of(&nodes[1], 0)["state"] == "connected");
         // A SUBACK proves that the nodes have exchanged their routes.
         worker(&nodes[1], "anything").disconnect();
         publish_numbers(&nodes[1], "readings", numbers.clone());
@@ -109,7 +111,7 @@ fn later_twin_change_wins_on_node_with_clock_behind() {
     sites.heal();
     let merged = serde_json::json!({"valve": "closed", "speed": 5});
     for node in &sites.nodes {
-        eventually("the later value stays", || json(node, &["device", "twin", "pump"])["state"]["desired"] == merged);
+        eventually("the later value wins", || json(node, &["device", "twin", "pump"])["state"]["desired"] == merged);
     }
 }
 
@@ -153,7 +155,7 @@ fn head_booted_month_ahead_neither_deletes_nor_postdates_records() {
     }
     thread::sleep(Duration::from_secs(2));
     let recent = against(&nodes[0], "log read l --from 1s --json");
-    assert_eq!((recent.code, &*recent.stdout), (Some(0), ""), "no record is dated in the future");
+    assert_eq!((recent.code, &*recent.stdout), (Some(0), ""), "no record may be dated in the future");
 }
 
 /// Regression: the node whose clock was behind wrote deadlines using that clock, so the restored messages had already

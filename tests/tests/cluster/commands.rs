@@ -39,8 +39,8 @@ fn brokers_join_and_leave_at_runtime() {
     let created = json(&one, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
     let secret = json(&one, &["cluster", "secret"]);
-    assert_ne!(json(&one, &["cluster", "create"])["join"], invitation, "each invitation is new");
-    assert_eq!(json(&one, &["cluster", "secret"]), secret, "the cluster stays the same");
+    assert_ne!(json(&one, &["cluster", "create"])["join"], invitation, "each invitation must be unique");
+    assert_eq!(json(&one, &["cluster", "secret"]), secret, "the cluster secret must not change");
     // After a wrong secret or address, the broker is still standalone and can try again.
     let host = invitation.rsplit_once('@').expect("SECRET@HOST").1;
     fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "cluster secret mismatch");
@@ -50,13 +50,13 @@ fn brokers_join_and_leave_at_runtime() {
         "failed to connect to a cluster node",
     );
     json(&two, &["cluster", "join", &invitation]);
-    eventually("both are connected", || states(&one) == ["one here", "two connected"]);
+    eventually("both nodes are connected", || states(&one) == ["one here", "two connected"]);
     // Both remember the cluster.
     one.kill9();
     two.kill9();
     one.start_again();
     two.start_again();
-    eventually("both are connected again", || states(&two) == ["two here", "one connected"]);
+    eventually("both nodes have reconnected", || states(&two) == ["two here", "one connected"]);
     let mut there = Client::v5(one.addr(), "there");
     there.subscribe("#", 1);
     let mut here = Client::v5(two.addr(), "here");
@@ -64,9 +64,9 @@ fn brokers_join_and_leave_at_runtime() {
     assert_eq!(there.recv().text(), "both");
     // Regression: clients stayed connected, and received PUBACKs for messages that never reached the cluster.
     let left = json(&two, &["cluster", "leave"]);
-    assert_eq!(here.expect_closed(), Some(0x9C), "use another server");
+    assert_eq!(here.expect_closed(), Some(0x9C), "expected reason code \"Use another server\"");
     assert!(two.wait(TIMEOUT).is_some_and(|status| status.success()));
-    eventually("the other node has forgotten it", || states(&one) == ["one here"]);
+    eventually("the remaining node has forgotten the one that left", || states(&one) == ["one here"]);
     there.expect_no_publish_before_ping();
     // The departed node serves no clients, even if no other node is there to reject it.
     one.pause();
@@ -107,9 +107,9 @@ fn broker_remembers_cluster_without_join_flag() {
     for with in [&["--join", &*seed][..], &[]] {
         second.set_args(&[&args[..], with].concat());
         second.start_again();
-        eventually("it is in the cluster", || states(&first) == ["first here", "second connected"]);
+        eventually("the node has rejoined the cluster", || states(&first) == ["first here", "second connected"]);
         second.kill9();
-        eventually("it is gone", || states(&first) != ["first here", "second connected"]);
+        eventually("the node is down", || states(&first) != ["first here", "second connected"]);
     }
 }
 
@@ -131,7 +131,7 @@ fn wrong_secret_is_logged_and_joins_are_audited() {
     let _line = third.wait_for_line("connected to peer node=\"first\"");
     for (kind, what) in [("refusal", "wrong cluster secret"), ("sign_in", "joined the cluster")] {
         let entries = json(&first, &["audit", "--kind", kind])["entries"].take();
-        let [entry] = &entries.as_array().expect("a list")[..] else { panic!("not one entry: {entries}") };
+        let [entry] = &entries.as_array().expect("a list")[..] else { panic!("expected exactly one entry: {entries}") };
         assert!(entry["what"].to_string().contains(what) && entry["from"] == "127.0.0.1", "{entry}");
     }
 }

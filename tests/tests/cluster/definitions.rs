@@ -14,10 +14,10 @@ fn queue_definition_is_shared_by_all_nodes() {
     let deliveries_max = |node| json(node, &["queue", "show", "jobs"])["definition"]["max_deliveries"].clone();
     eventually("the other node has the queue", || exists(other) && deliveries_max(other) == 9);
     json(other, &["queue", "update", "jobs", "--max-deliveries", "3"]);
-    eventually("a change comes back", || deliveries_max(one) == 3);
+    eventually("the update reaches the first node", || deliveries_max(one) == 3);
     json(other, &["queue", "put", "jobs", "-m", "water the plants"]);
     json(one, &["queue", "rm", "jobs"]);
-    eventually("the queue is gone everywhere", || !exists(other));
+    eventually("the queue is deleted on all nodes", || !exists(other));
 }
 
 #[test]
@@ -48,5 +48,5 @@ fn script_runs_on_all_nodes() {
     eventually("the node has the new rule", || rules(&cluster.nodes[1]) == ["second"]);
     assert_eq!(rules(&cluster.nodes[0]), ["second"]);
     json(&cluster.nodes[1], &["rule", "rm", "heat"]);
-    eventually("the rule is gone everywhere", || rules(&cluster.nodes[0]).is_empty());
+    eventually("the rule is deleted on all nodes", || rules(&cluster.nodes[0]).is_empty());
 }

@@ -48,7 +48,7 @@ fn only_absent_devices_go_offline_after_moves_and_node_loss() {
     for node in [1, 2, 0, 2, 1, 0] {
         held.extend([cluster.client(node, "clean"), resume(&cluster.nodes[node], "lasting")]);
     }
-    eventually("the rows have arrived", || presence(&cluster.nodes[1], "lasting") == json!([true, 1, "node0"]));
+    eventually("the rows are replicated", || presence(&cluster.nodes[1], "lasting") == json!([true, 1, "node0"]));
     cluster.nodes[0].kill9();
     held.extend([cluster.client(1, "clean"), resume(&cluster.nodes[2], "lasting")]);
     let lost = watcher.recv_publish(Duration::from_secs(60)).expect("a change");
@@ -75,7 +75,7 @@ fn secrets_and_removals_apply_on_all_nodes_even_if_down() {
     cluster.nodes[0].restart();
     cluster.nodes[1].start_again();
     for node in &cluster.nodes {
-        eventually("both are gone", || json(node, &["device", "ls"])["devices"] == json!([]));
+        eventually("both devices are removed", || json(node, &["device", "ls"])["devices"] == json!([]));
         assert_eq!(Client::try_open(node.addr(), &way(1)).err().and_then(|refused| refused.code), Some(0x86));
     }
 }
@@ -117,7 +117,7 @@ fn device_counters_are_summed_across_nodes() {
         let device = json(node, &["device", "show", "pump"]);
         json!([device["connects"], device["messages"], device["missing"]])
     };
-    eventually("both connections count", || counts(&cluster.nodes[0]) == json!([2, 1, []]));
+    eventually("both connections are counted", || counts(&cluster.nodes[0]) == json!([2, 1, []]));
     cluster.nodes[1].kill9();
     assert_eq!(counts(&cluster.nodes[0]), json!([1, 0, ["node1"]]));
 }

@@ -70,13 +70,15 @@ fn routing_recovers_after_partition() {
                 _ => relay.cut_one_way(at == 1), // nothing gets from node 0 to node 1
             }
         }
-        eventually("both notice it", || both.iter().zip(&before).all(|(node, before)| lost(node) > *before));
+        eventually("both nodes detect the partition", || {
+            both.iter().zip(&before).all(|(node, before)| lost(node) > *before)
+        });
         for node in &both {
             assert_full_connectivity(&[node], &format!("{round}: cut, {}", node.port()));
         }
         pair.relays.iter().for_each(Relay::heal);
         let connected = |node: &Broker| node.stderr().matches("connected to peer").count();
-        eventually("both connect again", || both.iter().all(|node| connected(node) > round + 1));
+        eventually("both nodes reconnect", || both.iter().all(|node| connected(node) > round + 1));
         assert_full_connectivity(&both, &format!("{round}: healed"));
     }
 }

@@ -83,7 +83,7 @@ impl Cluster {
 #[track_caller]
 pub(crate) fn primer(node: &Broker, arguments: &[&str]) -> Output {
     let port = node.port().to_string();
-    program::command().args(arguments).args(["--port", &port]).output().expect("the program runs")
+    program::command().args(arguments).args(["--port", &port]).output().expect("failed to run primer")
 }
 
 #[track_caller]
@@ -118,7 +118,7 @@ struct RelayState {
 impl Relay {
     /// Starts a relay to a port.
     pub(crate) fn to(port: u16) -> Self {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port for the relay");
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("failed to bind the relay port");
         let ways = Arc::<RelayState>::default();
         let relay = Self { port: listener.local_addr().expect("an address").port(), ways: Arc::clone(&ways) };
         thread::spawn(move || {
@@ -265,7 +265,7 @@ pub(crate) fn expect_numbers(client: &mut Client, numbers: Range<u32>) {
 /// Waits until the other nodes have copies of everything that a node holds.
 #[track_caller]
 pub(crate) fn await_ready(node: &Broker) {
-    eventually("the node may be stopped", || primer(node, &["cluster", "ready"]).status.success());
+    eventually("the node is safe to stop", || primer(node, &["cluster", "ready"]).status.success());
 }
 
 /// Connects a client and subscribes at QoS 1.

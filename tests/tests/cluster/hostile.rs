@@ -85,7 +85,7 @@ fn message_crosses_link_once_and_only_for_authorized_readers() {
     let mut workers = Client::v5(nodes[1].addr(), "workers");
     workers.subscribe_with(&filters[997..], &[]);
     assert_eq!(crossings(&mut y, "dev/y/picture"), 1);
-    assert_eq!(workers.recv_publishes(20).len(), 20, "three groups and a subscriber");
+    assert_eq!(workers.recv_publishes(20).len(), 20, "expected deliveries to three groups and one subscriber");
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn node_that_missed_evicted_deletions_resurrects_nothing() {
     cluster.nodes[0].start_again();
     for node in &cluster.nodes {
         let expected = ["dev/y/new", "dev/y/stays/0", "dev/y/stays/1"];
-        eventually("the deletions hold", || retained_of_y(node) == expected);
+        eventually("the deletions take effect", || retained_of_y(node) == expected);
         assert!(!primer(node, &["device", "show", "stolen"]).status.success());
     }
 }
@@ -180,7 +180,7 @@ fn partitioned_node_drops_retained_after_deletion_is_evicted() {
     y.publish_retained("dev/y/valve", "", 1);
     churn(&mut sign_in(&nodes[0], "x"), 600);
     relays.iter().for_each(Relay::heal);
-    eventually("the deletion holds", || retained_of_y(&nodes[1]).is_empty());
+    eventually("the deletion takes effect", || retained_of_y(&nodes[1]).is_empty());
 }
 
 /// Regression: `x` kicked `y` off from another node, and locked it out with a persistent session.
@@ -216,14 +216,16 @@ fn session_ownership_is_enforced_over_slow_link() {
     let passed = || relays.iter().map(Relay::passed).sum::<usize>();
     let before = passed();
     camera.publish("dev/x/picture", vec![7; 400_000], 0);
-    eventually("the picture is on its way", || passed() > before + 20_000);
+    eventually("the picture is in flight", || passed() > before + 20_000);
     let thief = Client::try_open(nodes[1].addr(), &connect_as_user("x", "meter").session_expiry(600));
     relays.iter().for_each(|relay| relay.slow_down(0));
     if let Ok(mut thief) = thief {
         assert_eq!(thief.expect_closed(), Some(0x8E));
     }
     y.ping();
-    eventually("y can move", || Client::try_open(nodes[1].addr(), &connect_as_user("y", "meter")).is_ok());
+    eventually("y can reconnect on the other node", || {
+        Client::try_open(nodes[1].addr(), &connect_as_user("y", "meter")).is_ok()
+    });
     assert_eq!(y.expect_closed(), Some(0x8E));
 }
 
@@ -243,7 +245,9 @@ fn message_ids_are_scoped_per_user() {
     let cluster = Cluster::start_with(2, &[DATA, &["--config", &site.arg("primer.toml")]].concat());
     json(&cluster.nodes[0], &["queue", "create", "jobs", "--bind", "dev/#", "--dedupe-window", "1h"]);
     let mut worker = cluster.client(0, "worker");
-    eventually("both nodes know the queue", || primer(&cluster.nodes[1], &["queue", "show", "jobs"]).status.success());
+    eventually("the queue exists on both nodes", || {
+        primer(&cluster.nodes[1], &["queue", "show", "jobs"]).status.success()
+    });
     worker.subscribe("$queue/jobs", 1);
     let duplicate = 0x10;
     for (node, user, id, reason) in [(0, "x", "1", 0), (0, "y", "1", 0), (1, "y", "1", duplicate), (1, "y", "2", 0)] {
@@ -332,7 +336,7 @@ fn one_user_cannot_monopolize_queue_across_restart() {
         let create = ["queue", "create", "jobs", "--bind", "dev/#", "--max-messages", "100", "--overflow", overflow];
         json(&cluster.nodes[0], &create);
         let is_known = || primer(&cluster.nodes[1], &["queue", "show", "jobs"]).status.success();
-        eventually("both nodes know the queue", is_known);
+        eventually("the queue exists on both nodes", is_known);
         let publish = |node: &Broker, user: &str, count: usize| {
             let job = || wire::publish(Version::V5, &format!("dev/{user}/job"), user.as_bytes());
             publish_all(&mut sign_in(node, user), std::iter::repeat_with(job).take(count))

@@ -32,7 +32,7 @@ fn receive_until_settled(valve: &mut Client, mut received: Vec<Publish>) -> Vec<
     let texts = |received: &[Publish]| received.iter().map(Publish::text).collect::<Vec<_>>();
     while !(texts(&received).contains(&"old".to_owned()) && texts(&received).ends_with(&["new".to_owned()])) {
         let next = valve.recv_publish(Duration::from_secs(30));
-        received.push(next.unwrap_or_else(|| panic!("the valve ends on {:?}", texts(&received))));
+        received.push(next.unwrap_or_else(|| panic!("the valve never settled; received {:?}", texts(&received))));
     }
     received
 }
@@ -63,7 +63,7 @@ fn valves_end_on_newest_command_after_partition() {
     cloud.publish("cmd/valve", "old", 1);
     let old = valves[1 - new_side].each_mut().map(Client::recv);
     against(&nodes[new_side], "bridge retry down").text();
-    eventually("the other side has the session", || states()[new_side] == "connected");
+    eventually("the other side owns the session", || states()[new_side] == "connected");
     cloud.publish("cmd/valve", "new", 1);
     let new = valves[new_side].each_mut().map(|valve| {
         let first = valve.recv();

@@ -29,7 +29,7 @@ fn site() -> (Cluster, Http, [Client; 3]) {
         client
     });
     subscribe_and_leave(&cluster.nodes[2], "plc-van", "orders");
-    eventually("all nodes answer", || !http.send("GET nodes").head.contains("x-missing-nodes"));
+    eventually("all nodes respond", || !http.send("GET nodes").head.contains("x-missing-nodes"));
     (cluster, http, clients)
 }
 
@@ -125,7 +125,7 @@ fn charts_count_messages_once_and_survive_peer_restarts() {
     await_sum(&http, "monitor?node=node1", "/received", 20);
     for at in [1, 2] {
         cluster.nodes[at].terminate();
-        cluster.nodes[at].wait(TIMEOUT).expect("the node stops");
+        cluster.nodes[at].wait(TIMEOUT).expect("the node must stop");
         cluster.nodes[at].start_again();
     }
     await_sum(&http, "monitor?node=node1", "/received", 20);

@@ -44,7 +44,7 @@ struct Extras {
 fn await_copies(nodes: &[Broker]) {
     for node in nodes {
         let connected = || json(node, &["cluster", "status"]).to_string().matches("\"connected\"").count();
-        eventually("the cluster is whole", || connected() == nodes.len() - 1);
+        eventually("all nodes are connected", || connected() == nodes.len() - 1);
     }
     nodes.iter().for_each(await_ready);
 }
@@ -113,7 +113,9 @@ fn run<C>(
             });
         }
         run.has_enough.store(true, Relaxed);
-        eventually("the last publishes are answered", || publishers.iter().all(|publisher| publisher.is_finished()));
+        eventually("the last publishes are acknowledged", || {
+            publishers.iter().all(|publisher| publisher.is_finished())
+        });
         while let lost @ 1.. = run.lost() {
             eventually("the missing messages arrive", || run.lost() != lost);
         }
@@ -127,7 +129,7 @@ fn run<C>(
     });
     let sent: BTreeSet<_> = lock(&run.sent).keys().copied().collect();
     for (id, tally) in lock(&run.tallies).iter() {
-        assert_eq!(tally.got.difference(&sent).next(), None, "a ghost at {id}");
+        assert_eq!(tally.got.difference(&sent).next(), None, "{id} received a message that was never sent");
     }
     if !run.may_repeat.load(Relaxed) {
         run.check_exactly_once();

@@ -14,7 +14,7 @@ use crate::cluster::{
 #[ignore = "slow"]
 fn removed_node_is_rejected_with_rejoin_hint() {
     let mut cluster = Cluster::start_with(2, DATA);
-    eventually("the other node may be stopped", || {
+    eventually("the other node is safe to stop", || {
         primer(&cluster.nodes[0], &["cluster", "ready", "node1"]).status.success()
     });
     cluster.client(1, "").publish("$queue/jobs", "x", 1);
@@ -40,7 +40,7 @@ fn forget_with_force_removes_connected_node() {
     json(&cluster.nodes[0], &["cluster", "forget", "--force", "node2"]);
     assert_eq!(cluster.nodes[2].wait(TIMEOUT).and_then(|status| status.code()), Some(1));
     for node in &cluster.nodes[..2] {
-        eventually("the node is not listed", || status_of(node, 2).is_null());
+        eventually("the node is no longer listed", || status_of(node, 2).is_null());
     }
 }
 
@@ -56,7 +56,7 @@ fn dead_node_and_its_wills_are_remembered_after_power_cut() {
     cluster.nodes[1].kill9();
     cluster.nodes[0].restart();
     assert_eq!(status_of(&cluster.nodes[0], 1)["state"], "lost");
-    eventually("the will has come", || worker(&cluster.nodes[0], "state/sensor").recv().text() == "offline");
+    eventually("the will arrives", || worker(&cluster.nodes[0], "state/sensor").recv().text() == "offline");
     json(&cluster.nodes[0], &["cluster", "forget", "node1"]);
     cluster.nodes[0].restart();
     assert!(status_of(&cluster.nodes[0], 1).is_null());
@@ -72,13 +72,13 @@ fn offline_node_does_not_resurrect_deleted_bridge() {
     create(&cluster.nodes[1], "old");
     eventually("both nodes have the bridge", || has_bridge(&cluster.nodes[0], "old"));
     cluster.nodes[1].terminate();
-    cluster.nodes[1].wait(TIMEOUT).expect("the node stops");
+    cluster.nodes[1].wait(TIMEOUT).expect("the node must stop");
     json(&cluster.nodes[0], &["bridge", "rm", "old"]);
     create(&cluster.nodes[0], "new");
     cluster.nodes[0].restart();
     cluster.nodes[1].start_again();
     eventually("the nodes have merged", || has_bridge(&cluster.nodes[1], "new"));
-    eventually("the bridge is gone", || cluster.nodes.iter().all(|node| !has_bridge(node, "old")));
+    eventually("the bridge is deleted", || cluster.nodes.iter().all(|node| !has_bridge(node, "old")));
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn flapping_node_is_flagged_and_loses_no_messages() {
     for round in 0..3 {
         cluster.nodes[1].pause();
         publish_numbers(&cluster.nodes[0], "news", round..round + 1);
-        eventually("the node is silent", || status_of(&cluster.nodes[0], 1)["state"] != "connected");
+        eventually("the node is unresponsive", || status_of(&cluster.nodes[0], 1)["state"] != "connected");
         cluster.nodes[1].resume();
         eventually("the node is back", || status_of(&cluster.nodes[0], 1)["state"] == "connected");
     }
@@ -116,7 +116,7 @@ fn clock_skew_is_reported_and_expires_nothing_early() {
             .start()
     });
     assert!(nodes[0].wait_for_line("peer clock is more than a minute").contains("ahead node=\"node1\""));
-    eventually("the status shows it", || status_of(&nodes[1], 0)["clock"] == "behind");
+    eventually("the status shows the clock skew", || status_of(&nodes[1], 0)["clock"] == "behind");
     json(&nodes[1], &["queue", "create", "jobs", "--ttl", "10m"]);
     publish_numbers(&nodes[0], "$delayed/200000/$queue/jobs", 9..10);
     publish_numbers(&nodes[0], "$queue/jobs", 0..1);

@@ -66,5 +66,5 @@ fn memory_stays_bounded_while_peer_is_paused() {
     let [first, second] = [&sizes[..rounds / 2], &sizes[..]].map(|sizes| sizes.iter().copied().max().unwrap_or(0));
     let each_path = rounds / 2 * usize::from(WINDOW) * payload.len();
     println!("peaks of {} and {} MB; each half has {} MB on each path", first >> 20, second >> 20, each_path >> 20);
-    assert!(second - first < each_path * 3 / 4, "the second half has added {} bytes", second - first);
+    assert!(second - first < each_path * 3 / 4, "memory grew by {} bytes in the second half", second - first);
 }

@@ -19,7 +19,7 @@ fn publish_reaches_subscribers_on_all_nodes_once() {
         for qos in 0..3 {
             let text = format!("{node} {qos}");
             let code = publisher.publish("house/kitchen", &text, qos);
-            assert_eq!(code, 0, "QoS {qos}: there are subscribers");
+            assert_eq!(code, 0, "QoS {qos}: expected matching subscribers");
             for subscriber in &mut subscribers {
                 let message = subscriber.recv();
                 assert_eq!((message.payload, message.qos, message.retain), (text.clone().into_bytes(), qos, false));
@@ -71,7 +71,7 @@ fn two_zone_cluster() -> Cluster {
     cluster.nodes[0].restart();
     let hears_all =
         |node| json(node, &["cluster", "status"]).to_string().matches(r#""state":"connected""#).count() == 2;
-    eventually("the van is back", || cluster.nodes.iter().all(hears_all));
+    eventually("the van reconnects", || cluster.nodes.iter().all(hears_all));
     cluster
 }
 

@@ -112,7 +112,7 @@ fn new_nodes_do_not_vouch_for_each_other() {
     let _line = third.wait_for_line("connected to peer node=\"second\"");
     assert_eq!([refusal(&waiting), refusal(&third)], [Some(SERVER_UNAVAILABLE); 2]);
     let _first = node("first", first).env("PRIMER_CLUSTER__SECRET", SECRET).start();
-    eventually("the cluster turns out to be open", || refusal(&third).is_none());
+    eventually("the cluster is known to allow anonymous clients", || refusal(&third).is_none());
 }
 
 #[test]

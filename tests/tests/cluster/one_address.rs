@@ -10,6 +10,6 @@ fn both_recipes_fail_over_when_disk_hangs() {
     let mut measure = peers::command("unshare");
     measure.args(["--net", "--mount"]).arg(peers::python_with("paho.mqtt").get_program());
     measure.arg(script).arg(program::command().get_program()).arg("disk-hangs");
-    let output = measure.output().expect("the script runs");
+    let output = measure.output().expect("failed to run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -73,7 +73,7 @@ fn any_node_lists_heal_reports_from_both_sides() {
     sites.split(&[0, 1]);
     sites.heal();
     let http = Http::as_role(&sites.nodes[0], "viewer");
-    eventually("both nodes report", || http.get("cluster/heals")["heals"][1].is_object());
+    eventually("both nodes have reported", || http.get("cluster/heals")["heals"][1].is_object());
     let report = &http.get("cluster/heals?node=node1")["heals"][0];
     assert_eq!([&report["node"], &report["other_side"][0]], ["node1", "node0"]);
     sites.nodes[1].kill9();

@@ -29,7 +29,7 @@ fn drain_hands_over_sessions_and_queues() {
     let stranding = primer(&cluster.nodes[0], &["cluster", "leave"]);
     assert!(String::from_utf8_lossy(&stranding.stderr).contains("3 messages in local queues"), "{stranding:?}");
     assert_eq!(json(&cluster.nodes[0], &["cluster", "drain"])["only_here"], 3);
-    assert_eq!(connected.expect_closed(), Some(0x9C), "use another server");
+    assert_eq!(connected.expect_closed(), Some(0x9C), "expected reason code Use Another Server");
     let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van"));
     assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
     let of_last_node = primer(&cluster.nodes[1], &["cluster", "drain"]);
@@ -104,7 +104,8 @@ fn follower_backup_restores_session_on_standalone_broker() {
     let follower = &mut cluster.nodes[1];
     follower.kill9();
     for arguments in [&["backup", "--data", "data", "all.jsonl"][..], &["restore", "--data", "restored", "all.jsonl"]] {
-        let output = program::command().args(arguments).current_dir(follower.dir()).output().expect("the program runs");
+        let output =
+            program::command().args(arguments).current_dir(follower.dir()).output().expect("failed to run primer");
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
     follower.set_args(&["--data", "restored"]);

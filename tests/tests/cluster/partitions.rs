@@ -37,7 +37,7 @@ fn both_sides_keep_serving_and_report_merge_accurately() {
         report["node"] = name.as_str().into();
         assert_eq!(json(node, &["cluster", "heals", "--node", &name])["heals"][0], report);
         assert_eq!(report["other_side"][0], format!("node{}", 1 - at));
-        assert_eq!(report["under_replicated"], 2 * numbers[at].len(), "one message for each session");
+        assert_eq!(report["under_replicated"], 2 * numbers[at].len(), "expected one message per session");
         assert!(report["merged"].as_u64() >= Some(numbers[1 - at].len() as u64), "{report}");
         assert!(report["wills_adopted"] == 1 && report["wills_withdrawn"] == 1, "{report}");
         devices[at].expect_no_publish(SILENCE / 4);
@@ -94,8 +94,8 @@ fn live_session_survives_expiry_on_other_side() {
     let mut office = Client::v5(pair.nodes[1].addr(), "office");
     eventually("the session expires", || office.publish("orders", "apart", 1) == 0x10);
     pair.relays.iter().for_each(Relay::heal);
-    eventually("the session is back", || office.publish("orders", "whole", 1) == 0);
-    eventually("the client gets messages", || van.recv().text() == "whole");
+    eventually("the session is restored", || office.publish("orders", "whole", 1) == 0);
+    eventually("the client receives messages", || van.recv().text() == "whole");
 }
 
 /// Regression: the far side's will arrived after the partition healed, and left a connected client marked offline.
@@ -113,7 +113,7 @@ fn late_will_is_withdrawn_after_restart_during_partition() {
     let _after = device(&pair.nodes[0], "van", 0);
     let mut watcher = resume(&pair.nodes[0], "watcher");
     watcher.publish("state/cut", "ends", 1);
-    eventually("the backlog is read", || watcher.recv().text() == "ends");
+    eventually("the backlog is drained", || watcher.recv().text() == "ends");
     pair.relays.iter().for_each(Relay::heal);
     assert_eq!([watcher.recv().text(), watcher.recv().text()], ["offline", "online"]);
 }

@@ -94,7 +94,7 @@ fn full_node_keeps_its_share_when_nodes_are_added() {
     let mut cluster = Cluster::start_with(4, &["--data", "data", "--disk-limit", "40M"]);
     for node in &mut cluster.nodes[2..] {
         node.terminate();
-        assert!(node.wait(primer_harness::TIMEOUT).is_some(), "the node has stopped");
+        assert!(node.wait(primer_harness::TIMEOUT).is_some(), "the node must stop");
     }
     let queues: Vec<String> = (0..16).map(|number| format!("photos-{number}")).collect();
     let mut camera = cluster.client(0, "camera");
@@ -105,7 +105,7 @@ fn full_node_keeps_its_share_when_nodes_are_added() {
         json(&cluster.nodes[at], &["queue", "create", &format!("ballast-{at}"), "--local"]);
         let mut filler = cluster.client(at, "");
         let topic = format!("$queue/ballast-{at}");
-        assert!((0..400).any(|_| filler.publish(&topic, vec![0; 150_000], 1) != 0), "the disk has no end");
+        assert!((0..400).any(|_| filler.publish(&topic, vec![0; 150_000], 1) != 0), "the disk never filled up");
         eventually("the node is full", || status_of(&cluster.nodes[1 - at], at)["is_full"] == true);
     }
     cluster.nodes[2..].iter_mut().for_each(primer_harness::Broker::start_again);
@@ -118,5 +118,5 @@ fn full_node_keeps_its_share_when_nodes_are_added() {
         moved = queues.iter().flat_map(|queue| [2, 3].map(|at| copies_at(at, queue))).sum::<Option<u64>>();
         moved > Some(0)
     });
-    assert!(moved < Some(28), "{moved:?} of 32 copies have moved, and the share of two nodes is about 16");
+    assert!(moved < Some(28), "{moved:?} of 32 copies moved; expected about 16 for two nodes");
 }

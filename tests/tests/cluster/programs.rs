@@ -36,7 +36,7 @@ impl Program {
             .cluster_options(ClusterOptions { name: "program".to_owned(), ..ClusterOptions::default() })
             .queue("readings", Definition { bind: vec!["sensors/#".to_owned()], ..Definition::default() })
             .join(&line);
-        let node = runtime.block_on(builder.start()).expect("the node starts");
+        let node = runtime.block_on(builder.start()).expect("failed to start the node");
         Self { node, runtime, directory, line }
     }
 
@@ -49,12 +49,12 @@ impl Program {
 
     #[track_caller]
     fn wait<T>(&self, work: impl IntoFuture<Output = T>) -> T {
-        self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).expect("it ends in time")
+        self.runtime.block_on(async { tokio::time::timeout(TIMEOUT, work).await }).expect("the operation timed out")
     }
 
     fn publish_numbers(&self, topic: &str, numbers: std::ops::Range<u32>) {
         for number in numbers {
-            self.wait(self.node.publish(Message::new(number.to_string()).topic(topic))).expect("it is stored");
+            self.wait(self.node.publish(Message::new(number.to_string()).topic(topic))).expect("failed to publish");
         }
     }
 }
@@ -80,13 +80,13 @@ fn embedded_node_shares_queues_logs_and_topics_with_broker() {
     assert_eq!(program.wait(consumer.next()).expect("a reading").text(), Some("81"));
     assert_eq!(program.wait(display.next()).expect("a message").text(), Some("81"));
     let mut reader = program.wait(log.follow(Start::Earliest)).expect("a reader");
-    assert_eq!(program.wait(reader.next()).expect("a record").expect("it is read").payload(), b"hot");
+    assert_eq!(program.wait(reader.next()).expect("a record").expect("failed to read the record").payload(), b"hot");
 
-    program.wait(program.node.publish(Message::new("82").topic("$delayed/1/sensors/own"))).expect("it is stored");
+    program.wait(program.node.publish(Message::new("82").topic("$delayed/1/sensors/own"))).expect("failed to publish");
     assert_eq!(program.wait(display.next()).expect("a message").topic(), "sensors/own");
 
     device.subscribe("$queue/commands", 1);
-    program.wait(program.node.queue("commands").expect("a queue").push("cool down")).expect("it is stored");
+    program.wait(program.node.queue("commands").expect("a queue").push("cool down")).expect("failed to enqueue");
     assert_eq!(device.recv().text(), "cool down");
 }
 
@@ -98,13 +98,15 @@ fn embedded_publishes_reach_offline_sessions_and_retained_store() {
     let mut program = Program::join(&cluster.nodes[0]);
     program.publish_numbers("orders", 0..20);
     expect_numbers(&mut resume(&cluster.nodes[0], "valve"), 0..20);
-    eventually("the broker has finished them", || program.node.infos().iter().all(|queue| queue.messages == 0));
+    eventually("the broker has processed all messages", || {
+        program.node.infos().iter().all(|queue| queue.messages == 0)
+    });
 
     // After a restart, the embedded node still knows that the cluster has a broker.
     subscribe_and_leave(&cluster.nodes[0], "pump", "later");
     cluster.nodes[0].kill9();
     program = program.restart();
-    program.wait(program.node.publish(Message::new("open").topic("door").retain(true))).expect("it is stored");
+    program.wait(program.node.publish(Message::new("open").topic("door").retain(true))).expect("failed to publish");
     program.publish_numbers("later", 0..20);
     cluster.nodes[0].start_again();
     expect_numbers(&mut resume(&cluster.nodes[0], "pump"), 0..20);
@@ -154,7 +156,8 @@ fn dead_broker_devices_go_offline_despite_embedded_node() {
         Some((cluster, program, survivor))
     };
     // Identifiers are random, so only two attempts in three produce the required order.
-    let (mut cluster, _program, survivor) = (0..30).find_map(|_| start()).expect("a program with a low identifier");
+    let (mut cluster, _program, survivor) =
+        (0..30).find_map(|_| start()).expect("the embedded node never got a lower ID than a broker");
     let _pump = cluster.client(1 - survivor, "pump");
     eventually("the row has arrived", || {
         json(&cluster.nodes[survivor], &["device", "ls"]).to_string().contains("pump")

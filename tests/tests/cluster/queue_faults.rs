@@ -23,7 +23,7 @@ fn queue_survives_leader_loss_and_resyncs_wiped_node() {
     client.disconnect();
 
     cluster.nodes[leader].kill9();
-    std::fs::remove_dir_all(cluster.nodes[leader].dir().join("data")).expect("a data directory");
+    std::fs::remove_dir_all(cluster.nodes[leader].dir().join("data")).expect("failed to remove the data directory");
     publish_numbers(&cluster.nodes[1 - leader], "$queue/jobs", 20_010..20_020);
     cluster.nodes[1 - leader].restart(); // the copies come from the disk
     cluster.nodes[leader].start_again();
@@ -55,7 +55,7 @@ fn returning_node_does_not_resurrect_acked_or_deleted_messages() {
     for node in &cluster.nodes {
         await_messages(node, "done", 0);
         await_messages(node, "again", 2);
-        eventually("the queue is gone", || queue_info(node, "deleted").is_null());
+        eventually("the queue is deleted", || queue_info(node, "deleted").is_null());
     }
 }
 

@@ -87,7 +87,7 @@ fn queue_on_two_of_four_nodes_looks_identical_everywhere() {
     for (queue, copies) in [("jobs", 2), ("news", 4)] {
         publish_numbers(leader, &format!("$queue/{queue}"), 0..10);
         let has_messages = |node: &&Broker| queue_info(node, queue)["messages_here"] == 10;
-        eventually("the copies are made", || cluster.nodes.iter().filter(has_messages).count() == copies);
+        eventually("the messages are replicated", || cluster.nodes.iter().filter(has_messages).count() == copies);
     }
     let page = json(leader, &["queue", "browse", "jobs"]);
     for node in &cluster.nodes {
@@ -118,7 +118,7 @@ fn clients_cannot_access_internal_delayed_queue() {
     assert!(client.subscribe("$share/g/$queue/$delayed", 1) >= 0x80);
     assert!(client.publish("$queue/$delayed", "forged", 1) >= 0x80);
     await_messages(&cluster.nodes[1], "$delayed", 1);
-    assert_eq!(queue_info(&cluster.nodes[0], "$delayed")["consumers"], 2, "the two brokers");
+    assert_eq!(queue_info(&cluster.nodes[0], "$delayed")["consumers"], 2, "only the two brokers may be consumers");
 }
 
 /// Regression: `rm` reported 0 messages but deleted the messages on all other nodes.
@@ -131,7 +131,7 @@ fn local_queue_survives_rm_while_other_node_has_messages() {
     await_messages(one, "video", 0);
     json(one, &["queue", "rm", "video"]);
     let _line = other.wait_for_line("local queue still has messages on this node");
-    eventually("the queue is back", || primer(one, &["queue", "show", "video"]).status.success());
+    eventually("the queue is restored", || primer(one, &["queue", "show", "video"]).status.success());
     expect_numbers(&mut worker(other, "$queue/video"), 0..5);
 }
 

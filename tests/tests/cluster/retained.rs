@@ -54,7 +54,11 @@ fn returning_node_does_not_restore_stale_retained_messages() {
     // The node that knows about the changes is down while the other one starts.
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
-    assert_eq!(retained(&cluster, 1, "lamp/#", 3), ["lamp/1=on", "lamp/2=on", "lamp/3=on"], "it cannot know better");
+    assert_eq!(
+        retained(&cluster, 1, "lamp/#", 3),
+        ["lamp/1=on", "lamp/2=on", "lamp/3=on"],
+        "an isolated node must still have the stale values"
+    );
     cluster.nodes[0].start_again();
     cluster.wait_until_whole();
     for node in 0..2 {

@@ -47,7 +47,7 @@ fn rule_stats_are_cluster_wide_but_metrics_are_per_node() {
         publish_numbers(node, "in", 0..count);
     }
     let first = &cluster.nodes[0];
-    eventually("each call counts once", || {
+    eventually("each call is counted once", || {
         let all = &json(first, &["rule", "stats"])["rules"];
         json!([all["gate"]["calls"], all["r"]["calls"], all["r"]["waiting"]]) == json!([321, 321, 0])
     });

@@ -15,7 +15,7 @@ fn stop(node: &mut Broker) {
 }
 
 fn run_in_node_dir(node: &Broker, arguments: &[&str]) {
-    let output = program::command().args(arguments).current_dir(node.dir()).output().expect("the program runs");
+    let output = program::command().args(arguments).current_dir(node.dir()).output().expect("failed to run primer");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -69,7 +69,7 @@ fn restored_broker_has_no_secrets_and_does_not_auto_connect() {
     eventually("the bridge connects", || json(&spare, &["bridge", "show", "up"])["counters"]["connects"] != 0);
     assert_eq!(node_count(&cluster.nodes[1]), 2);
     json(&spare, &["cluster", "join"]);
-    eventually("it is a node of its own", || node_count(&cluster.nodes[1]) == 3);
+    eventually("the spare joins as a separate node", || node_count(&cluster.nodes[1]) == 3);
 }
 
 /// Regression: the clone replaced the live node, whose subscribers then received no messages from other nodes.

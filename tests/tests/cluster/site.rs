@@ -40,7 +40,7 @@ impl Site {
                 .map(|(name, port)| (name, format!("127.0.0.1:{port}")));
             let mut init = program::command();
             init.args(["init", &directories[at].arg("."), "--node", &format!("node{at}")]).args(arguments);
-            let output = init.envs(addresses.clone()).output().expect("the program runs");
+            let output = init.envs(addresses.clone()).output().expect("failed to run primer");
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             let config = std::fs::read_to_string(directories[at].file("primer.toml")).expect("a configuration");
             directories[at].write("primer.toml", without_listeners(&config));

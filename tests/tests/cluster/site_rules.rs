@@ -46,7 +46,7 @@ fn windows_close_once_when_clocks_differ() {
     let (mut starts, mut counted) = (BTreeSet::new(), 0);
     while counted < readings {
         let window: Value = serde_json::from_str(&subscriber.recv().text()).expect("JSON");
-        assert!(starts.insert(window["time"].as_u64()), "closed twice: {window}");
+        assert!(starts.insert(window["time"].as_u64()), "window closed twice: {window}");
         counted += window["count"].as_u64().expect("a count");
     }
     assert_eq!(counted, readings);
@@ -142,7 +142,7 @@ fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
             break;
         }
     }
-    let [stalled, running] = queues.map(|queue| queue.expect("each node leads a queue"));
+    let [stalled, running] = queues.map(|queue| queue.expect("each node must lead a queue"));
     site.nodes.iter().for_each(await_ready);
     assert_eq!(site.alarm(1, "stalled"), None);
 
@@ -151,7 +151,7 @@ fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
     assert_eq!(site.client(1).publish(&format!("$queue/{stalled}"), "job", 1), 0);
     let field = |name: &str| Some(site.alarm(1, "stalled")?[name].as_str()?.to_owned());
     let items = [&format!("at-most-once queue {stalled:?}"), r#"log "history""#, r#"pinned bridge "uplink""#];
-    eventually("the alarm is complete", || {
+    eventually("the alarm lists all items", || {
         field("text").is_some_and(|text| items.iter().all(|item| text.contains(item)))
     });
     assert!(!field("text").expect("an alarm").contains(&format!("{running:?}")));

@@ -68,7 +68,7 @@ fn wiped_node_resyncs_automatically() {
     publish_numbers(&cluster.nodes[0], "orders", 0..3_000);
     for at in 0..2 {
         cluster.nodes[at].kill9();
-        std::fs::remove_dir_all(cluster.nodes[at].dir().join("data")).expect("a data directory");
+        std::fs::remove_dir_all(cluster.nodes[at].dir().join("data")).expect("failed to remove the data directory");
         cluster.nodes[at].start_again();
         await_ready(&cluster.nodes[1 - at]);
     }

@@ -102,7 +102,7 @@ fn cross_node_takeover_emits_disconnected_before_connected() {
             for watcher in &mut watchers {
                 for event in events {
                     let topic = watcher.recv().topic;
-                    assert!(topic.ends_with(event), "{topic} in place of {event}");
+                    assert!(topic.ends_with(event), "expected {event}, got {topic}");
                 }
             }
         }

@@ -13,7 +13,7 @@ fn valid_config_passes_with_warnings() {
     }
     let said = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
     said.says(&["ok\n"]);
-    assert_eq!(said.stdout, "checked primer.toml\nok\n", "with users it is not strange");
+    assert_eq!(said.stdout, "checked primer.toml\nok\n", "there must be no warning when users are configured");
 }
 
 #[test]

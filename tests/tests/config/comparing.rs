@@ -82,7 +82,7 @@ const CERTIFIED: &str = "listener {tls}\ncafile {dir}/ca.crt\ncertfile {dir}/loc
                          keyfile {dir}/localhost.key\nrequire_certificate true\nuse_identity_as_username true";
 
 fn run(mut command: Command, files: &ScratchDir, line: &str) {
-    let output = command.args(line.split_whitespace()).current_dir(files).output().expect("the program runs");
+    let output = command.args(line.split_whitespace()).current_dir(files).output().expect("failed to run the command");
     assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -185,7 +185,7 @@ impl<'t> ComparisonRun<'t> {
         let conf = self.write("mosquitto.conf", &self.shape);
         let mut command = if is_primer { program::command() } else { peers::command("mosquitto") };
         if is_primer {
-            let imported = program::command().args(["import", &conf]).output().expect("the import runs");
+            let imported = program::command().args(["import", &conf]).output().expect("failed to run the import");
             assert!(imported.status.success(), "{}\n{}", self.shape, String::from_utf8_lossy(&imported.stderr));
             fs::write(self.files.join("primer.toml"), imported.stdout).expect("a file");
             command.args(["serve", "-c", "primer.toml"]);
@@ -212,7 +212,7 @@ impl<'t> ComparisonRun<'t> {
             let mut watcher = Client::v5(far.addr(), "watcher");
             watcher.subscribe("$SYS/broker/connection/+/state", 0);
             watcher.subscribe("state/#", 0);
-            eventually("the bridge tells the remote", || watcher.recv().text() == "1");
+            eventually("the bridge reports its state to the remote", || watcher.recv().text() == "1");
             sleep(5 * SILENCE); // for its subscriptions
             clients.push(("the remote's client".to_owned(), Client::v5(far.addr(), "far")));
         }
@@ -270,7 +270,7 @@ fn imported_config_matches_mosquitto_behavior() {
         let observe = |is_primer| ComparisonRun::new(&files, shape, &plugin).observe(is_primer);
         let original = observe(false);
         let imported = observe(true);
-        assert!(original.iter().any(|fact| fact.contains(" hears ")), "{shape} shows nothing");
+        assert!(original.iter().any(|fact| fact.contains(" hears ")), "{shape}: no messages observed");
         let side = |fact| if original.contains(fact) { "mosquitto" } else { "Primer" };
         let facts = original.symmetric_difference(&imported);
         let lines: Vec<String> = facts.map(|fact| format!("  only {}: {fact}", side(fact))).collect();
@@ -291,7 +291,7 @@ fn cn_only_certificate_is_verified_by_ca_and_common_name() {
         let line = format!("pub -h {host} -p {port} --cert alice.crt --key alice.key -t a -m 1 -q 1 --cafile");
         let mut command = program::command();
         command.args(line.split(' ')).arg(authority.join("ca.crt")).current_dir(&files).stderr(Stdio::null());
-        command.status().expect("the program runs").success()
+        command.status().expect("failed to run the command").success()
     };
     assert!(connects("localhost", &files) && !connects("127.0.0.1", &files) && !connects("localhost", &others));
 }

@@ -42,7 +42,7 @@ impl Folder {
             .envs(environment.iter().copied())
             .current_dir(&self.0)
             .output()
-            .expect("the program starts");
+            .expect("failed to run primer");
         CommandOutput {
             code: output.status.code(),
             stdout: String::from_utf8(output.stdout).expect("text"),
@@ -63,7 +63,7 @@ impl CommandOutput {
     #[track_caller]
     pub(crate) fn prints(&self, texts: &[&str]) {
         for text in texts {
-            assert!(self.stdout.contains(text), "no {text:?} in {}", self.stdout);
+            assert!(self.stdout.contains(text), "{text:?} not found in {}", self.stdout);
         }
     }
 
@@ -72,7 +72,7 @@ impl CommandOutput {
     pub(crate) fn refuses(&self, texts: &[&str]) {
         assert!(matches!(self.code, Some(1 | 2)), "{:?}: {}{}", self.code, self.stdout, self.stderr);
         for text in texts {
-            assert!(self.stderr.contains(text), "no {text:?} in {}", self.stderr);
+            assert!(self.stderr.contains(text), "{text:?} not found in {}", self.stderr);
         }
     }
 }

@@ -16,7 +16,7 @@ bridge_psk 00ff
 fn import_converts_mosquitto_conf_to_toml() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let said = folder.run("import mosquitto.conf", &[]);
-    assert_eq!(said.code, Some(3), "the bridge is off, and so behaves differently");
+    assert_eq!(said.code, Some(3), "the disabled bridge must count as a behavior change");
     said.prints(&[
         "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"",
         "max_inflight = 40",

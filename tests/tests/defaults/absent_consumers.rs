@@ -133,7 +133,7 @@ fn rule_keeps_running_on_every_node_when_queue_is_full() {
             (0..30).for_each(|_| assert_eq!(device.publish("in", "x", 1), 0));
             device.recv_publishes(30);
             let waiting = || against(node, "queue show jobs --json").json()["messages"].as_u64();
-            crate::cluster::fixture::eventually("the leader trims", || matches!(waiting(), Some(1..=6)));
+            crate::cluster::fixture::eventually("the leader trims the queue", || matches!(waiting(), Some(1..=6)));
         }
     }
 }

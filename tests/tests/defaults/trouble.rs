@@ -51,7 +51,7 @@ fn lost_node_sets_exit_code_and_retained_alarm() {
     against(&nodes[0], "sub --retained-only -C 1 -t $SYS/brokers/node0/alarms/node/node1").printed(0, &["warning"]);
     nodes[1].start_again();
     assert_eq!(next_text(&mut panel), "");
-    eventually("the cluster is whole", || against(&nodes[0], "cluster status").code == Some(0));
+    eventually("the cluster is healthy", || against(&nodes[0], "cluster status").code == Some(0));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn subscription_that_can_never_deliver_is_rejected() {
         assert_eq!(client.subscribe(filter, 1), 0x8F, "{filter}");
     }
     against(&broker, "sub -V 5 -t $queue/q/plant/#").said(1, &["do not support topic filters"]);
-    assert_eq!(client.subscribe("$queue/q/urgent", 1), 1, "a worker may start before its queue");
+    assert_eq!(client.subscribe("$queue/q/urgent", 1), 1, "a worker may subscribe before its queue exists");
     against(&broker, "queue create q/plant").text();
     assert_eq!(client.subscribe("$queue/q/plant/#", 1), 1);
 }

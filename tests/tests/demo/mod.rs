@@ -23,7 +23,8 @@ impl Demo {
         let temporary = ScratchDir::new("demo");
         let mut command = program::command();
         command.arg("demo").args(arguments).env("TMPDIR", temporary.path()).env("PRIMER_HOST", "not.this.one");
-        let mut process = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("the demo starts");
+        let mut process =
+            command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("failed to start the demo");
         let output = BufReader::new(process.stdout.take().expect("a pipe"));
         let mut demo = Self { process, output, said: String::new(), temporary };
         demo.poll_until_body_contains("Dashboard  http://");
@@ -32,7 +33,11 @@ impl Demo {
 
     fn poll_until_body_contains(&mut self, words: &str) {
         while !self.said.contains(words) {
-            assert!(self.output.read_line(&mut self.said).expect("text") > 0, "no {words:?}: {}", self.said);
+            assert!(
+                self.output.read_line(&mut self.said).expect("text") > 0,
+                "{words:?} not found in output: {}",
+                self.said
+            );
         }
     }
 
@@ -53,7 +58,7 @@ impl Demo {
     fn end(&mut self) -> Option<i32> {
         self.output.read_to_string(&mut self.said).expect("text");
         let status = self.process.wait().expect("its end");
-        eventually("no file is left", || self.temporary.path().read_dir().expect("a directory").next().is_none());
+        eventually("all files are removed", || self.temporary.path().read_dir().expect("a directory").next().is_none());
         assert!(self.after("pid ").iter().all(|pid| !Path::new(&format!("/proc/{pid}/cwd")).exists()));
         status.code()
     }
@@ -115,10 +120,10 @@ fn killing_first_node_prints_sign_in_link_for_second() {
     Command::new("kill").args(["-KILL", demo.after("pid ")[0]]).status().expect("kill runs");
     demo.poll_until_body_contains("continue on gate-2:\nDashboard  http://");
     let link = demo.after("Dashboard  http://")[1];
-    let (address, path) = link.split_once('/').expect("link has a path");
-    let mut stream = TcpStream::connect(address).expect("second node serves HTTP");
-    write!(stream, "GET /{path} HTTP/1.0\r\n\r\n").expect("request is sent");
-    let response = std::io::read_to_string(stream).expect("response is text");
+    let (address, path) = link.split_once('/').expect("the link must have a path");
+    let mut stream = TcpStream::connect(address).expect("the second node must serve HTTP");
+    write!(stream, "GET /{path} HTTP/1.0\r\n\r\n").expect("failed to send the request");
+    let response = std::io::read_to_string(stream).expect("failed to read the response");
     assert!(response.contains("set-cookie: primer_"), "{response}");
 }
 

@@ -65,7 +65,7 @@ fn read(client: &mut Client, started: &Value) -> Result<Vec<u8>, String> {
             return Ok(file);
         }
     }
-    panic!("the backup has no end");
+    panic!("the backup never finished");
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn backup_under_load_includes_all_acked_messages() {
                 acknowledged.store(number + 1, SeqCst);
             }
         });
-        eventually("the load has begun", || acknowledged.load(SeqCst) > 100);
-        eventually("a file was cleaned", || !broker.dir().join(FIRST_SEGMENT).exists());
+        eventually("the load has started", || acknowledged.load(SeqCst) > 100);
+        eventually("the first segment is compacted", || !broker.dir().join(FIRST_SEGMENT).exists());
         let before = acknowledged.load(SeqCst);
         let ran = against(&broker, &format!("backup {file}"));
         is_over.store(true, SeqCst);
@@ -107,7 +107,7 @@ fn backup_under_load_includes_all_acked_messages() {
     expect_numbers(subscriber(&restored, "$queue/jobs"), before);
     expect_numbers(subscriber(&restored, "$log/l/from/earliest"), before);
     let retained: u32 = subscriber(&restored, "t").recv().text().parse().expect("a number");
-    assert!(retained + 1 >= before, "{retained} of {before}");
+    assert!(retained + 1 >= before, "retained message is {retained}, but {before} were acknowledged");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn slow_backup_keeps_snapshot_without_blocking_compaction() {
     publisher.publish("small", "later", 1);
     expect_numbers(durable(&broker, "away"), 150);
     against(&broker, "log rm l --json").json();
-    eventually("a file was cleaned", || !broker.dir().join(FIRST_SEGMENT).exists());
+    eventually("the first segment is compacted", || !broker.dir().join(FIRST_SEGMENT).exists());
     fs::write(place.arg("backup"), read(&mut publisher, &started).expect("a backup")).expect("a file");
     let restored = restore(&place, &place.arg("backup"));
     expect_numbers(durable(&restored, "away"), 150);
@@ -149,7 +149,7 @@ fn backup_is_aborted_to_free_disk_space() {
     let descriptors = fs::read_dir(format!("/proc/{}/fd", broker.pid())).expect("the descriptors");
     let open: Vec<_> = descriptors.filter_map(|entry| fs::read_link(entry.ok()?.path()).ok()).collect();
     let removed = open.iter().filter(|path| path.to_string_lossy().ends_with(".redb (deleted)")).count();
-    assert!(removed <= 1, "only a file that is being closed: {open:?}");
+    assert!(removed <= 1, "at most one deleted file may still be open: {open:?}");
     let error = read(&mut publisher, &started).expect_err("no backup");
     assert!(error.contains("backup aborted to free disk space"), "{error}");
 }

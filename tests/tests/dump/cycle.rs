@@ -40,7 +40,7 @@ pub(super) fn fill(broker: &Broker) -> FilledState {
         publisher.publish("f/t", format!("in flight {n}"), qos);
     }
     let sent = flight.recv_publishes(3);
-    let in_flight = [0, 1, 2].map(|n: usize| sent[n].pid.expect("a packet identifier"));
+    let in_flight = [0, 1, 2].map(|n: usize| sent[n].pid.expect("missing packet identifier"));
     flight.send(&pubrec(in_flight[2]));
     flight.await_ack(Ack::Pubrel, in_flight[2]);
     flight.abort();
@@ -113,7 +113,7 @@ fn find(broker: &Broker, left: &FilledState) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("t/one", "new", 1);
     let new = offline.recv();
-    assert_eq!((new.text().as_str(), new.retain), ("new", true), "retain as published");
+    assert_eq!((new.text().as_str(), new.retain), ("new", true), "Retain As Published must be preserved");
     let mut flight = durable(broker, "flight");
     flight.manual_ack();
     flight.await_ack(Ack::Pubrel, left.in_flight[2]);
@@ -140,7 +140,7 @@ fn find(broker: &Broker, left: &FilledState) {
     let mut late: Vec<String> = watcher.recv_publishes(2).iter().map(|message| message.text()).collect();
     late.sort();
     assert_eq!(late, ["gone", "later"]);
-    assert!(left.delayed_since.elapsed() >= Duration::from_secs(3), "it came early");
+    assert!(left.delayed_since.elapsed() >= Duration::from_secs(3), "the delayed message arrived early");
     assert!(Client::v311_with(broker.addr(), "old", |connect| connect.clean(false)).session_present());
 }
 
@@ -156,7 +156,7 @@ fn restored_broker_resumes_where_original_stopped() {
     stop(broker);
     let before = files(&place.file("first"));
     let dump = primer(&["backup", "--data", &first]).good();
-    assert!(before == files(&place.file("first")), "a dump changes nothing");
+    assert!(before == files(&place.file("first")), "a dump must not modify the store");
     assert!(dump.stderr.starts_with("note: the backup includes secrets"), "{}", dump.stderr);
     primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
     // Repeat with a compressed file.
@@ -171,8 +171,8 @@ fn restored_broker_resumes_where_original_stopped() {
     }
     let lines = lines(&dump.stdout);
     assert_eq!(lines[0]["primer_dump"]["format"], 8);
-    assert_eq!(lines.last().expect("a last line")["end"]["sessions"], 6);
-    assert_eq!(lines.last().expect("a last line")["end"]["left_out"], 0);
+    assert_eq!(lines.last().expect("the dump is empty")["end"]["sessions"], 6);
+    assert_eq!(lines.last().expect("the dump is empty")["end"]["left_out"], 0);
     let broker = serve(&third);
     find(&broker, &left);
     stop(broker);

@@ -21,9 +21,9 @@ pub(crate) fn refused(place: &ScratchDir, dump: &[u8], texts: &[&str]) {
     let target = place.arg("target");
     fs::write(&file, dump).expect("a file");
     primer(&["restore", "--data", &target, &file]).failed_with(texts);
-    assert!(file_paths_in(&place.file("target")).is_empty(), "something was written");
+    assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore wrote files");
     primer_with(&["restore", "--data", &target, "-"], dump).failed_with(texts);
-    assert!(file_paths_in(&place.file("target")).is_empty(), "something was left");
+    assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore left files behind");
 }
 
 fn file_paths_in(directory: &Path) -> Vec<std::path::PathBuf> {
@@ -65,7 +65,7 @@ fn modified_dump_is_rejected() {
     refused(&place, &[&dump[..], &dump[..]].concat(), &["data after the end marker"]);
     let packed = place.arg("packed.gz");
     primer(&["backup", "--data", &place.arg("data"), "--compress", &packed]).good();
-    let mut packed = fs::read(packed).expect("the packed dump");
+    let mut packed = fs::read(packed).expect("failed to read the compressed dump");
     refused(&place, &packed[..packed.len() - 9], &["is truncated"]);
     let middle = packed.len() / 2;
     packed[middle] ^= 0x10;
@@ -151,7 +151,7 @@ fn restore_rejects_non_empty_or_locked_directory() {
         "3 messages",
         "--merge",
     ]);
-    assert!(before == files(&place.file("other")), "a refused restore changes nothing");
+    assert!(before == files(&place.file("other")), "a rejected restore must not modify the directory");
     let broker = serve(&other);
     for args in [
         vec!["backup", "--data", &other],
@@ -167,7 +167,7 @@ fn restore_rejects_non_empty_or_locked_directory() {
     for args in [vec!["backup"], vec!["store", "check"], vec!["store", "stats"]] {
         let nowhere = place.arg("nowhere");
         primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store found in", &nowhere]);
-        assert!(!place.file("nowhere").exists(), "looking made a directory");
+        assert!(!place.file("nowhere").exists(), "a read-only command created the directory");
     }
     // A store that a broker has created but that holds no data counts as empty.
     let empty = place.arg("empty");

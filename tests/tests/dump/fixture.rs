@@ -27,13 +27,13 @@ impl Ran {
     /// Asserts that the command failed and that stderr contains every string in `texts`.
     #[track_caller]
     pub(crate) fn failed_with(self, texts: &[&str]) -> Self {
-        assert_ne!(self.code, Some(0), "it did not fail");
-        assert!(texts.iter().all(|text| self.stderr.contains(text)), "{texts:?} is not in: {}", self.stderr);
+        assert_ne!(self.code, Some(0), "the command unexpectedly succeeded");
+        assert!(texts.iter().all(|text| self.stderr.contains(text)), "{texts:?} not found in: {}", self.stderr);
         self
     }
 
     pub(crate) fn json(&self) -> Value {
-        serde_json::from_slice(&self.stdout).expect("JSON on stdout")
+        serde_json::from_slice(&self.stdout).expect("stdout must be valid JSON")
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn command(args: &[&str]) -> Command {
 /// Runs `primer` with the given arguments.
 #[track_caller]
 pub(crate) fn primer(args: &[&str]) -> Ran {
-    let output = command(args).output().expect("the program starts");
+    let output = command(args).output().expect("failed to run primer");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     Ran { code: output.status.code(), stdout: output.stdout, stderr }
 }
@@ -54,14 +54,14 @@ pub(crate) fn primer(args: &[&str]) -> Ran {
 /// Runs `primer` with the given arguments, piping `input` to its stdin.
 #[track_caller]
 pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
-    let mut child = command(args).stdin(Stdio::piped()).spawn().expect("the program starts");
+    let mut child = command(args).stdin(Stdio::piped()).spawn().expect("failed to start primer");
     let mut stdin = child.stdin.take().expect("a pipe");
     let input = input.to_vec();
     let writer = std::thread::spawn(move || {
         // The process may exit before it has read all of its input.
         let _ = stdin.write_all(&input);
     });
-    let output = child.wait_with_output().expect("the program ends");
+    let output = child.wait_with_output().expect("failed to wait for primer");
     writer.join().expect("the writer");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     Ran { code: output.status.code(), stdout: output.stdout, stderr }
@@ -76,7 +76,7 @@ pub(crate) fn serve(data: &str) -> Broker {
 #[track_caller]
 pub(crate) fn stop(mut broker: Broker) {
     broker.terminate();
-    let status = broker.wait(Duration::from_secs(30)).expect("the broker ends");
+    let status = broker.wait(Duration::from_secs(30)).expect("the broker must exit");
     assert!(status.success(), "{status}: {}", broker.stderr());
 }
 
@@ -103,8 +103,8 @@ pub(crate) fn small_store(data: &str, id: &str, messages: u32) {
 
 /// Parses the lines of a dump.
 pub(crate) fn lines(dump: &[u8]) -> Vec<Value> {
-    let text = std::str::from_utf8(dump).expect("a dump in UTF-8");
-    text.lines().map(|line| serde_json::from_str(line).expect("JSON on every line")).collect()
+    let text = std::str::from_utf8(dump).expect("the dump must be valid UTF-8");
+    text.lines().map(|line| serde_json::from_str(line).expect("every line must be valid JSON")).collect()
 }
 
 /// Returns the parts that must match between two dumps of the same data: every line but the first and last, without

@@ -13,7 +13,7 @@ use crate::dump::fixture::{command, files, primer};
 #[track_caller]
 pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
     let begun = Instant::now();
-    let mut child = command(args).spawn().expect("the program starts");
+    let mut child = command(args).spawn().expect("failed to start primer");
     let mut peak_kib = 0;
     let status = loop {
         peak_kib = peak_kib.max(memory_kib(&child));
@@ -120,8 +120,8 @@ fn memory_use_is_independent_of_payload_size() {
         println!("{what:8} {:6.2} s  {:6} KiB of memory at most", took.as_secs_f64(), peak_kib);
         // Only the recovery ledger grows with the number of messages.
         let allowed_kib = 64 * 1024 + messages / 8;
-        assert!(peak_kib > 0, "the memory of {what} was not measured");
-        assert!(peak_kib < allowed_kib, "{what} took {peak_kib} KiB of memory, more than {allowed_kib}");
+        assert!(peak_kib > 0, "memory use of {what} was not measured");
+        assert!(peak_kib < allowed_kib, "{what} used {peak_kib} KiB of memory; the limit is {allowed_kib}");
     }
     let count = |path: &str| fs::read(path).expect("a dump").split(|byte| *byte == b'\n').count();
     assert_eq!(count(&first), count(&second));
@@ -137,5 +137,8 @@ fn dump_exceeding_disk_limit_is_rejected() {
     let data = place.arg("data");
     let args = ["restore", "--data", &data, "--disk-limit", "40M", &dump];
     primer(&args).failed_with(&["nothing was restored", "--disk-limit"]);
-    assert!(files(&place.file("data")).iter().all(|(path, _)| path.extension().is_none()), "something was left");
+    assert!(
+        files(&place.file("data")).iter().all(|(path, _)| path.extension().is_none()),
+        "the failed restore left files behind"
+    );
 }

@@ -122,7 +122,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
     }
     let mut does = |what: &str, got: Vec<String>| told.push(format!("{what}: {got:?}"));
     let soon = got(broker, "late --wait 6s");
-    assert!(delayed_since.elapsed() >= Duration::from_secs(4), "it came early");
+    assert!(delayed_since.elapsed() >= Duration::from_secs(4), "the delayed message arrived early");
     does("soon", soon);
     queue(broker, "put jobs -m twice --id i-0");
     queue(broker, "put jobs -m new");
@@ -176,10 +176,10 @@ fn restored_queues_behave_like_originals() {
     }
     assert_eq!(content(&dump.stdout).len(), content(&again.stdout).len());
     let lines = lines(&dump.stdout);
-    let end = &lines.last().expect("a last line")["end"];
+    let end = &lines.last().expect("the dump is empty")["end"];
     assert_eq!((&end["queues"], &end["left_out"]), (&json!(8), &json!(0)), "{end}");
     let shared = lines.iter().filter(|line| line["message"]["topic"] == "plant/7").collect::<Vec<_>>();
-    assert_eq!(shared.len(), 1, "a payload is there once");
+    assert_eq!(shared.len(), 1, "a shared payload must be dumped only once");
     assert_eq!(shared[0]["message"]["to"].as_array().map(Vec::len), Some(3), "{}", shared[0]);
     // Run both brokers in parallel, because both have delayed messages pending.
     let told = std::thread::scope(|scope| {
@@ -191,7 +191,7 @@ fn restored_queues_behave_like_originals() {
                 told
             })
         });
-        brokers.map(|broker| broker.join().expect("what it tells"))
+        brokers.map(|broker| broker.join().expect("the observer thread panicked"))
     });
     for (original, other) in told[0].iter().zip(&told[1]) {
         assert_eq!(original, other);
@@ -214,7 +214,7 @@ fn restored_queues_behave_like_originals() {
         r#"soon: ["soon"]"#,
         r#"session: ["for three"]"#,
     ] {
-        assert!(said(what), "no {what} in {:#?}", told[1]);
+        assert!(said(what), "{what} not found in {:#?}", told[1]);
     }
 }
 
@@ -267,7 +267,11 @@ fn merge_appends_dumped_messages_after_existing_ones() {
     assert_eq!(groups, [&json!([[0, 0], [3, 3]]), &Value::Null, &Value::Null], "{jobs}");
     assert_eq!(jobs["groups"][0]["deliveries"], json!([[1, 2], [4, 2]]));
     let broker = serve(&into);
-    assert_eq!(queue(&broker, "show jobs")["definition"]["max_messages"], 500, "what is there says what it is");
+    assert_eq!(
+        queue(&broker, "show jobs")["definition"]["max_messages"],
+        500,
+        "the existing queue must keep its definition"
+    );
     assert_eq!(queue(&broker, "show only-in-dump")["definition"]["max_messages"], 8);
     assert_eq!(queue(&broker, "show only-in-dump")["is_paused"], true);
     // The message identifiers from both stores are known, so the duplicates are dropped.

@@ -31,7 +31,7 @@ fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("$device/pump-7/presence", 1);
     let mut messages = watcher.recv_publishes(is_known.into());
-    let device = log_in(broker, secret).expect("the secret is right");
+    let device = log_in(broker, secret).expect("the secret must be accepted");
     messages.push(watcher.recv());
     device.disconnect();
     messages.push(watcher.recv());
@@ -55,14 +55,14 @@ fn restored_device_keeps_secret_and_presence_number() {
     let all = lines(&dump);
     let registered = all.iter().filter(|line| line["row"]["table"] == "devices/registry");
     assert_eq!(registered.map(|line| &line["row"]["key"]).collect::<Vec<_>>(), ["pump-7"]);
-    let end = &all.last().expect("a last line")["end"];
+    let end = &all.last().expect("the dump is empty")["end"];
     assert_eq!([&end["rows"], &end["messages"], &end["left_out"]], [rows(&dump), 0, 0], "{end}");
     primer_with(&["restore", "--data", &second, "-"], &dump).good();
     assert_eq!(primer(&["store", "check", "--json", "--data", &second]).good().json()["messages"], 0);
     assert_eq!(content(&primer(&["backup", "--data", &second]).good().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(visit(&broker, secret, true), [2, 3, 4]);
-    assert!(log_in(&broker, "wrong").is_none(), "the device is still registered");
+    assert!(log_in(&broker, "wrong").is_none(), "the device must still be registered");
     stop(broker);
 }
 

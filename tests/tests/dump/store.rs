@@ -15,7 +15,7 @@ fn check_locates_flipped_bit() {
     assert_eq!((&sound["sound"], &sound["messages"], &sound["sessions"]), (&true.into(), &1_002.into(), &1.into()));
     let file = place.file("data").join("0000000001.redb");
     let bytes = fs::read(&file).expect("the segment");
-    let at = find(&bytes, b" for s").expect("the first payload of a block");
+    let at = find(&bytes, b" for s").expect("the block's first payload was not found");
     let mut damaged = bytes.clone();
     damaged[at] ^= 1;
     fs::write(&file, &damaged).expect("the segment");
@@ -26,15 +26,15 @@ fn check_locates_flipped_bit() {
     assert!(says.contains("0000000001.redb") && says.contains("CORRUPT") && says.contains("row "), "{says}");
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
-    assert!(before == files(&place.file("data")), "a check changes nothing");
+    assert!(before == files(&place.file("data")), "a check must not modify the store");
     // The intact data is still dumped, and the exit code signals that the dump is incomplete.
     let dump = primer(&["backup", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
     assert!(dump.stderr.contains("store is corrupt"), "{}", dump.stderr);
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
-    assert!((500..1_003).contains(&found), "one session and all messages, but for one block: {found}");
+    assert!((500..1_003).contains(&found), "expected one session and all but one block of messages, got {found}");
     // The corrupt row is still identified without the file that holds the checksum salt.
-    fs::remove_file(place.file("data").join("STORE")).expect("the identity of the store");
+    fs::remove_file(place.file("data").join("STORE")).expect("failed to remove the store's identity file");
     let without_salt = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!(without_salt["files"][0], json["files"][0]);
     // A truncated file that is no longer a valid store.
@@ -65,7 +65,7 @@ fn corrupt_page_number_does_not_cause_huge_allocation() {
 
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -d 900000 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
-    let output = limited.args(["store", "check", "--data", &data]).output().expect("the program starts");
+    let output = limited.args(["store", "check", "--data", &data]).output().expect("failed to run primer");
     let says = String::from_utf8_lossy(&output.stdout);
     assert!(says.contains("CORRUPT") && says.contains("1002 live messages"), "{output:?}");
 }
@@ -118,7 +118,7 @@ fn offline_commands_read_unclean_and_empty_stores() {
     assert_eq!(content(&dump.stdout).len() - rows(&dump.stdout), 101);
     primer(&["store", "check", "--data", &data]).good();
     assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).good().json()["was_closed"], false);
-    assert!(before == files(&place.file("data")), "looking changes nothing, recovery or not");
+    assert!(before == files(&place.file("data")), "read-only commands must not modify an unclean store");
     let empty = place.arg("empty");
     stop(serve(&empty));
     assert!(content(&primer(&["backup", "--data", &empty]).good().stdout).is_empty());

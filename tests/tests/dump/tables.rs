@@ -74,7 +74,7 @@ fn rule_state_survives_restore() {
     let dump = primer(&["backup", "--data", &first]).good().stdout;
     assert_eq!(names(&dump), ["$definition-files", "rule/count", "rules", "rules/active"]);
     let lines = lines(&dump);
-    let end = &lines.last().expect("a last line")["end"];
+    let end = &lines.last().expect("the dump is empty")["end"];
     assert_eq!((&end["tables"], &end["left_out"]), (&json!(4), &json!(0)), "{end}");
     // Tables come after all other lines except the messages.
     let kinds = lines.iter().map(|line| line.as_object().and_then(|line| line.keys().next()).expect("a kind").as_str());
@@ -209,7 +209,7 @@ fn maximum_size_tables_restore_in_bounded_memory() {
     ] {
         let (took, peak_kib) = measured(&args);
         println!("{:8} {:6.2} s  {peak_kib:6} KiB of memory at most", args[0], took.as_secs_f64());
-        assert!(peak_kib < 160 << 10, "{args:?} took {peak_kib} KiB of memory");
+        assert!(peak_kib < 160 << 10, "{args:?} used {peak_kib} KiB of memory");
     }
     assert_eq!(content(&fs::read(&other).expect("a dump")), content(&dump));
     primer(&["store", "check", "--data", &data]).good();

@@ -79,9 +79,9 @@ fn clock_correction_expires_nothing_early() {
         let mut client = device(&clocked.broker);
         assert!(client.session_present(), "{name}");
         let message = client.recv();
-        let left = prop::number(&message.props, 2).expect("what is left of its time");
+        let left = prop::number(&message.props, 2).expect("missing message expiry interval");
         assert_eq!(message.text(), "open");
-        assert!((500..=600).contains(&left), "{name}: {left} s are left of 600");
+        assert!((500..=600).contains(&left), "{name}: {left} s of 600 remaining");
     }
 }
 

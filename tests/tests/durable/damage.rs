@@ -28,7 +28,7 @@ fn zero_pages_with(path: &Path, text: &str) {
     let file = OpenOptions::new().write(true).open(path).expect("a file");
     let has_text = |page: &[u8]| page.windows(text.len()).any(|window| window == text.as_bytes());
     let pages: Vec<u64> = (0..).zip(bytes.chunks(4096)).filter(|(_, page)| has_text(page)).map(|(at, _)| at).collect();
-    assert!(!pages.is_empty(), "{} does not have {text}", path.display());
+    assert!(!pages.is_empty(), "{} does not contain {text}", path.display());
     pages.iter().for_each(|page| file.write_all_at(&[0; 4096], page * 4096).expect("written"));
 }
 
@@ -60,9 +60,9 @@ fn corrupt_page_at_runtime_loses_only_its_jobs_and_is_reported() {
 
     let numbers = take_jobs(&broker);
     let lost = JOBS - numbers.len();
-    assert!(numbers.is_sorted() && (1..=4).contains(&lost), "{lost} are lost");
+    assert!(numbers.is_sorted() && (1..=4).contains(&lost), "{lost} jobs were lost");
     let _line = broker.wait_for_line(&format!("messages lost: {lost} from queue \"jobs\""));
-    eventually("the damaged file is gone", || !broker.dir().join(FIRST_SEGMENT).exists());
+    eventually("the corrupt file is deleted", || !broker.dir().join(FIRST_SEGMENT).exists());
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn corrupt_page_is_repaired_from_replica() {
     primer(first, &["backup", &file]);
     let _line = first.wait_for_line("lost on this node (other nodes may have copies)");
 
-    eventually("the queue is whole", || queue_info(first, "jobs")["messages"] == JOBS);
+    eventually("the queue has all its messages", || queue_info(first, "jobs")["messages"] == JOBS);
     await_ready(second);
     second.kill9();
     let mut numbers = take_jobs(first);
@@ -106,7 +106,7 @@ fn corrupt_definition_page_loses_no_queue_or_session() {
     }
     broker.start_again();
     let left = queue_info(&broker, "the-queue")["messages"].as_u64().expect("the queue");
-    assert!((388..400).contains(&left), "{left} are left");
+    assert!((388..400).contains(&left), "{left} messages remain");
     assert_eq!(fetch(broker.addr(), Version::V5, "the-sleeper", left as usize).len() as u64, left);
     let _line = broker.wait_for_line(&format!("messages lost: {} from queue \"the-queue\"", 400 - left));
 }

@@ -25,7 +25,7 @@ fn delayed_messages_are_published_when_due_or_at_startup() {
         broker.start_again();
         let mut subscriber = lasting(broker.addr(), version, "away");
         let messages = subscriber.recv_publishes(3);
-        assert!(begun.elapsed() < Duration::from_secs(4), "the start took too long for this test");
+        assert!(begun.elapsed() < Duration::from_secs(4), "startup took too long for this test");
         assert_eq!(texts(&messages), ["first", "second", "third"]);
         let topics: Vec<_> = messages.iter().map(|message| (message.topic.as_str(), message.qos)).collect();
         assert_eq!(topics, [("later/x", 2), ("later/x", 2), ("later/x", 1)]);
@@ -58,7 +58,7 @@ fn overdue_backlog_is_published_in_due_time_order() {
     publisher.publish("$delayed/600/backlog", "not due", 1);
     publisher.publish(&format!("$delayed/{}/backlog", EARLY_DELAY.as_secs()), text(0), 1);
     end(&mut broker, Stop::Kill);
-    assert!(begun.elapsed() < LATE_DELAY - EARLY_DELAY, "the publishes took too long for this test");
+    assert!(begun.elapsed() < LATE_DELAY - EARLY_DELAY, "publishing took too long for this test");
     std::thread::sleep(LATE_DELAY);
     broker.start_again();
     let messages = lasting(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);

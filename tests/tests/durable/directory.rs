@@ -19,27 +19,27 @@ fn refusal(dir: &Path) -> String {
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::piped())
         .spawn()
-        .expect("the program starts");
+        .expect("failed to start primer");
     let Output { status, stderr, .. } = wait_bounded(child);
     let text = String::from_utf8_lossy(&stderr).into_owned();
     assert_eq!(status.code(), Some(1), "{text}");
     let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("error: ")).collect();
-    assert!(lines.len() == 1 && !text.contains("panicked"), "one clear sentence: {text}");
-    assert!(lines[0].contains(&*dir.to_string_lossy()), "which names the directory: {text}");
+    assert!(lines.len() == 1 && !text.contains("panicked"), "expected one error line and no panic: {text}");
+    assert!(lines[0].contains(&*dir.to_string_lossy()), "the error must name the directory: {text}");
     text[text.find(lines[0]).expect("the error")..].to_owned()
 }
 
 /// Waits for the process to exit. If it keeps running, kills it and panics.
 fn wait_bounded(mut child: std::process::Child) -> Output {
     for _ in 0..500 {
-        if child.try_wait().expect("the state of the program").is_some() {
-            return child.wait_with_output().expect("what it said");
+        if child.try_wait().expect("failed to poll the process").is_some() {
+            return child.wait_with_output().expect("failed to read the process output");
         }
         std::thread::sleep(std::time::Duration::from_millis(20));
     }
     child.kill().expect("SIGKILL");
-    let output = child.wait_with_output().expect("what it said");
-    panic!("it serves: {}", String::from_utf8_lossy(&output.stderr));
+    let output = child.wait_with_output().expect("failed to read the process output");
+    panic!("the broker started instead of failing: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn data_files_are_accessible_only_to_owner() {
     let broker = broker();
     sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
     let data = broker.dir().join("data");
-    let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
+    let mode = |path: &Path| fs::metadata(path).expect("the path must exist").permissions().mode() & 0o777;
     assert_eq!(mode(&data), 0o700);
     let files: Vec<_> = fs::read_dir(&data).expect("the directory").flatten().map(|entry| entry.path()).collect();
     assert!(files.len() > 3, "{files:?}");
@@ -122,7 +122,7 @@ fn invalid_disk_limit_is_rejected() {
         (["--data", "x", "--disk-limit", "1M"], "must be a size of at least"),
         (["--disk-limit", "1G", "-p", "1"], "--data"),
     ] {
-        let output = program::command().arg("serve").args(args).output().expect("the program starts");
+        let output = program::command().arg("serve").args(args).output().expect("failed to run primer");
         let text = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success() && text.contains(word), "{text}");
     }
@@ -137,10 +137,10 @@ fn unexpected_files_are_moved_aside_or_ignored() {
     Client::v5(broker.addr(), "publisher").publish("strange", "x", 1);
     end(&mut broker, Stop::Term);
     let noise: Vec<u8> = (0..200_000_u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
-    fs::write(data.join("0000000002.redb"), &noise).expect("a file of noise");
-    fs::write(data.join("0000000003.redb"), "").expect("an empty file");
-    fs::write(data.join("0000000004.redb"), "short").expect("a short file");
-    fs::write(data.join("notes.txt"), "mine").expect("a file of somebody else");
+    fs::write(data.join("0000000002.redb"), &noise).expect("failed to write the garbage file");
+    fs::write(data.join("0000000003.redb"), "").expect("failed to write the empty file");
+    fs::write(data.join("0000000004.redb"), "short").expect("failed to write the short file");
+    fs::write(data.join("notes.txt"), "mine").expect("failed to write the unrelated file");
     fs::create_dir(data.join("folder")).expect("a folder");
     for incarnation in 0..3 {
         broker.start_again();
@@ -151,7 +151,7 @@ fn unexpected_files_are_moved_aside_or_ignored() {
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 4)), ["x", "0", "1", "2"]);
     assert!(broker.stderr().contains("moved the file aside"), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
-    assert_eq!(fs::read_to_string(data.join("notes.txt")).expect("the file of somebody else"), "mine");
+    assert_eq!(fs::read_to_string(data.join("notes.txt")).expect("the unrelated file must still exist"), "mine");
 }
 
 /// With a corrupt store file, the broker serves what is readable, reports the corruption and accepts new messages.
@@ -168,7 +168,7 @@ fn broker_starts_with_corrupt_store() {
         }
         end(&mut broker, Stop::Kill);
         let file = data.join("0000000001.redb");
-        let mut bytes = fs::read(&file).expect("the first file of the store");
+        let mut bytes = fs::read(&file).expect("failed to read the first store file");
         let len = bytes.len();
         match damage {
             0 => bytes.truncate(len / 2),
@@ -176,7 +176,7 @@ fn broker_starts_with_corrupt_store() {
             2 => bytes[len / 3..len / 3 + 8192].fill(0),
             _ => bytes.fill(0),
         }
-        fs::write(&file, bytes).expect("a damaged file");
+        fs::write(&file, bytes).expect("failed to write the corrupt file");
         broker.start_again();
         assert!(!broker.stderr().contains("panicked"), "{name}: {}", broker.stderr());
         sleeper(broker.addr(), Version::V5, "fresh", "fresh", 1);
@@ -195,7 +195,7 @@ fn missing_store_file_is_reported_once() {
     sleeper(broker.addr(), Version::V5, "away", "missing", 1);
     Client::v5(broker.addr(), "publisher").publish("missing", "lost", 1);
     end(&mut broker, Stop::Kill);
-    fs::remove_file(data.join("0000000001.redb")).expect("the first file of the store");
+    fs::remove_file(data.join("0000000001.redb")).expect("failed to remove the first store file");
     broker.start_again();
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("$SYS/broker/store/alarm", 0);

@@ -41,7 +41,7 @@ impl SmallDisk {
 
     /// Returns the size in bytes of each of the broker's files, by name.
     fn files(&self) -> BTreeMap<OsString, u64> {
-        let files = fs::read_dir(self.mount.path().join("data")).expect("the data directory").flatten();
+        let files = fs::read_dir(self.mount.path().join("data")).expect("failed to read the data directory").flatten();
         files.map(|file| (file.file_name(), file.metadata().map_or(0, |about| about.len()))).collect()
     }
 
@@ -77,7 +77,7 @@ fn full_disk_rejects_publishes_until_space_is_freed() {
     let mut small = SmallDisk::new("drop-oldest", 30 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
     let accepted = fill(&mut publisher, "full", 0);
-    assert!(accepted.len() > 100, "only {} fit into 34 MB", accepted.len());
+    assert!(accepted.len() > 100, "only {} messages fit in 34 MB", accepted.len());
     assert_eq!(publisher.publish("full", numbered(0), 1), QUOTA_EXCEEDED);
     assert_served(&small.broker);
     await_sys(&small.broker, "drops/disk_full", |count| count > 0);
@@ -86,7 +86,7 @@ fn full_disk_rejects_publishes_until_space_is_freed() {
         publisher.publish("full", numbered(10_000), 1) == 0
     });
     let more = fill(&mut publisher, "full", 10_001);
-    assert!(more.len() > 100, "only {} fit into 30 MB more", more.len());
+    assert!(more.len() > 100, "only {} messages fit in the extra 30 MB", more.len());
     println!("a disk of 64 MB: {} messages, and {} when there was more room", accepted.len(), more.len());
     let wanted = [accepted, vec![10_000], more].concat();
     bounce(&mut small.broker, Stop::Kill);
@@ -138,7 +138,7 @@ fn consuming_messages_frees_space_on_full_disk() {
     let again = fill(&mut publisher, "full", 10_000);
     assert!(
         again.len() > accepted.len() / 2,
-        "{} fit, and {} before: {:?}",
+        "{} messages fit, compared to {} before: {:?}",
         again.len(),
         accepted.len(),
         small.files()
@@ -208,7 +208,7 @@ fn retained_message_survives_rejected_replacement() {
             QUOTA_EXCEEDED => break,
             _ => last.insert(topic, numbered(number)),
         };
-        assert!(number < 10_000, "the disk does not become full");
+        assert!(number < 10_000, "the disk never filled up");
     }
     for _ in 0..2 {
         wait_for_condition("what was accepted last is retained", Duration::from_secs(10), || {

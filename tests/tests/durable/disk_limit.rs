@@ -26,7 +26,7 @@ const MESSAGES_MAX: u32 = 2_000;
 
 /// Returns the total size of all files in a directory in bytes.
 fn size_of(dir: &Path) -> u64 {
-    let files = std::fs::read_dir(dir).expect("the data directory").flatten();
+    let files = std::fs::read_dir(dir).expect("failed to read the data directory").flatten();
     files.filter_map(|file| file.metadata().ok()).map(|metadata| metadata.len()).sum()
 }
 
@@ -40,7 +40,10 @@ pub(crate) fn numbered(number: u32) -> Vec<u8> {
 /// Returns the number at the beginning of a payload.
 pub(crate) fn number_of(payload: &[u8]) -> u32 {
     let digits = payload.split(|byte| *byte == b' ').next().unwrap_or_default();
-    std::str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok()).expect("a message of this test")
+    std::str::from_utf8(digits)
+        .ok()
+        .and_then(|digits| digits.parse().ok())
+        .expect("the payload must start with a number")
 }
 
 /// Publishes numbered messages until one is rejected. Returns the numbers that were accepted.
@@ -62,9 +65,12 @@ pub(crate) fn fill(publisher: &mut Client, topic: &str, from: u32) -> Vec<u32> {
         match publisher.await_ack(Ack::Puback, pid) {
             0 | 0x10 => accepted.push(number),
             QUOTA_EXCEEDED => is_full = true,
-            other => panic!("reason {other:#04x} where the disk is full"),
+            other => panic!("unexpected reason code {other:#04x} while filling the disk"),
         }
-        assert!(next - from < MESSAGES_MAX, "{MESSAGES_MAX} messages of {PAYLOAD_BYTES} bytes were accepted");
+        assert!(
+            next - from < MESSAGES_MAX,
+            "the disk is not full after {MESSAGES_MAX} messages of {PAYLOAD_BYTES} bytes"
+        );
     }
 }
 
@@ -113,13 +119,13 @@ fn disk_limit_rejects_publishes_until_backlog_is_drained() {
     let mut accepted = fill(&mut publisher, "full", 0);
     // Rows of this size occupy a power-of-two number of pages, and one segment in eight is reserved for changes that
     // free space.
-    assert!(accepted.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} fit", accepted.len());
+    assert!(accepted.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} messages fit", accepted.len());
     let size = size_of(&broker.dir().join("data"));
-    assert!(size <= LIMIT_BYTES, "{size} bytes of {LIMIT_BYTES}");
+    assert!(size <= LIMIT_BYTES, "{size} bytes exceeds the limit of {LIMIT_BYTES}");
     // A commit that didn't fit may still leave space for a few more messages.
     let next = MESSAGES_MAX / 2;
     let taken: Vec<u32> = (next..next + 100).take_while(|n| publisher.publish("full", numbered(*n), 2) == 0).collect();
-    assert!(taken.len() < 100, "at QoS 2 too");
+    assert!(taken.len() < 100, "QoS 2 publishes must be rejected too");
     accepted.extend(taken);
     let is_refused = |reason: u8| reason == QUOTA_EXCEEDED;
     assert!((0..100).any(|_| is_refused(publisher.publish("$delayed/600/full", numbered(9), 1))));
@@ -132,7 +138,7 @@ fn disk_limit_rejects_publishes_until_backlog_is_drained() {
     bounce(&mut broker, Stop::Kill);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let more = fill(&mut publisher, "full", MESSAGES_MAX);
-    assert!(more.len() < 200, "{} more were accepted", more.len());
+    assert!(more.len() < 200, "{} more messages were accepted", more.len());
     bounce(&mut broker, Stop::Kill);
     assert_drains(&broker, "sleeper", &[accepted, more].concat());
     let mut publisher = Client::v5(broker.addr(), "publisher");
@@ -141,10 +147,15 @@ fn disk_limit_rejects_publishes_until_backlog_is_drained() {
         is_taken(publisher.publish("full", numbered(1), 1))
     });
     let again = fill(&mut publisher, "full", 2);
-    assert!(again.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} fit again", again.len());
+    assert!(again.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} messages fit after draining", again.len());
     bounce(&mut broker, Stop::Kill);
     let drained = drain(&broker, "sleeper");
-    assert!(drained.ends_with(&again), "{} of {}", drained.len(), again.len());
+    assert!(
+        drained.ends_with(&again),
+        "the {} drained messages must end with the {} accepted ones",
+        drained.len(),
+        again.len()
+    );
 }
 
 /// 3.1.1 has no reason code for this error: the broker sends no PUBACK and closes the connection.
@@ -157,7 +168,7 @@ fn v311_publisher_is_disconnected_at_disk_limit() {
         let mut older = Client::v311(broker.addr(), "older");
         older.send(&publish(Version::V311, "full", &numbered(1)).qos(qos, 1).build());
         assert_eq!(older.expect_closed(), None);
-        assert_eq!(older.recv_other(Duration::ZERO), None, "no answer to a message that was not kept");
+        assert_eq!(older.recv_other(Duration::ZERO), None, "a dropped message must not be acknowledged");
     }
     // The broker still accepts persistent sessions, subscriptions, and messages without subscribers. A new persistent
     // session is rejected only while the store is finishing a file, and is accepted a moment later.
@@ -201,16 +212,16 @@ fn drop_oldest_stays_within_disk_limit() {
         assert_eq!(publisher.publish("flood", numbered(number), 1), 0, "message {number}");
         largest = largest.max(size_of(&data));
     }
-    assert!(largest <= LIMIT_BYTES, "{largest} bytes were taken");
+    assert!(largest <= LIMIT_BYTES, "disk usage peaked at {largest} bytes");
     let evicted = await_sys(&broker, "drops/evicted", |count| count > 0);
     bounce(&mut broker, Stop::Kill);
     assert!(size_of(&data) <= LIMIT_BYTES);
     let numbers = drain(&broker, "sleeper");
     println!("{total} through {LIMIT}: {evicted} evicted, {} kept, {largest} bytes at most", numbers.len());
-    assert_eq!(numbers.last(), Some(&(total - 1)), "the newest is there");
-    assert!(numbers.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 4, "only {} are kept", numbers.len());
+    assert_eq!(numbers.last(), Some(&(total - 1)), "the newest message must be kept");
+    assert!(numbers.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 4, "only {} messages were kept", numbers.len());
     let first = numbers[0];
-    assert_eq!(numbers, (first..total).collect::<Vec<_>>(), "the newest, without a gap");
+    assert_eq!(numbers, (first..total).collect::<Vec<_>>(), "the newest messages must be kept without gaps");
     let mut looker = Client::v5(broker.addr(), "looker");
     looker.subscribe("kept", 1);
     assert_eq!(looker.recv().text(), "retained messages stay");
@@ -240,7 +251,7 @@ fn publishes_are_not_rejected_during_eviction() {
             }
         })
     });
-    publishers.into_iter().for_each(|publisher| publisher.join().expect("all are taken in"));
+    publishers.into_iter().for_each(|publisher| publisher.join().expect("all publishes must be accepted"));
     await_sys(&broker, "drops/evicted", |count| count > 0);
 }
 
@@ -260,7 +271,7 @@ fn subscriber_that_keeps_up_loses_nothing() {
     }
     println!("{total} messages with a subscriber that keeps up: {:.1} s", begun.elapsed().as_secs_f64());
     let size = size_of(&broker.dir().join("data"));
-    assert!(size <= LIMIT_BYTES, "{size} bytes of {LIMIT_BYTES}");
+    assert!(size <= LIMIT_BYTES, "{size} bytes exceeds the limit of {LIMIT_BYTES}");
     subscriber.ping();
     crate::durable::fixture::settle(&broker);
     bounce(&mut broker, Stop::Kill);

@@ -71,11 +71,14 @@ fn disk_limit_rejects_queue_publishes_until_groups_drain() {
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, JOBS, 0);
-    assert!(accepted.len() > 180, "only {} fit", accepted.len());
+    assert!(accepted.len() > 180, "only {} messages fit", accepted.len());
     bounce(&mut broker, Stop::Kill);
     assert_eq!(take_all(&broker, "a", 1), accepted);
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    assert!((0..50).any(|_| publisher.publish(JOBS, numbered(9), 1) == QUOTA_EXCEEDED), "b wants them all");
+    assert!(
+        (0..50).any(|_| publisher.publish(JOBS, numbered(9), 1) == QUOTA_EXCEEDED),
+        "the disk must stay full until group b drains"
+    );
     let mut of_b = take_all(&broker, "b", 2);
     of_b.truncate(accepted.len());
     assert_eq!(of_b, accepted);
@@ -101,7 +104,11 @@ fn rejecting_queue_never_evicts_acked_messages() {
         assert_eq!(publisher.publish("t", numbered(number), 1), 0, "{number}");
     }
     for number in 150..400 {
-        assert_eq!(publisher.publish("t", numbered(number), 1), 0, "{number}: sessions make room for sessions");
+        assert_eq!(
+            publisher.publish("t", numbered(number), 1),
+            0,
+            "{number}: session messages must be evicted to free space"
+        );
     }
     accepted.extend(fill(&mut publisher, JOBS, 400));
     await_sys(&broker, "drops/evicted", |count| count > 100);
@@ -153,7 +160,7 @@ fn consumers_make_progress_on_full_disk() {
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, JOBS, 0);
-    assert!(accepted.len() > 100, "only {} fit", accepted.len());
+    assert!(accepted.len() > 100, "only {} messages fit", accepted.len());
     assert_eq!(take_all(&broker, "a", 1), accepted);
     assert_eq!(take_all(&broker, "b", 1)[..accepted.len()], accepted);
     wait_for_condition("there is room again", Duration::from_secs(20), || {

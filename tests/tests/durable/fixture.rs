@@ -58,7 +58,7 @@ pub(crate) fn end(broker: &mut Broker, stop: Stop) {
         Stop::Kill => broker.kill9(),
         Stop::Term => {
             broker.terminate();
-            let status = broker.wait(TIMEOUT).expect("the broker ends when it is asked to");
+            let status = broker.wait(TIMEOUT).expect("the broker must exit on SIGTERM");
             assert!(status.success(), "{status}");
         }
     }
@@ -104,7 +104,7 @@ fn settle_at(addr: SocketAddr) {
 #[track_caller]
 pub(crate) fn fetch(addr: SocketAddr, version: Version, id: &str, count: usize) -> Vec<primer_harness::Publish> {
     let mut client = lasting(addr, version, id);
-    assert!(client.session_present(), "{id} is not known any more");
+    assert!(client.session_present(), "the session of {id} was lost");
     let messages = client.recv_publishes(count);
     client.expect_no_publish(SILENCE / 4);
     client.ping();
@@ -123,7 +123,7 @@ pub(crate) fn texts(messages: &[primer_harness::Publish]) -> Vec<String> {
 pub(crate) fn wait_for_condition(what: &str, limit: Duration, mut is_it: impl FnMut() -> bool) {
     let deadline = Instant::now() + limit;
     while !is_it() {
-        assert!(Instant::now() < deadline, "{what}: not within {limit:?}");
+        assert!(Instant::now() < deadline, "{what}: timed out after {limit:?}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -26,7 +26,7 @@ fn payloads_of_all_sizes_survive_restart() {
         bounce(&mut broker, stop);
         for (message, size) in fetch(broker.addr(), Version::V5, "away", SIZES.len()).iter().zip(SIZES) {
             assert_eq!((message.topic.as_str(), message.payload.len()), (format!("size/{size}").as_str(), size));
-            assert!(message.payload == noise_bytes(size), "{size} bytes are not those that were sent");
+            assert!(message.payload == noise_bytes(size), "the {size}-byte payload differs from the one sent");
         }
     }
 }
@@ -48,7 +48,7 @@ fn large_in_flight_payload_is_redelivered() {
     let again = fetch(broker.addr(), Version::V311, "slow", 2);
     for (message, before) in again.iter().zip(&first) {
         assert!(message.dup && message.pid == before.pid);
-        assert!(message.payload == before.payload, "{} bytes came otherwise", before.payload.len());
+        assert!(message.payload == before.payload, "the redelivered {}-byte payload differs", before.payload.len());
     }
 }
 
@@ -95,7 +95,7 @@ fn message_expiry_runs_while_broker_is_down() {
         let messages = fetch(broker.addr(), Version::V5, "away", 2);
         let left = prop::number(&messages[0].props, prop::MESSAGE_EXPIRY_INTERVAL);
         assert_eq!((messages[0].text().as_str(), messages[1].text().as_str()), ("long", "for ever"));
-        assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s left of 100");
+        assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s of 100 remaining");
         assert_eq!(prop::number(&messages[1].props, prop::MESSAGE_EXPIRY_INTERVAL), None);
     }
 }
@@ -122,14 +122,14 @@ fn topic_aliases_do_not_outlive_their_connection() {
         bounce(&mut broker, stop);
         let mut subscriber = Client::v5_with(broker.addr(), "aliased", with_aliases);
         let again = subscriber.recv_publishes(3);
-        assert_eq!(again[0].topic, "alias/topic", "its alias is of another connection");
+        assert_eq!(again[0].topic, "alias/topic", "the old connection's alias must not be used");
         let names: Vec<_> = again.iter().map(|message| (message.text(), message.dup, message.pid)).collect();
         let wanted: Vec<_> = first.iter().map(|message| (message.text(), true, message.pid)).collect();
         assert_eq!(names, wanted);
         let unknown = publish(Version::V5, "", b"x").qos(2, 9).props(&[prop::topic_alias(3)]);
         let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
         publisher.send(&unknown.build());
-        assert_eq!(publisher.expect_closed(), Some(0x82), "the alias is of another connection");
+        assert_eq!(publisher.expect_closed(), Some(0x82), "the old connection's alias must be rejected");
     }
 }
 

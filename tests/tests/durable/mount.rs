@@ -20,7 +20,7 @@ impl Mount {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("primer-mount-{}-{number}", std::process::id()));
-        std::fs::create_dir_all(&path).expect("a place to mount on");
+        std::fs::create_dir_all(&path).expect("failed to create the mount point");
         run(peers::command("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&path));
         Self { path, _below: None }
     }
@@ -29,7 +29,7 @@ impl Mount {
     pub(crate) fn card() -> Self {
         Self::card_from(|image| {
             let file = std::fs::File::create(image).and_then(|file| file.set_len(100 << 20));
-            file.expect("the image of a card");
+            file.expect("failed to create the card image");
             let mut format = peers::command("mkfs.ext4");
             format.args(["-q", "-F", "-b", "4096", "-E", "lazy_itable_init=0,lazy_journal_init=0"]).arg(image);
             format
@@ -51,7 +51,7 @@ impl Mount {
         let mount = Self::tmpfs("size=128m");
         let image = mount.path.join("image");
         let path = mount.path.join("card");
-        std::fs::create_dir_all(&path).expect("a place to mount on");
+        std::fs::create_dir_all(&path).expect("failed to create the mount point");
         run(&mut make(&image));
         run(peers::command("mount").args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path));
         Self { path, _below: Some(Box::new(mount)) }
@@ -61,7 +61,7 @@ impl Mount {
     #[track_caller]
     pub(crate) fn fail(&self) {
         let trigger = self.trigger().expect("a card");
-        std::fs::write(trigger, "1").expect("an error of the file system");
+        std::fs::write(trigger, "1").expect("failed to inject a file system error");
     }
 
     fn trigger(&self) -> Option<PathBuf> {
@@ -92,7 +92,7 @@ impl Drop for Mount {
 
 #[track_caller]
 fn run(command: &mut Command) {
-    let output = command.stdin(Stdio::null()).output().expect("the program starts");
+    let output = command.stdin(Stdio::null()).output().expect("failed to run the command");
     let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{command:?} has failed (this test needs root): {complaint}");
+    assert!(output.status.success(), "{command:?} failed (this test needs root): {complaint}");
 }

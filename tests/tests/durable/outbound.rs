@@ -49,7 +49,7 @@ fn unacked_messages_are_resent_with_dup_and_same_packet_id() {
         Client::v5(broker.addr(), "pub2").publish("out", "new", 2);
         let new = subscriber.recv();
         assert_eq!((new.dup, new.text().as_str()), (false, "new"));
-        assert!(first.iter().all(|old| old.pid != new.pid), "the identifiers are still in use");
+        assert!(first.iter().all(|old| old.pid != new.pid), "in-flight packet identifiers must not be reused");
         first.iter().for_each(|message| subscriber.ack(message));
         subscriber.ack(&new);
         subscriber.ping();
@@ -90,7 +90,7 @@ fn only_pubrel_is_resent_after_pubrec() {
         bounce(&mut broker, stop);
         let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
         subscriber.expect_no_publish(SILENCE / 2);
-        assert_eq!(subscriber.recv_other(SILENCE / 4), None, "all is done");
+        assert_eq!(subscriber.recv_other(SILENCE / 4), None, "no more packets expected");
     }
 }
 
@@ -101,7 +101,7 @@ fn releases(subscriber: &mut Client, count: usize) -> Vec<u16> {
     while pids.len() < count {
         match subscriber.recv_other(TIMEOUT) {
             Some(Packet::Ack { kind: Ack::Pubrel, pid, reason: 0, .. }) => pids.push(pid),
-            other => panic!("awaited a PUBREL, received {other:02x?}"),
+            other => panic!("expected PUBREL, got {other:02x?}"),
         }
     }
     pids

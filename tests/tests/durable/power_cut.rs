@@ -54,7 +54,9 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
     let mut client = lasting(broker.addr(), Version::V5, "sleeper");
     client.subscribe_with(&[("$queue/cut", 1), ("$log/cut/from/earliest", 1)], &[]);
     while !missing.is_empty() {
-        let Some(message) = client.recv_publish(TIMEOUT) else { panic!("acknowledged, and lost: {missing:?}") };
+        let Some(message) = client.recv_publish(TIMEOUT) else {
+            panic!("acknowledged messages were lost: {missing:?}")
+        };
         missing.remove(message.text().trim_end());
     }
     let log = broker.stderr();
@@ -64,7 +66,8 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn power_cuts_lose_no_acked_messages() {
-    let cuts = std::env::var("PRIMER_POWER_CUTS").map_or(CUTS, |cuts| cuts.parse().expect("a number of cuts"));
+    let cuts = std::env::var("PRIMER_POWER_CUTS")
+        .map_or(CUTS, |cuts| cuts.parse().expect("PRIMER_POWER_CUTS must be a number"));
     let mut total = 0;
     for _ in 0..cuts.div_ceil(CUTS_PER_CARD) {
         let card = Mount::card();
@@ -102,7 +105,8 @@ fn power_cuts_lose_no_acked_messages() {
 
 /// Returns the numbers of the segments with a summary, and of those without one.
 fn segments(data: &Path) -> (BTreeSet<String>, BTreeSet<String>) {
-    let names = std::fs::read_dir(data).expect("a data directory").flatten().map(|entry| entry.file_name());
+    let names =
+        std::fs::read_dir(data).expect("failed to read the data directory").flatten().map(|entry| entry.file_name());
     let names: BTreeSet<String> = names.filter_map(|name| name.into_string().ok()).collect();
     let numbers = names.iter().filter_map(|name| name.strip_suffix(".redb")).map(str::to_owned);
     numbers.partition(|number| names.contains(&format!("{number}.summary")))
@@ -123,7 +127,8 @@ fn publish_with_garbage(addr: SocketAddr, acknowledged: &AtomicU64) {
 #[test]
 #[ignore = "needs root, to mount a file system"]
 fn power_cuts_during_compaction_lose_nothing() {
-    let wanted = std::env::var("PRIMER_POWER_CUTS").map_or(4, |cuts| cuts.parse().expect("a number of cuts"));
+    let wanted =
+        std::env::var("PRIMER_POWER_CUTS").map_or(4, |cuts| cuts.parse().expect("PRIMER_POWER_CUTS must be a number"));
     let mut cuts = 0;
     for _ in 0..5 * wanted {
         let card = Mount::card();
@@ -152,7 +157,7 @@ fn power_cuts_during_compaction_lose_nothing() {
             return;
         }
     }
-    panic!("only {cuts} of {wanted} cuts came during a compaction");
+    panic!("only {cuts} of {wanted} cuts happened during compaction");
 }
 
 /// Resets the counter to 0 on drop, including during a panic.

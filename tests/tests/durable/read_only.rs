@@ -32,15 +32,18 @@ fn fill(broker: Broker) -> (Broker, Vec<String>) {
 fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
     let mut client = lasting(broker.addr(), Version::V5, id);
-    assert_eq!(client.subscribe("in", 1), 1, "it was there before");
+    assert_eq!(client.subscribe("in", 1), 1, "an existing subscription must be accepted");
     assert_eq!(client.subscribe("new", 1), QUOTA_EXCEEDED);
     let mut guest = Client::v5(broker.addr(), "guest");
     guest.subscribe("state", 1);
     assert_eq!(guest.recv().text(), "kept");
     guest.subscribe("live", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    assert!(publisher.publish("in", "new", 1) >= 0x80, "a session that lasts cannot have it");
-    assert!([0, NOBODY].contains(&publisher.publish("live", "passes", 1)), "nothing of it needs the disk");
+    assert!(publisher.publish("in", "new", 1) >= 0x80, "a publish to a persistent session must be rejected");
+    assert!(
+        [0, NOBODY].contains(&publisher.publish("live", "passes", 1)),
+        "a publish that needs no disk write must succeed"
+    );
     assert_eq!(guest.recv().text(), "passes");
     let _line = broker.wait_for_line("disk is not writable");
 }
@@ -60,9 +63,13 @@ fn broker_starts_on_read_only_disk_and_delivers_backlog() {
         end(&mut broker, stop);
         card.remount("rw");
         broker.start_again();
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES)), sent, "nothing was changed");
+        assert_eq!(
+            texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES)),
+            sent,
+            "the backlog must be unchanged"
+        );
         drop(broker);
-        std::fs::remove_dir_all(card.path().join("data")).expect("the folder goes");
+        std::fs::remove_dir_all(card.path().join("data")).expect("failed to remove the data directory");
     }
 }
 
@@ -93,7 +100,7 @@ fn backlog_is_delivered_while_writes_fail() {
         assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
     }
     broker.fail_writes(false);
-    eventually("the disk takes messages again", || publisher.publish("in", "last", 1) == 0);
+    eventually("the disk accepts writes again", || publisher.publish("in", "last", 1) == 0);
     assert_eq!(
         texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES + 1)),
         [sent, vec!["last".to_owned()]].concat()

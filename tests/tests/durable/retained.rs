@@ -94,7 +94,7 @@ fn retained_message_expires_while_broker_is_down() {
         broker.start_again();
         let messages = kept(&broker, Version::V5, "over/#", 2);
         let left = prop::number(&messages[0].props, prop::MESSAGE_EXPIRY_INTERVAL);
-        assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s left of 100");
+        assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s of 100 remaining");
         std::thread::sleep(Duration::from_millis(2000));
         assert_eq!(kept(&broker, Version::V5, "over/#", 1)[0].topic, "over/long");
     }

@@ -24,7 +24,10 @@ fn session_present_is_accurate_after_restart() {
         drop((plain, clean));
         bounce(&mut broker, stop);
         for id in ["plain", "clean", "subscribed", "unknown"] {
-            assert!(lasting(broker.addr(), version, id).session_present(), "{id} lasts by now");
+            assert!(
+                lasting(broker.addr(), version, id).session_present(),
+                "{id} must have a persistent session by now"
+            );
         }
     }
 }
@@ -60,7 +63,7 @@ fn clean_start_discards_session_permanently() {
             bounce(&mut broker, stop);
             drop(client);
             let mut publisher = Client::v5(broker.addr(), "publisher");
-            assert_eq!(publisher.publish("discard", "new", 1), NOBODY, "its subscription is gone");
+            assert_eq!(publisher.publish("discard", "new", 1), NOBODY, "the subscription must be discarded");
             let mut client = lasting(broker.addr(), version, "discarded");
             assert_eq!(client.session_present(), version.is_v5() && expiry > 0, "{stop:?} {version:?} {expiry}");
             client.expect_no_publish(SILENCE / 4);
@@ -111,7 +114,7 @@ fn session_expires_on_time_after_restart() {
         std::thread::sleep(Duration::from_secs(3));
         bounce(&mut broker, stop); // takes more than a second on a slow disk
         let mut publisher = Client::v5(broker.addr(), "publisher");
-        assert_eq!(publisher.publish("ontime", "x", 1), 0, "half of its time is left");
+        assert_eq!(publisher.publish("ontime", "x", 1), 0, "the session must not expire early");
         std::thread::sleep(Duration::from_millis(3200));
         assert_eq!(publisher.publish("ontime", "x", 1), NOBODY);
         assert!(!Client::v5_with(broker.addr(), "short", short).session_present());

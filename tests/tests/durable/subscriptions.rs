@@ -100,7 +100,7 @@ fn subscription_identifiers_are_kept() {
             let mut props = message.props.clone();
             props.sort_by_key(|p| format!("{p:?}"));
             assert_eq!(props, [prop::subscription_identifier(1), prop::subscription_identifier(268_435_455)]);
-            assert_eq!(message.qos, 2, "the highest of the two");
+            assert_eq!(message.qos, 2, "expected the higher of the two QoS levels");
         }
     }
 }
@@ -158,7 +158,7 @@ fn share_group_survives_restart() {
             }
         }
         got.sort_unstable();
-        assert_eq!(got, (0..20).collect::<Vec<u32>>(), "each message to one member");
+        assert_eq!(got, (0..20).collect::<Vec<u32>>(), "each message must go to exactly one member");
     }
 }
 

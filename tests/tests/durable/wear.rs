@@ -64,7 +64,7 @@ fn deliver_promptly(node: &Broker, topic: &str) -> Client {
 /// Asserts that almost none of the messages in `loads` loads were written.
 fn assert_unwritten(node: &Broker, loads: u64) {
     await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= loads * SKIPPED);
-    assert!(figure(node, "commits") < MESSAGES * 3 / 4, "changes about these messages were written");
+    assert!(figure(node, "commits") < MESSAGES * 3 / 4, "too many commits for these messages");
 }
 
 /// Checks the flash wear guarantee in the quick test tier. It spends almost all of its time waiting.
@@ -143,7 +143,7 @@ fn rule_writes_only_its_output_which_survives_kill() {
     }
     // The QoS 0 messages never even reach the store.
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED / 2);
-    assert!(figure(&broker, "commits") < MESSAGES / 5, "changes about these messages were written");
+    assert!(figure(&broker, "commits") < MESSAGES / 5, "too many commits for these messages");
     assert_eq!(publisher.publish("t", "81", 1), 0);
     bounce(&mut broker, Stop::Kill);
     let mut worker = Client::v5(broker.addr(), "worker");
@@ -172,7 +172,7 @@ fn qos_0_survives_kill_and_is_synced_only_on_log_read() {
     };
     let records = read(&broker);
     let after = synced_bytes(&broker);
-    assert!(after > before, "a power cut must not take back offsets that a reader knows");
+    assert!(after > before, "offsets must be synced before a reader sees them");
     publisher.publish_retained("state", "last", 0);
     assert_eq!(synced_bytes(&broker), after);
     bounce(&mut broker, Stop::Kill);
@@ -230,7 +230,7 @@ fn wear_benchmark_shows_near_minimum_block_writes() {
     let card = Mount::card();
     let mut bench = program::bench();
     bench.args(["wear", "--broker", "primer", "--row", "away,log,fifty", "-d", "8", "--json", "--quiet"]);
-    let output = bench.arg(card.path()).output().expect("the benchmark runs");
+    let output = bench.arg(card.path()).output().expect("failed to run the benchmark");
     assert!(output.status.success(), "{output:?}");
     let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let of_message = |row: usize, name: &str| {

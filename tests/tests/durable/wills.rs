@@ -133,7 +133,7 @@ fn will_delay_continues_across_restart() {
         bounce(&mut broker, stop);
         let mut heir = Client::v5(broker.addr(), "heir");
         heir.subscribe("will/#", 1);
-        assert!(gone.elapsed() < Duration::from_secs(3), "the start took too long for this test");
+        assert!(gone.elapsed() < Duration::from_secs(3), "startup took too long for this test");
         assert_eq!(heir.recv().text(), "delayed");
         let after = gone.elapsed();
         assert!(after >= Duration::from_millis(2900) && after < Duration::from_secs(6), "after {after:?}");

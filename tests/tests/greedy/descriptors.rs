@@ -17,7 +17,7 @@ fn unread_log_pipe_does_not_block_broker() {
     let port = free_port();
     let mut broker = program::command();
     broker.args(["serve", "--port", &port.to_string()]).stdout(Stdio::null()).stderr(Stdio::piped());
-    let mut broker = Running(broker.spawn().expect("the program starts"));
+    let mut broker = Running(broker.spawn().expect("failed to start primer"));
     let address = ([127, 0, 0, 1], port).into();
     await_broker(address);
     for n in 0..1_500 {
@@ -44,7 +44,7 @@ fn idle_connections_leave_file_descriptors_for_store() {
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -n 300 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
     limited.args(["serve", "--port", &port.to_string(), "--disk-limit", "64M", "--data"]).arg(folder.file("data"));
-    let mut broker = Running(limited.stderr(Stdio::null()).spawn().expect("the program starts"));
+    let mut broker = Running(limited.stderr(Stdio::null()).spawn().expect("failed to start primer"));
     let address = ([127, 0, 0, 1], port).into();
     await_broker(address);
     let mut publisher = Client::v5(address, "publisher");

@@ -20,7 +20,7 @@ fn delayed_messages_do_not_pin_read_buffers() {
         client.ping();
     }
     let grown = broker.resident_bytes().saturating_sub(before);
-    assert!(grown < 50_000 * 1_000, "50,000 messages of two bytes take {grown} bytes");
+    assert!(grown < 50_000 * 1_000, "50,000 two-byte messages use {grown} bytes");
     neighbour.leave("50,000 delayed messages");
 }
 
@@ -42,7 +42,7 @@ fn incomplete_connects_use_bounded_memory() {
     let mut newcomer = Client::v5(broker.addr(), "newcomer");
     newcomer.ping();
     let grown = broker.resident_bytes().saturating_sub(before);
-    assert!(grown < 40_000_000, "90 MB that nobody stands for take {grown} bytes");
+    assert!(grown < 40_000_000, "90 MB of incomplete CONNECTs use {grown} bytes");
     drop(strangers);
     neighbour.leave("300 unfinished CONNECTs");
 }

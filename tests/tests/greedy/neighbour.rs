@@ -17,7 +17,7 @@ pub(crate) struct Neighbour {
 impl Neighbour {
     pub(crate) fn of(broker: &Broker) -> Self {
         Self::new(broker, |client| {
-            assert_eq!(client.publish("neighbour", "steady", 1), 0, "the neighbour was refused");
+            assert_eq!(client.publish("neighbour", "steady", 1), 0, "the neighbour's publish was rejected");
             assert_eq!(client.recv().text(), "steady");
         })
     }
@@ -59,15 +59,15 @@ impl Neighbour {
     /// Stops the client and prints its statistics. Panics if a request was rejected or exceeded the harness timeout.
     #[track_caller]
     pub(crate) fn leave(self, beside: &str) {
-        let (rounds, longest) = self.stop().expect("the neighbour was served");
-        assert!(rounds > 0, "the neighbour was served once at least");
+        let (rounds, longest) = self.stop().expect("the neighbour must be served");
+        assert!(rounds > 0, "the neighbour must be served at least once");
         println!("beside {beside}: {rounds} rounds, the longest {longest:?}");
     }
 }
 
 /// Returns the total CPU time used by the broker's threads.
 pub(crate) fn cpu_time(broker: &Broker) -> Duration {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", broker.pid())).expect("the broker runs");
+    let stat = fs::read_to_string(format!("/proc/{}/stat", broker.pid())).expect("the broker must be running");
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
     let ticks: u64 = fields[11].parse::<u64>().expect("utime") + fields[12].parse::<u64>().expect("stime");
     Duration::from_millis(ticks * 10)
@@ -79,5 +79,5 @@ pub(crate) fn assert_idle(broker: &Broker) {
     let before = cpu_time(broker);
     thread::sleep(Duration::from_secs(1));
     let spent = cpu_time(broker) - before;
-    assert!(spent < Duration::from_millis(500), "it took {spent:?} of CPU in a second without anything to do");
+    assert!(spent < Duration::from_millis(500), "the idle broker used {spent:?} of CPU in one second");
 }

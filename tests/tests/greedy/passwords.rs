@@ -81,7 +81,7 @@ fn password_guessing_does_not_lock_out_users() {
         let user = format!("new{n}");
         let password = format!("right{n}");
         let tries = (1..=5).find(|_| is_let_in(&broker, from, &user, &password));
-        println!("{user} was let in from {from} with try {}", tries.expect("it gets in"));
+        println!("{user} was let in from {from} with try {}", tries.expect("the user must be able to log in"));
     }
     pause.store(0, Ordering::Relaxed);
     let guesses = guesser.join().expect("the guesser");

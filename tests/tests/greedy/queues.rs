@@ -59,7 +59,7 @@ fn session_at_byte_limit_stops_consuming_from_queue() {
         assert_eq!(publisher.publish("$queue/jobs", vec![1; 600_000], 1), 0);
     }
     let first = worker.recv();
-    assert_eq!(first.payload.len(), 600_000, "there was room for the beginning of it");
+    assert_eq!(first.payload.len(), 600_000, "the first job must be delivered while under the limit");
     worker.expect_no_publish(Duration::from_millis(300));
     assert_idle(&broker);
     worker.ack(&big);

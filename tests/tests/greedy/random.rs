@@ -47,7 +47,7 @@ fn number(variable: &str, default: u64) -> u64 {
 fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
     let mut client = Raw::connect(broker.addr());
     // The broker stops reading from a client that doesn't read its responses.
-    client.stream().set_write_timeout(Some(Duration::from_secs(1))).expect("a limit on writes");
+    client.stream().set_write_timeout(Some(Duration::from_secs(1))).expect("failed to set the write timeout");
     let mut packet = connect(Version::V5, &format!("client-{name}")).clean(random.one_in(4));
     if !random.one_in(4) {
         packet = packet.session_expiry(u32::try_from(random.index(3)).expect("small") * 50);
@@ -65,7 +65,7 @@ fn open(broker: &Broker, random: &mut Random, name: usize) -> Raw {
 
 /// Returns one packet of a random kind.
 fn act(random: &mut Random, pid: u16) -> Vec<u8> {
-    let qos = u8::try_from(random.index(3)).expect("0 to 2");
+    let qos = u8::try_from(random.index(3)).expect("0 to 2 fits in a u8");
     match random.index(10) {
         0 => wire::subscribe(Version::V5, pid, &[(FILTERS[random.index(FILTERS.len())], qos)]),
         1 if random.one_in(3) => wire::unsubscribe(Version::V5, pid, &[FILTERS[random.index(FILTERS.len())]]),

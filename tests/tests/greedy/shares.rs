@@ -55,7 +55,7 @@ fn eviction_targets_user_that_fills_disk() {
     let kept: Vec<String> = client.recv_publishes(101).iter().map(|message| message.text()).collect();
     assert_eq!(kept, orders);
     let mut client = Client::open(broker.addr(), &own);
-    assert_eq!(client.recv().payload.len(), 1_000_000, "the newest of the greedy one are there as well");
+    assert_eq!(client.recv().payload.len(), 1_000_000, "the greedy user's newest messages must be kept too");
 }
 
 /// Regression: topics with small retained messages later accepted large ones, which displaced all other clients'
@@ -80,8 +80,8 @@ fn growing_retained_messages_are_limited_to_disk_share() {
         |payload: &[u8]| (0..400).filter(|n| filler.publish_retained(&format!("r/{n}"), payload, 1) == 0x97).count();
     assert_eq!(retain_all(b"x"), 0);
     let refused = retain_all(&[7; 300_000]);
-    assert!(refused > 200, "only {refused} of 120 MB were refused");
-    assert_eq!(retain_all(b"x"), 0, "what takes less is taken");
+    assert!(refused > 200, "only {refused} messages were rejected out of 120 MB");
+    assert_eq!(retain_all(b"x"), 0, "smaller replacements must be accepted");
     let mut client = Client::open(broker.addr(), &sound);
     let kept: Vec<String> = client.recv_publishes(101).iter().map(|message| message.text()).collect();
     assert_eq!(kept, orders);
@@ -105,7 +105,11 @@ fn non_reading_clients_are_limited_to_memory_share() {
     }
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for _ in 0..300 {
-        assert_eq!(publisher.publish("flood", vec![7; 500_000], 1), 0, "nobody is refused for what others do not read");
+        assert_eq!(
+            publisher.publish("flood", vec![7; 500_000], 1),
+            0,
+            "non-reading clients must not cause rejected publishes"
+        );
     }
     // New clients are accepted and served.
     let mut newcomer = Client::v5(broker.addr(), "newcomer");
@@ -137,14 +141,14 @@ fn non_expiring_sessions_leave_capacity_for_others() {
                 }
             }
         }
-        panic!("there is no end of them");
+        panic!("the session limit was never reached");
     };
     let mut begun = 0;
     for _ in 0..2 {
         begun = fill(&broker, begun);
         assert!(begun > 50, "{begun}");
         let known = Client::open(broker.addr(), &lasting(7));
-        assert!(known.session_present(), "who has a session has it");
+        assert!(known.session_present(), "an existing session must be kept");
         known.disconnect();
         let neighbour = Neighbour::of(&broker);
         for n in 0..100 {
@@ -174,7 +178,7 @@ fn queue_name_flood_leaves_capacity_for_others() {
             refused += u32::from(client.await_ack(Ack::Puback, n + 1) != 0);
         }
     }
-    assert!((1..49_000).contains(&refused), "{refused} of 50,000 were refused");
+    assert!((1..49_000).contains(&refused), "{refused} of 50,000 were rejected");
     let mut other = Client::v5(broker.addr(), "other");
     assert_eq!(other.publish("$queue/jobs", "print", 1), 0);
     assert_eq!(other.subscribe("$queue/jobs", 1), 1);
@@ -212,12 +216,12 @@ fn subscription_ids_are_not_stored_per_message() {
     }
     await_sys(&broker, "store/messages/written", |messages| messages >= 200);
     let grown = await_sys(&broker, "store/bytes/payload", |_| true) - before;
-    assert!(grown < 200 * 1_000, "200 small messages are {grown} bytes on the disk");
+    assert!(grown < 200 * 1_000, "200 small messages use {grown} bytes on disk");
     broker.restart();
     let mut reader = Client::open(broker.addr(), &lasting);
     let first = reader.recv();
     let ids = first.props.iter().filter(|prop| prop.id == prop::SUBSCRIPTION_IDENTIFIER);
     let mut its: Vec<u32> = ids.filter_map(|prop| prop::number(std::slice::from_ref(prop), prop.id)).collect();
     its.sort_unstable();
-    assert_eq!(its, (1..=4_096).collect::<Vec<u32>>(), "they come all the same [MQTT-3.3.4-3]");
+    assert_eq!(its, (1..=4_096).collect::<Vec<u32>>(), "all subscription IDs must still be delivered [MQTT-3.3.4-3]");
 }

@@ -69,6 +69,6 @@ fn excess_queues_in_one_subscribe_are_rejected() {
     assert_eq!((taken, codes.iter().filter(|code| **code == 0x97).count()), (4_096, 1_904));
     const NO_SUBSCRIBERS: u8 = 0x10;
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    assert_eq!(publisher.publish("5999", "x", 1), NO_SUBSCRIBERS, "what was refused leaves nothing behind");
+    assert_eq!(publisher.publish("5999", "x", 1), NO_SUBSCRIBERS, "a rejected subscription must leave nothing behind");
     neighbour.leave("6,000 queues in one SUBSCRIBE");
 }

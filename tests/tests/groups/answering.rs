@@ -42,16 +42,16 @@ fn ack_token_is_valid_only_on_its_own_connection() {
     let mut old = Client::v311(broker.addr(), "old");
     old.publish(&job.topic, "ack", 1);
     old.ping(); // a closed connection would make the client repeat the answer for ever
-    assert_eq!(first.publish(&job.topic, "done", 1), 0x99, "that is no answer");
+    assert_eq!(first.publish(&job.topic, "done", 1), 0x99, "an invalid ack payload must be rejected");
     other.expect_no_publish(SILENCE);
 
     first.abort();
     let again = other.recv();
     assert_eq!((again.text(), user(&again, "primer-attempt")), ("a".to_owned(), Some("2")));
     let mut first = worker(&broker, Version::V5, "first", EXPLICIT);
-    assert_eq!(first.publish(&job.topic, "ack", 1), 0x90, "the token has ended with its connection");
+    assert_eq!(first.publish(&job.topic, "ack", 1), 0x90, "the token must expire with its connection");
     assert_eq!(other.publish(user(&again, "primer-ack").expect("a topic"), "ack", 2), 0);
-    assert_eq!(other.publish(&again.topic, "nack", 1), 0x90, "it is answered");
+    assert_eq!(other.publish(&again.topic, "nack", 1), 0x90, "the job was already acknowledged");
     eventually("the job is done", || queue(&broker, "show jobs")["messages"] == 0);
 }
 
@@ -63,9 +63,9 @@ fn group_can_require_explicit_ack() {
     queue(&broker, "update jobs --group g --prefetch 2");
     let mut plain = worker(&broker, Version::V311, "plain", JOBS);
     let mut old = Client::v311(broker.addr(), "old");
-    assert_eq!(old.subscribe("$share/g/$queue/jobs", 1), 0x80, "it could not learn the token");
+    assert_eq!(old.subscribe("$share/g/$queue/jobs", 1), 0x80, "an MQTT 3.1.1 client cannot receive the token");
     push(&broker, JOBS, &["a", "b", "c"]);
-    assert_eq!(plain.recv_publishes(3).len(), 3, "the other group is as before");
+    assert_eq!(plain.recv_publishes(3).len(), 3, "the other group must be unaffected");
     early.expect_no_publish(SILENCE);
 
     let mut new = worker(&broker, Version::V5, "new", "$share/g/$queue/jobs");
@@ -125,7 +125,7 @@ fn poison_job_does_not_dead_letter_jobs_from_other_queues() {
             }
             client.abort();
         }
-        eventually("the bad job is dead", || queue(&broker, "show jobs")["dead_letters"] == 1);
+        eventually("the poison job is dead-lettered", || queue(&broker, "show jobs")["dead_letters"] == 1);
         assert_eq!(queue(&broker, "show more")["dead_letters"], 0, "{filters:?}");
     }
 }
@@ -137,7 +137,7 @@ fn shutdown_waits_for_explicit_ack_of_running_job() {
     let mut client = worker(&broker, Version::V5, "worker", EXPLICIT);
     let job = client.recv();
     broker.terminate();
-    assert!(client.recv_other(SILENCE).is_none(), "the connection stays");
+    assert!(client.recv_other(SILENCE).is_none(), "the connection must stay open");
     assert_eq!(client.publish(&job.topic, "ack", 1), 0);
     assert_eq!(client.expect_closed(), Some(0x8B));
     assert!(broker.wait(primer_harness::TIMEOUT).is_some());
@@ -233,7 +233,7 @@ fn job_waiting_behind_other_queues_keeps_its_lease() {
         std::thread::sleep(Duration::from_millis(500));
         assert_eq!(client.publish(&job.topic, "ack", 1), 0, "{}", job.topic);
     }
-    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there are no dead letters");
+    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there must be no dead letters");
 }
 
 /// Regression: the leases expired before the broker read the acknowledgments that were waiting in its sockets.
@@ -251,5 +251,5 @@ fn broker_freeze_does_not_expire_leases_acked_in_time() {
     std::thread::sleep(Duration::from_secs(3));
     broker.resume();
     eventually("the queue is empty", || queue(&broker, "show jobs")["messages"] == 0);
-    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there are no dead letters");
+    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there must be no dead letters");
 }

@@ -239,7 +239,7 @@ fn stalled_consumer_does_not_hoard_large_messages() {
     let end = Instant::now() + Duration::from_secs(20);
     let mut is_stuck = true;
     while seen.len() < 60 {
-        assert!(Instant::now() < end, "{} came: {}", seen.len(), info(&broker));
+        assert!(Instant::now() < end, "timed out after {} messages: {}", seen.len(), info(&broker));
         match fast.recv_publish(Duration::from_secs(1)) {
             Some(message) => {
                 seen.insert(message.payload[0]);
@@ -274,7 +274,7 @@ fn many_consumers_share_one_queue_fairly() {
         publisher.publish(JOBS, number.to_string(), 1);
     }
     let seen: BTreeSet<String> = clients.iter_mut().map(|client| client.recv().text()).collect();
-    assert_eq!(seen.len(), CONSUMERS, "equals have their turns");
+    assert_eq!(seen.len(), CONSUMERS, "each consumer must get a turn");
     clients.into_iter().for_each(Client::abort);
     publisher.ping();
     await_empty(&broker);
@@ -321,7 +321,7 @@ fn expired_lease_is_reassigned_and_late_ack_is_ignored() {
         assert_eq!(again.text(), "a");
         slow.ack(&late);
         slow.ping();
-        assert_eq!(info(&broker)["messages"], 1, "the other one has it");
+        assert_eq!(info(&broker)["messages"], 1, "the other consumer must still hold the message");
         other.ack(&again);
         other.ping();
         expect_empty(&broker);
@@ -355,7 +355,7 @@ fn memory_limit_rejects_publishes_until_purge() {
     let mut taken = 0;
     while publisher.publish(JOBS, &payload, 1) == 0 {
         taken += 1;
-        assert!(taken < 1_000, "the limit holds");
+        assert!(taken < 1_000, "the memory limit must be enforced");
     }
     let mut client = Client::v5(broker.addr(), "worker");
     publisher.disconnect();
@@ -378,12 +378,12 @@ fn graceful_shutdown_waits_for_acks() {
         broker.terminate();
         std::thread::sleep(Duration::from_millis(300));
         client.ack(&a);
-        let status = broker.wait(TIMEOUT).expect("it ends when all is acknowledged");
+        let status = broker.wait(TIMEOUT).expect("the broker must exit once everything is acknowledged");
         assert!(status.success());
         drop(client);
         broker.start_again();
         let mut client = worker(&broker, "worker", JOBS, qos);
-        assert_eq!(client.recv().text(), "b", "a was acknowledged, b not delivered");
+        assert_eq!(client.recv().text(), "b", "a was acknowledged, so b must be next");
         client.expect_no_publish(SILENCE);
     }
 }
@@ -421,7 +421,7 @@ fn removed_group_stops_delivering_until_resubscribe() {
     push(&broker, &["b"]);
     client.expect_no_publish(SILENCE);
     assert_eq!(client.subscribe(filter, 1), 1);
-    assert_eq!(texts(&client.recv_publishes(2)), ["a", "b"], "without a group messages wait for the first");
+    assert_eq!(texts(&client.recv_publishes(2)), ["a", "b"], "messages must be kept until a group exists");
 }
 
 /// Publishes until `end`; returns the number of messages.

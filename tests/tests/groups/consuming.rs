@@ -29,7 +29,7 @@ fn with_prefetch() -> Broker {
 fn push(broker: &Broker, topic: &str, texts: &[&str]) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for text in texts {
-        assert_eq!(publisher.publish(topic, text, 1), 0, "somebody will get it");
+        assert_eq!(publisher.publish(topic, text, 1), 0, "the message must have a recipient");
     }
     publisher.disconnect();
 }
@@ -108,7 +108,7 @@ fn qos_2_message_is_acked_only_at_pubcomp() {
         }
         first.send_ack(Ack::Pubcomp, had[0].pid.expect("QoS 2"));
         first.ping();
-        assert_eq!(first.unsubscribe(JOBS), 0, "what it has stays with it");
+        assert_eq!(first.unsubscribe(JOBS), 0, "unsubscribing must succeed with messages in flight");
         let mut second = worker(&broker, Version::V5, "second", JOBS, 2);
         second.expect_no_publish(SILENCE / 2);
         first.abort();
@@ -177,7 +177,7 @@ fn message_is_dead_lettered_after_max_deliveries() {
             let message = client.recv();
             let wanted = (attempt > 1).then(|| attempt.to_string());
             assert_eq!(user(&message, "primer-attempt"), wanted.as_deref());
-            client.send(&ack_with(kind, message.pid.expect("QoS 1 or 2"), FAILED, None));
+            client.send(&ack_with(kind, message.pid.expect("QoS 1 and 2 messages have a packet ID"), FAILED, None));
         }
         client.expect_no_publish(SILENCE);
         let mut dead = worker(&broker, Version::V5, "dead", "$dead/jobs", qos);
@@ -185,7 +185,7 @@ fn message_is_dead_lettered_after_max_deliveries() {
         assert_eq!((letter.text(), &*letter.topic), ("poison".to_owned(), "$dead/jobs"));
         assert_eq!(user(&letter, "primer-topic"), Some(JOBS));
         let says = ["primer-dead-reason", "primer-dead-queue", "primer-dead-group", "primer-dead-deliveries"]
-            .map(|name| user(&letter, name).expect("it says why"));
+            .map(|name| user(&letter, name).expect("missing dead-letter property"));
         assert_eq!(says, ["max_deliveries", "jobs", "default", "20"]);
     }
 }
@@ -213,13 +213,13 @@ fn receive_maximum_limits_prefetch() {
     let had = slow.recv_publishes(2);
     slow.expect_no_publish(SILENCE);
     let mut fast = worker(&broker, Version::V5, "fast", JOBS, 1);
-    assert_eq!(texts(&fast.recv_publishes(3)), ["3", "4", "5"], "they did not wait with the slow one");
+    assert_eq!(texts(&fast.recv_publishes(3)), ["3", "4", "5"], "messages must not wait for the slow consumer");
     push(&broker, JOBS, &["6"]);
     assert_eq!(fast.recv().text(), "6");
     assert_eq!(fast.unsubscribe(JOBS), 0);
     push(&broker, JOBS, &["7", "8"]);
     slow.ack(&had[0]);
-    assert_eq!(slow.recv().text(), "7", "it has room for one");
+    assert_eq!(slow.recv().text(), "7", "the ack must free one slot");
     slow.expect_no_publish(SILENCE);
 }
 
@@ -239,7 +239,7 @@ fn queues_and_topics_share_a_session() {
     let more = messages.iter().find(|message| message.text() == "d").expect("it came");
     assert_eq!(prop::number(&more.props, prop::SUBSCRIPTION_IDENTIFIER), Some(7));
     assert_eq!(client.unsubscribe(JOBS), 0);
-    assert_eq!(client.unsubscribe(JOBS), 0x11, "no subscription existed");
+    assert_eq!(client.unsubscribe(JOBS), 0x11, "the subscription must already be removed");
     push(&broker, JOBS, &["e"]);
     client.expect_no_publish(SILENCE);
     // Messages delivered before the unsubscribe may still be acknowledged.

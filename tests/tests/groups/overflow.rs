@@ -15,7 +15,11 @@ fn check(args: &[&str], is_killed: bool) {
         panel.disconnect();
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
         for n in 0..5 {
-            assert_eq!(publisher.publish(&topic, n.to_string(), 1 + n % 2), 0, "it is kept, here or there");
+            assert_eq!(
+                publisher.publish(&topic, n.to_string(), 1 + n % 2),
+                0,
+                "the message must be queued or dead-lettered"
+            );
         }
         publisher.disconnect();
         if is_killed {

@@ -75,7 +75,7 @@ fn queued_messages_expire_and_report_remaining_ttl() {
     worker.subscribe("$queue/jobs", 1);
     let message = worker.recv();
     assert_eq!(message.text(), "long");
-    let left = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL).expect("it says how long");
+    let left = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL).expect("missing message expiry interval");
     assert!((590..=598).contains(&left), "{left}");
     worker.expect_no_publish(SILENCE);
 }

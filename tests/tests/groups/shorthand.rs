@@ -35,7 +35,7 @@ fn filter_acts_as_shared_subscription_without_queue() {
         assert_eq!(members[0].unsubscribe(filter), 0);
         assert_eq!(members[1].unsubscribe(filter), 0);
         let mut publisher = Client::v5(broker.addr(), "publisher");
-        assert_eq!(publisher.publish(topic, "x", 1), 0x10, "nobody is there any more, and nothing waits");
+        assert_eq!(publisher.publish(topic, "x", 1), 0x10, "the message must have no subscriber or queue");
     }
 }
 

@@ -108,7 +108,7 @@ fn ban_disconnects_survives_restart_and_expires() {
     let until = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 5;
     http.expect(&format!(r#"POST banned {{"as":"peerhost","who":"::ffff:127.0.0.1","until":{until}}}"#), 200, &[]);
     assert!(!may_connect("other"));
-    eventually("the ban ends", || may_connect("other"));
+    eventually("the ban expires", || may_connect("other"));
     assert_eq!(http.get("banned")["data"], json!([]));
 }
 

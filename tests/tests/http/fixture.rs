@@ -64,7 +64,7 @@ pub(crate) fn bridge_to_nowhere(http: &Http) {
 
 #[track_caller]
 pub(crate) fn succeed(command: &mut Command) {
-    let output = command.output().expect("the tool starts");
+    let output = command.output().expect("failed to start the tool");
     println!("{}", String::from_utf8_lossy(&[output.stdout, output.stderr].concat()));
     assert!(output.status.success(), "{command:?}");
 }

@@ -16,7 +16,8 @@ fn slow_headers_time_out_without_blocking_other_clients() {
     let http = Http::as_role(&broker, "viewer");
     let mut live = http.open("GET live").lines();
     live.next();
-    let slow: Vec<_> = (0..300).map(|_| TcpStream::connect(http.address).expect("a place in the backlog")).collect();
+    let slow: Vec<_> =
+        (0..300).map(|_| TcpStream::connect(http.address).expect("the listen backlog must have space")).collect();
     slow.iter().for_each(|mut stream| drop(stream.write_all(b"GET / HTTP/1.1\r\nX: ")));
     http.expect("GET /livez", 200, &[]);
     assert!(std::fs::read_dir(format!("/proc/{}/fd", broker.pid())).map_or(0, Iterator::count) < 100);
@@ -44,7 +45,7 @@ fn headers_bodies_and_live_views_are_limited() {
     let views: Vec<_> = (0..20).filter_map(|_| view()).collect();
     assert_eq!(views.len(), 16);
     drop(views);
-    eventually("a view is free", || view().is_some());
+    eventually("a live view slot is free", || view().is_some());
 }
 
 #[test]
@@ -109,9 +110,9 @@ fn two_hundred_persistent_connections_are_all_served() {
         let mut kept = None;
         for _ in 0..5 {
             let mut stream =
-                kept.take().unwrap_or_else(|| TcpStream::connect(address).expect("a place in the backlog"));
+                kept.take().unwrap_or_else(|| TcpStream::connect(address).expect("the listen backlog must have space"));
             stream.set_read_timeout(Some(3 * TIMEOUT)).expect("a socket");
-            stream.write_all(request.as_bytes()).expect("an open connection");
+            stream.write_all(request.as_bytes()).expect("the connection must stay open");
             let head: Vec<_> = std::io::BufReader::new(&stream)
                 .lines()
                 .map_while(Result::ok)
@@ -131,7 +132,7 @@ fn stalled_publishes_do_not_starve_other_requests() {
     let broker = Broker::start();
     let http = Http::as_role(&broker, "administrator");
     let _stuck: Vec<_> = (0..70).map(|_| http.with("Content-Length: 9999\r\n").open("POST publish")).collect();
-    eventually("publishes are refused", || http.send("POST publish {}").status == 429);
+    eventually("publishes are rejected", || http.send("POST publish {}").status == 429);
     http.expect(r#"PUT log {"level":"warn"}"#, 200, &[]);
     http.with("Content-Length: 9999\r\n").expect("PUT log", 400, &["waiting for the request body"]);
 }

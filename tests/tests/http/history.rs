@@ -8,7 +8,7 @@ use crate::http::fixture::{apply, bridge_to_nowhere, start};
 
 fn stop(broker: &mut Broker) {
     broker.terminate();
-    assert!(broker.wait(TIMEOUT).expect("the broker stops").success());
+    assert!(broker.wait(TIMEOUT).expect("the broker must stop").success());
 }
 
 fn file(broker: &Broker) -> PathBuf {
@@ -71,7 +71,7 @@ fn shutdown_saves_latest_charts_alarms_and_incidents() {
     http.expect("GET incidents?client=valve", 200, &["ending"]);
     http.expect("GET why?client=valve", 200, &["last connection closed"]);
     http.expect("GET alarms?activated=false", 200, &[r#"\"pump\" disconnected 10 times"#]);
-    assert!(!http.send("GET alarms").body.contains("reconnects"), "old incidents raise no alarm");
+    assert!(!http.send("GET alarms").body.contains("reconnects"), "old incidents must not raise an alarm");
     await_sum(&http, "charts/queue/jobs", "/counts/in", 12);
     await_sum(&http, "charts/rule/copy?latest=86400", "/counts/calls", 12);
     http.poll_until_body_contains("charts/log/records", &[r#""messages":12"#]);
@@ -102,7 +102,7 @@ fn history_is_not_written_when_idle_and_is_capped_in_flood() {
     advance_clocks(&folder, &http, 0);
     let before = file_bytes(&broker);
     advance_clocks(&folder, &http, 2);
-    assert!(before > 0 && file_bytes(&broker) == before, "an idle broker writes nothing");
+    assert!(before > 0 && file_bytes(&broker) == before, "an idle broker must not write history");
     (0..500).for_each(|at| publish(&broker, &format!("flood-{at}"), "x", 0));
     publish(&broker, "last", "$queue/jobs", 4);
     advance_clocks(&folder, &http, 4);

@@ -20,7 +20,8 @@ fn port_in_use_warns_by_default_and_fails_if_configured() {
         let line = broker.wait_for_line("127.0.0.1:18083");
         (broker, line)
     });
-    let (broker, _) = brokers.iter().find(|(_, line)| line.contains("WARN")).expect("one port for two");
+    let (broker, _) =
+        brokers.iter().find(|(_, line)| line.contains("WARN")).expect("one broker must warn that the port is in use");
     Client::v5(broker.addr(), "x").ping();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     ran::run(&["serve", "-p", "0", "--http-bind", &taken.local_addr().expect("an address").to_string()], b"")

@@ -14,13 +14,13 @@ fn lines(command: &[&str]) -> String {
     let broker = Broker::start();
     let mut child = ran::start(&[command, &["--for", "30", "-p", &broker.port().to_string()]].concat());
     let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
-    lines.find(|line| line.contains("tracing panel")).expect("the trace begins");
+    lines.find(|line| line.contains("tracing panel")).expect("the trace must start");
     let mut panel = Client::v5_with(broker.addr(), "panel", |connect| connect.user("u").password(b"hunter2"));
     panel.subscribe("a", 1);
     Client::v5(broker.addr(), "plc").publish("a", "red\x1b[31m", 1);
     panel.recv();
     let before = lines.take_while(|line| !line.contains("PUBACK")).collect();
-    child.kill().and_then(|()| child.wait()).expect("the child exists");
+    child.kill().and_then(|()| child.wait()).expect("failed to kill the child process");
     before
 }
 
@@ -43,11 +43,11 @@ fn trace_and_log_name_denied_will_topic() {
     let broker = with_acl("topic readwrite $CONTROL/#\n");
     let mut child = ran::start(&["trace", "plug", "--for", "30", "-p", &broker.port().to_string()]);
     let mut lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);
-    lines.find(|line| line.contains("tracing plug")).expect("the trace begins");
+    lines.find(|line| line.contains("tracing plug")).expect("the trace must start");
     let plug = connect(Version::V311, "plug").will(Will::new("plug/1/lwt", b"offline"));
     assert!(Client::try_open(broker.addr(), &plug).is_err());
     let traced = lines.find(|line| line.contains("rejected (plug)"));
-    child.kill().and_then(|()| child.wait()).expect("the child exists");
+    child.kill().and_then(|()| child.wait()).expect("failed to kill the child process");
     assert!(traced.as_ref().is_some_and(|line| line.contains(WHY)), "{traced:?}");
 
     let denied = broker.wait_for_line("denied: not authorized");

@@ -29,11 +29,11 @@ impl Gateway {
             conf += &format!("remote_clientid gateway{number}\nrestart_timeout 1\n{settings}\n");
         }
         let path = brokers[0].dir().join(format!("mosquitto-{port}.conf"));
-        fs::write(&path, conf).expect("the configuration of mosquitto");
+        fs::write(&path, conf).expect("failed to write the mosquitto config");
         let mosquitto = Program::start(command.arg("-c").arg(&path));
         let deadline = Instant::now() + TIMEOUT;
         while std::net::TcpStream::connect(("127.0.0.1", port)).is_err() {
-            assert!(Instant::now() < deadline, "mosquitto does not listen: {mosquitto:?}");
+            assert!(Instant::now() < deadline, "mosquitto is not listening: {mosquitto:?}");
             std::thread::sleep(std::time::Duration::from_millis(20));
         }
         Self { mosquitto, port }
@@ -89,7 +89,7 @@ fn mosquitto_bridge_connects_and_publishes_state() {
         let settings = format!("bridge_protocol_version {version}");
         let gateway = Gateway::start(&[&broker], &settings);
         let mut state = || {
-            let message = watcher.recv_publish(TIMEOUT * 3).expect("the state of the bridge");
+            let message = watcher.recv_publish(TIMEOUT * 3).expect("no bridge state message received");
             (message.topic.clone(), message.text())
         };
         let topic = "$SYS/broker/connection/gateway0/state".to_owned();
@@ -119,7 +119,7 @@ fn bidirectional_bridge_delivers_each_message_once() {
         assert_eq!(topics_until(&mut local, "down"), ["up", "down"], "{settings}");
         let mut late = Client::v311(([127, 0, 0, 1], gateway.port).into(), "late");
         late.subscribe("down", 1);
-        assert!(late.recv().retain, "{settings}: it is retained on the other side as well");
+        assert!(late.recv().retain, "{settings}: the message must also be retained on the other side");
     }
 }
 

@@ -18,7 +18,7 @@ fn start() -> Broker {
 fn assert_no_secret_is_logged(mut broker: Broker) {
     broker.terminate();
     let log = broker.stderr() + &broker.stdout();
-    assert!(!log.contains(SECRET_PREFIX) && !log.contains(CLAIM_SECRET), "the log has a secret:\n{log}");
+    assert!(!log.contains(SECRET_PREFIX) && !log.contains(CLAIM_SECRET), "the log contains a secret:\n{log}");
 }
 
 #[track_caller]

@@ -34,7 +34,7 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
         });
         let result = action();
         drop(stop);
-        (result, prober.join().expect("the client that is not part of it goes on"))
+        (result, prober.join().expect("the probing client must keep running"))
     })
 }
 
@@ -46,7 +46,8 @@ fn resident_megabytes(broker: &Broker) -> usize {
 
 #[track_caller]
 fn resident_bytes(broker: &Broker) -> usize {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid())).expect("the broker's status");
+    let status = std::fs::read_to_string(format!("/proc/{}/status", broker.pid()))
+        .expect("failed to read the broker's process status");
     let resident = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("its memory");
     resident.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") * 1024
 }

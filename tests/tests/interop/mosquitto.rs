@@ -99,7 +99,7 @@ fn lower_qos_applies_across_protocol_versions() {
             let sub = start_sub(&broker, &args);
             publish(&broker, &["-V", from, "-q", published, "-t", "x", "-m", "hi"]);
             let lines = wait_for_output_lines(sub);
-            assert_eq!(lines, [format!("{wanted} hi")], "{from} at {published} to {to} at {subscribed}");
+            assert_eq!(lines, [format!("{wanted} hi")], "from {from} at QoS {published} to {to} at QoS {subscribed}");
         }
     }
 }
@@ -247,7 +247,7 @@ fn check_large_payload_round_trip(version: &str, qos: &str, megabytes: usize) {
     let broker = Broker::start();
     let payload = noise(megabytes * 1024 * 1024);
     let file = broker.dir().join("payload");
-    std::fs::write(&file, &payload).expect("a file for the payload");
+    std::fs::write(&file, &payload).expect("failed to write the payload file");
     let sub = start_sub(&broker, &["-V", version, "-q", qos, "-t", "large", "-C", "1", "-N"]);
     let file = file.to_string_lossy().into_owned();
     publish(&broker, &["-V", version, "-q", qos, "-t", "large", "-r", "-f", &file]);
@@ -281,7 +281,7 @@ fn ten_thousand_lines_arrive_in_order() {
         let sub = start_sub(&broker, &["-V", version, "-q", qos, "-t", "lines", "-C", "10000"]);
         publish_lines(&broker, &["-V", version, "-q", qos, "-t", "lines", "-l"], &wanted.join("\n"));
         let lines = wait_for_output_lines(sub);
-        assert!(lines == wanted, "{version} at QoS {qos}: {} lines, or not in order", lines.len());
+        assert!(lines == wanted, "{version} at QoS {qos}: wrong count or order ({} lines)", lines.len());
     }
 }
 

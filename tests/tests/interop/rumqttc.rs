@@ -66,7 +66,7 @@ macro_rules! peer {
             async fn next(&mut self) -> RumqttcEvent {
                 use $packets as Packet;
                 use $root::$($path::)*Event;
-                match self.events.poll().await.expect("the connection goes on") {
+                match self.events.poll().await.expect("the connection must stay open") {
                     Event::Incoming(Packet::ConnAck(connack)) => {
                         RumqttcEvent::Connected { session_present: connack.session_present }
                     }
@@ -97,7 +97,7 @@ macro_rules! peer {
                 let qos = $root::$($path::)*mqttbytes::qos(qos).expect("a QoS");
                 tokio::spawn(async move {
                     for number in 0..COUNT {
-                        client.publish(topic, qos, false, number.to_string()).await.expect("the client takes it");
+                        client.publish(topic, qos, false, number.to_string()).await.expect("the client must accept the publish");
                     }
                 });
             }
@@ -150,7 +150,7 @@ async fn check_sequence_order<P: RumqttcClient + Send + 'static>(qos: u8) {
             }
         }
     };
-    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
+    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("sender and receiver must finish in time");
 }
 
 /// The subscriber drops its connection and reconnects. Unacknowledged messages are redelivered, none is lost, and first
@@ -165,7 +165,7 @@ async fn check_subscriber_reconnect<P: RumqttcClient>() {
         while wanted < COUNT {
             match taker.next().await {
                 RumqttcEvent::Message { number, .. } => {
-                    assert!(number <= wanted, "{number} came before {wanted}");
+                    assert!(number <= wanted, "received {number} before {wanted}");
                     wanted += u32::from(number == wanted);
                     received += 1;
                     if received % 1_000 == 500 {
@@ -177,7 +177,7 @@ async fn check_subscriber_reconnect<P: RumqttcClient>() {
             }
         }
     };
-    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
+    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("sender and receiver must finish in time");
 }
 
 /// The publisher drops its connection and reconnects. It resends unacknowledged messages, and none is lost.
@@ -194,7 +194,7 @@ async fn check_publisher_reconnect<P: RumqttcClient>() {
             }
         }
     };
-    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("both ends are done in time");
+    timeout(LIMIT, async { tokio::join!(sending, taking) }).await.expect("sender and receiver must finish in time");
 }
 
 /// Both groups of a queue receive the whole sequence, even though a worker in each group repeatedly drops its
@@ -242,7 +242,7 @@ async fn check_queue_groups<P: RumqttcClient + Send + 'static>() {
     let counting = async {
         let mut missing = [("a", (0..COUNT).collect::<BTreeSet<u32>>()), ("b", (0..COUNT).collect())];
         while missing.iter().any(|(_, numbers)| !numbers.is_empty()) {
-            let (group, number) = told.recv().await.expect("workers go on");
+            let (group, number) = told.recv().await.expect("the workers must keep running");
             for (of, numbers) in &mut missing {
                 if *of == group {
                     numbers.remove(&number);
@@ -256,7 +256,7 @@ async fn check_queue_groups<P: RumqttcClient + Send + 'static>() {
             _ = async { tokio::join!(a1, a2, b1, b2) } => {}
         }
     };
-    timeout(LIMIT, async { tokio::join!(sending, consuming) }).await.expect("both ends are done in time");
+    timeout(LIMIT, async { tokio::join!(sending, consuming) }).await.expect("sender and workers must finish in time");
 }
 
 /// Generates a test for each function and version.

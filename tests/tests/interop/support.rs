@@ -40,9 +40,12 @@ impl Program {
     pub(crate) fn start_with_input(command: &mut Command, input: &[u8]) -> Self {
         let folder = ScratchDir::new("interop");
         let input = folder.write("in", input);
-        let create = |name| File::create(folder.file(name)).expect("a file for the output of the program");
-        command.stdin(File::open(input).expect("the input of the program")).stdout(create("out")).stderr(create("err"));
-        let child = command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"));
+        let create = |name| File::create(folder.file(name)).expect("failed to create an output file");
+        command
+            .stdin(File::open(input).expect("failed to open the input file"))
+            .stdout(create("out"))
+            .stderr(create("err"));
+        let child = command.spawn().unwrap_or_else(|error| panic!("failed to start {command:?}: {error}"));
         Self { name: format!("{command:?}"), child, folder }
     }
 
@@ -51,13 +54,13 @@ impl Program {
     pub(crate) fn wait(mut self, timeout: Duration) -> Output {
         let deadline = Instant::now() + timeout;
         let status = loop {
-            if let Some(status) = self.child.try_wait().expect("the state of the program") {
+            if let Some(status) = self.child.try_wait().expect("failed to poll the child process") {
                 break status;
             }
             if Instant::now() >= deadline {
                 let out = self.stdout_lossy();
                 let err = self.read_lossy("err");
-                panic!("{} still runs after {timeout:?}\n{}\n{}", self.name, tail(&out), tail(&err));
+                panic!("{} is still running after {timeout:?}\n{}\n{}", self.name, tail(&out), tail(&err));
             }
             std::thread::sleep(Duration::from_millis(5));
         };
@@ -82,14 +85,14 @@ impl Program {
     #[track_caller]
     pub(crate) fn kill9(mut self) {
         self.child.kill().expect("SIGKILL");
-        self.child.wait().expect("a killed program ends");
+        self.child.wait().expect("failed to wait for the killed process");
     }
 
     /// Kills the program with SIGKILL; returns the complete lines of its output.
     #[track_caller]
     pub(crate) fn kill9_and_read(mut self) -> Vec<String> {
         self.child.kill().expect("SIGKILL");
-        self.child.wait().expect("a killed program ends");
+        self.child.wait().expect("failed to wait for the killed process");
         self.stdout_lossy()
             .split_inclusive('\n')
             .filter_map(|line| line.strip_suffix('\n'))
@@ -101,7 +104,7 @@ impl Program {
     #[track_caller]
     pub(crate) fn await_idle(&self) {
         let status = format!("/proc/{}/status", self.pid());
-        eventually("the program is idle", || fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tS")));
+        eventually("the process is idle", || fs::read_to_string(&status).is_ok_and(|text| text.contains("State:\tS")));
     }
 
     /// Requests a graceful shutdown with SIGTERM.

@@ -140,7 +140,7 @@ impl Running {
         let deadline = Instant::now() + TIMEOUT;
         for port in [place.plain, place.secure, place.certified, place.web] {
             while TcpStream::connect(("127.0.0.1", port)).is_err() {
-                assert!(Instant::now() < deadline, "nothing listens on {port}: {command:?}");
+                assert!(Instant::now() < deadline, "nothing is listening on {port}: {command:?}");
                 std::thread::sleep(Duration::from_millis(20));
             }
         }
@@ -308,7 +308,7 @@ fn primer_is_drop_in_replacement_for_mosquitto() {
 
     let log = fs::read_to_string(place.folder.file("primer.log")).unwrap();
     for (expected, other) in before.0.iter().chain(&before.1).zip(after.0.iter().chain(&after.1)) {
-        assert_eq!(expected, other, "mosquitto, Primer; its log:\n{log}");
+        assert_eq!(expected, other, "mosquitto (left) and Primer (right) differ; Primer's log:\n{log}");
     }
     assert_eq!((before.0.len(), before.1.len()), (after.0.len(), after.1.len()));
     // The comparison is meaningful only if some actions succeed and some are rejected.

@@ -18,7 +18,7 @@ fn expect_at_least_once(worker: &mut Client, numbers: Range<u32>) {
     let mut next = numbers.start;
     while next < numbers.end {
         let number: u32 = worker.recv().text().parse().expect("a number");
-        assert!(number <= next, "{number} has come before {next}");
+        assert!(number <= next, "received {number} before {next}");
         next = next.max(number + 1);
     }
 }

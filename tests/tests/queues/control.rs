@@ -188,7 +188,7 @@ fn remote_client_commands_are_rejected() {
         socket.connect("192.0.2.1:9").ok()?; // nothing is sent
         socket.local_addr().ok().filter(|own| !own.ip().is_loopback() && !own.ip().is_unspecified())
     };
-    let own = outward().expect("this machine has an address with a route");
+    let own = outward().expect("this machine must have a routable address");
     let ip = own.ip().to_string();
     let broker = Broker::with_args(&["--bind", &own.ip().to_string()]);
     let port = broker.port().to_string();

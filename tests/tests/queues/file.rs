@@ -12,7 +12,7 @@ fn queues_use_definitions_from_file() {
     let list = queue(&broker, "ls --json", &[]).json();
     let names: Vec<&str> =
         list["queues"].as_array().expect("queues").iter().filter_map(|it| it["name"].as_str()).collect();
-    assert_eq!(names, ["jobs", "readings"], "patterns without wildcards are queues from the start");
+    assert_eq!(names, ["jobs", "readings"], "patterns without wildcards must create queues at startup");
     queue(&broker, "put plant/7/alarms -m fire --header device=d", &[]).text();
     let info = queue(&broker, "show plant/7/alarms --json", &[]).json();
     assert_eq!((&info["definition"]["by_key"], &info["definition"]["ttl"]), (&json!(true), &json!("7d")));

@@ -27,7 +27,7 @@ pub(crate) fn run(arguments: &[&str], input: &[u8]) -> Ran {
 /// Returns the `text` field of each message.
 #[track_caller]
 pub(crate) fn texts(messages: &Value) -> Vec<&str> {
-    let messages = messages.as_array().unwrap_or_else(|| panic!("no list: {messages}"));
+    let messages = messages.as_array().unwrap_or_else(|| panic!("expected an array: {messages}"));
     messages.iter().map(|message| message["text"].as_str().unwrap_or("(no text)")).collect()
 }
 
@@ -46,6 +46,6 @@ pub(crate) fn responses(client: &mut Client) -> Vec<Value> {
     let mut answer: Value = serde_json::from_slice(&answer.payload).expect("JSON");
     match answer["responses"].take() {
         Value::Array(responses) => responses,
-        other => panic!("no list of responses: {other}"),
+        other => panic!("expected an array of responses: {other}"),
     }
 }

@@ -64,5 +64,5 @@ fn moved_messages_survive_restart() {
     let got = queue(&broker, "get jobs -n 400 --wait 500ms --json", &[]).json();
     let mut numbers: Vec<u32> = texts(&got).iter().map(|text| text.parse().expect("a number")).collect();
     numbers.sort_unstable();
-    assert_eq!(numbers, (0..300).collect::<Vec<u32>>(), "each is there once");
+    assert_eq!(numbers, (0..300).collect::<Vec<u32>>(), "each message must appear exactly once");
 }

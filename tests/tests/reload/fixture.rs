@@ -68,6 +68,6 @@ pub(super) fn refusal(address: SocketAddr) -> Option<u8> {
     // The broker may have closed the connection already.
     let _ = raw.try_send(&connect(Version::V5, "refused").build());
     let code = raw.recv_packet().map(|connack| connack[3]);
-    assert_ne!(code, Some(0), "the client is admitted");
+    assert_ne!(code, Some(0), "the client must be rejected");
     code
 }

@@ -153,7 +153,7 @@ fn full_disk_evicts_nothing_after_switch_to_reject() {
     let accepted =
         (0..1000_u32).take_while(|number| publisher.publish("t", number.to_be_bytes().repeat(16_000), 1) == 0);
     let accepted = accepted.count();
-    assert!(accepted < 1000, "64 MB do not fit");
+    assert!(accepted < 1000, "64 MB must not fit");
     assert_eq!(resume(&site).recv_publishes(accepted)[0].payload[..4], [0; 4]);
 }
 

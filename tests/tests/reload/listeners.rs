@@ -112,7 +112,7 @@ fn switch_to_tls_requires_valid_certificate_and_watches_it() {
     let http = Http::as_role(&site.broker, "viewer");
     http.poll_until_body_contains("alarms", &["listener ssl:safe: certificate", "server.pem has expired"]);
     site.reload("");
-    primer_harness::eventually("the alarm ends", || !http.send("GET alarms").body.contains("ssl:safe"));
+    primer_harness::eventually("the alarm is cleared", || !http.send("GET alarms").body.contains("ssl:safe"));
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn answer(command: &Publish, asked: &Mutex<Vec<Value>>, answers: &Value) -> Vec<
         }
         _ => json!({"command": name, "data": known}),
     };
-    let to = prop::text(&command.props, prop::RESPONSE_TOPIC).expect("a response topic");
+    let to = prop::text(&command.props, prop::RESPONSE_TOPIC).expect("missing response topic");
     let correlation = command.props.iter().filter(|prop| prop.id == prop::CORRELATION_DATA).cloned();
     let correlation: Vec<_> = correlation.collect();
     publish(Version::V5, to, json!({"responses": [response]}).to_string().as_bytes()).props(&correlation).build()

@@ -51,7 +51,7 @@ fn script_is_applied_traced_updated_and_removed() {
     // Test the next version against messages that the rule has received, then apply it.
     let second = place.file("next/heat.rhai", &HEAT.replace("80.0", "20.0").replace("alarms", "warnings"));
     let tried = ask(&broker, &["test", &second, "--last", "10", "--json"]);
-    assert_eq!(tried.code, Some(1), "one of the messages fails: {tried:?}");
+    assert_eq!(tried.code, Some(1), "one of the messages must fail: {tried:?}");
     assert!(tried.stdout.contains("$queue/warnings"), "{tried:?}");
     assert_eq!(ask(&broker, &["apply", &second, "--check"]).code, Some(0));
     assert!(ask(&broker, &["apply", &second]).text().contains("version 2"));

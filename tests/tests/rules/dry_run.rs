@@ -126,7 +126,7 @@ fn options_limit_cases_and_select_rules() {
     assert_eq!(count(&["--all"]), (40, 2));
     let shown = rules(&["test", &file, "--stdin", "--topic", "t", "--all"], &input);
     let at = |text: &str| shown.text().find(text).unwrap_or_else(|| panic!("no {text:?}"));
-    assert!(at("40. rule b: ok") < at("rule a: stage queued"), "the figures come at the end");
+    assert!(at("40. rule b: ok") < at("rule a: stage queued"), "the statistics must come last");
     rules(&["test", &file, "--stdin", "--rule", "c"], "").said(1, &["rule \"c\" not found", "a, b"]);
 }
 
@@ -142,5 +142,5 @@ fn invalid_arguments_and_input_lines_are_reported() {
     let input = "{\"topic\":\"t/1\",\"payload\":1}\n{\"topic\":\"t/1\",\"payload\":1,\"qoss\":1}\n";
     let ran = rules(&["test", &file, "--stdin"], input);
     ran.said(1, &["line 2 of standard input", "unknown field \"qoss\"", "qos"]);
-    assert!(ran.stdout.contains("1 seen, 1 matched"), "what came before is told: {ran:?}");
+    assert!(ran.stdout.contains("1 seen, 1 matched"), "earlier lines must be reported: {ran:?}");
 }

@@ -25,7 +25,7 @@ impl Place {
     }
 
     pub(crate) fn path(&self) -> &str {
-        self.0.to_str().expect("a path in UTF-8")
+        self.0.to_str().expect("the path must be valid UTF-8")
     }
 
     /// Returns the path of a file in the directory, for use as an argument.

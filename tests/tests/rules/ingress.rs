@@ -47,7 +47,11 @@ fn publish_is_rewritten_before_delivery_and_retention() {
         );
         let message = sub.recv();
         assert_eq!((message.topic.as_str(), message.qos), (&*format!("yard/{qos}"), qos));
-        assert_eq!(message.text(), r#"{"celsius":100,"id":18446744073709551615}"#, "digits stay as they came");
+        assert_eq!(
+            message.text(),
+            r#"{"celsius":100,"id":18446744073709551615}"#,
+            "large integers must be preserved exactly"
+        );
         assert_eq!(user_properties(&message.props), [("by", "units")]);
         at.push(message.topic);
     }
@@ -150,7 +154,7 @@ fn rejected_publish_leaves_no_outputs_or_state() {
         (drain(&broker, "small"), drain(&broker, "roomy")),
         (vec!["b".to_owned()], vec!["a".to_owned(), "b".to_owned()])
     );
-    assert_eq!(client.publish("in/x", "b", 1), 0, "now it has been seen");
+    assert_eq!(client.publish("in/x", "b", 1), 0, "the duplicate must be acknowledged");
     sub.expect_no_publish_before_ping();
 }
 
@@ -191,7 +195,11 @@ fn rule_can_redirect_to_delayed_but_not_sys_topics() {
     assert_eq!(client.publish("in/later", "x", 1), 0);
     let message = sub.recv();
     assert_eq!((&*message.topic, message.text()), ("out/later", "x".to_owned()));
-    assert!(begun.elapsed() >= std::time::Duration::from_millis(900), "it came after {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() >= std::time::Duration::from_millis(900),
+        "the message arrived after only {:?}",
+        begun.elapsed()
+    );
     assert_eq!(client.publish("in/own", "x", 1), 0);
     assert_eq!(stats(&mut client, "own")["stats"]["failures"]["error"], 1);
 }

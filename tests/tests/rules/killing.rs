@@ -80,7 +80,9 @@ fn publish(addr: SocketAddr, id: &str, is_over: &AtomicBool, acknowledged: &Mute
                     break 'connection;
                 };
                 assert!(reason < 0x80, "refused: {reason:#x}");
-                let number = (first..next).find(|number| 1 + (number % 1_000) as u16 == pid).expect("one of these");
+                let number = (first..next)
+                    .find(|number| 1 + (number % 1_000) as u16 == pid)
+                    .expect("the ack must match a sent packet ID");
                 acknowledged.lock().expect("no panic").insert(format!("{id} {number}"));
             }
             std::thread::sleep(Duration::from_millis(3));
@@ -133,7 +135,7 @@ fn outputs_appear_exactly_once_after_kills() {
             match waiting {
                 0 => break,
                 less if less < last => (last, since) = (less, Instant::now()),
-                _ => assert!(since.elapsed() < TIMEOUT, "the rule {rule} does not get on: {waiting} wait"),
+                _ => assert!(since.elapsed() < TIMEOUT, "rule {rule} is stalled: {waiting} messages waiting"),
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -151,11 +153,11 @@ fn outputs_appear_exactly_once_after_kills() {
         gate.len(),
         begun.elapsed().as_secs_f64()
     );
-    assert!(acknowledged.len() as u64 > rounds * 20, "so few messages prove nothing");
+    assert!(acknowledged.len() as u64 > rounds * 20, "too few messages for a meaningful test");
     // The rule's counter matches its outputs: no number occurs twice, and none is missing.
     for (at, text) in right.iter().enumerate() {
         let number = text.split(' ').next().and_then(|number| number.parse().ok());
-        assert_eq!(number, Some(at + 1), "the {at}th is {text:?}: state and outputs have parted");
+        assert_eq!(number, Some(at + 1), "output {at} is {text:?}: state and outputs have diverged");
     }
     let bare = |texts: &[String]| -> Vec<String> {
         texts.iter().map(|text| text.split_once(' ').expect("a number").1.to_owned()).collect()
@@ -165,10 +167,10 @@ fn outputs_appear_exactly_once_after_kills() {
     for (name, texts) in [("right", &right), ("far", &far), ("gate", &gate)] {
         let all = counted(texts);
         let twice: Vec<&&str> = all.iter().filter(|(_, count)| **count > 1).map(|(text, _)| text).collect();
-        assert!(twice.is_empty(), "{name}: {} came twice: {:?}", twice.len(), &twice[..twice.len().min(5)]);
+        assert!(twice.is_empty(), "{name}: {} duplicate messages: {:?}", twice.len(), &twice[..twice.len().min(5)]);
         let lost: Vec<&String> = acknowledged.iter().filter(|text| !all.contains_key(&***text)).collect();
-        assert!(lost.is_empty(), "{name}: {} are lost: {:?}", lost.len(), &lost[..lost.len().min(5)]);
+        assert!(lost.is_empty(), "{name}: {} lost messages: {:?}", lost.len(), &lost[..lost.len().min(5)]);
     }
     assert_eq!(counted(&right), counted(&far));
-    assert_eq!(counted(&right), counted(&gate), "what a gate has let through has its outputs");
+    assert_eq!(counted(&right), counted(&gate), "every message that passed the gate must have its outputs");
 }

@@ -69,15 +69,15 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), uses_commands: bool) {
     }
     let texts = drain(&broker, "out");
     let all: u64 = published.values().sum();
-    assert!(all > 200, "so few messages prove nothing: {published:?}");
+    assert!(all > 200, "too few messages for a meaningful test: {published:?}");
     let mut last: BTreeMap<&str, (u64, [u64; 2])> = BTreeMap::new();
     for text in &texts {
         let words: Vec<&str> = text.split(' ').collect();
         let number: Vec<u64> = words[1..].iter().map(|word| word.parse().expect("a number")).collect();
         let [number, guard, stamp] = number[..] else { panic!("{text}") };
         let (next, versions) = last.entry(words[0]).or_default();
-        assert_eq!(number, *next, "lost, twice or out of order: {text}");
-        assert!(guard >= versions[0] && stamp >= versions[1], "an old script came again: {text}");
+        assert_eq!(number, *next, "lost, duplicated or out of order: {text}");
+        assert!(guard >= versions[0] && stamp >= versions[1], "an old script version ran again: {text}");
         *next = number + 1;
         *versions = [guard, stamp];
     }

@@ -66,7 +66,7 @@ fn qos_0_rule_output_to_prompt_worker_is_not_written() {
         std::thread::sleep(SILENCE / 10);
     }
     let written = written() - before;
-    assert!(written < 10_000, "{written} bytes for 100,000");
+    assert!(written < 10_000, "{written} bytes written for 100,000 bytes of payload");
 }
 
 /// Regression: the QoS that a script had set was mistaken for the guarantee given to the publisher.
@@ -81,5 +81,5 @@ fn acked_publish_output_survives_kill_despite_lowered_qos() {
     let mut sensor = Client::v5(broker.addr(), "sensor");
     (0..20).for_each(|number| assert_eq!(sensor.publish("a", number.to_string(), 1), 0));
     broker.restart();
-    eventually("all are in the outbox", || against(&broker, "bridge show up --json").json()["backlog"] == 20);
+    eventually("all messages are in the outbox", || against(&broker, "bridge show up --json").json()["backlog"] == 20);
 }

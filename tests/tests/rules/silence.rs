@@ -30,7 +30,7 @@ fn dry_run_advances_time_between_and_after_messages() {
         let made = |case: &Value| case["outputs"][0]["message"]["payload"].as_str().unwrap_or_default().to_owned();
         cases.iter().map(made).collect::<Vec<String>>()
     };
-    assert_eq!(told(&[]), ["a after 0"], "before the message of minute 14");
+    assert_eq!(told(&[]), ["a after 0"], "the timer must fire before the message at minute 14");
     assert_eq!(told(&["--then", "9m"]), ["a after 0"]);
     assert_eq!(told(&["--then", "10m"]), ["a after 0", "b after 14"]);
     let listed = rules(&["check", &file], "");

@@ -149,7 +149,7 @@ fn claimed_frame_length_allocates_no_memory() {
         held.push(stream);
     }
     for stream in &mut held {
-        assert!(closes(stream, TIMEOUT), "a packet that is too large was waited for");
+        assert!(closes(stream, TIMEOUT), "the broker waited for an oversized packet");
     }
     let mut endless = TcpStream::connect(ws).unwrap();
     let line = [b"X-Filler: ".as_slice(), &[b'x'; 1000], b"\r\n"].concat();
@@ -188,12 +188,12 @@ fn failed_logins_throttle_only_their_address() {
     for _ in 0..5 {
         assert_eq!(try_it("192.0.2.66", "wrong!"), 4);
     }
-    assert!(!broker.stderr().contains("delaying login"), "the first are free");
+    assert!(!broker.stderr().contains("delaying login"), "the first attempts must not be delayed");
     assert_eq!(try_it("192.0.2.66", "wrong!"), 4);
     let _line = broker.wait_for_line("failed attempts address=192.0.2.66 ");
-    assert_eq!(try_it("192.0.2.7", "secret"), 0, "another address does not wait");
+    assert_eq!(try_it("192.0.2.7", "secret"), 0, "another address must not be throttled");
     assert!(!broker.stderr().contains("failed attempts address=192.0.2.7 "));
-    assert_eq!(try_it("192.0.2.66", "secret"), 0, "and the right password is let in after the wait");
+    assert_eq!(try_it("192.0.2.66", "secret"), 0, "the correct password must be accepted after the delay");
 }
 
 /// Sends a CONNECT with a username and password. Returns the CONNACK code, or `None` if there was no CONNACK.
@@ -263,5 +263,5 @@ fn parallel_connections_do_not_bypass_login_throttle() {
     // Five attempts run concurrently until five have failed. Then one runs after 1 s, 2 s, 4 s and so on, for ten
     // seconds.
     let looked_at = answers.iter().filter(|answer| **answer == Some(4)).count();
-    assert!((5..=16).contains(&looked_at), "{looked_at} were looked at");
+    assert!((5..=16).contains(&looked_at), "{looked_at} login attempts were checked");
 }

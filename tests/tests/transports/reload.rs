@@ -63,7 +63,7 @@ fn sighup_reloads_passwords_and_acl_without_disconnects() {
     let publish = |topic: &str| {
         run(&["pub", "-V", "5", "-p", &port, "-u", "van", "-P", "secret", "-q", "1", "-t", topic, "-m", topic])
     };
-    assert_ne!(publish("a/1").code, Some(0), "there is no such user yet");
+    assert_ne!(publish("a/1").code, Some(0), "the user must not exist yet");
     user("van", "secret");
     broker.sighup_and_wait_for("reloaded configuration");
     assert_eq!(publish("a/1").code, Some(0));
@@ -76,7 +76,7 @@ fn sighup_reloads_passwords_and_acl_without_disconnects() {
 
     write_acl(&place, "user van\ntopic write #\nnonsense\n");
     broker.sighup_and_wait_for("line 3: \"nonsense\"");
-    assert!(publish("a/1").stderr.to_lowercase().contains("not authori"), "the old rights hold");
+    assert!(publish("a/1").stderr.to_lowercase().contains("not authori"), "the old permissions must still apply");
     assert_eq!(publish("b/2").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/2");
     watcher.expect_no_publish_before_ping();

@@ -13,14 +13,15 @@ fn expect_notification(socket: &UnixDatagram, word: &str) {
     let mut buffer = [0; 4096];
     let mut heard = Vec::new();
     for _ in 0..1000 {
-        let n = socket.recv(&mut buffer).unwrap_or_else(|error| panic!("no {word} ({error}), only {heard:?}"));
+        let n =
+            socket.recv(&mut buffer).unwrap_or_else(|error| panic!("did not receive {word} ({error}), only {heard:?}"));
         let text = String::from_utf8_lossy(&buffer[..n]).into_owned();
         if text.lines().any(|line| line.starts_with(word)) {
             return;
         }
         heard.push(text);
     }
-    panic!("no {word}, only {heard:?}");
+    panic!("did not receive {word}, only {heard:?}");
 }
 
 #[test]
@@ -72,7 +73,7 @@ fn activated_socket_is_served() {
             assert!(!log.contains(":1883"), "{log}");
             break ["pub".to_owned(), "-p".to_owned(), port];
         }
-        assert!(std::time::Instant::now() < deadline, "it does not serve: {log}");
+        assert!(std::time::Instant::now() < deadline, "the broker is not serving: {log}");
         std::thread::sleep(Duration::from_millis(20));
     };
     let words: Vec<&str> = words.iter().map(String::as_str).chain(["-t", "x", "-m", "y", "-q", "1"]).collect();

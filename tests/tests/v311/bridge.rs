@@ -32,7 +32,7 @@ fn bridge_flag_implies_no_local_and_retain_as_published() {
         let mut plain = Client::connect_with(broker.addr(), version, "bridge-none", |c| c);
         plain.subscribe(&topic("plain"), 1);
         plain.publish(&topic("plain"), "own", 1);
-        assert_eq!(plain.recv().text(), "own", "without the mark nothing is held back");
+        assert_eq!(plain.recv().text(), "own", "without the bridge flag, a client must receive its own messages");
     }
 }
 

@@ -89,7 +89,7 @@ fn unsupported_level_is_rejected_with_code_1() {
 fn assert_refused_with(raw: &mut Raw, codes: &[u8]) {
     match raw.recv_packet().as_deref() {
         Some([0x20, _, 0, code, ..]) if codes.contains(code) => raw.expect_closed(),
-        other => panic!("awaited a CONNACK of {codes:02x?}, received {other:02x?}"),
+        other => panic!("expected a CONNACK with a code in {codes:02x?}, received {other:02x?}"),
     }
 }
 

@@ -15,7 +15,7 @@ fn broker_with_users() -> Broker {
 fn expect_login_rejected(raw: &mut Raw) {
     match raw.recv_packet().as_deref() {
         Some([0x20, 2, 0, 4 | 5]) => raw.expect_closed(),
-        other => panic!("awaited code 4 or 5 without session present, received {other:02x?}"),
+        other => panic!("expected code 4 or 5 without session present, received {other:02x?}"),
     }
 }
 
@@ -77,7 +77,7 @@ fn packets_after_rejected_connect_are_ignored() {
     watcher.subscribe("refused/+", 0);
     watcher.expect_no_publish(SILENCE / 4);
     let back = connect(V, "intruder").clean(false).user("ann").password(b"secret");
-    assert!(!Client::open(broker.addr(), &back).session_present(), "a refused client left a session");
+    assert!(!Client::open(broker.addr(), &back).session_present(), "a rejected client left a session behind");
 }
 
 /// A rejection has session present 0 even if a session exists [MQTT-3.2.2-4], and doesn't affect that session or its

@@ -120,7 +120,7 @@ fn pubrels(client: &mut Client, count: usize) -> Vec<u16> {
     (0..count)
         .map(|_| match client.await_other(|_| true) {
             Packet::Ack { kind: Ack::Pubrel, pid, .. } => pid,
-            other => panic!("awaited a PUBREL, received {other:02x?}"),
+            other => panic!("expected a PUBREL, received {other:02x?}"),
         })
         .collect()
 }

@@ -112,7 +112,7 @@ fn broker_packet_ids_are_nonzero_and_unused() {
         sender.send(&batch);
         for _ in 0..BATCH {
             let pid = recv_publish_pid(&mut receiver);
-            assert!(pid != 0 && Some(pid) != held && !in_use.contains(&pid), "{pid} is not free");
+            assert!(pid != 0 && Some(pid) != held && !in_use.contains(&pid), "packet ID {pid} is zero or in use");
             seen.insert(pid);
             if held.is_none() {
                 held = Some(pid);
@@ -126,13 +126,18 @@ fn broker_packet_ids_are_nonzero_and_unused() {
         let acks: Vec<u8> = in_use.drain(..freed).flat_map(puback).collect();
         receiver.send(&acks);
     }
-    assert!(seen.len() > 60_000, "{} identifiers in {} messages", seen.len(), u32::from(BATCH) * u32::from(BATCHES));
+    assert!(
+        seen.len() > 60_000,
+        "only {} distinct packet IDs in {} messages",
+        seen.len(),
+        u32::from(BATCH) * u32::from(BATCHES)
+    );
 }
 
 #[track_caller]
 fn recv_publish_pid(raw: &mut Raw) -> u16 {
     match raw.recv(false) {
         Packet::Publish(message) => message.pid.unwrap_or(0),
-        other => panic!("awaited a PUBLISH, received {other:02x?}"),
+        other => panic!("expected a PUBLISH, received {other:02x?}"),
     }
 }

@@ -21,8 +21,8 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
     raw.expect(&ACCEPTED);
     raw.expect_closed();
     let silent_for = start.elapsed();
-    assert!(silent_for >= Duration::from_millis(1400), "cut off after {silent_for:?}");
-    assert!(silent_for < Duration::from_secs(6), "cut off only after {silent_for:?}");
+    assert!(silent_for >= Duration::from_millis(1400), "disconnected too early, after {silent_for:?}");
+    assert!(silent_for < Duration::from_secs(6), "disconnected too late, after {silent_for:?}");
     assert_eq!(watcher.recv().text(), "silent");
 }
 

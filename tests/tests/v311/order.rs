@@ -70,7 +70,7 @@ fn order_is_preserved_across_reconnects() {
         while expected < (round + 1) * 20 {
             let message = subscriber.recv();
             if message.payload[0] < expected {
-                assert!(message.dup, "{message:?} came twice");
+                assert!(message.dup, "{message:?} was redelivered without DUP");
             } else {
                 assert_eq!(message.payload[0], expected);
                 expected += 1;

@@ -183,9 +183,9 @@ fn publish_to_full_queue_is_not_acked() {
             None => break,
         }
         acknowledged += 1;
-        assert!(acknowledged < 100, "the queue takes more than it may");
+        assert!(acknowledged < 100, "the queue exceeded its limit");
     }
-    assert!(acknowledged > 0, "not even an empty queue took a message");
+    assert!(acknowledged > 0, "the empty queue accepted no messages");
     bystander.expect_alive();
     let mut subscriber = durable(broker.addr(), "full");
     let got: Vec<u8> = subscriber.recv_publishes(usize::from(acknowledged)).iter().map(|m| m.payload[0]).collect();

@@ -42,7 +42,7 @@ fn unacked_publishes_are_resent_in_order() {
     let all = subscriber.recv_publishes(7);
     assert_eq!(identifying_fields(&all[..6]), identifying_fields(&left));
     assert_eq!((all[6].text().as_str(), all[6].dup), ("new", false));
-    assert!(left.iter().all(|old| old.pid != all[6].pid), "the identifier was still in use");
+    assert!(left.iter().all(|old| old.pid != all[6].pid), "reused a packet ID that was still in use");
 }
 
 /// PUBRELs are resent too [MQTT-4.4.0-1], except for completed exchanges.

@@ -48,7 +48,7 @@ fn last_of_concurrent_connections_wins() {
             assert_eq!(
                 clone.recv_packet().map(|connack| connack[3]),
                 Some(0),
-                "round {round}: let in, and then closed"
+                "round {round}: the client must be accepted before it is disconnected"
             );
             clone.expect_closed();
         }

@@ -15,7 +15,11 @@ fn tcp_carries_large_payloads_in_order() {
     client.subscribe("tcp/t", 1);
     assert_eq!(client.publish("tcp/t", &payload, 1), 0);
     let message = client.recv();
-    assert!(message.payload == payload, "{} bytes came, not as sent", message.payload.len());
+    assert!(
+        message.payload == payload,
+        "the received payload ({} bytes) differs from the one sent",
+        message.payload.len()
+    );
 }
 
 /// A minimal CONNECT and packets with only their mandatory content are enough to use the broker [MQTT-7.0.0-2].

@@ -111,7 +111,7 @@ fn will_is_retained_only_with_will_retain() {
         let live = watcher.recv();
         // The next CONNACK is sent after the will has reached all nodes, so no later subscriber receives it live.
         Client::v311(broker.addr(), "will-retain-mortal").disconnect();
-        assert!(!live.retain, "a standing subscription gets the will with RETAIN clear");
+        assert!(!live.retain, "an existing subscription must get the will with RETAIN clear");
     };
     publish_will(Will::new("will-retain/a", b"ordinary"), &mut watcher);
     publish_will(Will::new("will-retain/b", b"kept").qos(1).retain(), &mut watcher);

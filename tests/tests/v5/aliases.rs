@@ -82,7 +82,7 @@ fn alias_with_topic_is_remapped() {
     let messages = subscriber.recv_publishes(6);
     let topics: Vec<_> = messages.iter().map(|message| message.topic.as_str()).collect();
     assert_eq!(topics, ["anew/a", "anew/a", "anew/b", "anew/c", "anew/c", "anew/b"]);
-    assert!(messages.iter().all(|message| message.props.is_empty()), "an alias is not passed on");
+    assert!(messages.iter().all(|message| message.props.is_empty()), "aliases must not be forwarded");
 }
 
 /// Neither the client's aliases nor the server's outlive the connection, even if the session does [MQTT-3.3.2-7].
@@ -103,7 +103,7 @@ fn aliases_do_not_outlive_connection() {
     let mut client = open();
     assert!(client.session_present());
     Client::v5(broker.addr(), "aliasend-pub").publish("aliasend/t", "x", 1);
-    assert_eq!(client.recv().topic, "aliasend/t", "the first message of a connection names its topic");
+    assert_eq!(client.recv().topic, "aliasend/t", "the first message on a connection must include its topic");
     client.send(&with_alias("", 1).qos(1, 1).build());
     assert!(matches!(client.expect_closed(), Some(PROTOCOL_ERROR | ALIAS_INVALID)));
 }
@@ -163,7 +163,7 @@ fn server_aliases_frequent_topics_within_client_maximum() {
     assert!(known.keys().all(|alias| (1..=2).contains(alias)), "{known:?}");
     let late = messages.iter().zip(&sent).skip(sent.len() / 2).filter(|(_, topic)| topic.contains("frequent"));
     let (short, all) = late.fold((0, 0), |(short, all), (m, _)| (short + usize::from(m.topic.is_empty()), all + 1));
-    assert!(short * 10 >= all * 9, "{short} of {all} messages of the frequent topics came by alias alone");
+    assert!(short * 10 >= all * 9, "only {short} of {all} messages on frequent topics used just an alias");
     client.expect_no_publish(SILENCE / 4);
 }
 

@@ -30,7 +30,7 @@ fn scram_props(data: &[u8]) -> [Prop; 2] {
 fn data(packet: &Packet) -> Vec<u8> {
     match prop::find(packet.props(), prop::AUTHENTICATION_DATA) {
         Some(wire::Value::Bin(data)) => data.clone(),
-        other => panic!("no data but {other:02x?} in {packet:02x?}"),
+        other => panic!("expected authentication data, got {other:02x?} in {packet:02x?}"),
     }
 }
 
@@ -56,7 +56,7 @@ fn log_in(broker: &Broker, id: &str) -> (Raw, Packet) {
     raw.send(&auth(CONTINUE, Some(&scram_props(&scram.proof(&data(&first))))));
     let connack = raw.recv(true);
     assert!(matches!(connack, Packet::Connack { code: 0, .. }), "{connack:02x?}");
-    assert!(scram.trusts(&data(&connack)), "the server knows the password too");
+    assert!(scram.trusts(&data(&connack)), "the server must prove that it knows the password");
     (raw, connack)
 }
 
@@ -135,7 +135,7 @@ fn unexpected_packet_during_exchange_is_rejected() {
     assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80));
     let (mut raw, _) = begin(&broker, &unique("middle"), &scram("user", "pencil"));
     raw.send(&wire::disconnect());
-    assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80), "a client may leave");
+    assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80), "DISCONNECT must abort the exchange");
 }
 
 /// If CONNECT has no method, the server sends no AUTH and includes no method [MQTT-4.12.0-6], not even in a rejection.

@@ -23,7 +23,7 @@ fn burst(topic: &str, count: u16) -> Vec<u8> {
 fn answers(client: &mut Client, count: u16) -> Vec<u8> {
     let answer = |n| match client.await_other(|packet| matches!(packet, Packet::Ack { .. })) {
         Packet::Ack { pid, reason, .. } if pid == n => reason,
-        other => panic!("awaited the answer to publish {n}, received {other:02x?}"),
+        other => panic!("expected an ack for publish {n}, received {other:02x?}"),
     };
     (1..=count).map(answer).collect()
 }
@@ -78,7 +78,7 @@ fn burst_that_fits_window_is_not_trimmed() {
     let taken: Vec<u16> =
         (1..).zip(answers(&mut publisher, 30)).filter(|(_, code)| *code == 0).map(|(n, _)| n).collect();
     let got = numbers(&subscriber.recv_publishes(taken.len()));
-    assert_eq!(got, taken, "what was acknowledged was dropped though it could have been sent");
+    assert_eq!(got, taken, "acknowledged messages were dropped although they could have been sent");
     subscriber.expect_no_publish_before_ping();
 }
 
@@ -89,7 +89,7 @@ type Payloads = BTreeMap<(String, u8), Vec<Vec<u8>>>;
 
 /// Returns the topic index and QoS of the message with this number.
 fn kind(number: usize) -> (usize, u8) {
-    (number / 7 % 2, u8::try_from(number / 3 % 3).expect("0 to 2"))
+    (number / 7 % 2, u8::try_from(number / 3 % 3).expect("the value is 0 to 2"))
 }
 
 /// Returns publishes with varied sizes, QoS levels and properties, alternating between two topics by name and by alias.
@@ -115,7 +115,7 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
             packet = packet.props(&[prop::message_expiry_interval(1000)]);
         }
         if number % 4 > 1 {
-            packet = packet.props(&[prop::topic_alias(u16::try_from(which + 1).expect("1 or 2"))]);
+            packet = packet.props(&[prop::topic_alias(u16::try_from(which + 1).expect("the alias is 1 or 2"))]);
             if std::mem::replace(&mut known[which], true) && number % 4 == 3 {
                 packet.topic.clear();
             }
@@ -190,7 +190,7 @@ fn batched_routing_is_transparent_to_subscribers() {
                 got.entry((message.topic, kind(number).1)).or_default().push(message.payload);
             }
             client.expect_no_publish_before_ping();
-            assert!(got == sent, "reader {reader}, pieces of {piece} bytes: not what was sent, or not in its order");
+            assert!(got == sent, "reader {reader}, chunks of {piece} bytes: wrong messages or wrong order");
         }
     }
 }
@@ -258,7 +258,7 @@ fn takeover_during_bursts_preserves_messages_and_order() {
     }
     let mut next = 1;
     for number in seen {
-        assert!(number <= next, "{number} came before {next}");
+        assert!(number <= next, "received {number} before {next}");
         next = next.max(number + 1);
     }
 }

@@ -43,7 +43,7 @@ fn in_flight_messages_have_unique_packet_ids() {
     }
     let old: BTreeSet<_> = messages.iter().step_by(2).map(pid).collect();
     let new: BTreeSet<_> = subscriber.recv_publishes(100).iter().map(pid).collect();
-    assert!(old.is_disjoint(&new) && new.len() == 100, "identifiers in use were given again");
+    assert!(old.is_disjoint(&new) && new.len() == 100, "in-flight packet IDs were reused");
 }
 
 /// When there are more messages than identifiers, identifiers are reused, but never while they are in use
@@ -101,7 +101,7 @@ fn resent_qos_2_publish_is_deduplicated_until_pubrel() {
         assert_eq!(publisher.await_ack(Ack::Pubrec, 0x8001), 0);
         for _ in 0..2 {
             publisher.send(&packet.clone().dup().build());
-            assert!(publisher.await_ack(Ack::Pubrec, 0x8001) < 0x80, "PUBREC comes each time");
+            assert!(publisher.await_ack(Ack::Pubrec, 0x8001) < 0x80, "every resend must get a PUBREC");
         }
         let message = subscriber.recv();
         subscriber.ack(&message);
@@ -162,7 +162,7 @@ fn pubrec_gets_pubrel_with_same_packet_id() {
     subscriber.send(&pubcomp(first));
     subscriber.send(&ack_with(Ack::Pubrec, second, 0x80, None));
     subscriber.ping();
-    assert_eq!(subscriber.recv_other(SILENCE / 4), None, "a refusal is not answered");
+    assert_eq!(subscriber.recv_other(SILENCE / 4), None, "an error PUBREC must not get a response");
 }
 
 /// Unacknowledged messages aren't resent on the same connection [MQTT-4.4.0-1].

@@ -24,7 +24,7 @@ fn disconnect_is_never_sent_before_successful_connack() {
     let mut raw = Raw::connect(broker.addr());
     raw.send(&wire::connect(Version::V5, "early").flags(0x03).build());
     for packet in raw.recv_until_closed() {
-        assert_eq!(packet[0] >> 4, 2, "a refusal comes as CONNACK: {packet:02x?}");
+        assert_eq!(packet[0] >> 4, 2, "a rejection must be sent as a CONNACK: {packet:02x?}");
     }
 }
 
@@ -89,13 +89,13 @@ fn disconnect_overrides_session_expiry_from_connect() {
     let open = |seconds| Client::v5_with(broker.addr(), "newexpiry", |c| c.clean(false).session_expiry(seconds));
     open(60).disconnect_with(0, &[prop::session_expiry_interval(0)]);
     let client = open(1);
-    assert!(!client.session_present(), "it was ended by the DISCONNECT");
+    assert!(!client.session_present(), "the DISCONNECT must end the session");
     client.disconnect_with(0, &[prop::session_expiry_interval(60)]);
     std::thread::sleep(Duration::from_millis(1400));
     let client = open(60);
-    assert!(client.session_present(), "it was prolonged by the DISCONNECT");
+    assert!(client.session_present(), "the DISCONNECT must extend the session");
     client.disconnect_with(0x04, &[]);
-    assert!(open(0).session_present(), "a DISCONNECT without the property changes nothing");
+    assert!(open(0).session_present(), "a DISCONNECT without the property must not change the expiry");
 }
 
 /// [MQTT5-3.14.2.2.2]
@@ -109,7 +109,7 @@ fn raising_zero_session_expiry_is_protocol_error() {
     let mut client = Client::v5_with(broker().addr(), "noexpiry", |c| c.will(will));
     client.send(&later);
     assert_eq!(client.expect_closed(), Some(PROTOCOL_ERROR));
-    assert_eq!(subscriber.recv().text(), "gone", "it was no valid DISCONNECT");
+    assert_eq!(subscriber.recv().text(), "gone", "an invalid DISCONNECT must trigger the will");
     let mut client = Client::v5(broker().addr(), "noexpiry");
     client.send(&disconnect_with(0, Some(&[prop::session_expiry_interval(0)])));
     client.raw().expect_closed();
@@ -177,7 +177,8 @@ fn concurrent_takeovers_leave_exactly_one_connection() {
             })
         })
         .collect();
-    let mut clients: Vec<_> = connects.into_iter().flat_map(|thread| thread.join().expect("all are let in")).collect();
+    let mut clients: Vec<_> =
+        connects.into_iter().flat_map(|thread| thread.join().expect("all connections must be accepted")).collect();
     let mut open = 0;
     for client in &mut clients {
         // The send may fail on a closed connection, so rely on the received packet instead.

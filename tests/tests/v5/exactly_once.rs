@@ -42,7 +42,7 @@ impl Publisher {
             self.client.send(&pubrel(pid));
         }
         let reason = self.client.await_ack(Ack::Pubcomp, pid);
-        assert!(reason == 0 || n % 7 == 5, "PUBCOMP says {reason:02x}");
+        assert!(reason == 0 || n % 7 == 5, "unexpected PUBCOMP reason code {reason:02x}");
     }
 }
 
@@ -135,7 +135,7 @@ fn qos_1_is_at_least_once_and_ordered_across_takeovers() {
                 break;
             }
             let n: u32 = subscriber.recv().text().parse().expect("a number");
-            assert!(n <= next, "{n} came where {next} was next");
+            assert!(n <= next, "received {n}, expected {next}");
             next = next.max(n + 1);
         }
         subscriber = durable(addr, "least-sub");

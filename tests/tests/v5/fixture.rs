@@ -98,7 +98,7 @@ pub(crate) fn assert_closed_with(addr: SocketAddr, bytes: &[u8], reasons: &[u8])
     let reason = closed_after(addr, bytes);
     assert!(
         reason.is_some_and(|reason| reasons.contains(&reason)),
-        "awaited a DISCONNECT of {reasons:02x?}, received {reason:02x?} to {bytes:02x?}"
+        "expected a DISCONNECT with a reason in {reasons:02x?}, received {reason:02x?} for {bytes:02x?}"
     );
 }
 

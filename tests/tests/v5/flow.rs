@@ -88,7 +88,7 @@ fn full_window_blocks_only_qos_1_and_2_publishes() {
     assert_eq!(subscriber.publish("fullwin/none", "x", 1), 0x10);
     assert_eq!(subscriber.publish("fullwin/none", "x", 2), 0);
     publisher.publish("fullwin/t", "passes", 0);
-    assert_eq!(subscriber.recv().text(), "passes", "QoS 0 takes no place");
+    assert_eq!(subscriber.recv().text(), "passes", "QoS 0 must not count against the window");
     subscriber.ack(&fills);
     assert_eq!(subscriber.recv().text(), "waits");
 }
@@ -150,7 +150,7 @@ fn exceeding_receive_maximum_disconnects_with_0x93() {
     client.publish("over", "x", 0);
     client.send(&pubrel(2));
     assert_eq!(client.await_ack(Ack::Pubcomp, 2), 0);
-    assert_eq!(client.publish("over", "x", 1), 0x10, "PUBCOMP has given a place back [MQTT5-4.9]");
+    assert_eq!(client.publish("over", "x", 1), 0x10, "PUBCOMP must free a slot [MQTT5-4.9]");
     assert_eq!(client.publish("over", "x", 2), 0);
 }
 

@@ -106,7 +106,11 @@ fn payloads_of_all_sizes_arrive_intact() {
     for client in [&mut online, &mut offline] {
         for size in sizes {
             let message = client.recv();
-            assert!(message.payload == payload(size), "{} bytes came where {size} were sent", message.payload.len());
+            assert!(
+                message.payload == payload(size),
+                "payload mismatch: received {} bytes, sent {size}",
+                message.payload.len()
+            );
         }
     }
 }

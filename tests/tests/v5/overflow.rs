@@ -36,7 +36,11 @@ fn full_queue_rejects_with_0x97_and_keeps_accepted_messages() {
     assert_eq!(texts(&subscriber.recv_publishes(10)), taken);
     subscriber.expect_no_publish_before_ping();
     publisher.send(&publish(Version::V5, "t", b"later").qos(2, 500).build());
-    assert_eq!(publisher.await_ack(Ack::Pubrec, 500), 0, "there is room, and the identifier is free [MQTT-4.3.3-9]");
+    assert_eq!(
+        publisher.await_ack(Ack::Pubrec, 500),
+        0,
+        "the queue must have space and the packet ID must be free [MQTT-4.3.3-9]"
+    );
     publisher.send(&pubrel(500));
     assert_eq!(publisher.await_ack(Ack::Pubcomp, 500), 0);
     assert_eq!(subscriber.recv().text(), "later");
@@ -64,7 +68,7 @@ fn full_queue_disconnects_v311_publisher_without_ack() {
     subscriber.expect_no_publish_before_ping();
     let mut publisher = Client::v311(broker.addr(), "pub");
     publisher.publish_packet(last.dup(), 1);
-    assert_eq!(subscriber.recv().text(), "refused", "sent again, it is taken");
+    assert_eq!(subscriber.recv().text(), "refused", "the resent message must be accepted");
 }
 
 /// By default the oldest messages are dropped. Up to 10% more than necessary are dropped, so that trimming doesn't run

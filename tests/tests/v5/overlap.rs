@@ -40,7 +40,7 @@ fn single_copy_has_highest_qos_and_all_subscription_ids() {
     }
     publisher.publish("overlap", "x", 2);
     let message = client.recv();
-    assert_eq!((message.qos, ids(&message)), (0, vec![1]), "only # matches");
+    assert_eq!((message.qos, ids(&message)), (0, vec![1]), "only # must match");
     client.expect_no_publish_before_ping();
 }
 

@@ -42,7 +42,7 @@ fn publisher_dup_flag_is_not_propagated() {
     }
     for (qos, message) in subscriber.recv_publishes(3).iter().enumerate() {
         assert_eq!((usize::from(message.qos), message.dup), (qos, false), "{message:02x?}");
-        assert_eq!(message.pid.is_some_and(|pid| pid > 0), qos > 0, "only QoS 1 and 2 have an identifier");
+        assert_eq!(message.pid.is_some_and(|pid| pid > 0), qos > 0, "only QoS 1 and 2 must have a packet ID");
     }
 }
 
@@ -70,7 +70,7 @@ fn topic_name_is_first_field_and_valid_utf8() {
     let mut publisher = Client::v5(broker.addr(), "utf8topic-pub");
     publisher.publish("utf8topic/é/𝄞", "x", 0);
     let topic = string("utf8topic/é/𝄞");
-    let Some(bytes) = subscriber.raw().recv_packet() else { panic!("the message did not come") };
+    let Some(bytes) = subscriber.raw().recv_packet() else { panic!("the message did not arrive") };
     assert_eq!(&bytes[2..2 + topic.len()], topic);
     for bad in [&[b'a', 0xff][..], &[0xc0, 0xaf], &[0xed, 0xa0, 0x80]] {
         let mut body = wire::binary(bad);
@@ -204,7 +204,7 @@ fn each_qos_gets_matching_ack() {
     let mut client = manual(broker.addr(), "answer");
     client.send(&publish(Version::V5, "answer/t", b"x").build());
     client.ping();
-    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "QoS 0 is not answered");
+    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "QoS 0 must not be acknowledged");
     client.send(&publish(Version::V5, "answer/t", b"x").qos(1, 7).build());
     let answer = client.recv_other(primer_harness::TIMEOUT);
     assert!(matches!(answer, Some(Packet::Ack { kind: Ack::Puback, pid: 7, .. })), "{answer:02x?}");
@@ -212,7 +212,7 @@ fn each_qos_gets_matching_ack() {
     let answer = client.recv_other(primer_harness::TIMEOUT);
     assert!(matches!(answer, Some(Packet::Ack { kind: Ack::Pubrec, pid: 0xfffe, .. })), "{answer:02x?}");
     client.ping();
-    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "one answer each");
+    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "each publish must be acknowledged only once");
 }
 
 /// [MQTT-3.3.4-6]

@@ -44,7 +44,7 @@ fn unacked_messages_are_resent_in_order_with_dup() {
     publisher.publish("again/t", "new", 1);
     let new = subscriber.recv();
     assert_eq!((new.dup, new.text().as_str()), (false, "new"));
-    assert!(left.iter().all(|(old, _, _)| *old != pid(&new)), "the identifiers are still in use");
+    assert!(left.iter().all(|(old, _, _)| *old != pid(&new)), "reused a packet ID that is still in use");
 }
 
 /// Messages are also resent after a DISCONNECT, and new messages follow the old ones [MQTT-4.4.0-1] [MQTT-4.6.0-1].
@@ -102,7 +102,7 @@ fn pubrels_are_resent_in_pubrec_order() {
     subscriber.abort();
     let mut subscriber = durable_manual(broker.addr(), "relagain-sub");
     subscriber.expect_no_publish_before_ping();
-    assert_eq!(subscriber.recv_other(primer_harness::SILENCE / 4), None, "all is done");
+    assert_eq!(subscriber.recv_other(primer_harness::SILENCE / 4), None, "nothing must be resent after PUBCOMP");
 }
 
 /// [MQTT-4.4.0-2]

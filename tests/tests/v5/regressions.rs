@@ -76,7 +76,7 @@ fn subscriptions_count_against_the_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "8M"]);
     let mut client = Client::v5(broker.addr(), "deep");
     let refused = (0..2000).any(|n| client.subscribe(&format!("{n}{}", "/x".repeat(150)), 0) == 0x97);
-    assert!(refused, "2,000 filters of 151 levels fit into 4 MiB");
+    assert!(refused, "2,000 filters of 151 levels must not fit in 4 MiB");
     let mut other = Client::v5(broker.addr(), "deep"); // the same client, because no new one is accepted
     other.ping();
 }
@@ -224,7 +224,7 @@ fn sys_values_recover_after_memory_exhaustion() {
     let mut reader = Client::v5(broker.addr(), "reader");
     reader.subscribe("$SYS/broker/publish/messages/received", 0);
     let said: u32 = reader.recv().text().parse().unwrap_or_default();
-    assert!(said >= accepted, "{said} of {accepted}");
+    assert!(said >= accepted, "reported {said} of {accepted} accepted messages");
 }
 
 /// During shutdown, delayed wills were published only after all subscribers had been disconnected.

@@ -14,7 +14,7 @@ fn kept(broker: &Broker, filter: &str) -> Vec<String> {
     let mut got = Vec::new();
     let mut wait = SILENCE;
     while let Some(message) = client.recv_publish(wait) {
-        assert!(message.retain, "a kept message comes with RETAIN: {message:02x?}");
+        assert!(message.retain, "a retained message must have RETAIN set: {message:02x?}");
         got.push(message.text());
         wait = SILENCE / 4;
     }
@@ -104,7 +104,7 @@ fn retain_handling_1_sends_only_for_new_subscription() {
     client.expect_no_publish(SILENCE / 2);
     client.unsubscribe("handling1/t");
     client.subscribe("handling1/t", 0x10 | 1);
-    assert_eq!(client.recv().text(), "kept", "it is new again");
+    assert_eq!(client.recv().text(), "kept", "the subscription must count as new again");
 }
 
 /// [MQTT-3.3.1-11]
@@ -195,12 +195,12 @@ fn resubscribe_restarts_retained_delivery() {
         let message = client.recv();
         client.ack(&message);
         if message.props == [prop::subscription_identifier(6)] {
-            assert!(of_new.insert(message.topic.clone()), "{} came twice", message.topic);
+            assert!(of_new.insert(message.topic.clone()), "received {} twice", message.topic);
         } else {
             of_old += 1;
         }
     }
-    assert!(of_old < KEPT / 2, "{of_old} more messages came for the subscription that was replaced");
+    assert!(of_old < KEPT / 2, "{of_old} more messages arrived for the replaced subscription");
 }
 
 /// A client that subscribes while retained messages are being replaced receives each topic's newest message last.
@@ -223,7 +223,11 @@ fn stale_retained_message_never_follows_newer_one() {
     while last.len() < TOPICS || last.values().any(|text| text != "new") {
         let message = client.recv();
         let before = last.insert(message.topic.clone(), message.text());
-        assert!(before.as_deref() != Some("new") || message.text() == "new", "{} went back", message.topic);
+        assert!(
+            before.as_deref() != Some("new") || message.text() == "new",
+            "{} reverted to a stale message",
+            message.topic
+        );
     }
     assert!(publisher.join().is_ok());
 }

@@ -21,7 +21,7 @@ fn session_does_not_expire_while_connected() {
     client.await_ack(Ack::Pubrec, 9);
     client.expect_no_publish_before_ping();
     client.send(&pubrel(9));
-    assert_eq!(client.await_ack(Ack::Pubcomp, 9), 0, "the identifier was still known");
+    assert_eq!(client.await_ack(Ack::Pubcomp, 9), 0, "the packet ID must still be known");
     Client::v5(broker.addr(), "stays-pub").publish("stays/t", "more", 1);
     assert_eq!(client.recv().text(), "more");
 }
@@ -36,13 +36,13 @@ fn session_state_is_discarded_on_expiry() {
     client.subscribe("ends/t", 1);
     client.disconnect();
     let mut client = open(1);
-    assert!(client.session_present(), "its time was not over");
+    assert!(client.session_present(), "the session expired too early");
     client.ping();
     client.disconnect();
     assert_eq!(publisher.publish("ends/t", "kept for it", 1), 0);
     let deadline = Instant::now() + TIMEOUT;
     while publisher.publish("ends/t", "too late", 1) == 0 {
-        assert!(Instant::now() < deadline, "the session did not end");
+        assert!(Instant::now() < deadline, "the session did not expire");
         std::thread::sleep(Duration::from_millis(50));
     }
     let mut client = open(0);
@@ -51,7 +51,7 @@ fn session_state_is_discarded_on_expiry() {
     client.expect_no_publish_before_ping();
     client.subscribe("ends/t", 1);
     client.disconnect();
-    assert!(!open(0).session_present(), "an interval of 0 ends it at once");
+    assert!(!open(0).session_present(), "an interval of 0 must end the session immediately");
 }
 
 /// [MQTT-4.5.0-1]

@@ -136,7 +136,7 @@ fn sticky_groups_keep_a_publisher_with_one_member() {
             assert!(seen.insert(of_one[0].topic.clone()), "{} went to both members", of_one[0].topic);
         }
     }
-    assert_eq!((seen.len(), used), (publishers, 2), "sixteen publishers are spread over both members");
+    assert_eq!((seen.len(), used), (publishers, 2), "sixteen publishers must be spread across both members");
 }
 
 /// Unacknowledged QoS 1 messages go to the other members when a member's session has ended.
@@ -157,9 +157,9 @@ fn dead_member_qos_1_messages_are_reassigned() {
     got.extend(second.recv_publishes(2));
     second.expect_no_publish(SILENCE / 2);
     let mut texts = texts(&got);
-    assert!(texts.insert(done.text()), "what was acknowledged goes to nobody else");
+    assert!(texts.insert(done.text()), "an acknowledged message must not be reassigned");
     assert_eq!(texts.len(), 6);
-    assert!(got.iter().all(|message| !message.dup), "each is the first delivery to this member");
+    assert!(got.iter().all(|message| !message.dup), "a first delivery to this member must not have DUP set");
 }
 
 /// Messages are also reassigned if the session ends later than the connection, including ones that were never sent.
@@ -171,7 +171,7 @@ fn expired_session_qos_1_messages_are_reassigned() {
     gone.disconnect();
     let mut publisher = Client::v5(broker.addr(), "dead2-pub");
     for n in 0..3 {
-        assert_eq!(publisher.publish("dead2", n.to_string(), 1), 0, "the session keeps it");
+        assert_eq!(publisher.publish("dead2", n.to_string(), 1), 0, "the offline session must queue the message");
     }
     let mut other = Client::v5(broker.addr(), "dead2-2");
     other.subscribe("$share/g/dead2", 1);
@@ -193,7 +193,7 @@ fn dead_member_qos_2_messages_are_not_reassigned() {
     first.abort();
     second.expect_no_publish(SILENCE);
     publisher.publish("dead3/t", "next", 2);
-    assert_eq!(second.recv().text(), "next", "the group goes on without it");
+    assert_eq!(second.recv().text(), "next", "the remaining member must receive new messages");
 }
 
 /// [MQTT-4.8.2-4]
@@ -336,10 +336,10 @@ fn sticky_group_fails_over_when_member_leaves() {
         for (index, member) in members.iter_mut().enumerate() {
             member.ping();
             if member.recv_publish(SILENCE / 10).is_some() {
-                assert_eq!(chosen.replace(index), None, "one member alone gets it");
+                assert_eq!(chosen.replace(index), None, "only one member must receive the message");
             }
         }
-        members.remove(chosen.expect("a member that got it")).disconnect();
+        members.remove(chosen.expect("no member received the message")).disconnect();
     }
     assert_eq!(publisher.publish("sticky", "x", 1), 0x10);
 }

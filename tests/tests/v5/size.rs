@@ -61,7 +61,7 @@ fn responses_omit_properties_that_do_not_fit() {
             assert_eq!(prop::text(short.props(), prop::REASON_STRING), None);
         }
     }
-    assert!(said_more >= 4, "reason strings are there for clients that take them: {said_more}");
+    assert!(said_more >= 4, "only {said_more} responses had a reason string when the size allowed it");
 }
 
 /// A client that opts out of problem information gets no reason strings in the responses to its publishes.
@@ -175,7 +175,7 @@ fn responses_never_exceed_client_maximum() {
         let connect = wire::connect(Version::V5, "sizeanswer").props(&[prop::maximum_packet_size(maximum)]);
         raw.send(&connect.build());
         while let Received::Packet(packet) = raw.recv_within(SILENCE / 4) {
-            assert!(packet.len() <= maximum as usize, "{} bytes where {maximum} are allowed", packet.len());
+            assert!(packet.len() <= maximum as usize, "{} bytes exceeds the maximum of {maximum}", packet.len());
         }
     }
 }

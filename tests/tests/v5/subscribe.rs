@@ -129,12 +129,12 @@ fn suback_has_packet_id_and_one_code_per_filter() {
     let Some(Packet::Suback { pid, codes, .. }) = answer else { panic!("{answer:02x?}") };
     assert_eq!((pid, codes), (0xabcd, vec![2, 0x8f, 0, 1, 1]));
     client.ping();
-    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "one SUBACK for all");
+    assert_eq!(client.recv_other(primer_harness::SILENCE / 4), None, "all filters must share one SUBACK");
     let mut publisher = Client::v5(broker.addr(), "suback-pub");
     for (topic, qos) in [("suback/a", 0), ("suback/b", 1), ("suback/c", 1)] {
         publisher.publish(topic, "x", 2);
         let message = client.recv();
-        assert_eq!((message.topic.as_str(), message.qos), (topic, qos), "the later of two equal filters holds");
+        assert_eq!((message.topic.as_str(), message.qos), (topic, qos), "the later of two identical filters must win");
     }
     client.expect_no_publish_before_ping();
 }

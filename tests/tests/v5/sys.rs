@@ -53,7 +53,7 @@ fn collect(client: &mut Client, is_enough: impl Fn(&BTreeMap<String, String>) ->
         let left = deadline.saturating_duration_since(Instant::now());
         match client.recv_publish(left) {
             Some(message) => values.insert(message.topic.clone(), message.text()),
-            None => panic!("only these came: {values:#?}"),
+            None => panic!("received only: {values:#?}"),
         };
     }
     values
@@ -119,7 +119,7 @@ fn client_events_are_published() {
     let message = watcher.recv();
     assert_eq!(message.topic, "$SYS/brokers/primer/clients/event-seen/connected");
     assert!(!message.retain);
-    let event: Value = serde_json::from_slice(&message.payload).expect("the event is JSON");
+    let event: Value = serde_json::from_slice(&message.payload).expect("the event must be valid JSON");
     assert_eq!(event["clientid"], "event-seen");
     assert_eq!(event["username"], Value::Null);
     assert_eq!(event["ipaddress"], "127.0.0.1");
@@ -135,7 +135,7 @@ fn client_events_are_published() {
     seen.disconnect();
     let message = watcher.recv();
     assert_eq!(message.topic, "$SYS/brokers/primer/clients/event-seen/disconnected");
-    let event: Value = serde_json::from_slice(&message.payload).expect("the event is JSON");
+    let event: Value = serde_json::from_slice(&message.payload).expect("the event must be valid JSON");
     assert_eq!(event["clientid"], "event-seen");
     assert!(event["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{event}");
     assert!(near(&event["disconnected_at"]), "{event}");

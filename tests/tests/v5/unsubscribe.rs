@@ -67,14 +67,14 @@ fn unsuback_has_packet_id_and_one_code_per_filter() {
     assert_eq!((pid, codes), (0x1234, vec![0, 0x11, 0, 0x11, 0, 0x11]));
     let mut publisher = Client::v5(broker.addr(), "unsuback-pub");
     for topic in ["unsuback/a", "unsuback/b", "unsuback/c"] {
-        assert_eq!(publisher.publish(topic, "x", 1), 0x10, "nobody subscribes to {topic} any more");
+        assert_eq!(publisher.publish(topic, "x", 1), 0x10, "{topic} must have no subscribers left");
     }
     client.expect_no_publish_before_ping();
     client.send(&unsubscribe(Version::V5, 9, &["unsuback/a"]));
     let answer = client.recv_other(TIMEOUT);
     assert!(
         matches!(&answer, Some(Packet::Unsuback { pid: 9, codes, .. }) if *codes == [0x11]),
-        "an answer even when nothing was removed: {answer:02x?}"
+        "expected an UNSUBACK even though nothing was removed: {answer:02x?}"
     );
 }
 
@@ -123,5 +123,5 @@ fn unsubscribe_stops_pending_retained_delivery() {
         client.ack(&one);
         message = client.recv_publish(SILENCE);
     }
-    assert!(came < 50, "{came} of 100 kept messages came, most of them after the UNSUBACK");
+    assert!(came < 50, "{came} of 100 retained messages arrived, most after the UNSUBACK");
 }

@@ -88,7 +88,7 @@ fn no_packet_exceeds_client_maximum() {
             for packet in raw.recv_until_closed() {
                 assert!(
                     packet.len() <= maximum as usize,
-                    "a packet of {} bytes of {maximum}: {packet:02x?}",
+                    "a packet of {} bytes exceeds the maximum of {maximum}: {packet:02x?}",
                     packet.len()
                 );
             }
@@ -129,11 +129,11 @@ fn resolve(raw: &mut Raw, count: usize) -> (Vec<String>, Vec<u32>) {
     let mut topics = Vec::new();
     let mut aliases = Vec::new();
     while topics.len() < count {
-        let Packet::Publish(message) = raw.recv(true) else { panic!("awaited messages only") };
+        let Packet::Publish(message) = raw.recv(true) else { panic!("expected only PUBLISH packets") };
         let alias = prop::number(&message.props, prop::TOPIC_ALIAS);
         aliases.extend(alias);
         match (message.topic.as_str(), alias) {
-            ("", Some(alias)) => topics.push(known.get(&alias).expect("an alias that was set").clone()),
+            ("", Some(alias)) => topics.push(known.get(&alias).expect("unknown topic alias").clone()),
             ("", None) => panic!("neither topic nor alias"),
             (topic, alias) => {
                 alias.map(|alias| known.insert(alias, topic.to_owned()));

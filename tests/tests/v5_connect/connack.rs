@@ -95,7 +95,7 @@ fn rejections_use_valid_connack_code_and_close_connection() {
         match packets.first().map(Vec::as_slice) {
             None => {}
             Some([0x20, _, 0, code, ..]) if *code >= 0x80 => {
-                assert!(CODES.contains(code), "{code:#04x} is no code of CONNACK: {packet:?}");
+                assert!(CODES.contains(code), "{code:#04x} is not a valid CONNACK code: {packet:?}");
                 assert_eq!(packets.len(), 1, "{packets:02x?}");
             }
             Some(other) => panic!("{packet:?} was answered with {other:02x?}"),

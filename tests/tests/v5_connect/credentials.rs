@@ -54,7 +54,7 @@ fn packets_after_rejected_connect_are_ignored() {
     watcher.expect_no_publish(SILENCE);
     watcher.subscribe("refused/+", 0);
     watcher.expect_no_publish(SILENCE / 4);
-    assert!(!Client::open(broker.addr(), &right).session_present(), "a refused client left a session");
+    assert!(!Client::open(broker.addr(), &right).session_present(), "a rejected client left a session behind");
 }
 
 /// A CONNACK with a nonzero code has session present 0, even if a session exists [MQTT-3.2.2-6]. The connection is
@@ -85,7 +85,7 @@ fn half_authenticated(broker: &Broker) -> Raw {
         Packet::Auth { reason: 0x18, props } => {
             assert_eq!(prop::text(&props, prop::AUTHENTICATION_METHOD), Some("SCRAM-SHA-256"));
         }
-        other => panic!("awaited an AUTH, received {other:02x?}"),
+        other => panic!("expected an AUTH, received {other:02x?}"),
     }
     raw
 }

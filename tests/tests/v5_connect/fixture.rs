@@ -63,7 +63,7 @@ pub(crate) fn accepted_connection_with(addr: SocketAddr, packet: &Connect) -> (R
 #[track_caller]
 pub(crate) fn assert_connection_rejected(addr: SocketAddr, bytes: &[u8], codes: &[u8]) {
     let code = open_and_send_connect(addr, bytes).expect_refused(true);
-    assert!(code.is_none_or(|code| codes.contains(&code)), "{code:02x?} is none of {codes:02x?}: {bytes:02x?}");
+    assert!(code.is_none_or(|code| codes.contains(&code)), "{code:02x?} is not one of {codes:02x?}: {bytes:02x?}");
 }
 
 /// Asserts that a CONNECT is rejected with this code and that the connection is closed.

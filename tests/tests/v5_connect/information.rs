@@ -52,7 +52,7 @@ fn problem_information_by_packet(wanted: Option<u8>) -> Vec<(&'static str, bool)
 #[test]
 fn problem_information_is_omitted_on_request() {
     for (packet, is_told) in problem_information_by_packet(Some(0)) {
-        assert!(!is_told || packet == "DISCONNECT", "{packet} tells of a problem");
+        assert!(!is_told || packet == "DISCONNECT", "{packet} includes problem information");
     }
     for wanted in [None, Some(1)] {
         let told = problem_information_by_packet(wanted);

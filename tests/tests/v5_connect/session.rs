@@ -102,10 +102,13 @@ fn session_expires_after_its_interval() {
     sleep(Duration::from_millis(2200));
     short.disconnect();
     let short = open(broker.addr(), "expires", false, Some(2));
-    assert!(short.session_present(), "the session went before its time");
+    assert!(short.session_present(), "the session expired too early");
     short.disconnect();
     sleep(Duration::from_millis(2500));
-    assert!(!open(broker.addr(), "expires", false, Some(2)).session_present(), "the session stayed over its time");
+    assert!(
+        !open(broker.addr(), "expires", false, Some(2)).session_present(),
+        "the session outlived its expiry interval"
+    );
     assert!(open(broker.addr(), "expires-not", false, Some(600)).session_present());
     assert!(open(broker.addr(), "expires-never", false, Some(u32::MAX)).session_present());
 }
@@ -118,7 +121,7 @@ fn capped_session_expiry_is_advertised_and_enforced() {
     let told = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
     for asked in [3, 3600, u32::MAX] {
         let client = open(broker.addr(), "shortened", false, Some(asked));
-        assert_eq!(told(&client), Some(2), "{asked} s were asked for");
+        assert_eq!(told(&client), Some(2), "requested {asked} s");
         client.disconnect();
         assert!(open(broker.addr(), "shortened", false, Some(asked)).session_present());
     }

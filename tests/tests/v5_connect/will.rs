@@ -58,7 +58,7 @@ fn will_is_published_once_after_its_delay() {
     client.abort();
     assert_eq!(watcher.recv().text(), "x");
     let waited = start.elapsed();
-    assert!(waited >= Duration::from_millis(950), "the will came after {waited:?}");
+    assert!(waited >= Duration::from_millis(950), "the will arrived after only {waited:?}");
     let client = Client::v5_with(broker.addr(), "delay", |c| c.clean(false).session_expiry(60));
     assert!(client.session_present());
     client.abort();
@@ -76,7 +76,7 @@ fn session_end_publishes_delayed_will() {
     let start = Instant::now();
     client_with_will(broker.addr(), "session-end", true, 1, Will::new("session-end/will", b"expired"), 60).abort();
     assert_eq!(watcher.recv().text(), "expired");
-    assert!(start.elapsed() >= Duration::from_millis(950), "the session ended after {:?}", start.elapsed());
+    assert!(start.elapsed() >= Duration::from_millis(950), "the session ended after only {:?}", start.elapsed());
     client_with_will(broker.addr(), "session-end", true, 60, Will::new("session-end/will", b"cleaned"), 60).abort();
     watcher.expect_no_publish(SILENCE / 2);
     Client::v5(broker.addr(), "session-end").disconnect();

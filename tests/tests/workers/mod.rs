@@ -60,5 +60,8 @@ fn guide_table_matches_test_matrix() {
         };
         table += &format!("| {heading} | {} |\n", MATRIX.iter().map(cell).collect::<Vec<_>>().join(" | "));
     }
-    assert!(include_str!("../../../docs/guides/queues.md").contains(&table), "the table is\n{table}");
+    assert!(
+        include_str!("../../../docs/guides/queues.md").contains(&table),
+        "the guide must contain this table:\n{table}"
+    );
 }

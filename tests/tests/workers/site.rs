@@ -124,7 +124,11 @@ impl Site {
     pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
         let end = Instant::now() + TIMEOUT;
         while !is_so() {
-            assert!(Instant::now() < end, "never: {what}; the ledger has {:?}", self.lines_of("ledger", ""));
+            assert!(
+                Instant::now() < end,
+                "timed out waiting until {what}; the ledger has {:?}",
+                self.lines_of("ledger", "")
+            );
             std::thread::sleep(Duration::from_millis(100));
         }
     }

@@ -90,7 +90,7 @@ impl Worker {
     }
 
     pub(crate) fn has_ended(&mut self) -> bool {
-        self.child.try_wait().expect("the state of the worker").is_some()
+        self.child.try_wait().expect("failed to poll the worker process").is_some()
     }
 
     /// Returns everything that the process has printed.
@@ -109,7 +109,7 @@ impl Worker {
     fn spawn(mut command: Command, folder: ScratchDir, stdout: Option<File>) -> Self {
         let output = || File::options().create(true).append(true).open(folder.file("output")).expect("a file");
         command.stdin(Stdio::null()).stdout(stdout.unwrap_or_else(output)).stderr(output());
-        Self { child: command.spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}")), folder }
+        Self { child: command.spawn().unwrap_or_else(|error| panic!("failed to start {command:?}: {error}")), folder }
     }
 }
 

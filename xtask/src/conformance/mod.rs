@@ -22,12 +22,12 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
         statements.extend(manifest.statement.into_iter().map(|statement| statement.of_file(file)));
     }
     if statements.is_empty() {
-        bail!("no statement in {FOLDER}*.toml");
+        bail!("no statements found in {FOLDER}*.toml");
     }
     let faults = faults::find(&statements, |file| workspace.read(file).ok());
     print!("{}", report::table(&statements));
     for fault in &faults {
         println!("{fault}");
     }
-    if faults.is_empty() { Ok(()) } else { bail!("the manifest has {} faults", faults.len()) }
+    if faults.is_empty() { Ok(()) } else { bail!("the manifest has {} errors", faults.len()) }
 }

@@ -52,7 +52,7 @@ fn read(args: &[&str]) -> Result<Options> {
             ["--bin", path] => options.bin = Some(path.into()),
             ["--native", path] => options.native = Some(path.into()),
             ["--out", path] => options.out = Some(path.into()),
-            _ => bail!("no such option, or one without its path: {}; there are --bin, --native and --out", pair[0]),
+            _ => bail!("unknown option or missing path: {}; valid options are --bin, --native and --out", pair[0]),
         }
     }
     Ok(options)

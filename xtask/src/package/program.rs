@@ -25,19 +25,19 @@ impl Program {
 
     fn of(bytes: &[u8]) -> Result<Self> {
         if !bytes.starts_with(b"\x7fELF") {
-            bail!("it is no program for Linux");
+            bail!("not a Linux executable");
         }
         // e_machine, little-endian for all these architectures (ELF-64 Object File Format, 1.5).
         let architecture = match bytes.get(18..20) {
             Some([62, 0]) => "amd64",
             Some([183, 0]) => "arm64",
             Some([40, 0]) => "armhf",
-            other => bail!("it is for a processor that no package is made for: {other:?}"),
+            other => bail!("unsupported architecture for packaging: {other:?}"),
         };
         // Library names and versions are near the start, where linkers put the data that is read first.
         let bytes = bytes.get(..BEGINNING_BYTES).unwrap_or(bytes);
         if find(bytes, b"/ld-linux").next().is_some() && glibc(bytes).is_none() {
-            bail!("it is linked to glibc, and does not say to which version");
+            bail!("the binary links to glibc but does not specify a version");
         }
         let mut depends: Vec<String> = glibc(bytes).map(|minor| format!("libc6 (>= 2.{minor})")).into_iter().collect();
         if find(bytes, b"libgcc_s.so.1\0").next().is_some() {

@@ -131,7 +131,7 @@ impl Tree {
         }
         let mut command = Command::new("dpkg-deb");
         command.args(["--root-owner-group", "--build"]).arg(&self.0).arg(package).stdout(Stdio::null());
-        let status = command.status().context("dpkg-deb does not start: `apt install dpkg`")?;
+        let status = command.status().context("failed to start dpkg-deb; install it with `apt install dpkg`")?;
         if !status.success() {
             bail!("dpkg-deb: {status}");
         }

@@ -16,7 +16,7 @@ pub(super) fn version() -> Result<String> {
     match Command::new("valgrind").arg("--version").output() {
         Ok(output) => Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned()),
         Err(error) if error.kind() == ErrorKind::NotFound => bail!(MISSING),
-        Err(error) => Err(error).context("valgrind does not start"),
+        Err(error) => Err(error).context("failed to start valgrind"),
     }
 }
 
@@ -36,9 +36,9 @@ fn run(program: &Path, name: &str, messages: u64, profile: &Path) -> Result<u64>
         .arg(program)
         .args([name, &messages.to_string()])
         .output()
-        .context("valgrind does not start")?;
+        .context("failed to start valgrind")?;
     if !output.status.success() {
-        bail!("valgrind with {name}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
+        bail!("valgrind failed for {name}: {}\n{}", output.status, String::from_utf8_lossy(&output.stderr));
     }
     let text = std::fs::read_to_string(profile).with_context(|| profile.display().to_string())?;
     instructions(&text).with_context(|| profile.display().to_string())
@@ -48,14 +48,15 @@ fn run(program: &Path, name: &str, messages: u64, profile: &Path) -> Result<u64>
 /// versions, in `summary: N`.
 fn instructions(profile: &str) -> Result<u64> {
     let value = |key: &str| profile.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
-    ensure!(value("events:") == Some("Ir"), "the profile does not count instructions alone");
+    ensure!(value("events:") == Some("Ir"), "the profile must count only instructions");
     let total = value("totals:").or_else(|| value("summary:")).context("the profile has no total")?;
     total.parse().with_context(|| format!("the profile's total is {total:?}"))
 }
 
 /// Returns the difference between two runs per additional delivery, rounded.
 fn instructions_per_delivery(shorter: u64, longer: u64, deliveries: u64) -> Result<u64> {
-    let difference = longer.checked_sub(shorter).context("twice the messages took fewer instructions")?;
+    let difference =
+        longer.checked_sub(shorter).context("the run with twice as many messages took fewer instructions")?;
     ensure!(deliveries > 0, "no messages were counted");
     Ok((difference + deliveries / 2) / deliveries)
 }

@@ -30,11 +30,11 @@ pub(super) fn build(workspace: &Workspace) -> Result<PathBuf> {
         .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
         .output()
-        .context("cargo does not start")?;
+        .context("failed to start cargo")?;
     if !output.status.success() {
         bail!("cargo {}: {}", args.join(" "), output.status);
     }
-    executable(&String::from_utf8_lossy(&output.stdout)).context("cargo built the program and does not say where")
+    executable(&String::from_utf8_lossy(&output.stdout)).context("cargo did not report the path of the built binary")
 }
 
 fn executable(report: &str) -> Option<PathBuf> {

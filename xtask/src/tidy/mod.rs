@@ -50,7 +50,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     for finding in &findings {
         println!("{finding}");
     }
-    if findings.is_empty() { Ok(()) } else { bail!("tidy found {} faults", findings.len()) }
+    if findings.is_empty() { Ok(()) } else { bail!("tidy found {} problems", findings.len()) }
 }
 
 fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {

@@ -30,7 +30,7 @@ fn group_rules_apply_only_to_members() {
     let rights = |client| ["mode", "pumps/alice", "news", "all/alice", "own"].map(|topic| may(&acl, client, topic));
     assert_eq!(rights(member), ["r-", "-w", "r-", "--", "--"]);
     assert_eq!(rights(ALICE), ["--", "--", "--", "rw", "--"]);
-    assert_eq!(rights(of("c", "pumps")), ["--", "--", "--", "rw", "rw"], "a user name is no membership");
+    assert_eq!(rights(of("c", "pumps")), ["--", "--", "--", "rw", "rw"], "a username must not imply group membership");
     assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
     assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [ReadCoverage::Some, ReadCoverage::All]);
     assert_eq!(
@@ -55,7 +55,7 @@ fn topic_rules_apply_to_preceding_user_or_anonymous() {
     ] {
         assert_eq!((&*may(&acl, NOBODY, topic), &*may(&acl, ALICE, topic)), (nobody, alice), "{topic}");
     }
-    assert_eq!(may(&acl, of("c", "mallory"), "public/x"), "--", "who has a name is somebody else");
+    assert_eq!(may(&acl, of("c", "mallory"), "public/x"), "--", "anonymous rules must not apply to a named user");
     assert_eq!(acl.rules(), 7);
 }
 
@@ -85,11 +85,11 @@ fn patterns_substitute_names_for_all_clients() {
     assert_eq!(may(&acl, of("id", "bob"), "sensor/bob/data"), "-w");
     assert_eq!(may(&acl, of("id", "bob"), "sensor/alice/data"), "--");
     assert_eq!(may(&acl, of("id", "bob"), "dev/id"), "r-");
-    assert_eq!(may(&acl, of("id", "bob"), "x-id-bob-id/%d%"), "rw", "anywhere in a level");
-    assert_eq!(may(&acl, of("%u", "bob"), "dev/%u/x"), "r-", "what is put in is not looked at again");
+    assert_eq!(may(&acl, of("id", "bob"), "x-id-bob-id/%d%"), "rw", "substitution must work anywhere in a level");
+    assert_eq!(may(&acl, of("%u", "bob"), "dev/%u/x"), "r-", "substituted values must not be expanded again");
     assert_eq!(may(&acl, of("%u", "bob"), "dev/bob/x"), "--");
     assert_eq!(may(&acl, NOBODY, "dev/c/x"), "r-");
-    assert_eq!(may(&acl, NOBODY, "sensor//data"), "--", "without a user name %u is nothing");
+    assert_eq!(may(&acl, NOBODY, "sensor//data"), "--", "%u must not match without a username");
     assert_eq!(may(&acl, NOBODY, "all"), "r-");
 }
 
@@ -101,16 +101,20 @@ fn special_characters_in_names_cannot_widen_pattern() {
         for topic in ["dev/a/x", "dev/a/b/x", "dev/+/x", "dev/x", "a", "dev//x"] {
             assert_eq!(may(&acl, of(id, "bob"), topic), "--", "{id} {topic}");
         }
-        assert_eq!(may(&acl, of(id, "bob"), "user/bob"), "rw", "the other name is as it should be");
+        assert_eq!(may(&acl, of(id, "bob"), "user/bob"), "rw", "the pattern for the valid username must still apply");
         assert_eq!(may(&acl, of(id, "bob"), "all"), "r-");
         assert_eq!(acl.reading(of(id, "bob"), "dev/#"), ReadCoverage::None, "{id}");
         assert_eq!(may(&acl, of("c", id), "user/x"), "--", "{id}");
     }
-    assert_eq!(may(&acl, of("+", "bob"), "no/a/x"), "--", "what is denied may become more");
+    assert_eq!(may(&acl, of("+", "bob"), "no/a/x"), "--", "special characters may widen a deny rule");
     assert_eq!(may(&acl, of("a/b", "bob"), "no/a/b/x"), "--");
     assert_eq!(may(&acl, of("a", "bob"), "no/b/x"), "-w");
     for id in ["$SYS", "$queue"] {
-        assert_eq!(may(&acl, of(id, "bob"), &format!("{id}/x")), "--", "a name does not make a topic of the broker");
+        assert_eq!(
+            may(&acl, of(id, "bob"), &format!("{id}/x")),
+            "--",
+            "a substituted name must not grant access to a system topic"
+        );
         assert_eq!(acl.reading(of(id, "bob"), &format!("{id}/#")), ReadCoverage::None);
     }
 }
@@ -130,7 +134,7 @@ fn dollar_topics_require_explicit_rule() {
     for topic in ["$SYS/broker/uptime", "$SYS/x", "$queue/jobs", "$CONTROL/queue/v1"] {
         assert_eq!(may(&open, NOBODY, topic), "--", "{topic}");
     }
-    assert_eq!(open.reading(NOBODY, "#"), ReadCoverage::All, "`#` is none of them");
+    assert_eq!(open.reading(NOBODY, "#"), ReadCoverage::All, "`#` does not include any $ topics");
     assert_eq!(open.reading(NOBODY, "$SYS/#"), ReadCoverage::None);
     let own = acl("topic read $SYS/#\ntopic write $queue/+\npattern write $up/%c\n");
     assert_eq!(may(&own, NOBODY, "$SYS/x"), "r-");
@@ -148,7 +152,7 @@ fn parser_tolerates_same_formatting_as_mosquitto() {
     assert_eq!(may(&acl, NOBODY, "t"), "r-");
     assert_eq!(may(&acl, NOBODY, "x"), "--");
     let words = of("c", "two words");
-    assert_eq!(may(&acl, words, "read"), "rw", "a word that stands alone is the topic");
+    assert_eq!(may(&acl, words, "read"), "rw", "a lone word must be parsed as the topic");
     assert_eq!(may(&acl, words, "x/y"), "rw");
 }
 
@@ -176,7 +180,7 @@ fn invalid_line_reports_position_and_expected_syntax() {
     ] {
         let error = Acl::parse(&[b"topic ok\n", line, b"\ntopic fine\n"].concat()).unwrap_err().to_string();
         for word in words {
-            assert!(error.contains(word), "no {word:?} in {error}");
+            assert!(error.contains(word), "{word:?} not found in {error}");
         }
         assert!(error.len() < 600, "{error}");
     }
@@ -307,7 +311,7 @@ proptest! {
             }
         }
         if !filter.contains(['+', '#']) {
-            prop_assert_eq!(reading == ReadCoverage::All, acl.may_read(client, &filter), "one topic is all or nothing");
+            prop_assert_eq!(reading == ReadCoverage::All, acl.may_read(client, &filter), "coverage of a single topic must be all or nothing");
             prop_assert!(reading != ReadCoverage::Some);
         }
     }

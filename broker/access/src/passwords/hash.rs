@@ -297,7 +297,7 @@ mod tests {
             let hash = Hash::parse(text).unwrap();
             assert!(hash.verify(password.as_bytes()), "{text}");
             assert!(!hash.verify(b"Secret") && !hash.verify(b""), "{text}");
-            assert_eq!(hash.to_string(), text, "it is written as it was read");
+            assert_eq!(hash.to_string(), text, "the hash must round-trip");
         }
     }
 
@@ -368,7 +368,7 @@ mod tests {
             assert!(error.contains(why), "{text}: {error}");
         }
         assert!(Hash::new(HashAlgorithm::Pbkdf2 { iterations: 0 }, b"x", b"0123456789abcdef").is_err());
-        assert!(Hash::new(ARGON2, b"x", b"short").is_err(), "Argon2 wants eight bytes of salt");
+        assert!(Hash::new(ARGON2, b"x", b"short").is_err(), "Argon2 requires at least 8 bytes of salt");
     }
 
     #[test]

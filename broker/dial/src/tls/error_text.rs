@@ -52,7 +52,7 @@ pub(super) fn authority(error: &Error) -> Diagnostic {
 
 /// Describes what is wrong with a certificate. `subject` names it, as in "server certificate".
 fn certificate(subject: &str, why: &CertificateError) -> Diagnostic {
-    #[expect(deprecated, reason = "rustls still gives the kind without a context")]
+    #[expect(deprecated, reason = "rustls still returns the variant without context")]
     let (problem, hint) = match why {
         CertificateError::BadEncoding => ("is malformed", None),
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => ("has expired", None),
@@ -178,7 +178,7 @@ mod tests {
             (AlertDescription::InternalError, "server sent a fatal TLS alert: internal error"),
         ] {
             let why = crate::tests::with_hint(describe(&Error::AlertReceived(received)));
-            assert!(why.contains(says), "no {says:?} in {why}");
+            assert!(why.contains(says), "{says:?} not found in {why}");
         }
     }
 

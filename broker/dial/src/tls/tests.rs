@@ -174,7 +174,7 @@ async fn self_signed_certificate_not_in_cafile_is_rejected() {
     rig.server.tls.cafile = Some(other.folder.file("server.pem"));
     for insecure in [false, true] {
         rig.server.tls.insecure = insecure;
-        let why = greet(&rig.server).await.expect_err("another certificate of the same name");
+        let why = greet(&rig.server).await.expect_err("a different certificate with the same name must be rejected");
         assert!(why.contains("is a CA certificate (CA:TRUE) (hint: reissue the certificate with `-addext"), "{why}");
     }
 }
@@ -182,10 +182,13 @@ async fn self_signed_certificate_not_in_cafile_is_rejected() {
 #[tokio::test]
 async fn self_signed_certificate_must_be_within_validity_period() {
     let past = |params: &mut CertificateParams| params.not_after = rcgen::date_time_ymd(2001, 1, 1);
-    let why = greet(&self_signed_rig("past", past).await.server).await.expect_err("in the past");
+    let why =
+        greet(&self_signed_rig("past", past).await.server).await.expect_err("an expired certificate must be rejected");
     assert!(why.ends_with("server certificate has expired"), "{why}");
     let future = |params: &mut CertificateParams| params.not_before = rcgen::date_time_ymd(4000, 1, 1);
-    let why = greet(&self_signed_rig("future", future).await.server).await.expect_err("in the future");
+    let why = greet(&self_signed_rig("future", future).await.server)
+        .await
+        .expect_err("a certificate that is not yet valid must be rejected");
     assert!(why.contains("server certificate is not valid yet"), "{why}");
 }
 
@@ -223,7 +226,7 @@ fn invalid_tls_files_are_named_in_errors() {
     let none = write("none.pem", "nothing");
     let refused = |tls: ClientTlsOptions, says: &str| {
         let why = with_hint(make(&tls).expect_err(says));
-        assert!(why.contains(says), "no {says:?} in {why}");
+        assert!(why.contains(says), "{says:?} not found in {why}");
     };
     let ca = {
         let mut params = CertificateParams::new(Vec::new()).unwrap();

@@ -73,7 +73,7 @@ fn jwks_skips_unsupported_keys() {
         key::from_jwks(json!({"keys": [jwk]}).to_string().as_bytes(), is_private).unwrap().len()
     };
     assert_eq!(count(json!({"use": "sig", "alg": "HS256", "key_ops": ["verify"]}), true), 1);
-    assert_eq!(count(json!({}), false), 0, "a published secret");
+    assert_eq!(count(json!({}), false), 0, "a secret key in a public key set must be skipped");
     let short_rsa = json!({"kty": "RSA", "n": HS256_KEY, "e": "AQAB"});
     for more in
         [json!({"use": "enc"}), json!({"alg": "RS256"}), json!({"key_ops": ["sign"]}), json!({"k": ""}), short_rsa]

@@ -325,7 +325,7 @@ fn messages_are_acked_only_on_acknowledge() {
         events.iter().map(topic).collect()
     };
     let came = events(&mut session);
-    assert_eq!(topics(&came), ["zero", "one"], "QoS 2 is delivered at PUBREL");
+    assert_eq!(topics(&came), ["zero", "one"], "QoS 2 must not be delivered until PUBREL");
     assert_eq!(sent(&mut session), ["pubrec 6"]);
     for event in &came {
         let SessionEvent::Message(message) = event else { panic!("{event:?}") };
@@ -335,7 +335,7 @@ fn messages_are_acked_only_on_acknowledge() {
     feed_packet(&mut session, &from_broker(QoS::ExactlyOnce, 6, "two"));
     feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
     let came = events(&mut session);
-    assert_eq!(topics(&came), ["two"], "once, although it came twice");
+    assert_eq!(topics(&came), ["two"], "a duplicate must be delivered only once");
     let [SessionEvent::Message(message)] = &came[..] else { panic!("{came:?}") };
     session.acknowledge(message);
     feed_packet(&mut session, &Packet::PubRel(ack(6, ReasonCode::SUCCESS)));
@@ -427,7 +427,7 @@ fn packet_ids_in_use_are_not_reused() {
     connect(&mut session, false);
     assert_eq!(session.publish(options.message("a", Vec::new(), false)), Ok(1));
     session.mid = u16::MAX;
-    assert_eq!(session.publish(options.message("a", Vec::new(), false)), Ok(2), "neither 0 nor 1");
+    assert_eq!(session.publish(options.message("a", Vec::new(), false)), Ok(2), "packet IDs 0 and 1 must be skipped");
 }
 
 #[test]

@@ -173,7 +173,7 @@ mod tests {
                 if model.len() < window && !random.one_in(4) {
                     let packet_id = next(&table, &mut last);
                     table.insert(packet_id, turn);
-                    assert_eq!(model.insert(packet_id, turn), None, "{packet_id} was in use");
+                    assert_eq!(model.insert(packet_id, turn), None, "packet ID {packet_id} was already in use");
                 }
                 // Usually complete the oldest exchange, and sometimes a random one. One exchange in a thousand never
                 // completes.

@@ -149,7 +149,7 @@ impl Session {
     /// # Errors
     /// Returns an error if the client violated the protocol. The connection must then be closed with the violation's
     /// reason code.
-    #[expect(clippy::needless_pass_by_value, reason = "a packet is handled once")]
+    #[expect(clippy::needless_pass_by_value, reason = "each packet is handled only once")]
     pub fn handle_packet<'a>(&mut self, packet: Packet<'a>, out: &mut Vec<u8>) -> Result<SessionStep<'a>, Violation> {
         match packet {
             Packet::Publish(publish) => self.handle_publish(publish, out),

@@ -53,7 +53,7 @@ pub(crate) fn decode_one(
     let rules = DecodeOptions { role, version, max_packet_size: u32::MAX };
     match decode(bytes, &rules) {
         Ok(Decoded::Packet { len, .. }) => Ok(len),
-        Ok(Decoded::Incomplete { need }) => panic!("incomplete, needs {need:?} of {} bytes", bytes.len()),
+        Ok(Decoded::Incomplete { need }) => panic!("incomplete packet: need {need:?}, got {} bytes", bytes.len()),
         Err(violation) => Err((violation.reason, violation.clause)),
     }
 }

@@ -102,7 +102,7 @@ fn unencodable_frame_appends_nothing() {
     assert!(out.is_empty());
     let id_with_qos_0 = PublishFrame { packet_id: Some(id()), dup: true, ..frame() };
     id_with_qos_0.encode(Version::V311, &mut out);
-    assert_eq!(out, b"\x30\x07\x00\x03a/bhi", "QoS 0 has no identifier and no DUP");
+    assert_eq!(out, b"\x30\x07\x00\x03a/bhi", "QoS 0 must omit the packet ID and DUP flag");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Runs the fuzz targets on a limited number of inputs: the committed corpus, mutated packets and random bytes.
 //! `tests/fuzz` runs the same targets without a limit under cargo-fuzz.
 
-#![expect(clippy::disallowed_methods, reason = "the corpus is files; the crate under test reads none")]
+#![expect(clippy::disallowed_methods, reason = "the test reads corpus files; the crate under test reads none")]
 
 use primer_random::Random;
 
@@ -157,6 +157,6 @@ fn corpus_inputs_never_panic() {
             }
             files += 1;
         }
-        assert!(files >= 20, "{name} has {files} seeds");
+        assert!(files >= 20, "{name} has only {files} seeds");
     }
 }

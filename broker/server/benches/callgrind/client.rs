@@ -56,7 +56,7 @@ impl Countdown {
 
     fn down(&self, by: u64) {
         let before = self.left.fetch_sub(by, Ordering::Relaxed);
-        assert!(before >= by, "more came than was sent");
+        assert!(before >= by, "received more than was sent");
         if before == by {
             self.over.notify_one();
         }
@@ -201,7 +201,7 @@ impl BenchSubscriber {
     }
 
     fn receive_publishes(&mut self, bytes: &[u8]) {
-        assert_eq!(bytes.len() % self.publish_bytes, 0, "the broker writes whole packets");
+        assert_eq!(bytes.len() % self.publish_bytes, 0, "the broker must write whole packets");
         if self.qos != QoS::AtMostOnce {
             for publish in bytes.chunks_exact(self.publish_bytes) {
                 self.pipe.bytes.extend_from_slice(&[0x40, 2, publish[PACKET_ID_AT], publish[PACKET_ID_AT + 1]]);
@@ -252,7 +252,7 @@ takes_all!(BenchSubscriber);
 
 fn encoded(packet: &Packet<'_>) -> Vec<u8> {
     let mut bytes = Vec::new();
-    codec::encode(packet, VERSION, &mut bytes).expect("the packet can be said");
+    codec::encode(packet, VERSION, &mut bytes).expect("the packet is encodable");
     bytes
 }
 
@@ -274,7 +274,7 @@ fn subscribe(qos: QoS) -> Vec<u8> {
     let mut filters = FiltersBuf::subscribe();
     filters.push(TOPIC, SubscribeOptions::from_qos(qos));
     encoded(&Packet::Subscribe(Subscribe {
-        packet_id: PacketId::new(1).expect("1 is an identifier"),
+        packet_id: PacketId::new(1).expect("1 is a valid packet ID"),
         properties: Properties::EMPTY,
         subscription_id: None,
         filters: filters.as_filters(),

@@ -64,7 +64,7 @@ fn chosen(args: &[String]) -> Option<(BenchPath, u64)> {
 async fn run(path: BenchPath, messages: u64) {
     let options = Options { listeners: Vec::new(), sys_interval: Duration::ZERO, ..Options::default() };
     let broker =
-        Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).expect("a broker without listeners starts");
+        Broker::start(options, AnonymousAuthenticator, OpenAuthorizer).expect("a broker without listeners must start");
     let subscribed = Countdown::new(path.subscribers);
     let delivered = Countdown::new(messages * path.subscribers);
     for number in 0..path.subscribers {

@@ -119,12 +119,12 @@ mod tests {
         }
         askers.remove(2).abort();
         tokio::task::yield_now().await;
-        assert!(timeout(Duration::from_millis(1), permits.permit(here)).await.is_err(), "all are taken");
+        assert!(timeout(Duration::from_millis(1), permits.permit(here)).await.is_err(), "all permits must be in use");
         drop(first);
         for asker in askers {
             asker.await.unwrap();
         }
-        assert_eq!(*order.lock(), [0, 3, 1], "the other address first, then the newest");
+        assert_eq!(*order.lock(), [0, 3, 1], "the other address must go first, then the newest request");
         let state = permits.0.lock();
         assert_eq!((state.free, state.waiting.len()), (1, 0));
     }

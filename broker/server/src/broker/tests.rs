@@ -102,7 +102,7 @@ impl Client {
                 return text;
             }
             let read = timeout(TIMEOUT, self.stream.read_buf(&mut self.unread)).await;
-            if read.expect("the broker is silent").unwrap() == 0 {
+            if read.expect("timed out waiting for the broker").unwrap() == 0 {
                 return "closed".to_owned();
             }
         }
@@ -144,7 +144,7 @@ async fn connection_goes_idle_after_burst_without_more_traffic() {
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(SWEEP_INTERVAL + TIMEOUT, becomes_idle).await.expect("the connection keeps its memory");
+    timeout(SWEEP_INTERVAL + TIMEOUT, becomes_idle).await.expect("the connection must go idle and release its memory");
 }
 
 #[tokio::test]
@@ -199,7 +199,7 @@ async fn host_stream_is_subject_to_connection_limit() {
         }
     })
     .await
-    .expect("a stream that its client dropped is over");
+    .expect("a stream dropped by its client must be closed");
     Client::connected(&broker, "third").await;
 }
 
@@ -227,7 +227,7 @@ async fn client_id_is_freed_after_disconnect() {
         }
     })
     .await
-    .expect("its identifier is still held");
+    .expect("the client ID must be freed");
 }
 
 /// Regression: the broker published a client's disconnect event to that client's own `$SYS/#` subscription, and counted
@@ -250,7 +250,7 @@ async fn sys_subscriber_disconnect_counts_no_drops() {
         }
     })
     .await
-    .expect("the client is gone");
+    .expect("the connection must close");
     assert_eq!(broker.hub.plane.drops.get(primer::drops::Reason::Offline), 0);
 }
 
@@ -335,8 +335,8 @@ async fn continuous_writes_do_not_starve_reads() {
     let hub = Arc::clone(&broker.hub);
     let stream = FloodedStream { hub, to_read, written: Vec::new(), writes: 0, done: Some(done) };
     broker.serve_stream(stream, HERE);
-    let writes = timeout(TIMEOUT, writes).await.expect("the broker is silent").unwrap();
-    assert!(writes < 1000, "its PINGREQ was not read during {writes} writes");
+    let writes = timeout(TIMEOUT, writes).await.expect("timed out waiting for the broker").unwrap();
+    assert!(writes < 1000, "PINGREQ went unread for {writes} writes");
 }
 
 fn command(qos: QoS) -> Packet<'static> {
@@ -379,9 +379,9 @@ async fn remote_commands_are_rejected_and_counted() {
     assert_eq!(client.read().await, "ConnAck 0x00");
     client.send(&command(QoS::AtMostOnce)).await;
     client.send(&Packet::PingReq).await;
-    assert_eq!(client.read().await, "PingResp", "nobody answers it");
+    assert_eq!(client.read().await, "PingResp", "the command must get no response");
     assert_eq!(broker.hub.plane.drops.get(primer::drops::Reason::NotAuthorized), 1);
     client.send(&command(QoS::AtLeastOnce)).await;
-    assert_eq!(client.read().await, "closed", "before 5.0 a refusal has no other form");
+    assert_eq!(client.read().await, "closed", "before MQTT 5.0, a rejection must close the connection");
     broker.shutdown(Duration::ZERO).await;
 }

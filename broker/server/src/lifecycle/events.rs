@@ -236,7 +236,7 @@ fn event_topic(settings: &BrokerSettings, diagnostics: &Diagnostics, client_id: 
 
 fn publish(hub: &Hub, client_id: &str, what: &str, event: &impl Serialize) {
     let Some(topic) = event_topic(&hub.settings, &hub.diagnostics, client_id, what) else { return };
-    let payload = serde_json::to_vec(event).expect("texts and numbers have a JSON form");
+    let payload = serde_json::to_vec(event).expect("strings and numbers always serialize to JSON");
     let mut batch = PublishBatch::begin(hub);
     pipeline::publish_text(hub, &mut batch, &topic, &payload, false);
     batch.finish(hub);

@@ -453,6 +453,6 @@ fn commit_opening(session_present: bool, queue: &Backlog<SessionItem>) -> Commit
     notifier.close(ack);
     match notifier.release() {
         Some(CommitOutcome::Committed(proof)) => proof,
-        outcome => unreachable!("a closed acknowledgement with one acceptance is committed: {outcome:?}"),
+        outcome => unreachable!("a closed acknowledgment with one acceptance always commits: {outcome:?}"),
     }
 }

@@ -197,7 +197,7 @@ mod tests {
         std::fs::write(&path, "mine").unwrap();
         assert_eq!(bind(&how, None).unwrap_err().kind(), ErrorKind::AlreadyExists);
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "mine");
-        assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1, "nothing is left beside it");
+        assert_eq!(std::fs::read_dir(&folder).unwrap().count(), 1, "no other files may be left behind");
     }
 
     #[tokio::test]
@@ -216,8 +216,12 @@ mod tests {
         let second = bind(&Bind::IfPresent("127.0.0.2:0".parse().unwrap()), Some(port)).unwrap().unwrap();
         assert_eq!(second.address().unwrap().port(), port);
         let taken = bind(&Bind::IfPresent("127.0.0.2:0".parse().unwrap()), Some(port)).unwrap();
-        assert!(taken.is_none(), "a port that we chose may be taken there");
+        assert!(taken.is_none(), "a conflict on an automatically chosen port must be tolerated");
         let asked = Bind::IfPresent(SocketAddr::new("127.0.0.2".parse().unwrap(), port));
-        assert_eq!(bind(&asked, None).unwrap_err().kind(), ErrorKind::AddrInUse, "one that was asked for may not");
+        assert_eq!(
+            bind(&asked, None).unwrap_err().kind(),
+            ErrorKind::AddrInUse,
+            "a conflict on an explicitly requested port must fail"
+        );
     }
 }

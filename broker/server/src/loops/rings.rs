@@ -243,7 +243,11 @@ mod tests {
             (0..5).take_while(|_| forward(&mut rings, message, message) == LoopVerdict::Pass).count()
         });
         assert_eq!(passed.collect::<Vec<_>>(), [&[5; 15][..], &[3], &[0; 48]].concat());
-        assert_eq!(forward(&mut rings, 70, 63), LoopVerdict::Pass, "an equal message of a real publisher");
+        assert_eq!(
+            forward(&mut rings, 70, 63),
+            LoopVerdict::Pass,
+            "an identical message from a real publisher must pass"
+        );
     }
 
     #[test]
@@ -265,7 +269,7 @@ mod tests {
             assert!(!all.contains(&LoopVerdict::Drop), "{period_ms} ms, bursts of {burst}");
             all.retain(|verdict| *verdict != LoopVerdict::Pass);
             all.dedup();
-            assert!(all.len() <= 12, "probes become rare");
+            assert!(all.len() <= 12, "probes must become less frequent");
         }
     }
 }

@@ -77,7 +77,7 @@ pub(super) fn hold_all(
     let first = Publication { user: user.as_ref(), ..first };
     let further = more.into_iter().map(|payload| Publication { payload, ..first });
     let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
-    let burst = Burst::new(&publications).expect("a bundle has a first message");
+    let burst = Burst::new(&publications).expect("a bundle has at least one message");
     batch.next_burst();
     let is_unqueued_value = was_retained && addressees.all.iter().any(|addressee| !addressee.needs_copy());
     if is_unqueued_value {
@@ -326,7 +326,7 @@ fn hold_copy(
         item.message = Some(batch.own_message(burst, index));
     }
     state.active.queue.replication().insert(position, item);
-    assert!(replica.messages.insert(position.0, message_id), "an admitted message is new");
+    assert!(replica.messages.insert(position.0, message_id), "an admitted message must be new");
     let is_connected_elsewhere = replica.ownership.is_connected() && !replica.ownership.is_leader();
     state.record_publisher(position, publication.user, cost);
     stats.counters.repaired.add(u64::from(matches!(held.path, DeliveryPath::Stale | DeliveryPath::Repaired)));

@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn dispatch_is_round_robin() {
         assert_eq!(dispatched(5, 1, &[Some(9), Some(9), Some(9)]), [1, 2, 0, 1, 2]);
-        assert_eq!(dispatched(3, usize::MAX, &[Some(9)]), [0, 0, 0], "a turn beyond the numbers wraps");
+        assert_eq!(dispatched(3, usize::MAX, &[Some(9)]), [0, 0, 0], "the round-robin counter must wrap on overflow");
     }
 
     #[test]
@@ -64,14 +64,18 @@ mod tests {
         assert_eq!(
             dispatched(6, 0, &[Some(1), Some(3), Some(0)]),
             [0, 1, 1, 1, 1, 2],
-            "the last two go where it is their turn"
+            "the last two messages must fall back to round-robin"
         );
     }
 
     #[test]
     fn offline_members_are_skipped_while_any_is_online() {
         assert_eq!(dispatched(3, 0, &[None, Some(0), None]), [1, 1, 1]);
-        assert_eq!(dispatched(3, 1, &[None, None]), [1, 0, 1], "nobody is there: in turn, the sessions keep them");
+        assert_eq!(
+            dispatched(3, 1, &[None, None]),
+            [1, 0, 1],
+            "with all members offline, messages must be queued round-robin"
+        );
     }
 
     #[test]

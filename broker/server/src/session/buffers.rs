@@ -47,9 +47,9 @@ mod tests {
         give(vec![7; 100]);
         let taken = take();
         assert_eq!((taken.len(), taken.capacity()), (0, 100));
-        assert_eq!(take().capacity(), 0, "there was one");
+        assert_eq!(take().capacity(), 0, "the pool held only one buffer");
         give(vec![0; KEPT_BYTES_MAX + 1]);
-        assert_eq!(take().capacity(), 0, "a large one is not kept");
+        assert_eq!(take().capacity(), 0, "an oversized buffer must not be pooled");
         (0..2 * KEPT_MAX).for_each(|_| give(vec![0; 10]));
         assert_eq!((0..2 * KEPT_MAX).filter(|_| take().capacity() > 0).count(), KEPT_MAX);
     }

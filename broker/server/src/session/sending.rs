@@ -66,7 +66,10 @@ impl SessionState {
         }
     }
 
-    #[expect(clippy::too_many_lines, reason = "all steps borrow one message of the queue, which ties up the session")]
+    #[expect(
+        clippy::too_many_lines,
+        reason = "all steps borrow the same queued message, which keeps the session borrowed"
+    )]
     fn send_ready(&mut self, hub: &Hub, now_ms: u64, tally: &mut SendTally) {
         if self.active.machine.has_resends() {
             return; // retransmissions come first, and are being loaded

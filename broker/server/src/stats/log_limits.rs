@@ -91,11 +91,11 @@ mod tests {
         let told = (0..10_000).filter(|_| repeats.count("clone")).count();
         assert_eq!(told, REPEATS_TOLD_MAX as usize);
         assert!(repeats.count("other") && repeats.is_quiet("clone") && !repeats.is_quiet("other"));
-        assert!(repeats.end_minute(MINUTE_MS + 5_000).is_empty(), "the minute is not over");
+        assert!(repeats.end_minute(MINUTE_MS + 5_000).is_empty(), "the minute has not elapsed yet");
         assert_eq!(repeats.end_minute(2 * MINUTE_MS), [("clone".into(), 10_000 - u64::from(REPEATS_TOLD_MAX))]);
-        assert_eq!((0..500).filter(|_| repeats.count("clone")).count(), 0, "it goes on");
+        assert_eq!((0..500).filter(|_| repeats.count("clone")).count(), 0, "suppression must continue");
         assert_eq!(repeats.end_minute(3 * MINUTE_MS), [("clone".into(), 500)]);
         assert!(repeats.end_minute(4 * MINUTE_MS).is_empty());
-        assert!(repeats.count("clone"), "a quiet minute ends it");
+        assert!(repeats.count("clone"), "a quiet minute must end suppression");
     }
 }

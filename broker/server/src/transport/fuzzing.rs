@@ -18,7 +18,8 @@ pub fn websocket_handshake(data: &[u8]) {
 
 /// Treats the input as a WebSocket client's frames. The decoded content must not depend on the read size.
 pub fn websocket_frames(data: &[u8]) {
-    let read = |read_bytes| mqtt_bytes(AsyncReadExt::chain(UPGRADE, data), read_bytes).expect("a valid request");
+    let read =
+        |read_bytes| mqtt_bytes(AsyncReadExt::chain(UPGRADE, data), read_bytes).expect("the upgrade request is valid");
     let whole = read(4096);
     assert!(whole.len() <= data.len());
     assert_eq!(whole, read(1));
@@ -35,9 +36,12 @@ pub fn certificate(data: &[u8]) {
     let algorithms = primer_dial::tls::default_provider().signature_verification_algorithms;
     let verifier = X509V1Verifier { authorities: vec![der.clone()], revoked: vec![data.to_vec().into()], algorithms };
     let now = UnixTime::since_unix_epoch(std::time::Duration::from_secs(1_800_000_000));
-    assert!(!matches!(verifier.verify(&der, now), Some(Ok(()))), "no revocation list is a certificate");
+    assert!(
+        !matches!(verifier.verify(&der, now), Some(Ok(()))),
+        "the same bytes cannot be both a CRL and a certificate"
+    );
     if let Ok(name) = ClientName::of(data) {
-        assert!(!name.subject.contains('\0'), "RFC 4514 escapes U+0000");
+        assert!(!name.subject.contains('\0'), "RFC 4514 requires U+0000 to be escaped");
     }
 }
 

@@ -37,7 +37,7 @@ fn failed_leader_rejects_only_if_all_copies_are_required() {
     assert_eq!(
         (ordinary.message_id, ordinary.first),
         (strict.message_id, Some(OTHER)),
-        "a refused message leaves no gap"
+        "a rejected message must not leave a gap"
     );
     assert!(!replica.handle_own_refusal(OWN, &mut ordinary) && ordinary.counts_as_under_replicated());
 }

@@ -95,7 +95,7 @@ fn move_starts_once_and_does_not_reset_expiry() {
     let mut at_b = Ownership::new(B);
     at_b.handle_row(100, &row(A, false), old, None);
     assert!(at_b.begin_move(&row(A, false), old, ClusterTime::ZERO));
-    assert!(!at_b.begin_move(&row(A, false), old, ClusterTime::ZERO), "a second CONNECT waits for the same move");
+    assert!(!at_b.begin_move(&row(A, false), old, ClusterTime::ZERO), "a second CONNECT must wait for the same move");
 
     let new = claim_by(B, 9);
     at_b.handle_row(900, &row(B, false), new, Some(old));
@@ -103,7 +103,7 @@ fn move_starts_once_and_does_not_reset_expiry() {
     assert_eq!(at_b.gone_at_ms, Some(100));
 
     at_b.end_move();
-    assert!(!at_b.begin_move(&row(B, false), new, new.time), "the last connection was here");
+    assert!(!at_b.begin_move(&row(B, false), new, new.time), "the last connection was on this node");
 }
 
 #[test]
@@ -124,5 +124,9 @@ fn only_unsubscribe_removes_subscription() {
     assert_eq!(merge_subscription(7, own, Some((None, claim))), SubscriptionStep::Remove);
     assert_eq!(merge_subscription(7, own, Some((None, claim::revise(claim, B)))), SubscriptionStep::Restore(b"own"));
     assert_eq!(merge_subscription(7, own, Some((Some(&value), claim))), SubscriptionStep::Set(b"new"));
-    assert_eq!(merge_subscription(8, None, Some((Some(&value), claim))), SubscriptionStep::Keep, "of an older session");
+    assert_eq!(
+        merge_subscription(8, None, Some((Some(&value), claim))),
+        SubscriptionStep::Keep,
+        "a subscription from an older session must be ignored"
+    );
 }

@@ -80,7 +80,7 @@ fn every_mutant_is_caught() {
     for (faults, mutants) in all {
         for mutant in mutants.iter().copied() {
             let fails = |seed| catch_unwind(|| World::run(seed, faults, Some(mutant))).is_err();
-            assert!((0..5_000).any(fails), "no check notices {mutant:?}");
+            assert!((0..5_000).any(fails), "no check caught {mutant:?}");
         }
     }
 }

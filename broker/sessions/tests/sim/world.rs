@@ -144,7 +144,10 @@ impl World {
         for holder in self.nodes[0].holders() {
             let queue = &self.nodes[holder.0 as usize].memory.queue;
             let is_there = |one: &Content| self.delivered.contains(one) || queue.values().any(|(_, held)| held == one);
-            assert!(self.acknowledged.iter().all(is_there), "seed {seed}: node {holder} lacks an acknowledged message");
+            assert!(
+                self.acknowledged.iter().all(is_there),
+                "seed {seed}: node {holder} is missing an acknowledged message"
+            );
         }
         let first = self.random.index(self.nodes.len());
         self.connect(first);
@@ -160,14 +163,17 @@ impl World {
         }
         assert!(
             self.acknowledged.iter().all(|content| self.delivered.contains(content)),
-            "seed {seed}: a message is lost"
+            "seed {seed}: a message was lost"
         );
-        assert!(self.nodes.iter().all(|node| node.memory.queue.is_empty()), "seed {seed}: a done message stays");
+        assert!(
+            self.nodes.iter().all(|node| node.memory.queue.is_empty()),
+            "seed {seed}: a completed message is still queued"
+        );
         if matches!(self.faults, Faults::None | Faults::ManyWhileAway) {
             let mut last_by_writer = BTreeMap::new();
             for content in &self.delivered {
                 let last = last_by_writer.insert(self.writers[content], content);
-                assert!(last < Some(content), "seed {seed}: doubled or out of order: {:?}", self.delivered);
+                assert!(last < Some(content), "seed {seed}: duplicated or out of order: {:?}", self.delivered);
             }
         }
     }
@@ -185,7 +191,7 @@ impl World {
             }
             self.now_ms += 250;
         }
-        panic!("seed {}: the replicas do not come to rest", self.seed);
+        panic!("seed {}: the replicas never settled", self.seed);
     }
 
     fn inject_random_fault(&mut self, at: usize, other: usize) {
@@ -286,7 +292,7 @@ impl World {
             node.replica.address(&node.view, UnderReplicated::Accept).expect("accepted");
         let content = (at, self.counter);
         let placement = self.nodes[at].replica.placement();
-        assert!(self.message_ids.insert(message_id), "seed {}: {message_id:?} names two messages", self.seed);
+        assert!(self.message_ids.insert(message_id), "seed {}: {message_id:?} was assigned to two messages", self.seed);
         self.writers.insert(content, message_id.writer);
         self.unanswered.insert((content, at), (message_id, false));
         // The host's guess may be wrong in either direction.

@@ -132,7 +132,7 @@ fn tombstones_and_counters_are_bounded() {
             let old = format!("key{number}");
             let before = document;
             document = desire(Some(&before), &json!({ new: 1, old: null }), number, number);
-            assert_eq!(document.merge(&before), document, "the newest tombstone stays");
+            assert_eq!(document.merge(&before), document, "the newest tombstone must be kept");
         }
         document
     };

@@ -212,7 +212,11 @@ fn size_limit_covers_whole_state_and_allows_shrinking() {
     assert_eq!(lamp.ask(Update, br#"{"state":{"reported":{"b":1}}}"#).status(), 413);
     let now = ShadowStamp { time: ClusterTime::from_ms(0), node: 1, unix_ms: 0 };
     let shrunk = apply(LAMP, lamp.stored.as_ref(), Update, br#"{"state":{"desired":{"a":"x"}}}"#, now, 5);
-    assert_eq!(shrunk.document.unwrap().state(), json!({ "desired": { "a": "x" } }), "even with a slow clock");
+    assert_eq!(
+        shrunk.document.unwrap().state(),
+        json!({ "desired": { "a": "x" } }),
+        "shrinking must work even with a slow clock"
+    );
 }
 
 #[test]

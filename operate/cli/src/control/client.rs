@@ -35,7 +35,7 @@ const WINDOW_MAX: u16 = 100;
 
 /// A received message.
 #[derive(Debug)]
-#[cfg_attr(not(feature = "rules"), expect(dead_code, reason = "only the dry run of rules reads all fields"))]
+#[cfg_attr(not(feature = "rules"), expect(dead_code, reason = "only the rules dry run reads all fields"))]
 pub(crate) struct ReceivedMessage {
     pub(crate) topic: String,
     pub(crate) payload: Vec<u8>,

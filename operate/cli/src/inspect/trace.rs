@@ -98,7 +98,7 @@ impl TraceReader {
                 print(target, &json!({"unix_ms": entry.0, "text": entry.1}), |_| line(&entry))?;
             }
             let Some(left) = duration.checked_sub(begun.elapsed()) else { return Ok(()) };
-            #[expect(clippy::disallowed_methods, reason = "the command has no runtime")]
+            #[expect(clippy::disallowed_methods, reason = "this command has no async runtime")]
             std::thread::sleep(left.min(PAUSE));
         }
     }

@@ -286,7 +286,7 @@ mod tests {
         assert_eq!(lines[1], "units queued yard/+ u.rhai:8 4 1 -");
         assert_eq!(lines[4], "u.rhai 2 file 0 ms 1 2");
         for line in ["directory: rules", "tables: devices", "warning: two rules see it", "error: u.rhai:1:1: no"] {
-            assert!(lines.iter().any(|known| known == line), "no {line:?} in {shown}");
+            assert!(lines.iter().any(|known| known == line), "missing {line:?} in {shown}");
         }
         assert!(list_rules(&RuleList::default()).contains("primer rule apply"));
     }

@@ -149,7 +149,10 @@ mod tests {
         let flags = parse(&["--user", "a:b", "--user", "c:d", "--set", "hook.url=http://a/?b=c"]).unwrap();
         assert_eq!(flags.keys, [("access.users".to_owned(), vec!["a:b".to_owned(), "c:d".to_owned()])]);
         assert_eq!(flags.set, [("hook.url".to_owned(), "http://a/?b=c".to_owned())]);
-        assert!(parse(&["--user", ":secret"]).is_ok(), "a secret is refused where it is not shown");
+        assert!(
+            parse(&["--user", ":secret"]).is_ok(),
+            "secrets must be validated later, so that clap does not print them"
+        );
         let flags = parse(&["-c", "f", "-p", "1", "--bind", "::1,[::2]"]).unwrap();
         assert_eq!((flags.config, flags.port, flags.bind.len()), (Some("f".into()), Some(1), 2));
     }
@@ -171,7 +174,7 @@ mod tests {
         let help = <ConfigFlags as Args>::augment_args(Command::new("serve")).render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for text in ["[default: primer]", "PRIMER_DISK_LIMIT", "half of the machine's"] {
-            assert!(help.contains(text), "no {text} in {help}");
+            assert!(help.contains(text), "missing {text} in {help}");
         }
     }
 }

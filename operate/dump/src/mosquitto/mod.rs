@@ -130,7 +130,7 @@ pub fn convert_mosquitto<'b>(
             to,
         });
     }
-    writer.end(0).expect("a vector takes everything");
+    writer.end(0).expect("writing to a Vec cannot fail");
     Ok(ConvertedDatabase { dump, ..converted })
 }
 

@@ -28,7 +28,7 @@ impl<T: BacklogItem> BacklogMemoryView<'_, T> {
         let cold = backlog.cold.get_or_insert_default();
         let ready = backlog.entries.drain(leased..);
         if cold.stored.is_empty() {
-            assert!(cold.fresh.is_empty(), "newer messages are apart only while there are stored ones before them");
+            assert!(cold.fresh.is_empty(), "the fresh list must be empty when no messages are stored");
             cold.fresh = ready.collect();
         } else {
             // An inserted message may need to stay in memory.

@@ -56,7 +56,7 @@ impl<T: BacklogItem> BacklogStorageView<'_, T> {
     /// Panics if the queue already has stored messages.
     pub fn restore(self, stubs: Stubs, publishers: PublisherIndex) {
         let backlog = self.backlog;
-        assert_eq!(backlog.cold_len(), 0, "stored messages are restored once");
+        assert_eq!(backlog.cold_len(), 0, "stored messages must be restored only once");
         backlog.publishers = publishers;
         for span in stubs.spans() {
             backlog.next = backlog.next.max(span.positions.end());

@@ -34,7 +34,7 @@ fn leased_message_is_kept_until_acked() {
     }
     let (first, _) = queue.lease(0).unwrap();
     let (second, _) = queue.lease(0).unwrap();
-    assert_eq!(queue.ack(second).unwrap().id, 1, "out of order");
+    assert_eq!(queue.ack(second).unwrap().id, 1, "an out-of-order ack must succeed");
     assert_eq!(queue.get(first).unwrap().id, 0);
     assert_eq!(queue.len(), 2);
     assert_eq!(queue.ack(first).unwrap().id, 0);
@@ -230,7 +230,7 @@ proptest! {
             prop_assert_eq!(queue.len() + gone, pushed as usize);
             let sum: usize = queue.entries.iter().filter_map(|entry| entry.item.as_ref()).map(|job| job.cost).sum();
             prop_assert_eq!(queue.bytes(), sum);
-            prop_assert!(queue.entries.front().is_none_or(|entry| entry.item.is_some()), "a gap stays at the front");
+            prop_assert!(queue.entries.front().is_none_or(|entry| entry.item.is_some()), "gap at the front of the list");
             prop_assert!(queue.entries.iter().skip(queue.leased_entries).all(|entry| entry.item.is_some()));
         }
     }

@@ -148,7 +148,7 @@ impl<T: QueueItem> DispatchPass<'_, T> {
     /// the cursors to it.
     fn next_fresh(&mut self) -> Option<(usize, u64)> {
         let group = self.tracker.groups.get_mut(self.slot)?;
-        assert_eq!(group.cursors.len(), self.tracker.messages.lists.len(), "a group has a cursor for each list");
+        assert_eq!(group.cursors.len(), self.tracker.messages.lists.len(), "a group must have a cursor for each list");
         let bit = 1_u64 << self.slot;
         for (at, (list, cursor)) in self.tracker.messages.lists.iter().zip(&mut group.cursors).enumerate() {
             let mut index = list.index(*cursor);

@@ -280,7 +280,7 @@ impl ConsumerGroupState {
     /// Adds a consumer. Its ID must be higher than all existing ones.
     pub(super) fn attach(&mut self, id: ConsumerId, credit: Credit) {
         self.idle_since = None;
-        assert!(self.consumers.last().is_none_or(|last| last.id < id), "identifiers of consumers ascend");
+        assert!(self.consumers.last().is_none_or(|last| last.id < id), "consumer IDs must be increasing");
         self.consumers.push(ConsumerState {
             id,
             window: DeliveryWindow::new(Credit::default()),

@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::{ConsumerId, Credit, GroupId, IdleGroup, group::ConsumerGroupState, keys::KeyStates, name::DEFAULT_GROUP};
 use crate::{limits::GROUPS_MAX, time::SteadyTime};
 
-const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group has a bit in an entry");
+const _: () = assert!(GROUPS_MAX <= u64::BITS as usize, "each group must fit in an entry's bitmask");
 
 #[derive(Debug)]
 pub(super) struct GroupSlots {

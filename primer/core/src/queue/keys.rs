@@ -104,7 +104,7 @@ impl KeyStates {
             self.busy.remove(&key);
             return None;
         };
-        assert!(self.aside > 0, "a group counts each message that it sets aside");
+        assert!(self.aside > 0, "set-aside message count underflow");
         self.aside -= 1;
         Some(first)
     }

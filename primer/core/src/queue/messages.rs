@@ -132,12 +132,12 @@ impl<T: QueueItem> Messages<T> {
     }
 
     fn discount(&mut self, entry: &PriorityEntry<T>) {
-        assert!(self.len >= entry.count(), "the queue removes only messages that it counts");
+        assert!(self.len >= entry.count(), "queue message count underflow");
         self.len -= entry.count();
         self.bytes -= u64::from(entry.cost);
         self.publishers.remove(&entry.positions);
         if let MessageSlot::Hot(_) = entry.place {
-            assert!(self.hot > 0, "the queue counts each message in memory");
+            assert!(self.hot > 0, "in-memory message count underflow");
             self.hot -= 1;
             self.hot_bytes -= entry.cost as usize;
         }

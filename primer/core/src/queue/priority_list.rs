@@ -136,7 +136,7 @@ impl<T> PriorityList<T> {
                     rest = Some(entry);
                 }
                 Some((next, is_gone)) if next == first => {
-                    assert!(is_gone, "a position has one message");
+                    assert!(is_gone, "two messages at the same position");
                     self.entries.remove(index);
                     self.gaps -= 1;
                     rest = Some(entry);
@@ -253,7 +253,7 @@ impl<T> PriorityList<T> {
     /// Counts a new gap, then removes gaps from the front, or all gaps if there are too many.
     fn record_gap(&mut self) {
         self.gaps += 1;
-        assert!(self.gaps <= self.entries.len(), "each gap is an entry of the list");
+        assert!(self.gaps <= self.entries.len(), "gap count exceeds the number of entries");
         while self.gaps > 0 && matches!(self.entries.front(), Some(PriorityEntry { place: MessageSlot::Gone, .. })) {
             self.entries.pop_front();
             self.gaps -= 1;

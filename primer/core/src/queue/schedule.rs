@@ -40,7 +40,7 @@ impl Delays {
         self.remove(position);
         self.by_time.insert((until_ms, position), waiting);
         self.until_ms.insert(position, until_ms);
-        assert_eq!(self.by_time.len(), self.until_ms.len(), "each delayed message has one end of its delay");
+        assert_eq!(self.by_time.len(), self.until_ms.len(), "each delayed message must have exactly one due time");
     }
 
     pub(super) fn remove(&mut self, position: u64) -> Option<DelayedMessage> {

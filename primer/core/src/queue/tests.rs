@@ -169,7 +169,7 @@ fn push_at(
 ) -> Result<Position, Refused> {
     match queue.push(now_ms, priority, due_ms, None, letter)? {
         PushOutcome::New(position, _) => Ok(position),
-        PushOutcome::Duplicate(..) => panic!("it had no identifier"),
+        PushOutcome::Duplicate(..) => panic!("unexpected duplicate: the message had no ID"),
     }
 }
 

@@ -130,7 +130,7 @@ impl DeliveryWindow {
     pub fn assign(&mut self, now_ms: u64, assignment: Assignment, is_isolated: bool) -> bool {
         assert!(
             self.held.back().is_none_or(|last| last.assignment.lease < assignment.lease),
-            "the leases of a window ascend"
+            "leases in a window must be increasing"
         );
         if is_isolated && !self.held.is_empty() {
             self.pause = Some(PauseReason::Draining);

@@ -53,12 +53,12 @@ fn collect<V>(retained: &RetainedTopics<V>, filter: &str, budget: usize) -> (Vec
                 topic.to_owned()
             }
             MatchStep::Pause(next) => {
-                assert_eq!(steps, 0, "a pause uses the budget up");
+                assert_eq!(steps, 0, "a pause must exhaust the budget");
                 next
             }
             MatchStep::End => return (all, examined),
         };
-        assert!(after.as_deref() < Some(&next), "each call goes on");
+        assert!(after.as_deref() < Some(&next), "each call must make progress");
         after = Some(next);
     }
 }
@@ -117,7 +117,7 @@ proptest! {
             prop_assert!(ever.contains(topic) && topic::matches(&filter, topic), "{}", topic);
         }
         for topic in steady.iter().filter(|topic| topic::matches(&filter, topic)) {
-            prop_assert!(found.contains(topic), "{} is missed", topic);
+            prop_assert!(found.contains(topic), "{} was missed", topic);
         }
     }
 
@@ -131,9 +131,9 @@ proptest! {
         match verdict {
             FilterComparison::Seek => {
                 prop_assert!(seek > from);
-                prop_assert!(!after || other >= seek, "{} leaps over {}", seek, other);
+                prop_assert!(!after || other >= seek, "{} skips over {}", seek, other);
             }
-            FilterComparison::End => prop_assert!(!after, "{} is missed", other),
+            FilterComparison::End => prop_assert!(!after, "{} was missed", other),
             FilterComparison::Match | FilterComparison::Next => {}
         }
     }
@@ -154,7 +154,7 @@ proptest! {
                 MatchStep::End => return Ok(()),
             };
         }
-        prop_assert!(false, "does not end");
+        prop_assert!(false, "the search does not terminate");
     }
 }
 
@@ -218,7 +218,7 @@ fn seeks_bound_number_of_examined_topics() {
         ] {
             let (found, examined) = collect(&retained, filter, budget);
             assert_eq!(found.len(), matches, "{filter}");
-            assert!(examined <= examined_max, "{filter} examined {examined} topics, {budget} a call");
+            assert!(examined <= examined_max, "{filter} examined {examined} topics with a budget of {budget} per call");
         }
     }
 }

@@ -25,7 +25,7 @@ impl TrieNodeId {
 
     fn of_slot(slot: usize) -> Self {
         let number = u32::try_from(slot).ok().and_then(|slot| slot.checked_add(1)).and_then(NonZeroU32::new);
-        Self(number.expect("Trie::insert refuses filters before there are NODES_MAX nodes"))
+        Self(number.expect("Trie::insert rejects filters before reaching NODES_MAX nodes"))
     }
 
     fn slot(self) -> usize {
@@ -191,18 +191,18 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
         } else if above.hash == Some(child) {
             above.hash = None;
         } else {
-            assert!(above.literals > 0, "a node counts its literal children");
+            assert!(above.literals > 0, "literal child count underflow");
             above.literals -= 1;
             let hash = self.hash(parent, self.get(child).level.as_bytes());
             let entry = self.links.find_entry(ChildEntry::table_hash(hash), |link| link.child == child);
-            assert!(entry.is_ok(), "a literal node is in the table of children");
+            assert!(entry.is_ok(), "a literal node must be in the child table");
             if let Ok(entry) = entry {
                 entry.remove();
             }
         }
     }
 
-    #[expect(clippy::cast_possible_truncation, reason = "the low half of a hash is a hash")]
+    #[expect(clippy::cast_possible_truncation, reason = "a truncated hash is still a valid hash")]
     fn hash(&self, parent: TrieNodeId, level: &[u8]) -> u32 {
         let mut hasher = self.seed.build_hasher();
         hasher.write_u32(parent.0.get());

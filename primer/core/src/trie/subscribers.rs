@@ -154,7 +154,7 @@ impl<K: Copy + Eq + Hash, V> Subscribers<K, V> {
         match core::mem::replace(&mut self.direct, SubscriberStorage::None) {
             SubscriberStorage::One(only, value) if only == key => Some(value),
             SubscriberStorage::Many(mut map) => {
-                assert!(map.len() > 1, "a single subscriber has no map");
+                assert!(map.len() > 1, "the map must hold more than one subscriber");
                 let removed = map.swap_remove(&key);
                 if map.len() == 1
                     && let Some((only, value)) = map.pop()

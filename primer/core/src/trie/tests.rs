@@ -13,7 +13,7 @@ type Name = (String, Option<&'static str>, u8);
 fn found(trie: &Trie<u8, u32>, topic: &str) -> Vec<(Option<String>, u8, u32)> {
     let mut all = Vec::new();
     trie.matching(topic, |subscribers| {
-        assert!(subscribers.direct_len() > 0 || subscribers.groups().count() > 0, "no empty node is reported");
+        assert!(subscribers.direct_len() > 0 || subscribers.groups().count() > 0, "an empty node was reported");
         assert_eq!(subscribers.direct().len(), subscribers.direct_len());
         all.extend(subscribers.direct().map(|(key, value)| (None, key, *value)));
         for (name, group) in subscribers.groups() {

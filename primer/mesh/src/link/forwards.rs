@@ -302,7 +302,7 @@ mod tests {
         let mut incoming = IncomingForwards::default();
         let [a, b, c] = ['a', 'b', 'c'].map(|content| push(&mut outgoing, content));
         assert_eq!(incoming.receive(&a), ForwardAction::New);
-        assert_eq!(incoming.receive(&c), ForwardAction::Ignored, "the second is missing");
+        assert_eq!(incoming.receive(&c), ForwardAction::Ignored, "must be ignored while the second message is missing");
         // The connection is lost before any response arrives, so everything is resent.
         let again: Vec<_> = outgoing.unanswered().collect();
         assert_eq!(again, [a.clone(), b.clone(), c.clone()]);
@@ -310,12 +310,12 @@ mod tests {
         assert_eq!(
             arrivals,
             [ForwardAction::Ignored, ForwardAction::New, ForwardAction::New],
-            "the first is being processed"
+            "the first message is still being processed"
         );
         let [accepted, refused] = [Ok(()), Err(0x97)].map(Reply::from);
         let in_part = Reply { answer: Ok(()), returned: vec![("$share/g/#".into(), NO_MEMBERS)] };
         assert!(incoming.answer(b.number, &refused) && incoming.answer(a.number, &accepted));
-        assert!(!incoming.answer(a.number, &accepted), "one answer is enough");
+        assert!(!incoming.answer(a.number, &accepted), "a second answer must be ignored");
         assert!(incoming.answer(c.number, &in_part));
         assert_eq!(
             [a, b, c].map(|forward| incoming.receive(&forward)),

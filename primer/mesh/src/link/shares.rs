@@ -154,7 +154,7 @@ mod tests {
 
     fn busy() -> LinkLoad {
         let mut load = LinkLoad::default();
-        assert!(!load.handle_waiting(LINK, BUSY_LINK_BYTES, || false), "nobody waits for that node");
+        assert!(!load.handle_waiting(LINK, BUSY_LINK_BYTES, || false), "nothing is waiting for that node");
         assert!(load.handle_waiting(LINK, BUSY_LINK_BYTES, || true));
         load
     }
@@ -181,7 +181,7 @@ mod tests {
         let [mut greedy, mut modest] = [UserLinkUsage::default(), UserLinkUsage::default()];
         assert!(!load.defers(&mut greedy, LINK, LINK_SHARE_BYTES, false));
         assert!(load.defers(&mut greedy, LINK, 1, false) && !load.defers(&mut modest, LINK, 1, false));
-        assert!(!load.is_spent(&mut greedy), "the publisher goes on");
+        assert!(!load.is_spent(&mut greedy), "the publisher must not be blocked");
         load.end_period(|_| 0);
         assert!(load.defers(&mut greedy, LINK, 1, false));
         load.retain_deferring(|_| false);

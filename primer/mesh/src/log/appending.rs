@@ -118,7 +118,15 @@ mod tests {
         };
         assert_eq!(mergeable_request_count([(1, 4), (1, 6), (1, 9)].map(request).iter(), usize::MAX), 2);
         assert_eq!(mergeable_request_count([(1, 4), (2, 6)].map(request).iter(), usize::MAX), 1);
-        assert_eq!(mergeable_request_count([(0, 0); 3].map(request).iter(), usize::MAX), 3, "wills have no numbers");
-        assert_eq!(mergeable_request_count([(0, 0); 3].map(request).iter(), 1), 1, "a large request goes alone");
+        assert_eq!(
+            mergeable_request_count([(0, 0); 3].map(request).iter(), usize::MAX),
+            3,
+            "unnumbered wills must be mergeable"
+        );
+        assert_eq!(
+            mergeable_request_count([(0, 0); 3].map(request).iter(), 1),
+            1,
+            "a large request must be sent alone"
+        );
     }
 }

@@ -264,7 +264,7 @@ impl<A> GroupDispatcher<A> {
         let mut hands = round.hands.into_iter();
         let mut answers = Vec::new();
         for waiter in std::mem::take(&mut self.waiting) {
-            let hand = if waiter.wants_records { hands.next().expect("each consumer has a hand") } else { Vec::new() };
+            let hand = if waiter.wants_records { hands.next().expect("each consumer has a batch") } else { Vec::new() };
             if hand.is_empty() && now_ms < waiter.until_ms {
                 self.waiting.push(waiter);
                 continue;
@@ -277,7 +277,7 @@ impl<A> GroupDispatcher<A> {
             });
             answers.push((waiter.asker, QueryAnswer { dispatches: dispatches.collect(), ..QueryAnswer::default() }));
         }
-        assert!(hands.next().is_none(), "each hand has a consumer");
+        assert!(hands.next().is_none(), "each batch must have a consumer");
         answers
     }
 

@@ -188,7 +188,7 @@ impl LocalLog {
     /// Panics if any record bytes are still accounted for afterwards.
     pub fn reset(&mut self) {
         self.release(u64::MAX);
-        assert_eq!(self.recent_bytes, 0, "each batch is released as it was added");
+        assert_eq!(self.recent_bytes, 0, "releasing all batches must reset the byte count");
         self.provisional.reset();
         self.first = 0;
         self.first_unix_ms = None;

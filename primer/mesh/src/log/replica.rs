@@ -325,7 +325,7 @@ impl LogReplica {
 
     fn commit(&mut self, index: u64) {
         while let Some(batch) = self.tail.pop_front_if(|batch| batch.end.index <= index) {
-            assert!(batch.end.index > self.committed().index, "the tail follows the watermark");
+            assert!(batch.end.index > self.committed().index, "the tail must start after the watermark");
             batch.entries.iter().for_each(|entry| self.apply(entry));
             self.checkpoint.committed = batch.end;
             self.commits.push(batch);
@@ -791,7 +791,7 @@ mod tests {
         let committed = LogMark::default().after(5, &["real".into()], &[]);
         replica.handle(2, RangePart { epoch: 1, is_seal: true, committed, ..RangePart::default() });
         assert_eq!((replica.end(), replica.commits.len()), (committed, 0));
-        assert_eq!(replica.outcome(&admitted), None, "the dropped record is acknowledged");
+        assert_eq!(replica.outcome(&admitted), None, "the dropped record must not be acknowledged");
         replica.adopt(0, &LogLayout { epoch: 2, chain: vec![2, 3], ..LogLayout::default() });
         assert_eq!(replica.outcome(&admitted), Some(false));
     }
@@ -821,7 +821,7 @@ mod tests {
         let head = &mut standalone_head();
         assert!(takes(head, TODAY, 1, "pump"));
         assert!(!takes(head, WallTime::InDoubt(NEXT_YEAR_MS), 2, "pump"));
-        assert!(!takes(head, TODAY, 3, "pump"), "the wrong date stays in the log, and must not count later");
+        assert!(!takes(head, TODAY, 3, "pump"), "a wrong date left in the log must not count later");
         assert!(takes(head, WallTime::Agreed(NEXT_YEAR_MS), 4, "pump"));
     }
 
@@ -835,6 +835,6 @@ mod tests {
         }
         assert!(takes(head, next_year, 101, ""));
         assert!(!takes(head, next_year, 100, ""));
-        assert!(takes(head, next_year, 15, ""), "the appenders of earlier starts are forgotten");
+        assert!(takes(head, next_year, 15, ""), "appenders from earlier runs must expire");
     }
 }

@@ -174,7 +174,7 @@ mod tests {
         let mut aging = RetentionClock::default();
         for days_run in 0..100 {
             let lag_days = 14 * days_run - aging_day(&mut aging, days_run, 14 * days_run);
-            assert!(lag_days <= 14 * 7, "{lag_days} days behind after {days_run} days of work");
+            assert!(lag_days <= 14 * 7, "{lag_days} days behind after running for {days_run} days");
         }
     }
 

@@ -111,7 +111,7 @@ mod tests {
         let mut search = RecordSearch::new(4);
         assert_eq!(search.handle_answer(Some(QueryAnswer { status: Some(status), ..QueryAnswer::default() })), None);
         assert_eq!(search.end(true, Vec::new), RecordSearchResult::Skipped { next: 10, missing: 6 });
-        assert_eq!(search.end(false, Vec::new), RecordSearchResult::Blocked, "an incarnation is out of reach");
+        assert_eq!(search.end(false, Vec::new), RecordSearchResult::Blocked, "an incarnation is unreachable");
         assert_eq!(search.handle_answer(None), None);
         assert_eq!(search.end(true, Vec::new), RecordSearchResult::Blocked, "a node has not answered");
     }

@@ -75,7 +75,7 @@ fn healing_lasts_until_backlog_drains_or_timeout() {
 fn local_pause_is_detected_and_not_counted_as_peer_silence() {
     let mut membership = Membership::new(NodeId(1), 2);
     observe(&mut membership, 0, member(2, false), false);
-    assert!(!membership.is_waking(60_000), "a disk may delay the first turn");
+    assert!(!membership.is_waking(60_000), "a slow disk may delay the first tick");
     assert!(!membership.handle_tick(60_000));
     let queues = Arc::clone(membership.queues());
 
@@ -84,7 +84,7 @@ fn local_pause_is_detected_and_not_counted_as_peer_silence() {
     assert!(membership.handle_tick(90_000));
     assert!(membership.is_waking(90_000 + WAKING_MS - 1) && !membership.is_waking(90_000 + WAKING_MS));
     assert_eq!(membership.silent_since_ms(90_000, OTHER), 90_000);
-    assert!(!Arc::ptr_eq(&queues, membership.queues()), "another node may be the leader of a queue");
+    assert!(!Arc::ptr_eq(&queues, membership.queues()), "another node may now lead a queue");
 
     membership.end();
     assert!(!membership.is_waking(200_000));

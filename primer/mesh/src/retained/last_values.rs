@@ -91,7 +91,7 @@ impl LastValues {
             self.bytes -= cost(&topic);
             due.push((recipient, topic, value));
         }
-        assert_eq!(self.stale.is_empty(), self.bytes == 0, "each topic is charged once");
+        assert_eq!(self.stale.is_empty(), self.bytes == 0, "each topic must be charged exactly once");
         due
     }
 }

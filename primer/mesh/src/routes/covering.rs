@@ -147,7 +147,7 @@ impl CoveringRoutes {
         }
         let after = std::mem::replace(&mut self.routes, before);
         let changes = self.rebuild(Some(unsent));
-        assert_eq!(self.routes.len(), after.len(), "the routes depend on the filters and the wide levels alone");
+        assert_eq!(self.routes.len(), after.len(), "routes must depend only on the filters and the wide levels");
         changes
     }
 
@@ -204,7 +204,7 @@ mod tests {
         assert_eq!(routes.subscribe("a/+"), []);
         assert_eq!(routes.unsubscribe("a/+"), []);
         assert_eq!(routes.unsubscribe("a/+"), [Remove("a/+".to_owned())]);
-        assert_eq!(routes.unsubscribe("a/+"), [], "there is none left");
+        assert_eq!(routes.unsubscribe("a/+"), [], "no subscription is left");
     }
 
     #[test]
@@ -213,7 +213,11 @@ mod tests {
         let filter = |n: usize| format!("home/{n}/temp");
         (0..10).for_each(|n| assert_eq!(routes.subscribe(&filter(n)).len(), 1));
         let changes = routes.subscribe(&filter(10));
-        assert_eq!(changes[0], Add("home/+/temp".to_owned()), "before the others are removed");
+        assert_eq!(
+            changes[0],
+            Add("home/+/temp".to_owned()),
+            "the merged route must be added before the others are removed"
+        );
         assert_eq!(changes.len(), 11, "the new filter had no route of its own: {changes:?}");
         assert_eq!(routes.subscribe(&filter(11)), []);
         (6..12).for_each(|n| assert_eq!(routes.unsubscribe(&filter(n)), [], "{n}"));
@@ -250,8 +254,8 @@ mod tests {
                 };
                 for change in changes {
                     match &change {
-                        Add(route) => prop_assert!(theirs.insert(route.clone()), "{route} is known"),
-                        Remove(route) => prop_assert!(theirs.remove(route), "{route} is not known"),
+                        Add(route) => prop_assert!(theirs.insert(route.clone()), "{route} was added twice"),
+                        Remove(route) => prop_assert!(theirs.remove(route), "removed unknown route {route}"),
                     }
                     check(&filters, &theirs);
                 }

@@ -160,10 +160,18 @@ mod tests {
                 *counts.entry(node).or_insert(0) += audience.groups.len();
             }
         }
-        assert_eq!(counts.into_iter().collect::<Vec<_>>(), [(a, 7), (b, 3), (c, 0)], "c has the turns of others");
+        assert_eq!(
+            counts.into_iter().collect::<Vec<_>>(),
+            [(a, 7), (b, 3), (c, 0)],
+            "c's turns must go to the other nodes"
+        );
         let served = DeliveryScope::All { served: [GROUP.to_owned()].into(), full: BTreeSet::new() };
         let here = table.find("a/b", &served, |_| true);
-        assert_eq!(here.into_iter().collect::<Vec<_>>(), [(c, Audience::subscribers())], "local members come first");
+        assert_eq!(
+            here.into_iter().collect::<Vec<_>>(),
+            [(c, Audience::subscribers())],
+            "local members must take priority"
+        );
         table.remove(b, GROUP);
         assert_eq!(table.members(GROUP, "a/b").collect::<Vec<_>>(), [a, c]);
         assert_eq!(table.members("$share/g/#", "a/b").count(), 0);

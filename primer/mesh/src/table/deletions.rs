@@ -29,7 +29,7 @@ impl Deletions {
 
     pub(super) fn insert(&mut self, table: &[u8], key: &[u8], mark: Mark, due_ms: u64) {
         let share = self.tables.entry(table.into()).or_default();
-        assert!(share.due.get(&mark).is_none(), "a deletion counts once");
+        assert!(share.due.get(&mark).is_none(), "a deletion must be counted only once");
         share.due.insert(due_ms, mark);
         share.bytes += bytes_of(key);
         self.bytes += bytes_of(key);

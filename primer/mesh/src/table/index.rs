@@ -63,7 +63,7 @@ impl<V> TableIndex<V> {
             self.by_mark.remove(&replaced.mark);
         }
         self.by_mark.insert(ByMark(Arc::clone(row)));
-        assert_eq!(self.by_key.len(), self.by_mark.len(), "each key has one row");
+        assert_eq!(self.by_key.len(), self.by_mark.len(), "each key must have exactly one row");
         replaced
     }
 

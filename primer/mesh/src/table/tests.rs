@@ -68,7 +68,7 @@ fn skipped_batch_is_reported_as_gap() {
     assert_eq!(apply(&batches[0]), (1, false));
     assert_eq!(apply(&batches[2]), (1, true));
     assert_eq!(feeds[1].seen_of(origin(1, 1)), 1, "the second batch is missing");
-    assert_eq!(exchange(&mut feeds, 0, 1, 5), 1, "only the missing row changes anything");
+    assert_eq!(exchange(&mut feeds, 0, 1, 5), 1, "only the missing row must cause a change");
     assert!(feeds[0].is_equal(&feeds[1]));
     assert_eq!(feeds[1].apply_batch(5, &batches[1]).changed, []);
 }
@@ -114,7 +114,7 @@ fn long_absent_node_does_not_resurrect_deleted_rows() {
     }
     feeds[1].delete(2, b"old").unwrap();
     feeds[1].forget_deletions(2 + DELETIONS_KEPT_MS);
-    assert!(!feeds[1].has_rows_from(NodeId(2)), "the deletion is forgotten");
+    assert!(!feeds[1].has_rows_from(NodeId(2)), "the deletion must be forgotten");
     let late = 3 + DELETIONS_KEPT_MS;
     assert_eq!(exchange(&mut feeds, 1, 2, late), 1);
     assert_eq!(feeds[2].get(b"old"), None);
@@ -132,7 +132,7 @@ fn replaced_deletion_is_freed() {
     for value in 0..1_000 {
         feeds[0].write(value, b"door", 1);
         feeds[0].delete(value, b"door").unwrap();
-        assert_eq!(feeds[0].delete(value, b"door"), None, "once is enough");
+        assert_eq!(feeds[0].delete(value, b"door"), None, "a second delete must be a no-op");
     }
     assert_eq!(
         (feeds[0].deletions.bytes(), feeds[0].rows.iter().count()),
@@ -281,7 +281,7 @@ fn peers_cannot_change_local_row_numbers() {
     assert_eq!(feeds[0].write(1, b"a", 1).rows[0].mark.number, 1);
     let mut batch = feeds[1].write(1, b"b", 2);
     batch.after = 7;
-    assert!(feeds[0].apply_batch(1, &batch).has_gap, "the numbers of the rows do not follow");
+    assert!(feeds[0].apply_batch(1, &batch).has_gap, "non-consecutive row numbers must be reported as a gap");
     assert_eq!(feeds[0].get(b"b"), None);
 }
 

@@ -103,9 +103,9 @@ impl Ledger {
     pub(crate) fn arrive(&mut self, at: usize, message: Message) {
         let times = self.arrived.entry((at, message)).or_insert(0);
         *times += 1;
-        assert_eq!(*times, 1, "{message:?} has reached node {at} twice");
+        assert_eq!(*times, 1, "{message:?} reached node {at} twice");
         let last = self.last.entry((message.from, at, message.needs_answer)).or_insert(0);
-        assert!(*last < message.number, "{message:?} has reached node {at} after number {last}");
+        assert!(*last < message.number, "{message:?} reached node {at} after number {last}");
         *last = message.number;
     }
 

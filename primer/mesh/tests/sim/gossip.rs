@@ -56,7 +56,7 @@ impl World {
     fn run_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) -> u64 {
         let begun_ms = self.now_ms;
         while !is_so(self) {
-            assert!(self.now_ms < begun_ms + EXCHANGE_MS, "not in time: {what}");
+            assert!(self.now_ms < begun_ms + EXCHANGE_MS, "timed out waiting until {what}");
             self.run_for(10 * STEP_MS);
         }
         self.now_ms - begun_ms
@@ -110,7 +110,7 @@ fn row_reaches_200_nodes_in_ten_zones_despite_failures() {
     dead.for_each(|node| world.kill(node));
     let unnoticed = world.spread(0);
     println!("20 nodes have just died: {unnoticed:?}");
-    assert!(unnoticed.took_ms < 2_000, "the trees mend themselves, and wait for no comparison");
+    assert!(unnoticed.took_ms < 2_000, "the trees must repair themselves without waiting for a table comparison");
 
     // The first rows along the new trees prune the grafts.
     world.spread(0);

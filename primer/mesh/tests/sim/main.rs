@@ -6,7 +6,7 @@
 #![expect(
     clippy::disallowed_methods,
     clippy::disallowed_macros,
-    reason = "the simulator is a program, and not a state machine"
+    reason = "the simulator is a program, not a state machine"
 )]
 
 mod clients;
@@ -127,5 +127,5 @@ fn every_mutant_is_caught() {
     };
     let missed: Vec<Mutant> = Mutant::ALL.into_iter().filter(|mutant| !is_caught(mutant)).collect();
     drop(std::panic::take_hook());
-    assert!(missed.is_empty(), "no check notices {missed:?}");
+    assert!(missed.is_empty(), "no check catches {missed:?}");
 }

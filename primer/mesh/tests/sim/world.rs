@@ -183,7 +183,7 @@ impl World {
         self.check_rest().unwrap_or_else(|why| panic!("seed {}: {why}", self.seed));
         let seed = self.seed;
         let pairs = self.nodes.len() * (self.nodes.len() - 1) / 2;
-        assert_eq!(self.dials, 0, "seed {seed}: a node dials a healthy one");
+        assert_eq!(self.dials, 0, "seed {seed}: a node dialed a healthy peer");
         assert!(self.network.len() <= 2 * pairs, "seed {seed}: {} connections", self.network.len());
         self.hash
     }
@@ -385,7 +385,7 @@ impl World {
                 .unanswered
                 .iter()
                 .any(|pending| pending.1 == to && (first..=last).contains(&pending.2));
-            assert!(!is_early, "seed {}: node {from} answers before its host", self.seed);
+            assert!(!is_early, "seed {}: node {from} answered before its host did", self.seed);
         }
         // A relaying node may drop the frames that it forwards.
         let is_passed_on = matches!(&frame, Frame::Relay { from: sender, .. } if sender.node != id_of(from));
@@ -398,7 +398,7 @@ impl World {
         // A live frame has no number, so nobody would notice if it overtook one that goes through the zone's entry
         // node.
         let crosses_unnumbered = matches!(frame, Frame::Live(..)) && crosses_zones;
-        assert!(!crosses_unnumbered, "seed {}: node {from} sends {frame:?} to another zone", self.seed);
+        assert!(!crosses_unnumbered, "seed {}: node {from} sent {frame:?} to another zone", self.seed);
         if let Some(sent) = &mut self.sent {
             sent.push((from, to, frame.clone()));
         }
@@ -455,7 +455,7 @@ impl World {
                 self.nodes[node].waits.retain(|(to, _)| to != other);
                 self.forgive(index_of(*other));
             }
-            MeshEvent::Copied(..) => panic!("every node has an identifier of its own"),
+            MeshEvent::Copied(..) => panic!("node IDs must be unique"),
             MeshEvent::Presence(..) | MeshEvent::Changed { .. } | MeshEvent::Known(_) | MeshEvent::Dropped(_) => {}
         }
     }
@@ -511,6 +511,6 @@ impl Node {
 
     fn awaits(&mut self, sent: Vec<SentForward>) {
         let awaited = sent.into_iter().filter(|sent| sent.is_awaited);
-        self.waits.extend(awaited.map(|sent| (sent.to, sent.number.expect("there is room"))));
+        self.waits.extend(awaited.map(|sent| (sent.to, sent.number.expect("the send buffer must have space"))));
     }
 }

@@ -96,13 +96,13 @@ pub(crate) fn count_or_auto<'de, D: Deserializer<'de>>(from: D) -> Result<Option
 }
 
 /// Serializes the maximum size as `null`.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 pub(crate) fn write_size<S: Serializer>(size: &u64, to: S) -> Result<S::Ok, S::Error> {
     (*size < u64::MAX).then_some(size).serialize(to)
 }
 
 /// Serializes the maximum count as `null`.
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde calls it so")]
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires this signature")]
 pub(crate) fn write_count<S: Serializer>(count: &usize, to: S) -> Result<S::Ok, S::Error> {
     (*count < usize::MAX).then_some(count).serialize(to)
 }
@@ -124,7 +124,7 @@ pub(crate) mod time {
 pub(crate) mod time_or_never {
     use super::{Deserializer, Duration, Serializer, quantity, read, write_time};
 
-    #[expect(clippy::ref_option, reason = "serde calls it so")]
+    #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(crate) fn serialize<S: Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
         write_time(*time, "never", to)
     }
@@ -138,7 +138,7 @@ pub(crate) mod time_or_never {
 pub(crate) mod time_or_auto {
     use super::{Deserializer, Duration, Serializer, quantity, read, write_time};
 
-    #[expect(clippy::ref_option, reason = "serde calls it so")]
+    #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(crate) fn serialize<S: Serializer>(time: &Option<Duration>, to: S) -> Result<S::Ok, S::Error> {
         write_time(*time, "auto", to)
     }

@@ -68,7 +68,7 @@ impl std::fmt::Debug for Undo {
 
 /// How an incoming publish should be handled.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "it is made and taken apart at once, for publishes that a rule wants")]
+#[expect(clippy::large_enum_variant, reason = "short-lived, and only built for publishes that match a rule")]
 pub enum IngressDecision {
     /// Routes the publish unchanged.
     Pass,

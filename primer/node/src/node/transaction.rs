@@ -203,7 +203,7 @@ impl Transaction {
     ///
     /// Not public API: see [`frontend`](crate::frontend).
     #[doc(hidden)]
-    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+    #[expect(clippy::result_large_err, reason = "the error returns the delivery to the caller")]
     pub fn finish(
         &mut self,
         delivery: Delivery,
@@ -255,7 +255,7 @@ impl Transaction {
     ///
     /// # Errors
     /// Returns the delivery along with an error if the dead-letter queue rejects the message.
-    #[expect(clippy::result_large_err, reason = "the delivery that was moved in goes back to the caller")]
+    #[expect(clippy::result_large_err, reason = "the error returns the delivery to the caller")]
     pub fn dead_letter(&mut self, delivery: Delivery, why: &str) -> Result<(), (Delivery, PublishError)> {
         self.finish(delivery, &[], Some(why))
     }

@@ -109,10 +109,10 @@ mod tests {
             assert_eq!((unsaid.sums.len(), unsaid.others), (LINES_MAX, 91));
         }
         log.sum_up(QUIET_MS - 1);
-        assert_eq!(log.0.lock().others, 91, "the minute is not over");
+        assert_eq!(log.0.lock().others, 91, "the minute has not elapsed yet");
         log.sum_up(QUIET_MS);
         assert!(log.0.lock().sums.is_empty());
         log.note(QUIET_MS + 1, &letter("jobs"), None);
-        assert_eq!(log.0.lock().sums.len(), 1, "the sum was a line as well");
+        assert_eq!(log.0.lock().sums.len(), 1, "the summary also counts as a log line");
     }
 }

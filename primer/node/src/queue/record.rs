@@ -421,7 +421,7 @@ mod tests {
         let item = Item::new(message, Location::Nowhere, 5, 4, by_topic.clone());
         assert!(item.rare.is_none() && item.extra().key == by_topic.key);
         note(&mut bytes, 4, 5, &ItemMetadata::default(), None);
-        assert_eq!(bytes.len(), 10, "a plain message has a short note");
+        assert_eq!(bytes.len(), 10, "a plain message must have a short note");
         assert_eq!(read_group_name(&group_name(QueueId(300), "é")), Some((QueueId(300), "é")));
     }
 

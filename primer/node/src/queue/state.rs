@@ -1129,7 +1129,7 @@ mod tests {
         look(&node, &queue);
         later(&node, 30 * 24);
         assert!(look(&node, &queue).is_empty());
-        assert_eq!(queue.info().messages, 3, "what nobody has had waits for the next who comes");
+        assert_eq!(queue.info().messages, 3, "undelivered messages must be kept for the next consumer");
     }
 
     #[tokio::test]

@@ -121,7 +121,7 @@ impl Secret {
     /// Computes the proof for one end of a connection.
     pub(super) fn prove(&self, connection: &[u8; PROOF_BYTES], is_dialler: bool) -> [u8; PROOF_BYTES] {
         let tag = hmac::sign(&self.key(), &message(connection, is_dialler));
-        tag.as_ref().try_into().expect("SHA-256 has 32 bytes")
+        tag.as_ref().try_into().expect("a SHA-256 digest is 32 bytes")
     }
 
     /// Verifies the other end's proof in constant time.

@@ -58,7 +58,7 @@ impl Process {
                 sleep(Duration::from_millis(20)).await;
             }
         };
-        timeout(TIMEOUT, saved).await.expect("the disk recovers");
+        timeout(TIMEOUT, saved).await.expect("the disk must recover");
     }
 
     /// Returns the rows that would be restored if the process were killed now.

@@ -287,7 +287,11 @@ impl SegmentOpener {
         rows: CommitRows<'_>,
         cache_bytes: usize,
     ) -> Result<(Segment, RowSizes), SegmentError> {
-        assert_eq!(about.snapshot_rows() as usize, snapshot.len(), "a segment counts the parts of its snapshot");
+        assert_eq!(
+            about.snapshot_rows() as usize,
+            snapshot.len(),
+            "the segment's snapshot row count must match the snapshot"
+        );
         let name = name_of(about.number);
         let unfinished = format!("{name}{UNFINISHED}");
         // An interrupted attempt may have left this file behind.

@@ -74,7 +74,7 @@ impl Deref for DatabaseHandle {
     type Target = Database;
 
     fn deref(&self) -> &Database {
-        self.0.as_ref().expect("only the drop takes the database")
+        self.0.as_ref().expect("the database is only taken on drop")
     }
 }
 

@@ -126,7 +126,10 @@ impl WriteStream {
     /// Panics if `recovered` has no segment. Recovery always returns one.
     pub(super) fn new(shared: Arc<SharedState>, recovered: RecoveredStore, now: Instant) -> Self {
         let RecoveredStore { opener, segments, state, ledger, manifest, suspects, tail, .. } = recovered;
-        let active = segments.last_key_value().map(|(_, segment)| Arc::clone(segment)).expect("a segment to write to");
+        let active = segments
+            .last_key_value()
+            .map(|(_, segment)| Arc::clone(segment))
+            .expect("recovery leaves at least one segment");
         let active_number = active.about.number;
         let (snapshot_segment, snapshot_parts) =
             last_snapshot(&segments).map_or((0, 0), |about| (about.number, about.snapshot_rows()));
@@ -193,7 +196,7 @@ impl WriteStream {
 impl WriteStream {
     /// Writes a commit. If `must_sync` is set, it and all earlier commits are durable afterward.
     pub(super) fn write(&mut self, prepared: &mut PreparedCommit, must_sync: bool) -> Result<(), SegmentError> {
-        assert_eq!(prepared.first, self.next_sequence, "each commit follows the one before it");
+        assert_eq!(prepared.first, self.next_sequence, "commits must be consecutive");
         if prepared.is_empty() && !must_sync {
             return Ok(());
         }
@@ -472,7 +475,7 @@ impl WriteStream {
     }
 
     pub(super) fn write_mirror(&mut self) {
-        assert!(self.may_write_mirror(), "the copy is never ahead of the other files");
+        assert!(self.may_write_mirror(), "the mirror must never be ahead of the other files");
         let about = self.about(self.active_number, self.next_sequence, None);
         self.mirror.write(&self.opener, &self.state, &about, self.now);
     }
@@ -736,7 +739,7 @@ impl WriteStream {
             return;
         }
         for number in numbers {
-            assert!(!self.holds_state(*number), "a segment that recovery needs is never removed");
+            assert!(!self.holds_state(*number), "a segment needed for recovery must not be removed");
             self.shared.removed_segments.fetch_add(1, Ordering::Release);
             let removed = self.shared.segments.write().remove(number);
             removed.into_iter().for_each(|segment| self.pin_for_images(&segment));

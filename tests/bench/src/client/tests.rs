@@ -132,7 +132,7 @@ impl Rig {
                 other => format!("{other:?}"),
             });
         }
-        assert_eq!(at, bytes.len(), "something else was written");
+        assert_eq!(at, bytes.len(), "unexpected bytes were written");
         names
     }
 }
@@ -228,7 +228,7 @@ fn suback_must_match_request_and_grant_qos() {
     assert!(answered(1, &[1]).unwrap_err().contains("does not match"));
     assert!(answered(2, &[1, 1]).unwrap_err().contains("does not match"));
     let mut rig = Rig::subscriber(QoS::AtLeastOnce);
-    assert!(rig.take(&suback(1, &[1])).unwrap_err().contains("sent an unexpected"), "a second one");
+    assert!(rig.take(&suback(1, &[1])).unwrap_err().contains("sent an unexpected"), "a second SUBACK must be rejected");
 }
 
 #[test]
@@ -269,13 +269,13 @@ fn publishes_complete_qos_1_and_2_handshakes() {
     for version in [Version::V31, Version::V311, Version::V5] {
         let mut rig = Rig::publisher(version, QoS::AtLeastOnce);
         rig.produce();
-        assert_eq!(rig.written().len(), 10, "as many as may be in flight");
+        assert_eq!(rig.written().len(), 10, "must fill the in-flight window");
         rig.produce();
         assert!(rig.written().is_empty());
         rig.now_ns = 1_500;
         rig.take(&Packet::PubAck(done(4))).unwrap();
         rig.produce();
-        assert_eq!(rig.written(), ["PUBLISH 4"], "an identifier is used again when it is free");
+        assert_eq!(rig.written(), ["PUBLISH 4"], "a freed packet ID must be reused");
         assert_eq!((rig.tally.sent, rig.tally.acknowledged), (11, 1));
         assert_eq!(rig.tally.acknowledgements.histogram.max(), 500);
 
@@ -329,8 +329,11 @@ fn unexpected_acks_are_errors() {
     let mut rig = Rig::publisher(Version::V5, QoS::AtLeastOnce);
     rig.produce();
     rig.take(&Packet::PubAck(done(1))).unwrap();
-    assert!(rig.take(&Packet::PubAck(done(1))).is_err(), "a second time");
-    assert!(Rig::subscriber(QoS::AtLeastOnce).take(&Packet::PubAck(done(1))).is_err(), "it publishes nothing");
+    assert!(rig.take(&Packet::PubAck(done(1))).is_err(), "a duplicate PUBACK must be rejected");
+    assert!(
+        Rig::subscriber(QoS::AtLeastOnce).take(&Packet::PubAck(done(1))).is_err(),
+        "a subscriber must reject a PUBACK"
+    );
 }
 
 #[test]
@@ -357,7 +360,11 @@ fn duplicate_delivery_is_counted_once() {
     assert_eq!(rig.tally.received, 4);
     let sent = |messages| crate::track::Sent { messages, refused: 0 };
     let faults = rig.client.receiving.faults(RUN, &[sent(2), sent(5)]);
-    assert_eq!(faults, Faults { lost: 2 + 1, doubled: 1, reordered: 1 }, "the other publisher's are lost too");
+    assert_eq!(
+        faults,
+        Faults { lost: 2 + 1, doubled: 1, reordered: 1 },
+        "the other publisher's messages also count as lost"
+    );
 }
 
 #[test]
@@ -368,7 +375,7 @@ fn misrouted_or_wrong_qos_delivery_is_error() {
     assert!(rig.deliver(QoS::AtMostOnce, 2, 0).unwrap_err().contains("did not subscribe to"));
     let mut rig = Rig::new(Version::V311, QoS::AtMostOnce, &["t"], ExpectedMessages::Part(0..1), None);
     rig.connect();
-    assert!(rig.deliver(QoS::AtMostOnce, u32::MAX, u64::MAX).is_err(), "it would have grown a table to this");
+    assert!(rig.deliver(QoS::AtMostOnce, u32::MAX, u64::MAX).is_err(), "a huge ID must not grow the tracking table");
 }
 
 #[test]
@@ -384,8 +391,12 @@ fn foreign_messages_are_counted_separately() {
     for sequence in [1000, 1001, 1003] {
         rig.deliver(QoS::AtMostOnce, 9, sequence).unwrap();
     }
-    assert_eq!((rig.tally.received, rig.tally.foreign), (4, 0), "`sub` listens to whoever publishes");
-    assert_eq!(rig.client.receiving.faults(RUN, &[]).lost, 1, "what was sent before it came is not missed");
+    assert_eq!((rig.tally.received, rig.tally.foreign), (4, 0), "`sub` must accept messages from any publisher");
+    assert_eq!(
+        rig.client.receiving.faults(RUN, &[]).lost,
+        1,
+        "messages sent before it subscribed must not count as lost"
+    );
 }
 
 /// Regression: after the broker rejected a whole window, the publisher waited forever for deliveries.
@@ -449,9 +460,9 @@ fn late_message_keeps_original_due_time() {
     rig.take(&Packet::PubAck(done(1))).unwrap();
     assert!(rig.tally.acknowledgements.histogram.min().abs_diff(5_000 - 110) < 5);
     let publishing = rig.client.publishing.as_mut().unwrap();
-    assert!(publishing.begin_final_ping(&mut rig.tally), "a PINGREQ is asked for, once");
+    assert!(publishing.begin_final_ping(&mut rig.tally), "the first call must request a PINGREQ");
     assert!(!publishing.begin_final_ping(&mut rig.tally));
-    assert_eq!((rig.tally.late, rig.tally.unsent), (0, 1), "what is given up is told");
+    assert_eq!((rig.tally.late, rig.tally.unsent), (0, 1), "abandoned messages must be reported");
 }
 
 #[test]
@@ -469,7 +480,7 @@ fn publisher_finishes_on_last_pingresp() {
     assert!(rig.client.publishing.as_mut().unwrap().begin_final_ping(&mut rig.tally));
     rig.client.ping();
     rig.take(&Packet::PingResp).unwrap();
-    assert_eq!(rig.tally.drained, 0, "that was the answer to the first");
+    assert_eq!(rig.tally.drained, 0, "this PINGRESP answers the first ping");
     rig.take(&Packet::PingResp).unwrap();
     assert_eq!(rig.tally.drained, 1);
     assert!(rig.take(&Packet::PingResp).unwrap_err().contains("sent an unexpected"));

@@ -241,7 +241,7 @@ impl Running {
     fn signal(&self, signal: Signal) {
         let group = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw);
         if let Some(Err(error)) = group.map(|group| kill_process_group(group, signal)) {
-            debug_assert_eq!(error, rustix::io::Errno::SRCH, "a broker of ours can be signalled");
+            debug_assert_eq!(error, rustix::io::Errno::SRCH, "failed to signal a broker that we started");
         }
     }
 }

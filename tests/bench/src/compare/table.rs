@@ -41,7 +41,7 @@ impl fmt::Display for ComparisonReport {
     }
 }
 
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate for people to read")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the rate is only for display")]
 fn cell(median: &BrokerMedians) -> String {
     let cpu = median.cpu_seconds_per_million.map_or_else(|| "-".to_owned(), short);
     let mut text = format!("{}; {cpu}", grouped(median.rate.round() as u64));

@@ -127,14 +127,14 @@ fn retained_scenario_fills_reads_and_clears() {
         panic!("{stages:?}")
     };
     let counts = |stage: &Stage| publishers(stage).iter().map(|publish| publish.messages.unwrap()).collect::<Vec<_>>();
-    assert_eq!((counts(fill), counts(clear)), (vec![1, 2, 2], vec![1, 2, 2]), "5 messages of 3 publishers");
+    assert_eq!((counts(fill), counts(clear)), (vec![1, 2, 2], vec![1, 2, 2]), "5 messages across 3 publishers");
     assert!(publishers(fill).iter().all(|publish| publish.retain && publish.qos == QoS::AtLeastOnce));
     assert!(publishers(clear).iter().all(|publish| publish.retain && publish.payload_bytes == 0));
     assert!(matches!(read.end, End::Received(10)));
     assert_eq!(
         read.sent_before,
         [1, 2, 2].map(|messages| Sent { messages, refused: 0 }),
-        "so that lost ones are known"
+        "sent counts are needed to detect losses"
     );
 }
 
@@ -207,7 +207,7 @@ fn invalid_options_are_rejected_with_clear_messages() {
         (Load { password: text("p"), ..p2p() }, "without a username"),
     ] {
         let said = refused(load);
-        assert!(said.contains(words), "{said:?} does not say {words:?}");
+        assert!(said.contains(words), "{said:?} does not contain {words:?}");
     }
     assert_eq!(refused(Load { password: text("p"), version: Version::V5, ..p2p() }), "accepted");
     for scenario in [Scenario::Conn, Scenario::Pub, Scenario::Retained, Scenario::Backlog, Scenario::Wildcard] {

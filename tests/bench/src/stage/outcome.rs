@@ -68,8 +68,8 @@ pub(super) fn sum_up(
         before: first.usage,
         after: last.usage,
         connected,
-        latencies: Histogram::new(3).expect("three digits are a precision of a histogram"),
-        acknowledgements: Histogram::new(3).expect("three digits are a precision of a histogram"),
+        latencies: Histogram::new(3).expect("three digits is a valid histogram precision"),
+        acknowledgements: Histogram::new(3).expect("three digits is a valid histogram precision"),
         faults: faults(run, &done, sent_before),
         answered: answered(&done),
         refused: 0,
@@ -82,7 +82,7 @@ pub(super) fn sum_up(
     for Done { tally, .. } in done {
         let added = outcome.latencies.add(&tally.latencies.histogram);
         let added = added.and_then(|()| outcome.acknowledgements.add(&tally.acknowledgements.histogram));
-        debug_assert!(added.is_ok(), "an unbounded histogram takes any other");
+        debug_assert!(added.is_ok(), "merging into an unbounded histogram cannot fail");
         outcome.refused += tally.refused;
         outcome.unsent = outcome.unsent.saturating_add(tally.unsent);
         outcome.foreign += tally.foreign;

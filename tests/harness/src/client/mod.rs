@@ -113,7 +113,7 @@ impl Client {
         let (session_present, connack_props) = match wire::parse(&bytes, connect.version.is_v5()) {
             Packet::Connack { session_present, code: 0, props } => (session_present, props),
             Packet::Connack { code, props, .. } => return Err(Refused { code: Some(code), props }),
-            other => panic!("awaited a CONNACK, received {other:02x?}"),
+            other => panic!("expected a CONNACK, got {other:02x?}"),
         };
         Ok(Self {
             raw,
@@ -148,7 +148,7 @@ impl Client {
         let answer = self.await_other(|packet| matches!(packet, Packet::Suback { pid: theirs, .. } if *theirs == pid));
         match answer {
             Packet::Suback { codes, .. } if codes.len() == filters.len() => codes,
-            other => panic!("{} filters were answered with {other:02x?}", filters.len()),
+            other => panic!("unexpected response for {} filters: {other:02x?}", filters.len()),
         }
     }
 
@@ -168,7 +168,7 @@ impl Client {
         match answer {
             Packet::Unsuback { codes, .. } if codes.len() == filters.len() => codes,
             Packet::Unsuback { codes, .. } if codes.is_empty() && !self.version.is_v5() => vec![0; filters.len()],
-            other => panic!("{} filters were answered with {other:02x?}", filters.len()),
+            other => panic!("unexpected response for {} filters: {other:02x?}", filters.len()),
         }
     }
 

@@ -51,7 +51,7 @@ impl Client {
         while messages.len() < count {
             match self.recv_publish(TIMEOUT) {
                 Some(message) => messages.push(message),
-                None => panic!("{} of {count} messages came; {}", messages.len(), self.state()),
+                None => panic!("received only {} of {count} messages; {}", messages.len(), self.state()),
             }
         }
         messages
@@ -64,7 +64,7 @@ impl Client {
     #[track_caller]
     pub fn expect_no_publish(&mut self, wait: Duration) {
         if let Some(message) = self.recv_publish(wait) {
-            panic!("awaited no message, received {message:02x?}");
+            panic!("expected no message, received {message:02x?}");
         }
     }
 
@@ -76,7 +76,7 @@ impl Client {
     #[track_caller]
     pub fn expect_no_publish_before_ping(&mut self) {
         self.ping();
-        assert!(self.messages.is_empty(), "awaited no message, received {:02x?}", self.messages);
+        assert!(self.messages.is_empty(), "expected no message, received {:02x?}", self.messages);
     }
 
     /// Returns the next packet that is neither a message nor an acknowledgment step that the client handles
@@ -106,8 +106,8 @@ impl Client {
             }
             match self.step(deadline) {
                 Step::Message | Step::Other => {}
-                Step::Closed => panic!("the connection was closed where an answer was awaited; {}", self.state()),
-                Step::Silence => panic!("no answer within {TIMEOUT:?}; {}", self.state()),
+                Step::Closed => panic!("connection closed while waiting for a response; {}", self.state()),
+                Step::Silence => panic!("no response within {TIMEOUT:?}; {}", self.state()),
             }
         }
     }
@@ -146,7 +146,7 @@ impl Client {
             }
         };
         let packet = wire::parse(&bytes, self.version.is_v5());
-        assert!(packet.is_valid_from_server(self.version), "no server may send {packet:02x?}");
+        assert!(packet.is_valid_from_server(self.version), "invalid packet from a server: {packet:02x?}");
         match packet {
             Packet::Publish(message) => {
                 self.take_message(message);

@@ -103,9 +103,9 @@ impl LoadClient {
     #[must_use]
     #[track_caller]
     pub fn connect(addr: SocketAddr, version: Version, id: &str, clean: bool) -> Self {
-        let stream = TcpStream::connect_timeout(&addr, TIMEOUT).expect("a connection to the broker");
+        let stream = TcpStream::connect_timeout(&addr, TIMEOUT).expect("failed to connect to the broker");
         stream.set_nodelay(true).expect("TCP_NODELAY");
-        stream.set_write_timeout(Some(TIMEOUT)).expect("a limit on writes");
+        stream.set_write_timeout(Some(TIMEOUT)).expect("failed to set the write timeout");
         let mut client = Self { stream, version, input: BytesMut::new(), output: BytesMut::new() };
         client.send(Command::Connect { id, clean });
         client.flush();
@@ -125,7 +125,7 @@ impl LoadClient {
             match self.next(TIMEOUT) {
                 Some(Event::Suback { refused: false }) => return,
                 Some(Event::Publish { .. }) => {}
-                other => panic!("{filter} was not subscribed to: {other:?}"),
+                other => panic!("failed to subscribe to {filter}: {other:?}"),
             }
         }
     }
@@ -169,7 +169,7 @@ impl LoadClient {
                     }
                 }
                 Event::Pubrel(pid) => self.send(Command::Pubcomp(pid)),
-                other => panic!("awaited messages, received {other:?}"),
+                other => panic!("expected messages, received {other:?}"),
             }
         }
         self.flush();
@@ -191,7 +191,7 @@ impl LoadClient {
             match self.next(TIMEOUT) {
                 Some(Event::Puback(_) | Event::Pubcomp(_)) => finished += 1,
                 Some(Event::Pubrec(pid)) => self.send(Command::Pubrel(pid)),
-                Some(other) => panic!("awaited acknowledgements, received {other:?}"),
+                Some(other) => panic!("expected acknowledgements, received {other:?}"),
                 None => panic!("no acknowledgement within {TIMEOUT:?}"),
             }
             if finished > 0 && self.input.is_empty() {
@@ -212,7 +212,7 @@ impl LoadClient {
             match decoded {
                 Ok(event) => return Some(event),
                 Err(Error::InsufficientBytes(_)) => {}
-                Err(error) => panic!("mqttbytes cannot read what the broker sent: {error:?}: {:02x?}", self.input),
+                Err(error) => panic!("mqttbytes failed to decode the broker's packet: {error:?}: {:02x?}", self.input),
             }
             self.flush();
             let left = deadline.saturating_duration_since(Instant::now());
@@ -225,7 +225,7 @@ impl LoadClient {
     /// Reads from the socket once. Returns false if no data arrives in time.
     #[track_caller]
     fn fill(&mut self, wait: Duration) -> bool {
-        self.stream.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).expect("a limit on reads");
+        self.stream.set_read_timeout(Some(wait.max(Duration::from_millis(1)))).expect("failed to set the read timeout");
         let mut chunk = [0; 64 * 1024];
         match self.stream.read(&mut chunk) {
             Ok(0) => panic!("the broker closed the connection"),
@@ -234,7 +234,7 @@ impl LoadClient {
                 true
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => false,
-            Err(error) => panic!("reading from the broker: {error}"),
+            Err(error) => panic!("failed to read from the broker: {error}"),
         }
     }
 
@@ -244,7 +244,7 @@ impl LoadClient {
             Version::V5 => v5::encode(command, &mut self.output),
             Version::V31 | Version::V311 => v311::encode(command, &mut self.output),
         };
-        encoded.expect("mqttbytes writes a valid packet");
+        encoded.expect("mqttbytes failed to encode the packet");
         if self.output.len() >= WRITE_BYTES {
             self.flush();
         }
@@ -252,7 +252,7 @@ impl LoadClient {
 
     #[track_caller]
     fn flush(&mut self) {
-        self.stream.write_all(&self.output).expect("the broker reads");
+        self.stream.write_all(&self.output).expect("failed to write to the broker");
         self.output.clear();
     }
 }
@@ -262,6 +262,6 @@ fn qos_from_number(number: u8) -> QoS {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
         2 => QoS::ExactlyOnce,
-        _ => panic!("there is no QoS {number}"),
+        _ => panic!("invalid QoS {number}"),
     }
 }

@@ -35,7 +35,7 @@ impl Stamp {
     #[must_use]
     #[track_caller]
     pub fn of(payload: &[u8]) -> Self {
-        let stamp = payload.first_chunk::<12>().expect("a stamped payload");
+        let stamp = payload.first_chunk::<12>().expect("the payload must start with a stamp");
         let [a, b, c, d, place @ ..] = *stamp;
         Self { publisher: u32::from_be_bytes([a, b, c, d]), place: u64::from_be_bytes(place) }
     }
@@ -123,7 +123,7 @@ impl Tally {
         let lost = self.lost(publisher, places);
         assert!(
             lost.is_empty() && self.doubled() == 0 && self.reordered() == 0,
-            "of publisher {publisher}: {} lost (first {:?}), {} doubled, {} out of order, {} received",
+            "publisher {publisher}: {} lost (first {:?}), {} duplicated, {} out of order, {} received",
             lost.len(),
             lost.first(),
             self.doubled(),

@@ -34,7 +34,7 @@ pub fn string(text: &str) -> Vec<u8> {
 /// Builds a packet from its first byte and body, inserting the remaining length.
 #[must_use]
 pub fn frame(first_byte: u8, body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(body.len()).expect("a packet's body fits 32 bits");
+    let length = u32::try_from(body.len()).expect("the body length must fit in 32 bits");
     let mut out = vec![first_byte];
     out.extend(varint(length));
     out.extend_from_slice(body);

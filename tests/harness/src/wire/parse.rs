@@ -9,7 +9,7 @@ use super::publish::Publish;
 
 /// A parsed packet. A missing reason code is reported as 0, and missing properties as empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the fields are the standard's")]
+#[expect(missing_docs, reason = "the fields are defined by the MQTT specification")]
 pub enum Packet {
     /// The first packet sent by a client.
     Connect(Connect),
@@ -46,7 +46,7 @@ pub enum Packet {
 pub fn parse(bytes: &[u8], v5: bool) -> Packet {
     match try_parse(bytes, v5) {
         Ok(packet) => packet,
-        Err(error) => panic!("not a packet of MQTT {}: {error}\n{bytes:02x?}", if v5 { "5.0" } else { "3.1.1" }),
+        Err(error) => panic!("invalid MQTT {} packet: {error}\n{bytes:02x?}", if v5 { "5.0" } else { "3.1.1" }),
     }
 }
 

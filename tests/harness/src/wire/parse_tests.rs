@@ -26,7 +26,7 @@ fn long_acks_round_trip_in_every_form() {
     let props = vec![prop::reason_string("full")];
     let bytes = ack_with(Ack::Pubrec, 7, 0x97, Some(&props));
     assert_eq!(parse(&bytes, true), Packet::Ack { kind: Ack::Pubrec, pid: 7, reason: 0x97, props });
-    assert!(try_parse(&bytes, false).is_err(), "3.1.1 has no reason");
+    assert!(try_parse(&bytes, false).is_err(), "3.1.1 has no reason codes");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn packet_length_needs_only_fixed_header() {
 fn malformed_packets_are_rejected() {
     let whole = publish(Version::V5, "topic", b"").qos(1, 1).props(&[prop::content_type("x")]).build();
     for cut in 0..whole.len() {
-        assert!(try_parse(&whole[..cut], true).is_err(), "cut to {cut} bytes");
+        assert!(try_parse(&whole[..cut], true).is_err(), "truncated to {cut} bytes");
     }
     for bytes in [
         frame(0x60, &[0, 1]),          // PUBREL without its flag

@@ -60,7 +60,7 @@ pub fn encode(props: &[Prop]) -> Vec<u8> {
 /// Puts the length before encoded properties, as packets carry them.
 #[must_use]
 pub fn with_length(raw: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(raw.len()).expect("properties fit 32 bits");
+    let length = u32::try_from(raw.len()).expect("the property length must fit in 32 bits");
     let mut out = varint(length);
     out.extend_from_slice(raw);
     out

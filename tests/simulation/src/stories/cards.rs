@@ -180,7 +180,7 @@ fn rejected_will_is_published_after_card_recovers() {
         let mut watcher = world.connect(SICK, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
         break_card(world, error);
         drop(devices);
-        assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers do not wait for the disk");
+        assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers must not wait for the disk");
         let mut back = device(world, SICK, "back");
         let mut expected = vec!["dead"];
         // A cluster retains the will despite the bad card, so the device must overwrite it.
@@ -198,7 +198,7 @@ fn rejected_will_is_published_after_card_recovers() {
             retained.sort();
             assert_eq!(retained, expected);
             world.run(SECOND / 4);
-            assert_eq!(reader.next(), None, "the will of a client that is back");
+            assert_eq!(reader.next(), None, "unexpected will from a client that reconnected");
         }
         let mut worker = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
         worker.send(&wire::subscribe(Version::V5, 1, &[("$queue/jobs", 1)]));
@@ -253,7 +253,7 @@ fn value_delivered_from_bad_card_node_is_retained() {
         let mut watcher = world.connect(1, wire::connect(Version::V5, ""), &[("valve", 1)]);
         assert_eq!(retain(world, "open"), Some(0));
         break_card(world, error);
-        assert_ne!(retain(world, "closed"), Some(0), "no disk is known to have the value");
+        assert_ne!(retain(world, "closed"), Some(0), "the publish must not succeed without a confirmed disk write");
         assert_eq!(receive(world, &mut watcher, 2), ["open", "closed"]);
         world.run(5 * SECOND);
         assert_eq!(watcher.next(), None);

@@ -122,7 +122,7 @@ fn short_outage_does_not_recopy_old_data() {
                 });
                 count += 10;
                 let bytes: usize = traffic.values().sum();
-                assert!(bytes < 800_000, "absence {kind} of node{at}: {traffic:?}");
+                assert!(bytes < 800_000, "outage kind {kind} on node{at}: {traffic:?}");
             }
         }
         expect_backlog(world, 2, count);
@@ -197,7 +197,7 @@ fn offline_sessions_keep_publish_order_across_node_failure() {
             }
         }
     }
-    assert!(disordered.is_empty(), "{} of 216: {disordered:?}", disordered.len());
+    assert!(disordered.is_empty(), "{} of 216 out of order: {disordered:?}", disordered.len());
 }
 
 #[test]
@@ -268,7 +268,7 @@ fn connect_waits_for_peer_reports_of_earlier_connections() {
     let mut later = world.dial(1, wire::connect(Version::V5, "twin")).unwrap();
     let mut nameless = world.dial(1, wire::connect(Version::V5, "")).unwrap();
     assert!(world.within(SECOND / 5, |_| later.next()).is_none());
-    assert!(nameless.next().is_some(), "no other node can have an identifier that this one has just made up");
+    assert!(nameless.next().is_some(), "a newly assigned client ID must not wait for other nodes");
     world.heal();
     assert_eq!(world.until("a CONNACK", |_| later.next()).reason(), Some(0));
     assert_eq!(world.until("a DISCONNECT", |_| earlier.next()).reason(), Some(0x8E));
@@ -343,13 +343,13 @@ fn idle_wan_zones_use_little_traffic_and_detect_dead_node() {
         let traffic = measure_traffic(world, |world| world.run(300 * SECOND));
         let between_zones = traffic.iter().filter(|((from, to), _)| from % 2 != to % 2);
         let bytes_a_day = between_zones.map(|(_, bytes)| bytes).sum::<usize>() * (24 * 3600 / 300);
-        assert!(bytes_a_day < 50_000_000, "{nodes} nodes: {bytes_a_day}");
+        assert!(bytes_a_day < 50_000_000, "{nodes} nodes: {bytes_a_day} bytes per day");
         world.cut_power(1);
         world.run(5 * SECOND);
-        assert!(world.is_whole(), "each node hears only those that run");
+        assert!(world.is_whole(), "each node must see only the running nodes");
         bytes_a_day
     });
-    assert!(of_six < 2 * of_two, "nine times the pairs send {of_six} in place of {of_two}");
+    assert!(of_six < 2 * of_two, "with nine times as many pairs, traffic grew from {of_two} to {of_six} bytes");
 }
 
 /// Each cut reroutes the stream through the third node, and each heal moves it back to the faster path.

@@ -29,7 +29,7 @@ fn restarted_node_is_not_elected_alongside_incumbent() {
             candidates[at] = candidate(&world, at);
             for _ in 0..4 * SECOND {
                 world.step();
-                assert_eq!(active(&world, &candidates, None), [elected], "after the start of node{at}");
+                assert_eq!(active(&world, &candidates, None), [elected], "after starting node{at}");
             }
         }
     }

@@ -199,7 +199,7 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
     for at in world.all() {
         let process = world.process(at);
         let peak = process.enter(|| process.broker.as_ref().unwrap().console().snapshot()).memory_bytes_max;
-        assert!(peak as usize <= MEMORY_BYTES_MAX, "seed {seed}: node{at} has taken {peak} bytes");
+        assert!(peak as usize <= MEMORY_BYTES_MAX, "seed {seed}: node{at} peaked at {peak} bytes");
     }
     assert!(honest.iter().all(|client| !client.connection.is_closed));
     honest.into_iter().map(Honest::into_received).collect()
@@ -266,7 +266,11 @@ fn link_flood_delays_others_by_at_most_one_share() {
             count_pictures();
         }
         let is_held_back = count_pictures()[0] < usize::from(FLOOD);
-        assert_eq!(is_held_back, qos > 0 || is_retained, "QoS 0 goes on for local subscribers");
+        assert_eq!(
+            is_held_back,
+            qos > 0 || is_retained,
+            "only non-retained QoS 0 must keep flowing to local subscribers"
+        );
         let case = format!("QoS {qos}, retained: {is_retained}, sensor of {user}");
         for pid in 1..=3 {
             sensor.send(&wire::publish(Version::V5, &format!("dev/{user}/alarm"), b"fire").qos(1, pid).build());
@@ -321,7 +325,7 @@ fn throttled_publisher_disconnect_suppresses_will() {
     let _successor = world.connect(0, connect_as_user("x", "camera"), &[]);
     assert_eq!(world.within(5 * SECOND, |_| watcher.next()), None);
     let acknowledged = std::iter::from_fn(|| camera.next()).filter(|packet| packet.reason() == Some(0)).count();
-    assert!(acknowledged < 20, "the connection has ended while it waited");
+    assert!(acknowledged < 20, "the connection must close while it is throttled");
 }
 
 /// Regression: the connection saw the end of its stream before it had handled the pending packets.

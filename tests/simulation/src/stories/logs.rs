@@ -67,7 +67,7 @@ fn either_node_of_pair_is_replaced_automatically() {
         world.run(15 * SECOND);
         append(world, dead, 21..=30);
         for at in world.all() {
-            assert_eq!(numbers(world, at), Vec::from_iter(1..=30), "node{at}, after the death of node{dead}");
+            assert_eq!(numbers(world, at), Vec::from_iter(1..=30), "node{at}, after node{dead} died");
         }
     }
 }
@@ -119,7 +119,7 @@ fn node_restarting_alone_serves_its_last_record() {
         world.kill(1 - dead);
         world.boot(1 - dead);
         world.run(10 * SECOND);
-        assert_eq!(numbers(world, 1 - dead), [1, 2, 3, 4, 5], "without node{dead}, a second time");
+        assert_eq!(numbers(world, 1 - dead), [1, 2, 3, 4, 5], "second time without node{dead}");
     }
 }
 
@@ -227,7 +227,7 @@ fn log_honors_under_replicated_policy() {
             });
             assert_eq!(answer.reason(), Some(0));
             world.cut_power(alive);
-            assert_eq!(numbers(world, dead)[..2], [1, 2], "the other node has the record at the PUBACK");
+            assert_eq!(numbers(world, dead)[..2], [1, 2], "the other node must have the record before the PUBACK");
         } else {
             world.run(10 * SECOND);
             append(world, alive, 3..=3);
@@ -293,7 +293,7 @@ fn readers_and_groups_continue_without_voter_or_duplicates() {
 
         world.boot(first);
         append(world, second, 9..=9);
-        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [9], "{filter}, with the first box");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [9], "{filter}, after the first node returned");
         append(world, first, 10..=10);
         let latest = take_all(world, &mut client, 3);
         assert_eq!(header(&latest[0], "primer-offset"), Some("9"), "{filter}");
@@ -405,7 +405,7 @@ fn rolled_back_voter_merges_both_diverged_tails() {
         world.cut_power(first);
         world.boot(first);
         world.run(5 * SECOND);
-        assert_eq!(numbers(world, first), Vec::from_iter(1..=last + 5), "the restored disk has the real history");
+        assert_eq!(numbers(world, first), Vec::from_iter(1..=last + 5), "the restored disk must have the real history");
     }
 }
 
@@ -436,7 +436,7 @@ fn offline_reader_receives_both_merged_histories() {
 
         drop(reader);
         let mut reader = world.connect(returns_at, persistent("reader"), &[]);
-        assert_eq!(message_numbers(&take_all(world, &mut reader, 5)), [0; 0], "the reader goes back only once");
+        assert_eq!(message_numbers(&take_all(world, &mut reader, 5)), [0; 0], "the reader must rewind only once");
     }
 }
 

@@ -125,7 +125,7 @@ fn all_subscriber_kinds_converge_on_retained_value() {
         merge_slowly(world);
         for (subscriber, name) in &mut subscribers {
             let got = payloads(world, subscriber);
-            assert_eq!(got.last().unwrap(), winner, "{name} has {got:?} from publishers at QoS {publisher_qos}");
+            assert_eq!(got.last().unwrap(), winner, "{name} received {got:?} from publishers at QoS {publisher_qos}");
         }
     }
 }
@@ -161,10 +161,10 @@ fn subscriber_converges_whenever_publisher_node_dies() {
         world.cut_power(0);
         let last = payloads(world, &mut subscriber).pop();
         let mut reader = world.connect(1, clean(""), &[("valve", 1)]);
-        assert!(last == payloads(world, &mut reader).pop(), "the node has died after {steps} steps");
+        assert!(last == payloads(world, &mut reader).pop(), "node killed after {steps} steps");
         last_values.insert(last.unwrap());
     }
-    assert_eq!(last_values.len(), 2, "the node dies before and after the row");
+    assert_eq!(last_values.len(), 2, "the node must die both before and after the row is replicated");
 }
 
 /// Regression: a deletion whose row arrived in time was mistaken for an operator's, even though its message was lost
@@ -339,7 +339,7 @@ fn will_from_before_power_cut_loses_to_later_value() {
         let mut local = world.connect(1, clean(""), &[("state", 1)]);
         assert_eq!(payloads(world, &mut local), ["offline"]);
         world.heal();
-        assert_eq!(payloads(world, &mut local), ["sleeping"], "with a battery: {has_battery}");
+        assert_eq!(payloads(world, &mut local), ["sleeping"], "battery: {has_battery}");
     }
 }
 
@@ -478,7 +478,7 @@ fn short_session_survives_partition_with_client_on_far_side() {
             world.run(SECOND);
         }
         merge_slowly(world);
-        assert_eq!(payloads(world, &mut client), orders, "first at node{first_node}");
+        assert_eq!(payloads(world, &mut client), orders, "first connected to node{first_node}");
     }
 }
 
@@ -548,7 +548,7 @@ fn interrupted_merge() -> (World, Connection, Vec<String>) {
     world.run(SECOND);
     world.cut_off(0);
     let got = payloads(&mut world, &mut subscriber);
-    assert!((1..200).contains(&got.len()), "the second cut comes within the merge, after {} messages", got.len());
+    assert!((1..200).contains(&got.len()), "the second partition must interrupt the merge; got {} messages", got.len());
     (world, subscriber, got)
 }
 
@@ -564,7 +564,7 @@ fn publish_order_survives_interrupted_merge() {
         let (mut world, mut subscriber, mut got) = interrupted_merge();
         let world = &mut world;
         publish(world, 1, "meter", "local");
-        assert_eq!(payloads(world, &mut subscriber), ["local"], "this side of the cut goes on");
+        assert_eq!(payloads(world, &mut subscriber), ["local"], "this side of the partition must keep working");
         if does_restart {
             world.kill(0);
             world.boot(0);
@@ -573,7 +573,7 @@ fn publish_order_survives_interrupted_merge() {
         world.await_whole();
         publish_numbers(world, 203..210);
         got.extend(payloads(world, &mut subscriber));
-        assert_eq!(message_numbers(&got), Vec::from_iter(0..210), "with a restart: {does_restart}");
+        assert_eq!(message_numbers(&got), Vec::from_iter(0..210), "restart: {does_restart}");
     }
 }
 
@@ -659,7 +659,7 @@ fn messages_arrive_promptly_in_order_after_freeze_and_cut() {
                 got.push(message.text().parse().unwrap());
             }
         }
-        assert!(got.iter().copied().eq(1..=sent), "awake for {awake} steps, cut for {cut}: {got:?}");
+        assert!(got.iter().copied().eq(1..=sent), "awake for {awake} steps, partitioned for {cut}: {got:?}");
     }
 }
 

@@ -62,5 +62,5 @@ fn check(world: &mut World, mut load: Load) {
     }
     let violations = run::settle(world, &mut load, &exemptions);
     assert!(violations.is_empty(), "{violations:#?}");
-    assert_eq!(load.subscribers.repetitions_at_qos_2(), 0, "repetitions at QoS 2");
+    assert_eq!(load.subscribers.repetitions_at_qos_2(), 0, "duplicates at QoS 2");
 }

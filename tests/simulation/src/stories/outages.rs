@@ -177,7 +177,7 @@ fn readers_and_groups_skip_records_held_only_by_dead_node() {
         append(world, second, 2..=2);
         let got = message_numbers(&take_all(world, &mut client, 40));
         assert!(got.len() < 20 && got.last() == Some(&2), "{filter}: {got:?}");
-        assert_eq!(numbers(world, second).last(), Some(&2), "a read up to the end");
+        assert_eq!(numbers(world, second).last(), Some(&2), "a full read must reach the last record");
     }
 }
 
@@ -206,6 +206,6 @@ fn record_in_flight_when_voter_dies_is_delivered_once() {
         // A group receives a provisional record again if the log accepts it before the acknowledgment arrives.
         world.run(2 * SECOND);
         append(world, second, 5..=5);
-        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [5], "{filter}, with the first box");
+        assert_eq!(message_numbers(&take_all(world, &mut client, 10)), [5], "{filter}, after the first node returned");
     }
 }

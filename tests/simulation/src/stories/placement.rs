@@ -133,7 +133,7 @@ fn count_browse_move_and_purge_agree_on_every_node() {
     assert_eq!(ask(others[1], json!({"command": "moveMessages", "from": JOBS, "to": "later", "max": 4}))["moved"], 4);
     assert_eq!(ask(others[2], json!({"command": "purgeQueue", "name": JOBS}))["messages"], 15);
     for (at, (name, left)) in (0..5).flat_map(|at| [(at, (JOBS, 1)), (at, ("later", 4))]) {
-        assert_eq!(ask(at, json!({"command": "getQueue", "name": name}))["messages"], left, "{name} at node{at}");
+        assert_eq!(ask(at, json!({"command": "getQueue", "name": name}))["messages"], left, "{name} on node{at}");
     }
 }
 
@@ -308,7 +308,7 @@ fn publishes_are_replicated_while_holder_catches_up() {
     world.await_whole();
     world.run(2 * SECOND);
     push(world, holders[0], 3_000..3_001);
-    assert!(messages_at(world, &holders)[1] < 3_000, "the holder is still behind");
+    assert!(messages_at(world, &holders)[1] < 3_000, "the holder must still be behind");
 }
 
 /// Regression: the purge removed only the messages on the node that received the request, and reported success.

@@ -84,7 +84,7 @@ fn replace_nodes(seed: u64) -> Vec<String> {
             run(world, sensors, SECOND / 2);
             world.all().all(|at| world.objections(at).is_empty())
         });
-        assert!(is_ready, "the cluster gets ready");
+        assert!(is_ready, "the cluster must become ready");
     }
     let check = |id: &String| {
         let van = world.connect(dice.index(NODES), persistent(id), &[]);

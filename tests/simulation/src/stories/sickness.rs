@@ -71,7 +71,7 @@ fn hung_disk_on_session_leader_delays_other_nodes_once() {
     }
     let status = world.command(1, "cluster", &serde_json::json!({"command": "status"}));
     assert_eq!(status["data"]["nodes"][1]["is_unwritable"], true);
-    assert!(!world.objections(1).is_empty(), "the node has the only durable copies");
+    assert!(!world.objections(1).is_empty(), "the node must report that it has the only durable copies");
 
     world.cut_power_losing_unsynced(0);
     world.cut_power_losing_unsynced(1);
@@ -120,7 +120,7 @@ fn buffer_for_frozen_node_is_capped_at_user_share() {
     }
     // The last accepted message crosses the limit.
     let share = (16 << 20) / 5 * 4;
-    assert!((share..share + (257 << 10)).contains(&most), "{most} bytes have waited");
+    assert!((share..share + (257 << 10)).contains(&most), "{most} bytes were buffered");
 }
 
 /// Regression: a stale CONNECT was waiting in the frozen node's socket. It took the session away from the node that the

@@ -61,7 +61,7 @@ fn three_of_five_nodes_keep_stubs_and_forward_in_order() {
     assert_eq!(stubs(world), before);
 
     assert_eq!(receive(world, before[0]), Vec::from_iter(0..30));
-    assert!(!stubs(world).is_empty(), "the move has asked all nodes, and some have had no part in it");
+    assert!(!stubs(world).is_empty(), "some nodes that the move only queried must still have a stub");
 }
 
 #[test]

@@ -115,7 +115,7 @@ fn job_refetched_after_disk_damage_keeps_its_order() {
                 flips += 1;
             }
         }
-        assert!(flips > 0, "the image has the second job");
+        assert!(flips > 0, "the image must contain the second job");
         world.machines[damaged].load_image(image);
         world.all().for_each(|at| world.boot(at));
         world.run(2 * SECOND);
@@ -123,7 +123,7 @@ fn job_refetched_after_disk_damage_keeps_its_order() {
         worker.send(&wire::subscribe(Version::V5, 1, &[(QUEUE, 1)]));
         for expected in jobs {
             let job = next_job(world, &mut worker);
-            assert_eq!(job.text(), expected, "with the damage at node{damaged}");
+            assert_eq!(job.text(), expected, "node{damaged} damaged");
             worker.send(&wire::puback(job.pid.unwrap()));
         }
     }

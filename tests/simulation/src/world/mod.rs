@@ -182,7 +182,7 @@ impl World {
     /// Advances time until `result` returns a value.
     #[track_caller]
     pub(crate) fn until<T>(&mut self, what: &str, result: impl FnMut(&mut Self) -> Option<T>) -> T {
-        let Some(result) = self.within(TIMEOUT, result) else { panic!("waited in vain: {what}") };
+        let Some(result) = self.within(TIMEOUT, result) else { panic!("timed out waiting: {what}") };
         result
     }
 }

@@ -65,9 +65,9 @@ impl Socket {
 
     pub(crate) fn write(&mut self, bytes: &[u8]) {
         match Pin::new(&mut self.0).poll_write(&mut Context::from_waker(Waker::noop()), bytes) {
-            Poll::Ready(Ok(len)) => assert_eq!(len, bytes.len(), "the buffer holds a whole run"),
+            Poll::Ready(Ok(len)) => assert_eq!(len, bytes.len(), "the buffer must be large enough for a whole run"),
             Poll::Ready(Err(_)) => {}
-            Poll::Pending => panic!("the buffer holds a whole run"),
+            Poll::Pending => panic!("the buffer must be large enough for a whole run"),
         }
     }
 }

@@ -36,8 +36,12 @@ fn sparkplug_births_are_retained_and_drive_presence() {
     edge.abort();
     let will = host.recv_publishes(2).remove(1).payload;
     assert!(will.len() == payload(2).len() + 5 && will.windows(13).any(|bytes| bytes == &payload(2)[2..]), "{will:?}");
-    eventually("all are dead", || listed(&broker, "--online").is_empty());
-    assert_eq!(device(&broker, "show spBv1.0/g/n/d1")["reason"], "tcp_closed", "the end comes before the will");
+    eventually("all devices are offline", || listed(&broker, "--online").is_empty());
+    assert_eq!(
+        device(&broker, "show spBv1.0/g/n/d1")["reason"],
+        "tcp_closed",
+        "the disconnect must be recorded before the will"
+    );
     assert_eq!(device(&broker, "rm spBv1.0/g/n")["cleared"], 3);
     assert_eq!(listed(&broker, ""), [""; 0]);
     watch(&broker, "$sparkplug/#").expect_no_publish_before_ping();
@@ -60,9 +64,9 @@ fn disconnected_edge_node_goes_offline() {
     let _third = born(&["NBIRTH/polite", "NDEATH/polite"]);
     assert_eq!(device(&broker, "show spBv1.0/g/polite")["reason"], "NDEATH");
     first.disconnect();
-    eventually("only the later birth counts", || listed(&broker, "--online") == ["spBv1.0/g/moved"]);
+    eventually("only the device with the later birth is online", || listed(&broker, "--online") == ["spBv1.0/g/moved"]);
     second.abort();
-    eventually("none is online", || listed(&broker, "--online").is_empty());
+    eventually("no device is online", || listed(&broker, "--online").is_empty());
 }
 
 #[test]

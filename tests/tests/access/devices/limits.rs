@@ -35,9 +35,9 @@ fn connections_are_limited_by_user_group_and_network() {
     }
     held.extend(["f", "g", "h"].map(|id| from(2, &broker, &plain(id)).expect("room")));
     assert_eq!(from(2, &broker, &plain("i")).err(), QUOTA);
-    let again = from(2, &broker, &login("a", "one", "1")).expect("a takeover needs no further place");
+    let again = from(2, &broker, &login("a", "one", "1")).expect("a takeover must not need an extra slot");
     again.disconnect();
-    eventually("the place is free", || from(4, &broker, &login("e", "one", "1")).is_ok());
+    eventually("the slot is free", || from(4, &broker, &login("e", "one", "1")).is_ok());
 }
 
 #[test]
@@ -77,14 +77,14 @@ fn flood_briefly_delays_next_connection_from_same_address() {
 fn duplicate_client_id_keeps_one_device_and_alarm_names_both() {
     let broker = Broker::start();
     let pump = connect(Version::V5, "pump");
-    let turns = [2, 3, 2, 3, 2, 3].map(|host| from(host, &broker, &pump).expect("five takeovers are allowed"));
+    let turns = [2, 3, 2, 3, 2, 3].map(|host| from(host, &broker, &pump).expect("five takeovers must be allowed"));
     let [.., mut stays] = turns;
     assert_eq!(from(2, &broker, &pump).err(), Some(0x9F));
     stays.ping();
     let overview = ran::against(&broker, "top --once --json").stdout;
     assert!(overview.contains("keeping the one at 127.0.0.3 and blocking the one at 127.0.0.2"), "{overview}");
     stays.disconnect();
-    eventually("the identifier is free", || from(2, &broker, &pump).is_ok());
+    eventually("the client ID is free", || from(2, &broker, &pump).is_ok());
 }
 
 #[test]
@@ -95,7 +95,7 @@ fn bans_apply_immediately_survive_crash_and_expire() {
     let ways = [(2, connect(Version::V5, "a")), (2, login("b", "eve", "eve")), (9, connect(Version::V5, "c"))];
     let bans = ["a", "--user eve", "--address 127.0.0.9/30"];
     for ((host, way), ban) in ways.iter().zip(bans) {
-        let mut client = from(*host, &broker, way).expect("no ban yet");
+        let mut client = from(*host, &broker, way).expect("the client is not banned yet");
         assert!(ran::against(&broker, &format!("ban create {ban} --json")).json()["until_unix_ms"].is_u64());
         assert_eq!(client.expect_closed(), Some(0x98));
     }
@@ -108,5 +108,5 @@ fn bans_apply_immediately_survive_crash_and_expire() {
         assert_eq!(from(*host, &broker, way).err(), None);
     }
     ran::against(&broker, "ban create a --for 1s --json").json();
-    eventually("the ban has ended", || from(2, &broker, &ways[0].1).is_ok());
+    eventually("the ban has expired", || from(2, &broker, &ways[0].1).is_ok());
 }

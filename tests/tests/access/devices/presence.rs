@@ -51,7 +51,7 @@ fn presence_changes_are_numbered_and_ignore_takeovers() {
     let retained = watch(&broker, "$device/hall%2Fpump/presence").recv();
     assert_eq!((retained.retain, &body(&retained)["number"]), (true, &json!(4)));
     assert!(body(&retained)["address"].as_str().is_some_and(|address| address.starts_with("127.0.0.1:")));
-    assert_eq!(listed(&broker, ""), ["hall/pump"], "clients without an identifier are not remembered");
+    assert_eq!(listed(&broker, ""), ["hall/pump"], "clients without an ID must not be tracked");
     assert_eq!(device(&broker, "show hall/pump")["connects"], 22);
 }
 
@@ -74,7 +74,7 @@ fn new_subscriber_gets_all_presence_with_small_window() {
     let broker = Broker::start();
     (0..300).for_each(|number| Client::v5(broker.addr(), &format!("d{number:03}")).disconnect());
     let small = [primer_harness::wire::prop::receive_maximum(2)];
-    eventually("all have left", || listed(&broker, "--online").is_empty());
+    eventually("all clients have disconnected", || listed(&broker, "--online").is_empty());
     let mut watcher = Client::v5_with(broker.addr(), "", |connect| connect.props(&small));
     watcher.subscribe("$device/#", 1);
     for number in 0..300 {
@@ -142,7 +142,7 @@ fn presence_queue_gets_each_change_once_across_crashes() {
         }
         is_over.store(true, Ordering::Relaxed);
     });
-    eventually("all are offline", || listed(&broker, "--online").is_empty());
+    eventually("all devices are offline", || listed(&broker, "--online").is_empty());
     let last =
         ["a", "b", "c", "d"].map(|id| device(&broker, &format!("show {id}"))["number"].as_u64().expect("a number"));
     let mut consumer = watch(&broker, "$queue/presence/#");
@@ -179,7 +179,7 @@ fn most_recent_unregistered_clients_are_kept() {
         assert_eq!(code(&broker, &connect(Version::V5, id)), 0);
         thread::sleep(Duration::from_millis(3)); // the times have milliseconds
     }
-    eventually("two are forgotten", || listed(&broker, "") == ["first", "old", "v5", "w4", "x3"]);
+    eventually("two clients are evicted", || listed(&broker, "") == ["first", "old", "v5", "w4", "x3"]);
 }
 
 /// Regression: a client that kept using new IDs evicted all other devices from the registry.
@@ -192,7 +192,7 @@ fn user_with_most_unregistered_clients_is_evicted_first() {
     let visit = |user: &str, id: &str| code(&broker, &connect(Version::V5, id).user(user).password(user.as_bytes()));
     assert_eq!(visit("y", "pump"), 0);
     (0..40).for_each(|number| assert_eq!(visit("x", &format!("x{number}")), 0));
-    eventually("most are forgotten", || listed(&broker, "").len() < 20);
+    eventually("most clients are evicted", || listed(&broker, "").len() < 20);
     assert!(listed(&broker, "").contains(&"pump".to_owned()));
 }
 

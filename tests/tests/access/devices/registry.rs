@@ -60,7 +60,7 @@ fn secret_or_group_change_disconnects_device_but_tag_does_not() {
     let old = add(&broker, "p1 --group pumps");
     assert_eq!(squatter.expect_closed(), Some(NOT_AUTHORIZED));
     let mut pump = Client::open(broker.addr(), &login("p1", "p1", &old).clean(false));
-    assert!(!pump.session_present(), "the session of another user is not passed on");
+    assert!(!pump.session_present(), "another user's session must not be inherited");
     device(&broker, "update p1 --tag hall=north");
     pump.ping();
     let new = device(&broker, "update p1 --new-secret")["secret"].as_str().expect("a secret").to_owned();
@@ -122,9 +122,13 @@ fn secret_takes_precedence_and_jwt_or_hook_users_get_groups() {
     }
     let wrong = secret.to_uppercase().replace("PD_", "pd_");
     for password in [&token("p1"), "any", &wrong] {
-        assert_eq!(code(&broker, &login("p1", "p1", password)), WRONG, "only its secret admits this device");
+        assert_eq!(
+            code(&broker, &login("p1", "p1", password)),
+            WRONG,
+            "the device must only be able to log in with its secret"
+        );
     }
-    assert_eq!(service.requests().len(), 1, "the service has seen no login of p1");
+    assert_eq!(service.requests().len(), 1, "p1's logins must not reach the service");
     assert_eq!(code(&broker, &login("t1", "tim", &token("eve"))), NOT_AUTHORIZED);
     assert_eq!(code(&broker, &login("t1", "hal", "any")), NOT_AUTHORIZED);
 }
@@ -195,14 +199,14 @@ fn device_ls_filters_and_pages_registered_and_seen_devices() {
     let mut online = Client::v311(broker.addr(), "m1000x");
     online.publish("t", "12345", 1);
     Client::v5(broker.addr(), "m2400").disconnect();
-    eventually("one has left", || listed(&broker, "--online") == ["m1000x"]);
+    eventually("one device has disconnected", || listed(&broker, "--online") == ["m1000x"]);
     assert_eq!(listed(&broker, "--all"), [&ids[..1_001], &["m1000x".to_owned()], &ids[1_001..]].concat());
     assert_eq!(listed(&broker, "--all --registered"), ids);
     ran::against(&broker, "device ls").said(0, &["the first 1000 devices"]);
     for words in ["--offline --group late --since 1h", "--tag hall", "--tag hall=north", "*24*00"] {
         assert_eq!(listed(&broker, words), ["m2400"], "{words}");
     }
-    assert_eq!(listed(&broker, "m0999*"), ["m0999"], "the last row of a slice");
+    assert_eq!(listed(&broker, "m0999*"), ["m0999"], "the last row of a slice must be found");
     assert_eq!(listed(&broker, "m240* --silent 1h"), ids[2_401..2_410]);
     let shown = device(&broker, "show m1000x");
     assert_eq!(

@@ -89,7 +89,7 @@ fn get_does_not_write_and_shadows_are_limited_to_100() {
             .collect::<Vec<_>>()
     };
     let _named = Client::v5(broker.addr(), "pump");
-    eventually("twenty reads have left the store as it was", || {
+    eventually("twenty reads have left the store unchanged", || {
         let before = files();
         (0..20).for_each(|_| assert_eq!(pump.publish(&format!("{SHADOW}/name/0/get"), "", 1), 0));
         !before.is_empty() && before == files()

@@ -109,7 +109,7 @@ impl Run {
         (turn, far): (usize, Option<SocketAddr>),
         connect: &wire::Connect,
     ) -> Option<((Raw, SocketAddr), bool)> {
-        eventually("a node runs", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
+        eventually("a node is running", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
         let alive = lock(&self.alive);
         let begun = Instant::now();
         let node = far.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
@@ -171,7 +171,7 @@ impl Run {
         let place = (turn, self.far.filter(|_| id == BRIDGE));
         let (mut link, is_present) =
             self.connect(place, &wire::connect(Version::V5, id).clean(false).session_expiry(3600))?;
-        assert!(is_present, "{id} has lost its session");
+        assert!(is_present, "{id} lost its session");
         self.connections.fetch_add(1, Relaxed);
         let mut packets = 0;
         while !(1..=packets).contains(&self.hop_after.load(Relaxed)) {
@@ -217,7 +217,7 @@ impl Run {
     #[track_caller]
     pub(super) fn check_no_disruptions(&self, nodes: &[SocketAddr], since: Instant) {
         for ClientDisruption { node, begun, what } in lock(&self.setbacks).iter() {
-            assert!(*begun < since || !nodes.contains(node), "a client of {node} was disturbed: {what}");
+            assert!(*begun < since || !nodes.contains(node), "a client of {node} was disrupted: {what}");
         }
     }
 

@@ -68,11 +68,11 @@ impl Run {
         if kind < 2 {
             self.await_failover(failed_at);
         }
-        eventually("the node is missed", || status_of(&nodes[other], at)["state"] != "connected");
+        eventually("the node is seen as disconnected", || status_of(&nodes[other], at)["state"] != "connected");
         self.witness(&nodes[other], &group, &living); // the dead member gets none of these (9)
         match kind {
             1 => thread::sleep(Duration::from_secs(4).saturating_sub(failed_at.elapsed())),
-            3 => std::fs::remove_dir_all(nodes[at].dir().join("data")).expect("a data directory"),
+            3 => std::fs::remove_dir_all(nodes[at].dir().join("data")).expect("failed to remove the data directory"),
             4 => assert!(nodes[at].wait(TIMEOUT).is_some()),
             _ => {}
         }
@@ -98,7 +98,7 @@ impl Run {
             0 => sites.split(&(0..sites.nodes.len()).map(|index| u8::from(index == at)).collect::<Vec<_>>()),
             1 => {
                 sites.relays_of(at).for_each(|(relay, is_behind)| relay.cut_one_way(!is_behind));
-                eventually("nobody hears the node", || status_of(other, at)["state"] != "connected");
+                eventually("the node is unreachable", || status_of(other, at)["state"] != "connected");
             }
             2 => sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(100)),
             3 => {
@@ -130,7 +130,7 @@ impl Run {
             json(node, &["queue", "rm", "ballast"]);
         }
         node.fail_writes(false);
-        eventually("the disk has room", || status_of(other, at)["is_full"] == false);
+        eventually("the disk has free space", || status_of(other, at)["is_full"] == false);
         sites.relays_of(at).for_each(|(relay, _)| relay.slow_down(0));
         sites.heal();
         if kind == 0 {

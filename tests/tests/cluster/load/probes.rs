@@ -100,20 +100,20 @@ impl Run {
         self.hop_after.store(25, Relaxed);
         for _ in 0..4 {
             let enough = self.connections.load(Relaxed) + 10;
-            eventually("the subscribers hop", || self.connections.load(Relaxed) >= enough);
+            eventually("the subscribers switch nodes", || self.connections.load(Relaxed) >= enough);
         }
         self.hop_after.store(0, Relaxed);
         let due = lock(&self.acknowledged).clone();
         for id in ["a", "b", "exact"] {
             eventually(&format!("{id} has all messages"), || due.is_subset(&lock(&self.tallies)[id].got));
-            assert_eq!(lock(&self.tallies)[id].late, BTreeSet::new(), "steps back at {id}");
+            assert_eq!(lock(&self.tallies)[id].late, BTreeSet::new(), "{id} received messages out of order");
         }
     }
 
     #[track_caller]
     pub(super) fn check_exactly_once(&self) {
         let doubled = lock(&self.tallies)["exact"].doubled.clone();
-        assert_eq!(doubled, [], "twice at QoS 2, by publisher ({WILLS} for wills) and number");
+        assert_eq!(doubled, [], "duplicates at QoS 2, by publisher ({WILLS} for wills) and number");
     }
 
     /// Checks that every node reads the same log, containing every message acknowledged so far, and each publish only
@@ -126,9 +126,12 @@ impl Run {
             all = log.iter().map(|(_, text)| parse_message_number(text).expect("a number")).collect();
             acknowledged.is_subset(&all.iter().copied().collect())
         });
-        assert!(all.iter().all(|number| lock(&self.sent).contains_key(number)), "ghosts in the log");
+        assert!(
+            all.iter().all(|number| lock(&self.sent).contains_key(number)),
+            "the log contains records that were never sent"
+        );
         all.retain(|number| number.0 != WILLS); // wills are appended at least once
-        assert_eq!(all.len(), all.iter().collect::<BTreeSet<_>>().len(), "records twice in the log");
+        assert_eq!(all.len(), all.iter().collect::<BTreeSet<_>>().len(), "duplicate records in the log");
         eventually("all nodes read the same log", || nodes.iter().all(|node| records(node).starts_with(&log)));
         println!("log: {} records", all.len());
     }
@@ -148,6 +151,6 @@ pub(super) fn await_one_bridge(nodes: &[Broker]) {
 pub(super) fn heals(node: &Broker) -> Vec<serde_json::Value> {
     let status = json(node, &["cluster", "status"]);
     let own = status["nodes"].as_array().into_iter().flatten().find(|peer| peer["state"] == "here");
-    let name = own.and_then(|own| own["name"].as_str()).expect("the node lists itself");
+    let name = own.and_then(|own| own["name"].as_str()).expect("the node must list itself");
     json(node, &["cluster", "heals", "--node", name])["heals"].as_array().cloned().unwrap_or_default()
 }

@@ -78,7 +78,7 @@ fn history_producers_and_positions_survive_original_replicas() {
 
     nodes[head].kill9();
     assert_eq!([5_000, 5_001].map(|number| produce(&nodes[spare], number)), [DUPLICATE, 0]);
-    std::fs::remove_dir_all(nodes[head].dir().join("data")).expect("a data directory");
+    std::fs::remove_dir_all(nodes[head].dir().join("data")).expect("failed to remove the data directory");
     nodes[head].start_again();
     await_voters(&nodes[spare], 3);
     // The history moves without a grace period, because the old disk is known to be gone.
@@ -108,13 +108,13 @@ fn side_without_voters_reads_and_buffers_in_outbox() {
     sites.nodes[1].kill9();
     sites.nodes[1].start_again();
     publish_numbers(&sites.nodes[1], "t", 1_000..1_500);
-    assert!(records(&sites.nodes[1]).starts_with(&numbered(0..10)), "a restart takes no record from readers");
-    eventually("readers get the outbox again", || records(&sites.nodes[1]) == with_outbox(1_500));
+    assert!(records(&sites.nodes[1]).starts_with(&numbered(0..10)), "records must stay readable after a restart");
+    eventually("the outbox is readable again", || records(&sites.nodes[1]) == with_outbox(1_500));
     expect_numbers(&mut worker(&sites.nodes[1], "$share/late/$log/l/from/10"), 20..1_500);
     sites.heal();
     publish_numbers(&sites.nodes[1], "t", 1_500..2_000);
     // Until then, a reader would get provisional records first.
-    eventually("the log has taken the outbox", || records(&sites.nodes[0]) == numbered(0..2_000));
+    eventually("the outbox is merged into the log", || records(&sites.nodes[0]) == numbered(0..2_000));
     expect_numbers(&mut worker(&sites.nodes[1], "$log/l/from/0"), 0..2_000);
 }
 
@@ -142,7 +142,7 @@ fn publish_noise(node: &Broker) {
     std::fs::File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut noise)).expect("random bytes");
     let mut publisher = Client::v5(node.addr(), "");
     for _ in 0..400 {
-        eventually("the record has room", || publisher.publish("$log/l", &noise, 1) == 0);
+        eventually("the record is accepted", || publisher.publish("$log/l", &noise, 1) == 0);
     }
 }
 
@@ -179,7 +179,7 @@ fn log_without_replicas_waits_for_operator() {
     assert_eq!(produce(&nodes[other], 10), 0);
     assert!(header(&worker(&nodes[other], "$log/l/from/0").recv(), "primer-skipped").is_some());
     nodes[head].start_again();
-    eventually("the old records are back", || records(&nodes[other]).len() == 11);
+    eventually("the old records are available again", || records(&nodes[other]).len() == 11);
 }
 
 #[test]
@@ -250,14 +250,14 @@ fn corrupt_block_and_stale_disk_are_repaired() {
         nodes[1].kill9();
         shell(&nodes[1], script);
         nodes[1].start_again();
-        eventually("the node appends", || produce(&nodes[1], number) == 0);
+        eventually("the node accepts appends", || produce(&nodes[1], number) == 0);
     }
     let _line = nodes[1].wait_for_line("resyncing as a new replica");
     await_chain(&nodes[0], 2);
     expect_numbers(&mut worker(&nodes[1], "$log/l/from/0"), 0..10_002);
     await_chain(&nodes[0], 2);
     nodes[0].kill9();
-    eventually("the node is alone", || status_of(&nodes[1], 0)["state"] != "connected");
+    eventually("the peer is disconnected", || status_of(&nodes[1], 0)["state"] != "connected");
     assert_eq!(records(&nodes[1]), numbered(0..10_002));
 }
 
@@ -274,7 +274,7 @@ fn node_with_stale_disk_retries_first_append_immediately() {
             shell(&sites.nodes[1], script);
             sites.relays_of(1).for_each(|(relay, _)| relay.slow_down(100));
             sites.nodes[1].start_again();
-            eventually("the node appends", || produce(&sites.nodes[1], number) == 0);
+            eventually("the node accepts appends", || produce(&sites.nodes[1], number) == 0);
             sites.relays_of(1).for_each(|(relay, _)| relay.slow_down(0));
             await_chain(&sites.nodes[0], 2);
         }
@@ -393,7 +393,7 @@ fn deleted_log_stays_deleted_after_old_image_restore() {
     shell(first, "rm -r data && mv old data");
     first.start_again();
     for node in &cluster.nodes {
-        eventually("the log is gone", || json(node, &["log", "ls"])["logs"] == serde_json::json!([]));
+        eventually("the log is deleted", || json(node, &["log", "ls"])["logs"] == serde_json::json!([]));
         await_ready(node);
     }
 }

@@ -68,7 +68,7 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
     let await_appends = || {
         thread::sleep(Duration::from_millis(100));
         let before = acknowledged[other].load(Relaxed);
-        eventually("appends go on", || acknowledged[other].load(Relaxed) > before + 1);
+        eventually("appends continue", || acknowledged[other].load(Relaxed) > before + 1);
         println!("{kind} of node{victim}: next append after {} ms", began.elapsed().as_millis());
     };
     thread::scope(|scope| {
@@ -82,7 +82,7 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
     if kind == "removal" {
         eventually("the node is lost", || status_of(&sites.nodes[other], victim)["state"] == "lost");
         json(&sites.nodes[other], &["cluster", "forget", &format!("node{victim}")]);
-        std::fs::remove_dir_all(sites.nodes[victim].dir().join("data")).expect("a data directory");
+        std::fs::remove_dir_all(sites.nodes[victim].dir().join("data")).expect("failed to remove the data directory");
     }
     match kind {
         "pause" => sites.nodes[victim].resume(),
@@ -126,7 +126,7 @@ fn random_faults_never_lose_duplicate_or_reorder_records() {
     for (at, node) in sites.nodes.iter().enumerate() {
         let numbers: Vec<u64> =
             all.iter().filter_map(|(_, text)| text.strip_prefix(&format!("{at}:"))?.parse().ok()).collect();
-        assert!(numbers.iter().copied().eq(0..numbers.len() as u64), "doubled or out of order");
+        assert!(numbers.iter().copied().eq(0..numbers.len() as u64), "duplicate or out-of-order records");
         assert!(numbers.len() as u64 >= acknowledged[at].load(Relaxed), "lost");
         assert!(records(node) == all && all.starts_with(&seen[at]) && !seen[at].is_empty(), "node{at} differs");
     }

@@ -57,7 +57,7 @@ fn produce(node: &Broker, number: u64) -> u8 {
 #[track_caller]
 pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
     let mut chain = None;
-    eventually("the chain is whole", || {
+    eventually("all replicas are in sync", || {
         let node_of =
             |one: &Value| one["node"].as_str().filter(|_| one["missing"] == 0)?.strip_prefix("node")?.parse().ok();
         let logs = log(node, "ls");
@@ -74,19 +74,22 @@ pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
 fn lose_store(node: &mut Broker) {
     let data = node.dir().join("data");
     let paths = || std::fs::read_dir(&data).expect("a folder").flatten().map(|entry| entry.path());
-    eventually("the files have a label", || paths().any(|path| path.extension().is_some_and(|end| end == "label")));
+    eventually("the files are labeled", || paths().any(|path| path.extension().is_some_and(|end| end == "label")));
     node.kill9();
     let is_of_log =
         |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log-"));
     paths().filter(|path| !is_of_log(path)).for_each(|path| std::fs::remove_file(path).expect("removed"));
     node.start_again();
     let _line = node.wait_for_line("recovered log from its files");
-    eventually("the log is back", || log(node, "ls")["logs"][0]["name"] == "l");
+    eventually("the log is recovered", || log(node, "ls")["logs"][0]["name"] == "l");
 }
 
 /// Returns the sorted paths of all log files.
 fn files(node: &Broker) -> Vec<std::path::PathBuf> {
-    let all = std::fs::read_dir(node.dir().join("data")).expect("a data directory").flatten().map(|entry| entry.path());
+    let all = std::fs::read_dir(node.dir().join("data"))
+        .expect("failed to read the data directory")
+        .flatten()
+        .map(|entry| entry.path());
     let mut files: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "log")).collect();
     files.sort();
     files

@@ -49,12 +49,12 @@ fn retention_deletes_oldest_records_and_files() {
     log(&broker, "create l --max-bytes 32k");
     publish_numbers(&broker, "$log/l", 0..20_000);
     let size = |broker: &Broker| files(broker).iter().flat_map(std::fs::metadata).map(|file| file.len()).sum::<u64>();
-    eventually("the files are at their limit", || (24 << 10..=32 << 10).contains(&size(&broker)));
+    eventually("the files are trimmed to the size limit", || (24 << 10..=32 << 10).contains(&size(&broker)));
     log(&broker, "update l --max-messages 100");
-    eventually("a hundred are left", || log(&broker, "show l")["messages"] == 100);
+    eventually("100 records remain", || log(&broker, "show l")["messages"] == 100);
     assert_eq!(records(&broker), numbered(19_900..20_000));
     log(&broker, "update l --max-age 1s");
-    eventually("all are too old", || files(&broker).is_empty());
+    eventually("all records have expired", || files(&broker).is_empty());
     broker.restart();
     assert_eq!(log(&broker, "append l x")["offsets"][0], 20_000);
 }
@@ -73,7 +73,7 @@ fn log_is_recovered_from_files_after_store_loss() {
     assert_eq!(Client::v5(broker.addr(), "").publish("plant/1", "new", 1), 0);
     broker.restart();
     let new = (1_000_000_000_000, "new".to_owned());
-    assert_eq!(records(&broker), [kept, vec![new]].concat(), "no offset is given out twice");
+    assert_eq!(records(&broker), [kept, vec![new]].concat(), "offsets must not be reused");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn oldest_records_are_evicted_at_disk_limit() {
     let _line = broker.wait_for_line("not enough disk space; evicting oldest log records");
     let all =
         || std::fs::read_dir(broker.dir().join("data")).expect("a folder").flatten().flat_map(|file| file.metadata());
-    eventually("the limit holds", || all().map(|file| file.len()).sum::<u64>() <= 36 << 20);
+    eventually("disk usage is within the limit", || all().map(|file| file.len()).sum::<u64>() <= 36 << 20);
     assert_eq!(worker(&broker, "$log/l/from/190").recv().payload, payload);
 }
 
@@ -128,9 +128,9 @@ fn corruption_in_active_log_file_is_reported() {
         let mut broker = Broker::with_args(&["--data", "data", "--disk-limit", "36M"]);
         log(&broker, "create l");
         publish_numbers(&broker, "$log/l", 0..100_000);
-        eventually("records are in a file", || !files(&broker).is_empty());
+        eventually("records are written to a file", || !files(&broker).is_empty());
         broker.terminate();
-        broker.wait(primer_harness::TIMEOUT).expect("the broker stops");
+        broker.wait(primer_harness::TIMEOUT).expect("the broker must stop");
         let path = files(&broker).pop().expect("a file");
         let mut bytes = std::fs::read(&path).expect("a file");
         let at = if is_at_the_end { bytes.len() - 1 } else { 0 };

@@ -137,7 +137,7 @@ fn deduplication_and_group_state_survive_crash() {
     assert_eq!([1, 2].map(|number| produce(&broker, number)), [DUPLICATE, 0]);
     expect_numbers(&mut member, 2..3);
     assert_eq!(records(&broker), numbered(0..3));
-    eventually("all is acknowledged", || log(&broker, "group ls l")["groups"][0]["lag"] == 0);
+    eventually("all records are acknowledged", || log(&broker, "group ls l")["groups"][0]["lag"] == 0);
     log(&broker, "group reset l g --to 1");
     expect_numbers(&mut member, 1..3);
 }
@@ -173,7 +173,7 @@ fn rules_append_to_and_consume_from_logs() {
     let producer = [prop::user_property("primer-producer", "p"), prop::user_property("primer-seq", "1")];
     assert_eq!(Client::v5(broker.addr(), "").publish_with("t", "3000", 1, &producer), 0);
     expect_numbers(&mut worker(&broker, "$log/l/from/0"), 0..3_001);
-    assert_eq!(log(&broker, "show parts")["messages"], 2, "outputs with the number of one input are no retries");
+    assert_eq!(log(&broker, "show parts")["messages"], 2, "outputs of the same input must not be deduplicated");
 }
 
 /// Regression: any client could send a high sequence number under another client's producer ID, and that producer's

@@ -51,7 +51,7 @@ fn cli_filters_records_reads_last_and_exports_csv() {
     against(&broker, "log read l -t a/#/b").failed(1, &["invalid topic filter"]);
     against(&broker, "log trim l --before last").failed(1, &["cannot be used as a position"]);
     log(&broker, "trim l --before 2");
-    assert_eq!(printed(&broker, "last l -t p/7"), "", "retention has removed the topic");
+    assert_eq!(printed(&broker, "last l -t p/7"), "", "retention must remove the topic");
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn from_last_redelivers_until_acked_then_follows() {
     assert_eq!(texts(&mut client, 2), ["a", "b"]);
     client.abort();
     let mut client = resume(second, "panel");
-    assert_eq!(texts(&mut client, 2), ["a", "b"], "and not all records since the first of them");
+    assert_eq!(texts(&mut client, 2), ["a", "b"], "only the last record of each topic must be redelivered");
     publish(first, &[("p/1", "c")]);
     assert_eq!(texts(&mut client, 1), ["c"]);
     client.disconnect();
@@ -117,8 +117,12 @@ fn reader_receives_only_authorized_topics() {
         client.expect_no_publish(SILENCE);
         members.push(client);
     }
-    assert_eq!(texts(&mut connect("root", "$share/g/$log/l"), 2), ["secret"; 2], "x has not made them vanish");
-    assert_eq!(members[0].subscribe("$dead/$log/l", 1), 0x87, "dead letters can have any topic");
+    assert_eq!(
+        texts(&mut connect("root", "$share/g/$log/l"), 2),
+        ["secret"; 2],
+        "records that x cannot read must stay available"
+    );
+    assert_eq!(members[0].subscribe("$dead/$log/l", 1), 0x87, "must be denied: dead letters can have any topic");
     for command in ["read", "last"] {
         let ran = against(&broker, &format!("log {command} l --raw -u x -P secret"));
         assert_eq!((&*ran.stdout, ran.stderr.contains("do not have read access")), ("own\n", true));
@@ -134,7 +138,7 @@ fn same_group_name_with_different_filters_is_two_groups() {
     assert_eq!([texts(&mut seven, 1), texts(&mut eight, 1)], [["a"], ["b"]]);
     let lags =
         || log(&broker, "show l")["groups"].as_array().into_iter().flatten().filter(|group| group["lag"] == 0).count();
-    eventually("both have passed all records", || lags() == 2);
+    eventually("both groups have caught up", || lags() == 2);
     let left = log(&broker, "group rm l g --topic p/7");
     assert_eq!((&left["groups"][0]["topic"], left["groups"].get(1)), (&"p/8".into(), None));
 }
@@ -161,7 +165,7 @@ fn group_dead_letters_are_readable_from_any_node() {
             _ => {}
         }
     }
-    eventually("the group is through", || log(first, "show l")["groups"][0]["lag"] == 0);
+    eventually("the group has caught up", || log(first, "show l")["groups"][0]["lag"] == 0);
     assert_eq!(log(second, "show l")["dead_letters"], 4);
     let mut letters: Vec<_> = worker(second, "$dead/$log/l/#").recv_publishes(4);
     letters.sort_by(|a, b| a.topic.cmp(&b.topic));

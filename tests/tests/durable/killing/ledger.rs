@@ -49,7 +49,7 @@ impl Received {
 
     pub(super) fn add(&mut self, message: &Publish) {
         let Some(number) = number_of(&message.payload) else {
-            panic!("{} received a message that nobody sent: {:?}", self.id, message.text());
+            panic!("{} received a message that was never sent: {:?}", self.id, message.text());
         };
         let publisher = message.topic.trim_start_matches("kill/");
         self.numbers.entry(publisher.to_owned()).or_default().push(number);

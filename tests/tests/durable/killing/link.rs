@@ -43,7 +43,7 @@ impl FallibleConnection {
             }
             // The broker is shutting down or has exited.
             RecvOutcome::Packet(Packet::Connack { code: 3 | 0x88 | 0x8b, .. }) | RecvOutcome::End => None,
-            other => panic!("{} awaited a CONNACK: {other:02x?}", connect.id),
+            other => panic!("{} expected CONNACK, got {other:02x?}", connect.id),
         }
     }
 

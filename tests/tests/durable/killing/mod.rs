@@ -210,5 +210,9 @@ fn report(plan: &KillPlan, sent: &[Sent], received: &[Received], took: Duration)
         took.as_secs_f64()
     );
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
-    assert!(count > plan.rounds * plan.messages_min, "{count} messages in {} rounds prove nothing", plan.rounds);
+    assert!(
+        count > plan.rounds * plan.messages_min,
+        "too few messages for a valid test: {count} in {} rounds",
+        plan.rounds
+    );
 }

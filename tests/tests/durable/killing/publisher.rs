@@ -104,7 +104,7 @@ impl Publisher {
 
     /// Drives one connection until it closes.
     fn serve(&mut self, link: &mut FallibleConnection, course: &KillRunState) {
-        assert!(link.session_present || !self.was_connected, "the session of {} is gone", self.id);
+        assert!(link.session_present || !self.was_connected, "{} lost its session", self.id);
         self.was_connected = true;
         self.connections += 1;
         if !self.resend_unacked(link) {
@@ -192,11 +192,11 @@ impl Publisher {
         let wanted = if self.qos == 1 { Ack::Puback } else { Ack::Pubrec };
         assert_eq!(kind, wanted, "{}", self.id);
         let Some(at) = self.under_way.iter().position(|(used, _)| *used == pid) else {
-            panic!("{} received {kind:?} for {pid}, which it does not use", self.id);
+            panic!("{} received {kind:?} for unknown packet identifier {pid}", self.id);
         };
         let Some((_, number)) = self.under_way.remove(at) else { return true };
         if reason >= 0x80 {
-            assert_eq!(reason, 0x83, "{} was refused, and not by a broker that stops", self.id);
+            assert_eq!(reason, 0x83, "{} was rejected for a reason other than shutdown", self.id);
             self.refused.insert(number);
             self.late.insert(number);
             return true;

@@ -67,7 +67,7 @@ impl Subscriber {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             };
-            assert!(link.session_present, "the session of {} is gone", self.received.id);
+            assert!(link.session_present, "{} lost its session", self.received.id);
             if self.serve(&mut link, course) {
                 break;
             }
@@ -126,7 +126,7 @@ impl Subscriber {
         if self.unreleased.insert(pid) {
             self.received.add(message);
         } else {
-            assert!(message.dup, "{}: packet identifier {pid} is in use", self.received.id);
+            assert!(message.dup, "{}: packet identifier {pid} was reused before release", self.received.id);
         }
         link.send(&wire::pubrec(pid))
     }

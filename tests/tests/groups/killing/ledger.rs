@@ -166,7 +166,7 @@ impl Ledger {
                 took.as_secs_f64()
             );
             assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
-            assert!(inner.acknowledged.len() as u64 > rounds * 30, "so few messages prove nothing");
+            assert!(inner.acknowledged.len() as u64 > rounds * 30, "too few messages for a meaningful test");
         });
     }
 }

@@ -179,6 +179,6 @@ fn fetch_dead_letters(broker: &Broker, ledger: &Ledger) {
             .into_iter()
             .find(|(name, _)| *name == "primer-dead-group")
             .map(|(_, group)| group.to_owned());
-        ledger.add_dead(&group.expect("it says which"), &message.text());
+        ledger.add_dead(&group.expect("the dead letter must name its group"), &message.text());
     }
 }

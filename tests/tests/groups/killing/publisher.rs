@@ -74,8 +74,10 @@ impl Publisher {
         while open > 0 {
             let Received::Packet(bytes) = raw.recv_within(TIMEOUT) else { return false };
             let Packet::Ack { kind, pid, reason, .. } = wire::parse(&bytes, self.version.is_v5()) else { return false };
-            assert!(reason < 0x80, "{} was refused: {reason:#x}", self.id);
-            let number = (first..self.next).find(|number| 1 + (number % 1_000) as u16 == pid).expect("one of these");
+            assert!(reason < 0x80, "{} was rejected: {reason:#x}", self.id);
+            let number = (first..self.next)
+                .find(|number| 1 + (number % 1_000) as u16 == pid)
+                .expect("the ack must match a sent packet ID");
             match kind {
                 Ack::Puback | Ack::Pubrec => ledger.acknowledged(self.id, number),
                 _ => {}

@@ -16,7 +16,7 @@ fn excess_connections_are_shed_without_affecting_others() {
     for _ in 0..10 {
         let mut extra = Raw::connect(broker.addr());
         let _ = extra.try_send(&wire::connect(Version::V5, "extra").build());
-        assert_eq!(extra.expect_refused(true), None, "it is closed without a word");
+        assert_eq!(extra.expect_refused(true), None, "the connection must be closed without a CONNACK");
     }
     for client in &mut clients {
         client.ping();
@@ -25,7 +25,7 @@ fn excess_connections_are_shed_without_affecting_others() {
     // A connection counts until the broker has closed its side too.
     let deadline = Instant::now() + Duration::from_secs(5);
     while Client::try_open(broker.addr(), &wire::connect(Version::V5, "next")).is_err() {
-        assert!(Instant::now() < deadline, "the place of a client that left is not given to another");
+        assert!(Instant::now() < deadline, "the disconnected client's slot was not freed");
         std::thread::sleep(Duration::from_millis(10));
     }
     clients.pop().expect("two clients").disconnect();
@@ -41,8 +41,8 @@ fn connection_rate_limit_throttles_without_rejecting() {
         (0..120).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect::<Vec<_>>()
     });
     let took = begun.elapsed();
-    assert!(took >= Duration::from_millis(1_800), "120 connections took {took:?} at 40 a second");
-    assert!(took < Duration::from_secs(8), "120 connections took {took:?} at 40 a second");
+    assert!(took >= Duration::from_millis(1_800), "120 connections took {took:?} at 40 per second");
+    assert!(took < Duration::from_secs(8), "120 connections took {took:?} at 40 per second");
     assert!(stall < Duration::from_secs(1), "a connected client waited for {stall:?}");
     for mut client in clients {
         client.ping();
@@ -64,7 +64,7 @@ fn incomplete_connect_times_out() {
         }
         std::thread::sleep(Duration::from_millis(50));
     }
-    assert_eq!(silent.recv_within(Duration::ZERO), Received::Silence, "it was closed too early");
+    assert_eq!(silent.recv_within(Duration::ZERO), Received::Silence, "the connection was closed too early");
     silent.expect_closed();
     assert_eq!(halting.expect_refused(true).unwrap_or(0x87) & 0x80, 0x80);
     let took = begun.elapsed();
@@ -89,7 +89,7 @@ fn raise_open_files(wanted: u32) -> usize {
 #[ignore = "needs prlimit"]
 fn broker_holds_two_thousand_idle_connections() {
     let count = 2_000.min(raise_open_files(8_192).saturating_sub(300));
-    assert!(count >= 500, "this machine allows too few open files to say anything");
+    assert!(count >= 500, "the open file limit is too low for this test");
     let broker = Broker::with_args(&["--set", "sys.interval=1"]);
     let mut clients: Vec<Client> = (0..count)
         .map(|n| {
@@ -103,7 +103,7 @@ fn broker_holds_two_thousand_idle_connections() {
     }
     await_sys(&broker, "clients/connected", |connected| connected >= count as u64);
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 50, "{count} idle connections take {megabytes} MB");
+    assert!(megabytes < 50, "{count} idle connections use {megabytes} MB");
     let begun = Instant::now();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("all", "to each", 0);
@@ -113,7 +113,7 @@ fn broker_holds_two_thousand_idle_connections() {
     publisher.publish(&format!("one/{}", count - 1), "to one", 1);
     assert_eq!(clients.last_mut().expect("a client").recv().text(), "to one");
     let took = begun.elapsed();
-    assert!(took < Duration::from_secs(5), "a message to {count} clients took {took:?}");
+    assert!(took < Duration::from_secs(5), "delivery to {count} clients took {took:?}");
 }
 
 /// Regression: after one message in each direction, a connection kept its empty queues and permanently used over 3 kB.
@@ -121,7 +121,7 @@ fn broker_holds_two_thousand_idle_connections() {
 #[ignore = "needs prlimit"]
 fn idle_connection_releases_memory_between_messages() {
     const COUNT: usize = 3_000;
-    assert!(raise_open_files(8_192) >= 2 * COUNT, "this machine allows too few open files to say anything");
+    assert!(raise_open_files(8_192) >= 2 * COUNT, "the open file limit is too low for this test");
     let broker = Broker::with_args(&["--set", "sys.interval=0"]);
     let connect_and_use = |n| {
         let name = format!("sensor-{n}");
@@ -137,7 +137,7 @@ fn idle_connection_releases_memory_between_messages() {
     let before = resident_bytes(&broker);
     clients.extend((500..500 + COUNT).map(connect_and_use));
     let bytes = resident_bytes(&broker).saturating_sub(before) / COUNT;
-    assert!(bytes < 2_500, "an idle connection with one subscription takes {bytes} bytes");
+    assert!(bytes < 2_500, "an idle connection with one subscription uses {bytes} bytes");
 }
 
 /// Regression: keep-alive was checked before the sockets were read, so all clients were disconnected.
@@ -221,14 +221,14 @@ fn concurrent_takeovers_leave_exactly_one_connection() {
                 })
             })
             .collect();
-        threads.into_iter().flat_map(|thread| thread.join().expect("all are let in")).collect()
+        threads.into_iter().flat_map(|thread| thread.join().expect("all connections must be accepted")).collect()
     });
     assert!(opened.iter().all(Client::session_present));
     let mut holders = 0;
     for mut client in opened.into_iter().chain([first]) {
         match client.raw().recv_within(primer_harness::SILENCE) {
             Received::Packet(bytes) => assert_eq!(wire::parse(&bytes, true).reason(), Some(0x8e)),
-            Received::Closed => panic!("closed without a reason"),
+            Received::Closed => panic!("closed without a reason code"),
             Received::Silence => {
                 client.subscribe("alive", 1);
                 assert_eq!(client.publish("alive", "x", 1), 0);

@@ -14,7 +14,7 @@ use crate::interop::support::Program;
 fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
     // Only the harness knows the binary's path, so look it up from a running process.
     let other = Broker::start();
-    let exe = std::fs::read_link(format!("/proc/{}/exe", other.pid())).expect("the program of a running broker");
+    let exe = std::fs::read_link(format!("/proc/{}/exe", other.pid())).expect("failed to locate the broker binary");
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let script = format!(
         "ulimit {ulimit} && exec \"$0\" serve --bind 127.0.0.1 -p {} --set mqtt.connect_timeout=5",
@@ -23,7 +23,7 @@ fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
     let program = Program::start(Command::new("sh").args(["-c", &script]).arg(exe));
     let deadline = Instant::now() + primer_harness::TIMEOUT;
     while std::net::TcpStream::connect(addr).is_err() {
-        assert!(Instant::now() < deadline, "the broker does not accept");
+        assert!(Instant::now() < deadline, "the broker is not accepting connections");
         std::thread::sleep(Duration::from_millis(10));
     }
     (program, addr)
@@ -37,7 +37,8 @@ fn low_soft_limit_is_raised() {
     for client in &mut clients {
         client.ping();
     }
-    let limits = std::fs::read_to_string(format!("/proc/{}/limits", program.pid())).expect("the broker's limits");
+    let limits = std::fs::read_to_string(format!("/proc/{}/limits", program.pid()))
+        .expect("failed to read the broker's resource limits");
     assert!(!limits.contains("Max open files            64 "), "{limits}");
 }
 
@@ -58,7 +59,7 @@ fn descriptor_exhaustion_delays_only_new_clients() {
             other => panic!("connection {number}: {other:?}"),
         }
     }
-    assert!(clients.len() >= 10 && waiting.len() >= 10, "{} are in, {} wait", clients.len(), waiting.len());
+    assert!(clients.len() >= 10 && waiting.len() >= 10, "{} connected, {} waiting", clients.len(), waiting.len());
     for client in &mut clients {
         client.expect_alive();
     }
@@ -72,5 +73,5 @@ fn descriptor_exhaustion_delays_only_new_clients() {
     clients.iter_mut().for_each(Raw::expect_alive);
     drop((clients, waiting));
     program.terminate();
-    assert_eq!(program.wait(Duration::from_secs(8)).code, Some(0), "it ends well");
+    assert_eq!(program.wait(Duration::from_secs(8)).code, Some(0), "the broker must exit cleanly");
 }

@@ -37,18 +37,18 @@ fn receive_each_once(client: &mut Client, what: &str) {
     let mut seen = HashSet::new();
     while seen.len() < TOPICS {
         let Some(message) = client.recv_publish(Duration::from_secs(10)) else {
-            panic!("{what}: {} of {TOPICS} retained messages came", seen.len());
+            panic!("{what}: received only {} of {TOPICS} retained messages", seen.len());
         };
         if message.topic.starts_with("stall/") {
             continue; // from the client that measures
         }
         assert!(message.retain, "{what}: {}", message.topic);
         assert!(message.topic.ends_with(&format!("/{}", message.text())), "{what}: {}", message.topic);
-        assert!(seen.insert(message.topic.clone()), "{what}: {} came twice", message.topic);
+        assert!(seen.insert(message.topic.clone()), "{what}: received {} twice", message.topic);
     }
     client.ping();
     while let Some(message) = client.recv_publish(Duration::ZERO) {
-        assert!(message.topic.starts_with("stall/"), "{what}: {} came beside the others", message.topic);
+        assert!(message.topic.starts_with("stall/"), "{what}: unexpected extra message on {}", message.topic);
     }
 }
 
@@ -58,7 +58,7 @@ fn many_retained_messages_arrive_once_without_stalling_others() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let ((), stall) = longest_stall_during(&broker, "early", || publish_retained(&mut publisher, TOPICS));
-    assert!(stall < STALL_MAX, "while they were published another client waited for {stall:?}");
+    assert!(stall < STALL_MAX, "another client waited for {stall:?} during publishing");
     for qos in [0, 1] {
         let what = format!("QoS {qos}");
         let mut taker = Client::v5(broker.addr(), "taker");

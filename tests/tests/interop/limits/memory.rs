@@ -33,7 +33,7 @@ fn fill(publisher: &mut Client) -> usize {
         match publisher.publish("work", PAYLOAD, 1) {
             0 => {}
             QUOTA_EXCEEDED => return accepted,
-            other => panic!("reason {other:#04x} where the memory is spent"),
+            other => panic!("unexpected reason code {other:#04x} at the memory limit"),
         }
     }
     panic!("{MORE_THAN_FIT} messages of 16 KiB were accepted with a memory budget of 8 MiB");
@@ -52,9 +52,9 @@ fn memory_limit_rejects_publishers_without_affecting_others() {
     assert_eq!(reader.recv().text(), "QoS 0 needs no memory");
     // The client that measured the stall has disconnected, which can free just enough memory for one more message.
     let reason = (0..2).map(|_| publisher.publish("work", PAYLOAD, 2)).find(|reason| *reason != 0);
-    assert_eq!(reason, Some(QUOTA_EXCEEDED), "at QoS 2 too");
+    assert_eq!(reason, Some(QUOTA_EXCEEDED), "QoS 2 must be rejected too");
     publisher.ping();
-    assert_eq!(broker.wait(Duration::ZERO), None, "the broker runs");
+    assert_eq!(broker.wait(Duration::ZERO), None, "the broker must still be running");
 }
 
 #[test]
@@ -68,7 +68,7 @@ fn backlog_can_be_drained_at_memory_limit() {
     sleeper.ping();
     let deadline = Instant::now() + Duration::from_secs(5);
     while publisher.publish("work", "again", 1) != 0 {
-        assert!(Instant::now() < deadline, "nothing is accepted though all of it was fetched");
+        assert!(Instant::now() < deadline, "publishes are still rejected after the backlog was drained");
         std::thread::sleep(Duration::from_millis(20));
     }
     assert_eq!(sleeper.recv().text(), "again");
@@ -88,7 +88,7 @@ fn v311_publisher_is_disconnected_at_memory_limit() {
     };
     older.send(&wire::publish(Version::V311, "work", &PAYLOAD).qos(1, 1).build());
     assert_eq!(older.expect_closed(), None);
-    assert_eq!(older.recv_other(Duration::ZERO), None, "no PUBACK for a message that was not kept");
+    assert_eq!(older.recv_other(Duration::ZERO), None, "a rejected message must not get a PUBACK");
 }
 
 #[test]
@@ -98,14 +98,14 @@ fn retained_messages_respect_memory_limit() {
     let kept = (0..MORE_THAN_FIT).find(|n| match publisher.publish_retained(&format!("kept/{n}"), PAYLOAD, 1) {
         0x10 => false, // stored, without a subscriber
         QUOTA_EXCEEDED => true,
-        other => panic!("reason {other:#04x} where the memory is spent"),
+        other => panic!("unexpected reason code {other:#04x} at the memory limit"),
     });
-    let kept = kept.expect("1,024 retained messages of 16 KiB do not fit into 8 MiB");
+    let kept = kept.expect("1,024 retained messages of 16 KiB must not fit in 8 MiB");
     assert!(kept >= 256, "only {kept} retained messages of 16 KiB fit into 8 MiB");
     for number in 0..kept {
         publisher.publish_retained(&format!("kept/{number}"), "", 1);
     }
-    assert_eq!(publisher.publish_retained("kept/again", PAYLOAD, 1), 0x10, "there is room again");
+    assert_eq!(publisher.publish_retained("kept/again", PAYLOAD, 1), 0x10, "space must be available again");
 }
 
 #[test]
@@ -125,12 +125,12 @@ fn non_reading_consumers_respect_memory_limit() {
         publisher.ping();
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 24, "{megabytes} MB with a memory budget of 8 MB");
+    assert!(megabytes < 24, "{megabytes} MB used with a memory budget of 8 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     drop(deaf);
     let deadline = Instant::now() + Duration::from_secs(5);
     while Client::try_open(broker.addr(), &wire::connect(Version::V5, "late")).is_err() {
-        assert!(Instant::now() < deadline, "they are gone, and still nobody is let in");
+        assert!(Instant::now() < deadline, "new clients are still rejected after the consumers disconnected");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -145,12 +145,16 @@ fn incomplete_packets_respect_memory_limit() {
     let ((), stall) = longest_stall_during(&broker, "other", || {
         for sender in &mut senders {
             // The broker may reject the bytes beyond the limit, or simply not read them.
-            sender.raw().stream().set_write_timeout(Some(Duration::from_millis(50))).expect("a limit on writes");
+            sender
+                .raw()
+                .stream()
+                .set_write_timeout(Some(Duration::from_millis(50)))
+                .expect("failed to set the write timeout");
             let _ = sender.raw().try_send(half);
         }
     });
     let megabytes = resident_megabytes(&broker);
-    assert!(megabytes < 32, "{megabytes} MB with a memory budget of 16 MB");
+    assert!(megabytes < 32, "{megabytes} MB used with a memory budget of 16 MB");
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
 }
 
@@ -172,13 +176,13 @@ fn partially_read_outbox_releases_memory() {
     }
     publisher.ping();
     let full = resident_megabytes(&broker);
-    assert!(full > CONSUMERS * 16, "{full} MB, though 16 MB wait for each consumer");
+    assert!(full > CONSUMERS * 16, "only {full} MB used with 16 MB pending per consumer");
     for client in &mut slow {
-        assert_eq!(client.recv_publishes(900).len(), 900, "more waits, beyond what the kernel holds");
+        assert_eq!(client.recv_publishes(900).len(), 900, "the backlog must exceed the kernel's buffers");
     }
     let deadline = Instant::now() + Duration::from_secs(5);
     while resident_megabytes(&broker) > full / 2 {
-        assert!(Instant::now() < deadline, "{} MB of {full} MB are held", resident_megabytes(&broker));
+        assert!(Instant::now() < deadline, "{} MB of {full} MB still in use", resident_megabytes(&broker));
         std::thread::sleep(Duration::from_millis(20));
     }
 }

@@ -15,14 +15,18 @@ fn sigterm_notifies_clients_and_exits_cleanly() {
     let mut older = Client::v311(broker.addr(), "older");
     let begun = Instant::now();
     broker.terminate();
-    assert_eq!(newer.expect_closed(), Some(0x8b), "server shutting down");
+    assert_eq!(newer.expect_closed(), Some(0x8b), "the reason must be Server shutting down");
     assert_eq!(older.expect_closed(), None);
     // Clients close their end after the DISCONNECT. If they don't, the broker waits briefly so that the packet isn't
     // lost.
     drop((newer, older));
     let status = broker.wait(Duration::from_secs(5) + GRACE).expect("it ends");
     assert_eq!(status.code(), Some(0), "{}", broker.stderr());
-    assert!(begun.elapsed() < Duration::from_millis(1_500), "with nothing to drain it took {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_millis(1_500),
+        "shutdown took {:?} with nothing to drain",
+        begun.elapsed()
+    );
 }
 
 #[test]
@@ -57,7 +61,7 @@ fn sigterm_drains_backlog_of_connected_clients() {
     }
     broker.terminate();
     let texts: Vec<String> = std::iter::from_fn(|| taker.recv_publish(GRACE)).map(|m| m.text()).collect();
-    assert_eq!(texts.len(), 2000, "accepted messages ended with the process, though their client took them");
+    assert_eq!(texts.len(), 2000, "shutdown lost accepted messages although the client was reading");
     assert_eq!(taker.expect_closed(), Some(0x8b));
     drop((taker, sender));
     assert_eq!(broker.wait(Duration::from_secs(5) + GRACE).and_then(|status| status.code()), Some(0));
@@ -77,7 +81,7 @@ fn non_reading_client_cannot_block_shutdown() {
     broker.terminate();
     let status = broker.wait(Duration::from_secs(1) + GRACE);
     assert_eq!(status.and_then(|status| status.code()), Some(0));
-    assert!(begun.elapsed() < Duration::from_millis(1_900), "with a limit of 1 s it took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_millis(1_900), "shutdown took {:?} with a limit of 1 s", begun.elapsed());
 }
 
 #[test]
@@ -94,10 +98,14 @@ fn non_acking_client_cannot_block_shutdown() {
     let begun = Instant::now();
     broker.terminate();
     assert_eq!(idle.expect_closed(), Some(0x8b));
-    assert!(begun.elapsed() < Duration::from_millis(900), "an idle client was told after {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() < Duration::from_millis(900),
+        "an idle client was notified only after {:?}",
+        begun.elapsed()
+    );
     assert_eq!(silent.expect_closed(), Some(0x8b));
     assert_eq!(broker.wait(GRACE).and_then(|status| status.code()), Some(0));
-    assert!(begun.elapsed() < Duration::from_millis(1_900), "with a limit of 1 s it took {:?}", begun.elapsed());
+    assert!(begun.elapsed() < Duration::from_millis(1_900), "shutdown took {:?} with a limit of 1 s", begun.elapsed());
 }
 
 #[test]
@@ -112,7 +120,7 @@ fn killed_broker_rebinds_port_immediately() {
         assert!(begun.elapsed() < Duration::from_secs(2), "restart {round} took {:?}", begun.elapsed());
         client.expect_closed();
         let again = Client::v5_with(broker.addr(), "client", |connect| connect.clean(false));
-        assert!(!again.session_present(), "what is kept in memory only is not promised");
+        assert!(!again.session_present(), "an in-memory session must not survive a restart");
         again.abort();
     }
 }

@@ -25,14 +25,14 @@ fn publish_rate_limit_throttles_without_loss() {
     // One second's allowance passes immediately, and the rest takes two seconds.
     let load = Load { count: 1500, window: 50, ..Load::to("slowed") };
     let took = time_publishing(&["--set", "mqtt.max_publish_rate=500"], &load);
-    assert!((1_500..6_000).contains(&took.as_millis()), "1,500 messages at 500 a second took {took:?}");
+    assert!((1_500..6_000).contains(&took.as_millis()), "1,500 messages at 500 per second took {took:?}");
 }
 
 #[test]
 fn byte_rate_limit_throttles_without_loss() {
     let load = Load { count: 300, window: 10, payload_bytes: 1000, ..Load::to("slowed") };
     let took = time_publishing(&["--set", "mqtt.max_byte_rate=100K"], &load);
-    assert!((1_500..6_000).contains(&took.as_millis()), "300 kB at 100 K a second took {took:?}");
+    assert!((1_500..6_000).contains(&took.as_millis()), "300 kB at 100 K per second took {took:?}");
 }
 
 #[test]
@@ -46,9 +46,16 @@ fn burst_is_throttled_without_loss() {
     let begun = Instant::now();
     sender.send(&burst);
     let texts: Vec<String> = taker.recv_publishes(3000).iter().map(wire::Publish::text).collect();
-    assert!(texts.iter().enumerate().all(|(n, text)| *text == n.to_string()), "each once and in order");
+    assert!(
+        texts.iter().enumerate().all(|(n, text)| *text == n.to_string()),
+        "each message must arrive once and in order"
+    );
     sender.ping();
-    assert!(begun.elapsed() >= Duration::from_millis(1_500), "3,000 at 1,000 a second took {:?}", begun.elapsed());
+    assert!(
+        begun.elapsed() >= Duration::from_millis(1_500),
+        "3,000 messages at 1,000 per second took {:?}",
+        begun.elapsed()
+    );
 }
 
 #[test]

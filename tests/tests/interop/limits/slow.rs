@@ -32,7 +32,7 @@ fn count_buffered_for_slow_consumer(max_outbox: &str) -> u64 {
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
     let took = publish_all(&broker);
-    assert!(took < Duration::from_secs(10), "the publisher was held up for {took:?}");
+    assert!(took < Duration::from_secs(10), "the publisher was blocked for {took:?}");
     await_sys(&broker, "drops/slow_consumer", |count| count > 0);
     let mut received = 0;
     while slow.recv_publish(Duration::from_millis(500)).is_some() {
@@ -43,7 +43,7 @@ fn count_buffered_for_slow_consumer(max_outbox: &str) -> u64 {
     assert_eq!(received + dropped, MESSAGES, "{received} were received and {dropped} dropped");
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("flood", "after", 0);
-    assert_eq!(slow.recv().text(), "after", "a consumer that reads again gets messages again");
+    assert_eq!(slow.recv().text(), "after", "delivery must resume when the consumer reads again");
     received
 }
 
@@ -53,7 +53,7 @@ fn slow_consumer_overflow_is_dropped_and_counted() {
     let small = count_buffered_for_slow_consumer("64K");
     let large = count_buffered_for_slow_consumer("16M");
     // The kernel buffers some messages in both cases. 16 MiB holds 1,024 messages.
-    assert!(small > 0 && large > small + 512, "{small} messages waited with 64 KiB, {large} with 16 MiB");
+    assert!(small > 0 && large > small + 512, "{small} messages were buffered with 64 KiB, {large} with 16 MiB");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn slow_consumer_does_not_slow_others() {
         assert_eq!(quick.recv().payload.len(), PAYLOAD_BYTES);
     }
     let took = begun.elapsed();
-    assert!(took < Duration::from_secs(15), "2,048 messages to a quick consumer took {took:?}");
+    assert!(took < Duration::from_secs(15), "delivering 2,048 messages to a fast consumer took {took:?}");
 }
 
 #[test]
@@ -93,7 +93,11 @@ fn slow_consumer_is_disconnected_if_configured() {
     await_sys(&broker, "drops/slow_consumer", |count| count > 0);
     // The client reads nothing, so only its will shows that the connection was closed.
     let will = watcher.recv_publish(Duration::from_secs(5));
-    assert_eq!(will.map(|will| will.text()).as_deref(), Some("too slow"), "its connection ends though it never reads");
+    assert_eq!(
+        will.map(|will| will.text()).as_deref(),
+        Some("too slow"),
+        "the consumer must be disconnected even if it never reads"
+    );
     await_sys(&broker, "totals/slow_closed", |count| count == 1);
     slow.expect_closed();
 }
@@ -110,7 +114,7 @@ fn send_until_closed(client: &mut Client, packet: &[u8]) {
             Err(error) => panic!("the connection was neither served nor closed: {error}"),
         }
     }
-    panic!("{BYTES_MAX} bytes of questions were taken from a client that reads no answers");
+    panic!("accepted {BYTES_MAX} bytes of requests from a client that reads no responses");
 }
 
 #[test]

@@ -58,7 +58,8 @@ fn exchange_matches_rfc_7677_example() {
     assert_eq!(text(server.step(example::CLIENT_FIRST.as_bytes(), pencil).unwrap()), example::SERVER_FIRST);
     assert_eq!(server.username(), Some("user"));
     assert_eq!(client.proof(example::SERVER_FIRST.as_bytes()), example::CLIENT_FINAL.as_bytes());
-    let done = server.step(example::CLIENT_FINAL.as_bytes(), |_| panic!("looks up once")).unwrap();
+    let done =
+        server.step(example::CLIENT_FINAL.as_bytes(), |_| panic!("credentials must be looked up only once")).unwrap();
     assert_eq!(done, ServerStep::Done { username: "user".to_owned(), server_final: example::SERVER_FINAL.into() });
     assert!(client.trusts(example::SERVER_FINAL.as_bytes()));
     assert_eq!(server.step(example::CLIENT_FINAL.as_bytes(), pencil), Err(ScramError::Order));

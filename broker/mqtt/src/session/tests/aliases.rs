@@ -36,7 +36,7 @@ impl ClientAliases {
         } else {
             self.topics.insert(alias, topic.clone());
         }
-        self.topics.get(&alias).expect("an alias that was never set").clone()
+        self.topics.get(&alias).expect("the alias must have been set earlier").clone()
     }
 }
 
@@ -60,7 +60,7 @@ fn client_resolves_every_alias() {
             assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), SendOutcome::Written);
             assert_eq!(known.read(&rig.said(), maximum), topic);
         }
-        assert_eq!(known.spared > 200, maximum > 0, "{} topics spared with {maximum}", known.spared);
+        assert_eq!(known.spared > 200, maximum > 0, "{} topics omitted with alias maximum {maximum}", known.spared);
     }
 }
 

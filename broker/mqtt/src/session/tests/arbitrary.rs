@@ -184,11 +184,11 @@ impl SessionModel {
             }
             ([ServerPacket::Rec(id, reason)], QoS::ExactlyOnce) => {
                 assert!(*id == asked.id && !reason.is_error(), "PUBREC {id} {reason}");
-                assert_eq!(self.held.get(id), Some(&index), "PUBREC {id} with the proof of another publish");
+                assert_eq!(self.held.get(id), Some(&index), "PUBREC {id} used the proof of another publish");
             }
-            ([], QoS::AtLeastOnce) => assert!(!is_here, "a publish of this connection was not answered"),
+            ([], QoS::AtLeastOnce) => assert!(!is_here, "a publish on this connection was not acknowledged"),
             ([], _) => {}
-            (said, _) => panic!("{said:?} for {:?} {}", asked.qos, asked.id),
+            (said, _) => panic!("unexpected response {said:?} to {:?} {}", asked.qos, asked.id),
         }
     }
 
@@ -216,7 +216,7 @@ impl SessionModel {
                 self.rig.session.send(&delivery(qos), Position(self.sent), WriteOrder::Immediate, &mut self.rig.out);
             match (sent, &self.rig.said()[..]) {
                 (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
-                    assert_eq!(self.in_use.insert(*id, self.sent), None, "{id} is in use");
+                    assert_eq!(self.in_use.insert(*id, self.sent), None, "packet ID {id} is already in use");
                     self.unsettled.insert(self.sent, qos);
                 }
                 (SendOutcome::TooLarge, []) => {}
@@ -228,7 +228,7 @@ impl SessionModel {
     fn send_again(&mut self) {
         let Some(resend) = self.rig.session.poll_resend() else { return };
         let position = resend.position.0;
-        let qos = *self.unsettled.get(&position).expect("what is settled is not sent again");
+        let qos = *self.unsettled.get(&position).expect("a settled message must not be resent");
         let sent = self.rig.session.send_again(resend, &delivery(qos), &mut self.rig.out);
         match (sent, &self.rig.said()[..]) {
             (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: true, .. }]) => {
@@ -264,7 +264,7 @@ impl SessionModel {
                 self.handed_out += 1;
                 self.open.push((index, RoutedPublish { token, id, qos, connection: self.connection }));
                 if qos == QoS::ExactlyOnce {
-                    assert_eq!(self.held.insert(id, index), None, "{id} was taken for a new publish");
+                    assert_eq!(self.held.insert(id, index), None, "held packet ID {id} was treated as a new publish");
                 }
             }
             Ok(SessionStep::Delivered { position, .. }) => {
@@ -284,16 +284,16 @@ impl SessionModel {
     fn judge(&mut self, said: &ServerPacket) {
         match said {
             ServerPacket::Rec(id, SUCCESS) => {
-                let index = self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} of nothing"));
-                assert!(self.committed.contains(index), "PUBREC {id} before its commit");
+                let index = self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} has no matching publish"));
+                assert!(self.committed.contains(index), "PUBREC {id} sent before the commit");
             }
             ServerPacket::Comp(id, reason) => match self.held.remove(id) {
-                Some(index) => assert!(self.committed.contains(&index), "PUBCOMP {id} before its commit"),
+                Some(index) => assert!(self.committed.contains(&index), "PUBCOMP {id} sent before the commit"),
                 None => assert!(reason.is_error() || !self.rig.version.is_v5()),
             },
             ServerPacket::Rel(..) => {}
             ServerPacket::Other(other) => assert_eq!(other, "PingResp"),
-            other => panic!("{other:?} without a commit"),
+            other => panic!("{other:?} sent without a commit"),
         }
     }
 }

@@ -92,7 +92,11 @@ fn each_server_limit_is_announced() {
 fn connack_includes_client_specific_properties() {
     let named =
         ConnAckOptions { assigned_client_id: Some("made-up"), authentication_data: Some(b"last"), user_property: None };
-    assert_eq!(announced(&[], &quiet(), named), ["AssignedClientId(\"made-up\")"], "data belongs to a method");
+    assert_eq!(
+        announced(&[], &quiet(), named),
+        ["AssignedClientId(\"made-up\")"],
+        "authentication data requires an authentication method"
+    );
     let method = Property::AuthenticationMethod("M");
     let said = announced(&[method], &quiet(), ConnAckOptions { assigned_client_id: None, ..named });
     assert_eq!(said, ["AuthenticationMethod(\"M\")", "AuthenticationData([108, 97, 115, 116])"]);
@@ -101,7 +105,10 @@ fn connack_includes_client_specific_properties() {
     let asks = Property::RequestResponseInformation(true);
     assert_eq!(announced(&[asks], &options, ConnAckOptions::default()), ["ResponseInformation(\"reply/\")"]);
     assert!(announced(&[], &options, ConnAckOptions::default()).is_empty(), "nobody asked");
-    assert!(announced(&[asks], &quiet(), ConnAckOptions::default()).is_empty(), "there is none");
+    assert!(
+        announced(&[asks], &quiet(), ConnAckOptions::default()).is_empty(),
+        "no response information is configured"
+    );
 }
 
 /// [MQTT-3.1.2-24]: if the CONNACK exceeds the client's maximum packet size, there is no
@@ -113,7 +120,7 @@ fn oversized_connack_is_not_written() {
         assert_eq!(rig.session.inspect().version().is_some(), is_accepted, "{packet_bytes_max}");
         assert_eq!(rig.session.credit() > 0, is_accepted);
         rig.reconnect();
-        assert!(rig.session.inspect().version().is_some(), "the next connection is another matter");
+        assert!(rig.session.inspect().version().is_some(), "the next connection must be accepted");
     }
 }
 
@@ -160,5 +167,9 @@ fn rejection_omits_reason_string_that_does_not_fit() {
     assert_eq!(read(&short, Version::V5).properties.reason_string(), None);
     assert_eq!(read(&short, Version::V5).reason, ReasonCode::BANNED);
     assert_eq!(written(u32::try_from(short.len()).unwrap()), short);
-    assert_eq!(written(u32::try_from(short.len()).unwrap() - 1), b"", "not even the code fits [MQTT-3.1.2-24]");
+    assert_eq!(
+        written(u32::try_from(short.len()).unwrap() - 1),
+        b"",
+        "nothing may be sent if even the reason code does not fit [MQTT-3.1.2-24]"
+    );
 }

@@ -66,7 +66,11 @@ fn disconnect_may_change_only_nonzero_expiry() {
     }
     let none = ServerOptions { session_expiry_max_s: 0, ..ServerOptions::default() };
     let mut rig = rig_with(&[Property::SessionExpiry(100)], none);
-    assert_eq!(leave(&mut rig, SUCCESS, Some(1)), Ok((false, Some(1))), "it was the server that said 0");
+    assert_eq!(
+        leave(&mut rig, SUCCESS, Some(1)),
+        Ok((false, Some(1))),
+        "the expiry of 0 came from the server, not the client"
+    );
 }
 
 /// [MQTT-3.14.0-1], [MQTT-3.14.2-3], [MQTT-3.1.2-29]
@@ -75,7 +79,7 @@ fn server_disconnect_respects_version_and_client_limits() {
     for version in [Version::V31, Version::V311] {
         let mut rig = Rig::connected(version);
         rig.session.disconnect(ReasonCode::SERVER_BUSY, Some("why"), &mut rig.out);
-        assert!(rig.out.is_empty(), "3.x has no DISCONNECT of the server");
+        assert!(rig.out.is_empty(), "an MQTT 3.x server must not send DISCONNECT");
     }
     let written = |change: &dyn Fn(&mut ConnectionTerms), why| {
         let mut rig = Rig::connected_with(Version::V5, change);
@@ -123,7 +127,11 @@ fn auth_method_must_match_connect() {
         ref other => panic!("{other:?}"),
     }
     rig.reconnect();
-    assert_eq!(rig.session.inspect().authentication_method(), None, "it belonged to the connection");
+    assert_eq!(
+        rig.session.inspect().authentication_method(),
+        None,
+        "the authentication method must be reset on reconnect"
+    );
 }
 
 /// [MQTT-3.12.4-1]

@@ -40,7 +40,7 @@ fn qos1_is_acked_after_commit() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::AtLeastOnce, 7);
-        assert!(rig.said().is_empty(), "an answer before the commit");
+        assert!(rig.said().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
         assert_eq!(rig.said(), [ServerPacket::Ack(7, SUCCESS)]);
     }
@@ -68,7 +68,7 @@ fn qos2_completes_four_way_handshake() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
-        assert!(rig.said().is_empty(), "an answer before the commit");
+        assert!(rig.said().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
         assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
         assert!(!rig.session.is_idle());
@@ -90,11 +90,11 @@ fn qos2_retransmission_is_deduplicated() {
         };
         again(&mut rig, true);
         again(&mut rig, false);
-        assert!(rig.said().is_empty(), "an answer before the commit");
+        assert!(rig.said().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "one publish, one PUBREC");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "one publish must get exactly one PUBREC");
         again(&mut rig, true);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "PUBREC is repeated");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "PUBREC must be resent");
         rig.handle(Packet::PubRel(ack(7, SUCCESS))).unwrap();
         rig.said();
         let next = rig.take_in(QoS::ExactlyOnce, 7); // [MQTT-4.3.3-12]: after PUBCOMP the identifier is free
@@ -114,7 +114,7 @@ fn different_payload_with_reused_packet_id_is_new() {
             for payload in [&b"first"[..], b"second", b"third"] {
                 let packet = Packet::Publish(Publish { dup, payload, ..publish(QoS::ExactlyOnce, 1) });
                 let Ok(SessionStep::Publish { incoming, token: Some(token) }) = rig.handle(packet) else {
-                    panic!("{payload:?} was thrown away");
+                    panic!("{payload:?} was discarded");
                 };
                 assert_eq!(incoming.payload, payload);
                 rig.acknowledge(token);
@@ -164,9 +164,9 @@ fn pubrel_before_pubrec_is_protocol_error() {
         let token = rig.take_in(QoS::ExactlyOnce, 7);
         let violation = rig.handle(Packet::PubRel(ack(7, SUCCESS))).map(drop).unwrap_err();
         assert_eq!(violation.reason, ReasonCode::PROTOCOL_ERROR);
-        assert!(rig.said().is_empty(), "PUBCOMP before the commit");
+        assert!(rig.said().is_empty(), "PUBCOMP sent before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "the exchange goes on");
+        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "the exchange must continue");
     }
 }
 

@@ -78,7 +78,7 @@ fn keep_alive_is_capped_only_for_v5() {
         ConnectionTerms::negotiate(&Connect { keep_alive, ..connect(version) }, &options).unwrap().keep_alive_s
     };
     for (asked, max, got) in [(30, 60, 30), (60, 60, 60), (61, 60, 60), (u16::MAX, 60, 60), (500, 0, 500), (0, 60, 0)] {
-        assert_eq!(keep_alive(Version::V5, asked, max), got, "{asked} of {max}");
+        assert_eq!(keep_alive(Version::V5, asked, max), got, "requested {asked}, maximum {max}");
         assert_eq!(keep_alive(Version::V311, asked, max), asked);
         assert_eq!(keep_alive(Version::V31, asked, max), asked);
     }

@@ -78,7 +78,7 @@ fn qos2_holds_window_slot_until_pubcomp() {
         assert_eq!(rig.said(), [ServerPacket::Rel(1, SUCCESS)]);
         assert_eq!((rig.session.credit(), rig.session.in_flight()), (0, 1));
         assert_eq!(settled(&mut rig, Packet::PubRec(ack(1, SUCCESS))), None, "delivered already");
-        assert_eq!(rig.said(), [ServerPacket::Rel(1, SUCCESS)], "PUBREL is repeated");
+        assert_eq!(rig.said(), [ServerPacket::Rel(1, SUCCESS)], "PUBREL must be resent");
         assert!(matches!(rig.handle(Packet::PubComp(ack(1, SUCCESS))), Ok(SessionStep::Credit)));
         assert_eq!(rig.session.credit(), 1);
         assert!(rig.session.is_idle() && rig.said().is_empty());
@@ -92,7 +92,7 @@ fn error_pubrec_ends_exchange() {
     rig.send(QoS::ExactlyOnce, 5);
     rig.said();
     assert_eq!(settled(&mut rig, Packet::PubRec(ack(1, REFUSED))), Some((5, REFUSED)));
-    assert!(rig.said().is_empty(), "no PUBREL follows an error");
+    assert!(rig.said().is_empty(), "PUBREL must not follow an error PUBREC");
     assert_eq!(rig.session.credit(), 1);
     assert!(rig.session.is_idle());
 }
@@ -123,7 +123,7 @@ fn acks_for_unknown_ids_leave_state_unchanged() {
     }
     let mut rig = Rig::connected(Version::V5);
     assert!(matches!(rig.handle(Packet::PubRec(ack(9, REFUSED))), Ok(SessionStep::Nothing)));
-    assert!(rig.said().is_empty(), "PUBREL answers a PUBREC without an error");
+    assert!(rig.said().is_empty(), "only a successful PUBREC may trigger PUBREL");
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn shared_frame_requires_no_aliases_and_fitting_size() {
         assert_eq!(rig.session.shared_frame_version(101), None);
     }
     let rig = Rig::connected_with(Version::V5, |terms| terms.alias_out_maximum = 1);
-    assert_eq!(rig.session.shared_frame_version(1), None, "its topics have aliases");
+    assert_eq!(rig.session.shared_frame_version(1), None, "a session with topic aliases must not share frames");
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl Flights {
         assert_eq!(self.rig.send(qos, self.sent), SendOutcome::Written);
         let &[(id, false)] = &publish_ids(&self.rig.said())[..] else { panic!("no new publish was written") };
         assert_ne!(id, 0);
-        assert_eq!(self.in_flight.insert(id, self.sent), None, "{id} is in use");
+        assert_eq!(self.in_flight.insert(id, self.sent), None, "packet ID {id} is already in use");
         self.sent += 1;
         id
     }
@@ -40,7 +40,7 @@ impl Flights {
         let position = self.in_flight.remove(&id).unwrap();
         match self.rig.handle(Packet::PubAck(ack(id, SUCCESS))) {
             Ok(SessionStep::Delivered { position: Position(settled), .. }) => assert_eq!(settled, position, "{id}"),
-            other => panic!("the answer to {id} was lost: {other:?}"),
+            other => panic!("the ack for {id} was lost: {other:?}"),
         }
         assert_eq!(self.rig.session.in_flight(), self.in_flight.len());
     }

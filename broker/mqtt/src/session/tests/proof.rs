@@ -15,7 +15,7 @@ const QUOTA: ReasonCode = ReasonCode::QUOTA_EXCEEDED;
 /// Retransmits a publish that the session must recognize as a duplicate.
 fn repeat(rig: &mut Rig, packet_id: u16) {
     let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, packet_id)));
-    assert!(matches!(step, Ok(SessionStep::Nothing)), "taken for a new message: {step:?}");
+    assert!(matches!(step, Ok(SessionStep::Nothing)), "treated as a new message: {step:?}");
 }
 
 #[test]
@@ -39,7 +39,7 @@ fn late_pubrec_waits_for_retransmission() {
         let token = rig.take_in(QoS::ExactlyOnce, 7);
         rig.reconnect();
         rig.acknowledge(token);
-        assert!(rig.said().is_empty(), "the client has not sent it on this connection");
+        assert!(rig.said().is_empty(), "the client has not resent the publish on this connection");
         repeat(&mut rig, 7);
         assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
@@ -89,7 +89,7 @@ fn rejection_includes_code_and_reason_string() {
             }
             other => panic!("{other:?}"),
         }
-        assert!(rig.session.is_idle(), "a refused exchange is over [MQTT-4.3.3-4]");
+        assert!(rig.session.is_idle(), "a rejection must end the exchange [MQTT-4.3.3-4]");
     }
 }
 
@@ -148,7 +148,7 @@ fn stale_rejection_is_not_sent_on_new_connection() {
             let mut rig = Rig::connected(version);
             let old = rig.take_in(qos, 7);
             rig.reconnect();
-            assert_eq!(rig.refuse(old, QUOTA), Ok(()), "the client has not sent it on this connection");
+            assert_eq!(rig.refuse(old, QUOTA), Ok(()), "the client has not resent the publish on this connection");
             assert!(rig.said().is_empty());
             let new = rig.take_in(qos, 7);
             rig.acknowledge(new);
@@ -170,7 +170,7 @@ fn rejection_goes_to_connection_that_retransmitted() {
             refusal.unwrap();
             assert_eq!(rig.said(), [ServerPacket::Rec(7, QUOTA)]);
         } else {
-            assert_eq!(refusal.unwrap_err().reason, QUOTA, "nothing else makes the client send it again");
+            assert_eq!(refusal.unwrap_err().reason, QUOTA, "only a disconnect makes a 3.x client retransmit");
         }
         assert!(rig.session.is_idle());
     }
@@ -186,7 +186,7 @@ fn commit_from_before_clean_start_is_ignored() {
         rig.reconnect();
         let new = rig.take_in(QoS::ExactlyOnce, 7);
         rig.acknowledge(old);
-        assert!(rig.said().is_empty(), "PUBREC with the proof of another message");
+        assert!(rig.said().is_empty(), "PUBREC used the proof of another message");
         rig.acknowledge(new);
         assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
     }
@@ -254,5 +254,9 @@ fn acks_follow_commit_order() {
     }
     assert_eq!(rig.said(), [3, 1, 4, 2].map(|packet_id| ServerPacket::Ack(packet_id, SUCCESS)));
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-    assert_eq!(rig.said(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)], "QoS 1 is not released");
+    assert_eq!(
+        rig.said(),
+        [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)],
+        "PUBREL must not match a QoS 1 publish"
+    );
 }

@@ -29,8 +29,8 @@ fn exceeding_receive_maximum_closes_connection() {
     }
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), EXCEEDED);
     assert_eq!(overflow(&mut rig, QoS::ExactlyOnce, 4), EXCEEDED);
-    assert_eq!(overflow(&mut rig, QoS::AtMostOnce, 0), None, "QoS 0 does not count");
-    assert_eq!(overflow(&mut rig, QoS::ExactlyOnce, 2), None, "nor does a repetition");
+    assert_eq!(overflow(&mut rig, QoS::AtMostOnce, 0), None, "QoS 0 must not count against the quota");
+    assert_eq!(overflow(&mut rig, QoS::ExactlyOnce, 2), None, "a retransmission must not count against the quota");
 }
 
 /// As in 4.9: PUBACK, PUBCOMP and an error PUBREC release quota; a successful PUBREC does not.
@@ -45,7 +45,7 @@ fn completed_exchange_releases_quota() {
     rig.refuse(token, ReasonCode::QUOTA_EXCEEDED).unwrap();
     let token = rig.take_in(QoS::ExactlyOnce, 1);
     rig.acknowledge(token);
-    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 2), EXCEEDED, "PUBREC gives nothing back");
+    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 2), EXCEEDED, "PUBREC must not release quota");
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 2), None);
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 3), EXCEEDED);
@@ -61,7 +61,7 @@ fn quota_resets_on_each_connection() {
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 1), None);
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 2), None);
     old.into_iter().for_each(|token| rig.acknowledge(token));
-    assert!(rig.said().is_empty(), "these answers belong to the earlier connection");
+    assert!(rig.said().is_empty(), "acks for the previous connection must not be sent");
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 3), EXCEEDED);
 }
 
@@ -77,7 +77,7 @@ fn pubcomp_releases_quota_regardless_of_reason() {
     rig.take_in(QoS::AtLeastOnce, 3);
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
     assert_eq!(rig.said(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)]);
-    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "the client has heard PUBCOMP");
+    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "PUBCOMP must release quota");
 }
 
 /// A publish retransmitted on this connection consumes quota here. Rejecting it releases that quota, and must not use
@@ -91,7 +91,7 @@ fn rejected_retransmission_releases_quota() {
     rig.handle(Packet::PubRel(ack(9, SUCCESS))).unwrap(); // the earlier PUBCOMP was lost
     rig.take_in(QoS::AtLeastOnce, 3);
     rig.refuse(token, ReasonCode::QUOTA_EXCEEDED).unwrap();
-    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "the client has heard PUBCOMP and the refusal");
+    assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "PUBCOMP and the rejection must release quota");
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 5), EXCEEDED);
 }
 
@@ -111,7 +111,7 @@ fn bogus_pubrels_cannot_bypass_receive_maximum() {
         }
         rig.handle(Packet::PubRel(ack(2000, SUCCESS))).unwrap();
     }
-    assert!((10..=20).contains(&taken), "{taken} publishes without an answer");
+    assert!((10..=20).contains(&taken), "{taken} unacknowledged publishes were accepted");
 }
 
 /// There is no Receive Maximum before 5.0, so a client may use all packet identifiers.

@@ -34,8 +34,8 @@ fn retransmissions_keep_order_and_ids_and_set_dup() {
             rig.send(qos, position as u64);
         }
         for _ in 0..3 {
-            assert_eq!(rig.reconnect(), [], "no publish is written before it is asked for");
-            assert_eq!(rig.session.credit(), 0, "new messages come after the old ones");
+            assert_eq!(rig.reconnect(), [], "no publish may be resent until it is polled");
+            assert_eq!(rig.session.credit(), 0, "new messages must wait for retransmissions");
             assert_eq!(retransmit_mixed(&mut rig), [(0, 1, true), (1, 2, true), (2, 3, true), (3, 4, true)]);
             assert!(rig.session.credit() > 0);
         }
@@ -90,7 +90,7 @@ fn retransmissions_respect_smaller_window() {
         rig.handle(Packet::PubAck(ack(2, SUCCESS))).unwrap();
         assert_eq!(rig.send_again(QoS::AtLeastOnce), [2]);
         rig.handle(Packet::PubAck(ack(5, SUCCESS))).unwrap(); // late answer: not sent on this connection
-        assert!(rig.send_again(QoS::AtLeastOnce).is_empty(), "its place was not taken here");
+        assert!(rig.send_again(QoS::AtLeastOnce).is_empty(), "a late ack must not free a slot on this connection");
         rig.reconnect_with_window(3);
         assert_eq!(rig.send_again(QoS::AtLeastOnce), [0, 2, 3]);
         rig.handle(Packet::PubAck(ack(1, SUCCESS))).unwrap();
@@ -130,9 +130,9 @@ fn late_pubrec_cancels_retransmission() {
         rig.handle(Packet::PubRec(ack(1, SUCCESS))).unwrap();
         rig.handle(Packet::PubComp(ack(1, SUCCESS))).unwrap();
         rig.said();
-        assert_eq!(rig.session.poll_resend(), None, "PUBLISH after PUBREL");
+        assert_eq!(rig.session.poll_resend(), None, "PUBLISH must not be resent after PUBREL");
         assert_eq!(rig.session.in_flight(), 1);
-        assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)], "PUBCOMP is still due");
+        assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)], "PUBCOMP is still outstanding");
     }
 }
 
@@ -167,7 +167,7 @@ fn give_up_ends_exchange_without_using_credit() {
     rig.reconnect_with_window(1);
     let resend = rig.session.poll_resend().unwrap();
     rig.session.give_up(resend);
-    assert_eq!(rig.send_again(QoS::AtLeastOnce), [1], "it has taken no place");
+    assert_eq!(rig.send_again(QoS::AtLeastOnce), [1], "giving up must not use a window slot");
     assert_eq!(rig.session.in_flight(), 1);
 }
 

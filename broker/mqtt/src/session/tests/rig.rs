@@ -67,7 +67,7 @@ pub(super) fn packets(bytes: &[u8], version: Version) -> Vec<Packet<'_>> {
                 packets.push(packet);
                 rest = &rest[len..];
             }
-            other => panic!("a client cannot read {rest:02x?}: {other:?}"),
+            other => panic!("a client cannot decode {rest:02x?}: {other:?}"),
         }
     }
     packets
@@ -83,7 +83,7 @@ pub(super) fn committed<T: std::fmt::Debug>(token: T, reached: bool) -> Committe
     notifier.close(ack);
     match notifier.release() {
         Some(Decision::Committed(proof)) => proof,
-        other => panic!("a closed acknowledgement without a refusal is committed: {other:?}"),
+        other => panic!("a closed acknowledgment with no rejection must commit: {other:?}"),
     }
 }
 
@@ -189,11 +189,14 @@ impl Rig {
         self.out.clear();
         let proof = committed(OpenToken { session_present: true }, true);
         if !self.session.accept(proof, &terms, &self.options, ConnAckOptions::default(), &mut self.out) {
-            assert!(self.out.is_empty(), "there is no connection and something was said");
+            assert!(self.out.is_empty(), "output was written without a connection");
             return Vec::new();
         }
         let mut said = self.said();
-        assert!(matches!(said.remove(0), ServerPacket::Greeted { .. }), "CONNACK comes first [MQTT-3.2.0-1]");
+        assert!(
+            matches!(said.remove(0), ServerPacket::Greeted { .. }),
+            "CONNACK must be the first packet [MQTT-3.2.0-1]"
+        );
         said
     }
 

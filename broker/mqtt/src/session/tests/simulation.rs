@@ -17,10 +17,10 @@ use tally::Tally;
 
 const SEEDS: Range<u64> = 0..300;
 
-#[expect(clippy::disallowed_methods, reason = "how long to search is the caller's to say; what a seed does is not")]
+#[expect(clippy::disallowed_methods, reason = "the caller chooses which seeds to run; each run stays deterministic")]
 fn seeds() -> Range<u64> {
     let Ok(text) = std::env::var("SEEDS") else { return SEEDS };
-    let number = |text: &str| text.parse().expect("SEEDS is a count or FIRST..END");
+    let number = |text: &str| text.parse().expect("SEEDS must be a count or FIRST..END");
     match text.split_once("..") {
         Some((first, end)) => number(first)..number(end),
         None => 0..number(&text),
@@ -32,7 +32,7 @@ fn run(seed: u64) -> (Vec<u8>, Tally) {
     std::panic::catch_unwind(|| world::run(seed)).unwrap_or_else(|failure| {
         let text = failure.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| failure.downcast_ref::<&str>().copied()).unwrap_or("?");
-        panic!("seed {seed}: {text} (again: SEEDS={seed}..{})", seed + 1)
+        panic!("seed {seed}: {text} (rerun with SEEDS={seed}..{})", seed + 1)
     })
 }
 
@@ -45,7 +45,7 @@ fn delivery_guarantees_hold_across_disconnects() {
     for seed in seeds {
         sum.add(&run(seed).1);
     }
-    assert!(!is_search || sum.rare(50).is_empty(), "hardly ever: {:?} of {sum:?}", sum.rare(50));
+    assert!(!is_search || sum.rare(50).is_empty(), "rarely exercised: {:?} in {sum:?}", sum.rare(50));
 }
 
 /// Rerunning a seed must reproduce every event.

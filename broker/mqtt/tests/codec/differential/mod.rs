@@ -41,7 +41,7 @@ fn compare<T: MqttbytesPacket>(kind: Kind, sender: EndpointRole, choices: &[u8])
         let mut ours = Vec::new();
         encode(&packet, T::VERSION, &mut ours).unwrap();
         let mut bytes = BytesMut::from(&ours[..]);
-        assert_eq!(T::read(&mut bytes), theirs, "mqttbytes reads what we encode");
+        assert_eq!(T::read(&mut bytes), theirs, "mqttbytes must decode what we encode");
         assert!(bytes.is_empty());
     }
     if T::encodes_correctly(&packet) {
@@ -51,10 +51,10 @@ fn compare<T: MqttbytesPacket>(kind: Kind, sender: EndpointRole, choices: &[u8])
         let role = if sender == EndpointRole::Client { EndpointRole::Server } else { EndpointRole::Client };
         let rules = DecodeOptions { role, version, max_packet_size: u32::MAX };
         let Ok(Decoded::Packet { packet, len }) = decode(&bytes, &rules) else {
-            panic!("mqttbytes encodes {theirs:?} as {bytes:?}, which is {:?}", decode(&bytes, &rules));
+            panic!("mqttbytes encodes {theirs:?} as {bytes:?}, which we decode as {:?}", decode(&bytes, &rules));
         };
         assert_eq!(len, bytes.len());
-        assert_eq!(T::from_ours(&packet), Some(theirs), "we read what mqttbytes encodes");
+        assert_eq!(T::from_ours(&packet), Some(theirs), "we must decode what mqttbytes encodes");
     }
 }
 

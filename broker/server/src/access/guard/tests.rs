@@ -83,7 +83,7 @@ fn file_and_listed_users_can_log_in() {
         assert_eq!(enter(name, password), BAD, "{name} {password}");
     }
     assert_eq!(guard.authenticate(&attempt(Some("alice"), None)), BAD, "without a password");
-    assert_eq!(guard.authenticate(&attempt(None, Some("secret"))), NOT, "without a name");
+    assert_eq!(guard.authenticate(&attempt(None, Some("secret"))), NOT, "without a username");
     assert!(guard.is_slow() && guard.offers_scram());
     assert!(guard.credentials("bob").is_some() && guard.credentials("alice").is_none());
 }
@@ -104,7 +104,11 @@ fn listener_setting_overrides_allow_anonymous() {
             let attempt = AuthRequest { allow_anonymous: listener, ..attempt(None, None) };
             assert_eq!(guard.authenticate(&attempt).is_ok(), wanted, "{allow_anonymous} {listener:?}");
         }
-        assert_eq!(guard.authenticate(&attempt(Some("mallory"), Some("x"))), BAD, "a name is checked all the same");
+        assert_eq!(
+            guard.authenticate(&attempt(Some("mallory"), Some("x"))),
+            BAD,
+            "a supplied username must still be checked"
+        );
     }
 }
 
@@ -169,11 +173,11 @@ fn invalid_file_error_names_path_and_line() {
     };
     let error = load(Some(&passwords), None);
     for word in ["invalid password file ", "/passwords: line 2: ", "\"bob\" is not hashed", "primer user hash"] {
-        assert!(error.contains(word), "no {word:?} in {error}");
+        assert!(error.contains(word), "{word:?} not found in {error}");
     }
     let error = load(None, Some(&rules));
     for word in ["invalid ACL file ", "/acl: line 3: \"topic what is this\"", "or deny, got \"what\""] {
-        assert!(error.contains(word), "no {word:?} in {error}");
+        assert!(error.contains(word), "{word:?} not found in {error}");
     }
     let error = load(Some(&place.file("nowhere")), None);
     assert!(error.contains("/nowhere: No such file"), "{error}");
@@ -203,14 +207,14 @@ fn reload_is_atomic() {
     place.write("passwords", line("bob", "bobs"));
     place.write("acl", "topic b\ntpoic c\n");
     assert!(whole(&guard.reload().unwrap_err()).contains("line 2"));
-    assert_eq!(says(&guard), (true, false, true, false), "the password file was fine, and waits for the other");
+    assert_eq!(says(&guard), (true, false, true, false), "the valid password file must not be applied on its own");
     place.write("acl", "topic b\n");
     let loaded = guard.reload().unwrap();
     assert_eq!(loaded, AccessFileCounts { users: Some(1), rules: Some(1) });
     assert_eq!(loaded.to_string(), "1 users, 1 ACL rules");
-    assert_eq!(says(&other), (false, true, false, true), "its clones are the same guard");
+    assert_eq!(says(&other), (false, true, false, true), "clones must share the reloaded state");
     std::fs::remove_file(&rules).unwrap();
-    assert!(guard.reload().is_err(), "a file that is gone allows nothing new");
+    assert!(guard.reload().is_err(), "reload must fail if a file is missing");
     assert_eq!(says(&guard), (false, true, false, true));
     let loaded = guard
         .reload_with(AccessOptions { files: AccessFiles { acl_file: None, ..options.files.clone() }, ..options })
@@ -242,16 +246,16 @@ fn removed_user_may_not_stay_connected() {
     let all = || ["alice", "bob", "carol", "dave"].map(proven);
     assert_eq!(all(), [true; 4]);
     guard.reload().unwrap();
-    assert_eq!(all(), [true; 4], "nothing has changed");
+    assert_eq!(all(), [true; 4], "an unchanged reload must keep all users");
 
     file(&format!("{}{}", line("alice", "other"), line("carol", "carols")));
     guard.reload_with(AccessOptions { users: listed(&[("dave", "other")]), ..options.clone() }).unwrap();
-    assert_eq!(all(), [true, false, true, true], "only bob is nowhere any more");
+    assert_eq!(all(), [true, false, true, true], "only bob was removed from every source");
     file("");
     guard.reload_with(AccessOptions { users: Vec::new(), ..options.clone() }).unwrap();
-    assert_eq!(all(), [false; 4], "nobody is left");
+    assert_eq!(all(), [false; 4], "all users were removed");
     let certified = Identity { is_certified: true, ..identity(Some("alice"), AWAY) };
-    assert!(guard.may_stay(&certified), "the listener has seen a certificate, and needs no password");
+    assert!(guard.may_stay(&certified), "a client authenticated by certificate needs no password");
 }
 
 #[test]
@@ -274,7 +278,7 @@ fn anonymous_clients_may_stay_only_while_allowed() {
         })
         .unwrap();
     assert!(guest(None, None));
-    assert!(!guest(Some("alice"), None), "there are passwords now, and nobody has proved this name");
+    assert!(!guest(Some("alice"), None), "an unverified username must be rejected once passwords are configured");
 }
 
 #[test]
@@ -306,9 +310,9 @@ fn system_topics_need_acl_rules_and_sys_is_read_only() {
     }
     let guard = AccessGuard::load(acl_file("topic $SYS/#\ntopic write $CONTROL/queue/v1\ntopic $queue/#\n")).unwrap();
     assert!(!may_publish(&guard, &here, "$SYS/x") && guard.may_read(&here, "$SYS/x"));
-    assert!(may_publish(&guard, &away, "$CONTROL/queue/v1"), "a rule is a rule, wherever its client is");
+    assert!(may_publish(&guard, &away, "$CONTROL/queue/v1"), "an ACL rule must also apply to remote clients");
     assert!(may_publish(&guard, &here, "$queue/jobs"));
-    assert!(!may_publish(&guard, &here, "$queue/$dead/jobs"), "these are the dead letters, under another name");
+    assert!(!may_publish(&guard, &here, "$queue/$dead/jobs"), "this topic is an alias for the dead letter queue");
     let guard = AccessGuard::load(acl_file("topic $dead/#\n")).unwrap();
     assert!(may_publish(&guard, &here, "$queue/$dead/jobs"));
 }
@@ -352,5 +356,5 @@ fn operator_bypasses_login_and_acl() {
         assert!(guard.may_read(&operator, topic) && !guard.may_read(&local, topic), "{topic}");
         assert_eq!(guard.may_subscribe(&operator, topic), ReadCoverage::All);
     }
-    assert!(!may_publish(&guard, &operator, "$SYS/broker/uptime"), "that is the broker's own");
+    assert!(!may_publish(&guard, &operator, "$SYS/broker/uptime"), "only the broker may publish to $SYS");
 }

@@ -728,7 +728,7 @@ fn outcome(
             let _ = confirmation.wait().await;
             acks.answer(ack, Accepted::by(&*confirmation, ()).unwrap_or(Err(Refused::TooFewCopies)));
         }
-        match acks.release().expect("every destination has answered") {
+        match acks.release().expect("every destination has responded") {
             CommitOutcome::Committed(proof) => Ok(proof.reached()),
             CommitOutcome::Refused { why, .. } => Err(ConsolePublishError {
                 code: refusal::code_of(&hub.settings, why),

@@ -135,7 +135,7 @@ impl Fixture {
 }
 
 async fn timeout<T>(future: impl Future<Output = T>) -> T {
-    tokio::time::timeout(TIMEOUT, future).await.expect("it takes too long")
+    tokio::time::timeout(TIMEOUT, future).await.expect("timed out")
 }
 
 async fn subscribe(client: &mut Client, filter: &str) -> String {
@@ -185,7 +185,7 @@ async fn acl_rejects_subscription_or_filters_per_message() {
     let mut writer = it.client("writer").await;
     let mut reader = it.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/a").await, "SubAck 7 [1]");
-    assert!(!it.is_restricted("reader"), "all of it is readable: nobody is asked");
+    assert!(!it.is_restricted("reader"), "a fully readable filter must not need per-message checks");
     for filter in ["closed/#", "open/secret", "$SYS/#", "$queue/other", "$share/g/closed/#", "$browse/jobs"] {
         assert_eq!(subscribe(&mut reader, filter).await, "SubAck 7 [128]", "{filter}");
     }
@@ -196,7 +196,7 @@ async fn acl_rejects_subscription_or_filters_per_message() {
         publish(&mut writer, topic, false).await;
     }
     assert_eq!(reader.read().await, "Publish open/b 1 x");
-    assert_eq!(it.withheld(), 0, "what was never queued is not dropped");
+    assert_eq!(it.withheld(), 0, "a message that was never queued must not count as dropped");
 }
 
 #[tokio::test]
@@ -244,7 +244,7 @@ async fn queued_messages_are_dropped_when_access_is_revoked() {
     publish(&mut writer, "open/c", false).await; // checked with the rights of the absent reader
     let mut reader = it.client("reader").await;
     assert_eq!(reader.read().await, "Publish open/b 1 x");
-    assert_eq!(it.withheld(), 2, "open/sent and open/a; open/secret and open/c never waited");
+    assert_eq!(it.withheld(), 2, "only open/sent and open/a count; open/secret and open/c were never queued");
 }
 
 /// Queued messages may come from a subscription that no longer exists.
@@ -267,11 +267,11 @@ async fn queued_messages_are_rechecked_after_unsubscribe() {
     for _ in 0..2 {
         let mut reader = it.client("reader").await;
         reader.send(&Packet::PingReq).await;
-        assert_eq!(reader.read().await, "PingResp", "not what it has not acknowledged");
+        assert_eq!(reader.read().await, "PingResp", "the unacknowledged message must not be redelivered");
         it.lose(reader, "reader").await;
     }
     assert_eq!(it.withheld(), 1);
-    assert!(!it.is_restricted("reader"), "nothing is left to ask about");
+    assert!(!it.is_restricted("reader"), "no messages should be left to recheck");
 }
 
 /// Regression: a client that used another user's client ID got that session, including all messages from its
@@ -294,7 +294,7 @@ async fn session_takeover_applies_new_users_permissions() {
     assert_eq!(it.withheld(), 1);
     it.lose(guest, "desk").await;
     let mut boss = it.client_as("desk", "boss", None).await;
-    assert_eq!(boss.read().await, "Publish open/b 1 x", "which was not acknowledged");
+    assert_eq!(boss.read().await, "Publish open/b 1 x", "the unacknowledged message must be redelivered");
     publish(&mut writer, "closed/c", false).await;
     assert_eq!(boss.read().await, "Publish closed/c 1 x");
 }
@@ -324,7 +324,7 @@ async fn restored_messages_are_rechecked_on_reconnect() {
     let mut reader = it.client("reader").await;
     assert_eq!(reader.read().await, "Publish open/b 1 x");
     assert_eq!(reader.read().await, "Publish open/d 1 x");
-    assert_eq!(it.withheld(), 1, "open/a; open/c was never in the queue");
+    assert_eq!(it.withheld(), 1, "only open/a counts; open/c was never queued");
     it.broker.shutdown(Duration::ZERO).await;
 }
 
@@ -344,7 +344,7 @@ async fn shared_subscription_respects_member_permissions() {
         assert_eq!(one.read().await, "Publish a/1 1 x");
         assert_eq!(two.read().await, "Publish a/2 1 x");
     }
-    assert_eq!(it.broker.hub.plane.drops.get(Reason::NoConsumer), 1, "nobody may read a/3");
+    assert_eq!(it.broker.hub.plane.drops.get(Reason::NoConsumer), 1, "no member may read a/3");
 }
 
 #[tokio::test]
@@ -354,7 +354,11 @@ async fn queue_access_is_checked_by_queue_name() {
     let mut reader = it.client("reader").await;
     it.broker.hub.plane.node.queue("jobs").unwrap();
     assert_eq!(subscribe(&mut reader, "open/+").await, "SubAck 7 [1]");
-    assert_eq!(subscribe(&mut reader, "+/+").await, "SubAck 7 [1]", "now each message is asked about");
+    assert_eq!(
+        subscribe(&mut reader, "+/+").await,
+        "SubAck 7 [1]",
+        "this filter must be accepted with per-message checks"
+    );
     assert_eq!(subscribe(&mut reader, "$queue/jobs").await, "SubAck 7 [1]");
     publish(&mut writer, "$queue/jobs", false).await;
     assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");

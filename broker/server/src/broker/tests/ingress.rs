@@ -110,7 +110,7 @@ async fn ingress_handles_each_publish_in_burst_separately() {
     assert_eq!(job.text(), Some("writer"));
     job.ack().unwrap();
     publish(&mut writer, "other", &["drop"]).await;
-    assert_eq!(writer.read().await, "PubAck 1", "nobody looks at other topics");
+    assert_eq!(writer.read().await, "PubAck 1", "other topics must bypass ingress");
     assert_eq!(reader.read().await, "Publish other 0 drop");
     broker.shutdown(Duration::ZERO).await;
 }

@@ -125,7 +125,7 @@ async fn retained_message_survives_rejected_replacement() {
         until(&format!("{refused:?}: it is put back"), || retained(&broker.hub) == after).await;
         stop(broker).await;
         let broker = start(&place);
-        assert_eq!(retained(&broker.hub), after, "{refused:?}: after the next start");
+        assert_eq!(retained(&broker.hub), after, "{refused:?}: after restart");
         stop(broker).await;
     }
 }
@@ -204,7 +204,7 @@ async fn delayed_message_is_retried_after_rejected_commit() {
         stop(broker).await;
         let broker = start(&place);
         let hub = &broker.hub;
-        assert_eq!(hub.delayed(), usize::from(!waits), "it is published once");
+        assert_eq!(hub.delayed(), usize::from(!waits), "the message must be published only once");
         until("it is retained", || hub.delayed() == 0 && retained(hub) == ["due"]).await;
         stop(broker).await;
     }

@@ -97,7 +97,7 @@ async fn packets_sent_before_reconnect_are_processed() {
         assert_eq!(earlier.read().await, "closed");
         later.send(&publish(QoS::AtMostOnce, 0, b"next")).await;
         assert_eq!(reader.read().await, "Publish a 0 last", "round {round}");
-        assert_eq!(reader.read().await, "Publish a 0 next", "round {round}: the will was taken back");
+        assert_eq!(reader.read().await, "Publish a 0 next", "round {round}: the will must be canceled");
     }
     broker.shutdown(Duration::ZERO).await;
 }

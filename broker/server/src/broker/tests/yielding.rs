@@ -51,5 +51,5 @@ async fn flooding_connection_yields_to_other_sockets() {
         hub.stats.counters.totals.received_bytes.get()
     });
     let bytes = measure.await.unwrap();
-    assert!(bytes < 1 << 20, "{bytes} bytes of the flood came first");
+    assert!(bytes < 1 << 20, "{bytes} bytes of the flood were handled first");
 }

@@ -168,7 +168,7 @@ mod tests {
             (0..300).for_each(|at| assert!(filters.insert(&format!("{at:05}{}", "x".repeat(width - 5)))));
             while seen.len() < filters.len() {
                 let slice = filters.after(seen.last().map_or("", |last| last));
-                assert!((1..=slice_len_max).contains(&slice.len()), "{} of {width} bytes", slice.len());
+                assert!((1..=slice_len_max).contains(&slice.len()), "{} filters of {width} bytes", slice.len());
                 seen.extend(slice);
             }
             assert!(seen == filters.all());
@@ -184,7 +184,7 @@ mod tests {
         assert!(!filters.remove("b") && filters.remove("a") && !filters.remove("a"));
         assert!(filters.insert("b") && filters.insert("a") && filters.insert("c") && !filters.insert("b"));
         assert!(filters.remove("a") && filters.remove("c"));
-        assert_eq!(filters.len(), 1, "one of many is left");
+        assert_eq!(filters.len(), 1, "exactly one filter must remain");
         assert!(filters.insert("d"));
         assert_eq!(filters.take().collect::<Vec<_>>(), ["b".into(), "d".into()]);
         assert_eq!(filters.len(), 0);

@@ -177,7 +177,10 @@ fn expired_certificate_still_loads() {
     let (folder, mut authority, good) = good("expired");
     let (certificates, key) = authority.expired_server(&["broker.example"]).write(&folder, "old");
     let material = read_all(&TlsOptions { certificates, key, ..good }).unwrap();
-    assert!((1_000_000_000..1_010_000_000).contains(&material.expires_at_s), "the end of 2001");
+    assert!(
+        (1_000_000_000..1_010_000_000).contains(&material.expires_at_s),
+        "the certificate must expire in late 2001"
+    );
 }
 
 #[test]

@@ -74,11 +74,11 @@ mod tests {
         let mut watch = FileWatcher::new(files());
         assert!(!watch.look(files()));
         fs::write(&file, "22").unwrap();
-        assert!(!watch.look(files()), "it may be half-way");
+        assert!(!watch.look(files()), "the file may be partially written");
         fs::write(&file, "333").unwrap();
         assert!(!watch.look(files()), "it was");
         assert!(watch.look(files()));
-        assert!(watch.look(files()), "as long as nobody takes it");
+        assert!(watch.look(files()), "the change must be reported until it is taken");
         watch.take(files());
         assert!(!watch.look(files()) && !watch.look(files()));
     }
@@ -95,7 +95,7 @@ mod tests {
         let files = || [link.as_path()].into_iter();
         let mut watch = FileWatcher::new(files());
         fs::remove_file(&link).unwrap();
-        assert!(!watch.look(files()), "it is gone for a moment");
+        assert!(!watch.look(files()), "a briefly missing file must not be reported");
         std::os::unix::fs::symlink(&second, &link).unwrap();
         assert!(!watch.look(files()));
         assert!(watch.look(files()));

@@ -194,14 +194,14 @@ async fn close_notify_is_sent_but_not_required() {
     server.write_all(b"disconnect").await.unwrap();
     server.shutdown().await.unwrap();
     let mut got = Vec::new();
-    client.read_to_end(&mut got).await.expect("close_notify has come");
+    client.read_to_end(&mut got).await.expect("close_notify must be received");
     assert_eq!(got, b"disconnect");
     let (mut client, mut server, _) = setup.client().connected(&tls).await;
     client.write_all(b"bye").await.unwrap();
     client.flush().await.unwrap();
     drop(client);
     let mut got = Vec::new();
-    server.read_to_end(&mut got).await.expect("a socket that is closed without one is closed");
+    server.read_to_end(&mut got).await.expect("closing without close_notify must be a normal EOF");
     assert_eq!(got, b"bye");
 }
 
@@ -330,7 +330,7 @@ async fn reload_swaps_certificate_or_keeps_old_on_error() {
     let copy = tls.clone();
     let served = |client: &ClientStream| client.get_ref().1.peer_certificates().unwrap()[0].to_vec();
     let (mut old, mut old_server, _) = setup.client().connected(&tls).await;
-    assert!(!tls.reload().unwrap(), "nothing has changed");
+    assert!(!tls.reload().unwrap(), "reload must report no change");
     fs::remove_file(&setup.options.key).unwrap();
     let error = tls.reload().unwrap_err().to_string();
     assert!(error.contains("server.key"), "{error}");
@@ -359,7 +359,7 @@ async fn files_changed_signals_when_to_reload() {
     fs::write(&certificates, "broken").unwrap();
     assert!(!tls.files_changed() && tls.files_changed());
     tls.reload().unwrap_err();
-    assert!(!tls.files_changed() && !tls.files_changed(), "an error is told once");
+    assert!(!tls.files_changed() && !tls.files_changed(), "an error must be reported only once");
 }
 
 #[tokio::test]
@@ -445,6 +445,6 @@ async fn handshake_succeeds_byte_by_byte() {
     let handshake = async { tokio::join!(connecting, tls.accept(server)) };
     tokio::select! {
         (client, server) = handshake => (client.unwrap(), server.unwrap()),
-        () = carrying => panic!("the connection ended"),
+        () = carrying => panic!("the connection closed during the handshake"),
     };
 }

@@ -112,7 +112,7 @@ async fn text_frame_closes_with_1003_after_earlier_data() {
     assert!(error.to_string().contains("[MQTT-6.0.0-1]"), "{error}");
     let Message::Close(Some(close)) = client.next().await.unwrap().unwrap() else { panic!("no close frame") };
     assert_eq!(close.code, CloseCode::Unsupported);
-    assert_eq!(server.read(&mut got).await.unwrap(), 0, "an error is told once");
+    assert_eq!(server.read(&mut got).await.unwrap(), 0, "an error must be reported only once");
     assert_eq!(server.write(b"x").await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     server.shutdown().await.unwrap();
 }
@@ -158,15 +158,18 @@ async fn partial_write_is_buffered_and_pending_write_is_not() {
     let (wakes, waker) = wakes();
     let cx = &mut Context::from_waker(&waker);
     let mut write = |server: &mut WebSocket<_>, bytes: &[u8]| Pin::new(server).poll_write(cx, bytes);
-    assert!(matches!(write(&mut server, b"123456789"), Poll::Ready(Ok(9))), "all of it, though 11 bytes do not fit");
+    assert!(
+        matches!(write(&mut server, b"123456789"), Poll::Ready(Ok(9))),
+        "the whole write must be accepted, although the 11-byte frame does not fit"
+    );
     assert_eq!(server.unsent.len(), 1);
     assert!(write(&mut server, b"abc").is_pending());
     assert!(write(&mut server, b"abc").is_pending());
-    assert_eq!(server.unsent.len(), 1, "a write that waits leaves nothing behind");
+    assert_eq!(server.unsent.len(), 1, "a pending write must not buffer anything");
     let mut got = [0; 10];
     client.read_exact(&mut got).await.unwrap();
     assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
-    assert!(matches!(write(&mut server, b"another"), Poll::Ready(Ok(7))), "a caller may come back with other bytes");
+    assert!(matches!(write(&mut server, b"another"), Poll::Ready(Ok(7))), "a caller may retry with different bytes");
     drop(server);
     let mut rest = Vec::new();
     client.read_to_end(&mut rest).await.unwrap();
@@ -187,7 +190,7 @@ async fn flush_and_read_send_buffered_bytes() {
     client.read_exact(&mut got).await.unwrap();
     assert_eq!(&got, b"3456");
     assert!(matches!(Pin::new(&mut server).poll_flush(cx), Poll::Ready(Ok(()))));
-    assert_eq!(server.unsent.capacity(), 0, "nothing is kept when there is nothing to keep");
+    assert_eq!(server.unsent.capacity(), 0, "an empty buffer must be freed");
 }
 
 #[tokio::test]
@@ -204,7 +207,7 @@ async fn unread_pongs_do_not_accumulate() {
         assert_eq!(buffer.filled(), b"");
         assert!(server.unsent.capacity() + server.answer.capacity() <= 2 * 256);
     }
-    assert!(!server.unsent.is_empty() && !server.answer.is_empty(), "the client's side is full by now");
+    assert!(!server.unsent.is_empty() && !server.answer.is_empty(), "the client's buffer must be full by now");
 }
 
 #[tokio::test]
@@ -241,7 +244,7 @@ async fn read_yields_after_only_empty_frames() {
     let mut bytes = [0; 6];
     let polled = Pin::new(&mut server).poll_read(&mut Context::from_waker(&waker), &mut ReadBuf::new(&mut bytes));
     assert!(polled.is_pending());
-    assert_eq!(wakes.0.load(Ordering::Relaxed), 1, "it comes back by itself");
+    assert_eq!(wakes.0.load(Ordering::Relaxed), 1, "the read must wake its own task");
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ mod tests {
             "              20 to other destinations\n",
             "  time        mean ",
         ] {
-            assert!(text.contains(line), "no {line:?} in {text}");
+            assert!(text.contains(line), "missing {line:?} in {text}");
         }
         let json = run.stats().map(|(rule, stats)| stats.to_json(rule)).next().unwrap();
         assert_eq!((&json["outputs"], &json["destinations"]["t/0"]), (&json!(62), &json!(4)));

@@ -117,7 +117,7 @@ mod tests {
             let error = read(input, None).unwrap_err();
             let hint = error.downcast_ref::<Diagnostic>().and_then(|error| error.hint.as_deref());
             let error = format!("{error:#}\n{}", hint.unwrap_or_default());
-            assert!(words.iter().all(|word| error.contains(word)), "{words:?} are not in: {error}");
+            assert!(words.iter().all(|word| error.contains(word)), "expected {words:?} in: {error}");
         }
         assert!(read("", Some("a/+")).unwrap_err().to_string().contains("invalid publish topic"));
     }

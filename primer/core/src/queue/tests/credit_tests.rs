@@ -46,7 +46,7 @@ fn credit_change_applies_to_later_dispatches() {
     queue.set_prefetch(group, consumer, 2);
     given[0].ack(&mut queue);
     given[1].ack(&mut queue);
-    assert!(dispatch(&mut queue, 0).is_empty(), "it has two");
+    assert!(dispatch(&mut queue, 0).is_empty(), "the consumer already holds two messages");
     queue.set_prefetch(group, consumer, 3);
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
     queue.set_prefetch(group, consumer, 0);
@@ -55,7 +55,7 @@ fn credit_change_applies_to_later_dispatches() {
     let unknown = queue.consumers().attach(group, credit(0)).unwrap();
     queue.consumers().detach(0, group, unknown);
     queue.set_prefetch(group, unknown, 5);
-    assert!(dispatch(&mut queue, 0).is_empty(), "one that is gone got something");
+    assert!(dispatch(&mut queue, 0).is_empty(), "a detached consumer received a message");
 }
 
 #[test]
@@ -63,18 +63,18 @@ fn unresponsive_consumer_is_skipped_until_caught_up() {
     let (mut queue, group, stuck) = served(TERMS, 2);
     push_all(&mut queue, 0..2);
     let given = dispatch(&mut queue, 0);
-    assert!(tick(&mut queue, 10).is_empty(), "one that is stuck got more to sit on");
+    assert!(tick(&mut queue, 10).is_empty(), "a stuck consumer received more messages");
     let other = queue.consumers().attach(group, credit(1)).unwrap();
     let again = dispatch(&mut queue, 10);
     assert_eq!((ids(&again), again[0].consumer), (vec![0], other));
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(StaleLease));
-    assert!(dispatch(&mut queue, 10).is_empty(), "it still has the second message to work off");
+    assert!(dispatch(&mut queue, 10).is_empty(), "the consumer has not settled the second message yet");
     assert_eq!(given[1].settle(&mut queue, 10, Verdict::Nack { delay_ms: None }), Err(StaleLease));
     let again = dispatch(&mut queue, 10);
-    assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "it has caught up");
+    assert_eq!((ids(&again), again[0].consumer), (vec![1], stuck), "the consumer has caught up");
     assert!(given[0].settle(&mut queue, 10, Verdict::Ack).is_err());
     push_all(&mut queue, 2..9);
-    assert_eq!(dispatch(&mut queue, 10).len(), 1, "its credit is two");
+    assert_eq!(dispatch(&mut queue, 10).len(), 1, "the consumer's credit is two");
 }
 
 #[test]
@@ -101,11 +101,11 @@ fn pull_consumer_gets_no_unrequested_messages() {
     for delivery in given(queue.take_events()) {
         delivery.ack(&mut queue);
     }
-    assert!(dispatch(&mut queue, 0).is_empty(), "it had not asked");
+    assert!(dispatch(&mut queue, 0).is_empty(), "delivered a message that was not requested");
     queue.set_prefetch(group, consumer, 1);
     queue.consumers().pull(0, group, consumer, 1);
     let all = [given(queue.take_events()), dispatch(&mut queue, 0)].concat();
-    assert_eq!(ids(&all), [2], "its credit is as it was");
+    assert_eq!(ids(&all), [2], "the consumer's credit must be unchanged");
 }
 
 /// Regression test: if a pull consumer never responded, each of its leases was remembered until it left.

@@ -29,10 +29,10 @@ fn id_is_deduplicated_only_within_window() {
     assert!(!push_id(&mut queue, 14, "b"));
     assert!(!push_id(&mut queue, 19, "a"));
     queue.handle_timeout(15);
-    assert_eq!(forgotten(&mut queue), ["b"], "the other has come again");
+    assert_eq!(forgotten(&mut queue), ["b"], "the other ID was reused and must be kept");
     queue.handle_timeout(20);
     assert_eq!(forgotten(&mut queue), ["a"]);
-    assert!(queue.dedupe.is_some(), "they may still have to be told");
+    assert!(queue.dedupe.is_some(), "expired IDs may still need to be reported");
     queue.handle_timeout(21);
     assert!(queue.dedupe.is_none());
 }
@@ -59,7 +59,7 @@ fn reused_id_starts_new_window() {
     let mut queue = deduped(10);
     assert!(push_id(&mut queue, 0, "a"));
     queue.storage().forget_dedupe_id(b"a", Position(7));
-    assert!(!push_id(&mut queue, 1, "a"), "another message had it");
+    assert!(!push_id(&mut queue, 1, "a"), "the ID belongs to a different message");
     queue.storage().forget_dedupe_id(b"a", Position(0));
     assert!(push_id(&mut queue, 8, "a"));
     queue.handle_timeout(10);

@@ -24,7 +24,7 @@ fn delivery_is_by_priority_then_fifo() {
         push_at(&mut queue, 0, priority, None, letter(id as u64)).unwrap();
     }
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1, 4, 5, 0, 3, 2]);
-    assert_eq!(queue.tracker.messages.lists.len(), 3, "a priority above the highest has a list of its own");
+    assert_eq!(queue.tracker.messages.lists.len(), 3, "an out-of-range priority must not get its own list");
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn late_ack_is_accepted_before_redelivery() {
     queue.handle_timeout(10);
     check(&queue);
     assert_eq!(queue.inspect().group_stats(group).leased, 0);
-    assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(StaleLease), "it is returned already");
+    assert_eq!(given[0].settle(&mut queue, 10, NACK), Err(StaleLease), "the message was already requeued");
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Ok(()));
     assert!(queue.is_empty());
     assert_eq!(given[0].settle(&mut queue, 10, Verdict::Ack), Err(StaleLease));
@@ -149,12 +149,12 @@ fn at_most_once_settles_before_delivery() {
         QueueEvent::Deliver { position: Position(0), lease: None, attempts: Attempts { failed: 0, unanswered: 0 }, .. }
     ));
     assert_eq!((given(events).len(), queue.len()), (2, 3));
-    assert!(dispatch(&mut queue, 0).is_empty(), "more than its credit");
+    assert!(dispatch(&mut queue, 0).is_empty(), "consumer credit exceeded");
     queue.consumers().handle_taken(0, group, consumer);
     assert_eq!(ids(&dispatch(&mut queue, 0)), [2]);
     queue.consumers().detach(0, group, consumer);
     queue.consumers().attach(group, credit(9)).unwrap();
-    assert_eq!(ids(&dispatch(&mut queue, 0)), [3, 4], "one of them came twice, or not at all");
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [3, 4], "a message was duplicated or lost");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn expired_message_is_skipped_or_dropped_after_lease() {
     push_at(&mut queue, 0, 4, None, Letter { expires_at_ms: 7, ..letter(1) }).unwrap();
     push(&mut queue, letter(2));
     let first = dispatch(&mut queue, 5)[0];
-    assert_eq!(first.id, 0, "a deadline is the last moment");
+    assert_eq!(first.id, 0, "a message must still be deliverable at its deadline");
     assert_eq!(queue.next_deadline_ms(), Some(6));
     queue.handle_timeout(8);
     check(&queue);
@@ -235,7 +235,7 @@ fn message_expired_while_leased_is_dropped_on_return() {
     assert_eq!(dispatch(&mut queue, 0).len(), 1);
     queue.handle_timeout(8);
     queue.consumers().detach(8, group, consumer);
-    assert_eq!(queue.next_deadline_ms(), Some(8), "it is overdue");
+    assert_eq!(queue.next_deadline_ms(), Some(8), "the message is overdue");
     assert!(push_at(&mut queue, 8, 4, None, letter(1)).is_ok());
     assert_eq!((queue.inspect().counts().expired, queue.inspect().group_stats(group).waiting), (1, 0));
 }
@@ -285,8 +285,8 @@ fn expiry_scans_are_throttled_in_long_queue() {
     let given = dispatch(&mut queue, 110)[0];
     assert_eq!(given.id, 10, "an expired message was delivered");
     queue.handle_timeout(111);
-    assert_eq!((queue.len(), queue.inspect().counts().expired), (19_990, 10), "it is leased");
-    assert_eq!(queue.next_deadline_ms(), Some(120), "the lease and the rest end");
+    assert_eq!((queue.len(), queue.inspect().counts().expired), (19_990, 10), "the leased message must not expire");
+    assert_eq!(queue.next_deadline_ms(), Some(120), "the lease and the remaining messages expire next");
     tick(&mut queue, 120);
     assert_eq!((queue.len(), queue.inspect().counts().expired), (19_980, 20));
 }

@@ -121,7 +121,7 @@ fn due_retry_in_store_does_not_block_loaded_messages() {
     assert_eq!(ids(&tick(&mut queue, 5)), [300]);
     assert!(
         queue.storage().poll_loads().iter().map(|stub| stub.position.0).eq(0..LOAD_WINDOW as u64),
-        "one read for many retries"
+        "retries must be loaded in one batch"
     );
 }
 
@@ -191,7 +191,7 @@ fn trim_spares_small_users_among_large_messages() {
         consume_backlog(&mut queue, group, 0, mixed).0.into_iter().partition(|id| id % 20 == 0);
     assert_eq!(readings.len() as u64, BACKLOG / 20 * 19);
     assert!((700..830).contains(&pictures.len()), "{} pictures", pictures.len());
-    assert!(pictures.iter().copied().eq((pictures[0]..BACKLOG).step_by(20)), "the newest pictures are left");
+    assert!(pictures.iter().copied().eq((pictures[0]..BACKLOG).step_by(20)), "the newest pictures must be kept");
 }
 
 /// Has a consumer nack up to `count_max` of the messages that it receives at `now_ms`. Returns their IDs.
@@ -228,7 +228,7 @@ fn retries_of_whole_backlog_share_entries() {
     assert_eq!(queue.inspect().group_stats(group).waiting as u64, BACKLOG);
     assert!(queue.tracker.messages.lists[0].entries.len() < 5 * READY_HOT_MAX);
     assert!(queue.tracker.groups.get(0).unwrap().retries.as_ref().unwrap().batch_count() < EXACT_RETRIES_MAX);
-    assert_eq!(fail_all(&mut queue, 159_999, usize::MAX), [], "no retry is early");
+    assert_eq!(fail_all(&mut queue, 159_999, usize::MAX), [], "a retry was delivered early");
     let mut retried = fail_all(&mut queue, 170_000 + BACKLOG / 10, usize::MAX);
     retried.sort_unstable();
     assert!(retried.into_iter().eq(0..BACKLOG));
@@ -243,7 +243,7 @@ fn retries_take_turns_with_first_deliveries() {
     let (group, _) = queue.consumers().add_group("workers", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(group, credit(10)).unwrap();
     let newest = (0..400).flat_map(|now_ms| fail_all(&mut queue, now_ms, 10)).max();
-    assert!(newest > Some(1_500), "{newest:?} of 4,000 deliveries were first ones");
+    assert!(newest > Some(1_500), "only {newest:?} of 4,000 deliveries were first attempts");
     check(&queue);
 }
 

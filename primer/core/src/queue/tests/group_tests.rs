@@ -93,7 +93,7 @@ fn late_ack_makes_redelivered_message_purgeable() {
     queue.consumers().add_group("second", GroupOptions::default(), false).unwrap();
     push(&mut queue, letter(0));
     let early = dispatch(&mut queue, 0)[0];
-    let again = (1..100).find(|step| !tick(&mut queue, step * 10).is_empty()).expect("it is delivered again");
+    let again = (1..100).find(|step| !tick(&mut queue, step * 10).is_empty()).expect("the message must be redelivered");
     early.settle(&mut queue, again * 10, Verdict::Ack).unwrap();
     assert_eq!((queue.inspect().group_stats(first).pending, queue.purge()), (0, 1));
 }
@@ -113,7 +113,7 @@ fn removing_group_drops_messages_only_it_needed() {
     queue.consumers().remove_group(first);
     queue.consumers().remove_group(second);
     check(&queue);
-    assert_eq!(queue.len(), 2, "they wait for the first group again");
+    assert_eq!(queue.len(), 2, "the messages must be kept for the next group");
     let (again, _) = queue.consumers().add_group("again", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(again, credit(9)).unwrap();
     assert_eq!(drain(&mut queue, 0), [3, 4]);

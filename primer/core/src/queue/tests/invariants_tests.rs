@@ -14,8 +14,8 @@ pub(super) fn check(queue: &Queue<Letter>) {
         assert_eq!(list.gaps, gaps);
         let hot = list.entries.iter().filter(|entry| matches!(entry.place, MessageSlot::Hot(_))).count();
         assert_eq!(list.hot, hot);
-        assert!(list.entries.front().is_none_or(|entry| !entry.is_gone()), "a gap stands at the front");
-        assert!(gaps <= GAPS_MAX + list.entries.len() - gaps, "gaps are not swept");
+        assert!(list.entries.front().is_none_or(|entry| !entry.is_gone()), "gap at the front of the list");
+        assert!(gaps <= GAPS_MAX + list.entries.len() - gaps, "gaps were not swept");
     }
     for (slot, group) in queue.tracker.groups.by_slot() {
         check_places(queue, slot, group);
@@ -37,17 +37,17 @@ fn check_sums(queue: &Queue<Letter>) {
             hot += 1;
             hot_bytes += entry.cost as usize;
         }
-        assert_eq!(entry.wanted & !all, 0, "a group wants it that is not there");
-        assert!(all == 0 || entry.wanted != 0, "no group wants it");
+        assert_eq!(entry.wanted & !all, 0, "message is wanted by a nonexistent group");
+        assert!(all == 0 || entry.wanted != 0, "message is not wanted by any group");
         let is_seen = queue.tracker.messages.soonest_expiry_ms <= entry.expires_at_ms;
-        assert!(is_seen || queue.tracker.is_leased(entry.position()), "nobody will see that it has expired");
+        assert!(is_seen || queue.tracker.is_leased(entry.position()), "message expiry would go unnoticed");
     }
     let counted =
         (queue.tracker.messages.len, queue.bytes(), queue.tracker.messages.hot, queue.tracker.messages.hot_bytes);
-    assert_eq!(counted, (len, bytes, hot, hot_bytes), "the sums are wrong");
+    assert_eq!(counted, (len, bytes, hot, hot_bytes), "the totals do not match");
     assert!(
         queue.tracker.messages.due.keys().all(|position| queue.tracker.messages.find(*position).is_some()),
-        "what is gone is still due"
+        "a removed message is still scheduled"
     );
 }
 
@@ -59,7 +59,7 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroupState) 
         places.entry(position).or_default().push("leased");
     }
     for (rank, position) in group.returned.keys() {
-        let (list, _) = queue.tracker.messages.find(*position).expect("what is gone is to be delivered again");
+        let (list, _) = queue.tracker.messages.find(*position).expect("a removed message is awaiting redelivery");
         assert_eq!(u8::MAX - rank, queue.tracker.messages.lists[list].priority);
         places.entry(*position).or_default().push("returned");
     }
@@ -86,10 +86,10 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroupState) 
                 if position >= *cursor {
                     at.push("fresh");
                 }
-                assert_eq!(at.len(), 1, "{position} stands in {at:?}");
+                assert_eq!(at.len(), 1, "{position} must be in exactly one place, found {at:?}");
                 assert!(
                     entry.is_single() || matches!(at[0], "fresh" | "aside" | "retry"),
-                    "{position} is in a span, and {at:?}"
+                    "{position} is in a span but also in {at:?}"
                 );
             }
         }
@@ -97,14 +97,14 @@ fn check_places(queue: &Queue<Letter>, slot: usize, group: &ConsumerGroupState) 
     assert_eq!(group.pending, pending);
     // Finished messages are skipped when their key reaches them, and their leases have no effect.
     for (position, at) in places {
-        assert!(at == ["aside"] || at == ["leased"], "{position} is not wanted and stands in {at:?}");
+        assert!(at == ["aside"] || at == ["leased"], "{position} is not wanted but is in {at:?}");
     }
 }
 
 fn check_consumers(group: &ConsumerGroupState) {
     assert!(group.consumers.is_sorted_by_key(|consumer| consumer.id));
     for consumer in &group.consumers {
-        assert!(group.soonest_ms <= consumer.window.deadline_ms(), "nobody will see that its time is up");
+        assert!(group.soonest_ms <= consumer.window.deadline_ms(), "consumer deadline would go unnoticed");
         if group.options.mode == Mode::AtLeastOnce {
             let leased = group.leases.iter().filter(|(_, lease)| lease.consumer == consumer.id);
             let leased: BTreeSet<u64> = leased.map(|(position, _)| *position).collect();
@@ -114,10 +114,17 @@ fn check_consumers(group: &ConsumerGroupState) {
             );
         }
         let turns = group.ring.iter().filter(|id| **id == consumer.id).count();
-        assert_eq!(turns, usize::from(consumer.free() > 0), "credit and turn differ");
+        assert_eq!(
+            turns,
+            usize::from(consumer.free() > 0),
+            "a consumer must be in the ring exactly when it has credit"
+        );
         assert_eq!(consumer.is_free, turns == 1);
     }
-    assert!(group.leases.values().all(|lease| group.consumer(lease.consumer).is_some()), "its consumer is gone");
+    assert!(
+        group.leases.values().all(|lease| group.consumer(lease.consumer).is_some()),
+        "a lease belongs to a detached consumer"
+    );
     assert!(group.ring.iter().all(|id| group.consumers.iter().any(|consumer| consumer.id == *id)));
 }
 

@@ -28,7 +28,7 @@ fn only_one_message_per_key_is_in_flight() {
     first[1].ack(&mut queue);
     assert_eq!(ids(&dispatch(&mut queue, 0)), [4]);
     first[0].settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(20) }).unwrap();
-    assert!(dispatch(&mut queue, 0).is_empty(), "the next of a key overtook the one that is delayed");
+    assert!(dispatch(&mut queue, 0).is_empty(), "a later message with the same key overtook the delayed one");
     first[2].settle(&mut queue, 0, Verdict::Reject).unwrap();
     assert_eq!(ids(&dispatch(&mut queue, 0)), [5]);
     assert_eq!(ids(&tick(&mut queue, 20)), [0]);
@@ -58,7 +58,7 @@ fn key_sticks_to_consumer_until_detach() {
     queue.consumers().detach(0, group, consumers[0]);
     check(&queue);
     let its = homes.values().filter(|home| **home == consumers[0]).count();
-    assert_eq!(drain(&mut queue, 9).len(), 2 * its, "the others have one each on its way");
+    assert_eq!(drain(&mut queue, 9).len(), 2 * its, "each other key must still have one message in flight");
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn key_skips_removed_messages() {
     queue.consumers().attach(group, credit(5)).unwrap();
     let positions: Vec<Position> = (0..5).map(|id| push(&mut queue, keyed(id, 1))).collect();
     let first = dispatch(&mut queue, 0)[0];
-    assert!(queue.remove_one(positions[0]).is_none(), "it is leased");
+    assert!(queue.remove_one(positions[0]).is_none(), "a leased message must not be removable");
     queue.remove_one(positions[1]).unwrap();
     queue.remove_one(positions[2]).unwrap();
     first.ack(&mut queue);
@@ -174,7 +174,7 @@ fn key_skips_removed_messages() {
     assert_eq!(second.id, 3);
     second.settle(&mut queue, 0, Verdict::Nack { delay_ms: Some(50) }).unwrap();
     queue.remove_one(positions[3]).unwrap();
-    assert_eq!(ids(&dispatch(&mut queue, 0)), [4], "the key waited for what is gone");
+    assert_eq!(ids(&dispatch(&mut queue, 0)), [4], "the key was blocked by a removed message");
 }
 
 /// Regression test: if one group found that the store had rejected a message that held a key in another group, the
@@ -228,7 +228,7 @@ fn key_memory_limit_ignores_removed_messages() {
     }
     push(&mut queue, keyed(1 << 30, 2));
     let slow = dispatch(&mut queue, 0);
-    assert_eq!(ids(&slow), [0], "it looked further");
+    assert_eq!(ids(&slow), [0], "dispatch scanned past the set-aside limit");
     assert_eq!(queue.inspect().waiting_for_key(group, 1), ASIDE_MAX);
     assert!(queue.inspect().is_blocked_by_keys(group));
     queue.purge();

@@ -113,11 +113,11 @@ impl Model {
     }
 
     fn mail(&mut self, position: Position) -> &mut ModelMessage {
-        self.mails.iter_mut().find(|mail| mail.position == position).expect("a message that was never pushed")
+        self.mails.iter_mut().find(|mail| mail.position == position).expect("the message was never pushed")
     }
 
     fn serial(&self, group: GroupId) -> u64 {
-        self.crews.iter().find(|crew| crew.id == group).expect("a group that is not there").serial
+        self.crews.iter().find(|crew| crew.id == group).expect("unknown group").serial
     }
 
     fn worker(&mut self, id: ConsumerId) -> Option<&mut Worker> {
@@ -202,7 +202,9 @@ impl Model {
     fn take(&mut self, events: Vec<QueueEvent<Letter>>, cause: Cause) {
         for event in one_by_one(events) {
             match event {
-                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => unreachable!("they are taken one by one"),
+                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => {
+                    unreachable!("batch events were split into single events")
+                }
                 QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
                     assert_eq!(cause, Cause::Dispatch);
                     self.delivered(Given { group, consumer, lease, position, attempts, id: item.id });
@@ -222,15 +224,21 @@ impl Model {
                         None => self.ended_for_all(position, fate, cause),
                     }
                     let mail = self.mail(position);
-                    assert!(!std::mem::replace(&mut mail.is_gone, true), "it is gone twice");
-                    assert!(mail.states.iter().all(|(_, state)| *state == State::Ended), "a group still wants it");
+                    assert!(!std::mem::replace(&mut mail.is_gone, true), "message removed twice");
+                    assert!(
+                        mail.states.iter().all(|(_, state)| *state == State::Ended),
+                        "a removed message is still wanted by a group"
+                    );
                     self.count(fate);
                 }
             }
         }
-        assert!(self.once.is_none(), "what was done with was not delivered");
+        assert!(self.once.is_none(), "a settled at-most-once message was not delivered");
         let all = self.mails.iter().flat_map(|mail| &mail.states);
-        assert!(all.map(|(_, state)| state).all(|state| !matches!(state, State::Dying)), "it lives on");
+        assert!(
+            all.map(|(_, state)| state).all(|state| !matches!(state, State::Dying)),
+            "a dying message was not removed"
+        );
     }
 
     fn count(&mut self, fate: EndReason) {
@@ -252,9 +260,9 @@ impl Model {
         self.counts.dead += u64::from(matches!(fate, EndReason::Dead(_)));
         let mail = self.mail(position);
         let expires_at_ms = mail.letter.expires_at_ms;
-        let state = mail.state(serial).expect("a group that never wanted it");
+        let state = mail.state(serial).expect("the group never wanted this message");
         let before = std::mem::replace(state, State::Ended);
-        assert_ne!(before, State::Ended, "a group is done with it twice");
+        assert_ne!(before, State::Ended, "a group finished the same message twice");
         match (fate, cause) {
             (EndReason::Acked, Cause::Dispatch) => {
                 assert!(is_once && matches!(before, State::Ready(_)));
@@ -288,12 +296,15 @@ impl Model {
             (EndReason::Trimmed | EndReason::Dead(DeadLetterReason::Overflow), Cause::Push) => {
                 self.counts.dead += u64::from(fate != EndReason::Trimmed);
                 let is_partly_done = mail.states.iter().any(|(_, state)| *state == State::Ended);
-                assert!(fate == EndReason::Trimmed || !is_partly_done, "the dead letter would return to every group");
+                assert!(
+                    fate == EndReason::Trimmed || !is_partly_done,
+                    "the dead letter would be redelivered to every group"
+                );
                 let others = self.mails.iter().filter(|other| !other.is_gone && !other.is_leased());
                 for other in others {
-                    assert!(now_ms <= other.letter.expires_at_ms, "an expired one was to go first");
+                    assert!(now_ms <= other.letter.expires_at_ms, "an expired message should have been dropped first");
                     let is_first = (mail.priority, position) <= (other.priority, other.position);
-                    assert!(is_first, "{other:?} was to go before");
+                    assert!(is_first, "{other:?} should have been dropped first");
                 }
                 assert!(!is_leased);
             }
@@ -315,14 +326,17 @@ impl Model {
         let has_limit = self.terms().deliveries_max > 0;
         let lease = LeaseId(self.counts.delivered);
         assert!(given.lease.is_none_or(|given| given == lease));
-        let worker = self.worker(given.consumer).expect("a consumer that is not there");
-        assert_eq!(worker.serial, serial, "a consumer of another group");
-        assert!(worker.window.len() < worker.window.credit().messages, "more than its credit");
+        let worker = self.worker(given.consumer).expect("unknown consumer");
+        assert_eq!(worker.serial, serial, "the consumer belongs to another group");
+        assert!(worker.window.len() < worker.window.credit().messages, "consumer credit exceeded");
         if has_limit {
-            assert!(!given.attempts.is_suspect() || worker.window.is_empty(), "a suspect has company");
+            assert!(
+                !given.attempts.is_suspect() || worker.window.is_empty(),
+                "a suspect message was delivered to a busy consumer"
+            );
             assert!(
                 worker.window.assignments().all(|assignment| !assignment.attempts.is_suspect()),
-                "a suspect gets company"
+                "delivered to a consumer that holds a suspect message"
             );
         }
         worker.window.assign(now_ms, Assignment { lease, position: given.position.0, attempts: given.attempts }, false);
@@ -333,22 +347,22 @@ impl Model {
         self.counts.redelivered += u64::from(given.attempts.is_redelivery());
         if options.mode == Mode::AtMostOnce {
             assert_eq!((self.once.take(), given.lease), (Some((serial, given.position)), None));
-            assert_eq!(given.attempt(), 1, "more than once");
+            assert_eq!(given.attempt(), 1, "delivered more than once");
         }
         let mail = self.mail(given.position);
         let rank = mail.rank();
         let key = mail.letter.key;
-        assert_eq!(mail.letter.id, given.id, "it is another");
+        assert_eq!(mail.letter.id, given.id, "wrong message delivered");
         assert!(!mail.letter.is_void.get() && now_ms <= mail.letter.expires_at_ms);
-        assert!(given.attempts.is_redelivery() || mail.due_ms <= now_ms, "before its time");
-        let state = mail.state(serial).expect("a group that does not want it");
+        assert!(given.attempts.is_redelivery() || mail.due_ms <= now_ms, "delivered before it was due");
+        let state = mail.state(serial).expect("the group does not want this message");
         if let Some(lease) = given.lease {
             assert_eq!(*state, State::Ready(given.attempts));
             *state = State::Leased(lease);
             let key = key.filter(|_| options.order == Order::ByKey);
             if let Some(key) = key {
                 let mut others = self.holds.iter().filter(|hold| hold.serial == serial);
-                assert!(others.all(|hold| hold.key != Some(key)), "two of a key are on their way");
+                assert!(others.all(|hold| hold.key != Some(key)), "two messages with the same key are in flight");
             }
             self.holds.push(Hold { serial, given, key });
         } else {
@@ -366,11 +380,11 @@ impl Model {
                 matches!(state, State::Ready(attempts) if attempts.is_redelivery() || mail.due_ms <= self.now_ms);
             match options.order {
                 Order::Any if self.loading_retries.contains(&(serial, mail.position)) => {}
-                Order::Any => assert!(!is_ready || !is_alive, "{mail:?} was to come before"),
+                Order::Any => assert!(!is_ready || !is_alive, "{mail:?} should have been delivered first"),
                 Order::ByKey => {
                     let is_of_key = key.is_some() && mail.letter.key == key && mail.rank().0 == rank.0;
                     let is_open = *state != State::Ended && is_alive && mail.due_ms == 0;
-                    assert!(!is_of_key || !is_open, "{mail:?} was to come before");
+                    assert!(!is_of_key || !is_open, "{mail:?} should have been delivered first");
                 }
             }
         }

@@ -51,7 +51,7 @@ fn trim_drops_expired_then_lowest_priority() {
     }
     queue.take_events();
     push_at(&mut queue, 4, 4, None, letter(21)).unwrap();
-    assert_eq!(fates(&mut queue), [(15, EndReason::Expired)], "what has expired makes enough room");
+    assert_eq!(fates(&mut queue), [(15, EndReason::Expired)], "dropping expired messages must free enough space");
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn byte_watermark_triggers_trim() {
     check(&queue);
     assert_eq!((queue.bytes(), queue.len()), (85, 8));
     assert!(push_at(&mut queue, 0, 4, None, Letter { cost: 101, ..letter(11) }).is_err());
-    assert_eq!(queue.len(), 8, "a message that cannot fit trims nothing");
+    assert_eq!(queue.len(), 8, "a message that cannot fit must not trigger a trim");
 }
 
 /// Regression test: if leased messages left no space, all other messages were trimmed and the new one was still

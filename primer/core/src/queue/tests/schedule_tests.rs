@@ -18,7 +18,7 @@ fn scheduled_message_arrives_on_time_without_blocking_others() {
         states,
         [DeliveryState::Waiting(30), DeliveryState::Waiting(20), DeliveryState::Leased, DeliveryState::Leased]
     );
-    assert_eq!(queue.next_deadline_ms(), Some(15), "the leases end");
+    assert_eq!(queue.next_deadline_ms(), Some(15), "the leases expire next");
     given.iter().for_each(|delivery| delivery.ack(&mut queue));
     assert!(tick(&mut queue, 19).is_empty());
     assert_eq!(drain(&mut queue, 20), [1]);

@@ -15,7 +15,7 @@ fn run(seed: u64, is_traced: bool) -> String {
     let mut world = World::new(seed, is_traced);
     let result = catch_unwind(AssertUnwindSafe(|| world.run()));
     let trace = world.take_trace();
-    assert!(result.is_ok(), "the schedule of seed {seed} failed; {trace}");
+    assert!(result.is_ok(), "the schedule for seed {seed} failed; {trace}");
     trace
 }
 
@@ -82,6 +82,6 @@ fn schedules_cover_all_event_kinds() {
         "QueueFull",
         "attempt 3",
     ] {
-        assert!(all.contains(word), "no schedule comes by {word}");
+        assert!(all.contains(word), "no schedule covers {word}");
     }
 }

@@ -38,9 +38,9 @@ fn stored_messages_are_delivered_in_order_after_load() {
     assert_eq!((queue.len(), queue.tracker.messages.hot, queue.inspect().next_position()), (10, 0, Position(10)));
     push(&mut queue, letter(10));
     queue.consumers().attach(group, credit(3)).unwrap();
-    assert!(dispatch(&mut queue, 0).is_empty(), "it was delivered without having been read");
+    assert!(dispatch(&mut queue, 0).is_empty(), "a message was delivered before it was loaded");
     assert_eq!(queue.storage().poll_loads(), [stub(7)]);
-    assert!(dispatch(&mut queue, 0).is_empty(), "what follows overtook it");
+    assert!(dispatch(&mut queue, 0).is_empty(), "a later message overtook the one being loaded");
     let mut all = load(&mut queue, 0);
     assert_eq!(ids(&all), [7, 0, 1]);
     while let Some(given) = all.first() {
@@ -78,7 +78,7 @@ fn page_out_releases_newest_written_messages() {
     }
     queue.memory_mut().page_out();
     check(&queue);
-    assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "what is not written stays");
+    assert_eq!(queue.tracker.messages.hot, READY_HOT_MAX + 50, "unwritten messages must stay in memory");
     let last = queue.inspect().peek(Position(hot + 49), false, 2);
     assert_eq!(
         (&last[0].left, &last[1].left),
@@ -111,7 +111,11 @@ fn paged_out_leased_message_is_reloaded_on_nack() {
     }
     queue.handle_timeout(10);
     let late = Given { lease: last.lease, ..last };
-    assert_eq!(late.settle(&mut queue, 10, Verdict::Ack), Ok(()), "nobody has it");
+    assert_eq!(
+        late.settle(&mut queue, 10, Verdict::Ack),
+        Ok(()),
+        "a late ack must succeed while the message is not leased"
+    );
     assert!(queue.is_empty());
 }
 
@@ -179,13 +183,17 @@ fn restored_queue_resumes_with_saved_state() {
     queue.consumers().attach(second, credit).unwrap();
     let all = load(&mut queue, 0);
     let seen: Vec<_> = all.iter().map(|delivery| (delivery.group, delivery.id, delivery.attempt())).collect();
-    assert_eq!(seen, [(first, 6, 1), (second, 5, 2)], "a message that may have ended the process comes alone");
+    assert_eq!(
+        seen,
+        [(first, 6, 1), (second, 5, 2)],
+        "a message that may have caused the crash must be delivered alone"
+    );
     all[1].ack(&mut queue);
     assert_eq!(ids(&load(&mut queue, 0)), [6]);
     assert_eq!(push(&mut queue, letter(9)), Position(9));
     queue.handle_timeout(50);
     load(&mut queue, 50);
-    assert_eq!(queue.inspect().counts().delivered, 7, "both have got the scheduled one");
+    assert_eq!(queue.inspect().counts().delivered, 7, "both groups must receive the scheduled message");
 }
 
 /// Regression test: a message that had reached its delivery limit before the node stopped was delivered again after

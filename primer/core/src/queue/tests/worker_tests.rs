@@ -107,7 +107,7 @@ fn adaptive_window_holds_one_second_of_work() {
         let mut site = Site::with_jobs(5_000);
         site.hire(adaptive(None), job_ms);
         site.run(20_000);
-        assert_eq!(site.workers[0].held_max, held_max, "{:?} ms for a job", job_ms(0));
+        assert_eq!(site.workers[0].held_max, held_max, "{:?} ms per job", job_ms(0));
     }
 }
 
@@ -174,7 +174,7 @@ fn only_poison_job_is_dead_lettered() {
             site.dispatch();
             assert!(crashes <= 4);
         }
-        assert_eq!((site.dead, crashes), (vec![20], 4), "once in company, and three times alone");
+        assert_eq!((site.dead, crashes), (vec![20], 4), "expected one crash in a batch and three in isolation");
     }
 }
 

@@ -231,7 +231,7 @@ impl FrameContent for ReplicatedValue {
         match self {
             Self::Member(member) => {
                 out.push(MEMBER);
-                serde_json::to_writer(out, member).expect("strings have a JSON form, and a vector grows");
+                serde_json::to_writer(out, member).expect("serializing strings to a Vec cannot fail");
             }
             Self::Retained(message) => {
                 out.push(RETAINED);

@@ -306,7 +306,7 @@ impl<W: Clone> Endpoint<W> {
     /// Panics if no attempt is in progress.
     pub fn end_dial(&mut self, target: DialTarget) {
         let attempts = self.dialling.get_mut(&target).filter(|attempts| **attempts > 0);
-        *attempts.expect("each attempt ends once") -= 1;
+        *attempts.expect("each dial attempt ends exactly once") -= 1;
     }
 
     /// Adds a connection to `node` at `address`. `dialled` is the target if this node opened the connection.
@@ -350,7 +350,7 @@ impl<W: Clone> Endpoint<W> {
         bytes_max: usize,
         waker: &Waker,
     ) -> PeerLinkState {
-        assert!(out.is_empty(), "the task has written all earlier bytes");
+        assert!(out.is_empty(), "the task must have written all earlier bytes");
         let Some(must_resume) = self.outflow.take(clock_ms, connection, out, bytes_max, waker) else {
             return PeerLinkState::Closed;
         };

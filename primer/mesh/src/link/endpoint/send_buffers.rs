@@ -27,7 +27,7 @@ pub(super) struct SendBuffers {
 impl SendBuffers {
     pub(super) fn open(&mut self, connection: ConnectionId, address: String) {
         let earlier = self.links.insert(connection, PeerLink { address, ..PeerLink::default() });
-        assert!(earlier.is_none(), "each connection has a new number");
+        assert!(earlier.is_none(), "duplicate connection number");
     }
 
     /// Drops a connection's queued frames. Returns false if it was already closed.

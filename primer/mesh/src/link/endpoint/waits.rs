@@ -62,7 +62,7 @@ impl<W: Clone> WaitRegistry<W> {
     }
 
     pub(super) fn waiter_for(&self, answers: usize) -> W {
-        assert!(answers > 0, "nobody waits for no answer");
+        assert!(answers > 0, "a waiter must expect at least one answer");
         (self.new_waiter)(answers)
     }
 
@@ -135,7 +135,7 @@ impl<W: Clone> WaitRegistry<W> {
     }
 
     pub(super) fn end_change(&mut self, number: u64) {
-        assert!(self.changing.remove(&number), "each change ends once");
+        assert!(self.changing.remove(&number), "each change must end exactly once");
     }
 
     pub(super) fn is_changing(&self) -> bool {

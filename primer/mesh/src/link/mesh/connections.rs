@@ -118,7 +118,7 @@ impl<V: RowValue, C: Clone> PeerConnections<V, C> {
     ) -> Option<(Origin, Frame<MeshValue<V>, C>)> {
         let sender = self.sender_of_next(links, table, connection)?;
         let frame = self.get_mut(connection).and_then(|open| open.waiting.pop_front());
-        Some((sender, frame.expect("the next message waits")))
+        Some((sender, frame.expect("the next message is queued")))
     }
 
     /// Notifies the driver of each connection whose next message now has its row.

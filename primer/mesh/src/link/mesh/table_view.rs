@@ -142,7 +142,7 @@ impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
 
     /// Restores a row that the host saved `age_ms` ago. Call this before the first connection.
     pub fn restore(&mut self, now_ms: u64, key: &[u8], value: Option<V>, stamp: Stamp, age_ms: u64) {
-        assert!(self.mesh.connections.is_empty(), "no node is told of a restored row");
+        assert!(self.mesh.connections.is_empty(), "rows must be restored before the first connection");
         self.mesh.table.feed.restore(now_ms, &host_key(key), value.map(MeshValue::Host), stamp, age_ms);
     }
 

@@ -104,7 +104,7 @@ impl FrameEncoder {
 }
 
 const fn head(len: usize, flags: u8) -> [u8; HEAD_BYTES] {
-    assert!(len <= CHUNK_BYTES_MAX, "a part fits into its chunk");
+    assert!(len <= CHUNK_BYTES_MAX, "a part must fit in its chunk");
     let [low, high] = (len as u16).to_le_bytes();
     [low, high, flags]
 }

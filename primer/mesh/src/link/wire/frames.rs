@@ -202,7 +202,7 @@ pub(super) fn frame_priority<V, C>(frame: &Frame<V, C>) -> FramePriority {
 
 fn put(kind: u8, head: &impl Message, out: &mut Vec<u8>) {
     out.push(kind);
-    head.encode_length_delimited(out).expect("a vector grows");
+    head.encode_length_delimited(out).expect("writing to a Vec cannot fail");
 }
 
 fn take<H: Message + Default>(kind: u8, rest: &mut &[u8]) -> Result<H, WireError> {

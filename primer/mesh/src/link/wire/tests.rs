@@ -310,7 +310,7 @@ fn hello_is_padded_to_minimum_size() {
 fn decoder_reports_foreign_protocol_and_version_mismatch() {
     let read = |bytes: &[u8]| Decoder::default().read::<Text, Text>(0, bytes, &mut Vec::new());
     assert_eq!(read(b"GET /"), Err(WireError::Foreign));
-    assert_eq!(read(b"Prim"), Ok(()), "the rest may follow");
+    assert_eq!(read(b"Prim"), Ok(()), "a partial prefix must be accepted");
     assert_eq!(read(b"PrimerM\x09"), Err(WireError::Version(9)));
     assert!(WireError::Version(9).to_string().contains("version 9"));
 }
@@ -341,7 +341,7 @@ fn one_of_each_kind() -> Vec<Wire> {
 /// The recorded bytes of a connection must keep decoding to the same frames (docs/reference/stability.md). Set
 /// `PRIMER_WRITE_GOLDEN=1` to record a new version. If a field is renamed, edit only the text file.
 #[test]
-#[expect(clippy::disallowed_methods, reason = "the recording is a file")]
+#[expect(clippy::disallowed_methods, reason = "the recording is stored in a file")]
 fn golden_frames_decode_unchanged() {
     let [bytes_file, text_file] =
         ["bin", "txt"].map(|ending| format!("{}/tests/golden/v{VERSION}.{ending}", env!("CARGO_MANIFEST_DIR")));

@@ -28,14 +28,17 @@ fn pull(dispatcher: &mut GroupDispatcher<()>, now_ms: u64, verdicts: Vec<LogVerd
 #[test]
 fn head_commits_before_first_delivery_and_batches_acks() {
     let mut log = log();
-    assert_eq!(log.group_entry("export"), Err(fault::NOT_NOW), "only the head dispatches");
+    assert_eq!(log.group_entry("export"), Err(fault::NOT_NOW), "only the head may dispatch");
     log.is_head = true;
     let entry = log.group_entry("export").unwrap();
     let mut dispatcher = GroupDispatcher::at_head(&log, "export", entry.clone(), 1);
     let round = pull(&mut dispatcher, 0, Vec::new());
     assert!(matches!(&round.save, ProgressSave::Commit(put) if put.expected == Some(entry)));
     assert_eq!(dispatcher.answer(0, round)[0].1.dispatches.len(), 1);
-    assert!(!dispatcher.is_in_charge(&log), "the log has not taken the commit, so another dispatcher may have begun");
+    assert!(
+        !dispatcher.is_in_charge(&log),
+        "the log has not accepted the commit, so another dispatcher may have started"
+    );
     let ack = LogVerdict::new(CONSUMER, 0, VerdictKind::Ack, None);
     assert_eq!(pull(&mut dispatcher, BEAT_MS - 1, vec![ack]).save, ProgressSave::Deferred);
     assert!(matches!(dispatcher.dispatch(BEAT_MS, false).save, ProgressSave::Commit(_)));
@@ -53,5 +56,5 @@ fn replica_dispatches_doubtful_records_only_during_outage() {
     assert!(dispatcher.answer(0, round)[0].1.dispatches[0].is_doubtful);
     assert_eq!(dispatcher.wanted(0, &log, false), Some(RecordSource::Outbox(1)));
     log.committed.offset += 1;
-    assert_eq!(dispatcher.wanted(0, &log, false), None, "the new record of the log has to come first");
+    assert_eq!(dispatcher.wanted(0, &log, false), None, "the new log record must come first");
 }

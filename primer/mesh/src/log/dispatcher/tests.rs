@@ -47,8 +47,8 @@ proptest! {
             }
             for DispatchedRecord { record: offset, attempts, is_doubtful } in hands.concat() {
                 let is_marked = attempts.is_redelivery() || is_doubtful;
-                assert!(seen.insert(offset) || is_marked && !is_at_most_once, "{offset} comes again unmarked");
-                assert!(is_at_most_once || offset < 5 || acked.contains(&(offset - 5)), "{offset} is early");
+                assert!(seen.insert(offset) || is_marked && !is_at_most_once, "{offset} was redelivered without being flagged");
+                assert!(is_at_most_once || offset < 5 || acked.contains(&(offset - 5)), "{offset} was delivered too early");
                 held.push((consumer, offset));
             }
             assert!(held.iter().filter(|(holder, _)| *holder == consumer).count() <= 2);
@@ -83,7 +83,7 @@ fn only_poison_record_is_dead_lettered() {
     loop {
         let mut dispatcher = filled(stored, 10);
         let got = dispatch(&mut dispatcher, 1, 10);
-        assert_eq!(got.len(), if crashes == 0 { 10 } else { 1 }, "a suspect comes alone");
+        assert_eq!(got.len(), if crashes == 0 { 10 } else { 1 }, "a suspect record must be delivered alone");
         dispatcher.expire(CONSUMER_SILENT_MS, CONSUMER_SILENT_MS);
         crashes += 1;
         if dispatcher.dead().next().is_some() {

@@ -74,7 +74,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
     /// Panics if a read for that node is already in progress.
     pub fn begin_load(&mut self, queue: &Queue<C>, to: NodeId, from: Position) -> Vec<Stub> {
         let stream = &mut self.replicated.peers.entry(to).or_default().copies;
-        assert!(!stream.is_loading, "each node has one read at a time");
+        assert!(!stream.is_loading, "only one read per node may be in progress");
         stream.is_loading = true;
         stream.page.get_or_insert_default();
         let mut stubs = Vec::new();

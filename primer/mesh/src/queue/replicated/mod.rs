@@ -183,7 +183,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         queue: &mut Queue<C>,
         found: &RecoveredReplica,
     ) -> (Self, ReplicaSummary) {
-        assert!(writer % 2 == 1, "no other replica has the writer below this one");
+        assert!(writer % 2 == 1, "the writer ID must be odd, to reserve the ID below it");
         let (first_writer, stored) = match found.entry.split_first_chunk() {
             Some((first, rest)) => (u64::from_le_bytes(*first), rest),
             None => (writer - 1, &[][..]),

@@ -63,7 +63,7 @@ fn with_one_order() -> (ReplicatedQueue<Order, ()>, Queue<Order>, Position) {
     };
     let mut queue = Queue::new(terms);
     let Ok(PushOutcome::New(position, _)) = queue.push(0, 4, None, Some(b"order-7"), Order) else {
-        panic!("it is new")
+        panic!("the message must be new")
     };
     let (mut replicated, _) =
         ReplicatedQueue::new("jobs".into(), 3, Arc::clone(&view), &mut queue, &Default::default());
@@ -85,7 +85,7 @@ fn pass_events(replicated: &mut ReplicatedQueue<Order, ()>, queue: &mut Queue<Or
 fn remote_duplicate_completes_only_with_original() {
     let (mut replicated, mut queue, position) = with_one_order();
     assert_eq!(replicated.copies().handle_copy(0, &mut queue, OTHER, &arrival(Some(b"order-7"))), None);
-    assert!(!replicated.replica.inspect().is_done(THEIRS, None), "the other node would end its only copy");
+    assert!(!replicated.replica.inspect().is_done(THEIRS, None), "the other node would delete its only copy");
     queue.replication().settle(None, &Bitmap::run(position.0, 1));
     pass_events(&mut replicated, &mut queue);
     assert!(replicated.replica.inspect().is_done(THEIRS, None));

@@ -70,7 +70,7 @@ fn graft_is_pruned_once_former_parent_keeps_up() {
     leaf.handle_announcement(0, NodeId(1), mark(1));
     assert_eq!(leaf.take_grafts(GRAFT_MS), [edge(1)]);
     leaf.handle_push(1_000, NodeId(1), mark(2));
-    assert_eq!(leaf.handle_duplicate(1_000 + GRAFT_MS, NodeId(2), mark(2)), None, "it is still slow");
+    assert_eq!(leaf.handle_duplicate(1_000 + GRAFT_MS, NodeId(2), mark(2)), None, "the former parent is still slow");
     leaf.handle_push(2_000, NodeId(1), mark(3));
     leaf.handle_push(2_000, NodeId(1), mark(4));
     assert_eq!(leaf.handle_duplicate(2_001, NodeId(2), mark(3)), Some(edge(1)));

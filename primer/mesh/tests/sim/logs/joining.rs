@@ -34,7 +34,7 @@ fn run(nodes: &mut BTreeMap<IncarnationId, LogNode>, view: &LogView, from_ms: u6
         }
         under_way.retain(|(from, to, _)| slow != Some(*from) && slow != Some(*to));
         for (from, to, packet) in under_way {
-            nodes.get_mut(&to).expect("a node of the view").handle_packet(now_ms, from, packet);
+            nodes.get_mut(&to).expect("the node is in the view").handle_packet(now_ms, from, packet);
         }
     }
 }

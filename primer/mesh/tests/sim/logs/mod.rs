@@ -76,7 +76,7 @@ fn every_rule_violation_is_caught() {
         HeadWithoutState,
     ] {
         let seed = (0..6_000).find(|seed| catch_unwind(|| World::new(*seed, Some(mutant)).run()).is_err());
-        println!("{mutant:?} is caught by seed {}", seed.unwrap_or_else(|| panic!("{mutant:?} is not caught")));
+        println!("{mutant:?} is caught by seed {}", seed.unwrap_or_else(|| panic!("{mutant:?} was not caught")));
     }
 }
 

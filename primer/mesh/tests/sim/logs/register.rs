@@ -158,6 +158,6 @@ fn no_vote_order_decides_two_values() {
 fn every_rule_violation_is_caught() {
     use Mutant::*;
     for mutant in [MinorityDecides, PromiseForgotten, BallotReused, AcceptedIgnored, BaseIgnored] {
-        assert!(!is_safe(Some(mutant)), "{mutant:?} is not caught");
+        assert!(!is_safe(Some(mutant)), "{mutant:?} was not caught");
     }
 }

@@ -110,11 +110,11 @@ impl World {
         }
         let stored = self.stored_records();
         let lost = self.records.iter().find(|(offset, record)| !stored.contains(&(**offset, *record)));
-        assert_eq!(lost, None, "seed {}: lost", self.seed);
+        assert_eq!(lost, None, "seed {}: record lost", self.seed);
         assert_eq!(
             self.records.values().collect::<BTreeSet<_>>().len(),
             self.records.len(),
-            "seed {}: doubled",
+            "seed {}: duplicate record",
             self.seed
         );
         [self.clients.iter().sum(), self.directories.len() as u64, self.faults]
@@ -351,7 +351,7 @@ impl World {
     }
 
     fn check(&mut self, at: usize, machine: &mut LogNode) {
-        assert!(!machine.is_broken(), "seed {}: a replica lacks what it has confirmed", self.seed);
+        assert!(!machine.is_broken(), "seed {}: a replica is missing records that it confirmed", self.seed);
         machine.take_commits().iter().flat_map(|(_, batches)| batches).for_each(|batch| self.read(batch));
         let replica = machine.replica(LOG).unwrap();
         let entries = self.entries.entry(replica.committed().index).or_insert_with(|| replica.entries().clone());

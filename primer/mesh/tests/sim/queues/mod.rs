@@ -63,7 +63,7 @@ fn every_mutant_is_caught() {
     {
         assert!(
             (0..20_000).any(|seed| catch_unwind(|| World::run(seed, faults, Some(mutant))).is_err()),
-            "no check notices {mutant:?}"
+            "no check catches {mutant:?}"
         );
     }
 }

@@ -306,7 +306,7 @@ impl World {
     /// Drops surplus copies, checking that each one is on enough other nodes' disks.
     fn give_away(&mut self, at: usize, surplus: &[u64]) {
         for position in surplus {
-            let message = self.nodes[at].queue.remove(position).expect("the node has its surplus");
+            let message = self.nodes[at].queue.remove(position).expect("the node holds the surplus copy");
             self.nodes[at].store();
             self.given_away += 1;
             let copies = self.nodes.iter().filter(|node| node.disk.0.values().any(|stored| *stored == message)).count();
@@ -365,7 +365,7 @@ impl World {
                 return;
             }
         }
-        panic!("seed {}: the nodes do not come to rest", self.seed);
+        panic!("seed {}: the nodes did not settle", self.seed);
     }
 
     fn check_replicas(&self) {
@@ -377,36 +377,39 @@ impl World {
         for node in &self.nodes {
             assert_eq!(node.replica.summary(), self.nodes[0].replica.summary(), "seed {seed}: summaries differ");
             if is_holder(&node) {
-                assert_eq!(content(node), all, "seed {seed}: a holder lacks a message");
+                assert_eq!(content(node), all, "seed {seed}: a holder is missing a message");
             } else {
                 assert!(
                     content(node).iter().all(|(message_id, _)| message_id.is_from_node(node.own.node)),
-                    "seed {seed}: surplus stays"
+                    "seed {seed}: a non-holder kept surplus messages"
                 );
             }
-            assert!(!node.replica.inspect().is_behind(), "seed {seed}: behind");
+            assert!(!node.replica.inspect().is_behind(), "seed {seed}: a replica is lagging");
         }
         let roles = self.nodes.iter().map(|node| node.replica.role(self.now_ms, node.view.own));
         assert!(
             roles.filter(|role| *role != ReplicaRole::Follower).eq([ReplicaRole::Leader]),
-            "seed {seed}: not one leader"
+            "seed {seed}: expected exactly one leader"
         );
-        assert!(self.waiting.is_empty(), "seed {seed}: a publisher waits for ever");
+        assert!(self.waiting.is_empty(), "seed {seed}: a publisher is still waiting");
     }
 
     fn check_deliveries(&self) {
         let seed = self.seed;
-        assert!(self.nodes.iter().all(|node| node.queue.is_empty()), "seed {seed}: a done message stays");
+        assert!(
+            self.nodes.iter().all(|node| node.queue.is_empty()),
+            "seed {seed}: a completed message is still queued"
+        );
         for (name, delivered) in GROUPS.iter().zip(&self.delivered) {
             let numbers: BTreeSet<u64> = delivered.iter().map(|(_, number)| *number).collect();
-            assert!(self.acknowledged.is_subset(&numbers), "seed {seed}: {name} has lost a message");
+            assert!(self.acknowledged.is_subset(&numbers), "seed {seed}: {name} lost a message");
             if self.faults == Faults::None || *name == "once" && self.faults == Faults::Many {
-                assert_eq!(numbers.len(), delivered.len(), "seed {seed}: {name} has a message twice");
+                assert_eq!(numbers.len(), delivered.len(), "seed {seed}: {name} received a duplicate message");
             }
             let mut last = BTreeMap::new();
             for (message_id, _) in delivered.iter().filter(|_| !self.has_lost) {
                 let last = last.entry(message_id.writer).or_insert(0);
-                assert!(message_id.number <= *last + 1, "seed {seed}: {name} has {message_id:?} too early");
+                assert!(message_id.number <= *last + 1, "seed {seed}: {name} received {message_id:?} too early");
                 *last = message_id.number.max(*last);
             }
         }

@@ -83,7 +83,7 @@ impl KeyedTable {
     /// # Panics
     /// Panics if the key is longer than 1,024 bytes.
     pub fn update(&self, key: &str, change: impl FnOnce(Option<&[u8]>) -> Option<Option<Vec<u8>>>) {
-        assert!(key.len() <= TABLE_KEY_BYTES_MAX, "the owner of a table limits the keys");
+        assert!(key.len() <= TABLE_KEY_BYTES_MAX, "the table's owner must limit key length");
         let mut content = self.content.lock();
         let before = content.row(key);
         let Some(value) = change(before.and_then(|row| row.value)) else { return };

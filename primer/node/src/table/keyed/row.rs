@@ -52,7 +52,7 @@ impl<'a> KeyedRow<'a> {
     /// Panics if the key is longer than 65,535 bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let len = u16::try_from(self.key.len()).expect("callers limit their keys");
+        let len = u16::try_from(self.key.len()).expect("callers limit key length");
         self.with_tail([&[self.flags()][..], &len.to_le_bytes(), self.key.as_bytes()].concat())
     }
 
@@ -137,6 +137,6 @@ mod tests {
             }
         }
         assert_eq!(KeyedRow { key: "k", stamp: None, value: Some(b"v") }.encode(), b"\0\x01\0kv");
-        assert!(KeyedRow::decode(b"\x04\x01\0kv").is_none(), "a later version");
+        assert!(KeyedRow::decode(b"\x04\x01\0kv").is_none(), "a newer version must be rejected");
     }
 }

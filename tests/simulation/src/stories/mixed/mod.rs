@@ -357,6 +357,6 @@ fn full_disk_evicts_oldest_messages_of_largest_user() {
 fn full_destination_trims_oldest_messages_of_largest_user() {
     for_each_seed(8, |seed| {
         let kept = Flood { max_messages: Some(8_000), payload_bytes: 86, has_other_users: true }.run(seed).newest;
-        assert!(kept > 3_000, "{kept} messages were kept");
+        assert!(kept > 3_000, "only {kept} messages were kept");
     });
 }

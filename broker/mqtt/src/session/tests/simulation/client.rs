@@ -273,7 +273,7 @@ impl Client {
                     self.handle(packet, plan, random, ledger);
                     rest = &rest[len..];
                 }
-                Err(violation) => panic!("the client cannot read its server: {violation}"),
+                Err(violation) => panic!("the client failed to decode a server packet: {violation}"),
             }
         }
         self.inbox = rest.to_vec();
@@ -306,8 +306,8 @@ impl Client {
             Packet::PubRec(ack) => {
                 let id = ack.packet_id.get();
                 let exchange = self.exchanges.iter_mut().find(|exchange| exchange.id == id);
-                let exchange = exchange.unwrap_or_else(|| panic!("PUBREC {id} answers nothing"));
-                assert!(exchange.sent_here && !exchange.is_received, "PUBREC {id} is not of this connection");
+                let exchange = exchange.unwrap_or_else(|| panic!("PUBREC {id} has no matching publish"));
+                assert!(exchange.sent_here && !exchange.is_received, "PUBREC {id} is not expected on this connection");
                 exchange.is_received = true;
                 self.queue_response(AckKind::PubRel, id, ReasonCode::SUCCESS);
             }
@@ -317,23 +317,23 @@ impl Client {
                 self.queue_response(AckKind::PubComp, ack.packet_id.get(), reason);
             }
             Packet::PubComp(ack) => self.finish(ack.packet_id.get(), true, ReasonCode::SUCCESS, ledger),
-            other => panic!("the server says {other:?}"),
+            other => panic!("unexpected packet from the server: {other:?}"),
         }
     }
 
     /// Completes one of the client's exchanges. The quota increases by one regardless of the reason code (4.9).
     fn finish(&mut self, id: u16, is_received: bool, reason: ReasonCode, ledger: &mut Ledger) {
         let index = self.exchanges.iter().position(|exchange| exchange.id == id);
-        let exchange = self.exchanges.remove(index.unwrap_or_else(|| panic!("an answer to {id}, which is nothing")));
-        assert!(exchange.sent_here, "an answer to {id}, which was not sent on this connection");
-        assert_eq!(exchange.is_received, is_received, "an answer to {id} out of its order");
+        let exchange = self.exchanges.remove(index.unwrap_or_else(|| panic!("ack for unknown packet ID {id}")));
+        assert!(exchange.sent_here, "ack for {id}, which was not sent on this connection");
+        assert_eq!(exchange.is_received, is_received, "out-of-sequence ack for {id}");
         self.quota = self.quota_max.min(self.quota + 1);
         ledger.tell(exchange.number, reason);
     }
 
     fn receive(&mut self, publish: &Publish<'_>, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         let number = number_of(publish.payload);
-        assert_eq!(self.resolve(publish, ledger), topic_of("down", number), "the topic of {number}");
+        assert_eq!(self.resolve(publish, ledger), topic_of("down", number), "wrong topic for message {number}");
         let rejects = self.version.is_v5() && random.chance(plan.rejected_percent);
         let reason = if rejects { ReasonCode::UNSPECIFIED_ERROR } else { ReasonCode::SUCCESS };
         match (publish.qos, publish.packet_id.map_or(0, std::num::NonZero::get)) {
@@ -344,7 +344,10 @@ impl Client {
             }
             (QoS::ExactlyOnce, id) => match self.received.get(&id) {
                 Some(known) => {
-                    assert_eq!(*known, number, "{id} is in use; the client would lose {number}");
+                    assert_eq!(
+                        *known, number,
+                        "packet ID {id} is already in use; the client would lose message {number}"
+                    );
                     ledger.tally.count(Event::PublishKnown);
                     self.queue_response(AckKind::PubRec, id, ReasonCode::SUCCESS);
                 }
@@ -369,6 +372,6 @@ impl Client {
         } else {
             self.aliases_in.insert(alias, publish.topic.to_owned());
         }
-        self.aliases_in.get(&alias).expect("an alias that was never set").clone()
+        self.aliases_in.get(&alias).expect("the alias must have been set earlier").clone()
     }
 }

@@ -109,14 +109,14 @@ impl Ledger {
 
     /// Records that the session has returned a publish for routing.
     pub(super) fn route(&mut self, number: u32, topic: &str, token: Option<(u16, QoS)>) -> Option<usize> {
-        assert_eq!(topic, topic_of("up", number), "the topic of {number}");
+        assert_eq!(topic, topic_of("up", number), "wrong topic for message {number}");
         let (id, qos) = token?;
         assert_eq!(self.published[&number].qos, qos);
         let instance = self.instances.len();
         self.instances.push(PublishInstance { number, qos, connection: self.connection, outcome: None });
         let known = if qos == QoS::ExactlyOnce { &mut self.held } else { &mut self.asked };
         let earlier = known.insert(id, instance);
-        assert!(earlier.is_none() || qos == QoS::AtLeastOnce, "{id} was taken for a new message while it was held");
+        assert!(earlier.is_none() || qos == QoS::AtLeastOnce, "held packet ID {id} was treated as a new message");
         Some(instance)
     }
 
@@ -141,7 +141,7 @@ impl Ledger {
     pub(super) fn tell(&mut self, number: u32, reason: ReasonCode) {
         let published = self.published.get_mut(&number).unwrap();
         assert_eq!(published.told.replace(reason), None);
-        assert!(reason.is_error() || published.committed > 0, "{number} was acknowledged and not committed");
+        assert!(reason.is_error() || published.committed > 0, "{number} was acknowledged but not committed");
     }
 
     /// Records a clean start by the client, which abandons its incomplete publishes.
@@ -193,9 +193,9 @@ impl Ledger {
 
     fn notice(&mut self, number: u32, qos: QoS) {
         let pushed = &self.pushed[&number];
-        assert_eq!(pushed.qos, qos, "the QoS of {number}");
+        assert_eq!(pushed.qos, qos, "wrong QoS for message {number}");
         if pushed.delivered == 0 && !pushed.rejected {
-            assert!(self.last_first_delivery < Some(number), "{number} came after a later message [MQTT-4.6.0-6]");
+            assert!(self.last_first_delivery < Some(number), "{number} arrived after a later message [MQTT-4.6.0-6]");
             self.last_first_delivery = Some(number);
         }
     }
@@ -206,7 +206,7 @@ impl Ledger {
             DecodeOptions { role: EndpointRole::Client, version: Some(self.version), max_packet_size: u32::MAX };
         while !bytes.is_empty() {
             let Ok(Decoded::Packet { len, .. }) = decode(bytes, &rules) else {
-                panic!("the server writes what no client can read: {bytes:02x?}")
+                panic!("the server wrote an undecodable packet: {bytes:02x?}")
             };
             for said in said(&bytes[..len], self.version) {
                 self.check_server_packet(&said, len);
@@ -224,21 +224,24 @@ impl Ledger {
             }
             ServerPacket::Rel(id, reason) => self.check_server_pubrel(*id, *reason),
             ServerPacket::Ack(id, reason) => {
-                let instance = self.asked.remove(id).unwrap_or_else(|| panic!("PUBACK {id} answers nothing here"));
+                let instance = self
+                    .asked
+                    .remove(id)
+                    .unwrap_or_else(|| panic!("PUBACK {id} has no matching publish on this connection"));
                 self.check_proof(instance, *reason);
             }
             ServerPacket::Rec(id, reason) if reason.is_error() => {
-                assert!(!self.held.contains_key(id), "{id} is held and was refused");
+                assert!(!self.held.contains_key(id), "packet ID {id} was rejected while still held");
             }
             ServerPacket::Rec(id, reason) => {
-                let instance = *self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} answers nothing"));
+                let instance = *self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} has no matching publish"));
                 self.check_proof(instance, *reason);
             }
             ServerPacket::Comp(id, reason) => match self.held.remove(id) {
                 Some(instance) => self.check_proof(instance, *reason),
-                None => assert!(reason.is_error() || !self.version.is_v5(), "PUBCOMP {id} ends nothing"),
+                None => assert!(reason.is_error() || !self.version.is_v5(), "PUBCOMP {id} has no matching exchange"),
             },
-            ServerPacket::Other(other) => panic!("the server says {other}"),
+            ServerPacket::Other(other) => panic!("unexpected packet from the server: {other}"),
         }
     }
 
@@ -252,7 +255,7 @@ impl Ledger {
         let connection = self.connection;
         match self.in_use.get_mut(&id) {
             None => {
-                assert!(!dup, "{number} has DUP at its first sending");
+                assert!(!dup, "{number} has DUP set on its first transmission");
                 let entry = PacketIdUse { number, sent_on: connection, has_pubrec: false, is_released: false };
                 self.in_use.insert(id, entry);
                 if id < std::mem::replace(&mut self.last_id, id) {
@@ -260,15 +263,15 @@ impl Ledger {
                 }
             }
             Some(entry) => {
-                assert_eq!(entry.number, number, "{id} is in use [MQTT-2.2.1-4]");
-                assert!(dup && entry.sent_on != connection, "{number} was repeated without a new connection");
+                assert_eq!(entry.number, number, "packet ID {id} is already in use [MQTT-2.2.1-4]");
+                assert!(dup && entry.sent_on != connection, "{number} was resent without a reconnect");
                 assert!(!entry.is_released, "PUBLISH {id} after its PUBREL [MQTT-4.3.3-6]");
                 entry.sent_on = connection;
                 self.tally.count(Event::PublishRepeated);
             }
         }
         self.here.insert(id);
-        assert!(self.here.len() <= usize::from(self.window), "above the Receive Maximum of {}", self.window);
+        assert!(self.here.len() <= usize::from(self.window), "exceeded the Receive Maximum of {}", self.window);
     }
 
     fn check_server_pubrel(&mut self, id: u16, reason: ReasonCode) {
@@ -317,6 +320,6 @@ impl Ledger {
             };
             assert!(is_kept, "publish {number} was lost: {published:?}");
         }
-        assert!(self.in_use.is_empty() && self.held.is_empty() && self.asked.is_empty(), "an exchange never ended");
+        assert!(self.in_use.is_empty() && self.held.is_empty() && self.asked.is_empty(), "an exchange never completed");
     }
 }

@@ -121,7 +121,7 @@ impl Server {
         for _ in 0..limit {
             self.show(ledger);
             if let Some(resend) = self.session.poll_resend() {
-                let item = self.queue.get(resend.position).expect("a message in flight stays in its queue");
+                let item = self.queue.get(resend.position).expect("an in-flight message stays in its queue");
                 let number = item.number;
                 let payload = payload_of(item.number);
                 let topic = topic_of("down", item.number);
@@ -171,7 +171,7 @@ impl Server {
                     self.handle(packet, ledger);
                     rest = &rest[len..];
                 }
-                Err(violation) => panic!("the server cannot read its client: {violation}"),
+                Err(violation) => panic!("the server failed to decode a client packet: {violation}"),
             }
             self.show(ledger);
         }
@@ -200,7 +200,7 @@ impl Server {
                 }
             }
             Ok(step) => panic!("the client did not ask for {step:?}"),
-            Err(violation) => panic!("the server accuses a correct client: {violation}"),
+            Err(violation) => panic!("the server reported a violation by a conforming client: {violation}"),
         }
     }
 
@@ -211,7 +211,7 @@ impl Server {
             return false;
         }
         let UncommittedPublish { mut notifier, ack, instance } = self.open.swap_remove(random.index(self.open.len()));
-        assert!(notifier.release().is_none(), "released before its destination has answered");
+        assert!(notifier.release().is_none(), "released before its destination responded");
         let is_refused = random.chance(refused_percent);
         let answer = if is_refused { Err(Refused::QueueFull) } else { Ok(self.queue.confirm()) };
         notifier.answer(ack, answer);
@@ -224,7 +224,7 @@ impl Server {
             Some(CommitOutcome::Refused { token, .. }) => {
                 self.session.refuse(token, ReasonCode::QUOTA_EXCEEDED, "full", &mut self.fresh).is_err()
             }
-            None => panic!("an answered acknowledgement is released"),
+            None => panic!("the acknowledgment was not released after its destination responded"),
         };
         self.show(ledger);
         ends

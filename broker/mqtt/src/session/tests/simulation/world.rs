@@ -167,6 +167,6 @@ impl World {
             self.carry();
             self.deliver_down();
         }
-        panic!("it never comes to rest");
+        panic!("the simulation never became idle");
     }
 }

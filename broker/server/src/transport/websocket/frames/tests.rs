@@ -41,7 +41,7 @@ fn decode(bytes: &[u8], piece: usize) -> (Vec<u8>, Vec<Vec<u8>>, Option<StreamEn
 
 fn fault(bytes: &[u8]) -> (&'static str, CloseStatus) {
     let (data, _, end) = decode(bytes, bytes.len());
-    assert!(data.is_empty(), "nothing of a wrong frame is handed on");
+    assert!(data.is_empty(), "no data from an invalid frame may be passed on");
     let end = end.unwrap();
     assert_eq!(decode(bytes, 1).2, Some(end.clone()), "one byte at a time");
     (end.fault.unwrap(), end.answer)
@@ -63,7 +63,7 @@ fn decoding_is_independent_of_chunk_size() {
     let wanted = [b"onetwo parts", &long[..126], &long, b"end"].concat();
     for piece in [1, 2, 3, 5, 7, 11, 13, 64, 1000, bytes.len()] {
         let (data, pings, end) = decode(&bytes, piece);
-        assert!(data == wanted, "pieces of {piece}");
+        assert!(data == wanted, "chunk size {piece}");
         assert_eq!((pings, end), (vec![b"are you there".to_vec()], None));
     }
 }

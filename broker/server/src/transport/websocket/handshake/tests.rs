@@ -121,7 +121,7 @@ async fn origin_allowlist_is_enforced() {
         assert!(matches!(served, Err(WebSocketError::WrongOrigin(_))), "{origin}");
     }
     let (answer, _) = send_request_in_chunks(GOOD.as_bytes(), 4096, &options).await;
-    assert!(answer.starts_with("HTTP/1.1 101 "), "no browser: {answer}");
+    assert!(answer.starts_with("HTTP/1.1 101 "), "non-browser client: {answer}");
 }
 
 #[tokio::test]

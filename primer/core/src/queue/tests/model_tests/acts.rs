@@ -143,7 +143,7 @@ impl Pair {
                 self.model.counts.duplicates += 1;
             }
             Ok(PushOutcome::New(position, _)) => {
-                assert_eq!(known, None, "it was known");
+                assert_eq!(known, None, "a duplicate was accepted as new");
                 let mut states: Vec<(u64, State)> = Vec::new();
                 states.extend(self.model.crews.iter().map(|crew| (crew.serial, State::Ready(Attempts::default()))));
                 let due_ms = due_ms.filter(|due_ms| *due_ms > now_ms).unwrap_or(0);
@@ -162,7 +162,7 @@ impl Pair {
             Err(_) => {
                 self.model.counts.refused += 1;
                 let was_full = len >= terms.messages_max || bytes + letter.cost as u64 > terms.bytes_max;
-                assert!(was_full && terms.messages_max > 0, "it was refused without need");
+                assert!(was_full && terms.messages_max > 0, "message rejected unnecessarily");
             }
         }
     }
@@ -175,7 +175,7 @@ impl Pair {
         self.take(Cause::Word(position, verdict));
         if settled.is_ok() && verdict == Verdict::Ack {
             let state = self.model.mail(position).state(hold.serial);
-            assert!(state.is_none_or(|state| *state == State::Ended), "it was acknowledged and lives on");
+            assert!(state.is_none_or(|state| *state == State::Ended), "an acknowledged message is still pending");
         }
     }
 
@@ -199,8 +199,11 @@ impl Pair {
     fn check_time(&self) {
         let now_ms = self.model.now_ms;
         let mut live = self.model.mails.iter().filter(|mail| !mail.is_gone);
-        assert!(live.all(|mail| now_ms <= mail.letter.expires_at_ms || mail.is_leased()), "it has expired");
-        assert!(self.queue.next_deadline_ms().is_none_or(|next_ms| next_ms > now_ms), "a deadline has passed");
+        assert!(
+            live.all(|mail| now_ms <= mail.letter.expires_at_ms || mail.is_leased()),
+            "an expired message is still queued"
+        );
+        assert!(self.queue.next_deadline_ms().is_none_or(|next_ms| next_ms > now_ms), "a deadline was missed");
     }
 
     /// Checks that no dispatchable message was left behind.
@@ -254,7 +257,7 @@ impl Pair {
             assert_eq!(stats.pending, states().filter(|(_, state)| *state != State::Ended).count());
             assert_eq!(stats.leased, self.model.holds.iter().filter(|hold| hold.serial == crew.serial).count());
             let delayed = states().filter(|(_, state)| matches!(state, State::Delayed(..))).count();
-            assert!(stats.waiting >= delayed, "scheduled ones count as well");
+            assert!(stats.waiting >= delayed, "the waiting count must include delayed messages");
             let workers = self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
             assert_eq!(stats.consumers, workers.count());
         }
@@ -291,7 +294,7 @@ impl Pair {
         self.take(Cause::GroupGone(crew.serial));
         for mail in &mut self.model.mails {
             let state = mail.states.iter().find(|(of, _)| *of == crew.serial);
-            assert!(state.is_none_or(|(_, state)| *state == State::Ended), "it was not told");
+            assert!(state.is_none_or(|(_, state)| *state == State::Ended), "no end event for the removed group");
             mail.states.retain(|(of, _)| *of != crew.serial);
         }
         self.model.crews.remove(n);
@@ -376,7 +379,7 @@ impl Pair {
             Act::Chill(hot_max) => self.queue.tracker.messages.page_out_to(hot_max, &self.queue.tracker.groups),
             Act::Load => self.reading.extend(self.queue.storage().poll_loads()),
             Act::Answer(n, is_lost) => self.answer(n, is_lost),
-            _ => unreachable!("the others are taken before"),
+            _ => unreachable!("the other actions are handled earlier"),
         }
     }
 
@@ -473,7 +476,7 @@ impl Pair {
             }
         }
         self.check();
-        assert!(self.queue.is_empty() || self.model.crews.is_empty(), "it is stuck: {:?}", self.queue);
+        assert!(self.queue.is_empty() || self.model.crews.is_empty(), "the queue is stuck: {:?}", self.queue);
     }
 }
 

@@ -226,7 +226,10 @@ impl World {
                 let id = id.filter(|_| self.terms.dedupe_window_ms > 0);
                 if let Some(id) = id {
                     let known = self.store.ids.get(&id);
-                    assert!(known.is_none_or(|(_, until_ms)| *until_ms <= self.now_ms), "taken in twice");
+                    assert!(
+                        known.is_none_or(|(_, until_ms)| *until_ms <= self.now_ms),
+                        "a duplicate was accepted as new"
+                    );
                 }
                 let open = Open { letter: letter.id, priority, key, is_scheduled: due_ms.is_some() };
                 self.open.iter_mut().for_each(|all| assert!(all.insert(position.0, open).is_none()));
@@ -328,7 +331,7 @@ impl World {
                 self.queue.storage().handle_loaded(stub.position, record.letter.clone());
             } else {
                 let is_open = self.open.iter().any(|open| open.contains_key(&stub.position.0));
-                assert!(!is_open, "{stub:?} is asked for, and is not in the store");
+                assert!(!is_open, "{stub:?} was requested but is not in the store");
             }
         }
     }
@@ -363,7 +366,9 @@ impl World {
     fn handle_events(&mut self) {
         for event in one_by_one(self.queue.take_events()) {
             match event {
-                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => unreachable!("they are taken one by one"),
+                QueueEvent::AllDone { .. } | QueueEvent::AllGone { .. } => {
+                    unreachable!("batch events were split into single events")
+                }
                 QueueEvent::Deliver { group, consumer, lease, position, attempts, item } => {
                     self.deliver(Given { group, consumer, lease, position, attempts, id: item.id });
                 }
@@ -390,7 +395,7 @@ impl World {
         let groups = group.map_or(0..self.crews.len(), |n| n..n + 1);
         for n in groups {
             let Some(open) = self.open[n].remove(&position) else {
-                assert!(group.is_none(), "it was over before");
+                assert!(group.is_none(), "the message had already ended");
                 continue;
             };
             self.store.log.push_back(Entry::Done(Some(n), position, open.letter, fate));
@@ -408,19 +413,29 @@ impl World {
             given.attempt()
         );
         let what = (n, given.id);
-        assert!(!self.settled.contains(&what), "it was acknowledged");
+        assert!(!self.settled.contains(&what), "an acknowledged message was redelivered");
         assert!(self.terms.deliveries_max == 0 || given.attempt() <= self.terms.deliveries_max, "too often");
         let due_ms = self.due_ms.get(&given.position.0);
-        assert!(given.attempt() > 1 || due_ms.is_none_or(|due_ms| *due_ms <= self.now_ms), "before its time");
+        assert!(
+            given.attempt() > 1 || due_ms.is_none_or(|due_ms| *due_ms <= self.now_ms),
+            "delivered before it was due"
+        );
         let crew = &mut self.crews[n];
-        let worker = crew.workers.iter_mut().find(|worker| worker.id == given.consumer).expect("it has left");
+        let worker = crew
+            .workers
+            .iter_mut()
+            .find(|worker| worker.id == given.consumer)
+            .expect("delivered to a detached consumer");
         if crew.options.mode == Mode::AtMostOnce {
-            assert!(!self.open[n].contains_key(&given.position.0), "it is not over");
+            assert!(
+                !self.open[n].contains_key(&given.position.0),
+                "an at-most-once message must be settled before delivery"
+            );
             self.store.log.push_back(Entry::HandOver(given));
             return;
         }
         worker.has.push(given);
-        let mine = *self.open[n].get(&given.position.0).expect("it is over");
+        let mine = *self.open[n].get(&given.position.0).expect("delivered a message that had already ended");
         assert_eq!(mine.letter, given.id);
         if given.attempt() > 1 {
             self.store.log.push_back(Entry::Attempt(n, given.position.0, given.attempt()));
@@ -428,7 +443,7 @@ impl World {
         if crew.options.order == Order::ByKey && mine.key.is_some() {
             for (position, other) in self.open[n].range(..given.position.0) {
                 let is_alike = other.key == mine.key && other.priority == mine.priority && !other.is_scheduled;
-                assert!(!is_alike, "{position} of the same key was to come before");
+                assert!(!is_alike, "{position} has the same key and should have been delivered first");
             }
         }
     }
@@ -490,7 +505,7 @@ impl World {
             Entry::HandOver(given) => {
                 let n = usize::from(given.group.0);
                 note!(self, "{} is handed over", given.id);
-                assert!(self.handed.insert((n, given.id)), "it was handed over twice");
+                assert!(self.handed.insert((n, given.id)), "message handed over twice");
                 self.queue.consumers().handle_taken(self.now_ms, given.group, given.consumer);
             }
         }
@@ -516,7 +531,7 @@ impl World {
         let mut rounds = 0;
         while !self.queue.is_empty() || !self.store.log.is_empty() {
             rounds += 1;
-            assert!(rounds < 500, "it is stuck: {:?}", self.queue);
+            assert!(rounds < 500, "the queue is stuck: {:?}", self.queue);
             self.now_ms += 20;
             self.queue.handle_timeout(self.now_ms);
             self.queue.dispatch(self.now_ms);
@@ -538,9 +553,16 @@ impl World {
         }
         check(&self.queue);
         let store = &self.store;
-        assert!(store.records.is_empty() && store.done.is_empty(), "it is kept: {:?}", (&store.records, &store.done));
+        assert!(
+            store.records.is_empty() && store.done.is_empty(),
+            "leftover records in the store: {:?}",
+            (&store.records, &store.done)
+        );
         for (letter, n) in self.told.iter().flat_map(|letter| (0..self.crews.len()).map(move |n| (letter, n))) {
-            assert!(self.over.contains(&(n, *letter)), "{letter} was told to be safe, and group {n} never got it");
+            assert!(
+                self.over.contains(&(n, *letter)),
+                "{letter} was confirmed as durable, but group {n} never received it"
+            );
         }
         for (n, letter) in &self.over {
             let is_once = self.crews[*n].options.mode == Mode::AtMostOnce;

@@ -26,7 +26,7 @@ fn malformed_request_error_describes_problem() {
     }
     let many = json!({"commands": vec![json!({"command": "stats"}); COMMANDS_MAX + 1]}).to_string();
     assert!(read(many.as_bytes()).unwrap_err().message.contains("100 entries, got 101"));
-    assert!(read("[".repeat(50_000).as_bytes()).is_err(), "nothing that is nested deeply takes the stack");
+    assert!(read("[".repeat(50_000).as_bytes()).is_err(), "deep nesting must not overflow the stack");
 }
 
 #[test]
