@@ -261,7 +261,7 @@ fn prune_requires_confirmation_to_discard_messages() {
 fn lower_limit_requires_confirmation_to_trim_backlog() {
     const DEFINITIONS: [&str; 5] = [
         "[queues.bound]\nbind = ['t']\n",
-        "[queues.'implicit/#']\noverflow = 'drop_oldest'\n",
+        "[queues.'implicit/#']\n",
         "[logs.history]\nbind = ['t']\n",
         "[bridges.cloud]\naddress = 'mqtt://127.0.0.1:1'\nout = [{ topic = 't' }]\n",
         "[queues.strict]\nbind = ['t']\noverflow = 'reject'\n",

@@ -146,7 +146,8 @@ pub(crate) fn apply(ApplyArgs { yes, options }: &ApplyArgs) -> anyhow::Result<()
     let mut request = options.request(&file);
     if *yes || confirmation::is_interactive() {
         let mut changes = control.call(&site::DiffDefinitions(request.clone()))?.changes;
-        changes.retain(|change| change.discards.is_some());
+        // `--yes` confirms every change, because a backlog can exceed its new limit between the two requests.
+        changes.retain(|change| *yes || change.discards.is_some());
         if !yes && !changes.is_empty() {
             control.end()?; // the answer may take longer than the keep alive
             let list: String = changes.iter().map(describe).collect();

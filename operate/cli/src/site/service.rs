@@ -1,6 +1,6 @@
 //! The broker's side of `primer export`, `diff` and `apply`.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, iter::zip, sync::Arc};
 
 use primer::{
     LogDefinition, Node,
@@ -14,6 +14,7 @@ use primer::{
         definitions::{Catalog, DefinitionKey, DefinitionKind, parse_definition},
         system::spawn_blocking,
     },
+    log::LogInfo,
 };
 use primer_broker::commands::{
     access::DeleteUser,
@@ -112,16 +113,22 @@ impl SiteService {
     async fn trimmed_backlogs(&self, plan: &SitePlan) -> Result<BTreeMap<DefinitionKey, Vec<String>>, CommandError> {
         let mut trimmed = BTreeMap::<_, Vec<_>>::new();
         for redefined in plan.redefined_queues()? {
-            // Skip the cluster-wide query for a queue that is new, or that no backlog could overflow.
-            if self.node.find_queue(&redefined.name).is_none() || !redefined.would_trim(u64::MAX, u64::MAX) {
+            let Some(queue) = self.node.find_queue(&redefined.name) else { continue };
+            let old = queue.definition();
+            let (old_messages_max, old_bytes_max) = (old.max_messages as u64, old.max_bytes);
+            if !redefined.would_trim(u64::MAX, u64::MAX) {
+                continue; // no backlog is affected, so skip the cluster-wide query
+            }
+            let queue = call(&self.node, GetQueue { name: redefined.name.clone(), node: None }, usize::MAX).await?;
+            let (messages, name) = (count_of(queue.summary.messages, "message"), &redefined.name);
+            let backlog = if redefined.would_trim(queue.summary.messages, queue.summary.bytes) {
+                format!("some of the {messages} in queue {name:?}")
+            } else if !queue.missing.is_empty() && redefined.would_trim(old_messages_max, old_bytes_max) {
+                format!("any excess messages in queue {name:?} on {}", queue.missing.join(", "))
+            } else {
                 continue;
-            }
-            let request = GetQueue { name: redefined.name.clone(), node: None };
-            let queue = call(&self.node, request, usize::MAX).await?.summary;
-            if redefined.would_trim(queue.messages, queue.bytes) {
-                let backlog = format!("some of the {} in queue {:?}", count_of(queue.messages, "message"), queue.name);
-                trimmed.entry(redefined.key).or_default().push(backlog);
-            }
+            };
+            trimmed.entry(redefined.key).or_default().push(backlog);
         }
         for key in plan.report.changes.iter().map(|change| &change.key).filter(|key| key.kind == DefinitionKind::Log) {
             let Some(wanted) = plan.wanted(key) else { continue };
@@ -130,15 +137,8 @@ impl SiteService {
                 Err(error) if error.code == ErrorCode::NotFound => continue,
                 log => log?,
             };
-            let old = &log.definition;
-            let age = log.first_unix_ms.map(|first| self.node.backend().clock().unix_ms().saturating_sub(first));
-            // Retention removes records in batches, so a log can be slightly over a limit that has not changed.
-            let exceeds_limit = new.max_bytes != old.max_bytes && log.bytes > new.max_bytes
-                || new.max_messages != old.max_messages && new.max_messages.is_some_and(|max| log.messages > max)
-                || new.max_age != old.max_age
-                    && new.max_age.is_some_and(|max| age.map(Duration::from_millis) > Some(max));
-            if exceeds_limit {
-                trimmed.insert(key.clone(), vec![format!("the oldest of {}", count_of(log.messages, "record"))]);
+            if let Some(records) = trimmed_records(&log, &new, self.node.backend().clock().unix_ms()) {
+                trimmed.insert(key.clone(), vec![records]);
             }
         }
         Ok(trimmed)
@@ -176,6 +176,23 @@ impl SiteService {
             _ => Ok(()),
         }
     }
+}
+
+/// Describes the records that a log's new limits would remove, if any.
+fn trimmed_records(log: &LogInfo, new: &LogDefinition, now_unix_ms: u64) -> Option<String> {
+    let limits = |definition: &LogDefinition| {
+        let age_ms = definition.max_age.and_then(|age| u64::try_from(age.as_millis()).ok());
+        [definition.max_bytes, definition.max_messages.unwrap_or(u64::MAX), age_ms.unwrap_or(u64::MAX)]
+    };
+    let usage = [log.bytes, log.messages, log.first_unix_ms.map_or(0, |first| now_unix_ms.saturating_sub(first))];
+    // Retention removes records in batches, so a log can be slightly over a limit that has not changed.
+    let mut lowered = zip(zip(limits(new), limits(&log.definition)), usage).filter(|((new, old), _)| new < old);
+    if !log.is_current {
+        return lowered.next().map(|_| "any excess records on unreachable replicas".to_owned());
+    }
+    lowered
+        .any(|((limit, _), used)| used > limit)
+        .then(|| format!("the oldest of {}", count_of(log.messages, "record")))
 }
 
 fn has_password(plan: &SitePlan, user: &DefinitionKey) -> bool {

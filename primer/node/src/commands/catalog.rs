@@ -116,12 +116,13 @@ pub struct RedefinedQueue {
 }
 
 impl RedefinedQueue {
-    /// Returns true if the new limits would drop part of a backlog of this size, once the next message arrives.
+    /// Returns true if the new limits could drop part of a backlog of this size, once the next message arrives.
     #[must_use]
     pub fn would_trim(&self, messages: u64, bytes: u64) -> bool {
         let new = &self.definition;
         let is_over_limit = messages > new.max_messages as u64 || bytes > new.max_bytes;
-        is_over_limit && new.terms(self.name.starts_with(name::DEAD)).overflow == Overflow::DropOldest
+        // Even a queue without bindings can get copies of published messages, from a rule.
+        is_over_limit && new.overflow_policy(true, self.name.starts_with(name::DEAD)) == Overflow::DropOldest
     }
 }
 
