@@ -1,4 +1,4 @@
-//! A new connection's claim on a session. See [`feed::claim`](primer_mesh::table::claim) for the rules on its stamps.
+//! A new connection's claim on a session. See [`table::claim`](primer_mesh::table::claim) for the rules on its stamps.
 
 use primer_mesh::{channel::PeerRequest, id::Stamp};
 

@@ -22,8 +22,8 @@
 //!                    topic and payload, or nothing if the CRC is not known
 //!   "o" u16          QoS 2 publish to the client that waits for a PUBCOMP with this packet identifier: u64 order
 //!   "R"              in a cluster: `ReplicaNote`
-//!   "D" u64          in a cluster: messages of this writer that are done (`Runs` in `docs/protocol.md`)
-//!   "M"              in a cluster: missing messages that another node is known to hold (`Runs`)
+//!   "D" u64          in a cluster: messages of this writer that are done (`WireMessageIds` in `docs/protocol.md`)
+//!   "M"              in a cluster: missing messages that another node is known to hold (`WireMessageIds`)
 //!   "S"              in a cluster: u64 position from which the messages are spare copies; all ones without any
 //!   "X"              in a cluster: exchanges of a connection at another node (`Exchanges` there)
 //!

@@ -7,7 +7,7 @@
 //! entries of a queue
 //!   "d"        definition as JSON, if set for this queue
 //!   "p"        present while the queue is paused
-//!   "r"        in a cluster: u64 writer of the messages without a `MessageId`, `primer_mesh::queue::Summary`
+//!   "r"        in a cluster: u64 writer of the messages without a `MessageId`, `primer_mesh::queue::ReplicaSummary`
 //!   "i" id     message identifier: `IdRecord`
 //! entries of a group
 //!   "o"        `GroupRecord`
