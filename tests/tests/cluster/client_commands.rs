@@ -1,6 +1,6 @@
 //! Tests the client, retained message and ban commands over MQTT, sent to a node that does not serve the client.
 
-use primer_harness::{Client, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, ran::against};
 use serde_json::{Value, json};
 
 use crate::cluster::{
@@ -107,6 +107,43 @@ fn commands_hide_messages_that_caller_may_not_read() {
     }
     run(&mut ann, "retained", "deleteRetained", open.clone());
     assert_eq!(send(&mut ann, "retained", "getRetained", open)["code"], "NOT_FOUND");
+}
+
+/// Regression: dynamic security usually restricts subscribing but not receiving, and only the latter was checked.
+#[test]
+fn retained_commands_apply_subscribe_rules() {
+    let acls = [("publishClientSend", "$CONTROL/#"), ("publishClientSend", "#"), ("subscribePattern", "open/#")]
+        .map(|(kind, topic)| json!({"acltype": kind, "topic": topic, "allow": true}));
+    let security = json!({
+        "defaultACLAccess": {"publishClientSend": false, "publishClientReceive": true, "subscribe": false},
+        "groups": [{"groupname": "guests", "roles": [{"rolename": "guest"}]}],
+        "anonymousGroup": "guests",
+        "roles": [{"rolename": "guest", "acls": acls}],
+    });
+    let site = ScratchDir::new("dynamic-security");
+    site.write("security.json", security.to_string());
+    site.write("primer.toml", "[access]\nallow_anonymous = true\ndynamic_security_file = 'security.json'\n");
+    let broker = Broker::with_args(&["--config", &site.arg("primer.toml")]);
+    let mut guest = Client::v5(broker.addr(), "guest");
+    for topic in ["secret/door", "open/door"] {
+        guest.publish_retained(topic, "x", 1);
+    }
+    let retained = run(&mut guest, "retained", "listRetained", json!({}));
+    assert_eq!(column(&retained["rows"], "topic"), json!(["open/door"]));
+}
+
+/// A delivery's topic does not always name its queue, so the caller's permission for that queue cannot be checked.
+#[test]
+fn client_messages_omit_queue_deliveries() {
+    let (cluster, mut ann, mut van) = start();
+    against(&cluster.nodes[0], "acl create --user ann read $queue/#").said(0, &[]);
+    against(&cluster.nodes[1], "acl create --user van readwrite $queue/#").said(0, &[]);
+    van.manual_ack();
+    van.subscribe("$queue/jobs", 1);
+    van.publish("$queue/jobs", "x", 1);
+    van.recv();
+    let page = run(&mut ann, "client", "listClientMessages", json!({"client": "van", "in_flight": true}));
+    assert_eq!((&page["messages"], &page["count"]), (&json!([]), &json!(1)));
 }
 
 #[test]

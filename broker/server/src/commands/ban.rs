@@ -4,6 +4,7 @@ use super::listing::Listing;
 use crate::bans::{Ban, BanKind};
 
 pub(crate) const HANDLER: &str = "ban";
+pub(crate) const TOPIC: &str = "$CONTROL/ban/v1";
 
 primer::frontend::command::commands! {
     handler HANDLER;

@@ -26,7 +26,8 @@ use serde_json::{Value, json};
 
 use super::direct_messages::DirectSender;
 use crate::{
-    access::{Identity, QoS},
+    access::{Identity, QoS, ReadCoverage},
+    commands::{access, ban, cluster, site},
     diagnostics::{Diagnostics, format_arguments, model::AuditKind},
     limits::{CONTROL_RESPONSE_BYTES_MAX, CONTROL_TASKS_MAX},
     publication::Publication,
@@ -85,9 +86,7 @@ pub(crate) fn take_in(
     let body = publication.payload.to_vec();
     let identity = identity.clone();
     let topic = publication.topic.to_owned();
-    let may_end_connection =
-        [crate::commands::access::TOPIC, crate::commands::cluster::TOPIC, crate::commands::site::TOPIC]
-            .contains(&publication.topic);
+    let may_end_connection = [access::TOPIC, ban::TOPIC, cluster::TOPIC, site::TOPIC].contains(&publication.topic);
     if may_end_connection {
         answering.direct.set_awaiting_response(true);
     }
@@ -119,6 +118,10 @@ struct CallerPermissions {
 impl CommandCaller for CallerPermissions {
     fn may_read(&self, topic: &str) -> bool {
         self.hub.access.decider.may_read(&self.identity, &rule_topic(topic))
+    }
+
+    fn may_subscribe(&self, topic: &str) -> bool {
+        self.hub.access.decider.may_subscribe(&self.identity, &rule_topic(topic)) != ReadCoverage::None
     }
 
     fn user(&self) -> Option<&str> {

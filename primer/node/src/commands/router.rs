@@ -13,8 +13,11 @@ use super::{
 
 /// The permissions of the client that sent a command.
 pub trait CommandCaller: Send + Sync + fmt::Debug {
-    /// Returns true if the client may read messages on this topic.
+    /// Returns true if the client may receive a message on this topic from a source that it is allowed to read.
     fn may_read(&self, topic: &str) -> bool;
+
+    /// Returns true if the client may subscribe to this topic.
+    fn may_subscribe(&self, topic: &str) -> bool;
 
     /// Returns the client's authenticated user name, if any.
     fn user(&self) -> Option<&str>;
@@ -34,10 +37,11 @@ pub struct CommandContext {
 }
 
 impl CommandContext {
-    /// Returns true if the caller may read messages on this topic.
+    /// Returns true if the caller could get messages on this topic by subscribing to it.
     #[must_use]
     pub fn may_read(&self, topic: &str) -> bool {
-        self.caller.as_ref().is_none_or(|caller| caller.may_read(topic))
+        // Mosquitto's dynamic security normally restricts only subscriptions, so both checks are needed.
+        self.caller.as_ref().is_none_or(|caller| caller.may_subscribe(topic) && caller.may_read(topic))
     }
 }
 

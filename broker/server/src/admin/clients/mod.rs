@@ -95,6 +95,8 @@ async fn list_client_messages(
         from: request.from.unwrap_or(0),
         limit: RowRange::new(None, request.limit)?.limit,
         with_payloads: request.payload != Some(false),
+        // A delivery's topic does not show both its source and its original topic, so it cannot be authorized.
+        with_leased: context.caller.is_none(),
     };
     let mut page: ClientMessages = run_on_owner(&console, request.client, operation).await?;
     // Only this node knows the caller, so the owner cannot apply its permissions.

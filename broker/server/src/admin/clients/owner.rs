@@ -29,7 +29,7 @@ use crate::{
 pub(super) enum SessionOperation {
     Get,
     Disconnect { discard: bool },
-    ListMessages { in_flight: bool, from: u64, limit: usize, with_payloads: bool },
+    ListMessages { in_flight: bool, from: u64, limit: usize, with_payloads: bool, with_leased: bool },
     ListSubscriptions,
     Subscribe(AddSubscription),
     Unsubscribe { filter: String },
@@ -97,10 +97,11 @@ impl SessionCall {
                 }
                 json!(Empty {})
             }
-            SessionOperation::ListMessages { in_flight, from, limit, with_payloads } => {
+            SessionOperation::ListMessages { in_flight, from, limit, with_payloads, with_leased } => {
                 let page = console.session_messages(&client, in_flight, from, limit).await;
                 let ((messages, next), session) = page.zip(console.session(&client)).ok_or(SessionError::Unknown)?;
-                let messages = messages.iter().map(|message| client_message(message, with_payloads)).collect();
+                let visible = messages.iter().filter(|message| with_leased || !message.is_leased);
+                let messages = visible.map(|message| client_message(message, with_payloads)).collect();
                 let count = if in_flight { session.in_flight } else { session.waiting };
                 json!(ClientMessages { messages, count, next })
             }
@@ -127,7 +128,10 @@ fn is_owner(console: &Console, client: &str) -> bool {
     console.session(client).is_some_and(|session| session.leader.is_none())
 }
 
-fn client_message(SessionMessage { position, qos, message }: &SessionMessage, with_payload: bool) -> ClientMessageInfo {
+fn client_message(
+    SessionMessage { position, qos, message, .. }: &SessionMessage,
+    with_payload: bool,
+) -> ClientMessageInfo {
     ClientMessageInfo {
         position: *position,
         topic: message.topic().to_owned(),

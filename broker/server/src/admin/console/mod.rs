@@ -494,6 +494,7 @@ impl Console {
                     position: want.position,
                     qos: schema::read_note(&one.note)?.qos,
                     message: schema::message(&one.content, u64::MAX)?,
+                    is_leased: false,
                 })
             }));
             page.sort_by_key(|entry| entry.position);
@@ -757,7 +758,8 @@ fn peek(
             None => continue,
             Some(RemovedItem::Stub(stub)) => stub.cost,
             Some(RemovedItem::Item(item)) => {
-                page.extend(item.message.clone().map(|message| SessionMessage { position, qos: item.qos, message }));
+                let (qos, is_leased) = (item.qos, item.lease.is_some());
+                page.extend(item.message.clone().map(|message| SessionMessage { position, qos, message, is_leased }));
                 item.cost
             }
         };

@@ -75,6 +75,8 @@ pub(crate) struct SessionMessage {
     pub(crate) qos: QoS,
     /// The message itself.
     pub(crate) message: Message,
+    /// True if the message is leased from a queue or a log.
+    pub(crate) is_leased: bool,
 }
 
 /// An error from a session request.
