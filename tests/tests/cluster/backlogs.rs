@@ -57,8 +57,8 @@ fn read_bytes(node: &Broker) -> u64 {
 #[ignore = "slow"]
 fn outbox_queue_and_session_backlogs_can_exceed_memory() {
     // A restart reads the newest segment twice, and the first reader may read the oldest one twice. With fewer
-    // segments, that alone would exceed half of the files.
-    const BACKLOG: u32 = 2 * MESSAGES;
+    // segments, that alone would exceed half of the files. 600,000 messages would fill the disk.
+    const BACKLOG: u32 = 500_000;
     let site = ScratchDir::new("backlog");
     let bridge = "[bridges.office]\naddress = \"mqtt://127.0.0.1:1\"\nout = [{ topic = \"van/#\" }]\n";
     site.write("primer.toml", bridge);
