@@ -189,22 +189,8 @@ pub(crate) struct InboundOrder(Mutex<InboundOrderState>);
 struct InboundOrderState {
     corrections: BTreeMap<InboundStream, Correction>,
     /// Last message that this node sent to each persistent session.
-    sent: BTreeMap<(InboundStream, Arc<str>), LastSent>,
+    sent: BTreeMap<(InboundStream, Arc<str>), StreamPosition>,
     last_stale_ms: Option<u64>,
-}
-
-#[derive(Debug)]
-struct LastSent {
-    position: StreamPosition,
-    /// True if a broker was unreachable. The client may then have received this message and later ones there.
-    was_cut_off: bool,
-}
-
-impl LastSent {
-    fn needs_correction(&self, newest: StreamPosition, is_cut_off: bool) -> bool {
-        self.position.connection_cluster_ms < newest.connection_cluster_ms
-            || self.was_cut_off && !is_cut_off && self.position < newest
-    }
 }
 
 impl InboundOrder {
@@ -264,10 +250,9 @@ impl InboundOrder {
             return;
         }
         let key = (stream, Arc::clone(client_id));
-        let was_cut_off = is_cut_off(node);
         let sent = &mut self.0.lock().sent;
         if sent.len() < INBOUND_SENT_MAX || sent.contains_key(&key) {
-            sent.insert(key, LastSent { position, was_cut_off });
+            sent.insert(key, position);
         }
     }
 
@@ -317,7 +302,10 @@ impl InboundOrder {
             let InboundOrderState { corrections, sent, .. } = &mut *self.0.lock();
             let of_stream =
                 sent.range((stream.clone(), Arc::from(""))..).take_while(|((other, _), _)| *other == stream);
-            let behind = of_stream.filter(|(_, sent)| sent.needs_correction(newest, is_cut_off));
+            // Within one connection, only a merge can reorder messages. Until then, the session is merely catching up.
+            let behind = of_stream.filter(|(_, sent)| {
+                sent.connection_cluster_ms < newest.connection_cluster_ms || !is_cut_off && **sent < newest
+            });
             for key in behind.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
                 sent.remove(&key);
                 let empty = Correction { sessions: Some(BTreeSet::new()), active_ms: now_ms, newest };

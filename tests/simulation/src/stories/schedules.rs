@@ -498,6 +498,13 @@ fn valve_ends_on_newest_command_after_redelivery_on_other_side() {
     replay_seed(1_910_408);
 }
 
+/// After the merge, a session fetched a command from before the partition, with the same connection as newer ones.
+#[test]
+#[ignore = "slow"]
+fn valve_ends_on_newest_command_after_late_fetch() {
+    replay_seed(700_199);
+}
+
 /// Timers resumed with too little time left, before the other node's readings had reached the rule.
 #[test]
 #[ignore = "slow"]
