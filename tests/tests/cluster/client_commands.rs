@@ -116,6 +116,7 @@ fn retained_commands_apply_subscribe_rules() {
         .map(|(kind, topic)| json!({"acltype": kind, "topic": topic, "allow": true}));
     let security = json!({
         "defaultACLAccess": {"publishClientSend": false, "publishClientReceive": true, "subscribe": false},
+        "clients": [],
         "groups": [{"groupname": "guests", "roles": [{"rolename": "guest"}]}],
         "anonymousGroup": "guests",
         "roles": [{"rolename": "guest", "acls": acls}],
