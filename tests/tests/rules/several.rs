@@ -58,7 +58,10 @@ fn qos_0_rule_output_to_prompt_worker_is_not_written() {
         std::thread::sleep(12 * SILENCE); // longer than a message waits unwritten
         await_sys(&broker, "store/bytes/written", |_| true)
     };
-    let before = written();
+    // On a busy disk, the writes from startup can end after the first reading, so wait for two equal ones.
+    let mut last = written();
+    let stable = (0..10).map(|_| written()).find(|now| std::mem::replace(&mut last, *now) == *now);
+    let before = stable.expect("an idle broker must stop writing");
     let mut sensor = Client::v5(broker.addr(), "sensor");
     for number in 0..100 {
         sensor.publish("a", format!("{number:1000}"), 0);
