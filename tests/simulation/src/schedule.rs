@@ -245,7 +245,7 @@ impl ScheduledFault {
     }
 
     /// Returns the chronic faults of a low-quality gateway, which persist while other faults come and go.
-    fn lasting(dice: &mut Dice, node: usize, end: u64) -> Vec<Self> {
+    fn chronic(dice: &mut Dice, node: usize, end: u64) -> Vec<Self> {
         let clock = Fault::BootsWith(dice.pick(&[WrongTime::Year1970, WrongTime::Year1970, WrongTime::HourLate]));
         let disk = dice.pick(&[Fault::DiskReadOnly, Fault::DiskReadOnly, Fault::DiskSmall(0)]);
         let link = dice.pick(&[Fault::ThinLinks(MEGABIT), Fault::LargePacketsLost]);
@@ -351,7 +351,7 @@ impl Schedule {
         }
         let mut schedule = Self { seed, nodes, workloads, spells };
         if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && dice.one_in(4)) {
-            let lasting = ScheduledFault::lasting(&mut dice, first.node, schedule.end() + 4 * SECOND);
+            let lasting = ScheduledFault::chronic(&mut dice, first.node, schedule.end() + 4 * SECOND);
             schedule.spells.extend(lasting);
         }
         if seed >= CHANGING_FROM {

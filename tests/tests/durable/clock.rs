@@ -8,7 +8,9 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{Publish, prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};
 
-use crate::durable::fixture::{Stop, bounce, end, fetch, lasting, settle, sleeper, texts, wait_for_condition};
+use crate::durable::fixture::{
+    Stop, create_offline_session, end, fetch, persistent_client, settle, stop_and_restart, texts, wait_for_condition,
+};
 
 /// A broker whose wall clock is controlled by the test.
 struct FakeClockBroker {
@@ -90,15 +92,15 @@ fn clock_correction_expires_nothing_early() {
 #[ignore = "needs faketime"]
 fn message_expires_on_time_after_clock_is_set_back() {
     let mut clocked = FakeClockBroker::start("back", "+0");
-    sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
+    create_offline_session(clocked.broker.addr(), Version::V5, "away", "in", 1);
     command(&clocked.broker, "brief", 2);
     command(&clocked.broker, "long", 600);
     settle(&clocked.broker);
     clocked.set("-20440d");
-    bounce(&mut clocked.broker, Stop::Kill);
+    stop_and_restart(&mut clocked.broker, Stop::Kill);
     std::thread::sleep(Duration::from_secs(2) + SILENCE);
     assert_eq!(texts(&fetch(clocked.broker.addr(), Version::V5, "away", 1)), ["long"]);
-    assert!(lasting(clocked.broker.addr(), Version::V5, "away").session_present());
+    assert!(persistent_client(clocked.broker.addr(), Version::V5, "away").session_present());
 }
 
 /// Downtime counts toward expiry, so that a device never executes a command hours too late.
@@ -166,7 +168,7 @@ fn downtime_counts_toward_expiry_after_clock_correction() {
 #[ignore = "needs faketime"]
 fn slow_clock_corrected_between_starts_expires_nothing() {
     let mut clocked = FakeClockBroker::start("between", "+0");
-    sleeper(clocked.broker.addr(), Version::V5, "away", "in", 1);
+    create_offline_session(clocked.broker.addr(), Version::V5, "away", "in", 1);
     for (at_boot, text) in [("-1h", "first"), ("+0", "second")] {
         command(&clocked.broker, text, 600);
         settle(&clocked.broker);

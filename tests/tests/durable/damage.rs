@@ -4,7 +4,7 @@ use std::{fs::OpenOptions, os::unix::fs::FileExt, path::Path};
 
 use primer_harness::{Broker, Client, SILENCE, Version};
 
-use super::fixture::{Stop, broker_with, end, fetch, sleeper};
+use super::fixture::{Stop, broker_with, create_offline_session, end, fetch};
 use crate::cluster::fixture::{Cluster, await_ready, eventually, json, primer, queue_info, worker};
 
 const SMALL_DISK: &[&str] = &["--data", "data", "--disk-limit", "100M"];
@@ -70,7 +70,7 @@ fn corrupt_page_at_runtime_loses_only_its_jobs_and_is_reported() {
 fn corrupt_page_is_repaired_from_replica() {
     let mut cluster = Cluster::start_with(2, SMALL_DISK);
     let [first, second] = &mut cluster.nodes[..] else { panic!("two nodes") };
-    sleeper(second.addr(), Version::V5, "absent", "plant/#", 1);
+    create_offline_session(second.addr(), Version::V5, "absent", "plant/#", 1);
     json(first, &["queue", "create", "jobs", "--bind", "plant/#"]);
     publish_jobs(second, "plant/1", JOBS);
     await_ready(second);
@@ -92,7 +92,7 @@ fn corrupt_page_is_repaired_from_replica() {
 #[test]
 fn corrupt_definition_page_loses_no_queue_or_session() {
     let mut broker = broker_with(&[]);
-    sleeper(broker.addr(), Version::V5, "the-sleeper", "plant/#", 1);
+    create_offline_session(broker.addr(), Version::V5, "the-sleeper", "plant/#", 1);
     json(&broker, &["queue", "create", "the-queue", "--bind", "plant/#"]);
     // After this many jobs, the journal has wrapped around and no longer contains the first ones.
     publish_jobs(&broker, "plant/1", 400);

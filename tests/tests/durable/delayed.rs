@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Broker, Client, SILENCE, Version, ran::against};
 
-use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{
+    Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart, texts,
+};
 
 /// Messages that became due while the broker was down are published at startup, in due-time order. The rest are
 /// published when they become due.
@@ -14,7 +16,7 @@ use crate::durable::fixture::{Stop, bounce, broker, each, end, fetch, lasting, s
 fn delayed_messages_are_published_when_due_or_at_startup() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "later/#", 2);
+        create_offline_session(broker.addr(), version, "away", "later/#", 2);
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
         let begun = Instant::now();
         for (seconds, text) in [(4, "fourth"), (1, "first"), (2, "third"), (1, "second")] {
@@ -23,7 +25,7 @@ fn delayed_messages_are_published_when_due_or_at_startup() {
         end(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(2200).saturating_sub(begun.elapsed()));
         broker.start_again();
-        let mut subscriber = lasting(broker.addr(), version, "away");
+        let mut subscriber = persistent_client(broker.addr(), version, "away");
         let messages = subscriber.recv_publishes(3);
         assert!(begun.elapsed() < Duration::from_secs(4), "startup took too long for this test");
         assert_eq!(texts(&messages), ["first", "second", "third"]);
@@ -33,7 +35,7 @@ fn delayed_messages_are_published_when_due_or_at_startup() {
         assert!(begun.elapsed() >= Duration::from_millis(3950), "after {:?}", begun.elapsed());
         subscriber.ping();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         fetch(broker.addr(), version, "away", 0);
     }
 }
@@ -46,7 +48,7 @@ fn overdue_backlog_is_published_in_due_time_order() {
     const EARLY_DELAY: Duration = Duration::from_secs(2);
     const LATE_DELAY: Duration = Duration::from_secs(4);
     let mut broker = broker();
-    sleeper(broker.addr(), Version::V5, "away", "backlog", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "backlog", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let text = |number: usize| format!("{number:01000}");
     let begun = Instant::now();
@@ -61,7 +63,7 @@ fn overdue_backlog_is_published_in_due_time_order() {
     assert!(begun.elapsed() < LATE_DELAY - EARLY_DELAY, "publishing took too long for this test");
     std::thread::sleep(LATE_DELAY);
     broker.start_again();
-    let messages = lasting(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
+    let messages = persistent_client(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
     let numbers: Vec<usize> = messages.iter().map(|message| message.text().parse().expect("a number")).collect();
     assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>());
 }
@@ -75,7 +77,7 @@ fn delayed_queue_is_created_on_first_use() {
     };
     let mut broker = broker();
     settle(&broker);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert!(names(&broker).is_empty());
     assert_eq!(Client::v5(broker.addr(), "publisher").publish("$delayed/600/t", "x", 1), 0);
     assert_eq!(names(&broker), ["$delayed"]);
@@ -96,14 +98,14 @@ fn delayed_queue_cannot_be_redefined() {
 fn delayed_message_is_delivered_once_across_kills() {
     const COUNT: usize = 40;
     let mut broker = broker();
-    sleeper(broker.addr(), Version::V5, "away", "once", 2);
+    create_offline_session(broker.addr(), Version::V5, "away", "once", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for number in 0..COUNT {
         assert_eq!(publisher.publish("$delayed/1/once", number.to_string(), 2), 0);
     }
     std::thread::sleep(Duration::from_millis(700));
     for _ in 0..6 {
-        bounce(&mut broker, Stop::Kill);
+        stop_and_restart(&mut broker, Stop::Kill);
         std::thread::sleep(Duration::from_millis(30));
     }
     std::thread::sleep(Duration::from_millis(500));
@@ -121,19 +123,19 @@ fn delayed_message_is_delivered_once_across_kills() {
 fn delayed_message_keeps_properties_and_retain_flag() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "whole/#", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "whole/#", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         let props = [prop::content_type("t"), prop::user_property("k", "v")];
         let delayed = |topic: &str| publish(Version::V5, &format!("$delayed/2/whole/{topic}"), b"x");
         publisher.publish_packet(delayed("props").props(&props), 1);
         publisher.publish_packet(delayed("kept").retain(), 1);
         publisher.publish_packet(delayed("over").props(&[prop::message_expiry_interval(1)]), 1);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(2100));
         let messages = fetch(broker.addr(), Version::V5, "away", 2);
         assert_eq!((messages[0].topic.as_str(), messages[0].props.as_slice()), ("whole/props", &props[..]));
         assert_eq!(messages[1].topic, "whole/kept");
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut looker = Client::v5(broker.addr(), "looker");
         looker.subscribe("whole/#", 1);
         let kept = looker.recv();

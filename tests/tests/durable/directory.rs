@@ -7,7 +7,7 @@ use std::process::Output;
 
 use primer_harness::{Client, Launch, Version, port, program};
 
-use crate::durable::fixture::{Stop, bounce, broker, broker_with, end, fetch, sleeper, texts};
+use crate::durable::fixture::{Stop, broker, broker_with, create_offline_session, end, fetch, stop_and_restart, texts};
 use crate::durable::mount::Mount;
 
 /// Runs `primer serve --data DIR`, which must fail, and returns its error message.
@@ -46,7 +46,7 @@ fn wait_bounded(mut child: std::process::Child) -> Output {
 fn directory_locked_by_another_broker_is_rejected() {
     let mut broker = broker();
     let data = broker.dir().join("data");
-    sleeper(broker.addr(), Version::V5, "away", "mine", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "mine", 1);
     for _ in 0..2 {
         assert!(refusal(&data).contains("in use by another process"));
     }
@@ -86,7 +86,7 @@ fn backup_works_on_read_only_disk() {
     let place = data.to_str().expect("a path");
     for stop in [Stop::Term, Stop::Kill] {
         let mut broker = broker_with(&["--data", place]);
-        sleeper(broker.addr(), Version::V5, "away", "t", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "t", 1);
         Client::v5(broker.addr(), "publisher").publish("t", "on the card", 1);
         end(&mut broker, stop);
         mount.remount("ro");
@@ -107,7 +107,7 @@ fn backup_works_on_read_only_disk() {
 fn data_files_are_accessible_only_to_owner() {
     use std::os::unix::fs::PermissionsExt;
     let broker = broker();
-    sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
+    create_offline_session(broker.addr(), Version::V5, "sleeper", "t", 1);
     let data = broker.dir().join("data");
     let mode = |path: &Path| fs::metadata(path).expect("the path must exist").permissions().mode() & 0o777;
     assert_eq!(mode(&data), 0o700);
@@ -133,7 +133,7 @@ fn invalid_disk_limit_is_rejected() {
 fn unexpected_files_are_moved_aside_or_ignored() {
     let mut broker = broker();
     let data = broker.dir().join("data");
-    sleeper(broker.addr(), Version::V5, "away", "strange", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "strange", 1);
     Client::v5(broker.addr(), "publisher").publish("strange", "x", 1);
     end(&mut broker, Stop::Term);
     let noise: Vec<u8> = (0..200_000_u64).map(|at| (at.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 56) as u8).collect();
@@ -161,7 +161,7 @@ fn broker_starts_with_corrupt_store() {
     for (name, damage) in [("cut", 0), ("header", 1), ("middle", 2), ("everything", 3)] {
         let mut broker = broker();
         let data = broker.dir().join("data");
-        sleeper(broker.addr(), Version::V5, "away", "damaged", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "damaged", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         for number in 0..50 {
             publisher.publish("damaged", format!("{number} {}", "x".repeat(2000)), 1);
@@ -179,7 +179,7 @@ fn broker_starts_with_corrupt_store() {
         fs::write(&file, bytes).expect("failed to write the corrupt file");
         broker.start_again();
         assert!(!broker.stderr().contains("panicked"), "{name}: {}", broker.stderr());
-        sleeper(broker.addr(), Version::V5, "fresh", "fresh", 1);
+        create_offline_session(broker.addr(), Version::V5, "fresh", "fresh", 1);
         Client::v5(broker.addr(), "publisher").publish("fresh", "goes on", 1);
         end(&mut broker, Stop::Kill);
         broker.start_again();
@@ -192,7 +192,7 @@ fn broker_starts_with_corrupt_store() {
 fn missing_store_file_is_reported_once() {
     let mut broker = broker_with(&["--set", "sys.interval=1"]);
     let data = broker.dir().join("data");
-    sleeper(broker.addr(), Version::V5, "away", "missing", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "missing", 1);
     Client::v5(broker.addr(), "publisher").publish("missing", "lost", 1);
     end(&mut broker, Stop::Kill);
     fs::remove_file(data.join("0000000001.redb")).expect("failed to remove the first store file");
@@ -202,9 +202,9 @@ fn missing_store_file_is_reported_once() {
     let alarm = watcher.recv().text();
     assert!(alarm.contains("0000000001.redb is missing"), "{alarm}");
     assert!(broker.wait_for_line("store file is missing").contains("0000000001.redb"), "{}", broker.stderr());
-    sleeper(broker.addr(), Version::V5, "fresh", "fresh", 1);
+    create_offline_session(broker.addr(), Version::V5, "fresh", "fresh", 1);
     Client::v5(broker.addr(), "publisher").publish("fresh", "goes on", 1);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("$SYS/broker/store/alarm", 0);
     assert_eq!(watcher.recv().text(), "none");
@@ -215,7 +215,7 @@ fn missing_store_file_is_reported_once() {
 #[test]
 fn missing_data_directory_is_created() {
     let mut first = Launch::new().args(&["--data", "a/b c/é"]).start();
-    sleeper(first.addr(), Version::V5, "away", "made", 1);
+    create_offline_session(first.addr(), Version::V5, "away", "made", 1);
     Client::v5(first.addr(), "publisher").publish("made", "x", 1);
     first.restart();
     assert_eq!(texts(&fetch(first.addr(), Version::V5, "away", 1)), ["x"]);

@@ -11,7 +11,10 @@ use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Version};
 
 use crate::durable::disk_limit::{assert_drains, fill, numbered};
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, end, lasting, sleeper, wait_for_condition};
+use crate::durable::fixture::{
+    QUOTA_EXCEEDED, Stop, broker_with, create_offline_session, end, persistent_client, stop_and_restart,
+    wait_for_condition,
+};
 use crate::durable::mount::Mount;
 
 /// A 64 MB disk that is partly filled with other data, and a broker with a 1 GB disk limit.
@@ -31,7 +34,7 @@ impl SmallDisk {
         let limit = ["--disk-limit", "1G", "--set", "sys.interval=1"];
         let broker =
             broker_with(&[&["--data", data, "--set", &format!("sessions.overflow={overflow}")], &limit[..]].concat());
-        sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
+        create_offline_session(broker.addr(), Version::V5, "sleeper", "full", 1);
         Self { broker, mount }
     }
 
@@ -89,7 +92,7 @@ fn full_disk_rejects_publishes_until_space_is_freed() {
     assert!(more.len() > 100, "only {} messages fit in the extra 30 MB", more.len());
     println!("a disk of 64 MB: {} messages, and {} when there was more room", accepted.len(), more.len());
     let wanted = [accepted, vec![10_000], more].concat();
-    bounce(&mut small.broker, Stop::Kill);
+    stop_and_restart(&mut small.broker, Stop::Kill);
     assert_drains(&small.broker, "sleeper", &wanted);
 }
 
@@ -102,18 +105,18 @@ fn restart_on_full_disk_keeps_acked_messages() {
         let mut small = SmallDisk::new("reject", 20 << 20);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         let accepted = fill(&mut publisher, "full", 0);
-        bounce(&mut small.broker, stop);
+        stop_and_restart(&mut small.broker, stop);
         assert_served(&small.broker);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         let more = fill(&mut publisher, "full", 10_000);
-        bounce(&mut small.broker, stop);
+        stop_and_restart(&mut small.broker, stop);
         assert_drains(&small.broker, "sleeper", &[accepted, more].concat());
         small.drop_ballast();
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         wait_for_condition("there is room again", Duration::from_secs(10), || {
             publisher.publish("full", numbered(20_000), 1) == 0
         });
-        bounce(&mut small.broker, stop);
+        stop_and_restart(&mut small.broker, stop);
         assert_drains(&small.broker, "sleeper", &[20_000]);
     }
 }
@@ -145,7 +148,7 @@ fn consuming_messages_frees_space_on_full_disk() {
     );
     let reserve = small.mount.path().join("data/RESERVE");
     wait_for_condition("the reserve is given up", Duration::from_secs(10), || !reserve.exists());
-    bounce(&mut small.broker, Stop::Kill);
+    stop_and_restart(&mut small.broker, Stop::Kill);
     assert_drains(&small.broker, "sleeper", &[vec![7], again].concat());
     wait_for_condition("the reserve is there again", Duration::from_secs(10), || reserve.exists());
 }
@@ -157,7 +160,7 @@ fn consuming_messages_frees_space_on_full_disk() {
 fn completely_full_disk_still_delivers_messages() {
     for stop in Stop::BOTH {
         let mut small = SmallDisk::new("reject", 50 << 20);
-        sleeper(small.broker.addr(), Version::V5, "exact", "exact", 2);
+        create_offline_session(small.broker.addr(), Version::V5, "exact", "exact", 2);
         let mut publisher = Client::v5(small.broker.addr(), "publisher");
         assert_eq!(publisher.publish("exact", "once", 2), 0);
         fill(&mut publisher, "full", 0);
@@ -186,7 +189,7 @@ fn completely_full_disk_still_delivers_messages() {
 #[ignore = "needs root, to mount a file system"]
 fn full_disk_rejects_new_subscription() {
     let small = SmallDisk::new("reject", 50 << 20);
-    let mut client = lasting(small.broker.addr(), Version::V5, "known");
+    let mut client = persistent_client(small.broker.addr(), Version::V5, "known");
     assert_eq!(client.subscribe("old", 1), 1);
     fill(&mut Client::v5(small.broker.addr(), "publisher"), "full", 0);
     wait_for_condition("the next segment is begun", Duration::from_secs(10), || small.segments() >= 2);
@@ -223,7 +226,7 @@ fn retained_message_survives_rejected_replacement() {
                 .collect::<BTreeMap<_, _>>()
                 == last
         });
-        bounce(&mut small.broker, Stop::Kill);
+        stop_and_restart(&mut small.broker, Stop::Kill);
     }
 }
 
@@ -234,7 +237,7 @@ fn retained_message_survives_rejected_replacement() {
 fn full_disk_is_signaled_to_every_kind_of_client() {
     let small = SmallDisk::new("reject", 40 << 20);
     let mut publisher = Client::v5(small.broker.addr(), "publisher");
-    let mut known = lasting(small.broker.addr(), Version::V5, "known");
+    let mut known = persistent_client(small.broker.addr(), Version::V5, "known");
     fill(&mut publisher, "full", 0);
     let mut older = Client::v311(small.broker.addr(), "older");
     older.send(&primer_harness::wire::publish(Version::V311, "full", &numbered(1)).qos(1, 1).build());

@@ -12,7 +12,9 @@ use primer_harness::{
     wire::{self, Ack, Packet, publish},
 };
 
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, lasting, sleeper, wait_for_condition};
+use crate::durable::fixture::{
+    QUOTA_EXCEEDED, Stop, broker_with, create_offline_session, persistent_client, stop_and_restart, wait_for_condition,
+};
 
 /// The smallest limit that the broker accepts.
 const LIMIT: &str = "36M";
@@ -92,7 +94,7 @@ pub(crate) fn assert_drains(broker: &Broker, id: &str, wanted: &[u32]) {
 fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
     let patience =
         |received: usize| if received < count { primer_harness::TIMEOUT } else { Duration::from_millis(1500) };
-    let mut client = lasting(broker.addr(), Version::V5, id);
+    let mut client = persistent_client(broker.addr(), Version::V5, id);
     assert!(client.session_present());
     let mut numbers = Vec::new();
     while let Some(message) = client.recv_publish(patience(numbers.len())) {
@@ -105,7 +107,7 @@ fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
 
 fn rejecting_broker() -> Broker {
     let broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject", "--set", "sys.interval=1"]);
-    sleeper(broker.addr(), Version::V5, "sleeper", "full", 1);
+    create_offline_session(broker.addr(), Version::V5, "sleeper", "full", 1);
     broker
 }
 
@@ -135,11 +137,11 @@ fn disk_limit_rejects_publishes_until_backlog_is_drained() {
     live.subscribe("live", 1);
     assert_eq!(publisher.publish("live", "no disk is needed for this", 1), 0);
     assert_eq!(live.recv().text(), "no disk is needed for this");
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let more = fill(&mut publisher, "full", MESSAGES_MAX);
     assert!(more.len() < 200, "{} more messages were accepted", more.len());
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert_drains(&broker, "sleeper", &[accepted, more].concat());
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let is_taken = |reason: u8| reason == 0;
@@ -148,7 +150,7 @@ fn disk_limit_rejects_publishes_until_backlog_is_drained() {
     });
     let again = fill(&mut publisher, "full", 2);
     assert!(again.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 3, "only {} messages fit after draining", again.len());
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let drained = drain(&broker, "sleeper");
     assert!(
         drained.ends_with(&again),
@@ -202,8 +204,8 @@ fn drop_oldest_stays_within_disk_limit() {
     let mut broker =
         broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     let data = broker.dir().join("data");
-    sleeper(broker.addr(), Version::V5, "sleeper", "flood", 1);
-    sleeper(broker.addr(), Version::V5, "bystander", "quiet", 1);
+    create_offline_session(broker.addr(), Version::V5, "sleeper", "flood", 1);
+    create_offline_session(broker.addr(), Version::V5, "bystander", "quiet", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("kept", "retained messages stay", 1);
     let total = (TIMES * LIMIT_BYTES / PAYLOAD_BYTES as u64) as u32;
@@ -214,7 +216,7 @@ fn drop_oldest_stays_within_disk_limit() {
     }
     assert!(largest <= LIMIT_BYTES, "disk usage peaked at {largest} bytes");
     let evicted = await_sys(&broker, "drops/evicted", |count| count > 0);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert!(size_of(&data) <= LIMIT_BYTES);
     let numbers = drain(&broker, "sleeper");
     println!("{total} through {LIMIT}: {evicted} evicted, {} kept, {largest} bytes at most", numbers.len());
@@ -226,7 +228,7 @@ fn drop_oldest_stays_within_disk_limit() {
     looker.subscribe("kept", 1);
     assert_eq!(looker.recv().text(), "retained messages stay");
     assert_eq!(looker.publish("quiet", "x", 1), 0);
-    assert!(lasting(broker.addr(), Version::V5, "bystander").recv().text() == "x");
+    assert!(persistent_client(broker.addr(), Version::V5, "bystander").recv().text() == "x");
 }
 
 /// Regression: while the broker was evicting messages, publishers with more data in flight than there was free space
@@ -236,7 +238,7 @@ fn drop_oldest_stays_within_disk_limit() {
 fn publishes_are_not_rejected_during_eviction() {
     let broker =
         broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
-    sleeper(broker.addr(), Version::V5, "sleeper", "flood/#", 1);
+    create_offline_session(broker.addr(), Version::V5, "sleeper", "flood/#", 1);
     let publishers = ["one", "two", "three"].map(|id| {
         let mut publisher = Client::v5(broker.addr(), id);
         std::thread::spawn(move || {
@@ -260,7 +262,7 @@ fn publishes_are_not_rejected_during_eviction() {
 #[ignore = "slow"]
 fn subscriber_that_keeps_up_loses_nothing() {
     let mut broker = broker_with(&["--disk-limit", LIMIT, "--set", "sessions.overflow=reject"]);
-    let mut subscriber = lasting(broker.addr(), Version::V5, "quick");
+    let mut subscriber = persistent_client(broker.addr(), Version::V5, "quick");
     subscriber.subscribe("stream", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let total = (2 * LIMIT_BYTES / PAYLOAD_BYTES as u64) as u32;
@@ -274,7 +276,7 @@ fn subscriber_that_keeps_up_loses_nothing() {
     assert!(size <= LIMIT_BYTES, "{size} bytes exceeds the limit of {LIMIT_BYTES}");
     subscriber.ping();
     crate::durable::fixture::settle(&broker);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert_eq!(drain(&broker, "quick"), [0; 0]);
 }
 
@@ -284,7 +286,7 @@ fn subscriber_that_keeps_up_loses_nothing() {
 fn sessions_can_be_opened_at_disk_limit() {
     let mut broker = rejecting_broker();
     fill(&mut Client::v5(broker.addr(), "publisher"), "full", 0);
-    bounce(&mut broker, Stop::Term);
+    stop_and_restart(&mut broker, Stop::Term);
     for version in Version::BOTH {
         let answer = Client::try_open(broker.addr(), &wire::connect(version, "new").clean(false).session_expiry(60));
         let mut client = answer.unwrap_or_else(|refused| panic!("{version:?} was refused: {refused:02x?}"));
@@ -298,7 +300,7 @@ fn sessions_can_be_opened_at_disk_limit() {
 #[test]
 fn exceeded_write_budget_is_logged_once() {
     let broker = broker_with(&["--set", "storage.daily_write_budget=1M", "--set", "sys.interval=1"]);
-    sleeper(broker.addr(), Version::V5, "sleeper", "t", 1);
+    create_offline_session(broker.addr(), Version::V5, "sleeper", "t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     (0..40).for_each(|number| assert_eq!(publisher.publish("t", numbered(number), 1), 0));
     await_sys(&broker, "store/write_budget/exceeded", |is| is == 1);

@@ -8,7 +8,9 @@ use primer_harness::{Broker, Client, Version};
 use serde_json::{Value, json};
 
 use crate::durable::disk_limit::{fill, number_of, numbered};
-use crate::durable::fixture::{QUOTA_EXCEEDED, Stop, bounce, broker_with, sleeper, wait_for_condition};
+use crate::durable::fixture::{
+    QUOTA_EXCEEDED, Stop, broker_with, create_offline_session, stop_and_restart, wait_for_condition,
+};
 use crate::durable::mount::Mount;
 
 const JOBS: &str = "$queue/jobs";
@@ -72,7 +74,7 @@ fn disk_limit_rejects_queue_publishes_until_groups_drain() {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher, JOBS, 0);
     assert!(accepted.len() > 180, "only {} messages fit", accepted.len());
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert_eq!(take_all(&broker, "a", 1), accepted);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     assert!(
@@ -95,7 +97,7 @@ fn rejecting_queue_never_evicts_acked_messages() {
     let mut broker =
         broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
     with_groups(&broker, &["a"]);
-    sleeper(broker.addr(), Version::V5, "away", "t", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut accepted = Vec::new();
     for number in 0..150 {
@@ -112,7 +114,7 @@ fn rejecting_queue_never_evicts_acked_messages() {
     }
     accepted.extend(fill(&mut publisher, JOBS, 400));
     await_sys(&broker, "drops/evicted", |count| count > 100);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert_eq!(take_all(&broker, "a", 1), accepted);
 }
 
@@ -139,10 +141,10 @@ fn eviction_applies_to_all_groups_and_survives_restart() {
     let left = before["messages"].as_u64().expect("a number");
     assert_eq!(before["counts"]["evicted"].as_u64().map(|evicted| evicted + left), Some(900), "{before}");
     let evicted = 900 - u32::try_from(left).expect("few");
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     assert_eq!(info(&broker)["messages"], left);
     assert_eq!(take_all(&broker, "a", 1), (evicted..900).collect::<Vec<_>>(), "{before}");
-    bounce(&mut broker, Stop::Term);
+    stop_and_restart(&mut broker, Stop::Term);
     assert_eq!(take_all(&broker, "a", 1), [0_u32; 0]);
     assert_eq!(take_all(&broker, "b", 2), (evicted..900).collect::<Vec<_>>());
 }
@@ -166,7 +168,7 @@ fn consumers_make_progress_on_full_disk() {
     wait_for_condition("there is room again", Duration::from_secs(20), || {
         publisher.publish(JOBS, numbered(10_000), 1) == 0
     });
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let again = take_all(&broker, "a", 1);
     assert!(again.ends_with(&[10_000]) && again.len() < 50, "{again:?}");
 }

@@ -47,7 +47,7 @@ pub(crate) fn broker_with(args: &[&str]) -> Broker {
 
 /// Stops the broker and starts it again on the same data.
 #[track_caller]
-pub(crate) fn bounce(broker: &mut Broker, stop: Stop) {
+pub(crate) fn stop_and_restart(broker: &mut Broker, stop: Stop) {
     end(broker, stop);
     broker.start_again();
 }
@@ -66,22 +66,22 @@ pub(crate) fn end(broker: &mut Broker, stop: Stop) {
 
 /// Connects a client with a persistent session.
 #[track_caller]
-pub(crate) fn lasting(addr: SocketAddr, version: Version, id: &str) -> Client {
+pub(crate) fn persistent_client(addr: SocketAddr, version: Version, id: &str) -> Client {
     Client::connect_with(addr, version, id, |c| c.clean(false).session_expiry(3600))
 }
 
 /// Connects a client with a persistent session and manual acknowledgment.
 #[track_caller]
 pub(crate) fn connect_persistent_manual_ack(addr: SocketAddr, version: Version, id: &str) -> Client {
-    let mut client = lasting(addr, version, id);
+    let mut client = persistent_client(addr, version, id);
     client.manual_ack();
     client
 }
 
 /// Creates a persistent session with a subscription and disconnects its client.
 #[track_caller]
-pub(crate) fn sleeper(addr: SocketAddr, version: Version, id: &str, filter: &str, options: u8) {
-    let mut client = lasting(addr, version, id);
+pub(crate) fn create_offline_session(addr: SocketAddr, version: Version, id: &str, filter: &str, options: u8) {
+    let mut client = persistent_client(addr, version, id);
     assert_eq!(client.subscribe(filter, options), options & 3);
     client.disconnect();
 }
@@ -95,7 +95,7 @@ pub(crate) fn settle(broker: &Broker) {
 
 #[track_caller]
 fn settle_at(addr: SocketAddr) {
-    let mut client = lasting(addr, Version::V5, "settle");
+    let mut client = persistent_client(addr, Version::V5, "settle");
     client.subscribe("settle/nothing", 0);
     client.disconnect();
 }
@@ -103,7 +103,7 @@ fn settle_at(addr: SocketAddr) {
 /// Reconnects a client, asserts that its session is still present, and returns its queued messages.
 #[track_caller]
 pub(crate) fn fetch(addr: SocketAddr, version: Version, id: &str, count: usize) -> Vec<primer_harness::Publish> {
-    let mut client = lasting(addr, version, id);
+    let mut client = persistent_client(addr, version, id);
     assert!(client.session_present(), "the session of {id} was lost");
     let messages = client.recv_publishes(count);
     client.expect_no_publish(SILENCE / 4);

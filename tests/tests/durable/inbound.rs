@@ -3,7 +3,9 @@
 use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{
+    Stop, broker, create_offline_session, each, fetch, persistent_client, settle, stop_and_restart, texts,
+};
 
 /// The broker stops after sending PUBREC. The client misses the PUBREC and resends its PUBLISH [MQTT-4.3.3-10].
 #[test]
@@ -11,14 +13,14 @@ use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, settle
 fn resent_publish_is_not_delivered_twice() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "in", 2);
+        create_offline_session(broker.addr(), version, "away", "in", 2);
         let packet = publish(version, "in", b"once").qos(2, 77);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         publisher.send(&packet.build());
         assert_eq!(publisher.await_ack(Ack::Pubrec, 77), 0);
         for _ in 0..2 {
-            bounce(&mut broker, stop);
-            publisher = lasting(broker.addr(), version, "publisher");
+            stop_and_restart(&mut broker, stop);
+            publisher = persistent_client(broker.addr(), version, "publisher");
             assert!(publisher.session_present());
             publisher.send(&packet.clone().dup().build());
             assert!(publisher.await_ack(Ack::Pubrec, 77) < 0x80);
@@ -37,14 +39,14 @@ fn resent_publish_is_not_delivered_twice() {
 fn new_message_reusing_pending_packet_id_is_delivered() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "in", 2);
+        create_offline_session(broker.addr(), version, "away", "in", 2);
         for text in ["one", "two", "three"] {
-            let mut device = lasting(broker.addr(), version, "device");
+            let mut device = persistent_client(broker.addr(), version, "device");
             device.send(&publish(version, "in", text.as_bytes()).qos(2, 1).build());
             assert_eq!(device.await_ack(Ack::Pubrec, 1), 0);
             device.abort();
             if text == "two" {
-                bounce(&mut broker, stop);
+                stop_and_restart(&mut broker, stop);
             }
         }
         assert_eq!(texts(&fetch(broker.addr(), version, "away", 3)), ["one", "two", "three"]);
@@ -57,14 +59,14 @@ fn new_message_reusing_pending_packet_id_is_delivered() {
 fn pubrel_is_answered_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "in", 2);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        create_offline_session(broker.addr(), version, "away", "in", 2);
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         for pid in 1..=5 {
             publisher.send(&publish(version, "in", pid.to_string().as_bytes()).qos(2, pid).build());
             assert_eq!(publisher.await_ack(Ack::Pubrec, pid), 0);
         }
-        bounce(&mut broker, stop);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        stop_and_restart(&mut broker, stop);
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         for pid in 1..=5 {
             publisher.send(&pubrel(pid));
             assert_eq!(publisher.await_ack(Ack::Pubcomp, pid), 0);
@@ -80,8 +82,8 @@ fn pubrel_is_answered_after_restart() {
 fn released_packet_id_can_be_reused() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "in", 2);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        create_offline_session(broker.addr(), version, "away", "in", 2);
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         let send = |broker: &primer_harness::Broker, publisher: &mut Client, text: &str| {
             publisher.send(&publish(version, "in", text.as_bytes()).qos(2, 5).build());
             assert_eq!(publisher.await_ack(Ack::Pubrec, 5), 0);
@@ -89,14 +91,14 @@ fn released_packet_id_can_be_reused() {
             assert_eq!(publisher.await_ack(Ack::Pubcomp, 5), 0, "on {}", broker.port());
         };
         send(&broker, &mut publisher, "first");
-        bounce(&mut broker, stop);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        stop_and_restart(&mut broker, stop);
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         publisher.send(&pubrel(5));
         let unknown = if version.is_v5() { 0x92 } else { 0 };
         assert_eq!(publisher.await_ack(Ack::Pubcomp, 5), unknown);
         send(&broker, &mut publisher, "second");
-        bounce(&mut broker, stop);
-        let mut publisher = lasting(broker.addr(), version, "publisher");
+        stop_and_restart(&mut broker, stop);
+        let mut publisher = persistent_client(broker.addr(), version, "publisher");
         send(&broker, &mut publisher, "third");
         assert_eq!(texts(&fetch(broker.addr(), version, "away", 3)), ["first", "second", "third"]);
     }
@@ -108,16 +110,16 @@ fn released_packet_id_can_be_reused() {
 fn publish_interrupted_at_any_point_is_delivered_once() {
     for sync in ["batch", "each"] {
         let mut broker = crate::durable::fixture::broker_with(&["--set", &format!("storage.sync={sync}")]);
-        sleeper(broker.addr(), Version::V5, "away", "in", 2);
+        create_offline_session(broker.addr(), Version::V5, "away", "in", 2);
         for round in 0..15_u16 {
-            let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+            let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
             let packets: Vec<_> = (1..=4)
                 .map(|n| publish(Version::V5, "in", (round * 4 + n).to_string().as_bytes()).qos(2, round * 4 + n))
                 .collect();
             packets.iter().for_each(|packet| publisher.send(&packet.build()));
             std::thread::sleep(std::time::Duration::from_micros(u64::from(round) * 400));
             broker.restart();
-            let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+            let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
             for packet in packets {
                 let pid = packet.pid.unwrap_or_default();
                 publisher.send(&packet.dup().build());
@@ -137,7 +139,7 @@ fn publish_interrupted_at_any_point_is_delivered_once() {
 fn exchange_state_persists_without_persistent_subscriber() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+        let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
         let mut live = Client::v5(broker.addr(), "live");
         live.subscribe("in/live", 2);
         for (pid, topic) in [(1, "in/live"), (2, "in/nobody")] {
@@ -146,10 +148,10 @@ fn exchange_state_persists_without_persistent_subscriber() {
         }
         assert_eq!(live.recv().text(), "x");
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut live = Client::v5(broker.addr(), "live");
         live.subscribe("in/#", 2);
-        let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+        let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
         for (pid, topic) in [(1, "in/live"), (2, "in/nobody")] {
             publisher.send(&publish(Version::V5, topic, b"x").qos(2, pid).dup().build());
             assert!(publisher.await_ack(Ack::Pubrec, pid) < 0x80);

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, Packet, Version};
 
-use crate::durable::fixture::{Stop, bounce, broker, each, fetch, lasting, sleeper};
+use crate::durable::fixture::{Stop, broker, create_offline_session, each, fetch, persistent_client, stop_and_restart};
 
 /// Returns poorly compressible bytes in which any reordering is detectable.
 fn noise_bytes(len: usize) -> Vec<u8> {
@@ -18,12 +18,12 @@ fn payloads_of_all_sizes_survive_restart() {
     const SIZES: [usize; 10] = [0, 1, 255, 4096, 65_399, 65_400, 65_401, 200_000, 1 << 20, 10 << 20];
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "size/#", 2);
+        create_offline_session(broker.addr(), Version::V5, "away", "size/#", 2);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         for (n, size) in SIZES.into_iter().enumerate() {
             assert_eq!(publisher.publish(&format!("size/{size}"), noise_bytes(size), 1 + n as u8 % 2), 0);
         }
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         for (message, size) in fetch(broker.addr(), Version::V5, "away", SIZES.len()).iter().zip(SIZES) {
             assert_eq!((message.topic.as_str(), message.payload.len()), (format!("size/{size}").as_str(), size));
             assert!(message.payload == noise_bytes(size), "the {size}-byte payload differs from the one sent");
@@ -36,7 +36,7 @@ fn payloads_of_all_sizes_survive_restart() {
 #[ignore = "slow"]
 fn large_in_flight_payload_is_redelivered() {
     let mut broker = broker();
-    let mut subscriber = lasting(broker.addr(), Version::V311, "slow");
+    let mut subscriber = persistent_client(broker.addr(), Version::V311, "slow");
     subscriber.manual_ack();
     subscriber.subscribe("large", 2);
     let mut publisher = Client::v311(broker.addr(), "publisher");
@@ -44,7 +44,7 @@ fn large_in_flight_payload_is_redelivered() {
     publisher.publish("large", noise_bytes(3 << 20), 2);
     let first = subscriber.recv_publishes(2);
     crate::durable::fixture::settle(&broker);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let again = fetch(broker.addr(), Version::V311, "slow", 2);
     for (message, before) in again.iter().zip(&first) {
         assert!(message.dup && message.pid == before.pid);
@@ -66,11 +66,11 @@ fn properties_survive_restart() {
     ];
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "five", "props", 1);
-        sleeper(broker.addr(), Version::V311, "three", "props", 1);
+        create_offline_session(broker.addr(), Version::V5, "five", "props", 1);
+        create_offline_session(broker.addr(), Version::V311, "three", "props", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         assert_eq!(publisher.publish_with("props", "grüße", 1, &props), 0);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), Version::V5, "five", 1);
         assert_eq!((messages[0].text().as_str(), messages[0].props.as_slice()), ("grüße", &props[..]));
         assert_eq!(fetch(broker.addr(), Version::V311, "three", 1)[0].text(), "grüße");
@@ -84,7 +84,7 @@ fn properties_survive_restart() {
 fn message_expiry_runs_while_broker_is_down() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "ttl", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "ttl", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         publisher.publish_with("ttl", "short", 1, &[prop::message_expiry_interval(2)]);
         publisher.publish_with("ttl", "long", 1, &[prop::message_expiry_interval(100)]);
@@ -112,14 +112,14 @@ fn topic_aliases_do_not_outlive_their_connection() {
         let mut subscriber = Client::v5_with(broker.addr(), "aliased", with_aliases);
         subscriber.manual_ack();
         subscriber.subscribe("alias/+", 2);
-        let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+        let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
         for (n, topic) in ["alias/topic", "", ""].into_iter().enumerate() {
             let packet = publish(Version::V5, topic, n.to_string().as_bytes()).props(&[prop::topic_alias(3)]);
             assert_eq!(publisher.publish_packet(packet, 2), 0);
         }
         let first = subscriber.recv_publishes(3);
         assert_eq!(first[0].topic, "alias/topic");
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut subscriber = Client::v5_with(broker.addr(), "aliased", with_aliases);
         let again = subscriber.recv_publishes(3);
         assert_eq!(again[0].topic, "alias/topic", "the old connection's alias must not be used");
@@ -127,7 +127,7 @@ fn topic_aliases_do_not_outlive_their_connection() {
         let wanted: Vec<_> = first.iter().map(|message| (message.text(), true, message.pid)).collect();
         assert_eq!(names, wanted);
         let unknown = publish(Version::V5, "", b"x").qos(2, 9).props(&[prop::topic_alias(3)]);
-        let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+        let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
         publisher.send(&unknown.build());
         assert_eq!(publisher.expect_closed(), Some(0x82), "the old connection's alias must be rejected");
     }
@@ -138,12 +138,12 @@ fn topic_aliases_do_not_outlive_their_connection() {
 fn message_exceeding_new_maximum_packet_size_is_dropped() {
     for (stop, _) in each().filter(|(_, version)| version.is_v5()) {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "toolarge", 2);
+        create_offline_session(broker.addr(), Version::V5, "away", "toolarge", 2);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         publisher.publish("toolarge", noise_bytes(2000), 1);
         publisher.publish("toolarge", noise_bytes(3000), 2);
         publisher.publish("toolarge", "small", 2);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let small = [prop::maximum_packet_size(500)];
         let mut subscriber =
             Client::v5_with(broker.addr(), "away", |c| c.clean(false).session_expiry(600).props(&small));
@@ -151,7 +151,7 @@ fn message_exceeding_new_maximum_packet_size_is_dropped() {
         subscriber.ping();
         subscriber.disconnect();
         crate::durable::fixture::settle(&broker); // the PUBREC is durable; the client has not waited for the PUBREL
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         fetch(broker.addr(), Version::V5, "away", 0);
     }
 }
@@ -160,11 +160,11 @@ fn message_exceeding_new_maximum_packet_size_is_dropped() {
 #[test]
 fn puback_is_not_repeated_after_restart() {
     let mut broker = broker();
-    let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
-    sleeper(broker.addr(), Version::V5, "away", "told", 1);
+    let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
+    create_offline_session(broker.addr(), Version::V5, "away", "told", 1);
     publisher.publish("told", "x", 1);
-    bounce(&mut broker, Stop::Kill);
-    let mut publisher = lasting(broker.addr(), Version::V5, "publisher");
+    stop_and_restart(&mut broker, Stop::Kill);
+    let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
     let begun = Instant::now();
     assert_eq!(publisher.recv_other(Duration::from_millis(100)), None::<Packet>);
     assert!(begun.elapsed() < Duration::from_secs(5));

@@ -3,7 +3,9 @@
 use primer_harness::wire::publish;
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::durable::fixture::{Stop, bounce, broker, broker_with, each, fetch, lasting, settle, sleeper, texts};
+use crate::durable::fixture::{
+    Stop, broker, broker_with, create_offline_session, each, fetch, persistent_client, settle, stop_and_restart, texts,
+};
 
 /// Acknowledged messages are delivered exactly once, in order and with their QoS. DUP isn't set, because they were
 /// never sent before.
@@ -12,12 +14,12 @@ use crate::durable::fixture::{Stop, bounce, broker, broker_with, each, fetch, la
 fn offline_messages_survive_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "offline/#", 2);
+        create_offline_session(broker.addr(), version, "away", "offline/#", 2);
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
         for number in 0..40 {
             publisher.publish(&format!("offline/{}", number % 3), number.to_string(), 1 + number % 2);
         }
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), version, "away", 40);
         let wanted: Vec<String> = (0..40).map(|number: u32| number.to_string()).collect();
         assert_eq!(texts(&messages), wanted);
@@ -34,13 +36,13 @@ fn offline_messages_survive_restart() {
 #[test]
 fn order_is_preserved_across_multiple_restarts() {
     let mut broker = broker();
-    sleeper(broker.addr(), Version::V5, "away", "lives", 1);
+    create_offline_session(broker.addr(), Version::V5, "away", "lives", 1);
     for incarnation in 0..6 {
         let mut publisher = Client::v5(broker.addr(), "publisher");
         for number in 0..5 {
             assert_eq!(publisher.publish("lives", format!("{incarnation}.{number}"), 1), 0);
         }
-        bounce(&mut broker, if incarnation % 3 == 2 { Stop::Term } else { Stop::Kill });
+        stop_and_restart(&mut broker, if incarnation % 3 == 2 { Stop::Term } else { Stop::Kill });
     }
     let messages = fetch(broker.addr(), Version::V5, "away", 30);
     let wanted: Vec<String> =
@@ -54,22 +56,22 @@ fn order_is_preserved_across_multiple_restarts() {
 fn acked_messages_are_not_redelivered() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "away", "acked", 2);
+        create_offline_session(broker.addr(), version, "away", "acked", 2);
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
         for number in 0..10 {
             publisher.publish("acked", number.to_string(), 1 + number % 2);
         }
-        let mut subscriber = lasting(broker.addr(), version, "away");
+        let mut subscriber = persistent_client(broker.addr(), version, "away");
         subscriber.manual_ack();
         for message in &subscriber.recv_publishes(10)[..7] {
             subscriber.ack(message);
         }
         subscriber.ping();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), version, "away", 3);
         assert_eq!(texts(&messages), ["7", "8", "9"]);
-        bounce(&mut broker, Stop::Term);
+        stop_and_restart(&mut broker, Stop::Term);
         fetch(broker.addr(), version, "away", 0);
     }
 }
@@ -80,16 +82,16 @@ fn shared_message_is_kept_until_all_clients_receive_it() {
     for stop in Stop::BOTH {
         let mut broker = broker();
         for (id, qos) in [("one", 1), ("two", 2), ("three", 1)] {
-            sleeper(broker.addr(), Version::V5, id, "several", qos);
+            create_offline_session(broker.addr(), Version::V5, id, "several", qos);
         }
         let mut publisher = Client::v5(broker.addr(), "publisher");
         for number in 0..5 {
             publisher.publish("several", number.to_string(), 2);
         }
         fetch(broker.addr(), Version::V5, "one", 5);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         fetch(broker.addr(), Version::V5, "two", 5);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), Version::V5, "three", 5);
         assert!(messages.iter().all(|message| message.qos == 1));
     }
@@ -102,14 +104,14 @@ fn qos_0_messages_are_stored_only_with_queue_qos0() {
     for (args, count) in [(&["--set", "sessions.queue_qos0=true"][..], 6), (&[][..], 3)] {
         for stop in Stop::BOTH {
             let mut broker = broker_with(args);
-            sleeper(broker.addr(), Version::V311, "away", "zero", 1);
+            create_offline_session(broker.addr(), Version::V311, "away", "zero", 1);
             let mut publisher = Client::v311(broker.addr(), "publisher");
             for number in 0..6 {
                 publisher.publish("zero", number.to_string(), number % 2);
             }
             publisher.ping();
             settle(&broker);
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             let messages = fetch(broker.addr(), Version::V311, "away", count);
             let wanted: Vec<String> = (0..6).filter(|n| count == 6 || n % 2 == 1).map(|n: u32| n.to_string()).collect();
             assert_eq!(texts(&messages), wanted);
@@ -123,13 +125,13 @@ fn qos_0_messages_are_stored_only_with_queue_qos0() {
 fn messages_persist_regardless_of_publisher_session() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "who", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "who", 1);
         let mut clean = Client::v311(broker.addr(), "clean");
         clean.publish("who", "clean", 1);
-        let mut own = lasting(broker.addr(), Version::V5, "away-not");
+        let mut own = persistent_client(broker.addr(), Version::V5, "away-not");
         own.publish("who", "lasting", 2);
         own.disconnect();
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 2)), ["clean", "lasting"]);
     }
 }
@@ -139,7 +141,7 @@ fn messages_persist_regardless_of_publisher_session() {
 fn long_backlog_is_delivered_completely_and_in_order() {
     const COUNT: usize = 1500;
     let mut broker = broker();
-    sleeper(broker.addr(), Version::V5, "away", "backlog", 2);
+    create_offline_session(broker.addr(), Version::V5, "away", "backlog", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for round in 0..COUNT / 100 {
         let burst = (0..100_u16).flat_map(|n| {
@@ -151,7 +153,7 @@ fn long_backlog_is_delivered_completely_and_in_order() {
             assert_eq!(publisher.await_ack(primer_harness::wire::Ack::Puback, n + 1), 0);
         }
     }
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let few = |c: primer_harness::wire::Connect| {
         let props = [primer_harness::wire::prop::receive_maximum(7)];
         c.clean(false).session_expiry(3600).props(&props)

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, prop, pubrec};
 use primer_harness::{Client, Packet, Publish, SILENCE, TIMEOUT, Version};
 
-use crate::durable::fixture::{Stop, bounce, broker, connect_persistent_manual_ack, each, fetch, settle};
+use crate::durable::fixture::{Stop, broker, connect_persistent_manual_ack, each, fetch, settle, stop_and_restart};
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
@@ -38,7 +38,7 @@ fn unacked_messages_are_resent_with_dup_and_same_packet_id() {
         subscriber.ping();
         settle(&broker);
         for _ in 0..2 {
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             assert!(subscriber.session_present());
             let again = subscriber.recv_publishes(5);
@@ -54,7 +54,7 @@ fn unacked_messages_are_resent_with_dup_and_same_packet_id() {
         subscriber.ack(&new);
         subscriber.ping();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         fetch(broker.addr(), version, "sub", 0);
     }
 }
@@ -73,7 +73,7 @@ fn only_pubrel_is_resent_after_pubrec() {
         assert_eq!(releases(&mut subscriber, 3), order);
         // The PUBREC is durable before the PUBREL is sent, so the broker may stop immediately afterwards.
         for _ in 0..2 {
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             assert!(subscriber.session_present());
             assert_eq!(releases(&mut subscriber, 3), order);
@@ -87,7 +87,7 @@ fn only_pubrel_is_resent_after_pubrec() {
         subscriber.ack(&messages[1]);
         subscriber.ping();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
         subscriber.expect_no_publish(SILENCE / 2);
         assert_eq!(subscriber.recv_other(SILENCE / 4), None, "no more packets expected");
@@ -118,7 +118,7 @@ fn lost_pubrec_does_not_duplicate_message() {
         for round in 0..6 {
             let (mut subscriber, messages) = in_flight(broker.addr(), version, &[2]);
             subscriber.send(&pubrec(pid(&messages[0])));
-            bounce(&mut broker, Stop::Kill);
+            stop_and_restart(&mut broker, Stop::Kill);
             let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             match subscriber.recv_publish(SILENCE) {
                 None => assert_eq!(releases(&mut subscriber, 1), [pid(&messages[0])], "round {round}"),
@@ -143,7 +143,7 @@ fn qos_2_packet_id_is_durable_before_first_send() {
         let mut broker = broker();
         for round in 0..6 {
             let (_, messages) = in_flight(broker.addr(), version, &[2, 2, 2]);
-            bounce(&mut broker, Stop::Kill);
+            stop_and_restart(&mut broker, Stop::Kill);
             let mut subscriber = connect_persistent_manual_ack(broker.addr(), version, "sub");
             let again = subscriber.recv_publishes(3);
             assert_eq!(identifying_fields(&again), identifying_fields(&messages), "round {round}");
@@ -166,7 +166,7 @@ fn qos_2_packet_id_survives_reconnect_and_kill() {
         subscriber.abort(); // before the broker can have sent the PUBLISH
         let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "sub");
         let first = subscriber.recv();
-        bounce(&mut broker, Stop::Kill);
+        stop_and_restart(&mut broker, Stop::Kill);
         let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "sub");
         let again = subscriber.recv();
         assert_eq!((again.pid, again.text()), (first.pid, first.text()), "round {round}");
@@ -184,7 +184,7 @@ fn redeliveries_respect_smaller_receive_maximum() {
     let (mut subscriber, first) = in_flight(broker.addr(), Version::V5, &[1, 1, 1, 1, 1]);
     subscriber.ping();
     settle(&broker);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let two = [prop::receive_maximum(2)];
     let mut subscriber = Client::v5_with(broker.addr(), "sub", |c| c.clean(false).session_expiry(600).props(&two));
     subscriber.manual_ack();
@@ -214,7 +214,7 @@ fn redeliveries_precede_queued_messages() {
         subscriber.recv_publishes(2);
         subscriber.ping();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let got: Vec<_> = fetch(broker.addr(), Version::V5, "sub", 6).iter().map(|m| (m.text(), m.dup)).collect();
         let wanted: Vec<_> = (0..6).map(|number| (number.to_string(), number < 2)).collect();
         assert_eq!(got, wanted);

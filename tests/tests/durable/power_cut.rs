@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use primer_harness::{Broker, Client, TIMEOUT, Version, ran::against};
 
-use crate::durable::fixture::{broker_with, lasting, sleeper, wait_for_condition};
+use crate::durable::fixture::{broker_with, create_offline_session, persistent_client, wait_for_condition};
 use crate::durable::mount::Mount;
 
 /// Default number of cuts. `PRIMER_POWER_CUTS` overrides it.
@@ -51,7 +51,7 @@ fn check(card: &Mount, acknowledged: [u64; LOADS.len()]) {
     for ((_, len), count) in LOADS.into_iter().zip(acknowledged) {
         missing.extend((0..count).map(|number| format!("{len} {number}")));
     }
-    let mut client = lasting(broker.addr(), Version::V5, "sleeper");
+    let mut client = persistent_client(broker.addr(), Version::V5, "sleeper");
     client.subscribe_with(&[("$queue/cut", 1), ("$log/cut/from/earliest", 1)], &[]);
     while !missing.is_empty() {
         let Some(message) = client.recv_publish(TIMEOUT) else {
@@ -72,7 +72,7 @@ fn power_cuts_lose_no_acked_messages() {
     for _ in 0..cuts.div_ceil(CUTS_PER_CARD) {
         let card = Mount::card();
         let mut broker = broker_on(&card);
-        sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
+        create_offline_session(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
         assert!(against(&broker, "log create cut --json").json().is_object());
         let acknowledged = LOADS.map(|_| AtomicU64::new(0));
         let allowed = AtomicU64::new(1);
@@ -134,7 +134,7 @@ fn power_cuts_during_compaction_lose_nothing() {
         let card = Mount::card();
         let data = card.path().join("data");
         let mut broker = broker_on(&card);
-        sleeper(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
+        create_offline_session(broker.addr(), Version::V5, "sleeper", "cut/#", 1);
         assert!(against(&broker, "log create cut --json").json().is_object());
         let (addr, acknowledged) = (broker.addr(), AtomicU64::new(0));
         std::thread::scope(|scope| {

@@ -4,7 +4,8 @@
 use primer_harness::{Broker, Client, Version, eventually};
 
 use crate::durable::fixture::{
-    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, end, fetch, lasting, settle, sleeper, texts,
+    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, create_offline_session, end, fetch, persistent_client, settle,
+    texts,
 };
 use crate::durable::mount::Mount;
 
@@ -17,7 +18,7 @@ fn filled(card: &Mount) -> (Broker, Vec<String>) {
 
 fn fill(broker: Broker) -> (Broker, Vec<String>) {
     for (id, qos) in [("away-1", 1), ("away-2", 2), ("away-3", 1)] {
-        sleeper(broker.addr(), Version::V5, id, "in", qos);
+        create_offline_session(broker.addr(), Version::V5, id, "in", qos);
     }
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let sent: Vec<_> = (0..MESSAGES).map(|number| number.to_string()).collect();
@@ -31,7 +32,7 @@ fn fill(broker: Broker) -> (Broker, Vec<String>) {
 
 fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
     assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
-    let mut client = lasting(broker.addr(), Version::V5, id);
+    let mut client = persistent_client(broker.addr(), Version::V5, id);
     assert_eq!(client.subscribe("in", 1), 1, "an existing subscription must be accepted");
     assert_eq!(client.subscribe("new", 1), QUOTA_EXCEEDED);
     let mut guest = Client::v5(broker.addr(), "guest");

@@ -5,7 +5,9 @@ use std::time::Duration;
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, settle, sleeper, texts};
+use crate::durable::fixture::{
+    NOBODY, Stop, broker, create_offline_session, each, end, settle, stop_and_restart, texts,
+};
 
 /// Returns the retained messages that a new subscriber to `filter` receives.
 #[track_caller]
@@ -41,7 +43,7 @@ fn latest_retained_message_survives_restart() {
         publisher.ping();
         settle(&broker);
         for _ in 0..2 {
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             let messages = kept(&broker, version, "kept/#", 5);
             assert_eq!(texts(&messages), ["again", "3", "set", "set", "set"]);
             let qos: Vec<u8> = messages.iter().map(|message| message.qos).collect();
@@ -50,7 +52,7 @@ fn latest_retained_message_survives_restart() {
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
         publisher.publish_retained("kept/set/1", "anew", 1);
         publisher.publish_retained("kept/replaced", "", 1);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         assert_eq!(texts(&kept(&broker, version, "kept/#", 4)), ["again", "set", "anew", "set"]);
     }
 }
@@ -65,12 +67,12 @@ fn acked_retained_changes_survive_kill() {
         // For QoS 2, `publish` returns the PUBCOMP's reason code, but NO_MATCHING_SUBSCRIBERS is in the PUBREC.
         let wanted = if round % 2 == 0 { NOBODY } else { 0 };
         assert_eq!(publisher.publish_retained("promise", round.to_string(), 1 + round % 2), wanted);
-        bounce(&mut broker, Stop::Kill);
+        stop_and_restart(&mut broker, Stop::Kill);
         assert_eq!(texts(&kept(&broker, Version::V5, "promise", 1)), [round.to_string()]);
         if round % 3 == 2 {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             assert_eq!(publisher.publish_retained("promise", "", 1), NOBODY);
-            bounce(&mut broker, Stop::Kill);
+            stop_and_restart(&mut broker, Stop::Kill);
             kept(&broker, Version::V5, "promise", 0);
         }
     }
@@ -109,7 +111,7 @@ fn retained_properties_and_large_payload_survive_restart() {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_packet(publish(Version::V5, "whole/props", b"p").retain().props(&props), 1);
     publisher.publish_retained("whole/large", &large, 2);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let messages = kept(&broker, Version::V5, "whole/#", 2);
     assert!(messages[0].payload == large);
     assert_eq!((messages[1].text().as_str(), messages[1].props.as_slice()), ("p", &props[..]));
@@ -120,12 +122,12 @@ fn retained_properties_and_large_payload_survive_restart() {
 fn retained_message_is_also_queued_for_offline_subscribers() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "both", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "both", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         publisher.publish_retained("both", "one", 1);
         publisher.publish_retained("both", "two", 1);
         publisher.publish_retained("both", "", 1);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         kept(&broker, Version::V5, "both", 0);
         let messages = crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 3);
         assert_eq!(texts(&messages), ["one", "two", ""]);
@@ -142,7 +144,7 @@ fn many_retained_messages_survive_restart() {
         publisher.publish_retained(&format!("many/{n:04}"), n.to_string(), 0);
     }
     publisher.publish_retained("many/last", "last", 1);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let messages = kept(&broker, Version::V311, "many/#", COUNT + 1);
     assert!((0..COUNT).all(|n| messages[n].text() == n.to_string()));
 }
@@ -154,17 +156,17 @@ fn many_retained_messages_survive_restart() {
 fn first_change_after_restart_removes_no_other_message() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "away", "own/later", 1);
+        create_offline_session(broker.addr(), Version::V5, "away", "own/later", 1);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         publisher.publish_retained("own/kept", "old", 1);
         publisher.publish("$delayed/1/own/later", "first", 1);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut publisher = Client::v5(broker.addr(), "publisher");
         publisher.publish_retained("own/kept", "new", 1);
         publisher.publish("$delayed/3/own/later", "second", 1);
         std::thread::sleep(Duration::from_millis(1300));
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         assert_eq!(texts(&kept(&broker, Version::V5, "own/kept", 1)), ["new"]);
         std::thread::sleep(Duration::from_millis(2200));
         assert_eq!(texts(&crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 2)), ["first", "second"]);

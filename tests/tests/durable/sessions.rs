@@ -5,7 +5,9 @@ use std::time::Duration;
 use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
-use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper};
+use crate::durable::fixture::{
+    NOBODY, Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart,
+};
 
 /// Session Present is 1 for clients with a persistent session and 0 for all others [MQTT-3.2.2-2] [MQTT-3.2.2-3].
 #[test]
@@ -13,19 +15,23 @@ use crate::durable::fixture::{NOBODY, Stop, bounce, broker, each, end, fetch, la
 fn session_present_is_accurate_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
-        let plain = lasting(broker.addr(), version, "plain");
+        let plain = persistent_client(broker.addr(), version, "plain");
         assert!(!plain.session_present());
         let clean = Client::connect_with(broker.addr(), version, "clean", |c| c.clean(true));
-        sleeper(broker.addr(), version, "subscribed", "present", 1);
-        bounce(&mut broker, stop);
+        create_offline_session(broker.addr(), version, "subscribed", "present", 1);
+        stop_and_restart(&mut broker, stop);
         for (id, present) in [("plain", true), ("clean", false), ("subscribed", true), ("unknown", false)] {
-            assert_eq!(lasting(broker.addr(), version, id).session_present(), present, "{id} {stop:?} {version:?}");
+            assert_eq!(
+                persistent_client(broker.addr(), version, id).session_present(),
+                present,
+                "{id} {stop:?} {version:?}"
+            );
         }
         drop((plain, clean));
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         for id in ["plain", "clean", "subscribed", "unknown"] {
             assert!(
-                lasting(broker.addr(), version, id).session_present(),
+                persistent_client(broker.addr(), version, id).session_present(),
                 "{id} must have a persistent session by now"
             );
         }
@@ -38,10 +44,13 @@ fn session_is_durable_before_connack() {
     let mut broker = broker();
     for round in 0..8 {
         let version = Version::BOTH[round % 2];
-        let client = lasting(broker.addr(), version, &format!("promised-{round}"));
-        bounce(&mut broker, Stop::Kill);
+        let client = persistent_client(broker.addr(), version, &format!("promised-{round}"));
+        stop_and_restart(&mut broker, Stop::Kill);
         drop(client);
-        assert!(lasting(broker.addr(), version, &format!("promised-{round}")).session_present(), "round {round}");
+        assert!(
+            persistent_client(broker.addr(), version, &format!("promised-{round}")).session_present(),
+            "round {round}"
+        );
     }
 }
 
@@ -53,18 +62,18 @@ fn clean_start_discards_session_permanently() {
     for (stop, version) in each() {
         let mut broker = broker();
         for expiry in [0, 600] {
-            sleeper(broker.addr(), version, "discarded", "discard", 2);
+            create_offline_session(broker.addr(), version, "discarded", "discard", 2);
             let mut publisher = Client::v5(broker.addr(), "publisher");
             assert_eq!(publisher.publish("discard", "old", 2), 0);
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             let clean = |c: primer_harness::wire::Connect| if version.is_v5() { c.session_expiry(expiry) } else { c };
             let client = Client::connect_with(broker.addr(), version, "discarded", clean);
             assert!(!client.session_present());
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
             drop(client);
             let mut publisher = Client::v5(broker.addr(), "publisher");
             assert_eq!(publisher.publish("discard", "new", 1), NOBODY, "the subscription must be discarded");
-            let mut client = lasting(broker.addr(), version, "discarded");
+            let mut client = persistent_client(broker.addr(), version, "discarded");
             assert_eq!(client.session_present(), version.is_v5() && expiry > 0, "{stop:?} {version:?} {expiry}");
             client.expect_no_publish(SILENCE / 4);
             client.disconnect();
@@ -112,7 +121,7 @@ fn session_expires_on_time_after_restart() {
         client.disconnect();
         settle(&broker);
         std::thread::sleep(Duration::from_secs(3));
-        bounce(&mut broker, stop); // takes more than a second on a slow disk
+        stop_and_restart(&mut broker, stop); // takes more than a second on a slow disk
         let mut publisher = Client::v5(broker.addr(), "publisher");
         assert_eq!(publisher.publish("ontime", "x", 1), 0, "the session must not expire early");
         std::thread::sleep(Duration::from_millis(3200));
@@ -133,7 +142,7 @@ fn latest_session_expiry_interval_wins() {
         Client::v5_with(broker.addr(), "anew", with(1)).abort();
         Client::v5_with(broker.addr(), "anew", with(600)).abort();
         // A 3.1.1 session without clean session never expires.
-        lasting(broker.addr(), Version::V311, "for-ever").abort();
+        persistent_client(broker.addr(), Version::V311, "for-ever").abort();
         crate::durable::fixture::wait_for_condition("the connections end", Duration::from_secs(5), || {
             broker.stderr().matches("for-ever disconnected").count() == 1
         });
@@ -152,13 +161,13 @@ fn latest_session_expiry_interval_wins() {
 #[test]
 fn session_resumes_with_different_protocol_version() {
     let mut broker = broker();
-    sleeper(broker.addr(), Version::V311, "changes", "change", 2);
+    create_offline_session(broker.addr(), Version::V311, "changes", "change", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_with("change", "x", 2, &[prop::content_type("t")]);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let messages = fetch(broker.addr(), Version::V5, "changes", 1);
     assert_eq!(messages[0].props, [prop::content_type("t")]);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     fetch(broker.addr(), Version::V311, "changes", 0);
 }
 
@@ -168,10 +177,10 @@ fn unusual_client_ids_survive_restart() {
     let long = "l".repeat(65_535 - 4) + "é!!";
     let ids = ["a", "é/+#$", " ", "s", "r", "d", long.as_str()];
     for id in ids {
-        sleeper(broker.addr(), Version::V5, id, "ids", 1);
+        create_offline_session(broker.addr(), Version::V5, id, "ids", 1);
     }
     Client::v5(broker.addr(), "publisher").publish("ids", "x", 1);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     for id in ids {
         fetch(broker.addr(), Version::V5, id, 1);
     }
@@ -184,11 +193,11 @@ fn many_sessions_survive_restart() {
     const COUNT: usize = 300;
     let mut broker = broker();
     let mut clients: Vec<Client> =
-        (0..COUNT).map(|n| lasting(broker.addr(), Version::BOTH[n % 2], &format!("many-{n}"))).collect();
+        (0..COUNT).map(|n| persistent_client(broker.addr(), Version::BOTH[n % 2], &format!("many-{n}"))).collect();
     for (n, client) in clients.iter_mut().enumerate() {
         client.subscribe(&format!("many/{n}"), 1);
     }
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     drop(clients);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for n in (0..COUNT).step_by(7) {
@@ -205,7 +214,7 @@ fn connect_and_subscribe_skip_commit_delay() {
     let broker =
         crate::durable::fixture::broker_with(&["--set", &format!("storage.commit_delay={}ms", window.as_millis())]);
     let begun = std::time::Instant::now();
-    let mut client = lasting(broker.addr(), Version::V5, "device");
+    let mut client = persistent_client(broker.addr(), Version::V5, "device");
     client.subscribe("t", 1);
     assert!(begun.elapsed() < window / 2, "{:?}", begun.elapsed());
 }

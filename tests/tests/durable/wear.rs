@@ -6,7 +6,9 @@ use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack};
 use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
 
-use crate::durable::fixture::{Stop, bounce, broker_with, connect_persistent_manual_ack, figure, settle, texts};
+use crate::durable::fixture::{
+    Stop, broker_with, connect_persistent_manual_ack, figure, settle, stop_and_restart, texts,
+};
 use crate::durable::mount::Mount;
 
 /// Number of messages per load.
@@ -75,7 +77,7 @@ fn write_is_skipped_only_if_consumer_acks_promptly() {
         let _silent = deliver_promptly(&broker, topic);
         assert_unwritten(&broker, 1);
         assert_eq!(Client::v5(broker.addr(), "publisher").publish(topic, "unanswered", 1), 0);
-        bounce(&mut broker, Stop::Kill);
+        stop_and_restart(&mut broker, Stop::Kill);
         let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "subscriber");
         assert_eq!(subscriber.recv().text(), "unanswered", "{topic}");
     }
@@ -145,7 +147,7 @@ fn rule_writes_only_its_output_which_survives_kill() {
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED / 2);
     assert!(figure(&broker, "commits") < MESSAGES / 5, "too many commits for these messages");
     assert_eq!(publisher.publish("t", "81", 1), 0);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/alarms", 1);
     assert_eq!(worker.recv().text(), "81");
@@ -175,7 +177,7 @@ fn qos_0_survives_kill_and_is_synced_only_on_log_read() {
     assert!(after > before, "offsets must be synced before a reader sees them");
     publisher.publish_retained("state", "last", 0);
     assert_eq!(synced_bytes(&broker), after);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let mut subscriber = Client::v5(broker.addr(), "subscriber");
     subscriber.subscribe("state", 0);
     assert_eq!((subscriber.recv().text(), read(&broker)), ("last".to_owned(), records));

@@ -7,7 +7,8 @@ use primer_harness::wire::{Will, prop};
 use primer_harness::{Broker, Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    Stop, bounce, broker, each, end, fetch, lasting, settle, sleeper, texts, wait_for_condition,
+    Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart, texts,
+    wait_for_condition,
 };
 
 /// Connects a client with a persistent session and a will.
@@ -34,18 +35,18 @@ fn await_disconnect_logged(broker: &Broker, id: &str) {
 fn connected_client_will_is_published_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "heir", "will/#", 1);
+        create_offline_session(broker.addr(), version, "heir", "will/#", 1);
         let client = with_will(&broker, version, "connected", 600, 0);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         drop(client);
         std::thread::sleep(SILENCE);
         let messages = fetch(broker.addr(), version, "heir", 1);
         assert_eq!(texts(&messages), ["connected"]);
         assert!(!version.is_v5() || messages[0].props == [prop::content_type("will")]);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         std::thread::sleep(SILENCE);
         fetch(broker.addr(), version, "heir", 0);
-        assert!(lasting(broker.addr(), version, "connected").session_present());
+        assert!(persistent_client(broker.addr(), version, "connected").session_present());
     }
 }
 
@@ -66,7 +67,7 @@ fn clean_session_will_is_published_after_restart() {
         let _returns = open("returns");
         open("polite").disconnect();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         drop(stays);
         let mut returns = Client::connect_with(broker.addr(), version, "returns", |c| c.clean(true));
         returns.publish_retained("state/returns", "online", 1);
@@ -79,7 +80,7 @@ fn clean_session_will_is_published_after_restart() {
             let awaited = [("state/polite", "online"), ("state/returns", "online"), ("state/stays", "offline")];
             assert_eq!(states, awaited.map(|(topic, text)| (topic.to_owned(), text.to_owned())), "after {stop:?}");
             looker.disconnect();
-            bounce(&mut broker, stop);
+            stop_and_restart(&mut broker, stop);
         }
     }
 }
@@ -90,11 +91,11 @@ fn clean_session_will_is_published_after_restart() {
 fn discarded_will_is_not_published_after_restart() {
     for (stop, version) in each() {
         let mut broker = broker();
-        sleeper(broker.addr(), version, "heir", "will/#", 1);
+        create_offline_session(broker.addr(), version, "heir", "will/#", 1);
         with_will(&broker, version, "polite", 600, 0).disconnect();
         with_will(&broker, version, "polite-delayed", 600, u32::from(version.is_v5())).disconnect();
         settle(&broker);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(1300));
         fetch(broker.addr(), version, "heir", 0);
     }
@@ -105,14 +106,14 @@ fn discarded_will_is_not_published_after_restart() {
 fn will_from_latest_connect_wins() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "heir", "#", 1);
+        create_offline_session(broker.addr(), Version::V5, "heir", "#", 1);
         with_will(&broker, Version::V5, "other", 600, 0).disconnect();
         with_will(&broker, Version::V5, "none", 600, 0).disconnect();
         let other = Client::v5_with(broker.addr(), "other", |c| {
             c.clean(false).session_expiry(600).will(Will::new("will/other", b"another").qos(2))
         });
-        let none = lasting(broker.addr(), Version::V5, "none");
-        bounce(&mut broker, stop);
+        let none = persistent_client(broker.addr(), Version::V5, "none");
+        stop_and_restart(&mut broker, stop);
         drop((other, none));
         std::thread::sleep(SILENCE);
         let messages = fetch(broker.addr(), Version::V5, "heir", 1);
@@ -130,14 +131,14 @@ fn will_delay_continues_across_restart() {
         let gone = Instant::now();
         client.abort();
         await_disconnect_logged(&broker, "delayed");
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut heir = Client::v5(broker.addr(), "heir");
         heir.subscribe("will/#", 1);
         assert!(gone.elapsed() < Duration::from_secs(3), "startup took too long for this test");
         assert_eq!(heir.recv().text(), "delayed");
         let after = gone.elapsed();
         assert!(after >= Duration::from_millis(2900) && after < Duration::from_secs(6), "after {after:?}");
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         let mut heir = Client::v5(broker.addr(), "heir");
         heir.subscribe("will/#", 1);
         heir.expect_no_publish(SILENCE);
@@ -149,7 +150,7 @@ fn will_delay_continues_across_restart() {
 fn overdue_will_is_published_at_startup() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "heir", "will/#", 2);
+        create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 2);
         with_will(&broker, Version::V5, "due", 600, 1).abort();
         with_will(&broker, Version::V5, "ended", 1, 500).abort(); // the end of the session ends the delay
         await_disconnect_logged(&broker, "due");
@@ -161,7 +162,7 @@ fn overdue_will_is_published_at_startup() {
         let mut got = texts(&fetch(broker.addr(), Version::V5, "heir", 2));
         got.sort_unstable();
         assert_eq!(got, ["due", "ended"]);
-        let alive = |id: &str| lasting(broker.addr(), Version::V5, id).session_present();
+        let alive = |id: &str| persistent_client(broker.addr(), Version::V5, id).session_present();
         assert!(alive("due") && !alive("ended"));
     }
 }
@@ -172,18 +173,18 @@ fn overdue_will_is_published_at_startup() {
 fn reconnect_after_restart_cancels_will() {
     for stop in Stop::BOTH {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "heir", "will/#", 1);
+        create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 1);
         let gone = with_will(&broker, Version::V5, "back-1", 600, 4); // a restart on a slow disk needs two seconds
         gone.abort();
         await_disconnect_logged(&broker, "back-1");
         let cut = with_will(&broker, Version::V5, "back-2", 600, 4);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         drop(cut);
-        let back: Vec<_> = ["back-1", "back-2"].map(|id| lasting(broker.addr(), Version::V5, id)).into();
+        let back: Vec<_> = ["back-1", "back-2"].map(|id| persistent_client(broker.addr(), Version::V5, id)).into();
         assert!(back.iter().all(Client::session_present));
         std::thread::sleep(Duration::from_millis(4300));
         fetch(broker.addr(), Version::V5, "heir", 0);
-        bounce(&mut broker, stop);
+        stop_and_restart(&mut broker, stop);
         std::thread::sleep(SILENCE);
         fetch(broker.addr(), Version::V5, "heir", 0);
     }
@@ -195,11 +196,11 @@ fn reconnect_after_restart_cancels_will() {
 fn will_is_published_once_across_kills() {
     for round in 0..8_u64 {
         let mut broker = broker();
-        sleeper(broker.addr(), Version::V5, "heir", "will/#", 2);
+        create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 2);
         with_will(&broker, Version::V5, "once", 600, 0).abort();
         std::thread::sleep(Duration::from_micros(round * 700));
         for _ in 0..2 {
-            bounce(&mut broker, Stop::Kill);
+            stop_and_restart(&mut broker, Stop::Kill);
             std::thread::sleep(Duration::from_millis(20));
         }
         std::thread::sleep(SILENCE);
@@ -213,11 +214,11 @@ fn retained_will_survives_restart() {
     let mut broker = broker();
     let will = Will::new("will/kept", b"state: gone").qos(1).retain();
     let client = Client::v311_with(broker.addr(), "keeper", |c| c.clean(false).will(will));
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     drop(client);
     std::thread::sleep(SILENCE);
     settle(&broker);
-    bounce(&mut broker, Stop::Kill);
+    stop_and_restart(&mut broker, Stop::Kill);
     let mut looker = Client::v311(broker.addr(), "looker");
     looker.subscribe("will/#", 1);
     let kept = looker.recv();

@@ -129,11 +129,11 @@ fn non_expiring_sessions_leave_capacity_for_others() {
     let data = folder.0.arg("data");
     let args = ["--data", &data, "--memory-limit", "2M"];
     let mut broker = folder.start(&args);
-    let lasting = |n: u32| greedy(&format!("{n:0>4000}")).clean(false).session_expiry(u32::MAX);
+    let persistent_connect = |n: u32| greedy(&format!("{n:0>4000}")).clean(false).session_expiry(u32::MAX);
     // Opens sessions until the broker rejects one, and returns the number of sessions.
     let fill = |broker: &Broker, begun: u32| {
         for n in begun..1_500 {
-            match Client::try_open(broker.addr(), &lasting(n)) {
+            match Client::try_open(broker.addr(), &persistent_connect(n)) {
                 Ok(client) => client.disconnect(),
                 Err(refused) => {
                     assert_eq!(refused.code, Some(0x97));
@@ -147,7 +147,7 @@ fn non_expiring_sessions_leave_capacity_for_others() {
     for _ in 0..2 {
         begun = fill(&broker, begun);
         assert!(begun > 50, "{begun}");
-        let known = Client::open(broker.addr(), &lasting(7));
+        let known = Client::open(broker.addr(), &persistent_connect(7));
         assert!(known.session_present(), "an existing session must be kept");
         known.disconnect();
         let neighbour = Neighbour::of(&broker);
@@ -196,8 +196,8 @@ fn subscription_ids_are_not_stored_per_message() {
     let data = folder.0.arg("data");
     let mut broker =
         folder.start(&["--data", &data, "--set", "sys.interval=1", "--set", "sessions.max_complex_filters=4096"]);
-    let lasting = connect(Version::V5, "reader").clean(false).session_expiry(600);
-    let mut reader = Client::open(broker.addr(), &lasting);
+    let persistent_connect = connect(Version::V5, "reader").clean(false).session_expiry(600);
+    let mut reader = Client::open(broker.addr(), &persistent_connect);
     // Each of the 12 levels is a name or `+`: 4,096 filters that match one topic.
     let topic = "a/b/c/d/e/f/g/h/i/j/k/l";
     let names: Vec<&str> = topic.split('/').collect();
@@ -218,7 +218,7 @@ fn subscription_ids_are_not_stored_per_message() {
     let grown = await_sys(&broker, "store/bytes/payload", |_| true) - before;
     assert!(grown < 200 * 1_000, "200 small messages use {grown} bytes on disk");
     broker.restart();
-    let mut reader = Client::open(broker.addr(), &lasting);
+    let mut reader = Client::open(broker.addr(), &persistent_connect);
     let first = reader.recv();
     let ids = first.props.iter().filter(|prop| prop.id == prop::SUBSCRIPTION_IDENTIFIER);
     let mut its: Vec<u32> = ids.filter_map(|prop| prop::number(std::slice::from_ref(prop), prop.id)).collect();

@@ -88,12 +88,12 @@ fn layer_violations(files: &Files, parent: &Path, layers: &[String]) -> BTreeSet
     let list = if parent.is_empty() { "lib.rs".to_owned() } else { parent.join("/") };
     let level = |module: &str| layers.iter().position(|layer| layer == module);
     let gone = layers.iter().filter(|layer| !files.keys().any(|path| child_of(parent, path) == Some(layer.as_str())));
-    let mut faults: BTreeSet<String> = gone.map(|layer| format!("the layer {layer} in {list} is no module")).collect();
+    let mut faults: BTreeSet<String> = gone.map(|layer| format!("layer {layer} in {list} is not a module")).collect();
     let is_alias = |name: &str| files.get(parent).is_some_and(|code| code.contains(&format!("type {name} =")));
     for (path, code) in files {
         let Some(module) = child_of(parent, path) else { continue };
         let Some(own) = level(module) else {
-            faults.insert(format!("the module {module} is missing in the layers in {list}"));
+            faults.insert(format!("module {module} is missing from the layers in {list}"));
             continue;
         };
         let file = path.join("/");
@@ -281,7 +281,7 @@ mod tests {
         assert!(with_b("use super::c::X;").contains("b imports c, which is in a later layer"));
         assert!(with_b("use crate::{X, a};").contains("b names crate::X"));
         let renamed = faults(&[lib, ("x/src/d.rs", ""), ("x/src/b.rs", ""), c]);
-        assert!(renamed.contains("the layer a in lib.rs is no module") && renamed.contains("the module d is missing"));
+        assert!(renamed.contains("layer a in lib.rs is not a module") && renamed.contains("module d is missing"));
     }
 
     #[test]
@@ -294,7 +294,7 @@ mod tests {
         assert!(with_b("x/src/p/b.rs", "use super::c::X;").contains("p/b imports p/c, which is in a later layer"));
         assert!(with_b("x/src/p/b/inner.rs", "use crate::p::c;").contains("p/b/inner imports p/c"));
         let renamed = with_b("x/src/p/d.rs", "");
-        assert!(renamed.contains("the layer b in p is no module") && renamed.contains("the module d is missing"));
+        assert!(renamed.contains("layer b in p is not a module") && renamed.contains("module d is missing"));
     }
 
     #[test]

@@ -52,10 +52,10 @@ pub(crate) struct CrashStages {
 pub(crate) fn crash(load: &Load, run: u32, answers: u64) -> CrashStages {
     let plans = StagePlanner { load, base: load.topic.clone().unwrap_or_else(|| format!("bench/{run:08x}")), run };
     let topic = |n: u32| Topics::One(format!("{}/{n}", plans.base));
-    let sleep = vec![plans.sleeper(0, true, ExpectedMessages::Nothing)];
+    let sleep = vec![plans.persistent_subscriber(0, true, ExpectedMessages::Nothing)];
     let publish = (0..load.publishers).map(|n| plans.publisher(n, topic(n), 0)).collect();
     // The client resubscribes, as real devices do. If the session was lost, the messages never arrive.
-    let wake = vec![plans.sleeper(0, true, ExpectedMessages::All(0..load.publishers))];
+    let wake = vec![plans.persistent_subscriber(0, true, ExpectedMessages::All(0..load.publishers))];
     CrashStages {
         subscribe: plans.stage("subscribe", sleep, End::Ready(Duration::ZERO)),
         publish: plans.stage("publish", publish, End::Answered(answers)),
@@ -249,7 +249,7 @@ impl StagePlanner<'_> {
     }
 
     /// Returns a subscriber with a persistent session.
-    fn sleeper(&self, number: u32, subscribes: bool, expects: ExpectedMessages) -> ClientPlan {
+    fn persistent_subscriber(&self, number: u32, subscribes: bool, expects: ExpectedMessages) -> ClientPlan {
         let filters = if subscribes { vec![format!("{}/#", self.base)] } else { Vec::new() };
         let client = self.subscriber(number, filters, expects);
         ClientPlan { clean: false, session_expiry_s: BACKLOG_EXPIRY_S, ..client }
@@ -258,7 +258,7 @@ impl StagePlanner<'_> {
     /// Returns the stages for `away`. Publishers are limited only by acknowledgments.
     fn away(&self) -> Vec<(Stage, Part)> {
         let Load { publishers, subscribers, .. } = *self.load;
-        let sleep = (0..subscribers).map(|n| self.sleeper(n, true, ExpectedMessages::Nothing)).collect();
+        let sleep = (0..subscribers).map(|n| self.persistent_subscriber(n, true, ExpectedMessages::Nothing)).collect();
         let topic = |n: u32| Topics::One(format!("{}/{n}", self.base));
         let publish = (0..publishers).map(|n| self.publisher(n, topic(n), 0)).collect();
         let clear = (0..subscribers).map(|n| self.client("s", n, 0)).collect();
@@ -271,10 +271,10 @@ impl StagePlanner<'_> {
     fn backlog(&self) -> Vec<(Stage, Part)> {
         let load = self.load;
         let each = |make: &dyn Fn(u32) -> ClientPlan| (0..load.subscribers).map(make).collect::<Vec<_>>();
-        let sleep = each(&|n| self.sleeper(n, true, ExpectedMessages::Nothing));
+        let sleep = each(&|n| self.persistent_subscriber(n, true, ExpectedMessages::Nothing));
         let topic = |n: u32| Topics::One(format!("{}/{n}", self.base));
         let fill = (0..load.publishers).map(|n| self.filler(n, |_, _| topic(n), 0)).collect();
-        let wake = each(&|n| self.sleeper(n, false, ExpectedMessages::All(0..load.publishers)));
+        let wake = each(&|n| self.persistent_subscriber(n, false, ExpectedMessages::All(0..load.publishers)));
         let clear = each(&|n| self.client("s", n, 0));
         let all = load.messages * u64::from(load.subscribers);
         let woken = Stage { sent_before: self.shares(), ..self.stage("backlog", wake, End::Received(all)) };

@@ -24,7 +24,7 @@ pub(super) enum RecvOutcome {
 }
 
 /// Returns a CONNECT packet for a persistent session.
-pub(super) fn lasting(version: Version, id: &str) -> Connect {
+pub(super) fn persistent_connect(version: Version, id: &str) -> Connect {
     wire::connect(version, id).clean(false).session_expiry(3600)
 }
 

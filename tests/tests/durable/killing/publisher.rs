@@ -12,7 +12,7 @@ use primer_harness::wire::{self, Ack, Packet};
 
 use super::KillRunState;
 use super::ledger::payload_of;
-use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, lasting};
+use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, persistent_connect};
 
 /// Maximum number of messages in flight.
 const WINDOW: usize = 12;
@@ -85,7 +85,7 @@ impl Publisher {
             if course.is_over.load(Ordering::Relaxed) {
                 patience.get_or_insert_with(|| WaitDeadline::new(FINISH)).check(|| format!("not done: {self:?}"));
             }
-            match FallibleConnection::open(addr, &lasting(self.version, self.id)) {
+            match FallibleConnection::open(addr, &persistent_connect(self.version, self.id)) {
                 Some(mut link) => self.serve(&mut link, course),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }

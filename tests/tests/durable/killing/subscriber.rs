@@ -12,7 +12,7 @@ use primer_random::Random;
 
 use super::KillRunState;
 use super::ledger::Received;
-use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, lasting};
+use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, persistent_connect};
 
 /// Time limit for receiving all messages after the last kill.
 const FINISH: Duration = Duration::from_secs(60);
@@ -44,7 +44,7 @@ impl Subscriber {
 
     /// Creates the session while the broker is known to be running.
     pub(super) fn subscribe(&mut self, addr: SocketAddr) {
-        let mut client = Client::open(addr, &lasting(self.version, self.received.id));
+        let mut client = Client::open(addr, &persistent_connect(self.version, self.received.id));
         assert_eq!(client.subscribe("kill/+", self.received.qos), self.received.qos);
         client.disconnect();
     }
@@ -63,7 +63,8 @@ impl Subscriber {
                     continue;
                 }
             }
-            let Some(mut link) = FallibleConnection::open(addr, &lasting(self.version, self.received.id)) else {
+            let Some(mut link) = FallibleConnection::open(addr, &persistent_connect(self.version, self.received.id))
+            else {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             };

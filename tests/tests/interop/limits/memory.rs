@@ -16,13 +16,13 @@ const MORE_THAN_FIT: usize = 1024;
 fn broker_with_offline_subscriber() -> Broker {
     let broker =
         Broker::with_args(&["--memory-limit", "16M", "--set", "sys.interval=1", "--set", "sessions.overflow=reject"]);
-    let mut sleeper = sleeper(&broker);
+    let mut sleeper = persistent_client(&broker);
     sleeper.subscribe("work", 1);
     sleeper.disconnect();
     broker
 }
 
-fn sleeper(broker: &Broker) -> Client {
+fn persistent_client(broker: &Broker) -> Client {
     Client::v5_with(broker.addr(), "sleeper", |connect| connect.clean(false).session_expiry(3600))
 }
 
@@ -62,7 +62,7 @@ fn backlog_can_be_drained_at_memory_limit() {
     let broker = broker_with_offline_subscriber();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let accepted = fill(&mut publisher);
-    let mut sleeper = sleeper(&broker);
+    let mut sleeper = persistent_client(&broker);
     assert!(sleeper.session_present());
     assert_eq!(sleeper.recv_publishes(accepted).len(), accepted);
     sleeper.ping();
