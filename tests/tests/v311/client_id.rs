@@ -1,14 +1,14 @@
 //! Client identifiers (3.1.3.1): which ones are accepted, and the sessions they identify.
 
 use primer_harness::wire::{connect, publish, subscribe};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{ACCEPTED, V, broker, durable, open_and_send_connect, opened};
+use crate::v311::fixture::{ACCEPTED, V, durable, open_and_send_connect, opened};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters.
 #[test]
 fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
-    let broker = broker();
+    let broker = Broker::start();
     let characters: String = ('0'..='9').chain('a'..='z').chain('A'..='Z').collect();
     let ids = (1..=23).map(|length| &characters[..length]).chain([&characters[23..46], &characters[39..62]]);
     for id in ids {
@@ -22,7 +22,7 @@ fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
 /// character is significant [MQTT-3.1.3-2].
 #[test]
 fn long_and_non_alphanumeric_ids_are_distinguished() {
-    let broker = broker();
+    let broker = Broker::start();
     let long = "x".repeat(10_000);
     for id in [format!("{long}a"), format!("{long}b"), "é/+ #".to_owned(), "é/+ $".to_owned()] {
         assert!(!durable(broker.addr(), &id).session_present());
@@ -35,7 +35,7 @@ fn long_and_non_alphanumeric_ids_are_distinguished() {
 /// [MQTT-3.1.3-7].
 #[test]
 fn empty_id_with_clean_session_is_distinct_client() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut first = open_and_send_connect(broker.addr(), &connect(V, ""));
     first.expect(&ACCEPTED);
     let mut second = open_and_send_connect(broker.addr(), &connect(V, ""));
@@ -52,7 +52,7 @@ fn empty_id_with_clean_session_is_distinct_client() {
 /// [MQTT-3.1.3-9] [MQTT-3.2.2-4] [MQTT-3.2.2-5].
 #[test]
 fn empty_id_without_clean_session_is_rejected_with_code_2() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = open_and_send_connect(broker.addr(), &connect(V, "").clean(false));
     raw.expect(&[0x20, 2, 0, 2]);
     raw.expect_closed();
@@ -63,7 +63,7 @@ fn empty_id_without_clean_session_is_rejected_with_code_2() {
 /// session, and a client with the same identifier disconnects the first [MQTT-3.1.4-2].
 #[test]
 fn same_client_id_takes_over_existing_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut bystander = opened(broker.addr(), "id-bystander");
     let mut first = open_and_send_connect(broker.addr(), &connect(V, "id-twin").clean(false));
     first.expect(&ACCEPTED);

@@ -1,15 +1,15 @@
 //! CONNACK (3.2): that it is sent first, and its session present flag.
 
 use primer_harness::wire::{connect, publish, subscribe};
-use primer_harness::{Client, Raw};
+use primer_harness::{Broker, Client, Raw};
 
-use crate::v311::fixture::{ACCEPTED, RESUMED, V, broker, durable, open_and_send_connect};
+use crate::v311::fixture::{ACCEPTED, RESUMED, V, durable, open_and_send_connect};
 
 /// CONNACK precedes all other packets [MQTT-3.2.0-1], even if the session has queued messages and the client doesn't
 /// wait for CONNACK.
 #[test]
 fn connack_is_first_packet_sent() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "first-ack");
     subscriber.subscribe("first-ack/t", 1);
     subscriber.disconnect();
@@ -34,7 +34,7 @@ fn connack_is_first_packet_sent() {
 /// acts on the clean session flag each time [MQTT-3.1.4-3].
 #[test]
 fn session_present_reflects_stored_session() {
-    let broker = broker();
+    let broker = Broker::start();
     for (clean, answer) in [
         (false, ACCEPTED),
         (false, RESUMED),
@@ -58,7 +58,7 @@ fn session_present_reflects_stored_session() {
 /// [MQTT-3.2.2-3].
 #[test]
 fn session_present_is_correct_on_takeover() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut before: Option<Raw> = None;
     for (clean, answer) in
         [(false, ACCEPTED), (false, RESUMED), (true, ACCEPTED), (false, ACCEPTED), (false, RESUMED), (true, ACCEPTED)]

@@ -1,9 +1,9 @@
 //! CONNECT (3.1): its position, protocol name and level, flags, and the order of its payload.
 
 use primer_harness::wire::{Will, binary, connect, frame, pingreq, publish, string, subscribe};
-use primer_harness::{Client, Raw, Received, SILENCE};
+use primer_harness::{Broker, Client, Raw, Received, SILENCE};
 
-use crate::v311::fixture::{ACCEPTED, V, assert_no_connack, broker, open_and_send_connect, opened, unique};
+use crate::v311::fixture::{ACCEPTED, V, assert_no_connack, open_and_send_connect, opened, unique};
 
 /// Returns a CONNECT with the given protocol name, level, connect flags and payload fields, and a 60 s keep alive.
 fn custom_connect(name: &str, level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8> {
@@ -18,7 +18,7 @@ fn custom_connect(name: &str, level: u8, flags: u8, fields: &[&[u8]]) -> Vec<u8>
 /// A first packet other than CONNECT closes the connection without a response [MQTT-3.1.0-1].
 #[test]
 fn first_packet_must_be_connect() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "first-watch");
     watcher.subscribe("first/#", 0);
     for first in [
@@ -39,7 +39,7 @@ fn first_packet_must_be_connect() {
 /// A second CONNECT closes the connection [MQTT-3.1.0-2]. It doesn't count as a DISCONNECT, so the will is published.
 #[test]
 fn second_connect_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "second-watch");
     watcher.subscribe("second/will", 0);
     let packet = connect(V, "second").will(Will::new("second/will", b"second"));
@@ -55,7 +55,7 @@ fn second_connect_closes_connection() {
 /// CONNACK.
 #[test]
 fn wrong_protocol_name_is_rejected() {
-    let broker = broker();
+    let broker = Broker::start();
     for name in ["MQTX", "mqtt", "MQT", "MQTTT", "", "HTTP", "MQIsdp"] {
         let mut raw = Raw::connect(broker.addr());
         raw.send(&custom_connect(name, 4, 0x02, &[b"name"]));
@@ -70,7 +70,7 @@ fn wrong_protocol_name_is_rejected() {
 /// An unsupported level gets code 1, and the connection is closed [MQTT-3.1.2-2] [MQTT-3.2.2-4] [MQTT-3.2.2-5].
 #[test]
 fn unsupported_level_is_rejected_with_code_1() {
-    let broker = broker();
+    let broker = Broker::start();
     for level in [0, 1, 2, 3] {
         let mut raw = Raw::connect(broker.addr());
         raw.send(&custom_connect("MQTT", level, 0x02, &[b"level"]));
@@ -97,7 +97,7 @@ fn assert_refused_with(raw: &mut Raw, codes: &[u8]) {
 /// [MQTT-3.1.4-1] [MQTT-3.2.2-6].
 #[test]
 fn reserved_connect_flag_must_be_clear() {
-    let broker = broker();
+    let broker = Broker::start();
     for flags in [0x01, 0x03] {
         assert_no_connack(broker.addr(), &connect(V, "reserved").flags(flags).build());
     }
@@ -108,7 +108,7 @@ fn reserved_connect_flag_must_be_clear() {
 /// the will flag, will QoS must not be 3 [MQTT-3.1.2-14].
 #[test]
 fn will_flags_must_be_consistent() {
-    let broker = broker();
+    let broker = Broker::start();
     for flags in [0x02 | 0x08, 0x02 | 0x10, 0x02 | 0x18, 0x02 | 0x20, 0x02 | 0x30] {
         assert_no_connack(broker.addr(), &custom_connect("MQTT", 4, flags, &[b"will-flags"]));
         assert_no_connack(broker.addr(), &custom_connect("MQTT", 4, flags, &[b"will-flags", b"w/t", b"x"]));
@@ -131,7 +131,7 @@ fn will_flags_must_be_consistent() {
 /// [MQTT-3.1.3-3].
 #[test]
 fn payload_fields_must_match_flags() {
-    let broker = broker();
+    let broker = Broker::start();
     let all: [&[u8]; 5] = [b"fields", b"fields/will", b"x", b"user", b"pass"];
     for (flags, count) in [(0x02, 1), (0x06, 3), (0x86, 4), (0xc6, 5)] {
         let mut raw = Raw::connect(broker.addr());
@@ -152,7 +152,7 @@ fn payload_fields_must_match_flags() {
 /// A password without a user name closes the connection [MQTT-3.1.2-22].
 #[test]
 fn password_requires_username() {
-    let broker = broker();
+    let broker = Broker::start();
     assert_no_connack(broker.addr(), &connect(V, "pass-alone").password(b"secret").build());
     open_and_send_connect(broker.addr(), &connect(V, "pass-both").user("u").password(b"secret")).expect(&ACCEPTED);
     open_and_send_connect(broker.addr(), &connect(V, "user-alone").user("u")).expect(&ACCEPTED);
@@ -163,7 +163,7 @@ fn password_requires_username() {
 /// [MQTT-3.2.2-6].
 #[test]
 fn malformed_connect_gets_no_connack() {
-    let broker = broker();
+    let broker = Broker::start();
     let right = connect(V, "broken").will(Will::new("broken/will", b"x")).user("u").password(b"p").build();
     for cut in 0..right.len() - 2 {
         assert_no_connack(broker.addr(), &frame(0x10, &right[2..2 + cut]));
@@ -182,7 +182,7 @@ fn malformed_connect_gets_no_connack() {
 /// accepted CONNECT gets code 0 [MQTT-3.1.4-4].
 #[test]
 fn payload_fields_are_parsed_in_order() {
-    let broker = primer_harness::Broker::with_args(&["--user", "ann:secret"]);
+    let broker = Broker::with_args(&["--user", "ann:secret"]);
     let right: [&[u8]; 5] = [b"order-id", b"order/will", b"gone", b"ann", b"secret"];
     let swapped: [&[u8]; 5] = [b"order-id", b"order/will", b"gone", b"secret", b"ann"];
     let mut watcher = Client::v311_with(broker.addr(), "order-watch", |c| c.user("ann").password(b"secret"));
@@ -207,7 +207,7 @@ fn payload_fields_are_parsed_in_order() {
 /// incomplete one [MQTT-3.1.4-4] [MQTT-3.2.0-1].
 #[test]
 fn partial_connect_is_not_answered() {
-    let broker = broker();
+    let broker = Broker::start();
     let packet = connect(V, "half").build();
     let mut raw = Raw::connect(broker.addr());
     raw.send(&packet[..packet.len() - 1]);

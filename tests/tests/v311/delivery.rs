@@ -1,18 +1,17 @@
 //! QoS 0 and 1 (4.3.1, 4.3.2), and the recipients of a message (4.5).
 
 use primer_harness::wire::{Ack, publish};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, broker, durable, opened, unique};
+use crate::v311::fixture::{V, durable, opened, unique};
 
 /// A message goes to every client with a matching subscription, connected or not, and to no other [MQTT-4.5.0-1].
 #[test]
 fn message_reaches_every_matching_subscriber() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut away = durable(broker.addr(), "all-away");
     away.subscribe("all/own", 1);
     away.disconnect();
-    // Other tests publish to the same broker, and `+/t` would match their messages.
     let filters = ["all/own", "all/+", "all/#", "+/own"];
     let mut here: Vec<Client> = filters
         .iter()
@@ -37,7 +36,7 @@ fn message_reaches_every_matching_subscriber() {
 /// A QoS 0 message is sent once, with QoS 0 and DUP clear [MQTT-4.3.1-1], and is not acknowledged.
 #[test]
 fn qos_0_is_sent_once() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "zero-sub");
     subscriber.manual_ack();
     subscriber.subscribe("zero/t", 2);
@@ -52,7 +51,7 @@ fn qos_0_is_sent_once() {
 /// identifier, and resent on the next connection if no PUBACK arrived.
 #[test]
 fn qos_1_is_held_until_puback() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "held");
     subscriber.manual_ack();
     subscriber.subscribe("held/t", 1);
@@ -77,7 +76,7 @@ fn qos_1_is_held_until_puback() {
 /// DUP [MQTT-4.3.2-2].
 #[test]
 fn reused_qos_1_packet_id_is_new_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "next-sub");
     subscriber.subscribe("next/t", 1);
     let mut raw = opened(broker.addr(), "next");
@@ -96,7 +95,7 @@ fn reused_qos_1_packet_id_is_new_message() {
 /// forwards the message before PUBREC.
 #[test]
 fn acked_message_is_delivered_after_publisher_reset() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut away = durable(broker.addr(), "own");
     away.subscribe("own/t", 2);
     away.disconnect();

@@ -1,15 +1,15 @@
 //! QoS 2 (4.3.3) in both directions.
 
 use primer_harness::wire::{Ack, publish, pubrel};
-use primer_harness::{Client, Packet, SILENCE};
+use primer_harness::{Broker, Client, Packet, SILENCE};
 
-use crate::v311::fixture::{V, broker, durable, durable_manual, opened};
+use crate::v311::fixture::{V, durable, durable_manual, opened};
 
 /// A PUBLISH that is resent before its PUBREL gets a PUBREC each time but is delivered once. PUBREL gets a PUBCOMP and
 /// may also be resent [MQTT-4.3.3-2] [MQTT-2.3.1-6].
 #[test]
 fn resent_publish_is_delivered_once() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "once-sub");
     subscriber.subscribe("once/t", 2);
     let mut raw = opened(broker.addr(), "once");
@@ -37,7 +37,7 @@ fn resent_publish_is_delivered_once() {
 /// after its PUBCOMP [MQTT-4.3.3-1].
 #[test]
 fn broker_follows_qos_2_handshake() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "steps");
     subscriber.subscribe("steps/t", 2);
     let mut sender = Client::v311(broker.addr(), "steps-pub");
@@ -65,7 +65,7 @@ fn broker_follows_qos_2_handshake() {
 /// never sent again [MQTT-4.3.3-1] [MQTT-4.4.0-1].
 #[test]
 fn only_pubrel_is_resent_after_pubrec() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "rel");
     subscriber.subscribe("rel/t", 2);
     Client::v311(broker.addr(), "rel-pub").publish("rel/t", "x", 2);
@@ -97,7 +97,7 @@ fn only_pubrel_is_resent_after_pubrec() {
 /// The broker sends PUBRELs in the order of their PUBRECs [MQTT-4.6.0-4], including when it resends them.
 #[test]
 fn pubrels_are_sent_in_pubrec_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "rels");
     subscriber.subscribe("rels/t", 2);
     let mut sender = Client::v311(broker.addr(), "rels-pub");
@@ -129,7 +129,7 @@ fn pubrels(client: &mut Client, count: usize) -> Vec<u16> {
 /// [MQTT-4.3.3-2] [MQTT-4.4.0-1].
 #[test]
 fn exchange_completes_on_next_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "over-sub");
     subscriber.subscribe("over/t", 2);
     let mut sender = durable(broker.addr(), "over");

@@ -1,13 +1,10 @@
-//! The shared test broker, and common setup steps.
-//!
-//! Tests on the shared broker use distinct client identifiers and topics, prefixed with the test's subject.
+//! Common constants, setup steps and assertions.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use primer_harness::wire::{Connect, connect};
-use primer_harness::{Broker, Client, Raw, Version};
+use primer_harness::{Client, Raw, Version};
 
 /// The protocol version for all of these tests.
 pub(crate) const V: Version = Version::V311;
@@ -17,19 +14,7 @@ pub(crate) const ACCEPTED: [u8; 4] = [0x20, 2, 0, 0];
 /// CONNACK: accepted, session present.
 pub(crate) const RESUMED: [u8; 4] = [0x20, 2, 1, 0];
 
-/// Returns a broker with default options, shared by all concurrently running tests. It stops with the last test that
-/// uses it. A plain static would never be dropped, and would leave the process running.
-pub(crate) fn broker() -> Arc<Broker> {
-    static SHARED: Mutex<Weak<Broker>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    shared.upgrade().unwrap_or_else(|| {
-        let broker = Arc::new(Broker::start());
-        *shared = Arc::downgrade(&broker);
-        broker
-    })
-}
-
-/// Returns a client identifier that no other test uses.
+/// Returns a different client identifier on every call, so that connections do not take over each other's sessions.
 pub(crate) fn unique(name: &str) -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed))

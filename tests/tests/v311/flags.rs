@@ -1,11 +1,9 @@
 //! Fixed header (2.2): type, flags, and remaining length.
 
 use primer_harness::wire::{Will, connect, disconnect, frame, publish, subscribe, unsubscribe};
-use primer_harness::{Client, Raw, SILENCE};
+use primer_harness::{Broker, Client, Raw, SILENCE};
 
-use crate::v311::fixture::{
-    ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack, broker, opened, unique,
-};
+use crate::v311::fixture::{ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack, opened, unique};
 
 /// Returns each fixed-flags packet that a client may send on an open connection, paired with its response.
 fn packets() -> Vec<(Vec<u8>, Vec<u8>)> {
@@ -25,7 +23,7 @@ fn packets() -> Vec<(Vec<u8>, Vec<u8>)> {
 /// listed flags, each packet is accepted and the broker's response has the correct flags.
 #[test]
 fn reserved_flags_must_be_as_listed() {
-    let broker = broker();
+    let broker = Broker::start();
     for (packet, answer) in packets() {
         assert_accepts_bytes(broker.addr(), &packet, &answer);
         let right = packet[0] & 0x0f;
@@ -46,7 +44,7 @@ fn reserved_flags_must_be_as_listed() {
 /// will is published. With the right flags the will is not published.
 #[test]
 fn disconnect_with_reserved_bits_publishes_will() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "flags-watch");
     watcher.subscribe("flags/will", 0);
     for (farewell, has_will) in [(vec![0xe0, 0], false), (vec![0xe1, 0], true), (vec![0xe8, 0], true)] {
@@ -65,7 +63,7 @@ fn disconnect_with_reserved_bits_publishes_will() {
 /// Types 0 and 15 are forbidden, and so are the packets that only a server sends [MQTT-4.8.0-1].
 #[test]
 fn forbidden_packet_types_close_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     for packet in [
         vec![0x00, 0],
         vec![0x20, 2, 0, 0],
@@ -82,7 +80,7 @@ fn forbidden_packet_types_close_connection() {
 /// A packet that is longer or shorter than its fields closes the connection [MQTT-4.8.0-1].
 #[test]
 fn wrong_packet_length_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     for packet in [
         vec![0xc0, 1, 0],
         vec![0xe0, 1, 0],
@@ -102,7 +100,7 @@ fn wrong_packet_length_closes_connection() {
 /// The remaining length is one to four bytes long. A fifth byte closes the connection [MQTT-4.8.0-1].
 #[test]
 fn remaining_length_is_at_most_four_bytes() {
-    let broker = broker();
+    let broker = Broker::start();
     for length in [127, 128, 16_383, 16_384, 2_097_151, 2_097_152] {
         let topic_bytes = 2 + "flags/len".len();
         let packet = publish(V, "flags/len", &vec![b'x'; length - topic_bytes - 2]).qos(1, 5).build();
@@ -119,7 +117,7 @@ fn remaining_length_is_at_most_four_bytes() {
 /// Packets may arrive byte by byte, or many at once.
 #[test]
 fn packets_may_be_split_or_coalesced() {
-    let broker = broker();
+    let broker = Broker::start();
     let packets = [
         connect(V, "flags-pieces").build(),
         subscribe(V, 1, &[("flags/pieces", 0)]),

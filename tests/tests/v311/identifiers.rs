@@ -3,15 +3,15 @@
 use std::collections::{HashSet, VecDeque};
 
 use primer_harness::wire::{Ack, puback, publish, pubrel, subscribe, unsubscribe};
-use primer_harness::{Client, Packet, Raw};
+use primer_harness::{Broker, Client, Packet, Raw};
 
-use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, opened};
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.3.1-1]. The
 /// lowest and highest valid identifiers are echoed in the response [MQTT-2.3.1-6] [MQTT-2.3.1-7].
 #[test]
 fn packet_id_zero_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let requests = |pid: u16| {
         let [high, low] = pid.to_be_bytes();
         [
@@ -33,7 +33,7 @@ fn packet_id_zero_closes_connection() {
 /// [MQTT-3.3.4-1].
 #[test]
 fn acks_echo_publish_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "pid-acks");
     raw.send(&publish(V, "pid/acks", b"a").qos(2, 0x0102).build());
     raw.send(&publish(V, "pid/acks", b"b").qos(1, 0x0201).build());
@@ -63,7 +63,7 @@ fn acks_echo_publish_packet_id() {
 /// [MQTT-3.8.4-2] [MQTT-3.10.4-4].
 #[test]
 fn suback_and_unsuback_echo_request_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "pid-sub");
     let requests = [
         subscribe(V, 0xabcd, &[("pid/sub/1", 0)]),
@@ -80,7 +80,7 @@ fn suback_and_unsuback_echo_request_packet_id() {
 /// A QoS 0 PUBLISH has no identifier: the payload follows the topic, in both directions [MQTT-2.3.1-5] [MQTT-4.3.1-1].
 #[test]
 fn qos_0_publish_has_no_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "pid-none");
     raw.send(&subscribe(V, 1, &[("pid/none", 2)]));
     raw.expect(&[0x90, 3, 0, 1, 0x02]);
@@ -98,7 +98,7 @@ fn qos_0_publish_has_no_packet_id() {
 fn broker_packet_ids_are_nonzero_and_unused() {
     const BATCH: u16 = 200;
     const BATCHES: u16 = 330;
-    let broker = broker();
+    let broker = Broker::start();
     let mut receiver = opened(broker.addr(), "pid-turn");
     receiver.send(&subscribe(V, 1, &[("pid/turn", 1)]));
     receiver.expect(&[0x90, 3, 0, 1, 1]);

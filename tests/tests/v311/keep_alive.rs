@@ -3,16 +3,16 @@
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use primer_harness::Client;
 use primer_harness::wire::{Will, connect, pingreq, publish};
+use primer_harness::{Broker, Client};
 
-use crate::v311::fixture::{ACCEPTED, V, broker, open_and_send_connect, opened};
+use crate::v311::fixture::{ACCEPTED, V, open_and_send_connect, opened};
 
 /// The broker disconnects a client that is silent for one and a half keep alives, as if the network had failed
 /// [MQTT-3.1.2-24]: not sooner, and the will is published.
 #[test]
 fn silent_client_is_disconnected_after_1_5_keep_alives() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "silent-watch");
     watcher.subscribe("silent/will", 0);
     let packet = connect(V, "silent").keep_alive(1).will(Will::new("silent/will", b"silent"));
@@ -30,7 +30,7 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
 /// client with keep alive 0 may stay silent.
 #[test]
 fn every_client_packet_resets_keep_alive() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311_with(broker.addr(), "lively", |c| c.keep_alive(1));
     let mut silent = Client::v311_with(broker.addr(), "lively-silent", |c| c.keep_alive(1));
     let mut unbound = Client::v311_with(broker.addr(), "lively-unbound", |c| c.keep_alive(0));
@@ -53,7 +53,7 @@ fn every_client_packet_resets_keep_alive() {
 /// Each PINGREQ gets a PINGRESP [MQTT-3.12.4-1].
 #[test]
 fn each_pingreq_gets_a_pingresp() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "ping");
     raw.send(&[0xc0, 0, 0xc0, 0, 0xc0, 0]);
     raw.expect(&[0xd0, 0, 0xd0, 0, 0xd0, 0]);

@@ -1,16 +1,16 @@
 //! Message order (4.6).
 
 use primer_harness::wire::publish;
-use primer_harness::{Client, Publish};
+use primer_harness::{Broker, Client, Publish};
 
-use crate::v311::fixture::{V, broker, durable, opened, unique};
+use crate::v311::fixture::{V, durable, opened, unique};
 
 /// Each subscriber receives a publisher's messages for one topic and QoS in arrival order [MQTT-4.6.0-6]. Every topic
 /// is ordered [MQTT-4.6.0-5].
 #[test]
 fn order_is_preserved_per_topic_and_qos() {
     const COUNT: u16 = 300;
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscribers: Vec<Client> = (0..=2)
         .map(|granted| {
             let mut client = Client::v311(broker.addr(), &unique("order"));
@@ -50,7 +50,7 @@ fn numbers(messages: &[Publish], topic: &str, qos: u8) -> Vec<u16> {
 /// Order is preserved while a client is offline: queued messages arrive in order, ahead of later ones [MQTT-4.6.0-6].
 #[test]
 fn order_is_preserved_across_reconnects() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "order-absent");
     subscriber.subscribe("order-absent/t", 1);
     let mut sender = opened(broker.addr(), "order-absent-pub");

@@ -3,12 +3,12 @@
 use primer_harness::wire::{Ack, frame, publish, subscribe};
 use primer_harness::{Broker, Client, Launch, Packet, Raw, SILENCE};
 
-use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, durable, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, durable, opened};
 
 /// A QoS 0 PUBLISH with DUP closes the connection [MQTT-3.3.1-2] [MQTT-4.3.1-1] [MQTT-4.8.0-1].
 #[test]
 fn qos_0_with_dup_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     assert_closes(broker.addr(), &publish(V, "dup/zero", b"x").dup().build());
     assert_closes(broker.addr(), &publish(V, "dup/zero", b"x").dup().retain().build());
     assert_accepts_bytes(broker.addr(), &publish(V, "dup/zero", b"x").build(), &[]);
@@ -20,7 +20,7 @@ fn qos_0_with_dup_closes_connection() {
 /// [MQTT-4.3.1-1] [MQTT-4.3.2-1] [MQTT-4.3.3-1].
 #[test]
 fn publisher_dup_flag_is_not_propagated() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "dup-sub");
     subscriber.subscribe_with(&[("dup/pass/0", 0), ("dup/pass/1", 1), ("dup/pass/2", 2)], &[]);
     let mut sender = Client::v311(broker.addr(), "dup-pub");
@@ -37,7 +37,7 @@ fn publisher_dup_flag_is_not_propagated() {
 /// QoS 3 closes the connection [MQTT-3.3.1-4], with or without an identifier, and with or without DUP.
 #[test]
 fn qos_3_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "qos3-watch");
     watcher.subscribe("qos3", 0);
     for first_byte in [0x36, 0x37, 0x3e, 0x3f] {
@@ -51,7 +51,7 @@ fn qos_3_closes_connection() {
 /// [MQTT-4.7.3-1].
 #[test]
 fn empty_or_wildcard_topic_name_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     for topic in ["", "#", "+", "name/#", "name/+", "+/name", "name/+/x", "name#", "na+me", "#/name"] {
         for qos in 0..=2 {
             let mut packet = publish(V, topic, b"x");
@@ -69,7 +69,7 @@ fn empty_or_wildcard_topic_name_closes_connection() {
 /// [MQTT-3.3.2-3]. The payload arrives unchanged.
 #[test]
 fn topic_and_payload_are_delivered_unchanged() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "as-sub");
     subscriber.subscribe_with(&[("as/+/x/#", 1), ("as//#", 1)], &[]);
     let mut sender = Client::v311(broker.addr(), "as-pub");
@@ -89,7 +89,7 @@ fn topic_and_payload_are_delivered_unchanged() {
 /// without subscribers.
 #[test]
 fn each_qos_gets_matching_ack() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "answer-sub");
     subscriber.subscribe("answer/heard", 2);
     for topic in ["answer/heard", "answer/unheard"] {
@@ -121,7 +121,7 @@ fn assert_acked_or_closed(raw: &mut Raw, ack: &[u8]) {
 /// no subscriber. The test publishes to `$SYS`, which belongs to the broker.
 #[test]
 fn forbidden_publish_is_acked_or_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "forbidden-watch");
     watcher.subscribe("$SYS/forbidden/#", 2);
     for (packet, ack) in [
@@ -199,7 +199,7 @@ fn publish_to_full_queue_is_not_acked() {
 /// Acknowledgments for unused identifiers are harmless.
 #[test]
 fn stray_acks_are_harmless() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "stray");
     for kind in [Ack::Puback, Ack::Pubcomp, Ack::Pubrel, Ack::Pubrec] {
         client.send_ack(kind, 999);

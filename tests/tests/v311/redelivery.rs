@@ -1,9 +1,9 @@
 //! Redelivery when a client resumes its session (4.4).
 
 use primer_harness::wire::Ack;
-use primer_harness::{Client, Publish, SILENCE};
+use primer_harness::{Broker, Client, Publish, SILENCE};
 
-use crate::v311::fixture::{broker, durable, durable_manual};
+use crate::v311::fixture::{durable, durable_manual};
 
 fn identifying_fields(messages: &[Publish]) -> Vec<(Option<u16>, u8, String)> {
     messages.iter().map(|m| (m.pid, m.qos, m.text())).collect()
@@ -13,7 +13,7 @@ fn identifying_fields(messages: &[Publish]) -> Vec<(Option<u16>, u8, String)> {
 /// set [MQTT-3.3.1-1], in order [MQTT-4.6.0-1] and ahead of new ones, on every connection until they are acknowledged.
 #[test]
 fn unacked_publishes_are_resent_in_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "again");
     subscriber.subscribe("again/t", 2);
     let mut sender = Client::v311(broker.addr(), "again-pub");
@@ -48,7 +48,7 @@ fn unacked_publishes_are_resent_in_order() {
 /// PUBRELs are resent too [MQTT-4.4.0-1], except for completed exchanges.
 #[test]
 fn unanswered_pubrels_are_resent() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "pubrel");
     subscriber.subscribe("pubrel/t", 2);
     let mut sender = Client::v311(broker.addr(), "pubrel-pub");
@@ -72,7 +72,7 @@ fn unanswered_pubrels_are_resent() {
 /// Packets are resent only when the session is resumed, never on the same connection [MQTT-4.4.0-1].
 #[test]
 fn nothing_is_resent_on_same_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "same");
     subscriber.manual_ack();
     subscriber.subscribe("same/t", 2);
@@ -86,7 +86,7 @@ fn nothing_is_resent_on_same_connection() {
 /// [MQTT-4.6.0-1] [MQTT-4.6.0-6].
 #[test]
 fn redeliveries_precede_unsent_messages() {
-    let broker = primer_harness::Broker::with_args(&["--set", "mqtt.max_inflight=5"]);
+    let broker = Broker::with_args(&["--set", "mqtt.max_inflight=5"]);
     let mut subscriber = durable_manual(broker.addr(), "window");
     subscriber.subscribe("window/t", 1);
     let mut sender = Client::v311(broker.addr(), "window-pub");

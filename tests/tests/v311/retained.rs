@@ -2,9 +2,9 @@
 
 use std::net::SocketAddr;
 
-use primer_harness::{Client, Publish, SILENCE};
+use primer_harness::{Broker, Client, Publish, SILENCE};
 
-use crate::v311::fixture::{broker, durable, unique};
+use crate::v311::fixture::{durable, unique};
 
 /// Returns the first message that a new subscriber receives, if any.
 fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {
@@ -23,7 +23,7 @@ fn assert_retained_message(addr: SocketAddr, topic: &str, text: &str, qos: u8) {
 /// [MQTT-3.3.1-8] and with the lower of the published and the granted QoS [MQTT-3.8.4-6].
 #[test]
 fn retained_message_reaches_later_subscribers_with_its_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "ret-qos");
     for qos in 0..=2 {
         let topic = format!("ret/qos/{qos}");
@@ -43,7 +43,7 @@ fn retained_message_reaches_later_subscribers_with_its_qos() {
 /// A new subscription gets the retained message of every matching topic [MQTT-3.3.1-6], and of no other.
 #[test]
 fn new_subscription_gets_all_matching_retained_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "ret-many");
     for topic in ["ret/many", "ret/many/a", "ret/many/a/x", "ret/many/b/x", "ret/other/a"] {
         sender.publish_retained(topic, topic, 1);
@@ -68,7 +68,7 @@ fn new_subscription_gets_all_matching_retained_messages() {
 /// A retained message replaces the previous message of its topic, even at QoS 0 [MQTT-3.3.1-7].
 #[test]
 fn new_retained_message_replaces_old_one() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "ret-new");
     sender.publish_retained("ret/new", "first", 1);
     assert_retained_message(broker.addr(), "ret/new", "first", 1);
@@ -83,7 +83,7 @@ fn new_retained_message_replaces_old_one() {
 /// An existing subscription gets the message with RETAIN clear [MQTT-3.3.1-9], whether the client is connected or not.
 #[test]
 fn existing_subscription_receives_retain_flag_clear() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "ret-standing");
     subscriber.subscribe("ret/standing", 2);
     let mut sender = Client::v311(broker.addr(), "ret-standing-pub");
@@ -103,7 +103,7 @@ fn existing_subscription_receives_retain_flag_clear() {
 /// itself [MQTT-3.3.1-11].
 #[test]
 fn empty_retained_message_deletes_stored_one() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "ret-wipe-sub");
     subscriber.subscribe("ret/wipe/+", 2);
     let mut sender = Client::v311(broker.addr(), "ret-wipe");
@@ -124,7 +124,7 @@ fn empty_retained_message_deletes_stored_one() {
 /// A PUBLISH without RETAIN, even an empty one, is not stored and does not change the stored message [MQTT-3.3.1-12].
 #[test]
 fn non_retained_publish_keeps_retained_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "ret-touch");
     sender.publish_retained("ret/touch", "kept", 1);
     for qos in 0..=2 {
@@ -140,7 +140,7 @@ fn non_retained_publish_keeps_retained_message() {
 /// Resuming a session isn't a new subscription, so the retained message isn't sent again [MQTT-3.3.1-6].
 #[test]
 fn session_resume_does_not_resend_retained_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "ret-return-pub");
     sender.publish_retained("ret/return", "kept", 1);
     let mut subscriber = durable(broker.addr(), "ret-return");

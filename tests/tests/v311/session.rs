@@ -1,15 +1,15 @@
 //! Sessions (3.1.2.4, 4.1): state that is kept with CleanSession 0, and discarded with CleanSession 1.
 
 use primer_harness::wire::{Ack, publish, pubrel};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, broker, durable, durable_manual};
+use crate::v311::fixture::{V, durable, durable_manual};
 
 /// Without CleanSession the broker creates a session [MQTT-3.1.2-4], which outlives the connection [MQTT-4.1.0-1] and
 /// keeps the client's subscriptions.
 #[test]
 fn subscriptions_survive_every_kind_of_disconnect() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "keep-sender");
     let mut client = durable(broker.addr(), "keep");
     assert!(!client.session_present());
@@ -41,7 +41,7 @@ fn subscriptions_survive_every_kind_of_disconnect() {
 /// [MQTT-4.6.0-6].
 #[test]
 fn messages_are_queued_for_offline_client() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = durable(broker.addr(), "away");
     client.subscribe("away/t", 2);
     client.disconnect();
@@ -61,7 +61,7 @@ fn messages_are_queued_for_offline_client() {
 /// connection [MQTT-3.1.2-6] [MQTT-3.1.4-3].
 #[test]
 fn clean_session_starts_empty_and_is_not_stored() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "clean-sender");
     let mut client = durable(broker.addr(), "clean");
     client.subscribe("clean/t", 2);
@@ -86,7 +86,7 @@ fn clean_session_starts_empty_and_is_not_stored() {
 /// client's QoS 2 identifier is free again.
 #[test]
 fn clean_session_discards_unfinished_exchanges() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "unfinished-watch");
     watcher.subscribe("unfinished/up", 2);
     let mut client = durable_manual(broker.addr(), "unfinished");
@@ -110,7 +110,7 @@ fn clean_session_discards_unfinished_exchanges() {
 /// PUBLISH that is resent after a reconnect isn't delivered twice, and PUBREL completes the exchange.
 #[test]
 fn persistent_session_keeps_inbound_qos_2_state() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "begun-watch");
     watcher.subscribe("begun/t", 2);
     let mut client = durable(broker.addr(), "begun");
@@ -130,7 +130,7 @@ fn persistent_session_keeps_inbound_qos_2_state() {
 /// Retained messages are not part of a session: they outlive the session in which they were published [MQTT-3.1.2-7].
 #[test]
 fn retained_messages_outlive_the_session() {
-    let broker = broker();
+    let broker = Broker::start();
     for clean in [true, false] {
         let topic = format!("outlive/{clean}");
         let mut client = Client::v311_with(broker.addr(), "outlive", |c| c.clean(clean));
@@ -147,7 +147,7 @@ fn retained_messages_outlive_the_session() {
 /// connected.
 #[test]
 fn clean_session_keeps_state_while_connected() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "lasts");
     client.manual_ack();
     client.subscribe("lasts/t", 2);

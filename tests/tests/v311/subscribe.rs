@@ -1,14 +1,14 @@
 //! SUBSCRIBE and SUBACK (3.8, 3.9).
 
 use primer_harness::wire::{frame, publish, subscribe};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, opened, unique};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, opened, unique};
 
 /// A SUBSCRIBE without a filter closes the connection [MQTT-3.8.3-3].
 #[test]
 fn subscribe_without_filter_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     assert_closes(broker.addr(), &frame(0x82, &[0, 1]));
     assert_accepts_bytes(broker.addr(), &subscribe(V, 1, &[("sub/one", 0)]), &[0x90, 3, 0, 1, 0]);
 }
@@ -17,7 +17,7 @@ fn subscribe_without_filter_closes_connection() {
 /// broker subscribes to none of the packet's filters.
 #[test]
 fn reserved_bits_and_qos_3_close_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     for options in [0x03, 0x04, 0x05, 0x08, 0x10, 0x20, 0x40, 0x80, 0xfc, 0xff] {
         assert_closes(broker.addr(), &subscribe(V, 1, &[("sub/bits", options)]));
         assert_closes(broker.addr(), &subscribe(V, 1, &[("sub/bits", 1), ("sub/bits2", options), ("sub/bits3", 0)]));
@@ -31,7 +31,7 @@ fn reserved_bits_and_qos_3_close_connection() {
 /// either the connection is closed or the filter gets 0x80.
 #[test]
 fn invalid_filter_is_rejected() {
-    let broker = primer_harness::Broker::start(); // messages of other tests could come before the SUBACK for `#`
+    let broker = Broker::start();
     for filter in ["", "sub#", "sub/#/x", "#/sub", "##", "sub/##", "sub+", "+sub", "sub/+x/y", "sub/x+", "++", "+#"] {
         let mut raw = opened(broker.addr(), "sub-wrong");
         raw.send(&subscribe(V, 1, &[("sub/right", 1), (filter, 1)]));
@@ -52,7 +52,7 @@ fn invalid_filter_is_rejected() {
 /// Wildcards are supported, so no filter is rejected for containing them [MQTT-3.8.3-2].
 #[test]
 fn wildcard_filters_are_supported() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "sub-wild");
     assert_eq!(client.subscribe_with(&[("sub/wild/+/a", 1), ("sub/wild/deep/#", 2)], &[]), [1, 2]);
     client.publish("sub/wild/x/a", "plus", 2);
@@ -67,7 +67,7 @@ fn wildcard_filters_are_supported() {
 /// [MQTT-3.8.4-5], in their order [MQTT-3.9.3-1]. The codes are 0, 1, 2 and 0x80 [MQTT-3.9.3-2].
 #[test]
 fn suback_has_one_code_per_filter_in_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "sub-codes");
     let filters = [("sub/c/1", 2), ("sub/c/2", 0), ("sub/c/3", 1), ("sub/c/2", 1), ("sub/c/#", 2), ("sub/c/4", 0)];
     raw.send(&subscribe(V, 0x1234, &filters));
@@ -85,7 +85,7 @@ fn suback_has_one_code_per_filter_in_order() {
 /// [MQTT-3.8.4-5]. One example is a shared subscription without a name or a filter.
 #[test]
 fn rejected_filter_gets_0x80() {
-    let broker = broker();
+    let broker = Broker::start();
     for filter in ["$share//x", "$share/a", "$share/a/", "$share/a+/x", "$share/#/x"] {
         let mut raw = opened(broker.addr(), "sub-refused");
         raw.send(&subscribe(V, 1, &[("sub/good", 2), (filter, 1)]));
@@ -103,7 +103,7 @@ fn rejected_filter_gets_0x80() {
 /// A SUBSCRIBE with several filters behaves like several SUBSCRIBEs with a single SUBACK [MQTT-3.8.4-4].
 #[test]
 fn multiple_filters_act_like_multiple_subscribes() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "sub-multi-pub");
     sender.publish_retained("sub/multi/3", "kept", 1);
     let mut subscriber = Client::v311(broker.addr(), "sub-multi");
@@ -121,7 +121,7 @@ fn multiple_filters_act_like_multiple_subscribes() {
 /// sent again [MQTT-3.8.4-3].
 #[test]
 fn resubscribe_replaces_subscription() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "sub-again-pub");
     sender.publish_retained("sub/again/kept", "kept", 2);
     let mut subscriber = Client::v311(broker.addr(), "sub-again");
@@ -139,7 +139,7 @@ fn resubscribe_replaces_subscription() {
 /// A repeated SUBSCRIBE loses nothing: each message in an ongoing stream arrives once [MQTT-3.8.4-3].
 #[test]
 fn resubscribe_does_not_interrupt_delivery() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v311(broker.addr(), "sub-stream");
     subscriber.subscribe("sub/stream", 1);
     let mut sender = Client::v311(broker.addr(), "sub-stream-pub");
@@ -156,7 +156,7 @@ fn resubscribe_does_not_interrupt_delivery() {
 /// A message is delivered with the lower of the published and the granted QoS [MQTT-3.8.4-6].
 #[test]
 fn delivery_uses_lower_of_published_and_granted_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "sub-lower-pub");
     for granted in 0..=2 {
         let mut subscriber = Client::v311(broker.addr(), &unique("sub-lower"));
@@ -171,7 +171,7 @@ fn delivery_uses_lower_of_published_and_granted_qos() {
 /// With overlapping subscriptions, a message is delivered at the highest matching QoS [MQTT-3.3.5-1].
 #[test]
 fn overlapping_subscriptions_deliver_at_highest_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v311(broker.addr(), "sub-overlap-pub");
     for filters in [
         [("sub/lap/#", 0), ("sub/lap/+", 2), ("sub/lap/x", 1)],

@@ -3,13 +3,11 @@
 use primer_harness::wire::{Will, connect, disconnect, publish};
 use primer_harness::{Broker, Client, Raw, Version};
 
-use crate::v311::fixture::broker;
-
 /// A DISCONNECT discards the will, even if the next CONNECT arrives before the broker has read it [MQTT-3.14.4-3].
 #[test]
 fn packets_sent_before_takeover_are_processed() {
     const ROUNDS: usize = 300;
-    let broker = broker();
+    let broker = Broker::start();
     let mut reader = Client::v311(broker.addr(), "reader");
     reader.subscribe("device/#", 0);
     let will = Will::new("device/will", b"lost");

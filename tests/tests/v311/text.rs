@@ -1,9 +1,9 @@
 //! Strings (1.5.3) in every string field: valid UTF-8, no U+0000, and no bytes altered.
 
 use primer_harness::wire::{binary, frame, publish, subscribe};
-use primer_harness::{Client, Raw};
+use primer_harness::{Broker, Client, Raw};
 
-use crate::v311::fixture::{ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack, broker};
+use crate::v311::fixture::{ACCEPTED, V, assert_accepts_bytes, assert_closes, assert_no_connack};
 
 /// Returns a CONNECT with a clean session, a will and a user name. Its strings may be any bytes.
 fn connect_with(id: &[u8], will_topic: &[u8], user: &[u8]) -> Vec<u8> {
@@ -26,8 +26,7 @@ fn requests_with_string(text: &[u8]) -> [(Vec<u8>, Vec<u8>); 3] {
     ]
 }
 
-fn assert_refused_everywhere(text: &[u8]) {
-    let broker = broker();
+fn assert_refused_everywhere(broker: &Broker, text: &[u8]) {
     assert_no_connack(broker.addr(), &connect_with(text, b"text/will", b"user"));
     assert_no_connack(broker.addr(), &connect_with(b"text-refused", text, b"user"));
     assert_no_connack(broker.addr(), &connect_with(b"text-refused", b"text/will", text));
@@ -42,13 +41,14 @@ fn assert_refused_everywhere(text: &[u8]) {
 /// [MQTT-3.8.3-1] or UNSUBSCRIBE [MQTT-3.10.3-1].
 #[test]
 fn ill_formed_utf8_is_rejected_in_every_field() {
+    let broker = Broker::start();
     let lone_byte = b"a\xff".as_slice();
     let cut_short = b"a\xe2\x82".as_slice();
     let overlong = b"\xc0\xaf".as_slice();
     let surrogates = [b"\xed\xa0\x80".as_slice(), b"\xed\xbf\xbf", b"\xed\xa0\xb4\xed\xb4\x9e"];
     let above_unicode = b"\xf4\x90\x80\x80".as_slice();
     for text in [lone_byte, cut_short, overlong, above_unicode].into_iter().chain(surrogates) {
-        assert_refused_everywhere(text);
+        assert_refused_everywhere(&broker, text);
     }
 }
 
@@ -56,8 +56,9 @@ fn ill_formed_utf8_is_rejected_in_every_field() {
 /// [MQTT-4.7.3-2].
 #[test]
 fn null_character_is_rejected_in_every_field() {
+    let broker = Broker::start();
     for text in [b"\x00".as_slice(), b"a\x00b", b"a/\x00"] {
-        assert_refused_everywhere(text);
+        assert_refused_everywhere(&broker, text);
     }
 }
 
@@ -66,8 +67,9 @@ fn null_character_is_rejected_in_every_field() {
 /// topic made `mosquitto_sub -t '#'` and bridges reconnect forever.
 #[test]
 fn control_and_non_characters_are_rejected_in_every_field() {
+    let broker = Broker::start();
     for bad in ['\t', '\n', '\u{1}', '\u{1f}', '\u{7f}', '\u{80}', '\u{9f}', '\u{fdd0}', '\u{fffe}', '\u{10ffff}'] {
-        assert_refused_everywhere(format!("text/{bad}/x").as_bytes());
+        assert_refused_everywhere(&broker, format!("text/{bad}/x").as_bytes());
     }
 }
 
@@ -75,7 +77,7 @@ fn control_and_non_characters_are_rejected_in_every_field() {
 /// [MQTT-3.1.3-11] [MQTT-3.3.2-1] [MQTT-3.8.3-1] [MQTT-3.10.3-1].
 #[test]
 fn well_formed_utf8_is_accepted_in_every_field() {
-    let broker = broker();
+    let broker = Broker::start();
     for text in ["text/é", "text/€", "text/\u{10fffd}", "text/\u{d7ff}\u{e000}"] {
         let text = text.as_bytes();
         for connect in [
@@ -98,7 +100,7 @@ fn well_formed_utf8_is_accepted_in_every_field() {
 /// differs from the name without them, and all three bytes arrive unchanged.
 #[test]
 fn byte_order_mark_is_preserved() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut marked = Client::v311(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v311(broker.addr(), "text-bom");
     assert_eq!(marked.subscribe("\u{feff}bom/\u{feff}", 0), 0);
@@ -116,7 +118,7 @@ fn byte_order_mark_is_preserved() {
 /// [MQTT-4.7.3-3].
 #[test]
 fn topic_may_be_65535_bytes_long() {
-    let broker = broker();
+    let broker = Broker::start();
     let longest = format!("long/{}", "x".repeat(65_530));
     let mut client = Client::v311(broker.addr(), "text-long");
     assert_eq!(client.subscribe(&longest, 1), 1);

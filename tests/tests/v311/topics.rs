@@ -1,13 +1,12 @@
 //! Topic names and filters (4.7): wildcards, `$`, and comparison without normalization.
 
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{broker, unique};
+use crate::v311::fixture::unique;
 
 /// Asserts that a subscriber to `filter` receives the messages on `topics`, and none on `others`.
 #[track_caller]
-fn assert_matches(filter: &str, topics: &[&str], others: &[&str]) {
-    let broker = broker();
+fn assert_matches(broker: &Broker, filter: &str, topics: &[&str], others: &[&str]) {
     let mut subscriber = Client::v311(broker.addr(), &unique("top"));
     assert_eq!(subscriber.subscribe(filter, 0), 0, "{filter}");
     let mut sender = Client::v311(broker.addr(), &unique("top-pub"));
@@ -24,25 +23,31 @@ fn assert_matches(filter: &str, topics: &[&str], others: &[&str]) {
 /// even an empty one [MQTT-4.7.1-3]. Delivered topics match the filter [MQTT-3.3.2-3].
 #[test]
 fn wildcards_match_levels() {
-    assert_matches("top/1/#", &["top/1", "top/1/", "top/1/a", "top/1/a/b"], &["top/11", "top", "Top/1/a", "/top/1/a"]);
-    assert_matches("top/2/+", &["top/2/", "top/2/a"], &["top/2", "top/2/a/b", "top/2/a/"]);
-    assert_matches("top/3/+/x", &["top/3/a/x", "top/3//x"], &["top/3/x", "top/3/a/b/x", "top/3/a/x/"]);
-    assert_matches("top/4/+/+", &["top/4/a/b", "top/4//"], &["top/4/a", "top/4/a/b/c"]);
-    assert_matches("top/5/+/#", &["top/5/a", "top/5/a/b", "top/5/"], &["top/5"]);
-    assert_matches("+/top6", &["/top6", "a/top6"], &["top6", "a/b/top6"]);
-    assert_matches("/top7/+", &["/top7/a"], &["top7/a", "//top7/a"]);
+    let broker = Broker::start();
+    assert_matches(
+        &broker,
+        "top/1/#",
+        &["top/1", "top/1/", "top/1/a", "top/1/a/b"],
+        &["top/11", "top", "Top/1/a", "/top/1/a"],
+    );
+    assert_matches(&broker, "top/2/+", &["top/2/", "top/2/a"], &["top/2", "top/2/a/b", "top/2/a/"]);
+    assert_matches(&broker, "top/3/+/x", &["top/3/a/x", "top/3//x"], &["top/3/x", "top/3/a/b/x", "top/3/a/x/"]);
+    assert_matches(&broker, "top/4/+/+", &["top/4/a/b", "top/4//"], &["top/4/a", "top/4/a/b/c"]);
+    assert_matches(&broker, "top/5/+/#", &["top/5/a", "top/5/a/b", "top/5/"], &["top/5"]);
+    assert_matches(&broker, "+/top6", &["/top6", "a/top6"], &["top6", "a/b/top6"]);
+    assert_matches(&broker, "/top7/+", &["/top7/a"], &["top7/a", "//top7/a"]);
 }
 
 /// A filter that begins with a wildcard does not match a topic that begins with `$` [MQTT-4.7.2-1]. A filter that names
 /// the level does.
 #[test]
 fn leading_wildcard_does_not_match_dollar_topics() {
-    assert_matches("+/dollar/x", &["a/dollar/x"], &["$a/dollar/x", "$/dollar/x"]);
-    assert_matches("$b/dollar/+", &["$b/dollar/x"], &["b/dollar/x"]);
-    assert_matches("dollar/+/x", &["dollar/$c/x", "dollar/c/x"], &[]);
-    assert_matches("$d/#", &["$d/dollar", "$d"], &["d/dollar", "$dd"]);
+    let broker = Broker::with_args(&["--set", "sys.interval=1"]);
+    assert_matches(&broker, "+/dollar/x", &["a/dollar/x"], &["$a/dollar/x", "$/dollar/x"]);
+    assert_matches(&broker, "$b/dollar/+", &["$b/dollar/x"], &["b/dollar/x"]);
+    assert_matches(&broker, "dollar/+/x", &["dollar/$c/x", "dollar/c/x"], &[]);
+    assert_matches(&broker, "$d/#", &["$d/dollar", "$d"], &["d/dollar", "$dd"]);
 
-    let broker = primer_harness::Launch::new().args(&["--set", "sys.interval=1"]).start();
     let mut all = Client::v311(broker.addr(), "all");
     let mut plus = Client::v311(broker.addr(), "plus");
     let mut sys = Client::v311(broker.addr(), "sys");
@@ -62,7 +67,7 @@ fn leading_wildcard_does_not_match_dollar_topics() {
 /// A leading wildcard doesn't match retained messages on `$` topics either [MQTT-4.7.2-1].
 #[test]
 fn leading_wildcard_does_not_match_retained_dollar_topics() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "top-kept");
     client.publish_retained("$kept/top-kept", "x", 1);
     client.publish_retained("kept/top-kept", "y", 1);
@@ -77,13 +82,14 @@ fn leading_wildcard_does_not_match_retained_dollar_topics() {
 /// significant.
 #[test]
 fn topics_are_compared_without_normalization() {
-    assert_matches("norm/a", &["norm/a"], &["norm/A", "norm/a/", "/norm/a", "norm//a", "norm/a ", " norm/a"]);
+    let broker = Broker::start();
+    assert_matches(&broker, "norm/a", &["norm/a"], &["norm/A", "norm/a/", "/norm/a", "norm//a", "norm/a ", " norm/a"]);
     let composed = "norm/\u{e9}";
     let decomposed = "norm/e\u{301}";
-    assert_matches(composed, &[composed], &[decomposed]);
-    assert_matches(decomposed, &[decomposed], &[composed]);
-    assert_matches("norm/\u{212b}", &["norm/\u{212b}"], &["norm/\u{c5}", "norm/A\u{30a}"]);
-    assert_matches("norm/./..", &["norm/./.."], &["norm", "norm/.", "."]);
-    assert_matches("norm/%41", &["norm/%41"], &["norm/A"]);
-    assert_matches("norm/\u{feff}", &["norm/\u{feff}"], &["norm/"]);
+    assert_matches(&broker, composed, &[composed], &[decomposed]);
+    assert_matches(&broker, decomposed, &[decomposed], &[composed]);
+    assert_matches(&broker, "norm/\u{212b}", &["norm/\u{212b}"], &["norm/\u{c5}", "norm/A\u{30a}"]);
+    assert_matches(&broker, "norm/./..", &["norm/./.."], &["norm", "norm/.", "."]);
+    assert_matches(&broker, "norm/%41", &["norm/%41"], &["norm/A"]);
+    assert_matches(&broker, "norm/\u{feff}", &["norm/\u{feff}"], &["norm/"]);
 }

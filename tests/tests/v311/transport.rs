@@ -1,15 +1,15 @@
 //! General conformance (7): an ordered, lossless transport, and no required extensions.
 
 use primer_harness::wire::{Ack, connect, publish, subscribe};
-use primer_harness::{Client, Raw};
+use primer_harness::{Broker, Client, Raw};
 
-use crate::v311::fixture::{ACCEPTED, V, broker};
+use crate::v311::fixture::{ACCEPTED, V};
 
 /// TCP is supported, and nothing is lost or reordered [MQTT-7.1.1-1]: a payload larger than every buffer along the way
 /// arrives unchanged.
 #[test]
 fn tcp_carries_large_payloads_in_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let payload: Vec<u8> = (0..3_000_000_u32).map(|n| (n / 7 % 251).to_le_bytes()[0]).collect();
     let mut client = Client::v311(broker.addr(), "tcp");
     client.subscribe("tcp/t", 1);
@@ -25,7 +25,7 @@ fn tcp_carries_large_payloads_in_order() {
 /// A minimal CONNECT and packets with only their mandatory content are enough to use the broker [MQTT-7.0.0-2].
 #[test]
 fn no_extension_is_needed() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = Raw::connect(broker.addr());
     raw.send(&[0x10, 13, 0, 4, b'M', b'Q', b'T', b'T', 4, 2, 0, 0, 0, 1, b'~']);
     raw.expect(&ACCEPTED);

@@ -1,14 +1,14 @@
 //! UNSUBSCRIBE and UNSUBACK (3.10, 3.11).
 
 use primer_harness::wire::{Ack, binary, frame, unsubscribe};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, broker, durable_manual, opened};
+use crate::v311::fixture::{V, assert_accepts_bytes, assert_closes, durable_manual, opened};
 
 /// An UNSUBSCRIBE without a filter closes the connection [MQTT-3.10.3-2].
 #[test]
 fn unsubscribe_without_filter_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     assert_closes(broker.addr(), &frame(0xa2, &[0, 1]));
     assert_accepts_bytes(broker.addr(), &unsubscribe(V, 1, &["uns/one"]), &[0xb0, 2, 0, 1]);
 }
@@ -19,7 +19,7 @@ fn unsubscribe_without_filter_closes_connection() {
 /// [MQTT-3.10.4-5].
 #[test]
 fn multiple_filters_get_single_unsuback() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "uns-many");
     client.subscribe_with(&[("uns/m/1", 1), ("uns/m/2", 1), ("uns/m/3", 1)], &[]);
     let filters = [binary(b"uns/m/1"), binary(b"uns/m/never"), binary(b"uns/m/3")].concat();
@@ -39,7 +39,7 @@ fn multiple_filters_get_single_unsuback() {
 /// Only subscriptions whose filter matches character for character are removed [MQTT-3.10.4-1].
 #[test]
 fn only_identical_filters_are_removed() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v311(broker.addr(), "uns-equal");
     client.subscribe("uns/e/+", 1);
     for filter in ["uns/e/x", "uns/e/#", "uns/e", "uns/e/", "uns/E/+", "+/e/+", "uns/e/+/#", "/uns/e/+", "#"] {
@@ -55,7 +55,7 @@ fn only_identical_filters_are_removed() {
 /// Another client's subscription to the same filter is unaffected.
 #[test]
 fn unsubscribe_does_not_affect_other_clients() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut first = Client::v311(broker.addr(), "uns-first");
     let mut second = Client::v311(broker.addr(), "uns-second");
     first.subscribe("uns/both", 1);
@@ -70,7 +70,7 @@ fn unsubscribe_does_not_affect_other_clients() {
 /// [MQTT-3.10.4-3], even over a new connection.
 #[test]
 fn in_flight_deliveries_complete_after_unsubscribe() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = durable_manual(broker.addr(), "uns-begun");
     client.subscribe("uns/begun", 2);
     let mut sender = Client::v311(broker.addr(), "uns-begun-pub");

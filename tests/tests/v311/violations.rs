@@ -1,15 +1,15 @@
 //! Errors (4.8): a violation closes only the connection that it arrived on.
 
 use primer_harness::wire::{frame, publish, subscribe};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, broker, durable, opened};
+use crate::v311::fixture::{V, durable, opened};
 
 /// A violation closes its connection [MQTT-4.8.0-1] without any packet, because 3.1.1 has none for this. All other
 /// connections stay open, and earlier packets on the same connection still take effect.
 #[test]
 fn violation_closes_only_its_own_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "vio-watch");
     watcher.subscribe("vio/#", 1);
     let mut bystander = opened(broker.addr(), "vio-bystander");
@@ -39,7 +39,7 @@ fn violation_closes_only_its_own_connection() {
 /// A client that violates the protocol keeps its session, as after any other disconnect [MQTT-4.8.0-1] [MQTT-4.1.0-1].
 #[test]
 fn session_survives_protocol_violation() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = durable(broker.addr(), "vio-session");
     client.subscribe("vio-session/t", 1);
     client.send(&publish(V, "vio-session/#", b"x").build());

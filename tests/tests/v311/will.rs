@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use primer_harness::wire::{Will, disconnect, subscribe};
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v311::fixture::{V, broker, durable, unique};
+use crate::v311::fixture::{V, durable, unique};
 
 /// Connects a client that subscribes to all topics under `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {
@@ -24,7 +24,7 @@ fn client_with_will(addr: SocketAddr, name: &str, will: Will) -> Client {
 /// taken from the CONNECT payload [MQTT-3.1.2-9].
 #[test]
 fn will_is_published_on_connection_loss() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "lost");
     let binary = [0, 0xff, 0xfe, b'x'];
     let client = client_with_will(broker.addr(), "lost", Will::new("lost/closed", &binary));
@@ -44,7 +44,7 @@ fn will_is_published_on_connection_loss() {
 /// A client that is taken over hasn't sent a DISCONNECT, so its will is published [MQTT-3.1.2-8].
 #[test]
 fn will_is_published_on_takeover() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "pushed");
     let mut first = Client::v311_with(broker.addr(), "pushed", |c| c.will(Will::new("pushed/will", b"first")));
     let second = Client::v311_with(broker.addr(), "pushed", |c| c.will(Will::new("pushed/will", b"second")));
@@ -58,7 +58,7 @@ fn will_is_published_on_takeover() {
 /// [MQTT-3.1.2-10], so the client's next connection loss publishes nothing.
 #[test]
 fn will_is_discarded_after_disconnect_or_publication() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "forgotten");
     let with_will = |text: &str| {
         let will = Will::new("forgotten/will", text.as_bytes());
@@ -92,7 +92,7 @@ fn nothing_is_published_without_will() {
 /// [MQTT-3.8.4-6].
 #[test]
 fn will_is_published_with_its_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "will-qos");
     for qos in 0..=2 {
         client_with_will(broker.addr(), "will-qos", Will::new("will-qos/t", b"x").qos(qos)).abort();
@@ -104,7 +104,7 @@ fn will_is_published_with_its_qos() {
 /// topic's retained message is unchanged. A will with Will Retain is retained [MQTT-3.1.2-17].
 #[test]
 fn will_is_retained_only_with_will_retain() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "will-retain");
     let publish_will = |will: Will, watcher: &mut Client| {
         Client::v311_with(broker.addr(), "will-retain-mortal", |c| c.will(will)).abort();

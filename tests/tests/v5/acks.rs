@@ -1,17 +1,17 @@
 //! PUBACK, PUBREC, PUBREL and PUBCOMP (3.4 to 3.7): their reason codes, short forms and flags.
 
 use primer_harness::wire::{Ack, ack_with, frame, prop, puback, publish, pubrec, pubrel};
-use primer_harness::{Client, Version};
+use primer_harness::{Broker, Client, Version};
 
 use crate::v5::fixture::{
-    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable, manual, unique,
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, durable, manual, unique,
 };
 
 /// A publish without a matching subscription gets 0x10, and a publish that is queued for a session, online or not, gets
 /// 0x00 [MQTT-3.4.2-1] [MQTT-3.5.2-1]. PUBCOMP has 0x00 [MQTT-3.7.2-1].
 #[test]
 fn acks_report_whether_subscription_matched() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "ackcode-pub");
     let codes = |publisher: &mut Client| {
         let code = publisher.publish("ackcode/t", "x", 1);
@@ -31,7 +31,8 @@ fn acks_report_whether_subscription_matched() {
 /// Only the server may send 0x10, and PUBACK has no 0x92 [MQTT-3.4.2-1] [MQTT-3.5.2-1] [MQTT-3.6.2-1] [MQTT-3.7.2-1].
 #[test]
 fn ack_with_reason_code_of_other_packet_is_rejected() {
-    let addr = broker().addr();
+    let broker = Broker::start();
+    let addr = broker.addr();
     for (kind, code) in [
         (Ack::Puback, 0x92),
         (Ack::Puback, 0x01),
@@ -51,7 +52,7 @@ fn ack_with_reason_code_of_other_packet_is_rejected() {
 /// PUBREL and PUBCOMP for an unused identifier have code 0x92 [MQTT-3.6.2-1] [MQTT-3.7.2-1].
 #[test]
 fn unknown_packet_ids_get_0x92() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = manual(broker.addr(), "unknownid");
     client.send(&pubrec(77));
     assert_eq!(client.await_ack(Ack::Pubrel, 77), 0x92);
@@ -64,16 +65,17 @@ fn unknown_packet_ids_get_0x92() {
 /// [MQTT-3.6.1-1]
 #[test]
 fn pubrel_with_wrong_flags_is_malformed() {
+    let broker = Broker::start();
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
-        assert_closed_with(broker().addr(), &frame(0x60 | flags, &[0, 1]), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(0x60 | flags, &[0, 1]), &[MALFORMED]);
     }
-    assert_packet_accepted(broker().addr(), &frame(0x62, &[0, 1]));
+    assert_packet_accepted(broker.addr(), &frame(0x62, &[0, 1]));
 }
 
 /// Each form frees the only slot in a one-message window, so the next message arrives [MQTT5-3.4.2.1].
 #[test]
 fn short_and_long_subscriber_acks_are_equivalent() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5_with(broker.addr(), "ackform-sub", |c| c.props(&[prop::receive_maximum(1)]));
     subscriber.manual_ack();
     subscriber.subscribe("ackform/t", 2);
@@ -111,7 +113,7 @@ fn short_and_long_subscriber_acks_are_equivalent() {
 /// [MQTT5-3.4.2.1]
 #[test]
 fn short_and_long_pubrels_are_equivalent() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "relform-pub");
     let forms = [
         pubrel(5),
@@ -132,18 +134,19 @@ fn short_and_long_pubrels_are_equivalent() {
 /// Acknowledgments with another packet's property, or with two reason strings, are rejected [MQTT-3.4.2-1].
 #[test]
 fn invalid_or_duplicate_ack_properties_are_rejected() {
+    let broker = Broker::start();
     for kind in [Ack::Puback, Ack::Pubrec, Ack::Pubrel, Ack::Pubcomp] {
         let twice = [prop::reason_string("a"), prop::reason_string("b")];
-        assert_closed_with(broker().addr(), &ack_with(kind, 1, 0, Some(&twice)), &[PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &ack_with(kind, 1, 0, Some(&twice)), &[PROTOCOL_ERROR]);
         let foreign = [prop::content_type("a")];
-        assert_closed_with(broker().addr(), &ack_with(kind, 1, 0, Some(&foreign)), &[MALFORMED, PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &ack_with(kind, 1, 0, Some(&foreign)), &[MALFORMED, PROTOCOL_ERROR]);
     }
 }
 
 /// A PUBACK for a QoS 2 message is a protocol error, as is a PUBREC for a QoS 1 message.
 #[test]
 fn ack_for_wrong_qos_is_protocol_error() {
-    let broker = broker();
+    let broker = Broker::start();
     for (qos, wrong) in [(1, Ack::Pubrec), (2, Ack::Puback)] {
         let id = unique("wrongack");
         let mut subscriber = manual(broker.addr(), &id);

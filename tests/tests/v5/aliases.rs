@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::v5::fixture::{PROTOCOL_ERROR, assert_closed_with, broker, durable};
+use crate::v5::fixture::{PROTOCOL_ERROR, assert_closed_with, durable};
 
 const ALIAS_INVALID: u8 = 0x94;
 
@@ -35,7 +35,7 @@ fn resolve(known: &mut BTreeMap<u32, String>, message: &Publish) -> String {
 /// [MQTT-3.3.2-8] [MQTT-3.3.2-9] [MQTT5-3.3.2.3.4]
 #[test]
 fn alias_of_0_or_above_maximum_is_invalid() {
-    let broker = broker();
+    let broker = Broker::start();
     let maximum = maximum(&Client::v5(broker.addr(), "aliasmax"));
     for alias in [0, maximum + 1, u16::MAX] {
         assert_closed_with(broker.addr(), &with_alias("aliasmax", alias).build(), &[ALIAS_INVALID]);
@@ -66,13 +66,14 @@ fn every_alias_up_to_maximum_is_accepted() {
 /// [MQTT5-3.3.2.3.4-2]
 #[test]
 fn unknown_alias_is_protocol_error() {
-    assert_closed_with(broker().addr(), &with_alias("", 1).build(), &[PROTOCOL_ERROR, ALIAS_INVALID]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &with_alias("", 1).build(), &[PROTOCOL_ERROR, ALIAS_INVALID]);
 }
 
 /// [MQTT5-3.3.2.3.4-3]
 #[test]
 fn alias_with_topic_is_remapped() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "anew-sub");
     subscriber.subscribe("anew/+", 1);
     let mut publisher = Client::v5(broker.addr(), "anew-pub");
@@ -88,7 +89,7 @@ fn alias_with_topic_is_remapped() {
 /// Neither the client's aliases nor the server's outlive the connection, even if the session does [MQTT-3.3.2-7].
 #[test]
 fn aliases_do_not_outlive_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let open = || {
         Client::v5_with(broker.addr(), "aliasend", |c| {
             c.clean(false).session_expiry(60).props(&[prop::topic_alias_maximum(5)])
@@ -111,7 +112,7 @@ fn aliases_do_not_outlive_connection() {
 /// One client's aliases don't affect another's [MQTT-3.3.2-7].
 #[test]
 fn aliases_are_scoped_per_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "aliasmix-sub");
     subscriber.subscribe("aliasmix/+", 1);
     let mut one = Client::v5(broker.addr(), "aliasmix-1");
@@ -127,7 +128,7 @@ fn aliases_are_scoped_per_connection() {
 /// A client without a topic alias maximum in CONNECT gets no aliases [MQTT-3.3.2-11].
 #[test]
 fn client_without_alias_maximum_gets_no_aliases() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = durable(broker.addr(), "aliasnone");
     client.subscribe("aliasnone/long/topic", 1);
     let mut publisher = Client::v5(broker.addr(), "aliasnone-pub");
@@ -141,7 +142,7 @@ fn client_without_alias_maximum_gets_no_aliases() {
 /// The server uses the aliases that the client allows [MQTT-3.3.2-11]: frequent topics are sent by alias alone.
 #[test]
 fn server_aliases_frequent_topics_within_client_maximum() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5_with(broker.addr(), "aliasout", |c| c.props(&[prop::topic_alias_maximum(2)]));
     client.subscribe("aliasout/#", 0);
     let mut publisher = Client::v5(broker.addr(), "aliasout-pub");
@@ -170,7 +171,7 @@ fn server_aliases_frequent_topics_within_client_maximum() {
 /// Messages that are published by alias and then retained, delayed or queued keep the alias's full topic.
 #[test]
 fn retained_and_delayed_messages_store_resolved_topic() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut offline = durable(broker.addr(), "aliaskept-off");
     offline.subscribe("aliaskept/#", 1);
     offline.disconnect();
@@ -193,7 +194,7 @@ fn retained_and_delayed_messages_store_resolved_topic() {
 /// Messages resent on a new connection include their topic, whatever alias they had before [MQTT-3.3.2-7].
 #[test]
 fn redeliveries_do_not_use_aliases_from_old_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let open = || {
         let mut client = Client::v5_with(broker.addr(), "aliasagain", |c| {
             c.clean(false).session_expiry(60).props(&[prop::topic_alias_maximum(3)])

@@ -1,22 +1,20 @@
 //! AUTH (3.15) and enhanced authentication (4.12) with SCRAM-SHA-256, at CONNECT and later.
 
-use std::sync::Arc;
-
 use primer_harness::scram::{METHOD, ScramClient};
 use primer_harness::wire::{self, Packet, auth, frame, prop};
 use primer_harness::{Broker, Client, Prop, Raw, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, Shared, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, unique};
 
 const CONTINUE: u8 = 0x18;
 const RE_AUTHENTICATE: u8 = 0x19;
 const NOT_AUTHORIZED: u8 = 0x87;
 const BAD_METHOD: u8 = 0x8c;
 
-/// Returns the shared broker with the users `user` and `other`.
-fn password_protected_broker() -> Arc<Broker> {
-    static GUARDED: Shared = Shared::new(&["--user", "user:pencil", "--user", "other:paper"]);
-    GUARDED.get()
+/// Starts a broker with the users `user` and `other`.
+#[track_caller]
+fn password_protected_broker() -> Broker {
+    Broker::with_args(&["--user", "user:pencil", "--user", "other:paper"])
 }
 
 fn scram(user: &str, password: &str) -> ScramClient {
@@ -85,7 +83,7 @@ fn client_authenticates_with_scram() {
 /// [MQTT-4.12.0-1]
 #[test]
 fn unknown_method_is_rejected() {
-    for broker in [password_protected_broker(), broker()] {
+    for broker in [password_protected_broker(), Broker::start()] {
         for name in ["SCRAM-SHA-1", "GS2-KRB5", "", "scram-sha-256"] {
             let connect = wire::connect(Version::V5, &unique("method"));
             let mut raw = Raw::connect(broker.addr());
@@ -160,8 +158,9 @@ fn server_sends_no_auth_without_method() {
 /// [MQTT-4.12.0-7]
 #[test]
 fn auth_without_method_in_connect_is_protocol_error() {
+    let broker = Broker::start();
     for code in [CONTINUE, RE_AUTHENTICATE] {
-        assert_closed_with(broker().addr(), &auth(code, Some(&scram_props(b"x"))), &[PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &auth(code, Some(&scram_props(b"x"))), &[PROTOCOL_ERROR]);
     }
 }
 
@@ -264,7 +263,8 @@ fn failed_reauthentication_closes_connection() {
 /// An AUTH 0x18 without an exchange to continue is a protocol error [MQTT-4.12.0-3].
 #[test]
 fn auth_continue_without_exchange_is_protocol_error() {
-    let (mut raw, _) = log_in(&password_protected_broker(), &unique("nothing"));
+    let broker = password_protected_broker();
+    let (mut raw, _) = log_in(&broker, &unique("nothing"));
     raw.send(&auth(CONTINUE, Some(&scram_props(b"x"))));
     assert_ended(&mut raw, &[PROTOCOL_ERROR]);
 }

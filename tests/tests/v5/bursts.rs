@@ -11,7 +11,7 @@ use primer_harness::{
     wire::{Packet, prop, publish},
 };
 
-use crate::v5::fixture::{NO_LOCAL, broker, durable, durable_manual, unique};
+use crate::v5::fixture::{NO_LOCAL, durable, durable_manual, unique};
 
 /// Returns QoS 1 publishes to a topic, numbered from 1. Each number is both the packet identifier and the payload.
 fn burst(topic: &str, count: u16) -> Vec<u8> {
@@ -55,7 +55,7 @@ fn each_publish_in_burst_is_acked_individually() {
 /// With no subscribers, or only the publisher itself with No Local, every publish in the burst gets 0x10.
 #[test]
 fn each_unmatched_publish_in_burst_gets_0x10() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), &unique("burst-nobody"));
     publisher.send(&burst("burst/nobody", 20));
     assert_eq!(answers(&mut publisher, 20), [0x10; 20]);
@@ -168,7 +168,7 @@ fn assert_message_intact(reader: usize, message: &Publish, number: usize) {
 /// QoS.
 #[test]
 fn batched_routing_is_transparent_to_subscribers() {
-    let broker = broker();
+    let broker = Broker::start();
     for (piece, count, large) in [(1, 60, 99), (13, 400, 99), (1400, 400, 80_000), (70_000, 400, 80_000)] {
         let id = unique("burst-whole");
         let mut readers = readers(&broker, &id);
@@ -198,7 +198,7 @@ fn batched_routing_is_transparent_to_subscribers() {
 /// The group's members have small windows, and one of them disconnects midway, ending its session. No message is lost.
 #[test]
 fn share_group_loses_nothing_when_member_leaves_mid_burst() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut members: Vec<Client> = (0..3)
         .map(|n| {
             let id = format!("burst-share-{n}");
@@ -232,7 +232,7 @@ fn share_group_loses_nothing_when_member_leaves_mid_burst() {
 /// A session that is taken over repeatedly during bursts receives every message, with first deliveries in order.
 #[test]
 fn takeover_during_bursts_preserves_messages_and_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "burst-over");
     subscriber.subscribe("burst/over", 1);
     let mut publisher = Client::v5(broker.addr(), "burst-over-pub");

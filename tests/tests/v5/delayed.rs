@@ -3,14 +3,12 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{prop, publish};
-use primer_harness::{Client, SILENCE, Version};
-
-use crate::v5::fixture::broker;
+use primer_harness::{Broker, Client, SILENCE, Version};
 
 /// A delayed message arrives on its target topic once it is due, with its QoS and properties.
 #[test]
 fn delayed_message_arrives_on_target_topic_when_due() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "delayed-sub");
     subscriber.subscribe("delayed/#", 2);
     subscriber.subscribe("$delayed/#", 2);
@@ -33,7 +31,7 @@ fn delayed_message_arrives_on_target_topic_when_due() {
 /// due.
 #[test]
 fn delayed_message_is_routed_and_retained_when_due() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "delaykeep-pub");
     let packet = publish(Version::V5, "$delayed/1/delaykeep", b"later").retain();
     publisher.publish_packet(packet, 1);
@@ -50,7 +48,7 @@ fn delayed_message_is_routed_and_retained_when_due() {
 
 #[test]
 fn delayed_messages_arrive_in_due_time_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "delayorder");
     subscriber.subscribe("delayorder", 1);
     let mut publisher = Client::v5(broker.addr(), "delayorder-pub");
@@ -64,7 +62,8 @@ fn delayed_messages_arrive_in_due_time_order() {
 /// A topic without a valid delay or without a topic name is rejected.
 #[test]
 fn invalid_delayed_topic_is_rejected() {
-    let mut publisher = Client::v5(broker().addr(), "delaybad");
+    let broker = Broker::start();
+    let mut publisher = Client::v5(broker.addr(), "delaybad");
     for topic in ["$delayed/", "$delayed/5", "$delayed/5/", "$delayed/x/t", "$delayed/-1/t", "$delayed/99999999999/t"] {
         assert_eq!(publisher.publish(topic, "x", 1), 0x90, "{topic}");
         assert_eq!(publisher.publish(topic, "x", 2), 0x90, "{topic}");

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use primer_harness::wire::{Ack, ack_with, puback, pubcomp, publish, pubrec, pubrel};
-use primer_harness::{Client, Publish, SILENCE, Version};
+use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::v5::fixture::{broker, manual, unique};
+use crate::v5::fixture::{manual, unique};
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
@@ -27,7 +27,7 @@ fn pair(name: &str, addr: std::net::SocketAddr) -> (Client, Client) {
 /// clear [MQTT-4.3.2-2] [MQTT-4.3.3-2].
 #[test]
 fn in_flight_messages_have_unique_packet_ids() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("ownpid", broker.addr());
     for n in 0..200_u32 {
         publisher.publish("ownpid/t", n.to_string(), if n % 2 == 0 { 1 } else { 2 });
@@ -52,7 +52,7 @@ fn in_flight_messages_have_unique_packet_ids() {
 #[ignore = "slow"]
 fn packet_id_wraparound_skips_ids_in_use() {
     const TURN: usize = 65_535;
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("roundpid", broker.addr());
     publisher.publish("roundpid/t", "held", 1);
     let held = pid(&subscriber.recv());
@@ -76,7 +76,7 @@ fn packet_id_wraparound_skips_ids_in_use() {
 /// [MQTT-4.3.2-4] [MQTT-4.3.2-5]
 #[test]
 fn packet_id_reused_after_puback_is_new_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("again1", broker.addr());
     for dup in [false, true, true] {
         let mut packet = message("again1", 1, 0xabcd);
@@ -93,7 +93,7 @@ fn packet_id_reused_after_puback_is_new_message() {
 /// [MQTT-4.3.3-8] [MQTT-4.3.3-10] [MQTT-4.3.3-11] [MQTT-4.3.3-12]
 #[test]
 fn resent_qos_2_publish_is_deduplicated_until_pubrel() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("again2", broker.addr());
     let packet = message("again2", 2, 0x8001);
     for round in 0..2 {
@@ -122,7 +122,7 @@ fn resent_qos_2_publish_is_deduplicated_until_pubrel() {
 /// Two clients may use the same identifier at the same time [MQTT-4.3.3-12].
 #[test]
 fn packet_ids_are_scoped_per_client() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut one) = pair("twoids", broker.addr());
     let mut two = Client::v5(broker.addr(), "twoids-pub2");
     for client in [&mut one, &mut two] {
@@ -135,7 +135,7 @@ fn packet_ids_are_scoped_per_client() {
 /// A rejected PUBLISH leaves its identifier free [MQTT-4.3.3-9].
 #[test]
 fn packet_id_reused_after_error_pubrec_is_new_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("refused2", broker.addr());
     publisher.send(&publish(Version::V5, "$delayed/never/refused2/t", b"x").qos(2, 6).build());
     assert_eq!(publisher.await_ack(Ack::Pubrec, 6), 0x90);
@@ -149,7 +149,7 @@ fn packet_id_reused_after_error_pubrec_is_new_message() {
 /// Each PUBREC below 0x80 gets a PUBREL [MQTT-4.3.3-4]. A PUBREC of 0x80 or above gets none, and ends the exchange.
 #[test]
 fn pubrec_gets_pubrel_with_same_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("release", broker.addr());
     publisher.publish("release/t", "x", 2);
     publisher.publish("release/t", "y", 2);
@@ -168,7 +168,7 @@ fn pubrec_gets_pubrel_with_same_packet_id() {
 /// Unacknowledged messages aren't resent on the same connection [MQTT-4.4.0-1].
 #[test]
 fn nothing_is_resent_on_same_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("noretry", broker.addr());
     publisher.publish("noretry/t", "1", 1);
     publisher.publish("noretry/t", "2", 2);
@@ -183,7 +183,7 @@ fn nothing_is_resent_on_same_connection() {
 /// An exchange completes even without a subscriber [MQTT-4.3.3-8] [MQTT-4.3.3-11].
 #[test]
 fn exchanges_complete_without_subscribers() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "nosub");
     let topic = unique("nosub");
     assert_eq!(publisher.publish(&topic, "x", 1), 0x10);

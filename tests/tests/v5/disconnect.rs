@@ -5,7 +5,7 @@ use std::time::Duration;
 use primer_harness::wire::{self, Packet, disconnect_with, frame, prop, publish};
 use primer_harness::{Broker, Client, Raw, SILENCE, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, unique};
 
 const SHUTTING_DOWN: u8 = 0x8b;
 const TAKEN_OVER: u8 = 0x8e;
@@ -13,7 +13,7 @@ const TAKEN_OVER: u8 = 0x8e;
 /// [MQTT-3.14.0-1]
 #[test]
 fn disconnect_is_never_sent_before_successful_connack() {
-    let broker = broker();
+    let broker = Broker::start();
     for first in [publish(Version::V5, "t", b"x").build(), wire::pingreq(), wire::disconnect(), vec![0, 0]] {
         let mut raw = Raw::connect(broker.addr());
         raw.send(&first);
@@ -31,20 +31,22 @@ fn disconnect_is_never_sent_before_successful_connack() {
 /// [MQTT-3.14.1-1]
 #[test]
 fn disconnect_with_reserved_bits_is_malformed() {
+    let broker = Broker::start();
     for first_byte in [0xe1, 0xe2, 0xe8] {
-        assert_closed_with(broker().addr(), &frame(first_byte, &[]), &[MALFORMED]);
-        assert_closed_with(broker().addr(), &frame(first_byte, &[0, 0]), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(first_byte, &[]), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(first_byte, &[0, 0]), &[MALFORMED]);
     }
 }
 
 /// [MQTT-3.14.2-1]
 #[test]
 fn disconnect_with_non_client_reason_code_is_rejected() {
+    let broker = Broker::start();
     for code in [0x01, 0x02, 0x10, 0x8b, 0x8e, 0x9d] {
-        assert_closed_with(broker().addr(), &disconnect_with(code, Some(&[])), &[MALFORMED, PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &disconnect_with(code, Some(&[])), &[MALFORMED, PROTOCOL_ERROR]);
     }
     for code in [0x00, 0x04, 0x80, 0x93, 0x99] {
-        let mut client = Client::v5(broker().addr(), &unique("code"));
+        let mut client = Client::v5(broker.addr(), &unique("code"));
         client.send(&disconnect_with(code, Some(&[])));
         client.raw().expect_closed();
     }
@@ -53,6 +55,7 @@ fn disconnect_with_non_client_reason_code_is_rejected() {
 /// After any form of DISCONNECT [MQTT5-3.14.2.1], the server closes the connection without a response [MQTT-3.14.4-2].
 #[test]
 fn disconnect_closes_connection_without_response() {
+    let broker = Broker::start();
     let properties = [prop::reason_string("enough"), prop::user_property("k", "v")];
     for bytes in [
         wire::disconnect(),
@@ -60,7 +63,7 @@ fn disconnect_closes_connection_without_response() {
         disconnect_with(0, Some(&[])),
         disconnect_with(0, Some(&properties)),
     ] {
-        let mut client = Client::v5(broker().addr(), &unique("bye"));
+        let mut client = Client::v5(broker.addr(), &unique("bye"));
         client.send(&bytes);
         client.raw().expect_closed();
     }
@@ -69,7 +72,7 @@ fn disconnect_closes_connection_without_response() {
 /// [MQTT-3.14.4-1]
 #[test]
 fn packets_after_disconnect_are_ignored() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "behind-sub");
     subscriber.subscribe("behind", 1);
     let mut client = Client::v5(broker.addr(), "behind");
@@ -85,7 +88,7 @@ fn packets_after_disconnect_are_ignored() {
 /// A session expiry interval in DISCONNECT overrides the one from CONNECT [MQTT5-3.14.2.2.2-2].
 #[test]
 fn disconnect_overrides_session_expiry_from_connect() {
-    let broker = broker();
+    let broker = Broker::start();
     let open = |seconds| Client::v5_with(broker.addr(), "newexpiry", |c| c.clean(false).session_expiry(seconds));
     open(60).disconnect_with(0, &[prop::session_expiry_interval(0)]);
     let client = open(1);
@@ -101,16 +104,17 @@ fn disconnect_overrides_session_expiry_from_connect() {
 /// [MQTT5-3.14.2.2.2]
 #[test]
 fn raising_zero_session_expiry_is_protocol_error() {
+    let broker = Broker::start();
     let later = disconnect_with(0, Some(&[prop::session_expiry_interval(10)]));
-    assert_closed_with(broker().addr(), &later, &[PROTOCOL_ERROR]);
-    let mut subscriber = Client::v5(broker().addr(), "noexpiry-sub");
+    assert_closed_with(broker.addr(), &later, &[PROTOCOL_ERROR]);
+    let mut subscriber = Client::v5(broker.addr(), "noexpiry-sub");
     subscriber.subscribe("noexpiry", 1);
     let will = wire::Will::new("noexpiry", b"gone").qos(1);
-    let mut client = Client::v5_with(broker().addr(), "noexpiry", |c| c.will(will));
+    let mut client = Client::v5_with(broker.addr(), "noexpiry", |c| c.will(will));
     client.send(&later);
     assert_eq!(client.expect_closed(), Some(PROTOCOL_ERROR));
     assert_eq!(subscriber.recv().text(), "gone", "an invalid DISCONNECT must trigger the will");
-    let mut client = Client::v5(broker().addr(), "noexpiry");
+    let mut client = Client::v5(broker.addr(), "noexpiry");
     client.send(&disconnect_with(0, Some(&[prop::session_expiry_interval(0)])));
     client.raw().expect_closed();
 }
@@ -118,10 +122,11 @@ fn raising_zero_session_expiry_is_protocol_error() {
 /// A DISCONNECT with a duplicate property, or with another packet's property, is rejected.
 #[test]
 fn invalid_or_duplicate_disconnect_properties_are_rejected() {
+    let broker = Broker::start();
     let twice = [prop::reason_string("a"), prop::reason_string("a")];
     for props in [&twice[..], &[prop::topic_alias(1)], &[prop::content_type("t")]] {
         let bytes = disconnect_with(0, Some(props));
-        assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR]);
     }
 }
 
@@ -130,7 +135,7 @@ fn invalid_or_duplicate_disconnect_properties_are_rejected() {
 /// [MQTT-3.14.4-2], even if the session continues.
 #[test]
 fn takeover_disconnects_old_connection_with_0x8e() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut first = Client::v5_with(broker.addr(), "takeover", |c| c.clean(false).session_expiry(60));
     first.subscribe("takeover", 1);
     let mut second = Client::v5_with(broker.addr(), "takeover", |c| c.clean(false).session_expiry(60));
@@ -168,7 +173,7 @@ fn shutdown_disconnects_clients_with_0x8b() {
 /// When many connections use the same identifier at once, all are accepted and exactly one remains.
 #[test]
 fn concurrent_takeovers_leave_exactly_one_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let addr = broker.addr();
     let connects: Vec<_> = (0..6)
         .map(|_| {

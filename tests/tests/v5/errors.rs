@@ -1,14 +1,14 @@
 //! Malformed packets and protocol errors (4.13), which cause a DISCONNECT and a close. Also covers PINGREQ (3.12).
 
 use primer_harness::wire::{self, Will, frame, prop, puback, publish, subscribe};
-use primer_harness::{Client, Raw, SILENCE, Version};
+use primer_harness::{Broker, Client, Raw, SILENCE, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, unique};
 
 /// [MQTT-3.12.4-1]
 #[test]
 fn pingreq_gets_pingresp() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "ping");
     for _ in 0..3 {
         client.raw().send(&wire::pingreq());
@@ -25,7 +25,8 @@ fn pingreq_gets_pingresp() {
 /// [MQTT-4.13.1-1] [MQTT-4.13.2-1] [MQTT5-4.13.1]
 #[test]
 fn malformed_packet_disconnects_with_0x81() {
-    let addr = broker().addr();
+    let broker = Broker::start();
+    let addr = broker.addr();
     let mut short_properties =
         publish(Version::V5, "malformed", b"").qos(1, 1).props(&[prop::content_type("t")]).build();
     short_properties[2 + 11 + 2] += 40; // after the fixed header, the topic and the identifier
@@ -48,7 +49,8 @@ fn malformed_packet_disconnects_with_0x81() {
 /// [MQTT-4.13.1-1] [MQTT-4.13.2-1] [MQTT5-4.13.1]
 #[test]
 fn protocol_error_disconnects_with_0x82() {
-    let addr = broker().addr();
+    let broker = Broker::start();
+    let addr = broker.addr();
     let second_connect = wire::connect(Version::V5, "second").build();
     let from_a_server =
         [frame(0x20, &[0, 0, 0]), frame(0x90, &[0, 1, 0, 0]), frame(0xb0, &[0, 1, 0, 0]), wire::pingresp()];
@@ -65,7 +67,7 @@ fn protocol_error_disconnects_with_0x82() {
 /// [MQTT-3.14.4-1].
 #[test]
 fn processing_stops_at_first_malformed_packet() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "faultend-sub");
     subscriber.subscribe("faultend", 1);
     let mut raw = Raw::connect(broker.addr());
@@ -84,7 +86,7 @@ fn processing_stops_at_first_malformed_packet() {
 /// A client that is disconnected for an error hasn't sent a DISCONNECT, so its will is published [MQTT-4.13.1-1].
 #[test]
 fn malformed_packet_triggers_will() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "faultwill-sub");
     subscriber.subscribe("faultwill", 1);
     let mut client = Client::v5_with(broker.addr(), "faultwill", |c| c.will(Will::new("faultwill", b"gone")));
@@ -96,7 +98,8 @@ fn malformed_packet_triggers_will() {
 /// A CONNACK of 0x80 or above is the last packet [MQTT-4.13.2-1].
 #[test]
 fn rejected_connect_closes_connection() {
-    let mut raw = Raw::connect(broker().addr());
+    let broker = Broker::start();
+    let mut raw = Raw::connect(broker.addr());
     let connect = wire::connect(Version::V5, &unique("refused"));
     raw.send(&connect.props(&[prop::authentication_method("none such")]).build());
     assert_eq!(raw.expect_refused(true), Some(0x8c));
@@ -105,7 +108,8 @@ fn rejected_connect_closes_connection() {
 /// A DISCONNECT of 0x80 or above from a client closes the connection too [MQTT-4.13.2-1].
 #[test]
 fn client_error_disconnect_closes_connection() {
-    let mut client = Client::v5(broker().addr(), &unique("clienterror"));
+    let broker = Broker::start();
+    let mut client = Client::v5(broker.addr(), &unique("clienterror"));
     client.send(&wire::disconnect_with(0x82, Some(&[])));
     client.raw().expect_closed();
 }

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use primer_harness::wire::{Ack, Packet, pubcomp, publish, pubrec, pubrel};
-use primer_harness::{Client, TIMEOUT, Version};
+use primer_harness::{Broker, Client, TIMEOUT, Version};
 
-use crate::v5::fixture::{broker, durable, durable_manual};
+use crate::v5::fixture::{durable, durable_manual};
 
 /// A QoS 2 publisher that keeps its state across dropped connections, as section 4.4 requires.
 struct Publisher {
@@ -95,7 +95,7 @@ impl Subscriber {
 #[test]
 fn qos_2_is_exactly_once_and_ordered_across_reconnects() {
     const MESSAGES: u16 = 120;
-    let broker = broker();
+    let broker = Broker::start();
     let addr = broker.addr();
     let mut client = durable_manual(addr, "exact-sub");
     client.subscribe("exactly/t", 2);
@@ -117,7 +117,7 @@ fn qos_2_is_exactly_once_and_ordered_across_reconnects() {
 #[test]
 fn qos_1_is_at_least_once_and_ordered_across_takeovers() {
     const MESSAGES: u32 = 300;
-    let broker = broker();
+    let broker = Broker::start();
     let addr = broker.addr();
     let mut subscriber = durable(addr, "least-sub");
     subscriber.subscribe("least/t", 1);

@@ -4,9 +4,9 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use primer_harness::wire::{Ack, prop, publish, pubrel};
-use primer_harness::{Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version};
 
-use crate::v5::fixture::{broker, durable, durable_manual};
+use crate::v5::fixture::{durable, durable_manual};
 
 /// Long enough for a message with a one-second interval to expire.
 const EXPIRED: Duration = Duration::from_millis(1300);
@@ -14,7 +14,7 @@ const EXPIRED: Duration = Duration::from_millis(1300);
 /// An expired message is dropped [MQTT-3.3.2-5]; others carry their interval minus the waiting time [MQTT-3.3.2-6].
 #[test]
 fn expiry_counts_down_while_message_is_queued() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable(broker.addr(), "expqueue");
     subscriber.subscribe("expqueue/t", 1);
     subscriber.disconnect();
@@ -40,7 +40,7 @@ fn expiry_counts_down_while_message_is_queued() {
 /// A message that waits behind a full window expires, too [MQTT-3.3.2-5].
 #[test]
 fn message_blocked_by_full_window_expires() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5_with(broker.addr(), "expwindow", |c| c.props(&[prop::receive_maximum(1)]));
     subscriber.manual_ack();
     subscriber.subscribe("expwindow/t", 1);
@@ -57,7 +57,7 @@ fn message_blocked_by_full_window_expires() {
 /// Retained messages expire and count down in the same way [MQTT-3.3.2-5] [MQTT-3.3.2-6].
 #[test]
 fn expiry_counts_down_while_message_is_retained() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "expkept-pub");
     for (topic, seconds) in [("expkept/short", 1), ("expkept/long", 100)] {
         let packet = publish(Version::V5, topic, b"x").retain().props(&[prop::message_expiry_interval(seconds)]);
@@ -76,7 +76,7 @@ fn expiry_counts_down_while_message_is_retained() {
 /// Once a QoS 2 message has been sent, it is resent even after its expiry [MQTT-4.3.3-7].
 #[test]
 fn in_flight_qos_2_message_does_not_expire() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = durable_manual(broker.addr(), "expsent");
     subscriber.subscribe("expsent/t", 2);
     let mut publisher = Client::v5(broker.addr(), "expsent-pub");
@@ -94,7 +94,7 @@ fn in_flight_qos_2_message_does_not_expire() {
 /// [MQTT-4.3.3-13]
 #[test]
 fn qos_2_exchange_completes_after_message_expiry() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "expexchange-pub");
     let packet = publish(Version::V5, "expexchange/t", b"x").qos(2, 3).props(&[prop::message_expiry_interval(1)]);
     publisher.send(&packet.build());
@@ -109,7 +109,7 @@ fn qos_2_exchange_completes_after_message_expiry() {
 /// A message that is delivered immediately carries its full interval [MQTT-3.3.2-6].
 #[test]
 fn immediate_delivery_keeps_full_expiry_interval() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "exponline");
     subscriber.subscribe("exponline", 2);
     let mut publisher = Client::v5(broker.addr(), "exponline-pub");

@@ -1,13 +1,9 @@
-//! The shared test brokers, and common setup steps.
-//!
-//! Tests on a shared broker use distinct client identifiers and topics, prefixed with the test's subject.
+//! Common constants, setup steps and assertions.
 
-use std::cell::RefCell;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use primer_harness::{Broker, Client};
+use primer_harness::Client;
 
 /// Reason code MALFORMED_PACKET.
 pub(crate) const MALFORMED: u8 = 0x81;
@@ -18,44 +14,7 @@ pub(crate) const NO_LOCAL: u8 = 0x04;
 /// The Retain As Published subscription option.
 pub(crate) const RETAIN_AS_PUBLISHED: u8 = 0x08;
 
-thread_local! {
-    /// The shared brokers in use by this thread, and therefore by this test.
-    static HELD: RefCell<Vec<Arc<Broker>>> = const { RefCell::new(Vec::new()) };
-}
-
-/// A broker shared by all concurrently running tests. It stops with the last test that uses it. A plain static would
-/// never be dropped, and would leave the process running.
-pub(crate) struct Shared {
-    running: Mutex<Weak<Broker>>,
-    args: &'static [&'static str],
-}
-
-impl Shared {
-    pub(crate) const fn new(args: &'static [&'static str]) -> Self {
-        Self { running: Mutex::new(Weak::new()), args }
-    }
-
-    /// Returns the broker, which runs at least until the test's thread ends.
-    pub(crate) fn get(&self) -> Arc<Broker> {
-        let mut running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
-        let broker = running.upgrade().unwrap_or_else(|| Arc::new(Broker::with_args(self.args)));
-        *running = Arc::downgrade(&broker);
-        HELD.with_borrow_mut(|held| {
-            if !held.iter().any(|known| Arc::ptr_eq(known, &broker)) {
-                held.push(Arc::clone(&broker));
-            }
-        });
-        broker
-    }
-}
-
-/// Returns the shared broker with default options.
-pub(crate) fn broker() -> Arc<Broker> {
-    static PLAIN: Shared = Shared::new(&[]);
-    PLAIN.get()
-}
-
-/// Returns a client identifier that no other test uses.
+/// Returns a different client identifier on every call, so that connections do not take over each other's sessions.
 pub(crate) fn unique(name: &str) -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed))

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, ack_with, prop, pubcomp, publish, pubrec, pubrel};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-use crate::v5::fixture::{broker, manual, unique};
+use crate::v5::fixture::{manual, unique};
 
 const RECEIVE_MAXIMUM_EXCEEDED: u8 = 0x93;
 
@@ -23,7 +23,7 @@ fn pair(broker: &Broker, name: &str, maximum: u16) -> (Client, Client) {
 /// The quota starts at the client's maximum and is never exceeded [MQTT-3.3.4-9] [MQTT-4.9.0-1] [MQTT-4.9.0-2].
 #[test]
 fn server_respects_client_receive_maximum() {
-    let broker = broker();
+    let broker = Broker::start();
     for maximum in [1, 2, 7] {
         let name = unique("window");
         let (mut subscriber, mut publisher) = pair(&broker, &name, maximum);
@@ -48,7 +48,7 @@ fn server_respects_client_receive_maximum() {
 /// duplicate acknowledgment doesn't free a second slot.
 #[test]
 fn completed_exchange_frees_exactly_one_slot() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair(&broker, "giveback", 1);
     for (n, qos) in [(0, 2), (1, 2), (2, 1), (3, 1), (4, 1)] {
         publisher.publish("giveback/t", [n], qos);
@@ -77,7 +77,7 @@ fn completed_exchange_frees_exactly_one_slot() {
 /// A full window holds back only QoS 1 and 2 messages, in both directions [MQTT-3.3.4-10] [MQTT-4.9.0-3].
 #[test]
 fn full_window_blocks_only_qos_1_and_2_publishes() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair(&broker, "fullwin", 1);
     publisher.publish("fullwin/t", "fills", 1);
     publisher.publish("fullwin/t", "waits", 1);
@@ -96,7 +96,7 @@ fn full_window_blocks_only_qos_1_and_2_publishes() {
 /// The quota resets on each connection, and resent messages count against it [MQTT-4.9.0-1] [MQTT-4.9.0-2].
 #[test]
 fn redeliveries_count_against_new_window() {
-    let broker = broker();
+    let broker = Broker::start();
     let open = |maximum| {
         let mut client = Client::v5_with(broker.addr(), "newwin", |c| {
             c.clean(false).session_expiry(60).props(&[prop::receive_maximum(maximum)])

@@ -1,16 +1,16 @@
 //! Message order (4.6) over the transport (4.2).
 
 use primer_harness::wire::publish;
-use primer_harness::{Client, Publish, TIMEOUT, Version};
+use primer_harness::{Broker, Client, Publish, TIMEOUT, Version};
 
-use crate::v5::fixture::{broker, durable};
+use crate::v5::fixture::durable;
 
 /// Each subscriber receives a publisher's messages for one topic and QoS in order [MQTT-4.6.0-5], on every non-shared
 /// topic [MQTT-4.6.0-6].
 #[test]
 fn order_is_preserved_per_publisher_topic_and_qos() {
     const ROUNDS: u32 = 150;
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscribers: Vec<_> = (0..3).map(|n| durable(broker.addr(), &format!("order-{n}"))).collect();
     for subscriber in &mut subscribers {
         subscriber.subscribe("order/#", 2);
@@ -57,7 +57,7 @@ fn order_is_preserved_per_publisher_topic_and_qos() {
 /// The broker reads the stream without loss, however it is fragmented [MQTT-4.2.0-1].
 #[test]
 fn fragmented_stream_is_reassembled() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "stream-sub");
     subscriber.subscribe("stream", 1);
     let mut publisher = Client::v5(broker.addr(), "stream-pub");
@@ -75,7 +75,7 @@ fn fragmented_stream_is_reassembled() {
 /// Acknowledgments arrive in publish order, and clients may rely on that.
 #[test]
 fn acks_arrive_in_publish_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "ackorder");
     let pids = [9, 3, 700, 1, 0xffff];
     let packets: Vec<u8> =
@@ -90,7 +90,7 @@ fn acks_arrive_in_publish_order() {
 /// Payloads of many sizes, up to 3 MiB, arrive intact and in order, both live and from a queue [MQTT-4.2.0-1].
 #[test]
 fn payloads_of_all_sizes_arrive_intact() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut online = Client::v5(broker.addr(), "sizes-on");
     online.subscribe("sizes", 2);
     let mut offline = durable(broker.addr(), "sizes-off");

@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, Prop, Publish, SILENCE};
 
-use crate::v5::fixture::{RETAIN_AS_PUBLISHED, broker};
+use crate::v5::fixture::RETAIN_AS_PUBLISHED;
 
 fn ids(message: &Publish) -> Vec<u32> {
     let mut ids: Vec<u32> = message
@@ -25,7 +25,7 @@ fn subscribe(client: &mut Client, filter: &str, options: u8, id: Option<u32>) {
 /// [MQTT-3.3.4-2] [MQTT-3.3.4-3] [MQTT-3.3.4-4]
 #[test]
 fn single_copy_has_highest_qos_and_all_subscription_ids() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "overlap");
     subscribe(&mut client, "overlap/#", 0, Some(1));
     subscribe(&mut client, "overlap/+", 2, Some(268_435_455));
@@ -47,7 +47,7 @@ fn single_copy_has_highest_qos_and_all_subscription_ids() {
 /// A message has no identifier if no matching subscription has one [MQTT-3.3.4-3].
 #[test]
 fn subscription_id_is_omitted_if_no_match_has_one() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "noid");
     subscribe(&mut client, "noid/#", 1, None);
     subscribe(&mut client, "noid/+", 2, None);
@@ -62,7 +62,7 @@ fn subscription_id_is_omitted_if_no_match_has_one() {
 /// Each client gets only its own identifiers, whichever client gets the message first [MQTT-3.3.4-3].
 #[test]
 fn each_client_gets_its_own_identifiers() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut clients: Vec<_> = (1..=5)
         .map(|id| {
             let mut client = Client::v5(broker.addr(), &format!("ownid-{id}"));
@@ -83,7 +83,7 @@ fn each_client_gets_its_own_identifiers() {
 /// Retained and queued messages also carry the subscription identifier [MQTT-3.3.4-3].
 #[test]
 fn retained_and_queued_messages_carry_subscription_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "idkept-pub");
     publisher.publish_retained("idkept/t", "kept", 1);
     let mut client = crate::v5::fixture::durable(broker.addr(), "idkept");
@@ -99,7 +99,7 @@ fn retained_and_queued_messages_carry_subscription_id() {
 /// The single copy keeps the retain flag if any matching subscription has Retain As Published.
 #[test]
 fn single_copy_keeps_retain_flag_if_any_subscription_asks() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "flagcopy");
     subscribe(&mut client, "flagcopy/#", 1, None);
     subscribe(&mut client, "flagcopy/t", 1 | RETAIN_AS_PUBLISHED, None);

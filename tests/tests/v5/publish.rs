@@ -1,11 +1,9 @@
 //! PUBLISH (3.3): its flags, its topic, the properties that subscribers receive, and its acknowledgment.
 
 use primer_harness::wire::{self, Ack, Packet, Will, frame, prop, publish, string};
-use primer_harness::{Client, Prop, Version};
+use primer_harness::{Broker, Client, Prop, Version};
 
-use crate::v5::fixture::{
-    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable, manual,
-};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, durable, manual};
 
 /// Returns the properties that every subscriber receives unchanged.
 fn forwarded() -> Vec<Prop> {
@@ -32,7 +30,7 @@ fn sorted(props: &[Prop]) -> Vec<Prop> {
 /// [MQTT-4.3.3-2] [MQTT-3.3.1-2].
 #[test]
 fn publisher_dup_flag_is_not_propagated() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "dup-sub");
     subscriber.subscribe("dup/t", 2);
     let mut publisher = Client::v5(broker.addr(), "dup-pub");
@@ -49,22 +47,24 @@ fn publisher_dup_flag_is_not_propagated() {
 /// [MQTT-3.3.1-2]
 #[test]
 fn qos_0_publish_with_dup_is_rejected() {
+    let broker = Broker::start();
     let bytes = publish(Version::V5, "dup/0", b"x").dup().build();
-    assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR]);
-    assert_packet_accepted(broker().addr(), &publish(Version::V5, "dup/0", b"x").build());
+    assert_closed_with(broker.addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR]);
+    assert_packet_accepted(broker.addr(), &publish(Version::V5, "dup/0", b"x").build());
 }
 
 /// [MQTT-3.3.1-4]
 #[test]
 fn qos_3_is_malformed() {
-    assert_closed_with(broker().addr(), &publish(Version::V5, "qos3", b"x").qos(3, 1).build(), &[MALFORMED]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &publish(Version::V5, "qos3", b"x").qos(3, 1).build(), &[MALFORMED]);
 }
 
 /// The topic name is the first field and is well-formed UTF-8 [MQTT-3.3.2-1]. Subscribers receive it in the same
 /// position.
 #[test]
 fn topic_name_is_first_field_and_valid_utf8() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "utf8topic-sub");
     subscriber.subscribe("utf8topic/#", 0);
     let mut publisher = Client::v5(broker.addr(), "utf8topic-pub");
@@ -83,7 +83,7 @@ fn topic_name_is_first_field_and_valid_utf8() {
 /// [MQTT-3.3.2-2] [MQTT-4.7.0-1]
 #[test]
 fn topic_name_with_wildcard_is_rejected() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut all = Client::v5(broker.addr(), "wild-sub");
     all.subscribe("wild/#", 0);
     for topic in ["wild/+", "wild/#", "wild/a+", "wild/#/b"] {
@@ -101,14 +101,15 @@ fn topic_name_with_wildcard_is_rejected() {
 /// An empty topic name without an alias is a protocol error [MQTT5-3.3.2.1] [MQTT-4.7.3-1].
 #[test]
 fn empty_topic_without_alias_is_protocol_error() {
-    assert_closed_with(broker().addr(), &publish(Version::V5, "", b"x").build(), &[PROTOCOL_ERROR]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &publish(Version::V5, "", b"x").build(), &[PROTOCOL_ERROR]);
 }
 
 /// Properties reach subscribers unchanged [MQTT-3.3.2-4] [MQTT-3.3.2-15] [MQTT-3.3.2-16] [MQTT-3.3.2-17]
 /// [MQTT-3.3.2-18] [MQTT-3.3.2-20], and the strings among them are UTF-8 [MQTT-3.3.2-13] [MQTT-3.3.2-19].
 #[test]
 fn properties_are_forwarded_unchanged_and_in_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut online = Client::v5(broker.addr(), "props-on");
     online.subscribe("props/+", 2);
     let mut offline = durable(broker.addr(), "props-off");
@@ -134,7 +135,7 @@ fn properties_are_forwarded_unchanged_and_in_order() {
 /// A message without properties arrives without properties [MQTT-3.3.2-4].
 #[test]
 fn broker_adds_no_properties_to_plain_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "noprops-sub");
     subscriber.subscribe("noprops", 1);
     Client::v5(broker.addr(), "noprops-pub").publish("noprops", "x", 1);
@@ -144,7 +145,7 @@ fn broker_adds_no_properties_to_plain_message() {
 /// A will's properties reach its subscribers too [MQTT-3.3.2-4] [MQTT-3.3.2-17].
 #[test]
 fn will_properties_are_forwarded_unchanged() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "willprops-sub");
     subscriber.subscribe("willprops", 1);
     let will = Will::new("willprops", b"gone").qos(1).props(&forwarded());
@@ -155,6 +156,7 @@ fn will_properties_are_forwarded_unchanged() {
 /// [MQTT-3.3.2-13] [MQTT-3.3.2-19]
 #[test]
 fn non_utf8_response_topic_or_content_type_is_malformed() {
+    let broker = Broker::start();
     for id in [prop::RESPONSE_TOPIC, prop::CONTENT_TYPE] {
         let packet = |text: &[u8]| {
             let mut props = vec![id];
@@ -163,24 +165,26 @@ fn non_utf8_response_topic_or_content_type_is_malformed() {
             body.extend(prop::with_length(&props));
             frame(0x30, &body)
         };
-        assert_closed_with(broker().addr(), &packet(&[b'a', 0xfe]), &[MALFORMED]);
-        assert_closed_with(broker().addr(), &packet(&[0xed, 0xbf, 0xbf]), &[MALFORMED]);
-        assert_packet_accepted(broker().addr(), &packet("é".as_bytes()));
+        assert_closed_with(broker.addr(), &packet(&[b'a', 0xfe]), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &packet(&[0xed, 0xbf, 0xbf]), &[MALFORMED]);
+        assert_packet_accepted(broker.addr(), &packet("é".as_bytes()));
     }
 }
 
 /// [MQTT-3.3.2-14]
 #[test]
 fn response_topic_with_wildcard_is_protocol_error() {
+    let broker = Broker::start();
     for topic in ["a/+", "#", "a/#"] {
         let packet = publish(Version::V5, "response", b"x").props(&[prop::response_topic(topic)]);
-        assert_closed_with(broker().addr(), &packet.build(), &[MALFORMED, PROTOCOL_ERROR, 0x90]);
+        assert_closed_with(broker.addr(), &packet.build(), &[MALFORMED, PROTOCOL_ERROR, 0x90]);
     }
 }
 
 /// [MQTT5-3.3.2.3]
 #[test]
 fn duplicate_publish_property_is_protocol_error() {
+    let broker = Broker::start();
     for property in [
         prop::payload_format_indicator(0),
         prop::message_expiry_interval(9),
@@ -190,17 +194,17 @@ fn duplicate_publish_property_is_protocol_error() {
         prop::content_type("t"),
     ] {
         let packet = |times: usize| publish(Version::V5, "twice", b"x").props(&vec![property.clone(); times]).build();
-        assert_closed_with(broker().addr(), &packet(2), &[PROTOCOL_ERROR]);
-        assert_packet_accepted(broker().addr(), &packet(1));
+        assert_closed_with(broker.addr(), &packet(2), &[PROTOCOL_ERROR]);
+        assert_packet_accepted(broker.addr(), &packet(1));
     }
     let user = publish(Version::V5, "twice", b"x").props(&vec![prop::user_property("k", "v"); 2]);
-    assert_packet_accepted(broker().addr(), &user.build());
+    assert_packet_accepted(broker.addr(), &user.build());
 }
 
 /// [MQTT-3.3.4-1]
 #[test]
 fn each_qos_gets_matching_ack() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = manual(broker.addr(), "answer");
     client.send(&publish(Version::V5, "answer/t", b"x").build());
     client.ping();
@@ -218,14 +222,15 @@ fn each_qos_gets_matching_ack() {
 /// [MQTT-3.3.4-6]
 #[test]
 fn subscription_id_from_publisher_is_protocol_error() {
+    let broker = Broker::start();
     let packet = publish(Version::V5, "subid", b"x").props(&[prop::subscription_identifier(1)]);
-    assert_closed_with(broker().addr(), &packet.build(), &[PROTOCOL_ERROR]);
+    assert_closed_with(broker.addr(), &packet.build(), &[PROTOCOL_ERROR]);
 }
 
 /// A message arrives with its published topic, which matches the filter [MQTT-3.3.2-3].
 #[test]
 fn delivered_topic_matches_filter() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "matches-sub");
     subscriber.subscribe("matches/+/c", 1);
     let mut publisher = Client::v5(broker.addr(), "matches-pub");
@@ -243,7 +248,7 @@ fn delivered_topic_matches_filter() {
 /// everything else arrives.
 #[test]
 fn messages_flow_between_protocol_versions() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut new = Client::v5(broker.addr(), "versions-5");
     let mut old = Client::v311(broker.addr(), "versions-4");
     let mut oldest = Client::connect_with(broker.addr(), Version::V31, "versions-3", |c| c);

@@ -1,9 +1,9 @@
 //! Redelivery when a client resumes its session (4.4): only unacknowledged packets are resent.
 
 use primer_harness::wire::{Ack, ack_with, publish, pubrel};
-use primer_harness::{Client, Publish, Version};
+use primer_harness::{Broker, Client, Publish, Version};
 
-use crate::v5::fixture::{broker, durable_manual};
+use crate::v5::fixture::durable_manual;
 
 fn pid(message: &Publish) -> u16 {
     message.pid.unwrap_or_default()
@@ -21,7 +21,7 @@ fn pair(name: &str, addr: std::net::SocketAddr) -> (Client, Client) {
 /// [MQTT-4.3.3-3].
 #[test]
 fn unacked_messages_are_resent_in_order_with_dup() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("again", broker.addr());
     for n in 0..6 {
         publisher.publish("again/t", n.to_string(), 1 + n % 2);
@@ -50,7 +50,7 @@ fn unacked_messages_are_resent_in_order_with_dup() {
 /// Messages are also resent after a DISCONNECT, and new messages follow the old ones [MQTT-4.4.0-1] [MQTT-4.6.0-1].
 #[test]
 fn redeliveries_precede_queued_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("oldfirst", broker.addr());
     publisher.publish("oldfirst/t", "sent 1", 1);
     publisher.publish("oldfirst/t", "sent 2", 1);
@@ -68,7 +68,7 @@ fn redeliveries_precede_queued_messages() {
 /// PUBLISH [MQTT-4.3.3-6]. PUBRELs are sent and resent in PUBREC order [MQTT-4.6.0-4].
 #[test]
 fn pubrels_are_resent_in_pubrec_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("relagain", broker.addr());
     for n in 0..4 {
         publisher.publish("relagain/t", n.to_string(), 2);
@@ -108,7 +108,7 @@ fn pubrels_are_resent_in_pubrec_order() {
 /// [MQTT-4.4.0-2]
 #[test]
 fn messages_rejected_by_receiver_are_not_resent() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("refusedend", broker.addr());
     publisher.publish("refusedend/t", "1", 1);
     publisher.publish("refusedend/t", "2", 2);
@@ -126,7 +126,7 @@ fn messages_rejected_by_receiver_are_not_resent() {
 /// The broker recognizes a QoS 2 message that is resent after a lost connection [MQTT-4.3.3-10] [MQTT-4.4.0-1].
 #[test]
 fn reconnected_publisher_completes_exchange_without_duplicate() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, _) = pair("pubback", broker.addr());
     let packet = publish(Version::V5, "pubback/t", b"once").qos(2, 11);
     let mut publisher = durable_manual(broker.addr(), "pubback-pub2");
@@ -145,7 +145,7 @@ fn reconnected_publisher_completes_exchange_without_duplicate() {
 /// A clean start discards the messages in flight [MQTT-4.4.0-1].
 #[test]
 fn clean_start_discards_in_flight_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("cleanagain", broker.addr());
     publisher.publish("cleanagain/t", "1", 1);
     subscriber.recv();
@@ -158,7 +158,7 @@ fn clean_start_discards_in_flight_messages() {
 /// A clean start also discards the identifiers that the client had in use [MQTT-4.3.3-12].
 #[test]
 fn clean_start_discards_inbound_qos_2_state() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut subscriber, _) = pair("cleanpub", broker.addr());
     let packet = publish(Version::V5, "cleanpub/t", b"x").qos(2, 21);
     let mut publisher = durable_manual(broker.addr(), "cleanpub-pub2");

@@ -7,14 +7,14 @@ use primer_harness::{
     wire::{self, Packet, prop},
 };
 
-use crate::v5::fixture::{broker, durable, unique};
+use crate::v5::fixture::{durable, unique};
 
 /// A retained message lookup waited for buffer space, and nothing resumed it once the buffer had been flushed. The
 /// client received 64 KiB per PINGREQ, and nothing in between.
 #[test]
 fn retained_delivery_resumes_after_buffer_flush() {
     const KEPT: usize = 600;
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), &unique("wide-pub"));
     for n in 0..KEPT {
         publisher.publish_retained(&format!("wide/{n}"), [b'x'; 1024], 1);
@@ -29,7 +29,7 @@ fn retained_delivery_resumes_after_buffer_flush() {
 #[test]
 #[ignore = "slow"]
 fn subscribe_with_60_000_filters_does_not_stall_others() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut other = Client::v5(broker.addr(), &unique("many-other"));
     let mut many = Client::v5_with(broker.addr(), &unique("many"), |c| c.keep_alive(0));
     let filters: Vec<String> = (0..60_000).map(|n| format!("many/{n}")).collect();
@@ -56,7 +56,7 @@ fn subscribe_with_60_000_filters_does_not_stall_others() {
 /// When a client pipelined more than 1,024 SUBSCRIBEs, all further ones were rejected.
 #[test]
 fn pipelined_subscribes_are_all_accepted() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), &unique("pipelined"));
     let mut bytes = Vec::new();
     for n in 1..=3000_u16 {
@@ -101,7 +101,7 @@ fn rate_limit_pause_does_not_trigger_keep_alive_timeout() {
 /// client appeared "offline" while it was online.
 #[test]
 fn old_will_precedes_first_publish_of_new_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let id = unique("presence");
     let mut watcher = Client::v5(broker.addr(), &unique("presence-watcher"));
     let topic = format!("{id}/state");
@@ -135,7 +135,7 @@ fn old_will_precedes_first_publish_of_new_connection() {
 /// Delayed messages that expired before they were due were still sent and retained.
 #[test]
 fn delayed_message_expiring_before_due_is_dropped() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), &unique("late"));
     client.subscribe("late/#", 0);
     client.publish_with("$delayed/2/late/expired", "x", 1, &[prop::message_expiry_interval(1)]);
@@ -175,7 +175,7 @@ fn exchanges_after_rejected_publish_still_complete() {
 /// PINGRESP was sent before the responses to packets that had arrived before the PINGREQ.
 #[test]
 fn pingresp_follows_responses_to_earlier_packets() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), &unique("barrier"));
     let mut bytes = wire::subscribe(Version::V5, 9, &[("barrier", 0)]);
     bytes.extend(wire::publish(Version::V5, "barrier", b"x").qos(1, 7).build());
@@ -196,7 +196,7 @@ fn pingresp_follows_responses_to_earlier_packets() {
 /// A will addressed to a special topic was accepted, and later dropped without being counted.
 #[test]
 fn unpublishable_will_is_rejected_at_connect() {
-    let broker = broker();
+    let broker = Broker::start();
     for topic in ["$delayed/1/x", "$delayed/soon/x", "$share/g/x", "$SYS/x"] {
         let connect = wire::connect(Version::V5, &unique("odd-will")).will(wire::Will::new(topic, b"x"));
         let refused = Client::try_open(broker.addr(), &connect).err().and_then(|refused| refused.code);

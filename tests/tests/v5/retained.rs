@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v5::fixture::{RETAIN_AS_PUBLISHED, broker, unique};
+use crate::v5::fixture::{RETAIN_AS_PUBLISHED, unique};
 
 /// Returns the payloads of the retained messages that a new subscription to `filter` receives.
 fn kept(broker: &Broker, filter: &str) -> Vec<String> {
@@ -24,7 +24,7 @@ fn kept(broker: &Broker, filter: &str) -> Vec<String> {
 /// [MQTT-3.3.1-5]
 #[test]
 fn retained_message_replaces_previous_one() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "replace");
     for qos in 0..3 {
         publisher.publish_retained("replace/t", format!("qos {qos}"), qos);
@@ -41,7 +41,7 @@ fn retained_message_replaces_previous_one() {
 /// [MQTT-3.3.1-7].
 #[test]
 fn empty_retained_message_is_delivered_and_deletes_stored_one() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut subscriber = Client::v5(broker.addr(), "wipe-sub");
     subscriber.subscribe("wipe/t", 1);
     let mut publisher = Client::v5(broker.addr(), "wipe-pub");
@@ -63,7 +63,7 @@ fn empty_retained_message_is_delivered_and_deletes_stored_one() {
 /// [MQTT-3.3.1-8]
 #[test]
 fn non_retained_publish_keeps_retained_message() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "untouched");
     publisher.publish("untouched/t", "live", 1);
     assert!(kept(&broker, "untouched/t").is_empty());
@@ -76,7 +76,7 @@ fn non_retained_publish_keeps_retained_message() {
 /// Retain handling 0 sends retained messages [MQTT-3.3.1-9], even for a repeated subscription [MQTT-3.8.4-4].
 #[test]
 fn retain_handling_0_always_sends_retained_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "handling0-pub");
     for topic in ["a", "b", "c/d"] {
         publisher.publish_retained(&format!("handling0/{topic}"), topic, 1);
@@ -94,7 +94,7 @@ fn retain_handling_0_always_sends_retained_messages() {
 /// [MQTT-3.3.1-10]
 #[test]
 fn retain_handling_1_sends_only_for_new_subscription() {
-    let broker = broker();
+    let broker = Broker::start();
     Client::v5(broker.addr(), "handling1-pub").publish_retained("handling1/t", "kept", 1);
     let mut client = Client::v5(broker.addr(), "handling1");
     client.subscribe("handling1/t", 0x10 | 1);
@@ -110,7 +110,7 @@ fn retain_handling_1_sends_only_for_new_subscription() {
 /// [MQTT-3.3.1-11]
 #[test]
 fn retain_handling_2_never_sends_retained_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "handling2-pub");
     publisher.publish_retained("handling2/t", "kept", 1);
     let mut client = Client::v5(broker.addr(), "handling2");
@@ -125,7 +125,7 @@ fn retain_handling_2_never_sends_retained_messages() {
 /// [MQTT-3.3.1-13].
 #[test]
 fn retain_flag_follows_retain_as_published_option() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut plain = Client::v5(broker.addr(), "asis-plain");
     plain.subscribe("asis/t", 2);
     let mut as_published = Client::v5(broker.addr(), "asis-rap");
@@ -146,7 +146,7 @@ fn retain_flag_follows_retain_as_published_option() {
 /// A client that subscribes through several filters gets a retained message for each of them [MQTT-3.3.1-9].
 #[test]
 fn each_subscription_gets_retained_message_at_lower_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     Client::v5(broker.addr(), "keptqos-pub").publish_retained("keptqos/t", "kept", 2);
     let mut client = Client::v5(broker.addr(), "keptqos");
     for qos in 0..3 {
@@ -160,7 +160,7 @@ fn each_subscription_gets_retained_message_at_lower_qos() {
 /// All retained messages arrive once, however many there are and however small the client's window is [MQTT-3.3.1-9].
 #[test]
 fn many_retained_messages_arrive_once_with_small_window() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "manykept-pub");
     for n in 0..300 {
         publisher.publish_retained(&format!("manykept/{n}"), n.to_string(), 1);
@@ -178,7 +178,7 @@ fn many_retained_messages_arrive_once_with_small_window() {
 #[test]
 fn resubscribe_restarts_retained_delivery() {
     const KEPT: usize = 60;
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "keptagain-pub");
     for n in 0..KEPT {
         publisher.publish_retained(&format!("keptagain/{n}"), "x", 1);
@@ -207,7 +207,7 @@ fn resubscribe_restarts_retained_delivery() {
 #[test]
 fn stale_retained_message_never_follows_newer_one() {
     const TOPICS: usize = 200;
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "newest-pub");
     for n in 0..TOPICS {
         publisher.publish_retained(&format!("newest/{n}"), "old", 1);

@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Ack, prop, publish, pubrel};
-use primer_harness::{Client, TIMEOUT, Version};
+use primer_harness::{Broker, Client, TIMEOUT, Version};
 
-use crate::v5::fixture::{broker, durable};
+use crate::v5::fixture::durable;
 
 /// The expiry interval runs only while the client is disconnected [MQTT-4.1.0-1].
 #[test]
 fn session_does_not_expire_while_connected() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5_with(broker.addr(), "stays", |c| c.session_expiry(1));
     client.subscribe("stays/t", 2);
     client.send(&publish(Version::V5, "stays/t", b"once").qos(2, 9).build());
@@ -29,7 +29,7 @@ fn session_does_not_expire_while_connected() {
 /// Subscriptions and messages are discarded with the session [MQTT-4.1.0-2].
 #[test]
 fn session_state_is_discarded_on_expiry() {
-    let broker = broker();
+    let broker = Broker::start();
     let open = |seconds| Client::v5_with(broker.addr(), "ends", |c| c.clean(false).session_expiry(seconds));
     let mut publisher = Client::v5(broker.addr(), "ends-pub");
     let mut client = open(1);
@@ -57,7 +57,7 @@ fn session_state_is_discarded_on_expiry() {
 /// [MQTT-4.5.0-1]
 #[test]
 fn message_is_added_to_every_matching_session() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut online: Vec<_> = (0..4).map(|n| Client::v5(broker.addr(), &format!("every-on-{n}"))).collect();
     for (n, client) in online.iter_mut().enumerate() {
         client.subscribe(["every/t", "every/+", "every/#", "every/other"][n], 2);
@@ -85,7 +85,7 @@ fn message_is_added_to_every_matching_session() {
 /// A session survives a protocol version change, including its queued and in-flight messages.
 #[test]
 fn session_survives_protocol_version_change() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = crate::v5::fixture::durable_manual(broker.addr(), "change");
     client.subscribe_with(&[("change/t", 2)], &[prop::subscription_identifier(7)]);
     let mut publisher = Client::v5(broker.addr(), "change-pub");

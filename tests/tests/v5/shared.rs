@@ -7,7 +7,7 @@ use primer_harness::wire::{Ack, ack_with, prop, subscribe};
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
 use crate::v5::fixture::{
-    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable_manual, manual,
+    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, durable_manual, manual,
 };
 
 /// Connects two QoS 2 group members with manual acknowledgment.
@@ -27,19 +27,20 @@ fn texts(messages: &[Publish]) -> BTreeSet<String> {
 /// [MQTT-4.8.2-1] [MQTT-4.8.2-2]
 #[test]
 fn invalid_shared_filter_is_rejected() {
+    let broker = Broker::start();
     for filter in ["$share/", "$share//t", "$share/g", "$share/g/", "$share/a+/t", "$share/#/t", "$share/+/t"] {
         let bytes = subscribe(Version::V5, 1, &[(filter, 0)]);
-        assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
+        assert_closed_with(broker.addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
     }
     for filter in ["$share/g/t", "$share/g//t", "$share/é/#", "$share/g/+/t", "$shared/t"] {
-        assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
+        assert_packet_accepted(broker.addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
     }
 }
 
 /// Each message goes to one member of each group, and to direct subscribers as well [MQTT-4.8.2-1].
 #[test]
 fn each_group_and_direct_subscriber_gets_message_once() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut clients: Vec<_> =
         [("a", "$share/a/once/t"), ("a2", "$share/a/once/t"), ("b", "$share/b/once/#"), ("d", "once/t")]
             .map(|(id, filter)| {
@@ -64,7 +65,7 @@ fn each_group_and_direct_subscriber_gets_message_once() {
 /// [MQTT-4.8.2-3]
 #[test]
 fn shared_delivery_uses_qos_granted_to_member() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut members: Vec<_> = (0..3)
         .map(|qos| {
             let mut client = Client::v5(broker.addr(), &format!("shareqos-{qos}"));
@@ -88,7 +89,7 @@ fn shared_delivery_uses_qos_granted_to_member() {
 /// Round robin: members that keep up get equal shares.
 #[test]
 fn members_take_turns() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut members: Vec<_> = (0..3).map(|n| Client::v5(broker.addr(), &format!("turns-{n}"))).collect();
     for member in &mut members {
         member.subscribe("$share/g/turns", 0);
@@ -142,7 +143,7 @@ fn sticky_groups_keep_a_publisher_with_one_member() {
 /// Unacknowledged QoS 1 messages go to the other members when a member's session has ended.
 #[test]
 fn dead_member_qos_1_messages_are_reassigned() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut first, mut second) = members(&broker, "dead1");
     let mut publisher = Client::v5(broker.addr(), "dead1-pub");
     for n in 0..6 {
@@ -165,7 +166,7 @@ fn dead_member_qos_1_messages_are_reassigned() {
 /// Messages are also reassigned if the session ends later than the connection, including ones that were never sent.
 #[test]
 fn expired_session_qos_1_messages_are_reassigned() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut gone = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(1));
     gone.subscribe("$share/g/dead2", 1);
     gone.disconnect();
@@ -181,7 +182,7 @@ fn expired_session_qos_1_messages_are_reassigned() {
 /// [MQTT-4.8.2-5]
 #[test]
 fn dead_member_qos_2_messages_are_not_reassigned() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut first, mut second) = members(&broker, "dead3");
     let mut publisher = Client::v5(broker.addr(), "dead3-pub");
     for n in 0..4 {
@@ -199,7 +200,7 @@ fn dead_member_qos_2_messages_are_not_reassigned() {
 /// [MQTT-4.8.2-4]
 #[test]
 fn interrupted_qos_2_delivery_resumes_with_same_member() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut first = durable_manual(broker.addr(), "cut-1");
     first.subscribe("$share/g/cut", 2);
     let mut publisher = Client::v5(broker.addr(), "cut-pub");
@@ -227,7 +228,7 @@ fn interrupted_qos_2_delivery_resumes_with_same_member() {
 /// [MQTT-4.8.2-6]
 #[test]
 fn rejected_shared_delivery_is_not_reassigned() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut first, mut second) = members(&broker, "refuse");
     let mut publisher = Client::v5(broker.addr(), "refuse-pub");
     for (qos, kind) in [(1, Ack::Puback), (2, Ack::Pubrec)] {
@@ -245,7 +246,7 @@ fn rejected_shared_delivery_is_not_reassigned() {
 /// [MQTT5-4.8.2]
 #[test]
 fn shared_subscription_gets_no_retained_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     Client::v5(broker.addr(), "shareret-pub").publish_retained("shareret", "kept", 1);
     let mut member = Client::v5(broker.addr(), "shareret-1");
     member.subscribe("$share/g/shareret", 1);
@@ -257,7 +258,7 @@ fn shared_subscription_gets_no_retained_messages() {
 /// A member that has left its group gets no more messages, and the others get all of them.
 #[test]
 fn unsubscribed_member_is_skipped() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut first, mut second) = members(&broker, "leave");
     assert_eq!(first.unsubscribe("$share/g/leave/t"), 0);
     let mut publisher = Client::v5(broker.addr(), "leave-pub");
@@ -271,7 +272,7 @@ fn unsubscribed_member_is_skipped() {
 /// A member that is offline or has a full window is skipped as long as another member can accept the message.
 #[test]
 fn member_with_capacity_is_preferred() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut full = Client::v5_with(broker.addr(), "credit-full", |c| c.props(&[prop::receive_maximum(1)]));
     full.manual_ack();
     full.subscribe("$share/g/credit", 1);
@@ -293,7 +294,7 @@ fn member_with_capacity_is_preferred() {
 /// A shared delivery carries its subscription's identifier [MQTT-3.3.4-3].
 #[test]
 fn shared_delivery_carries_subscription_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut member = Client::v5(broker.addr(), "shareid");
     member.subscribe_with(&[("$share/g/shareid", 1)], &[prop::subscription_identifier(300)]);
     let mut publisher = Client::v5(broker.addr(), "shareid-pub");
@@ -306,7 +307,7 @@ fn shared_delivery_carries_subscription_id() {
 /// An offline session's shared subscription queues messages if there is no other member.
 #[test]
 fn group_without_connected_member_queues_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut only = durable_manual(broker.addr(), "sharekeep");
     only.subscribe("$share/g/sharekeep", 2);
     only.disconnect();

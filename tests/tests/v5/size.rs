@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Ack, Packet, auth, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Raw, Received, SILENCE, TIMEOUT, Version};
 
-use crate::v5::fixture::{broker, durable, unique};
+use crate::v5::fixture::{durable, unique};
 
 const TOO_LARGE: u8 = 0x95;
 
@@ -33,7 +33,7 @@ fn answer(raw: &mut Raw, bytes: &[u8]) -> (usize, Packet) {
 #[test]
 fn responses_omit_properties_that_do_not_fit() {
     const BYTES: u32 = 20;
-    let broker = broker();
+    let broker = Broker::start();
     let too_deep = "a/".repeat(5000);
     let refusals = [
         (publish(Version::V5, "$delayed/never/t", b"x").qos(1, 1).build(), 0x90),
@@ -67,7 +67,7 @@ fn responses_omit_properties_that_do_not_fit() {
 /// A client that opts out of problem information gets no reason strings in the responses to its publishes.
 #[test]
 fn reason_string_is_omitted_without_problem_information() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5_with(broker.addr(), "noproblem", |c| c.props(&[prop::request_problem_information(0)]));
     client.send(&publish(Version::V5, "$delayed/never/t", b"x").qos(1, 1).build());
     let packet = client.await_other(|packet| matches!(packet, Packet::Ack { kind: Ack::Puback, .. }));
@@ -101,7 +101,7 @@ fn auth_packets_respect_client_maximum_packet_size() {
 /// receive it.
 #[test]
 fn message_too_large_for_client_is_skipped() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut small = Client::v5_with(broker.addr(), "sizesmall", |c| {
         c.clean(false).session_expiry(60).props(&[prop::maximum_packet_size(100)])
     });
@@ -127,7 +127,7 @@ fn message_too_large_for_client_is_skipped() {
 /// A message of exactly the maximum size is delivered, but one that is a byte larger isn't.
 #[test]
 fn client_maximum_packet_size_is_exact() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5_with(broker.addr(), "exact", |c| c.props(&[prop::maximum_packet_size(60)]));
     client.subscribe("exact/t", 1);
     let overhead = publish(Version::V5, "exact/t", b"").qos(1, 1).build().len();
@@ -159,7 +159,7 @@ fn packet_above_server_maximum_is_rejected() {
 /// A response that can't be made small enough isn't sent. The server may close the connection instead [MQTT-3.1.2-24].
 #[test]
 fn responses_never_exceed_client_maximum() {
-    let broker = broker();
+    let broker = Broker::start();
     let filters: Vec<_> = (0..40).map(|n| format!("sizeanswer/{n}")).collect();
     let wanted: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 0)).collect();
     let unwanted: Vec<_> = filters.iter().map(String::as_str).collect();

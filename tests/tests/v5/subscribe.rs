@@ -3,11 +3,9 @@
 use std::collections::BTreeSet;
 
 use primer_harness::wire::{self, Packet, frame, prop, subscribe, subscribe_with};
-use primer_harness::{Client, TIMEOUT, Version};
+use primer_harness::{Broker, Client, TIMEOUT, Version};
 
-use crate::v5::fixture::{
-    MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, unique,
-};
+use crate::v5::fixture::{MALFORMED, NO_LOCAL, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, unique};
 
 /// Returns the body of a SUBSCRIBE with one filter, which may be any bytes.
 fn with_filter(filter: &[u8]) -> Vec<u8> {
@@ -20,66 +18,72 @@ fn with_filter(filter: &[u8]) -> Vec<u8> {
 /// [MQTT-3.8.1-1]
 #[test]
 fn subscribe_with_wrong_flags_is_malformed() {
+    let broker = Broker::start();
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
-        assert_closed_with(broker().addr(), &frame(0x80 | flags, &with_filter(b"subflags")), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(0x80 | flags, &with_filter(b"subflags")), &[MALFORMED]);
     }
-    assert_packet_accepted(broker().addr(), &frame(0x82, &with_filter(b"subflags")));
+    assert_packet_accepted(broker.addr(), &frame(0x82, &with_filter(b"subflags")));
 }
 
 /// [MQTT-3.8.3-1]
 #[test]
 fn non_utf8_subscribe_filter_is_malformed() {
+    let broker = Broker::start();
     for filter in [&[0xff][..], &[b'a', 0xc0, 0x80], &[0xed, 0xa0, 0x80]] {
-        assert_closed_with(broker().addr(), &frame(0x82, &with_filter(filter)), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(0x82, &with_filter(filter)), &[MALFORMED]);
     }
-    assert_packet_accepted(broker().addr(), &frame(0x82, &with_filter("é".as_bytes())));
+    assert_packet_accepted(broker.addr(), &frame(0x82, &with_filter("é".as_bytes())));
 }
 
 /// [MQTT-3.8.3-2]
 #[test]
 fn subscribe_without_filter_or_options_is_rejected() {
-    assert_closed_with(broker().addr(), &subscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &subscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
     let mut body = with_filter(b"a");
     body.pop();
-    assert_closed_with(broker().addr(), &frame(0x82, &body), &[MALFORMED]);
+    assert_closed_with(broker.addr(), &frame(0x82, &body), &[MALFORMED]);
 }
 
 /// [MQTT-3.8.3-5]
 #[test]
 fn reserved_option_bits_are_malformed() {
+    let broker = Broker::start();
     for options in [0x40, 0x80, 0xc1] {
         let bytes = subscribe(Version::V5, 1, &[("reserved", options)]);
-        assert_closed_with(broker().addr(), &bytes, &[MALFORMED]);
+        assert_closed_with(broker.addr(), &bytes, &[MALFORMED]);
     }
 }
 
 /// [MQTT5-3.8.3.1] [MQTT5-3.8.3.1-2]
 #[test]
 fn qos_3_and_retain_handling_3_are_protocol_errors() {
+    let broker = Broker::start();
     for options in [0x03, 0x30, 0x31] {
         let bytes = subscribe(Version::V5, 1, &[("three", 0), ("three", options)]);
-        assert_closed_with(broker().addr(), &bytes, &[PROTOCOL_ERROR]);
+        assert_closed_with(broker.addr(), &bytes, &[PROTOCOL_ERROR]);
     }
-    assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[("three", 0x2e)]));
+    assert_packet_accepted(broker.addr(), &subscribe(Version::V5, 1, &[("three", 0x2e)]));
 }
 
 /// [MQTT5-3.8.2.1.2]
 #[test]
 fn zero_or_duplicate_subscription_id_is_protocol_error() {
+    let broker = Broker::start();
     let with = |ids: &[u32]| {
         let props: Vec<_> = ids.iter().map(|&id| prop::subscription_identifier(id)).collect();
         subscribe_with(Version::V5, 1, &[("ids", 0)], &props)
     };
-    assert_closed_with(broker().addr(), &with(&[0]), &[PROTOCOL_ERROR]);
-    assert_closed_with(broker().addr(), &with(&[1, 2]), &[PROTOCOL_ERROR]);
-    assert_packet_accepted(broker().addr(), &with(&[1]));
-    assert_packet_accepted(broker().addr(), &with(&[268_435_455]));
+    assert_closed_with(broker.addr(), &with(&[0]), &[PROTOCOL_ERROR]);
+    assert_closed_with(broker.addr(), &with(&[1, 2]), &[PROTOCOL_ERROR]);
+    assert_packet_accepted(broker.addr(), &with(&[1]));
+    assert_packet_accepted(broker.addr(), &with(&[268_435_455]));
 }
 
 /// [MQTT-3.8.3-3]
 #[test]
 fn no_local_suppresses_only_own_messages() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "nolocal");
     client.subscribe("nolocal/quiet", 2 | NO_LOCAL);
     client.subscribe("nolocal/loud", 2);
@@ -98,7 +102,7 @@ fn no_local_suppresses_only_own_messages() {
 /// [MQTT-3.8.3-3]
 #[test]
 fn no_local_does_not_affect_overlapping_filter() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "nolocal2");
     client.subscribe("nolocal2/#", 1 | NO_LOCAL);
     client.subscribe("nolocal2/t", 1);
@@ -111,16 +115,17 @@ fn no_local_does_not_affect_overlapping_filter() {
 /// [MQTT-3.8.3-4]
 #[test]
 fn no_local_on_shared_subscription_is_protocol_error() {
+    let broker = Broker::start();
     let bytes = subscribe(Version::V5, 1, &[("$share/g/nolocal", 1 | NO_LOCAL)]);
-    assert_closed_with(broker().addr(), &bytes, &[PROTOCOL_ERROR]);
-    assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[("$share/g/nolocal", 1)]));
+    assert_closed_with(broker.addr(), &bytes, &[PROTOCOL_ERROR]);
+    assert_packet_accepted(broker.addr(), &subscribe(Version::V5, 1, &[("$share/g/nolocal", 1)]));
 }
 
 /// A single SUBACK carries the identifier [MQTT-3.8.4-1] [MQTT-3.8.4-2] and one code per filter, in order: either the
 /// granted QoS or a failure [MQTT-3.8.4-5] [MQTT-3.8.4-6] [MQTT-3.8.4-7] [MQTT-3.9.3-1] [MQTT-3.9.3-2].
 #[test]
 fn suback_has_packet_id_and_one_code_per_filter() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "suback");
     let too_deep = "a/".repeat(60_000 / 2);
     let filters = [("suback/b", 2), (too_deep.as_str(), 1), ("suback/a", 0), ("suback/c", 1), ("suback/b", 1)];
@@ -142,7 +147,7 @@ fn suback_has_packet_id_and_one_code_per_filter() {
 /// The later subscription determines the QoS and the identifier, and only one copy is delivered [MQTT-3.8.4-3].
 #[test]
 fn resubscribe_replaces_subscription() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "resub");
     client.subscribe_with(&[("resub/t", 2)], &[prop::subscription_identifier(5)]);
     client.subscribe_with(&[("resub/t", 1)], &[prop::subscription_identifier(6)]);
@@ -164,7 +169,7 @@ fn resubscribe_replaces_subscription() {
 #[test]
 fn resubscribe_loses_no_messages() {
     const MESSAGES: u32 = 400;
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "resublose");
     client.subscribe("resublose/t", 1);
     let addr = broker.addr();
@@ -188,7 +193,7 @@ fn resubscribe_loses_no_messages() {
 /// [MQTT-3.8.4-8]
 #[test]
 fn delivery_uses_lower_of_published_and_granted_qos() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "minqos-pub");
     for granted in 0..3 {
         let topic = unique("minqos");
@@ -204,7 +209,7 @@ fn delivery_uses_lower_of_published_and_granted_qos() {
 /// A SUBSCRIBE with several filters behaves like several SUBSCRIBEs [MQTT-3.8.4-5].
 #[test]
 fn subscribe_with_1000_filters_works() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "many");
     let filters: Vec<_> = (0..1000).map(|n| format!("many/{n}")).collect();
     let wanted: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 1)).collect();

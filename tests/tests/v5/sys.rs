@@ -6,8 +6,6 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, SILENCE, TIMEOUT};
 use serde_json::Value;
 
-use crate::v5::fixture::broker;
-
 /// The topic names from mosquitto(8), relative to `$SYS/broker/`.
 const NAMES: [&str; 33] = [
     "bytes/received",
@@ -111,7 +109,7 @@ fn sys_can_be_turned_off() {
 /// Connect and disconnect events use EMQX's format, and include the disconnect reason.
 #[test]
 fn client_events_are_published() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "event-watch");
     watcher.subscribe("$SYS/brokers/primer/clients/event-seen/+", 0);
     let began = std::time::SystemTime::now();
@@ -144,7 +142,7 @@ fn client_events_are_published() {
 /// Clients may not publish to `$SYS`, so its values cannot be forged.
 #[test]
 fn clients_may_not_publish_to_sys() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "forge-watch");
     watcher.subscribe("$SYS/forged/#", 1);
     let mut forger = Client::v5(broker.addr(), "forge");

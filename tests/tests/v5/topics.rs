@@ -3,7 +3,7 @@
 use primer_harness::wire::{frame, publish, string, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Version};
 
-use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, unique};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, unique};
 
 /// Returns the subset of `topics` that a subscriber to `filter` receives.
 fn matched<'t>(broker: &Broker, filter: &str, topics: &[&'t str]) -> Vec<&'t str> {
@@ -24,13 +24,14 @@ fn matched<'t>(broker: &Broker, filter: &str, topics: &[&'t str]) -> Vec<&'t str
 /// [MQTT-4.7.1-1] [MQTT-4.7.1-2]
 #[test]
 fn misplaced_wildcard_in_filter_is_rejected() {
+    let broker = Broker::start();
     for filter in ["bad/a#", "bad/#/a", "#/bad", "##", "bad/+a", "bad/a+", "++", "bad/++/a", "bad/#a"] {
         for bytes in [subscribe(Version::V5, 1, &[("fine", 0), (filter, 0)]), unsubscribe(Version::V5, 1, &[filter])] {
-            assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
+            assert_closed_with(broker.addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
         }
     }
     for filter in ["#", "+", "+/+", "/#", "+/fine/#", "/+", "+//+"] {
-        assert_packet_accepted(broker().addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
+        assert_packet_accepted(broker.addr(), &subscribe(Version::V5, 1, &[(filter, 0)]));
     }
 }
 
@@ -65,7 +66,7 @@ fn leading_wildcard_does_not_match_dollar_topics() {
 /// A leading wildcard doesn't match retained messages on `$` topics either [MQTT-4.7.2-1].
 #[test]
 fn leading_wildcard_does_not_match_retained_dollar_topics() {
-    let broker = broker();
+    let broker = Broker::start();
     Client::v5(broker.addr(), "dollarkept-pub").publish_retained("$kept/dollarkept", "x", 1);
     let mut client = Client::v5(broker.addr(), "dollarkept");
     client.subscribe("+/dollarkept", 1);
@@ -77,27 +78,29 @@ fn leading_wildcard_does_not_match_retained_dollar_topics() {
 /// [MQTT-4.7.3-1]
 #[test]
 fn empty_filter_is_rejected() {
+    let broker = Broker::start();
     for bytes in [subscribe(Version::V5, 1, &[("", 0)]), unsubscribe(Version::V5, 1, &[""])] {
-        assert_closed_with(broker().addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
+        assert_closed_with(broker.addr(), &bytes, &[MALFORMED, PROTOCOL_ERROR, 0x8f]);
     }
 }
 
 /// [MQTT-4.7.3-2]
 #[test]
 fn topic_or_filter_with_u0000_is_malformed() {
+    let broker = Broker::start();
     for bytes in [
         publish(Version::V5, "nul/\0", b"x").build(),
         subscribe(Version::V5, 1, &[("nul/\0", 0)]),
         unsubscribe(Version::V5, 1, &["nul/\0"]),
     ] {
-        assert_closed_with(broker().addr(), &bytes, &[MALFORMED]);
+        assert_closed_with(broker.addr(), &bytes, &[MALFORMED]);
     }
 }
 
 /// The longest possible name is 65,535 bytes, and works both as a topic and as a filter [MQTT-4.7.3-3].
 #[test]
 fn maximum_length_topic_works() {
-    let broker = broker();
+    let broker = Broker::start();
     let topic = "long".repeat(65_532 / 4) + "end";
     assert_eq!(topic.len(), 65_535);
     let mut client = Client::v5(broker.addr(), "longest");
@@ -112,7 +115,7 @@ fn maximum_length_topic_works() {
 /// [MQTT-4.7.3-4]
 #[test]
 fn topics_are_compared_without_normalization() {
-    let broker = broker();
+    let broker = Broker::start();
     // Composed and decomposed é, Å as a letter and as the Ångström sign, upper and lower case, spaces, slashes.
     let topics =
         ["norm/\u{e9}", "norm/e\u{301}", "norm/\u{c5}", "norm/\u{212b}", "norm/A", "norm/a", "norm/a ", "norm//a"];

@@ -1,11 +1,9 @@
 //! UNSUBSCRIBE and UNSUBACK (3.10, 3.11).
 
 use primer_harness::wire::{self, Ack, Packet, frame, unsubscribe};
-use primer_harness::{Client, SILENCE, TIMEOUT, Version};
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version};
 
-use crate::v5::fixture::{
-    MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, broker, durable_manual,
-};
+use crate::v5::fixture::{MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, durable_manual};
 
 fn with_filter(filter: &[u8]) -> Vec<u8> {
     let mut body = vec![0, 1, 0];
@@ -16,29 +14,32 @@ fn with_filter(filter: &[u8]) -> Vec<u8> {
 /// [MQTT-3.10.1-1]
 #[test]
 fn unsubscribe_with_wrong_flags_is_malformed() {
+    let broker = Broker::start();
     for flags in [0x0, 0x1, 0x3, 0x6, 0xa] {
-        assert_closed_with(broker().addr(), &frame(0xa0 | flags, &with_filter(b"a")), &[MALFORMED]);
+        assert_closed_with(broker.addr(), &frame(0xa0 | flags, &with_filter(b"a")), &[MALFORMED]);
     }
-    assert_packet_accepted(broker().addr(), &frame(0xa2, &with_filter(b"a")));
+    assert_packet_accepted(broker.addr(), &frame(0xa2, &with_filter(b"a")));
 }
 
 /// [MQTT-3.10.3-1]
 #[test]
 fn non_utf8_unsubscribe_filter_is_malformed() {
-    assert_closed_with(broker().addr(), &frame(0xa2, &with_filter(&[b'a', 0xff])), &[MALFORMED]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &frame(0xa2, &with_filter(&[b'a', 0xff])), &[MALFORMED]);
 }
 
 /// [MQTT-3.10.3-2]
 #[test]
 fn unsubscribe_without_filter_is_protocol_error() {
-    assert_closed_with(broker().addr(), &unsubscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
+    let broker = Broker::start();
+    assert_closed_with(broker.addr(), &unsubscribe(Version::V5, 1, &[]), &[PROTOCOL_ERROR]);
 }
 
 /// Only a filter that matches character for character is removed [MQTT-3.10.4-1], and no more messages arrive for it
 /// [MQTT-3.10.4-2].
 #[test]
 fn only_identical_filter_is_removed() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "unsubeq");
     client.subscribe_with(&[("unsubeq/+", 1), ("unsubeq/B", 1)], &[]);
     let mut publisher = Client::v5(broker.addr(), "unsubeq-pub");
@@ -57,7 +58,7 @@ fn only_identical_filter_is_removed() {
 /// [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT-3.10.4-6] [MQTT-3.11.3-1] [MQTT-3.11.3-2]
 #[test]
 fn unsuback_has_packet_id_and_one_code_per_filter() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "unsuback");
     client.subscribe_with(&[("unsuback/a", 1), ("unsuback/b", 1), ("$share/g/unsuback/c", 1)], &[]);
     let filters = ["unsuback/b", "unsuback/none", "unsuback/a", "unsuback/b", "$share/g/unsuback/c", "unsuback/c"];
@@ -81,7 +82,7 @@ fn unsuback_has_packet_id_and_one_code_per_filter() {
 /// The next connection completes the QoS 2 exchange and receives the QoS 1 message again [MQTT-3.10.4-3].
 #[test]
 fn in_flight_deliveries_complete_after_unsubscribe() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = durable_manual(broker.addr(), "unsubmid");
     client.subscribe("unsubmid/t", 2);
     let mut publisher = Client::v5(broker.addr(), "unsubmid-pub");
@@ -107,7 +108,7 @@ fn in_flight_deliveries_complete_after_unsubscribe() {
 /// queued may still arrive.
 #[test]
 fn unsubscribe_stops_pending_retained_delivery() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "unsubkept-pub");
     for n in 0..100 {
         publisher.publish_retained(&format!("unsubkept/{n}"), "x", 1);

@@ -3,13 +3,12 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, disconnect, disconnect_with, prop};
-use primer_harness::{Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version};
 
-use crate::v5::fixture::{broker, unique};
+use crate::v5::fixture::unique;
 
 /// Connects a subscriber to `topic`, and a client whose will is addressed to it.
-fn pair(topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {
-    let broker = broker();
+fn pair(broker: &Broker, topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {
     let mut subscriber = Client::v5(broker.addr(), &unique("will-sub"));
     subscriber.subscribe(topic, 1);
     let delay: Vec<_> = delay.into_iter().map(prop::will_delay_interval).collect();
@@ -21,8 +20,9 @@ fn pair(topic: &str, delay: Option<u32>, expiry: u32) -> (Client, Client) {
 /// [MQTT5-3.14.2.1].
 #[test]
 fn normal_disconnect_discards_will() {
+    let broker = Broker::start();
     for (n, bytes) in [disconnect(), disconnect_with(0, None), disconnect_with(0, Some(&[]))].iter().enumerate() {
-        let (mut subscriber, mut client) = pair(&format!("willdrop-{n}"), None, 0);
+        let (mut subscriber, mut client) = pair(&broker, &format!("willdrop-{n}"), None, 0);
         client.send(bytes);
         client.raw().expect_closed();
         subscriber.expect_no_publish(SILENCE / 2);
@@ -32,7 +32,8 @@ fn normal_disconnect_discards_will() {
 /// The will is discarded permanently, rather than postponed until the session ends [MQTT-3.14.4-3].
 #[test]
 fn discarded_will_is_not_published_on_session_expiry() {
-    let (mut subscriber, client) = pair("willexpiry", Some(1), 1);
+    let broker = Broker::start();
+    let (mut subscriber, client) = pair(&broker, "willexpiry", Some(1), 1);
     client.disconnect();
     subscriber.expect_no_publish(Duration::from_millis(1500));
 }
@@ -40,8 +41,9 @@ fn discarded_will_is_not_published_on_session_expiry() {
 /// The will is published after a DISCONNECT with 0x04 [MQTT5-3.14.2.1-2], and after one with an error code.
 #[test]
 fn disconnect_with_0x04_or_error_publishes_will() {
+    let broker = Broker::start();
     for code in [0x04, 0x80, 0x98] {
-        let (mut subscriber, client) = pair(&format!("willsent-{code}"), None, 0);
+        let (mut subscriber, client) = pair(&broker, &format!("willsent-{code}"), None, 0);
         client.disconnect_with(code, &[]);
         assert_eq!(subscriber.recv().text(), "gone");
         subscriber.expect_no_publish_before_ping();
@@ -51,17 +53,19 @@ fn disconnect_with_0x04_or_error_publishes_will() {
 /// The will is published when a connection is closed or reset without a DISCONNECT.
 #[test]
 fn will_is_published_on_connection_loss() {
-    let (mut subscriber, client) = pair("willclose", None, 0);
+    let broker = Broker::start();
+    let (mut subscriber, client) = pair(&broker, "willclose", None, 0);
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
-    let (mut subscriber, client) = pair("willreset", None, 60);
+    let (mut subscriber, client) = pair(&broker, "willreset", None, 60);
     client.abort_rst();
     assert_eq!(subscriber.recv().text(), "gone");
 }
 
 #[test]
 fn will_is_published_after_its_delay() {
-    let (mut subscriber, client) = pair("willdelay", Some(1), 60);
+    let broker = Broker::start();
+    let (mut subscriber, client) = pair(&broker, "willdelay", Some(1), 60);
     let broken = Instant::now();
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
@@ -71,10 +75,11 @@ fn will_is_published_after_its_delay() {
 /// The will is discarded if the client reconnects before the delay has elapsed.
 #[test]
 fn reconnect_cancels_delayed_will() {
-    let (mut subscriber, client) = pair("willback", Some(1), 60);
+    let broker = Broker::start();
+    let (mut subscriber, client) = pair(&broker, "willback", Some(1), 60);
     client.abort();
     std::thread::sleep(SILENCE / 4);
-    let back = Client::v5_with(broker().addr(), "willback", |c| c.clean(false).session_expiry(60));
+    let back = Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(60));
     assert!(back.session_present());
     subscriber.expect_no_publish(Duration::from_millis(1400));
 }
@@ -82,26 +87,28 @@ fn reconnect_cancels_delayed_will() {
 /// Ending the session also ends the delay, whether by expiry, an interval of 0, or a clean start.
 #[test]
 fn session_end_publishes_delayed_will() {
-    let (mut subscriber, client) = pair("willends-0", Some(600), 0);
+    let broker = Broker::start();
+    let (mut subscriber, client) = pair(&broker, "willends-0", Some(600), 0);
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
-    let (mut subscriber, client) = pair("willends-1", Some(600), 1);
+    let (mut subscriber, client) = pair(&broker, "willends-1", Some(600), 1);
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
-    let (mut subscriber, client) = pair("willends-2", Some(600), 60);
+    let (mut subscriber, client) = pair(&broker, "willends-2", Some(600), 60);
     client.abort();
-    let _anew = Client::v5(broker().addr(), "willends-2");
+    let _anew = Client::v5(broker.addr(), "willends-2");
     assert_eq!(subscriber.recv().text(), "gone");
 }
 
 /// A takeover publishes the old connection's will, unless a will delay gives the new connection time to cancel it.
 #[test]
 fn takeover_publishes_will_only_if_not_delayed() {
-    let again = |id: &str| Client::v5_with(broker().addr(), id, |c| c.clean(false).session_expiry(60));
-    let (mut subscriber, _first) = pair("willtaken-1", None, 60);
+    let broker = Broker::start();
+    let again = |id: &str| Client::v5_with(broker.addr(), id, |c| c.clean(false).session_expiry(60));
+    let (mut subscriber, _first) = pair(&broker, "willtaken-1", None, 60);
     let _second = again("willtaken-1");
     assert_eq!(subscriber.recv().text(), "gone");
-    let (mut subscriber, _first) = pair("willtaken-2", Some(1), 60);
+    let (mut subscriber, _first) = pair(&broker, "willtaken-2", Some(1), 60);
     let _second = again("willtaken-2");
     subscriber.expect_no_publish(Duration::from_millis(1400));
 }
@@ -109,9 +116,10 @@ fn takeover_publishes_will_only_if_not_delayed() {
 /// The will reaches clients of both versions.
 #[test]
 fn will_reaches_v311_subscribers() {
-    let mut old = Client::connect_with(broker().addr(), Version::V311, "willold-sub", |c| c);
+    let broker = Broker::start();
+    let mut old = Client::connect_with(broker.addr(), Version::V311, "willold-sub", |c| c);
     old.subscribe("willold", 1);
-    let (_subscriber, client) = pair("willold", None, 0);
+    let (_subscriber, client) = pair(&broker, "willold", None, 0);
     client.abort();
     assert_eq!(old.recv().text(), "gone");
 }

@@ -4,15 +4,15 @@
 use std::net::SocketAddr;
 
 use primer_harness::wire::{connect, prop};
-use primer_harness::{Client, Version};
+use primer_harness::{Broker, Client, Version};
 
-use crate::v5_connect::fixture::{V, accepted_connection_with, broker};
+use crate::v5_connect::fixture::{V, accepted_connection_with};
 
 /// Identifiers of 1 to 23 letters and digits are accepted [MQTT-3.1.3-5]: all lengths, all 62 characters. The broker
 /// assigns no identifier to a client that has one.
 #[test]
 fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
-    let broker = broker();
+    let broker = Broker::start();
     let characters: String = ('0'..='9').chain('a'..='z').chain('A'..='Z').collect();
     let ids = (1..=23).map(|length| &characters[..length]).chain([&characters[23..46], &characters[39..62]]);
     for id in ids {
@@ -26,7 +26,7 @@ fn identifiers_of_1_to_23_letters_and_digits_are_accepted() {
 /// character is significant.
 #[test]
 fn client_id_identifies_session() {
-    let broker = broker();
+    let broker = Broker::start();
     let long = "x".repeat(10_000);
     for id in ["id-name", "id-name2", "id-Name", &long, &format!("{long}2"), "id é/+ #"] {
         let open = |version| Client::connect_with(broker.addr(), version, id, |c| c.clean(false).session_expiry(60));
@@ -50,7 +50,7 @@ fn assigned(addr: SocketAddr, clean: bool) -> (Client, String) {
 /// [MQTT-3.1.3-7], with or without a clean start.
 #[test]
 fn empty_client_id_is_assigned_unique_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut clients: Vec<(Client, String)> = [true, false, true, false].map(|c| assigned(broker.addr(), c)).into();
     let mut ids: Vec<&str> = clients.iter().map(|(_, id)| id.as_str()).collect();
     assert!(ids.iter().all(|id| !id.is_empty()), "{ids:?}");
@@ -67,7 +67,7 @@ fn empty_client_id_is_assigned_unique_id() {
 /// open connection.
 #[test]
 fn assigned_client_id_resumes_session() {
-    let broker = broker();
+    let broker = Broker::start();
     let (mut client, id) = assigned(broker.addr(), true);
     client.subscribe("id-assigned", 1);
     client.abort();
@@ -85,7 +85,7 @@ fn assigned_client_id_resumes_session() {
 /// unaffected.
 #[test]
 fn same_client_id_takes_over_existing_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut bystander = Client::v5(broker.addr(), "id-bystander");
     let mut first = Client::v5(broker.addr(), "id-twin");
     let mut second = Client::v5(broker.addr(), "id-twin");

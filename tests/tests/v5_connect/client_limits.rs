@@ -5,13 +5,13 @@ use std::collections::HashMap;
 use primer_harness::wire::{connect, prop, publish, subscribe, unsubscribe};
 use primer_harness::{Broker, Client, Packet, Raw, Received, SILENCE};
 
-use crate::v5_connect::fixture::{V, broker, open_and_send_connect};
+use crate::v5_connect::fixture::{V, open_and_send_connect};
 
 /// A message that is too large for a client is dropped and counts as delivered [MQTT-3.1.2-25]. Later messages are not
 /// held up, whether live, queued or retained. No packet is larger than the client's maximum [MQTT-3.1.2-24].
 #[test]
 fn oversized_messages_are_dropped_without_blocking_others() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v5(broker.addr(), "large-pub");
     let open = || {
         Client::v5_with(broker.addr(), "large", |c| {
@@ -54,7 +54,7 @@ fn oversized_messages_are_dropped_without_blocking_others() {
 /// A message for two clients is checked against each client's own maximum [MQTT-3.1.2-25].
 #[test]
 fn message_too_large_for_one_client_reaches_others() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut small = Client::v5_with(broker.addr(), "two-small", |c| c.props(&[prop::maximum_packet_size(50)]));
     let mut large = Client::v5(broker.addr(), "two-large");
     small.subscribe("two/t", 1);
@@ -148,7 +148,7 @@ fn resolve(raw: &mut Raw, count: usize) -> (Vec<String>, Vec<u32>) {
 /// gets none [MQTT-3.1.2-27]. The resolved topics are always right.
 #[test]
 fn topic_aliases_stay_within_client_maximum() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v5(broker.addr(), "alias-pub");
     for maximum in [None, Some(0), Some(1), Some(3), Some(u16::MAX)] {
         let mut packet = connect(V, "alias");

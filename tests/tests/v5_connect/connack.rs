@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Raw};
 
-use crate::v5_connect::fixture::{V, accepted_connection_with, broker, open_and_send_connect};
+use crate::v5_connect::fixture::{V, accepted_connection_with, open_and_send_connect};
 
 /// Valid CONNACK reason codes (table 3-1).
 const CODES: [u8; 22] = [
@@ -15,7 +15,7 @@ const CODES: [u8; 22] = [
 /// queued messages and the client doesn't wait for CONNACK. The accepted CONNECT gets 0x00 [MQTT-3.1.4-5].
 #[test]
 fn connack_is_first_packet_sent() {
-    let broker = broker();
+    let broker = Broker::start();
     let packet = connect(V, "first-ack").clean(false).session_expiry(60);
     let mut subscriber = Client::open(broker.addr(), &packet);
     subscriber.subscribe("first-ack/t", 1);
@@ -40,7 +40,7 @@ fn connack_is_first_packet_sent() {
 /// [MQTT-3.1.4-4] [MQTT-3.1.4-5].
 #[test]
 fn session_present_reflects_stored_session() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut before: Option<Raw> = None;
     // The last value is true if the connection stays open until the next one takes over.
     for (clean, present, stays) in [

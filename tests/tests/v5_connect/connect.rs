@@ -1,11 +1,10 @@
 //! CONNECT (3.1): its position, protocol name and version, flags, and the order of its payload.
 
 use primer_harness::wire::{Will, binary, connect, disconnect, frame, pingreq, prop, publish, string, subscribe};
-use primer_harness::{Client, Raw, SILENCE};
+use primer_harness::{Broker, Client, Raw, SILENCE};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, accepted_connection_with, assert_connection_rejected, broker, open_and_send_connect,
-    unique,
+    MALFORMED, PROTOCOL_ERROR, V, accepted_connection_with, assert_connection_rejected, open_and_send_connect, unique,
 };
 
 const TOPIC_NAME_INVALID: u8 = 0x90;
@@ -35,7 +34,7 @@ fn assert_connect_accepted(raw: &mut Raw) {
 /// A first packet other than CONNECT closes the connection [MQTT-3.1.0-1] and has no effect.
 #[test]
 fn first_packet_must_be_connect() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "first-watch");
     watcher.subscribe("first/#", 0);
     for first in [
@@ -57,7 +56,7 @@ fn first_packet_must_be_connect() {
 /// [MQTT-3.2.0-2], and the will is published.
 #[test]
 fn second_connect_is_protocol_error() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "second-watch");
     watcher.subscribe("second/will", 0);
     let packet = connect(V, "second").will(Will::new("second/will", b"second"));
@@ -73,7 +72,7 @@ fn second_connect_is_protocol_error() {
 /// CONNACK.
 #[test]
 fn wrong_protocol_name_is_rejected() {
-    let broker = broker();
+    let broker = Broker::start();
     for name in ["MQTX", "mqtt", "MQT", "MQTTT", "", "HTTP", "MQIsdp"] {
         let packets =
             open_and_send_connect(broker.addr(), &custom_connect(name, 5, 0x02, &[b"name"])).recv_until_closed();
@@ -90,7 +89,7 @@ fn wrong_protocol_name_is_rejected() {
 /// An unsupported version gets 0x84 or its MQTT 3.1.1 equivalent, and the connection is closed [MQTT-3.1.2-2].
 #[test]
 fn unsupported_version_is_rejected() {
-    let broker = broker();
+    let broker = Broker::start();
     for version in [0, 1, 2, 6, 7, 0x7f] {
         let packets = open_and_send_connect(broker.addr(), &custom_connect("MQTT", version, 0x02, &[b"version"]))
             .recv_until_closed();
@@ -102,7 +101,7 @@ fn unsupported_version_is_rejected() {
 /// The reserved flag must be clear [MQTT-3.1.2-3] [MQTT-3.1.4-1].
 #[test]
 fn reserved_connect_flag_must_be_clear() {
-    let broker = broker();
+    let broker = Broker::start();
     for flags in [0x01, 0x03] {
         assert_connection_rejected(broker.addr(), &connect(V, "reserved").flags(flags).build(), &[MALFORMED]);
     }
@@ -113,7 +112,7 @@ fn reserved_connect_flag_must_be_clear() {
 /// QoS must not be 3 [MQTT-3.1.2-12].
 #[test]
 fn will_flags_must_be_consistent() {
-    let broker = broker();
+    let broker = Broker::start();
     for flags in [0x0a, 0x12, 0x1a, 0x22, 0x32] {
         let without = custom_connect("MQTT", 5, flags, &[b"will-flags"]);
         assert_connection_rejected(broker.addr(), &without, &[MALFORMED, PROTOCOL_ERROR]);
@@ -139,7 +138,7 @@ fn will_flags_must_be_consistent() {
 /// always the client identifier [MQTT-3.1.3-3].
 #[test]
 fn payload_fields_must_match_flags() {
-    let broker = broker();
+    let broker = Broker::start();
     let all: [&[u8]; 6] = [b"fields", NO_PROPS, b"fields/will", b"x", b"user", b"pass"];
     for (flags, count) in [(0x02, 1), (0x06, 4), (0x86, 5), (0xc6, 6)] {
         let mut raw = open_and_send_connect(broker.addr(), &custom_connect("MQTT", 5, flags, &all[..count]));
@@ -167,7 +166,7 @@ fn payload_fields_must_match_flags() {
 /// A truncated, padded or otherwise malformed CONNECT closes the connection [MQTT-3.1.4-1].
 #[test]
 fn malformed_connect_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let will = Will::new("broken/will", b"x").props(&[prop::will_delay_interval(5)]);
     let packet = connect(V, "broken").will(will).user("u").password(b"p").props(&[prop::receive_maximum(5)]);
     let right = packet.build();
@@ -190,7 +189,7 @@ fn malformed_connect_closes_connection() {
 /// [MQTT-3.1.2-9].
 #[test]
 fn payload_fields_are_parsed_in_order() {
-    let broker = primer_harness::Broker::with_args(&["--user", "ann:secret"]);
+    let broker = Broker::with_args(&["--user", "ann:secret"]);
     let let_in = |id: &str| connect(V, id).user("ann").password(b"secret");
     let mut watcher = Client::open(broker.addr(), &let_in("order-watch"));
     watcher.subscribe("order/#", 0);

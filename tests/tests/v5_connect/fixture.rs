@@ -1,13 +1,10 @@
-//! The shared test broker, and common setup steps.
-//!
-//! Tests on the shared broker use distinct client identifiers and topics, prefixed with the test's subject.
+//! Common constants, setup steps and assertions.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use primer_harness::wire::{self, Connect, connect};
-use primer_harness::{Broker, Packet, Prop, Raw, Version};
+use primer_harness::{Packet, Prop, Raw, Version};
 
 /// The protocol version for these tests.
 pub(crate) const V: Version = Version::V5;
@@ -16,19 +13,7 @@ pub(crate) const MALFORMED: u8 = 0x81;
 /// Reason code PROTOCOL_ERROR.
 pub(crate) const PROTOCOL_ERROR: u8 = 0x82;
 
-/// Returns a broker with default options, shared by all concurrently running tests. It stops with the last test that
-/// uses it. A plain static would never be dropped, and would leave the process running.
-pub(crate) fn broker() -> Arc<Broker> {
-    static SHARED: Mutex<Weak<Broker>> = Mutex::new(Weak::new());
-    let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-    shared.upgrade().unwrap_or_else(|| {
-        let broker = Arc::new(Broker::start());
-        *shared = Arc::downgrade(&broker);
-        broker
-    })
-}
-
-/// Returns a client identifier that no other test uses.
+/// Returns a different client identifier on every call, so that connections do not take over each other's sessions.
 pub(crate) fn unique(name: &str) -> String {
     static NUMBER: AtomicU32 = AtomicU32::new(0);
     format!("{name}-{}", NUMBER.fetch_add(1, Ordering::Relaxed))

@@ -1,15 +1,16 @@
 //! Fixed header (2.1): type and flags.
 
+use primer_harness::Broker;
 use primer_harness::wire::{connect, subscribe, unsubscribe};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker, opened,
+    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, opened,
 };
 
 /// Flags other than the listed ones are malformed [MQTT-2.1.3-1]. With the listed flags each packet is accepted.
 #[test]
 fn reserved_flags_must_be_as_listed() {
-    let broker = broker();
+    let broker = Broker::start();
     let packets = [
         vec![0x40, 2, 0, 9],
         vec![0x50, 2, 0, 9],
@@ -41,7 +42,7 @@ fn reserved_flags_must_be_as_listed() {
 /// The broker's own packets have the listed flags [MQTT-2.1.3-1].
 #[test]
 fn broker_sends_correct_fixed_header_flags() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "flags-sent");
     raw.send(&subscribe(V, 9, &[("flags/sent", 1)]));
     raw.expect(&[0x90, 4, 0, 9, 0, 1]);
@@ -61,7 +62,7 @@ fn broker_sends_correct_fixed_header_flags() {
 /// Type 0 is forbidden, and so are the packets that only a server sends [MQTT-2.1.3-1].
 #[test]
 fn forbidden_packet_types_close_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     for packet in
         [vec![0x00, 0], vec![0x20, 3, 0, 0, 0], vec![0x90, 4, 0, 1, 0, 0], vec![0xb0, 4, 0, 1, 0, 0], vec![0xd0, 0]]
     {

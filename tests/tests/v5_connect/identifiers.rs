@@ -3,17 +3,17 @@
 use std::collections::HashSet;
 
 use primer_harness::wire::{Ack, binary, frame, publish, pubrel, subscribe, unsubscribe};
-use primer_harness::{Client, Packet, Received};
+use primer_harness::{Broker, Client, Packet, Received};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_connection_rejected, broker, opened,
+    MALFORMED, PROTOCOL_ERROR, V, assert_accepts_bytes, assert_connection_rejected, opened,
 };
 
 /// SUBSCRIBE, UNSUBSCRIBE and PUBLISH above QoS 0 close the connection if their identifier is zero [MQTT-2.2.1-3].
 /// Valid identifiers, up to the highest, are echoed in the response [MQTT-2.2.1-5] [MQTT-2.2.1-6].
 #[test]
 fn packet_id_zero_closes_connection() {
-    let broker = broker();
+    let broker = Broker::start();
     let requests = |pid: u16| {
         [
             (subscribe(V, pid, &[("pid/t", 1)]), 0x90),
@@ -42,7 +42,7 @@ fn packet_id_zero_closes_connection() {
 /// that of their request [MQTT-2.2.1-6], whatever else is in flight.
 #[test]
 fn responses_echo_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "pid-acks");
     let requests = [
         publish(V, "pid/acks", b"a").qos(2, 0x0102).build(),
@@ -84,7 +84,7 @@ fn responses_echo_packet_id() {
 #[test]
 fn broker_packet_ids_are_nonzero_and_unused() {
     const COUNT: u16 = 300;
-    let broker = broker();
+    let broker = Broker::start();
     let mut receiver = Client::v5(broker.addr(), "pid-free");
     receiver.manual_ack();
     receiver.subscribe("pid/free", 2);
@@ -99,7 +99,7 @@ fn broker_packet_ids_are_nonzero_and_unused() {
 /// A QoS 0 PUBLISH has no identifier: the properties follow the topic, in both directions [MQTT-2.2.1-2].
 #[test]
 fn qos_0_publish_has_no_packet_id() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "pid-none");
     raw.send(&subscribe(V, 1, &[("pid/none", 2)]));
     raw.expect(&[0x90, 4, 0, 1, 0, 2]);
@@ -112,7 +112,7 @@ fn qos_0_publish_has_no_packet_id() {
 /// client packet that omits it is malformed.
 #[test]
 fn property_length_is_required_without_properties() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "plen");
     raw.send(&subscribe(V, 1, &[("plen/t", 1)]));
     raw.expect(&[0x90, 4, 0, 1, 0, 1]);

@@ -3,7 +3,7 @@
 use primer_harness::wire::{Ack, connect, prop, publish, subscribe};
 use primer_harness::{Broker, Client, Packet, Prop};
 
-use crate::v5_connect::fixture::{V, accepted_connection_with, broker};
+use crate::v5_connect::fixture::{V, accepted_connection_with};
 
 /// A client that doesn't request response information, by sending 0 or omitting the property, gets none
 /// [MQTT-3.1.2-28]. A client that requests it gets the configured value.
@@ -19,8 +19,7 @@ fn response_information_is_sent_only_on_request() {
 
 /// Returns each response's packet type, and whether it contains problem information.
 #[track_caller]
-fn problem_information_by_packet(wanted: Option<u8>) -> Vec<(&'static str, bool)> {
-    let broker = broker();
+fn problem_information_by_packet(broker: &Broker, wanted: Option<u8>) -> Vec<(&'static str, bool)> {
     let asked: Vec<Prop> = wanted.map(prop::request_problem_information).into_iter().collect();
     let packet = connect(V, "").props(&asked);
     let mut told = Vec::new();
@@ -51,11 +50,12 @@ fn problem_information_by_packet(wanted: Option<u8>) -> Vec<(&'static str, bool)
 /// and PUBLISH [MQTT-3.1.2-29]. Other clients may get them on any packet, and do get some.
 #[test]
 fn problem_information_is_omitted_on_request() {
-    for (packet, is_told) in problem_information_by_packet(Some(0)) {
+    let broker = Broker::start();
+    for (packet, is_told) in problem_information_by_packet(&broker, Some(0)) {
         assert!(!is_told || packet == "DISCONNECT", "{packet} includes problem information");
     }
     for wanted in [None, Some(1)] {
-        let told = problem_information_by_packet(wanted);
+        let told = problem_information_by_packet(&broker, wanted);
         assert!(told.iter().any(|(packet, is_told)| *is_told && *packet != "DISCONNECT"), "{told:?}");
     }
 }
@@ -63,7 +63,7 @@ fn problem_information_is_omitted_on_request() {
 /// A message's user properties aren't problem information, so clients that opt out still receive them [MQTT-3.1.2-29].
 #[test]
 fn message_user_properties_are_always_forwarded() {
-    let broker = broker();
+    let broker = Broker::start();
     let wanted = [prop::request_problem_information(0)];
     let mut client = Client::v5_with(broker.addr(), "problem-user", |c| c.props(&wanted));
     client.subscribe("problem-user", 1);

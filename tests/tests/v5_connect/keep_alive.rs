@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use primer_harness::wire::{Connect, Will, connect, prop};
 use primer_harness::{Broker, Client};
 
-use crate::v5_connect::fixture::{V, accepted_connection_with, broker};
+use crate::v5_connect::fixture::{V, accepted_connection_with};
 
 const KEEP_ALIVE_TIMEOUT: u8 = 0x8d;
 
@@ -24,7 +24,7 @@ fn time_until_keep_alive_timeout(addr: SocketAddr, packet: &Connect) -> Duration
 /// [MQTT-3.2.2-22].
 #[test]
 fn silent_client_is_disconnected_after_1_5_keep_alives() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "silent-watch");
     watcher.subscribe("silent/will", 0);
     let packet = connect(V, "silent").keep_alive(1).will(Will::new("silent/will", b"silent"));
@@ -38,7 +38,7 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
 /// Every packet from the client resets the keep alive timer [MQTT-3.1.2-22].
 #[test]
 fn every_client_packet_resets_keep_alive() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut client = Client::v5_with(broker.addr(), "lively", |c| c.keep_alive(1));
     for _ in 0..5 {
         std::thread::sleep(Duration::from_millis(500));
@@ -51,7 +51,7 @@ fn every_client_packet_resets_keep_alive() {
 /// s, stuck to it, and was disconnected every 90 s.
 #[test]
 fn client_keep_alive_is_not_overridden_by_default() {
-    let broker = broker();
+    let broker = Broker::start();
     for seconds in [0, 61, 120, u16::MAX] {
         let (_, _, props) = accepted_connection_with(broker.addr(), &connect(V, "own-keep-alive").keep_alive(seconds));
         assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), None, "{seconds} s");

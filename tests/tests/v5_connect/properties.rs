@@ -1,12 +1,11 @@
 //! Properties (2.2.2.2, 3.1.2.11, 3.1.3.2): which packets may carry them, how often, and with which values.
 
-use primer_harness::Prop;
 use primer_harness::wire::{Ack, Value, Will, ack_with, connect, disconnect_with, prop};
 use primer_harness::wire::{publish, subscribe_with, unsubscribe_with};
+use primer_harness::{Broker, Prop};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, PROTOCOL_ERROR, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_refused,
-    broker, unique,
+    MALFORMED, PROTOCOL_ERROR, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_refused, unique,
 };
 
 /// Returns one of each property, with a value that is valid where the property is allowed.
@@ -61,7 +60,7 @@ const OF_PUBLISH: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x23, 0x26];
 /// properties are accepted.
 #[test]
 fn connect_accepts_only_connect_properties() {
-    let broker = broker();
+    let broker = Broker::start();
     for prop in others(&[&OF_CONNECT[..], &[0x15, 0x16]].concat()) {
         assert_refused(broker.addr(), &connect(V, "props").props(&[prop]), MALFORMED);
     }
@@ -76,7 +75,7 @@ fn connect_accepts_only_connect_properties() {
 /// A property that isn't valid for a will makes the packet malformed [MQTT5-2.2.2.2].
 #[test]
 fn will_accepts_only_will_properties() {
-    let broker = broker();
+    let broker = Broker::start();
     let with = |prop: Prop| connect(V, &unique("props-will")).will(Will::new("props/will", b"x").props(&[prop]));
     for prop in others(&OF_WILL) {
         assert_refused(broker.addr(), &with(prop), MALFORMED);
@@ -89,7 +88,7 @@ fn will_accepts_only_will_properties() {
 /// The packets after CONNECT also accept only their own properties [MQTT5-2.2.2.2].
 #[test]
 fn other_packets_accept_only_their_own_properties() {
-    let broker = broker();
+    let broker = Broker::start();
     type Build = fn(&[Prop]) -> Vec<u8>;
     let packets: [(&[u8], &[u8], Build); 5] = [
         // A subscription identifier is a valid PUBLISH property, but not from a client.
@@ -116,7 +115,7 @@ fn other_packets_accept_only_their_own_properties() {
 /// truncated or longer than the property length.
 #[test]
 fn property_value_of_wrong_type_is_malformed() {
-    let broker = broker();
+    let broker = Broker::start();
     for raw in [
         &[0x21, 0x01][..],
         &[0x11, 0, 0, 1],
@@ -135,7 +134,7 @@ fn property_value_of_wrong_type_is_malformed() {
 /// method [MQTT5-3.1.2.11.9] and data [MQTT5-3.1.2.11.10]. User properties may occur any number of times.
 #[test]
 fn duplicate_connect_property_is_protocol_error() {
-    let broker = broker();
+    let broker = Broker::start();
     for prop in those(&[&OF_CONNECT[..], &[0x15]].concat()).filter(|prop| prop.id != prop::USER_PROPERTY) {
         let twice = [prop.clone(), prop];
         assert_refused(broker.addr(), &connect(V, "props-twice").props(&twice), PROTOCOL_ERROR);
@@ -150,7 +149,7 @@ fn duplicate_connect_property_is_protocol_error() {
 /// A will property that occurs twice is a protocol error, except for user properties [MQTT5-3.1.3.2].
 #[test]
 fn duplicate_will_property_is_protocol_error() {
-    let broker = broker();
+    let broker = Broker::start();
     for prop in those(&OF_WILL) {
         let will = Will::new("props/will-twice", b"x").props(&[prop.clone(), prop.clone()]);
         let packet = connect(V, "props-will-twice").will(will);
@@ -167,7 +166,7 @@ fn duplicate_will_property_is_protocol_error() {
 /// nearest allowed values are accepted.
 #[test]
 fn connect_property_values_are_validated() {
-    let broker = broker();
+    let broker = Broker::start();
     for prop in [
         prop::receive_maximum(0),
         prop::maximum_packet_size(0),
@@ -196,7 +195,7 @@ fn connect_property_values_are_validated() {
 /// Authentication data without a method is a protocol error [MQTT5-3.1.2.11.10].
 #[test]
 fn authentication_data_requires_method() {
-    let broker = broker();
+    let broker = Broker::start();
     let packet = connect(V, "props-auth").props(&[prop::authentication_data(b"d")]);
     assert_refused(broker.addr(), &packet, PROTOCOL_ERROR);
 }

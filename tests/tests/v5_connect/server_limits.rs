@@ -3,7 +3,7 @@
 use primer_harness::wire::{Will, connect, prop, publish, subscribe_with};
 use primer_harness::{Broker, Client, Packet, Prop};
 
-use crate::v5_connect::fixture::{V, accepted_connection_with, assert_refused, broker};
+use crate::v5_connect::fixture::{V, accepted_connection_with, assert_refused};
 
 const TOPIC_ALIAS_INVALID: u8 = 0x94;
 const PACKET_TOO_LARGE: u8 = 0x95;
@@ -73,7 +73,7 @@ fn retain_unavailable_is_advertised_and_enforced() {
     assert_refused(broker.addr(), &with_will(Will::new("retain/t", b"x").retain()), RETAIN_NOT_SUPPORTED);
     accepted_connection_with(broker.addr(), &with_will(Will::new("retain/t", b"x"))).0.expect_alive();
 
-    let with_retain = self::broker();
+    let with_retain = Broker::start();
     assert_ne!(prop::number(&told(&with_retain), prop::RETAIN_AVAILABLE), Some(0));
     assert_eq!(disconnect_reason_after(&with_retain, &publish(V, "retain/yes", b"x").retain().build()), None);
 }

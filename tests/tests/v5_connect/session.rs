@@ -7,8 +7,6 @@ use std::time::Duration;
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v5_connect::fixture::broker;
-
 /// Connects a client with this clean start flag and session expiry.
 #[track_caller]
 fn open(addr: SocketAddr, id: &str, clean: bool, expiry: Option<u32>) -> Client {
@@ -22,7 +20,7 @@ fn open(addr: SocketAddr, id: &str, clean: bool, expiry: Option<u32>) -> Client 
 /// messages are gone.
 #[test]
 fn clean_start_discards_previous_session() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v5(broker.addr(), "clean-pub");
     let mut client = open(broker.addr(), "clean", false, Some(60));
     client.subscribe("clean/t", 1);
@@ -45,7 +43,7 @@ fn clean_start_discards_previous_session() {
 /// above 0 [MQTT-3.1.2-23]. Without a stored session it creates a new one [MQTT-3.1.2-6].
 #[test]
 fn session_is_resumed_without_clean_start() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut sender = Client::v5(broker.addr(), "resume-pub");
     let mut client = open(broker.addr(), "resume", false, Some(60));
     assert!(!client.session_present());
@@ -73,7 +71,7 @@ fn session_is_resumed_without_clean_start() {
 /// A session whose expiry is absent or 0 ends with its connection [MQTT5-3.1.2.11.2], whatever its expiry was before.
 #[test]
 fn session_without_expiry_ends_on_disconnect() {
-    let broker = broker();
+    let broker = Broker::start();
     for expiry in [None, Some(0)] {
         let mut client = open(broker.addr(), "ends", true, expiry);
         client.subscribe("ends/t", 1);
@@ -93,7 +91,7 @@ fn session_without_expiry_ends_on_disconnect() {
 #[test]
 #[ignore = "slow"]
 fn session_expires_after_its_interval() {
-    let broker = broker();
+    let broker = Broker::start();
     for (id, expiry) in [("expires-not", 600), ("expires-never", u32::MAX)] {
         open(broker.addr(), id, true, Some(expiry)).disconnect();
     }

@@ -1,10 +1,10 @@
 //! Strings and string pairs (1.5.4, 1.5.7) in every field: valid UTF-8, no U+0000, and no bytes altered.
 
 use primer_harness::wire::{binary, connect, frame, prop, varint};
-use primer_harness::{Client, Prop};
+use primer_harness::{Broker, Client, Prop};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker,
+    MALFORMED, V, accepted_connection_with, assert_accepts_bytes, assert_closes, assert_connection_rejected,
 };
 
 /// Reason code that an invalid topic name may get instead of `MALFORMED`. Filters have a similar one.
@@ -60,7 +60,7 @@ fn publish_with(props: &[u8]) -> Vec<u8> {
 /// [MQTT-3.1.4-1].
 #[test]
 fn connect_strings_must_be_utf8_without_null() {
-    let broker = broker();
+    let broker = Broker::start();
     for text in bad_texts() {
         let id = connect_with(text, b"text/will", b"user");
         assert_connection_rejected(broker.addr(), &id, &[MALFORMED, CLIENT_IDENTIFIER_NOT_VALID]);
@@ -88,7 +88,7 @@ fn connect_strings_must_be_utf8_without_null() {
 /// connection.
 #[test]
 fn topic_names_and_filters_are_utf8_without_null() {
-    let broker = broker();
+    let broker = Broker::start();
     let requests = |text: &[u8]| {
         let text = binary(text);
         [
@@ -116,7 +116,7 @@ fn topic_names_and_filters_are_utf8_without_null() {
 /// the other string properties [MQTT-1.5.4-1] [MQTT-1.5.4-2].
 #[test]
 fn property_strings_must_be_utf8_without_null() {
-    let broker = broker();
+    let broker = Broker::start();
     for text in bad_texts() {
         for bad in [pair(text, b"v"), pair(b"k", text), [pair(b"k", b"v"), pair(b"k", text)].concat()] {
             assert_closes(broker.addr(), &publish_with(&bad), MALFORMED);
@@ -136,7 +136,7 @@ fn property_strings_must_be_utf8_without_null() {
 /// [MQTT-1.5.4-3].
 #[test]
 fn byte_order_mark_is_preserved() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut marked = Client::v5(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v5(broker.addr(), "text-bom");
     assert_eq!(marked.subscribe("\u{feff}bom5/\u{feff}", 0), 0);

@@ -1,17 +1,17 @@
 //! Variable byte integers (1.5.5): one to four bytes, in the shortest form.
 
 use primer_harness::wire::{binary, connect, frame, publish, varint};
-use primer_harness::{Client, Raw};
+use primer_harness::{Broker, Client, Raw};
 
 use crate::v5_connect::fixture::{
-    MALFORMED, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, broker, opened,
+    MALFORMED, V, assert_accepts_bytes, assert_closes, assert_connection_rejected, opened,
 };
 
 /// A remaining length, property length or subscription identifier with more bytes than necessary is malformed
 /// [MQTT-1.5.5-1].
 #[test]
 fn padded_integers_are_malformed() {
-    let broker = broker();
+    let broker = Broker::start();
     let remaining_lengths: [&[u8]; 4] =
         [&[0xc0, 0x80, 0x00], &[0xc0, 0x80, 0x80, 0x00], &[0xc0, 0x80, 0x80, 0x80, 0x00], &[0x40, 0x82, 0x00, 0, 1]];
     for packet in remaining_lengths {
@@ -34,7 +34,7 @@ fn padded_integers_are_malformed() {
 /// An integer with more than four bytes is malformed [MQTT5-1.5.5].
 #[test]
 fn five_byte_integers_are_malformed() {
-    let broker = broker();
+    let broker = Broker::start();
     assert_closes(broker.addr(), &[0x30, 0x80, 0x80, 0x80, 0x80, 0x01], MALFORMED);
     assert_closes(broker.addr(), &[0x30, 0xff, 0xff, 0xff, 0xff, 0xff], MALFORMED);
     assert_closes(broker.addr(), &frame(0x30, b"\x00\x01t\x80\x80\x80\x80\x01x"), MALFORMED);
@@ -51,7 +51,7 @@ fn five_byte_integers_are_malformed() {
 /// PUBLISH's subscription identifiers and property length.
 #[test]
 fn broker_writes_shortest_encoding() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut raw = opened(broker.addr(), "varint-short");
     for id in [1, 127, 128, 16_383, 16_384, 2_097_151, 2_097_152, 268_435_455] {
         let property = [&[0x0b][..], &varint(id)].concat();

@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, prop};
-use primer_harness::{Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE};
 
-use crate::v5_connect::fixture::{broker, unique};
+use crate::v5_connect::fixture::unique;
 
 /// Connects a client that subscribes to all topics under `name`.
 fn watcher(addr: SocketAddr, name: &str) -> Client {
@@ -25,7 +25,7 @@ fn client_with_will(addr: SocketAddr, id: &str, clean: bool, expiry: u32, will: 
 /// it [MQTT-3.1.2-10]. Its topic and payload come from CONNECT [MQTT-3.1.2-9].
 #[test]
 fn will_is_published_unless_disconnect_is_normal() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "end");
     type End = fn(Client);
     let ends: [(&str, End, bool); 5] = [
@@ -51,7 +51,7 @@ fn will_is_published_unless_disconnect_is_normal() {
 /// discarded [MQTT-3.1.2-10].
 #[test]
 fn will_is_published_once_after_its_delay() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "delay");
     let client = client_with_will(broker.addr(), "delay", true, 60, Will::new("delay/will", b"x"), 1);
     let start = Instant::now();
@@ -69,7 +69,7 @@ fn will_is_published_once_after_its_delay() {
 /// start.
 #[test]
 fn session_end_publishes_delayed_will() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "session-end");
     client_with_will(broker.addr(), "session-end", true, 0, Will::new("session-end/will", b"at once"), 60).abort();
     assert_eq!(watcher.recv().text(), "at once");
@@ -86,7 +86,7 @@ fn session_end_publishes_delayed_will() {
 /// A client that resumes its session before the delay has elapsed cancels the will [MQTT-3.1.3-9] [MQTT-3.1.2-8].
 #[test]
 fn reconnect_cancels_delayed_will() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "back");
     client_with_will(broker.addr(), "back", true, 60, Will::new("back/will", b"x"), 2).abort();
     let mut back = Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(60));
@@ -100,7 +100,7 @@ fn reconnect_cancels_delayed_will() {
 /// immediately if the new connection discards the session with a clean start.
 #[test]
 fn takeover_follows_normal_will_rules() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "over");
     for (delay, clean, is_published) in [(0, false, true), (0, true, true), (60, false, false), (60, true, true)] {
         let id = unique("over");
@@ -121,7 +121,7 @@ fn takeover_follows_normal_will_rules() {
 /// [MQTT-3.1.2-15]. Both have their QoS [MQTT-3.1.2-12].
 #[test]
 fn will_is_retained_only_with_will_retain() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "keep");
     for qos in 0..=2 {
         for retain in [false, true] {
@@ -142,7 +142,7 @@ fn will_is_retained_only_with_will_retain() {
 /// the will delay, which isn't a PUBLISH property.
 #[test]
 fn will_properties_are_published_in_order() {
-    let broker = broker();
+    let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "props");
     let pairs = [("b", "1"), ("a", "2"), ("b", "3"), ("", ""), ("a", "2")];
     let props: Vec<_> = pairs.iter().map(|(key, value)| prop::user_property(key, value)).collect();
