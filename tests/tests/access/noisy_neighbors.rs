@@ -150,11 +150,14 @@ fn rule_delay_alarm_names_sender() {
     let [mut eve, mut door, mut office] =
         [("camera", "eve"), ("door", "door"), ("office", "fleet")].map(|(id, user)| connect(&broker, id, user));
     office.subscribe("alarms", 1);
+    // The door's message must be queued before the rule starts on the flood, or it may not wait long enough.
+    against(&broker, "queue pause rules/watch").text();
     for _ in 0..4 {
         eve.publish("devices/eve/state", r#"{"busy":true}"#, 0);
     }
     eve.ping();
     door.publish("devices/door/state", r#"{"busy":false}"#, 1);
+    against(&broker, "queue resume rules/watch").text();
     // The time limit is measured in CPU time, which takes much longer to accumulate on a busy machine.
     assert_eq!(office.recv_publish(Duration::from_secs(60)).expect("an output").text(), "devices/door/state");
     let text = alarm(&broker, "rule_delayed");

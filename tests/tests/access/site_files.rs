@@ -365,9 +365,11 @@ fn config_file_on_one_node_applies_to_whole_cluster() {
     pair.nodes[0].restart();
     let [first, second] = &pair.nodes;
     eventually("the definitions arrive", || against(second, "export").text().contains("max_messages = 5"));
+    // Until the second node knows about the file, it accepts the command, so poll with one that changes nothing.
     eventually("the second node knows about the file", || {
-        against(second, "queue create jobs").stderr.contains("on node \"node0\"")
+        against(second, "queue update jobs --bind t").stderr.contains("on node \"node0\"")
     });
+    against(second, "queue create jobs").failed(1, &["on node \"node0\""]);
     against(second, "queue rm jobs").failed(1, &[&file]);
     against(second, "queue put w/1 -m x").text();
     write(&place, "primer.toml", &tables(7));
@@ -390,13 +392,19 @@ fn joining_node_keeps_secret_that_file_does_not_set() {
     let join = format!("{}@{address}", crate::cluster::fixture::SECRET);
     let start = |name: &str, bind: &str| {
         let own = ["--join", &join, "--cluster-bind", bind, "--node", name];
-        let node = Broker::with_args(&[&config[..], DATA, &own].concat());
-        eventually("the device is defined", || against(&node, "export").text().contains("[devices.pump]"));
-        node
+        Broker::with_args(&[&config[..], DATA, &own].concat())
     };
-    let first = start("first", &address);
+    let await_device = |node: &Broker| {
+        eventually("the device is defined", || against(node, "export").text().contains("[devices.pump]"));
+    };
+    let mut first = start("first", &address);
+    await_device(&first);
     let secret = against(&first, "device update pump --new-secret --json").json()["secret"].clone();
+    // The second node only needs the startup reload if it applies its file before the accounts arrive.
+    first.pause();
     let second = start("second", &bind());
+    first.resume();
+    await_device(&second);
     let _line = second.wait_for_line("configuration reload (startup)");
     for node in [&first, &second] {
         assert_eq!(code(node, &login("pump", "pump", secret.as_str().expect("a secret"))), 0);

@@ -277,6 +277,7 @@ def pods_change_addresses():
 
 def pod_loses_volume():
     first, second = pods = start_pods()
+    wait_for_pair(pods)  # the job is acknowledged with one copy if the second pod stalls
     first.cut_power()
     first.provision_claims()
     first.schedule()

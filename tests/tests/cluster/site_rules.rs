@@ -28,6 +28,16 @@ fn publish_for(duration: Duration, sensors: &mut [(Client, &str)]) -> u64 {
     readings
 }
 
+/// Keeps the sensors publishing while `action` runs, so that they do not fall silent however long it takes.
+fn publish_during(sensors: &mut [(Client, &str)], action: impl FnOnce() + Send) {
+    thread::scope(|scope| {
+        let action = scope.spawn(action);
+        while !action.is_finished() {
+            publish_for(Duration::from_millis(100), sensors);
+        }
+    });
+}
+
 /// Regression: readings from the node with the slower clock reopened windows that had already closed.
 #[test]
 #[ignore = "needs faketime"]
@@ -69,27 +79,25 @@ fn silence_reports_only_stopped_sensors_across_partition() {
 
     site.split();
     publish_for(Duration::from_secs(10), &mut sensors);
-    for (at, subscriber) in subscribers.iter_mut().enumerate() {
-        subscriber.expect_no_publish_before_ping();
-        let alarm = site.alarm(at, "stalled").expect("an alarm");
-        assert!(alarm["text"].as_str().expect("a string").contains(r#"silence rule "r""#), "{alarm}");
-    }
-
-    publish_for(Duration::from_secs(5), &mut sensors[..2]);
-    thread::scope(|scope| {
-        let healing = scope.spawn(|| site.heal());
-        while !healing.is_finished() {
-            publish_for(Duration::from_millis(100), &mut sensors[..2]);
+    publish_during(&mut sensors, || {
+        for (at, subscriber) in subscribers.iter_mut().enumerate() {
+            subscriber.expect_no_publish_before_ping();
+            let alarm = site.alarm(at, "stalled").expect("an alarm");
+            assert!(alarm["text"].as_str().expect("a string").contains(r#"silence rule "r""#), "{alarm}");
         }
     });
+
+    publish_for(Duration::from_secs(5), &mut sensors[..2]);
+    publish_during(&mut sensors[..2], || site.heal());
     publish_for(Duration::from_secs(6), &mut sensors[..2]);
-    for subscriber in &mut subscribers {
-        let reports =
-            std::iter::from_fn(|| subscriber.recv_publish(Duration::from_millis(50))).map(|report| report.text());
-        let mut reports: Vec<String> = reports.collect();
-        reports.sort();
-        assert_eq!(reports, ["copies/c", "sensors/c"]);
-    }
+    publish_during(&mut sensors[..2], || {
+        for subscriber in &mut subscribers {
+            let mut reports = [subscriber.recv().text(), subscriber.recv().text()];
+            reports.sort();
+            assert_eq!(reports, ["copies/c", "sensors/c"]);
+            subscriber.expect_no_publish(SILENCE);
+        }
+    });
 }
 
 /// Regression: the rule processed nothing while the log's only voter was down, even though other readers continued.
