@@ -102,8 +102,8 @@ impl SqlColumn {
         let source = ColumnSource::parse(source.trim())
             .ok_or_else(|| fault(Diagnostic::new("unknown source").with_hint(sources)))?;
         let sql_type = sql_type.unwrap_or_else(|| source.default_sql_type()).trim().to_ascii_lowercase();
-        let is_of_type = |c: char| c.is_ascii_alphanumeric() || " _.,()[]".contains(c);
-        if sql_type.is_empty() || !sql_type.chars().all(is_of_type) {
+        let is_type_char = |c: char| c.is_ascii_alphanumeric() || " _.,()[]".contains(c);
+        if sql_type.is_empty() || !sql_type.chars().all(is_type_char) {
             return Err(fault("`::` must be followed by a PostgreSQL type, such as `double precision`".into()));
         }
         Ok(Self { name: name.to_owned(), source, sql_type })

@@ -26,12 +26,14 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
     let plan = bridge.orders.borrow().plan.clone();
     let mut steps = Vec::new();
     for (address, endpoint) in plan.endpoints.iter().enumerate() {
-        let mut texts = Vec::new();
+        let mut descriptions = Vec::new();
         let until = Instant::now() + TIMEOUT / plan.endpoints.len() as u32;
-        let tried = timeout_at(until, try_address(bridge, &plan, address, &mut texts)).await;
+        let tried = timeout_at(until, try_address(bridge, &plan, address, &mut descriptions)).await;
         let fault = tried.unwrap_or_else(|_| Err("timed out".into())).err();
-        let all =
-            texts.into_iter().map(|text| (true, text)).chain(fault.map(|error| (false, with_inline_hint(&error))));
+        let all = descriptions
+            .into_iter()
+            .map(|text| (true, text))
+            .chain(fault.map(|error| (false, with_inline_hint(&error))));
         steps.extend(all.map(|(is_fine, text)| TrialStep { address: endpoint.shown.clone(), is_fine, text }));
     }
     steps

@@ -79,7 +79,8 @@ async fn certificate_alarms(registry: &BridgeRegistry) -> Vec<Finding> {
         let expiries =
             spawn_blocking(move || CertificateExpiry::of_files(certfile.as_deref(), cafile.as_deref())).await;
         let now_unix_ms = registry.node().backend().clock().unix_ms();
-        let raised = expiries.iter().flatten().filter_map(|it| it.alarm(&format!("bridge {name:?}"), now_unix_ms));
+        let raised =
+            expiries.iter().flatten().filter_map(|expiry| expiry.alarm(&format!("bridge {name:?}"), now_unix_ms));
         alarms.extend(raised.map(|alarm| Finding { bridge: Some(name.clone()), ..alarm }));
     }
     alarms
@@ -235,8 +236,8 @@ fn define(
                 return Err(CommandError::invalid(format!("{key}: value contains the redaction placeholder {HIDDEN}"))
                     .with_hint("provide the complete value, including its secrets"));
             }
-            let one = Map::from_iter([(key.clone(), value.clone())]);
-            serde_json::from_value::<BridgeDefinition>(one.into()).map_err(|error| format!("{key}: {error}"))?;
+            let single_key = Map::from_iter([(key.clone(), value.clone())]);
+            serde_json::from_value::<BridgeDefinition>(single_key.into()).map_err(|error| format!("{key}: {error}"))?;
             keys.insert(key, value);
         }
     }

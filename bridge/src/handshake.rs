@@ -249,8 +249,8 @@ impl ConnectAttempt<'_> {
         let unix_s = bridge.broker.node().backend().clock().unix_ms() / 1000;
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
         let password = password(plan).await?.or(token);
-        let of_hub = *cloud == CloudLimits::IOT_HUB || definition.sas_key.is_some();
-        let made = of_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
+        let is_iot_hub = *cloud == CloudLimits::IOT_HUB || definition.sas_key.is_some();
+        let made = is_iot_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
         // Before MQTT 5.0, a password requires a username [MQTT-3.1.2-22].
         let username =
             definition.username.clone().or(made).or((password.is_some() && !version.is_v5()).then(String::new));
@@ -345,28 +345,29 @@ impl ConnectAttempt<'_> {
 
     fn terms(self, ack: &ConnAck<'_>, dialect: ProtocolVariant) -> Result<RemoteTerms, HandshakeError> {
         let definition = &self.plan.definition;
-        let told = ack.properties;
+        let properties = ack.properties;
         let cloud = self.endpoint.cloud;
-        let name = told.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
+        let name =
+            properties.user_properties().find(|(name, _)| *name == VIA).and_then(|(_, name)| BrokerName::parse(name));
         if name == Some(self.bridge.broker.name()) {
             return Err(HandshakeError::Other(
                 "cannot bridge to this broker itself, its own cluster, or a broker running on a copy of its data"
                     .into(),
             ));
         }
-        let packet_bytes_max = told.maximum_packet_size().unwrap_or(u32::MAX) as usize;
+        let packet_bytes_max = properties.maximum_packet_size().unwrap_or(u32::MAX) as usize;
         Ok(RemoteTerms {
             dialect,
             name: name.unwrap_or_else(|| foreign_name(&self.endpoint.server)),
             cloud,
             is_resumed: ack.session_present && self.keeps_session,
-            keeps_session: self.keeps_session && told.session_expiry() != Some(0),
-            window: window(self.plan, dialect.version).min(told.receive_maximum().unwrap_or(u16::MAX)),
-            qos_max: qos_of(told.maximum_qos().unwrap_or(2)).min(cloud.qos_max),
-            retains: told.retain_available().unwrap_or(true) && definition.retain,
+            keeps_session: self.keeps_session && properties.session_expiry() != Some(0),
+            window: window(self.plan, dialect.version).min(properties.receive_maximum().unwrap_or(u16::MAX)),
+            qos_max: qos_of(properties.maximum_qos().unwrap_or(2)).min(cloud.qos_max),
+            retains: properties.retain_available().unwrap_or(true) && definition.retain,
             packet_bytes_max: definition.max_packet_size.map_or(usize::MAX, |size| size.bytes()).min(packet_bytes_max),
-            aliases_max: told.topic_alias_maximum().unwrap_or(0).min(definition.topic_alias_maximum),
-            keep_alive: Duration::from_secs(told.server_keep_alive().unwrap_or(self.keep_alive_s()).into()),
+            aliases_max: properties.topic_alias_maximum().unwrap_or(0).min(definition.topic_alias_maximum),
+            keep_alive: Duration::from_secs(properties.server_keep_alive().unwrap_or(self.keep_alive_s()).into()),
             is_compressed: false,
         })
     }

@@ -254,8 +254,8 @@ impl BridgePlan {
             .as_deref()
             .ok_or_else(|| wrong("client_id", format!("must be set to the device ID for {name}")))?;
         let events = format!("devices/{device}/messages/events/");
-        let is_own = |one: &Mapping| {
-            [&*events, "$iothub/"].iter().any(|own| one.to.as_ref().unwrap_or(&one.topic).starts_with(own))
+        let is_own = |mapping: &Mapping| {
+            [&*events, "$iothub/"].iter().any(|own| mapping.to.as_ref().unwrap_or(&mapping.topic).starts_with(own))
         };
         let why = Diagnostic::new(format!("{name} only accepts messages on the device's own topics"))
             .with_hint(format!("set `to = \"{events}\"` on the mapping"));
@@ -359,14 +359,18 @@ impl MappingRoute {
         let filter = strip_share_prefix(whole);
         let is_queue = [QUEUE, LOG, STREAM].iter().any(|prefix| filter.starts_with(prefix));
         let local = to.as_deref().or((!is_queue).then_some(filter)).unwrap_or_default();
-        let of_lane = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
+        let has_lane_options = lane.is_some() || priority.is_some() || bytes_max.is_some() || messages_max.is_some();
         if is_out && (is_queue || filter != whole) {
             let message = format!("{whole:?}: `out` mappings cannot read queues, logs or shared subscriptions");
             return Err(Diagnostic::new(message).with_hint("use a plain topic filter, or forward a queue with a rule"));
         }
         let faults = [
             (
-                !is_out && (of_lane || ttl.is_some() || mapping.overflow.is_some() || mapping.live_first.is_some()),
+                !is_out
+                    && (has_lane_options
+                        || ttl.is_some()
+                        || mapping.overflow.is_some()
+                        || mapping.live_first.is_some()),
                 "lane settings are only valid in `out` mappings",
             ),
             (

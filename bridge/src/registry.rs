@@ -84,8 +84,8 @@ async fn supervise(registry: Arc<BridgeRegistry>) {
             .statuses(|running| running.supervisor.is_in_charge() && running.report.is_due(&running.supervisor))
             .await
         {
-            if let Some(one) = registry.state.lock().running.get_mut(&status.name) {
-                one.report.publish(broker, Some(&status));
+            if let Some(entry) = registry.state.lock().running.get_mut(&status.name) {
+                entry.report.publish(broker, Some(&status));
             }
         }
     }
@@ -137,7 +137,7 @@ impl BridgeRegistry {
     }
 
     pub(crate) async fn statuses(&self, is_wanted: impl Fn(&RunningBridge) -> bool) -> Vec<BridgeStatus> {
-        let each = |one: &RunningBridge| (one.report.status(&one.supervisor), one.supervisor.orders().lanes);
+        let each = |entry: &RunningBridge| (entry.report.status(&entry.supervisor), entry.supervisor.orders().lanes);
         let all: Vec<(BridgeStatus, Arc<[LaneSpec]>)> =
             self.state.lock().running.values().filter(|running| is_wanted(running)).map(each).collect();
         let mut statuses = Vec::new();
@@ -232,13 +232,13 @@ impl BridgeRegistry {
     }
 
     fn follow(&self, state: &mut RegistryState, name: &str, definition: BridgeDefinition) -> Result<(), Diagnostic> {
-        let Some(one) = state.running.get_mut(name) else {
+        let Some(entry) = state.running.get_mut(name) else {
             let supervisor = BridgeSupervisor::new(&self.around, name, BridgePlan::new(name, definition)?)?;
             state.running.insert(name.to_owned(), RunningBridge { supervisor, report: BridgeReporter::new() });
             return Ok(());
         };
-        if one.supervisor.orders().plan.definition != definition {
-            one.supervisor.apply(Arc::new(BridgePlan::new(name, definition)?))?;
+        if entry.supervisor.orders().plan.definition != definition {
+            entry.supervisor.apply(Arc::new(BridgePlan::new(name, definition)?))?;
         }
         Ok(())
     }

@@ -198,8 +198,8 @@ impl BridgeReporter {
         let bridge = &supervisor.bridge;
         let plan = supervisor.orders().plan;
         let client_id = bridge.client_id(&plan, 0);
-        let is_usual = |topic: &String| *topic == state_topic(&client_id, "state"); // `publish` has that one
-        let now = plan.notify_topic(&client_id).filter(|topic| !is_usual(topic)).map(|topic| (topic, is_connected));
+        let is_default = |topic: &String| *topic == state_topic(&client_id, "state"); // `publish` handles that topic
+        let now = plan.notify_topic(&client_id).filter(|topic| !is_default(topic)).map(|topic| (topic, is_connected));
         if now == self.notified {
             return;
         }

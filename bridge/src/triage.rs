@@ -142,7 +142,7 @@ pub(crate) struct Triage {
     sample_from: u64,
     /// True if a suspect has been retried since the lanes were last polled. Without giving the lanes a turn, retries
     /// would use up a low rate limit and no later message would ever be sent.
-    is_turn_of_lanes: bool,
+    is_lanes_turn: bool,
     /// Value of [`Bridge::accepted`] when the lanes started delivering messages queued behind a suspect on the same
     /// topic.
     pipelined_since: Option<u64>,
@@ -225,7 +225,7 @@ impl Triage {
             round: RetryRound::empty(Instant::now()),
             probes_left: None,
             sample_from: 0,
-            is_turn_of_lanes: false,
+            is_lanes_turn: false,
             pipelined_since: None,
             rejected_at: Instant::now(),
             last_error: String::new(),
@@ -256,7 +256,7 @@ impl Triage {
         is_busy: impl Fn(&str) -> bool,
     ) -> Option<SendAttempt> {
         self.update_pipelining(lanes);
-        if std::mem::take(&mut self.is_turn_of_lanes)
+        if std::mem::take(&mut self.is_lanes_turn)
             && self.round.is_over()
             && let Some((delivery, is_live)) = self.take_from_lanes(cx, now, lanes, &is_busy)
         {
@@ -403,7 +403,7 @@ impl Triage {
         if std::mem::replace(&mut suspect.strikes_since, self.acquittals) != self.acquittals {
             suspect.strikes = 0;
         }
-        self.is_turn_of_lanes = true;
+        self.is_lanes_turn = true;
         suspect.strikes += u8::from(suspect.is_accused);
         suspect.kind = rejection.kind;
         suspect.accepted_at_retry = self.bridge.accepted.load(Ordering::Relaxed);

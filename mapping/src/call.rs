@@ -20,7 +20,7 @@ use crate::{
 /// Maximum number of variables that closures may capture in one call. Each is kept until the call ends.
 const CAPTURED_MAX: usize = 16_384;
 /// The total size of all captured variables is measured once per this many new captures.
-const CAPTURED_A_MEASUREMENT: usize = 64;
+const CAPTURED_PER_MEASUREMENT: usize = 64;
 /// Tag marking a shared variable that the call has already recorded as captured.
 pub(crate) const KNOWN: Tag = 0x5ea7;
 
@@ -31,7 +31,7 @@ type Tag = i32;
 type Tag = i16;
 
 /// A native function that produces at least this many bytes triggers a deadline check before the script continues.
-const BYTES_A_LOOK: usize = 64 << 10;
+const BYTES_PER_CHECK: usize = 64 << 10;
 
 /// Inputs, limits and results of one call.
 #[derive(Debug)]
@@ -148,7 +148,7 @@ impl CallState {
             return Err(size_limit_error("closures capture too many variables"));
         }
         self.captured.push(value.clone());
-        if self.captured.len().is_multiple_of(CAPTURED_A_MEASUREMENT) {
+        if self.captured.len().is_multiple_of(CAPTURED_PER_MEASUREMENT) {
             let mut bytes = 0_usize;
             for value in &self.captured {
                 bytes = bytes.saturating_add(memory_usage::weight(value, self.memory_max).map_err(size_limit_error)?);
@@ -173,7 +173,7 @@ impl CallState {
     /// # Errors
     /// Fails if the call has produced more bytes than allowed. Catching the error does not save the call.
     pub(crate) fn charge(&mut self, bytes: usize, at: Position) -> Result<(), Box<EvalAltResult>> {
-        if bytes >= BYTES_A_LOOK {
+        if bytes >= BYTES_PER_CHECK {
             meter::schedule_deadline_check();
         }
         match self.memory_left.checked_sub(bytes) {

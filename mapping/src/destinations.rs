@@ -52,9 +52,9 @@ impl CallGraph {
         let mut functions: BTreeMap<String, FunctionEffects> = BTreeMap::new();
         let all: Vec<(String, usize)> = ast.iter_functions().map(|f| (f.name.to_owned(), f.params.len())).collect();
         for (name, parameters) in all {
-            let one = only(ast, &name, parameters);
+            let function_ast = only(ast, &name, parameters);
             let doing = functions.entry(name).or_default();
-            one.walk(&mut |path| {
+            function_ast.walk(&mut |path| {
                 doing.see(path);
                 true
             });
@@ -86,9 +86,9 @@ impl CallGraph {
 /// Returns a copy of the script that contains only this function, so that its body can be walked.
 pub(crate) fn only(ast: &AST, function: &str, parameters: usize) -> AST {
     // `clone_functions_only_filtered` ignores its filter, as of Rhai 1.27, because the new module starts empty.
-    let mut one = ast.clone_functions_only();
-    one.retain_functions(|_, _, name, count| name == function && count == parameters);
-    one
+    let mut function_ast = ast.clone_functions_only();
+    function_ast.retain_functions(|_, _, name, count| name == function && count == parameters);
+    function_ast
 }
 
 /// Returns a function's statements, which Rhai only exposes through a walk.

@@ -149,10 +149,10 @@ impl<'s> DryRun<'s> {
         };
         for index in 0..self.runs.len() {
             let Some(RuleRun { rule, .. }) = self.runs.get(index) else { break };
-            let is_of_queue = matches!(rule.source(), RuleSource::Queue(_));
+            let reads_queue = matches!(rule.source(), RuleSource::Queue(_));
             if rule.stage() == RuleStage::Queued
                 && rule.is_match(&message)
-                && (given.to != DryRunTarget::Queue || is_of_queue)
+                && (given.to != DryRunTarget::Queue || reads_queue)
             {
                 self.call(index, &message, observe);
             }

@@ -64,7 +64,7 @@ mod tests {
     fn invalid_duration_error_includes_value() {
         for value in [Dynamic::from(-1_i64), "5".into(), "5 years".into(), "".into(), Dynamic::UNIT, "9999999d".into()]
         {
-            let error = of(&value).expect_err("is none");
+            let error = of(&value).expect_err("must be invalid");
             assert!(error.contains(&shown(&value)), "{error}");
         }
     }

@@ -9,12 +9,12 @@
 use rhai::{Array, Blob, Dynamic, FnPtr, ImmutableString, Map, Scope};
 
 /// Number of variable reads between measurements, both per function and across all functions.
-const READS_A_MEASUREMENT: u32 = 64;
+const READS_PER_MEASUREMENT: u32 = 64;
 /// Total size of the variables that a function may read between measurements, in bytes.
-const BYTES_A_MEASUREMENT: usize = 16 << 20;
+const BYTES_PER_MEASUREMENT: usize = 16 << 20;
 /// Reading a variable of at least this many bytes triggers a deadline check, because operations on large values are
 /// slow.
-const BYTES_A_LOOK: usize = 64 << 10;
+const BYTES_PER_CHECK: usize = 64 << 10;
 /// Maximum nesting depth of arrays, maps and functions. Measuring, comparing and dropping them is recursive.
 const DEPTH_MAX: usize = 256;
 /// Overhead in bytes of an array element or map entry, on top of its content.
@@ -77,11 +77,11 @@ impl Footprint {
         let here = &mut self.levels[level];
         here.reads += 1;
         here.read = here.read.saturating_add(bytes);
-        if self.reads.max(here.reads) >= READS_A_MEASUREMENT || here.read >= BYTES_A_MEASUREMENT {
+        if self.reads.max(here.reads) >= READS_PER_MEASUREMENT || here.read >= BYTES_PER_MEASUREMENT {
             return self.measure(level, scope, bytes_max);
         }
         // The size excludes a container's contents, and an array of twenty arrays can hold a million values.
-        let may_be_large = bytes >= BYTES_A_LOOK || variable.is_some_and(|value| value.is_array() || value.is_map());
+        let may_be_large = bytes >= BYTES_PER_CHECK || variable.is_some_and(|value| value.is_array() || value.is_map());
         if may_be_large { UsageCheck::Slowly } else { UsageCheck::Fine }
     }
 

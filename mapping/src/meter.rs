@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// Number of operations between deadline checks.
-const OPERATIONS_A_LOOK: u64 = 256;
+const OPERATIONS_PER_CHECK: u64 = 256;
 /// A call is aborted after this multiple of its time limit even if it is only waiting, such as in a host function.
 const WAITING_FACTOR: u32 = 50;
 
@@ -30,7 +30,7 @@ struct Meter {
     /// Operations so far. Rhai's own counter misses operations in callbacks (`map`, `filter`).
     operations: u64,
     /// Operation count at which the deadline is next checked.
-    next_look: u64,
+    next_check: u64,
     /// True once the deadline has passed. This is sticky, because some Rhai functions continue after a callback fails.
     is_late: bool,
     timeout: Duration,
@@ -45,7 +45,7 @@ struct Meter {
 impl Meter {
     const IDLE: Self = Self {
         operations: 0,
-        next_look: OPERATIONS_A_LOOK,
+        next_check: OPERATIONS_PER_CHECK,
         is_late: false,
         timeout: Duration::MAX,
         memory_bytes: Limits::QUEUED.memory_bytes,
@@ -59,14 +59,14 @@ impl Meter {
     /// The limit applies to CPU time, so that load from other clients cannot fail a call. Reading that clock costs a
     /// system call, which calls of typical length avoid: the wall clock is used instead up to the first check.
     #[cold]
-    fn look(&mut self) -> bool {
+    fn check_deadline(&mut self) -> bool {
         let Some(elapsed) = self.begun.map(|begun| begun.elapsed()) else { return false };
         let now = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-        let left_at_first = self.timeout - elapsed.min(self.timeout / 2);
-        let deadline = *self.processor_deadline.get_or_insert(now.saturating_add(left_at_first));
+        let initial_remaining = self.timeout - elapsed.min(self.timeout / 2);
+        let deadline = *self.processor_deadline.get_or_insert(now.saturating_add(initial_remaining));
         self.is_late |= now > deadline || elapsed / WAITING_FACTOR > self.timeout;
         if !self.is_late {
-            self.next_look = self.operations + OPERATIONS_A_LOOK;
+            self.next_check = self.operations + OPERATIONS_PER_CHECK;
         }
         self.is_late
     }
@@ -112,14 +112,14 @@ pub(crate) fn memory_bytes() -> usize {
 pub(crate) fn on_progress(_of_this_function: u64) -> Option<Dynamic> {
     let is_late = METER.with_borrow_mut(|meter| {
         meter.operations += 1;
-        meter.operations >= meter.next_look && meter.look()
+        meter.operations >= meter.next_check && meter.check_deadline()
     });
     is_late.then(|| Dynamic::from(NativeFailure::timeout()))
 }
 
 /// Schedules a deadline check for the next operation. Use this after a native function has done a lot of work.
 pub(crate) fn schedule_deadline_check() {
-    METER.with_borrow_mut(|meter| meter.next_look = 0);
+    METER.with_borrow_mut(|meter| meter.next_check = 0);
 }
 
 /// Checks the deadline immediately, for long-running native functions.
@@ -127,7 +127,7 @@ pub(crate) fn schedule_deadline_check() {
 /// # Errors
 /// Fails if the call has exceeded its time limit.
 pub(crate) fn check_deadline_now() -> Result<(), Box<EvalAltResult>> {
-    if METER.with_borrow_mut(Meter::look) { Err(NativeFailure::timeout().terminate()) } else { Ok(()) }
+    if METER.with_borrow_mut(Meter::check_deadline) { Err(NativeFailure::timeout().terminate()) } else { Ok(()) }
 }
 
 /// Rhai's print hook. Records the line for the trace.

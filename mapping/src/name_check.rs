@@ -47,14 +47,14 @@ pub(crate) fn unknown(ast: &AST, engine: &Engine, catalogue: &FunctionCatalog) -
 
 /// Returns true if a variable of this name is read anywhere in the file.
 pub(crate) fn mentions(ast: &AST, name: &str) -> bool {
-    let mut is_there = false;
+    let mut found = false;
     ast.walk(&mut |path| {
         if let Some(ASTNode::Expr(Expr::Variable(variable, ..))) = path.last() {
-            is_there |= variable.1 == name;
+            found |= variable.1 == name;
         }
-        !is_there
+        !found
     });
-    is_there
+    found
 }
 
 /// Returns true if a function of this name is called anywhere in the file.
@@ -240,9 +240,9 @@ fn unknown_variable(name: &str, at: Position, own: &ScriptNames, engine: &Engine
 /// Returns the most similar known name, if any is similar enough.
 fn closest<'n>(name: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let most = (name.len() / 3).clamp(1, 3);
-    let is_like = |known: &&str| rhai::is_valid_identifier(known.rsplit("::").next().unwrap_or(known));
+    let is_identifier = |known: &&str| rhai::is_valid_identifier(known.rsplit("::").next().unwrap_or(known));
     known
-        .filter(is_like)
+        .filter(is_identifier)
         .filter(|known| known.len().abs_diff(name.len()) <= most)
         .map(|known| (strsim::osa_distance(name, known), known))
         .filter(|(far, _)| *far <= most)

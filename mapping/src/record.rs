@@ -173,12 +173,12 @@ fn dead(value: &Value) -> Result<(Arc<str>, &'static str, u32), RecordError> {
 fn properties(all: &RecordFields<'_>) -> Result<Vec<u8>, RecordError> {
     let mut encoded = Vec::new();
     if let Some(whole) = all.base64("properties_base64")? {
-        let is_whole = PropertyIter::of(&whole).all(|property| put(&mut encoded, property));
+        let all_encoded = PropertyIter::of(&whole).all(|property| put(&mut encoded, property));
         let named = ["headers", "content_type", "response_topic", "correlation_base64"];
         if let Some(other) = named.iter().find(|name| all.get(name).is_some()) {
             return Err(RecordError::Conflict(other, "properties_base64"));
         }
-        if !is_whole || encoded.len() != whole.len() {
+        if !all_encoded || encoded.len() != whole.len() {
             return Err(bad("properties_base64", &json!(STANDARD.encode(&whole)), "encoded MQTT 5.0 properties"));
         }
         return Ok(whole);

@@ -153,21 +153,21 @@ fn loops(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
         })
         .collect();
     let mut errors = Vec::new();
-    let mut is_told = vec![false; compiled.len()];
+    let mut is_reported = vec![false; compiled.len()];
     for start in 0..compiled.len() {
-        if is_told[start] {
+        if is_reported[start] {
             continue;
         }
         if let Some(cycle) = cycle_from(start, &next) {
             let names: Vec<&str> =
                 cycle.iter().chain(cycle.first()).map(|index| compiled[*index].1.rule.id()).collect();
             for index in &cycle {
-                is_told[*index] = true;
+                is_reported[*index] = true;
             }
-            let (text, one) = &compiled[start];
+            let (text, first_rule) = &compiled[start];
             let message = Diagnostic::new(format!("rules form a message loop: {}", names.join(" -> ")))
                 .with_hint("if this is intended, set `may_loop: true` on one of these rules");
-            errors.push(LoadError::new(one.rule.file(), text, one.at, message));
+            errors.push(LoadError::new(first_rule.rule.file(), text, first_rule.at, message));
         }
     }
     errors
@@ -202,8 +202,9 @@ fn overlaps(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
         compiled.iter().filter(|(_, entry)| entry.rule.stage() == RuleStage::Ingress).collect();
     for (at, (text, later)) in ingress.iter().enumerate() {
         for (_, first) in &ingress[..at] {
-            let meets_later = |one: &String| later.rule.source().filters().iter().any(|other| overlap(one, other));
-            if first.rule.file != later.rule.file && first.rule.source().filters().iter().any(meets_later) {
+            let overlaps_later =
+                |filter: &String| later.rule.source().filters().iter().any(|other| overlap(filter, other));
+            if first.rule.file != later.rule.file && first.rule.source().filters().iter().any(overlaps_later) {
                 let message = format!(
                     "ingress rules {:?} and {:?} match the same topics; {:?} ({}) runs first",
                     later.rule.id(),
@@ -219,18 +220,19 @@ fn overlaps(compiled: &[(&str, CompiledRule)]) -> Vec<LoadError> {
 }
 
 /// Returns true if some topic matches both filters.
-fn overlap(one: &str, other: &str) -> bool {
-    let is_wild = |filter: &str| filter.starts_with(['+', '#']);
-    if is_wild(one) && other.starts_with('$') || is_wild(other) && one.starts_with('$') {
+fn overlap(first: &str, second: &str) -> bool {
+    let starts_with_wildcard = |filter: &str| filter.starts_with(['+', '#']);
+    if starts_with_wildcard(first) && second.starts_with('$') || starts_with_wildcard(second) && first.starts_with('$')
+    {
         return false;
     }
-    let one: Vec<&str> = one.split('/').collect();
-    let other: Vec<&str> = other.split('/').collect();
+    let first: Vec<&str> = first.split('/').collect();
+    let second: Vec<&str> = second.split('/').collect();
     let mut at = 0;
     loop {
-        match (one.get(at), other.get(at)) {
+        match (first.get(at), second.get(at)) {
             (Some(&"#"), _) | (_, Some(&"#")) | (None, None) => return true,
-            (Some(one), Some(other)) if one == other || *one == "+" || *other == "+" => at += 1,
+            (Some(first), Some(second)) if first == second || *first == "+" || *second == "+" => at += 1,
             _ => return false,
         }
     }

@@ -60,11 +60,11 @@ pub(crate) fn compile(host: &Host, file: &str, text: &str) -> Result<Vec<Compile
     let mut ast = engine.compile(text).map_err(|wrong| vec![error(wrong.position(), describe_parse_error(&wrong))])?;
     ast.set_source(file);
     let unused_results = Arc::new(UnusedResults::of(&ast, None));
-    let mut mistakes = name_check::unknown(&ast, engine, &engines.catalogue);
-    mistakes.extend(unused_results.errors(|name| engines.catalogue.is_only_for_strings(name)));
-    mistakes.extend(unused_results::missing_results(&ast));
-    if !mistakes.is_empty() {
-        return Err(mistakes.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
+    let mut problems = name_check::unknown(&ast, engine, &engines.catalogue);
+    problems.extend(unused_results.errors(|name| engines.catalogue.is_only_for_strings(name)));
+    problems.extend(unused_results::missing_results(&ast));
+    if !problems.is_empty() {
+        return Err(problems.into_iter().take(ERRORS_PER_FILE_MAX).map(|(at, text)| error(at, text)).collect());
     }
     let (declared, constants) =
         evaluate(engine, &ast, &unused_results).map_err(|(at, message)| vec![error(at, message.into())])?;

@@ -35,9 +35,9 @@ impl RuleSource {
     /// # Errors
     /// Fails if the value is not a valid source. The message says why.
     pub(crate) fn read(value: &Dynamic) -> Result<Self, String> {
-        let parse = |one: &Dynamic| match one.as_immutable_string_ref() {
+        let parse = |item: &Dynamic| match item.as_immutable_string_ref() {
             Ok(text) => Self::parse(&text),
-            Err(_) => Err(format!("source must be a string or an array of strings, got {}", shown(one))),
+            Err(_) => Err(format!("source must be a string or an array of strings, got {}", shown(item))),
         };
         let Ok(all) = value.as_array_ref() else { return parse(value) };
         let mut filters = Vec::new();

@@ -210,8 +210,8 @@ fn silence_example_reports_quiet_fridge() {
     assert!(rule.silent(state, later_ms - 1, 1).is_empty());
     let last = rule.silent(state, later_ms, 1).pop().expect("ten minutes have passed");
     let called = rule.call(&last, state, CallOptions { now_unix_ms: later_ms, running_ms: later_ms, is_traced: false });
-    let told: Vec<String> = called.outputs.iter().map(output).collect();
-    assert_eq!(told, ["queue alarms: $queue/alarms 7 is silent; its last word was 4.5 at 2026-11-28T20:15:00Z"]);
+    let outputs: Vec<String> = called.outputs.iter().map(output).collect();
+    assert_eq!(outputs, ["queue alarms: $queue/alarms 7 is silent; its last word was 4.5 at 2026-11-28T20:15:00Z"]);
 }
 
 #[test]

@@ -159,9 +159,9 @@ impl<T: Numbered> RangeSet<T> {
         }
         // The last block of a scope is never a bitmap, so both maps continue with the next scope.
         let after = (std::ops::Bound::Excluded(first.with(last)), std::ops::Bound::Unbounded);
-        let of_blocks = self.blocks.as_ref().and_then(|blocks| blocks.bitmaps.range(after).next());
-        let of_runs = self.runs.range(after).next().map(|(next, _)| *next);
-        self.run_from(of_runs.into_iter().chain(of_blocks.map(|(base, _)| *base)).min()?)
+        let from_blocks = self.blocks.as_ref().and_then(|blocks| blocks.bitmaps.range(after).next());
+        let from_runs = self.runs.range(after).next().map(|(next, _)| *next);
+        self.run_from(from_runs.into_iter().chain(from_blocks.map(|(base, _)| *base)).min()?)
     }
 
     /// Follows a run past the last member of a piece, and returns its last number.
@@ -179,26 +179,26 @@ impl<T: Numbered> RangeSet<T> {
 
     /// Like [`run_from`](Self::run_from), but stops at a bitmap boundary.
     fn piece_from(&self, from: T) -> Option<(T, u64)> {
-        let of_runs = match self.plain_run_up_to(from) {
+        let from_runs = match self.plain_run_up_to(from) {
             Some((_, last)) if from.number() <= last => return Some((from, last)),
             _ => self.runs.range(from..).next().map(|(first, last)| (*first, *last)),
         };
-        let Some(blocks) = &self.blocks else { return of_runs };
-        let of_blocks = blocks.bitmaps.range(block_start(from)..).find_map(|(base, bitmap)| {
+        let Some(blocks) = &self.blocks else { return from_runs };
+        let from_blocks = blocks.bitmaps.range(block_start(from)..).find_map(|(base, bitmap)| {
             let first = bitmap.first_from(if *base <= from { from.number() } else { 0 })?;
             Some((base.with(first), first + bitmap.run_len_from(first) - 1))
         });
-        of_runs.into_iter().chain(of_blocks).min()
+        from_runs.into_iter().chain(from_blocks).min()
     }
 
     /// Like [`run_up_to`](Self::run_up_to), but stops at bitmap boundaries.
     fn piece_up_to(&self, value: T) -> Option<(T, u64)> {
         let mut bitmaps = self.blocks.iter().flat_map(|blocks| blocks.bitmaps.range(value.with(0)..=value).rev());
-        let of_blocks = bitmaps.find_map(|(_, bitmap)| {
+        let from_blocks = bitmaps.find_map(|(_, bitmap)| {
             let member = bitmap.last_up_to(value.number())?;
             Some((value.with(bitmap.run_start(member)), member + bitmap.run_len_from(member) - 1))
         });
-        self.plain_run_up_to(value).max(of_blocks)
+        self.plain_run_up_to(value).max(from_blocks)
     }
 
     fn plain_run_up_to(&self, value: T) -> Option<(T, u64)> {

@@ -27,8 +27,8 @@ fn durable_data_survives_power_loss_after_each_ack() {
     for (at, op) in log.iter().enumerate() {
         crashes.pass(op);
         if matches!(op, Op::Durable(_)) {
-            let says = format!("after operation {at} of {}", log.len());
-            check_crash(crashes.cut(0), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("after operation {at} of {}", log.len());
+            check_crash(crashes.cut(0), &driver.models, crashes.durable, crashes.submitted, &context);
         }
     }
 }
@@ -42,8 +42,8 @@ fn short_workload_survives_every_crash_point() {
     let mut crashes = CrashSimulator::default();
     for (at, op) in log.iter().enumerate() {
         for fate in [at as u64 % 2, 2 + seed(0) + at as u64] {
-            let says = format!("before operation {at} of {}, fate {fate}", log.len());
-            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("before operation {at} of {}, fate {fate}", log.len());
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &context);
         }
         crashes.pass(op);
     }
@@ -66,8 +66,8 @@ fn long_workload_survives_sampled_crash_points() {
         if is_special || random.below(90) == 0 {
             cuts += 1;
             let fate = random.next_u64();
-            let says = format!("before operation {at} of {} ({cuts} cuts), fate {fate}", log.len());
-            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("before operation {at} of {} ({cuts} cuts), fate {fate}", log.len());
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &context);
         }
         crashes.pass(op);
     }

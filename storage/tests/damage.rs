@@ -13,7 +13,7 @@ use crate::sim::{
 const MESSAGES: u64 = 120;
 
 /// Maximum number of `small_store` messages that fit in one page.
-const MESSAGES_OF_A_BLOCK: u64 = 9;
+const MESSAGES_PER_BLOCK: u64 = 9;
 
 /// Creates a closed store with one segment and one queue, whose messages were submitted in `commits` commits.
 fn small_store(commits: u64) -> (Driver, Folder) {
@@ -34,19 +34,22 @@ fn small_store(commits: u64) -> (Driver, Folder) {
     (driver, folder)
 }
 
-fn reopen(folder: &Folder, says: &str) -> (Store, Found, SimDisk) {
+fn reopen(folder: &Folder, context: &str) -> (Store, Found, SimDisk) {
     let disk = SimDisk::of(folder.clone());
-    let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
+    let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
     (store, found, disk)
 }
 
 /// Checks that a second start finds the same messages and incarnation, and no damage.
-fn assert_stable_across_restart(store: Store, found: &Found, disk: &SimDisk, says: &str) {
+fn assert_stable_across_restart(store: Store, found: &Found, disk: &SimDisk, context: &str) {
     drop(store);
-    let (_store, again) = open(disk, &small()).unwrap_or_else(|error| panic!("{says}, second restart: {error}"));
-    assert_eq!(again.messages, found.messages, "{says}");
-    assert_eq!(again.report.files_damaged(), 0, "{says}: {:?}", again.report);
-    assert_eq!(again.report.incarnation, found.report.incarnation, "{says}: the incarnation changed again on restart");
+    let (_store, again) = open(disk, &small()).unwrap_or_else(|error| panic!("{context}, second restart: {error}"));
+    assert_eq!(again.messages, found.messages, "{context}");
+    assert_eq!(again.report.files_damaged(), 0, "{context}: {:?}", again.report);
+    assert_eq!(
+        again.report.incarnation, found.report.incarnation,
+        "{context}: the incarnation changed again on restart"
+    );
 }
 
 #[test]
@@ -64,22 +67,22 @@ fn bit_flip_loses_at_most_one_block() {
         }
         for _ in 0..2 {
             let bit = page * 4096 * 8 + random.below(4096 * 8);
-            let says = format!("bit {bit} in page {page}");
+            let context = format!("bit {bit} in page {page}");
             let mut damaged = folder.clone();
             damaged.file(&name).flip(bit);
-            let (store, found, disk) = reopen(&damaged, &says);
-            found.assert_only_submitted_messages(&driver, &says);
+            let (store, found, disk) = reopen(&damaged, &context);
+            found.assert_only_submitted_messages(&driver, &context);
             let lost = MESSAGES + 1 - found.messages.len() as u64;
-            let is_told = !found.report.set_aside.is_empty() || found.report.damaged > 0;
-            assert!(lost == 0 || is_told, "{says}: {lost} messages lost but not reported: {:?}", found.report);
+            let is_reported = !found.report.set_aside.is_empty() || found.report.damaged > 0;
+            assert!(lost == 0 || is_reported, "{context}: {lost} messages lost but not reported: {:?}", found.report);
             if found.state.queues().next().is_none() {
                 // The flip corrupted the queue definition, so the messages no longer belong to any queue.
                 queueless += 1;
             } else {
-                assert!(lost <= MESSAGES_OF_A_BLOCK, "{says}: {lost} messages lost, {:?}", found.report);
+                assert!(lost <= MESSAGES_PER_BLOCK, "{context}: {lost} messages lost, {:?}", found.report);
                 lost_of_all += lost;
             }
-            assert_stable_across_restart(store, &found, &disk, &says);
+            assert_stable_across_restart(store, &found, &disk, &context);
         }
     }
     assert!(queueless <= 1, "{queueless} bit flips destroyed the queue");
@@ -111,14 +114,14 @@ fn truncated_segment_is_salvaged() {
     let len = folder.clone().file(&name).len();
     let mut most = 0;
     for pages in 0..len / 4096 {
-        let says = format!("cut off at page {pages}");
+        let context = format!("cut off at page {pages}");
         let mut cut = folder.clone();
         cut.file(&name).set_len(pages * 4096);
-        let (store, found, disk) = reopen(&cut, &says);
-        found.assert_only_submitted_messages(&driver, &says);
-        assert_eq!(found.report.set_aside.len(), 1, "{says}");
+        let (store, found, disk) = reopen(&cut, &context);
+        found.assert_only_submitted_messages(&driver, &context);
+        assert_eq!(found.report.set_aside.len(), 1, "{context}");
         most = most.max(found.messages.len() as u64);
-        assert_stable_across_restart(store, &found, &disk, &says);
+        assert_stable_across_restart(store, &found, &disk, &context);
     }
     assert!(most >= MESSAGES, "at most {most} messages were recovered");
 }
@@ -180,21 +183,21 @@ fn invalid_or_misnamed_segments_are_set_aside() {
         ("half of the salt is damaged", change(&|f| f.file("STORE").flip(140)), false),
         ("the salt is damaged", change(&|f| (f.file("STORE").flip(140), f.file("STORE").flip(4236)).0), false),
     ];
-    for (says, folder, is_set_aside) in cases {
-        let (store, found, disk) = reopen(&folder, says);
-        assert_eq!(!found.report.set_aside.is_empty(), is_set_aside, "{says}: {:?}", found.report);
-        let is_missing = ["missing", "renamed"].iter().any(|word| says.contains(word));
-        assert_eq!(found.report.missing.len(), usize::from(is_missing && !says.contains("salt")), "{says}");
-        assert_eq!(found.report.incarnation, u64::from(found.report.files_damaged() > 0), "{says}");
-        found.assert_only_submitted_messages(&driver, says);
+    for (context, folder, is_set_aside) in cases {
+        let (store, found, disk) = reopen(&folder, context);
+        assert_eq!(!found.report.set_aside.is_empty(), is_set_aside, "{context}: {:?}", found.report);
+        let is_missing = ["missing", "renamed"].iter().any(|word| context.contains(word));
+        assert_eq!(found.report.missing.len(), usize::from(is_missing && !context.contains("salt")), "{context}");
+        assert_eq!(found.report.incarnation, u64::from(found.report.files_damaged() > 0), "{context}");
+        found.assert_only_submitted_messages(&driver, context);
         found.assert_order();
-        if !says.contains("is missing") || says.contains("salt") {
-            assert_eq!(found.messages.len(), all, "{says}");
-            assert_eq!(found.differs(driver.model()), None, "{says}");
+        if !context.contains("is missing") || context.contains("salt") {
+            assert_eq!(found.messages.len(), all, "{context}");
+            assert_eq!(found.differs(driver.model()), None, "{context}");
         } else {
-            assert!(found.messages.len() >= all / 3, "{says}: {} of {all}", found.messages.len());
+            assert!(found.messages.len() >= all / 3, "{context}: {} of {all}", found.messages.len());
         }
-        assert_stable_across_restart(store, &found, &disk, says);
+        assert_stable_across_restart(store, &found, &disk, context);
     }
 }
 
@@ -231,9 +234,9 @@ fn missing_segments_are_reported_once() {
     let mut torn = folder.clone();
     let bits = torn.file("SEGMENTS").len() * 8;
     (0..bits).step_by(1_000).for_each(|bit| torn.file("SEGMENTS").flip(bit));
-    for (says, folder) in [("another list", foreign), ("a damaged list", torn)] {
-        let (_store, found, _) = reopen(&folder, says);
-        assert_eq!((found.report.files_damaged(), found.differs(driver.model())), (0, None), "{says}");
+    for (context, folder) in [("another list", foreign), ("a damaged list", torn)] {
+        let (_store, found, _) = reopen(&folder, context);
+        assert_eq!((found.report.files_damaged(), found.differs(driver.model())), (0, None), "{context}");
     }
 }
 
@@ -285,7 +288,7 @@ fn corrupt_row_is_counted_once_then_cleaned_up() {
     let incarnation = found.report.incarnation;
     let lost = MESSAGES + 1 - found.messages.len() as u64;
     assert_eq!((found.report.damaged, incarnation), (1, 1));
-    assert!((1..=MESSAGES_OF_A_BLOCK).contains(&lost), "{lost} messages lost");
+    assert!((1..=MESSAGES_PER_BLOCK).contains(&lost), "{lost} messages lost");
     found.assert_only_submitted_messages(&driver, "a damaged row");
     let end = std::time::Instant::now() + std::time::Duration::from_secs(10);
     let is_cleaned = |disk: &SimDisk| !disk.snapshot().names.contains_key(&name);
@@ -341,8 +344,8 @@ fn assert_format_rejected_untouched(format: u8) {
     for (folder, file) in [(foreign, name.as_str()), (broken, &name), (nameless, &name), (identity, "STORE")] {
         let disk = SimDisk::of(folder.clone());
         match open(&disk, &small()) {
-            Err(OpenError::UnknownFormat { file: told, found, reads: OfflineStore::FORMAT }) => {
-                assert_eq!((&*told, found), (file, format));
+            Err(OpenError::UnknownFormat { file: reported, found, reads: OfflineStore::FORMAT }) => {
+                assert_eq!((&*reported, found), (file, format));
             }
             other => panic!("{file}: {other:?}"),
         }
@@ -430,14 +433,14 @@ fn salvage_ignores_forged_rows_in_payload() {
         }
     }
     cases.insert("the rows around it are damaged", headless);
-    for (says, folder) in cases {
+    for (context, folder) in cases {
         let disk = SimDisk::of(folder);
-        let (_store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-        assert_eq!(found.report.set_aside.len(), 1, "{says}");
-        assert!(found.state.queue(victim).is_some(), "{says}: the queue was dropped");
-        assert!(!found.messages.contains_key(&(victim.0, 99)), "{says}: a forged message was recovered");
-        if !says.contains("around") {
-            assert_eq!(found.messages.len(), 22, "{says}");
+        let (_store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(found.report.set_aside.len(), 1, "{context}");
+        assert!(found.state.queue(victim).is_some(), "{context}: the queue was dropped");
+        assert!(!found.messages.contains_key(&(victim.0, 99)), "{context}: a forged message was recovered");
+        if !context.contains("around") {
+            assert_eq!(found.messages.len(), 22, "{context}");
         }
     }
 }

@@ -17,7 +17,7 @@ const PAGE: u64 = 4096;
 const MESSAGE_BYTES: usize = 400;
 
 /// Number of such messages per page, including one that starts in the previous page.
-const MESSAGES_OF_A_PAGE: usize = PAGE as usize / MESSAGE_BYTES + 1;
+const MESSAGES_PER_PAGE: usize = PAGE as usize / MESSAGE_BYTES + 1;
 
 #[derive(Debug, Clone, Copy)]
 enum PageDamage {
@@ -63,8 +63,8 @@ fn aged_store() -> Driver {
     driver
 }
 
-fn damage(disk: &SimDisk, name: &str, page: u64, harm: PageDamage) {
-    match harm {
+fn damage(disk: &SimDisk, name: &str, page: u64, kind: PageDamage) {
+    match kind {
         PageDamage::Zeros => disk.edit(|folder| {
             let file = folder.file(name);
             let len = PAGE.min(file.len() - page * PAGE);
@@ -80,12 +80,12 @@ fn damage(disk: &SimDisk, name: &str, page: u64, harm: PageDamage) {
 }
 
 /// Checks that the state is complete and no message is corrupt. Returns the number of lost messages.
-fn count_lost(found: &Found, model: &Model, says: &str) -> usize {
+fn count_lost(found: &Found, model: &Model, context: &str) -> usize {
     let mut left = model.clone();
     for (id, queue) in &mut left.queues {
         queue.messages.retain(|position, _| found.messages.contains_key(&(*id, *position)));
     }
-    assert_eq!(found.differs(&left), None, "{says}");
+    assert_eq!(found.differs(&left), None, "{context}");
     let count = |model: &Model| model.queues.values().map(|queue| queue.messages.len()).sum::<usize>();
     count(model) - count(&left)
 }
@@ -130,7 +130,7 @@ impl SteppedStore {
     }
 
     /// Reads all messages the way a queue would, and returns the lost ones.
-    fn read_all(&mut self, model: &Model, says: &str) -> Vec<(LoadRequest, u32)> {
+    fn read_all(&mut self, model: &Model, context: &str) -> Vec<(LoadRequest, u32)> {
         for _ in 0..5 {
             let (answer, answered) = sync_channel(1);
             let wants = self.messages.iter().map(|(want, _)| *want).collect();
@@ -142,12 +142,12 @@ impl SteppedStore {
             }
             for (want, message) in loaded.iter().filter_map(|result| Some((result.want, result.message.as_ref()?))) {
                 let expected = model.queues[&want.queue.0].messages[&want.position];
-                assert_eq!(identify(&message.content), Ok(expected), "{says}");
+                assert_eq!(identify(&message.content), Ok(expected), "{context}");
             }
             let lost = self.messages.iter().zip(loaded).filter(|(_, result)| result.message.is_none());
             return lost.map(|(message, _)| *message).collect();
         }
-        panic!("{says}: the messages are still unreadable");
+        panic!("{context}: the messages are still unreadable");
     }
 
     fn release(&mut self, messages: &[(LoadRequest, u32)]) {
@@ -160,52 +160,52 @@ impl SteppedStore {
     }
 }
 
-fn try_each_page_of_a_stopped_store(harm: PageDamage) {
+fn try_each_page_of_a_stopped_store(kind: PageDamage) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
     for (name, page) in folder.pages_with_data() {
-        let says = format!("{harm:?} in page {page} of {name}");
+        let context = format!("{kind:?} in page {page} of {name}");
         let disk = SimDisk::of(folder.clone());
-        damage(&disk, &name, page, harm);
-        let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-        let lost = count_lost(&found, driver.model(), &says);
-        assert!(lost <= MESSAGES_OF_A_PAGE, "{says}: {lost} messages lost");
+        damage(&disk, &name, page, kind);
+        let (store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        let lost = count_lost(&found, driver.model(), &context);
+        assert!(lost <= MESSAGES_PER_PAGE, "{context}: {lost} messages lost");
         assert!(
             lost == 0 || found.report.incarnation == 1,
-            "{says}: {lost} messages lost but not reported: {:?}",
+            "{context}: {lost} messages lost but not reported: {:?}",
             found.report
         );
         let killed = SimDisk::of(disk.snapshot());
         drop(store);
-        let (_store, again) = open(&killed, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-        assert_eq!(count_lost(&again, driver.model(), &says), lost, "{says}, after the next restart");
+        let (_store, again) = open(&killed, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert_eq!(count_lost(&again, driver.model(), &context), lost, "{context}, after the next restart");
     }
 }
 
-fn try_each_page_of_a_running_store(harm: PageDamage) {
+fn try_each_page_of_a_running_store(kind: PageDamage) {
     let driver = aged_store();
     let mut folder = driver.disk.snapshot();
     let mut pages_with_losses = 0;
     for (name, page) in folder.pages_with_data().into_iter().filter(|(name, _)| name.ends_with(".redb")) {
-        let says = format!("{harm:?} in page {page} of {name}");
+        let context = format!("{kind:?} in page {page} of {name}");
         let disk = SimDisk::of(folder.clone());
         let mut running = SteppedStore::start(&disk);
         running.pass(Duration::from_secs(2));
-        damage(&disk, &name, page, harm);
+        damage(&disk, &name, page, kind);
         // The whole store fits in redb's cache, so clear the cache with a failed write.
         disk.set_fault(Some(Fault { what: What::Write, after: 0, times: 1, error: Error::Eio }));
         running.checkpoint();
 
-        let lost = running.read_all(driver.model(), &says);
-        assert!(lost.len() <= MESSAGES_OF_A_PAGE, "{says}: {} messages lost", lost.len());
+        let lost = running.read_all(driver.model(), &context);
+        assert!(lost.len() <= MESSAGES_PER_PAGE, "{context}: {} messages lost", lost.len());
         assert!(
             lost.is_empty() || running.opened.store.stats().damaged_files == 1,
-            "{says}: the loss was not reported"
+            "{context}: the loss was not reported"
         );
-        assert!(running.checkpoint(), "{says}: the store rejects writes");
+        assert!(running.checkpoint(), "{context}: the store rejects writes");
         pages_with_losses += usize::from(!lost.is_empty());
         let (_store, found) = open(&SimDisk::of(disk.snapshot()), &small()).expect("it opens");
-        assert!(count_lost(&found, driver.model(), &says) <= lost.len(), "{says}");
+        assert!(count_lost(&found, driver.model(), &context) <= lost.len(), "{context}");
     }
     assert!(pages_with_losses > 15, "too few damaged pages affected reads");
 }
@@ -225,9 +225,9 @@ fn zeroed_page_in_running_store_loses_only_its_messages() {
 #[test]
 #[ignore = "slow"]
 fn bit_flip_or_read_error_loses_only_affected_page() {
-    for harm in [PageDamage::FlippedBit, PageDamage::ReadError] {
-        try_each_page_of_a_stopped_store(harm);
-        try_each_page_of_a_running_store(harm);
+    for kind in [PageDamage::FlippedBit, PageDamage::ReadError] {
+        try_each_page_of_a_stopped_store(kind);
+        try_each_page_of_a_running_store(kind);
     }
 }
 

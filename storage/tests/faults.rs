@@ -23,13 +23,13 @@ fn wait_until_writable(store: &Store) {
 }
 
 fn run_with_fault(fault: Fault, seed: u64) {
-    let says = format!("{fault:?}, seed {seed}");
+    let context = format!("{fault:?}, seed {seed}");
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let mut random = Random::new(seed);
     for _ in 0..4 {
         driver.random_step(&mut random, &PROFILE);
-        assert!(driver.submit(), "{says}");
+        assert!(driver.submit(), "{context}");
     }
     disk.set_fault(Some(fault));
     for _ in 0..5 {
@@ -40,17 +40,17 @@ fn run_with_fault(fault: Fault, seed: u64) {
     wait_until_writable(&driver.store);
     for _ in 0..3 {
         driver.random_step(&mut random, &PROFILE);
-        assert!(driver.submit(), "{says}: commit failed after the fault cleared");
+        assert!(driver.submit(), "{context}: commit failed after the fault cleared");
     }
     let check = |folder, how: &str| {
-        let (_store, found) = open(&SimDisk::of(folder), &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-        assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{says}: {:?}", found.report);
+        let (_store, found) = open(&SimDisk::of(folder), &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+        assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{context}: {:?}", found.report);
         found.assert_order();
         let differs = found.diff_ignoring_rejected(driver.model(), &driver.refused);
-        assert_eq!(differs, None, "{says}, {how}");
+        assert_eq!(differs, None, "{context}, {how}");
     };
     check(disk.snapshot(), "killed");
-    assert_eq!(load_all(&driver), Vec::<String>::new(), "{says}");
+    assert_eq!(load_all(&driver), Vec::<String>::new(), "{context}");
     driver.store.close();
     check(disk.snapshot(), "closed");
 }
@@ -60,7 +60,7 @@ fn load_all(driver: &Driver) -> Vec<String> {
     let mut wants = Vec::new();
     for (id, queue) in &driver.model().queues {
         for position in queue.messages.keys() {
-            let (sequence, _) = driver.where_is[&(*id, *position)].written().expect("the message is durable");
+            let (sequence, _) = driver.tickets[&(*id, *position)].written().expect("the message is durable");
             wants.push(LoadRequest { slack: 0, queue: QueueId(*id), position: *position, sequence });
         }
     }
@@ -191,25 +191,25 @@ fn fault_during_open_loses_nothing() {
     for (which, folder) in [("killed", killed), ("closed", closed), ("damaged", damaged)] {
         for what in [What::Read, What::Write, What::Sync, What::SetLen, What::Names] {
             for (after, times) in (0..12).flat_map(|after| [(after, 1), (after, u64::MAX)]) {
-                let says = format!("{which}, {what:?} fails after {after}, {times} times");
+                let context = format!("{which}, {what:?} fails after {after}, {times} times");
                 let disk = SimDisk::of(folder.clone());
                 disk.set_fault(Some(Fault { what, after, times, error: Error::Eio }));
                 match open(&disk, &small()) {
                     Ok((store, found)) => {
-                        found.assert_only_submitted_messages(&driver, &says);
-                        let is_passing_fault = times == 1 && which != "damaged";
-                        assert!(!is_passing_fault || found.report.set_aside.is_empty(), "{says}: {:?}", found.report);
+                        found.assert_only_submitted_messages(&driver, &context);
+                        let is_transient = times == 1 && which != "damaged";
+                        assert!(!is_transient || found.report.set_aside.is_empty(), "{context}: {:?}", found.report);
                         drop(store);
                     }
                     Err(error) => assert!(
                         !matches!(error, OpenError::UnknownFormat { .. })
                             && ["data directory", "store file"].iter().any(|place| error.to_string().contains(place)),
-                        "{says}: {error}"
+                        "{context}: {error}"
                     ),
                 }
                 disk.set_fault(None);
-                let (_store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-                assert_eq!(found.differs(driver.model()), None, "{says}: {:?}", found.report);
+                let (_store, found) = open(&disk, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+                assert_eq!(found.differs(driver.model()), None, "{context}: {:?}", found.report);
             }
         }
     }
@@ -230,9 +230,9 @@ fn lying_syncs_never_yield_corrupt_content() {
         let mut crashes = CrashSimulator::default();
         disk.log().iter().for_each(|op| crashes.pass(op));
         for cut in 0..20 {
-            let says = format!("seed {seed}, cut {cut}");
-            let (_store, found) = open(&SimDisk::of(crashes.cut(cut)), &small()).expect(&says);
-            found.assert_only_submitted_messages(&driver, &says);
+            let context = format!("seed {seed}, cut {cut}");
+            let (_store, found) = open(&SimDisk::of(crashes.cut(cut)), &small()).expect(&context);
+            found.assert_only_submitted_messages(&driver, &context);
         }
     }
 }
@@ -378,9 +378,9 @@ fn failed_move_keeps_message_in_source_queue() {
         assert!(!is_durable && driver.model().queues[&from].messages.contains_key(&1));
         driver.put(to, b"key", b"the state is written anew");
         assert!(driver.submit());
-        let check = |driver: &Driver, says: &str| {
+        let check = |driver: &Driver, context: &str| {
             let (_store, found) = open(&SimDisk::of(driver.disk.snapshot()), &small()).expect("it opens");
-            assert_eq!(found.diff_ignoring_rejected(driver.model(), &driver.refused), None, "{says}, {what:?}");
+            assert_eq!(found.diff_ignoring_rejected(driver.model(), &driver.refused), None, "{context}, {what:?}");
         };
         check(&driver, "after the fault");
         driver.move_on(from, 1, to);

@@ -54,9 +54,9 @@ impl Owner {
         crate::sim::drive::wait(&self.store, commit)
     }
 
-    fn until(&self, what: &str, is_so: impl Fn() -> bool) {
+    fn until(&self, what: &str, condition: impl Fn() -> bool) {
         let end = Instant::now() + Duration::from_secs(20);
-        while !is_so() {
+        while !condition() {
             assert!(Instant::now() < end, "seed {}: {what}: {} pages, {:?}", self.seed, self.pages, self.files());
             std::thread::park_timeout(Duration::from_micros(500));
         }
@@ -162,8 +162,8 @@ fn run(seed: u64) {
     let mut owner = Owner::new(seed, pages, Options { budget_bytes, evicts: false, ..small() });
     for _ in 0..2 {
         owner.fill(&mut random);
-        let is_robbed = random.below(3) == 0;
-        if is_robbed {
+        let shrinks_disk = random.below(3) == 0;
+        if shrinks_disk {
             owner.resize(owner.files().values().sum::<usize>() + random.below(8) as usize);
         }
         for _ in 0..random.below(5) {
@@ -176,7 +176,7 @@ fn run(seed: u64) {
             }
         }
         owner.acknowledge(owner.held.len());
-        if is_robbed {
+        if shrinks_disk {
             owner.resize(pages);
         }
         owner.until("there is room again", || owner.store.admits().is_ok() && owner.files().contains_key("RESERVE"));

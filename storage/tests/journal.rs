@@ -73,8 +73,8 @@ fn power_cut_across_journal_wraparound_preserves_durable_data() {
         let is_checkpoint = matches!(op, Op::Sync { file } if *file != journal);
         if is_checkpoint || random.below(if matches!(op, Op::Sync { .. }) { 2 } else { 20 }) == 0 {
             let fate = random.next_u64();
-            let says = format!("before operation {at}");
-            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("before operation {at}");
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &context);
             cuts += 1;
         }
         crashes.pass(op);

@@ -134,9 +134,9 @@ fn inspect_and_check_do_not_modify_files() {
 fn check_detects_bit_flips_that_affect_messages() {
     let place = ScratchDir::new("offline");
     let kept = fill(&place, 60);
-    let (path, sound) = bytes(&place).into_iter().find(|(path, _)| path.extension().is_some()).unwrap();
-    for at in (0..sound.len()).step_by(4_001) {
-        let mut damaged = sound.clone();
+    let (path, intact) = bytes(&place).into_iter().find(|(path, _)| path.extension().is_some()).unwrap();
+    for at in (0..intact.len()).step_by(4_001) {
+        let mut damaged = intact.clone();
         damaged[at] ^= 1 << (at % 8);
         fs::write(&path, &damaged).unwrap();
         let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();

@@ -152,10 +152,11 @@ fn plain_backlog_is_evicted_without_compaction() {
     assert_eq!(found.differs(driver.model()), None);
 }
 
-/// Commits 160 KB, with the first `of_sensor` messages from user "sensor", and handles the store's eviction requests.
-fn flood(driver: &mut Driver, terms: &EvictionTerms, of_sensor: usize) {
+/// Commits 160 KB, with the first `sensor_messages` messages from user "sensor", and handles the store's eviction
+/// requests.
+fn flood(driver: &mut Driver, terms: &EvictionTerms, sensor_messages: usize) {
     for index in 0..40 {
-        driver.user = if index < of_sensor { "sensor" } else { "flood" };
+        driver.user = if index < sensor_messages { "sensor" } else { "flood" };
         driver.message(&[terms.holders[0].queue.0], 4_000);
     }
     assert!(driver.submit(), "{:?}", driver.store.stats());
@@ -476,9 +477,9 @@ fn segment_is_not_reopened_during_read() {
 #[test]
 fn drained_segment_is_removed_despite_steady_commits() {
     let mut driver = Driver::without_threads(&SimDisk::new(), &options());
-    let lasting = driver.define();
+    let long_lived = driver.define();
     let backlog = driver.define();
-    driver.message(&[lasting], 50);
+    driver.message(&[long_lived], 50);
     while driver.store.stats().segments < 2 {
         for _ in 0..40 {
             driver.message(&[backlog], 4_000);

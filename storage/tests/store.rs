@@ -91,8 +91,8 @@ fn submitted_data_survives_restart() {
     });
     store.load(wants.collect(), move |loaded| sender.send(loaded).unwrap());
     let loaded = receiver.recv_timeout(Duration::from_secs(10)).unwrap();
-    for (one, (.., content)) in loaded.iter().zip(&found) {
-        let message = one.message.as_ref().unwrap();
+    for (result, (.., content)) in loaded.iter().zip(&found) {
+        let message = result.message.as_ref().unwrap();
         assert_eq!((&message.note[..], &message.content), (&b"note"[..], content));
     }
     assert!(store.new_queue().0 > b.0, "a queue ID was reused");

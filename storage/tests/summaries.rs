@@ -109,15 +109,15 @@ fn startup_skips_removed_messages_and_fully_reads_leased_ones() {
 fn corrupt_missing_or_mismatched_summary_loses_nothing() {
     let (driver, _) = backlog();
     let in_runs = start(&driver).in_runs;
-    let sound = driver.disk.snapshot().file(FIRST_SUMMARY).bytes();
+    let intact = driver.disk.snapshot().file(FIRST_SUMMARY).bytes();
     let other = driver.disk.snapshot().file("0000000002.summary").bytes();
-    let mut flipped = sound.clone();
+    let mut flipped = intact.clone();
     flipped[50] ^= 1;
-    for bytes in [&flipped, &sound[..50], &other, &[]] {
+    for bytes in [&flipped, &intact[..50], &other, &[]] {
         driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, bytes));
         assert!(start(&driver).in_runs < in_runs);
     }
-    driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, &sound[..sound.len() - 1]));
+    driver.disk.edit(|folder| folder.put(FIRST_SUMMARY, &intact[..intact.len() - 1]));
     assert_eq!(start(&driver).in_runs, in_runs, "startup must not need the index");
     driver.disk.edit(|folder| folder.lose(FIRST_SUMMARY));
     assert!(start(&driver).in_runs < in_runs);
@@ -207,8 +207,8 @@ fn crashes_with_many_short_segments_preserve_durable_data() {
     for (at, op) in log.iter().enumerate() {
         if !matches!(op, Op::Write { .. }) {
             let fate = random.next_u64();
-            let says = format!("before operation {at} of {}, fate {fate}", log.len());
-            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("before operation {at} of {}, fate {fate}", log.len());
+            check_crash(crashes.cut(fate), &driver.models, crashes.durable, crashes.submitted, &context);
         }
         crashes.pass(op);
     }

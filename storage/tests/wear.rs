@@ -27,7 +27,7 @@ impl IdleStore {
     fn traffic(&mut self) -> (usize, usize) {
         let log = self.driver.disk.log();
         let new = &log[std::mem::replace(&mut self.seen, log.len())..];
-        let count = |is_it: fn(&&Op) -> bool| new.iter().filter(is_it).count();
+        let count = |predicate: fn(&&Op) -> bool| new.iter().filter(predicate).count();
         (count(|op| matches!(op, Op::Write { .. })), count(|op| matches!(op, Op::Sync { .. })))
     }
 
@@ -162,8 +162,8 @@ fn fifty_sensors_meet_write_budget_and_150_ms_ack_latency() {
         let earlier = number.checked_sub(7).map(|earlier| commits[earlier]);
         assert!(earlier.is_none_or(|commit| quiet.driver.store.outcome(commit) == Some(true)));
     }
-    let a_day = (quiet.driver.store.stats().written_bytes - before) * 86_400 / 120;
-    assert!(a_day < small().daily_write_budget_bytes / 10 * 11, "{a_day} bytes per day");
+    let bytes_per_day = (quiet.driver.store.stats().written_bytes - before) * 86_400 / 120;
+    assert!(bytes_per_day < small().daily_write_budget_bytes / 10 * 11, "{bytes_per_day} bytes per day");
 }
 
 #[test]
@@ -255,8 +255,8 @@ fn large_state_survives_power_cut_at_any_rotation() {
     for (at, op) in driver.disk.log().iter().enumerate() {
         crashes.pass(op);
         if matches!(op, Op::Rename { to: name, .. } | Op::Remove { name } if name.ends_with(".redb")) {
-            let says = format!("after operation {at}");
-            check_crash(crashes.cut(at as u64), &driver.models, crashes.durable, crashes.submitted, &says);
+            let context = format!("after operation {at}");
+            check_crash(crashes.cut(at as u64), &driver.models, crashes.durable, crashes.submitted, &context);
         }
     }
 }

@@ -126,7 +126,7 @@ enum OneOrMore {
 impl From<OneOrMore> for UrlList {
     fn from(written: OneOrMore) -> Self {
         match written {
-            OneOrMore::One(one) => Self(vec![one]),
+            OneOrMore::One(value) => Self(vec![value]),
             OneOrMore::More(more) => Self(more),
         }
     }

@@ -173,12 +173,12 @@ impl LinkContext<'_> {
     /// the message originated here.
     fn needs_mark(&self, mark: Option<LoopMark<'_>>) -> bool {
         let by_default = || {
-            let has_travelled = mark.is_some_and(|mark| !mark.is_fresh_from(self.own));
+            let was_forwarded = mark.is_some_and(|mark| !mark.is_fresh_from(self.own));
             // No Local only withholds a message from the connection that sent it.
             let is_echoed = self.index > 0 && !self.plan.inward.is_empty();
-            let has_other_ways =
+            let has_other_paths =
                 self.bridge.has_sibling.load(Ordering::Relaxed) || self.bridge.broker.has_bridge_clients();
-            has_travelled || is_echoed || has_other_ways
+            was_forwarded || is_echoed || has_other_paths
         };
         !self.terms.name.is_foreign() || self.plan.definition.loop_detection.unwrap_or_else(by_default)
     }

@@ -49,10 +49,10 @@ pub(super) fn violated(violation: &Violation) -> LinkEnd {
 }
 
 /// Classifies a DISCONNECT from the remote.
-pub(super) fn told(reason: ReasonCode, said: Option<&str>) -> LinkEnd {
+pub(super) fn disconnected_by_remote(reason: ReasonCode, reason_string: Option<&str>) -> LinkEnd {
     let why = format!(
         "remote disconnected: {reason}{}",
-        said.map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default()
+        reason_string.map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default()
     );
     match reason {
         ReasonCode::SESSION_TAKEN_OVER => LinkEnd::TakenOver,

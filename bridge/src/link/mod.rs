@@ -47,7 +47,7 @@ use tokio::time::{Instant, Sleep, sleep_until, timeout};
 use self::{
     context::{LinkContext, SendBlocker, prefetch, rates},
     denied_filters::SuspectFilters,
-    ending::{LinkEnd, lost, told, violated},
+    ending::{LinkEnd, disconnected_by_remote, lost, violated},
     pending_acks::{LAZY_PART, PendingAcks},
     poison::PoisonTracker,
     qos2_store::{Direction, Qos2Store},
@@ -142,7 +142,7 @@ pub(crate) struct BridgeLink<'l> {
     /// True once the remote has answered a PINGREQ.
     is_proven: bool,
     closing: Option<GracefulClose>,
-    has_said_goodbye: bool,
+    has_sent_disconnect: bool,
     timer: Pin<Box<Sleep>>,
     /// Earliest wakeup time requested during the current iteration.
     wake_at: Instant,
@@ -221,7 +221,7 @@ impl<'l> BridgeLink<'l> {
             ping: None,
             is_proven: false,
             closing: None,
-            has_said_goodbye: false,
+            has_sent_disconnect: false,
             timer: Box::pin(sleep_until(now)),
             wake_at: now,
             context: LinkContext { bridge, index, plan: Arc::clone(plan), terms, own, notify_topic },
@@ -301,7 +301,7 @@ impl<'l> BridgeLink<'l> {
             let now = Instant::now();
             self.wake_at = self.times.upkeep;
             let has_progress = match self.drive(cx, now) {
-                Err(_) if self.has_said_goodbye => {
+                Err(_) if self.has_sent_disconnect => {
                     return Err(self.receiver.stall().map_or(LinkEnd::Closed, LinkEnd::Stalled));
                 }
                 other => other?,
@@ -325,7 +325,7 @@ impl<'l> BridgeLink<'l> {
     fn drive(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, LinkEnd> {
         let mut has_progress = self.read(cx, now)?;
         self.settle();
-        if !self.has_said_goodbye {
+        if !self.has_sent_disconnect {
             has_progress |= self.ack_committed_publishes(cx, now);
             self.subscribe(now);
             has_progress |= self.send_messages(cx, now);
@@ -385,7 +385,7 @@ impl<'l> BridgeLink<'l> {
         }
         let keep_alive = self.context.terms.keep_alive;
         let ping = self.ping;
-        let is_alive = !keep_alive.is_zero() && !self.has_said_goodbye;
+        let is_alive = !keep_alive.is_zero() && !self.has_sent_disconnect;
         match ping {
             Some((_, since)) if self.is_due_or_schedule(now, since.max(self.times.heard) + patience) => {
                 return silent("PINGRESP");
@@ -431,7 +431,7 @@ impl<'l> BridgeLink<'l> {
 
     fn continue_closing(&mut self, now: Instant, closing: GracefulClose) -> Result<(), LinkEnd> {
         let is_late = self.is_due_or_schedule(now, closing.until);
-        if self.has_said_goodbye {
+        if self.has_sent_disconnect {
             let is_over =
                 is_late || self.socket.is_flushed() && self.is_due_or_schedule(now, self.times.wrote + LINGER);
             return if is_over { Err(LinkEnd::Closed) } else { Ok(()) };
@@ -450,7 +450,7 @@ impl<'l> BridgeLink<'l> {
                 reason: ReasonCode::SUCCESS,
                 properties: properties.as_properties(),
             }));
-            self.has_said_goodbye = true;
+            self.has_sent_disconnect = true;
             self.closing = Some(GracefulClose { until: now + 2 * LINGER, ..closing });
             self.wake_at = now;
         }
@@ -458,7 +458,7 @@ impl<'l> BridgeLink<'l> {
     }
 
     fn send_ping(&mut self, now: Instant) {
-        if self.ping.is_none() && !self.has_said_goodbye {
+        if self.ping.is_none() && !self.has_sent_disconnect {
             self.send(&Packet::PingReq);
             self.ping = Some((self.socket.end(), now));
         }
@@ -603,7 +603,7 @@ impl BridgeLink<'_> {
             .then(|| self.memory.window.identify(key, qos).ok_or(SendBlocker::Wait))
             .transpose()?;
         frame.packet_id = identified.map(|(id, _)| id);
-        frame.dup = identified.is_some_and(|(_, is_again)| is_again);
+        frame.dup = identified.is_some_and(|(_, is_resend)| is_resend);
         match if len + 8 <= max { self.aliases.choose(&topic) } else { AliasUse::None } {
             AliasUse::None => {}
             AliasUse::Set(alias) => frame.topic_alias = Some(alias),
@@ -724,9 +724,9 @@ impl BridgeLink<'_> {
         if awaits == ExpectedAck::PubRec {
             self.exchanges.set(Direction::Out, ack.packet_id, None);
         }
-        let said = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
+        let detail = ack.properties.reason_string().map(|why| format!(" ({})", why.escape_debug())).unwrap_or_default();
         let topic = self.context.plan.map_out(attempt.topic()).0;
-        let summary = format!("remote rejected a message to {topic:?}: {}{said}", ack.reason);
+        let summary = format!("remote rejected a message to {topic:?}: {}{detail}", ack.reason);
         let kind = match ack.reason {
             ReasonCode::QUOTA_EXCEEDED | ReasonCode::PACKET_IDENTIFIER_IN_USE => {
                 return self.postpone(now, attempt, ack.reason, &summary);
@@ -803,8 +803,8 @@ impl BridgeLink<'_> {
 
     /// Publishes the bridge's state on the remote, if the definition enables that.
     pub(super) fn notify(&mut self, now: Instant, payload: &[u8], qos: QoS) {
-        let tells_remote = self.context.index == 0 && self.context.plan.definition.notify_remote;
-        let Some(topic) = self.context.notify_topic.as_deref().filter(|_| tells_remote) else { return };
+        let notifies_remote = self.context.index == 0 && self.context.plan.definition.notify_remote;
+        let Some(topic) = self.context.notify_topic.as_deref().filter(|_| notifies_remote) else { return };
         let qos = qos.min(self.context.terms.qos_max);
         let packet_id =
             (qos != QoS::AtMostOnce).then(|| self.memory.window.identify(None, qos)).flatten().map(|(id, _)| id);
@@ -886,15 +886,17 @@ impl BridgeLink<'_> {
     ) -> Result<(), LinkEnd> {
         match packet {
             Packet::PubAck(ack) => self.handle_ack(now, &ack, ExpectedAck::PubAck),
-            Packet::PubRec(ack) if !self.has_said_goodbye => self.handle_ack(now, &ack, ExpectedAck::PubRec),
+            Packet::PubRec(ack) if !self.has_sent_disconnect => self.handle_ack(now, &ack, ExpectedAck::PubRec),
             Packet::PubComp(ack) => drop(self.take_answered(now, ack.packet_id, ExpectedAck::PubComp)),
             Packet::SubAck(ack) | Packet::UnsubAck(ack) => self.handle_suback(now, &ack),
             Packet::PingResp => {
                 self.ping = None;
                 self.is_proven = true;
             }
-            Packet::Disconnect(outcome) => return Err(told(outcome.reason, outcome.properties.reason_string())),
-            _ if self.has_said_goodbye => {}
+            Packet::Disconnect(outcome) => {
+                return Err(disconnected_by_remote(outcome.reason, outcome.properties.reason_string()));
+            }
+            _ if self.has_sent_disconnect => {}
             Packet::Publish(_) | Packet::PubRel(_) => {
                 if let Packet::PubRel(ack) = &packet {
                     self.exchanges.set(Direction::In, ack.packet_id, None);
@@ -1058,7 +1060,7 @@ impl BridgeLink<'_> {
             if is_undisturbed && self.context.is_complete(&replay) {
                 self.context.delete_missing(&replay);
             }
-            self.subscriptions.store(&self.context, self.has_said_goodbye);
+            self.subscriptions.store(&self.context, self.has_sent_disconnect);
         }
     }
 }

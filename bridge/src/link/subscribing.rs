@@ -41,7 +41,7 @@ impl BridgeLink<'_> {
         self.subscriptions.is_checking = false;
         let per_packet = self.context.terms.cloud.filters_max.0;
         missing.chunks(per_packet).chain(unwanted.chunks(per_packet)).for_each(|filters| self.ask(now, filters));
-        self.subscriptions.store(&self.context, self.has_said_goodbye);
+        self.subscriptions.store(&self.context, self.has_sent_disconnect);
     }
 
     /// Subscribes to a suspect filter on its own, once the remote has shown that it doesn't disconnect regardless.
@@ -72,8 +72,8 @@ impl BridgeLink<'_> {
             }
             return;
         }
-        let has_rested = self.memory.refresh_at.is_none_or(|at| self.is_due_or_schedule(now, at));
-        if has_rested && !self.is_receiving_backlog(now) && !self.is_sending_backlog() {
+        let is_refresh_due = self.memory.refresh_at.is_none_or(|at| self.is_due_or_schedule(now, at));
+        if is_refresh_due && !self.is_receiving_backlog(now) && !self.is_sending_backlog() {
             self.subscriptions.refreshing = Some(self.subscriptions.stale.clone());
             self.subscriptions.is_due = true;
         }
@@ -97,6 +97,6 @@ impl BridgeLink<'_> {
         let Some(filters) = self.subscriptions.asked.remove(&ack.packet_id) else { return };
         self.take_answered(now, ack.packet_id, ExpectedAck::Request);
         self.subscriptions.handle_answer(&self.context, &mut self.memory.suspects, now, filters, ack.codes);
-        self.subscriptions.store(&self.context, self.has_said_goodbye);
+        self.subscriptions.store(&self.context, self.has_sent_disconnect);
     }
 }

@@ -166,8 +166,8 @@ impl RemoteSubscriptions {
             }
             let retain_handling = if wants_replay { RetainHandling::Always } else { RetainHandling::IfNew };
             let no_local = !filter.starts_with(SHARE); // [MQTT-3.8.3-4]
-            let of_bridge = SubscribeOptions { no_local, retain_as_published: true, retain_handling, ..plain };
-            list.push(filter, if is_v5 && subscribes { of_bridge } else { plain });
+            let bridge_options = SubscribeOptions { no_local, retain_as_published: true, retain_handling, ..plain };
+            list.push(filter, if is_v5 && subscribes { bridge_options } else { plain });
         }
         let mut properties = PropertiesBuf::new();
         let subscription_id = (!context.terms.name.is_foreign()).then_some(WANTS_MARKS);
@@ -213,19 +213,21 @@ impl RemoteSubscriptions {
     }
 
     /// Persists the session's filters. The subscriptions become ready once no request is pending.
-    pub(super) fn store(&mut self, context: &LinkContext<'_>, has_said_goodbye: bool) {
+    pub(super) fn store(&mut self, context: &LinkContext<'_>, has_sent_disconnect: bool) {
         let Self { session, known, replay, stale, asked, is_ready, is_probing, .. } = self;
         *is_ready |= asked.is_empty() && !*is_probing;
         // The next connection requests stale filters again anyway.
         let is_replaying = |filter: &String| {
             !stale.contains(filter) && replay.as_ref().is_some_and(|replay| replay.filters.contains(filter))
         };
-        if context.index == 0 && !has_said_goodbye {
+        if context.index == 0 && !has_sent_disconnect {
             let mut all: BTreeMap<String, RemoteFilters> = context.bridge.recall(FILTERS);
             all.remove(session);
             all = all.into_iter().take(PARTS_MAX).collect();
-            let sure = known.iter().map(|(filter, qos)| (filter.clone(), qos.filter(|_| !is_replaying(filter))));
-            all.extend((context.terms.keeps_session && !known.is_empty()).then(|| (session.clone(), sure.collect())));
+            let confirmed = known.iter().map(|(filter, qos)| (filter.clone(), qos.filter(|_| !is_replaying(filter))));
+            all.extend(
+                (context.terms.keeps_session && !known.is_empty()).then(|| (session.clone(), confirmed.collect())),
+            );
             context.bridge.remember(FILTERS, &all);
         }
     }

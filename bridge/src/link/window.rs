@@ -246,10 +246,10 @@ mod tests {
 
     fn send(window: &mut SendWindow<u64>, message: u64, qos: QoS) -> (u16, bool) {
         let history = window.history(message);
-        let (id, is_again) = window.identify(Some(message), qos).unwrap();
+        let (id, is_resend) = window.identify(Some(message), qos).unwrap();
         let awaits = if qos == QoS::ExactlyOnce { ExpectedAck::PubRec } else { ExpectedAck::PubAck };
         window.push(InFlightPacket { id, awaits, message: Some(message), history, end: 0, sent_at: Instant::now() });
-        (id.get(), is_again)
+        (id.get(), is_resend)
     }
 
     #[test]

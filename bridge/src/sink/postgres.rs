@@ -207,8 +207,10 @@ impl Postgres {
             let results = join_all(some.iter().map(insert)).await;
             for ((index, _), result) in some.iter().zip(results) {
                 let Err(error) = result else { continue };
-                let Some(said) = error.as_db_error().filter(|said| !is_server_error(said)) else { return Err(error) };
-                refusals.push((*index, row_rejection(said)));
+                let Some(db_error) = error.as_db_error().filter(|db_error| !is_server_error(db_error)) else {
+                    return Err(error);
+                };
+                refusals.push((*index, row_rejection(db_error)));
             }
         }
         self.client.batch_execute("ROLLBACK TO one_row").await?;
@@ -235,11 +237,11 @@ impl Postgres {
 impl Sink for Postgres {
     fn write(mut self: Box<Self>, target: SinkTarget, batch: &[SendAttempt]) -> BatchWrite {
         let mut rows = Vec::with_capacity(batch.len());
-        let mut unfit = Vec::new();
+        let mut rejected = Vec::new();
         for (index, delivery) in batch.iter().enumerate() {
             match rows::row(&target.plan, &self.kinds, delivery) {
                 Ok(row) => rows.push((index, row)),
-                Err(refusal) => unfit.push((index, refusal)),
+                Err(refusal) => rejected.push((index, refusal)),
             }
         }
         if !target.plan.table.upsert_key.is_empty() {
@@ -250,7 +252,7 @@ impl Sink for Postgres {
         BatchWrite::new(bytes, async move {
             let mut verdict = target.in_time(self.write_rows(&target, &rows)).await?;
             if let BatchVerdict::Accepted { except } = &mut verdict {
-                except.append(&mut unfit);
+                except.append(&mut rejected);
             }
             Ok((self as Box<dyn Sink>, verdict))
         })
@@ -391,15 +393,15 @@ fn postponement(error: &DbError) -> BatchVerdict {
 
 fn words(error: &Error) -> Diagnostic {
     match (error.as_db_error(), error.source()) {
-        (Some(said), _) if *said.code() == SqlState::UNDEFINED_COLUMN => {
-            Diagnostic::new(format!("database error: {}", said.message()))
+        (Some(db_error), _) if *db_error.code() == SqlState::UNDEFINED_COLUMN => {
+            Diagnostic::new(format!("database error: {}", db_error.message()))
                 .with_hint("add the column, or list the table's columns in `columns`")
         }
-        (Some(said), _) if *said.code() == SqlState::INVALID_COLUMN_REFERENCE => {
-            Diagnostic::new(format!("database error: {}", said.message()))
+        (Some(db_error), _) if *db_error.code() == SqlState::INVALID_COLUMN_REFERENCE => {
+            Diagnostic::new(format!("database error: {}", db_error.message()))
                 .with_hint("create a unique index on the `upsert_key` columns")
         }
-        (Some(said), _) => format!("database error: {} ({})", said.message(), said.code().code()).into(),
+        (Some(db_error), _) => format!("database error: {} ({})", db_error.message(), db_error.code().code()).into(),
         (None, Some(cause)) => format!("{error}: {cause}").into(),
         (None, None) => error.to_string().into(),
     }

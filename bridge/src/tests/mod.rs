@@ -44,9 +44,9 @@ fn replay<T>(seed: u64, scenario: &impl AsyncFn(&Network) -> T) -> T {
 }
 
 /// Waits for a condition, failing after `seconds` of simulated time.
-async fn within(seconds: u32, what: &str, mut is_so: impl AsyncFnMut() -> bool) {
+async fn within(seconds: u32, what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let deadline = Instant::now() + SECOND * seconds;
-    while !is_so().await {
+    while !condition().await {
         assert!(Instant::now() < deadline, "timed out waiting for {what} after {seconds} s");
         sleep(SECOND / 20).await;
     }

@@ -62,16 +62,16 @@ impl Network {
     }
 
     pub(super) fn listen(&self, host: &str, accept: impl Fn(DuplexStream) + Send + 'static) {
-        let one = Host { accept: Box::new(accept), cable: watch::Sender::new(Cable::Up), dials: 0 };
-        self.0.lock().hosts.insert(host.to_owned(), one);
+        let new_host = Host { accept: Box::new(accept), cable: watch::Sender::new(Cable::Up), dials: 0 };
+        self.0.lock().hosts.insert(host.to_owned(), new_host);
     }
 
     pub(super) fn set(&self, host: &str, cable: Cable) {
         self.0.lock().hosts[host].cable.send_replace(cable);
     }
 
-    pub(super) fn slow_down(&self, bytes_a_second: u32) {
-        self.0.lock().byte_time = Duration::from_secs(1) / bytes_a_second;
+    pub(super) fn slow_down(&self, bytes_per_second: u32) {
+        self.0.lock().byte_time = Duration::from_secs(1) / bytes_per_second;
     }
 
     /// Returns the number of connection attempts to a host.

@@ -226,9 +226,9 @@ fn high_priority_lane_drains_first_after_outage() {
         for (topic, count) in [("a/1", 100), ("alarm", 7), ("live", 5)] {
             edge.publish(topic, 0..count, 1).await;
         }
-        let lasting = wire::publish(Version::V5, "alarm", b"7").qos(1, 1);
+        let long_lived = wire::publish(Version::V5, "alarm", b"7").qos(1, 1);
         let props = [prop::message_expiry_interval(100), prop::user_property("unit", "bar")];
-        edge.device(&[]).await.send(lasting.props(&props)).await;
+        edge.device(&[]).await.send(long_lived.props(&props)).await;
         sleep(20 * SECOND).await;
         let remote = Remote::start(network, "far");
         within(70, "the alarms", async || remote.numbers("alarm").len() == 8).await;

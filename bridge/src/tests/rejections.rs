@@ -177,10 +177,10 @@ fn only_bad_messages_become_dead_letters_in_mixed_traffic() {
         let percent_flaky = if is_vague { network.below(40) } else { 0 };
         let outage_from = Instant::now() + SECOND * network.below(20) as u32;
         let outage = outage_from..outage_from + SECOND * network.below(60) as u32;
-        let (dice, rejected) = (network.clone(), bad.clone());
+        let (rng, rejected) = (network.clone(), bad.clone());
         cloud.lock().rejects = Box::new(move |numbers| {
             outage.contains(&Instant::now())
-                || dice.below(100) < percent_flaky
+                || rng.below(100) < percent_flaky
                 || numbers.iter().any(|number| rejected.contains(number))
         });
         let mut sensor = edge.device(&[]).await;

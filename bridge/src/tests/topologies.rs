@@ -64,7 +64,7 @@ fn random_topology_delivers_each_message_once() {
         }
         for (at, site) in sites.iter().enumerate() {
             site.publish(&format!("t/{at}"), 0..10, 1).await;
-            site.publish(&format!("t/{at}"), 9..10, 1).await; // an equal message is no repetition
+            site.publish(&format!("t/{at}"), 9..10, 1).await; // an identical message is not a duplicate
             network.pause(20).await;
         }
         assert_no_traffic(&sites).await;

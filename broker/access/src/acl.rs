@@ -249,8 +249,8 @@ impl Pattern {
     /// Returns the filter for this client if the rule grants `right`. Rules without a leading `$` grant nothing
     /// if `asked` begins with `$`.
     fn grant(&self, client: AclClient<'_>, right: Right, asked: &str) -> Option<Cow<'_, str>> {
-        let is_apart = asked.starts_with('$') && !self.text.starts_with('$');
-        if !self.access.allows(right) || is_apart { None } else { self.of(client) }
+        let is_hidden = asked.starts_with('$') && !self.text.starts_with('$');
+        if !self.access.allows(right) || is_hidden { None } else { self.of(client) }
     }
 
     fn deny(&self, client: AclClient<'_>) -> Option<Cow<'_, str>> {
@@ -288,7 +288,7 @@ pub struct Acl {
     nameless: AclRules,
     users: BTreeMap<Box<str>, AclRules>,
     /// Rules for all clients without `%c` and `%u`.
-    everybody: AclRules,
+    all_clients: AclRules,
     patterns: Vec<Pattern>,
     groups: BTreeMap<Box<str>, GroupRules>,
     lines: Vec<AclLine>,
@@ -409,7 +409,7 @@ impl Acl {
                 let group = self.groups.entry(name).or_default();
                 (&mut group.rules, &mut group.patterns)
             }
-            AclSubject::Everybody => (&mut self.everybody, &mut self.patterns),
+            AclSubject::Everybody => (&mut self.all_clients, &mut self.patterns),
             AclSubject::User => (self.users.entry(name).or_default(), &mut self.patterns),
             AclSubject::Anonymous => (&mut self.nameless, &mut self.patterns),
         };
@@ -434,11 +434,13 @@ impl Acl {
         let grants =
             || self.applicable_patterns(client).filter_map(|pattern| pattern.grant(client, Right::Read, filter));
         let rules = || self.applicable_rules(client);
-        if !rules().any(|rules| rules.read.overlap(filter)) && !grants().any(|it| filter::overlap(&it, filter)) {
+        if !rules().any(|rules| rules.read.overlap(filter))
+            && !grants().any(|candidate| filter::overlap(&candidate, filter))
+        {
             return ReadCoverage::None;
         }
-        let is_allowed =
-            rules().any(|rules| rules.read.cover(filter)) || grants().any(|it| filter::covers(&it, filter));
+        let is_allowed = rules().any(|rules| rules.read.cover(filter))
+            || grants().any(|candidate| filter::covers(&candidate, filter));
         self.readable_after_denials(client, filter).min(if is_allowed { ReadCoverage::All } else { ReadCoverage::Some })
     }
 
@@ -492,40 +494,52 @@ impl Acl {
     pub(crate) fn readable_after_denials(&self, client: AclClient<'_>, filter: &str) -> ReadCoverage {
         let denies = || self.applicable_patterns(client).filter_map(|pattern| pattern.deny(client));
         let rules = || self.applicable_rules(client);
-        if rules().any(|rules| rules.deny.cover(filter)) || denies().any(|it| filter::covers(&it, filter)) {
+        if rules().any(|rules| rules.deny.cover(filter)) || denies().any(|candidate| filter::covers(&candidate, filter))
+        {
             return ReadCoverage::None;
         }
-        let is_any_denied =
-            rules().any(|rules| rules.deny.overlap(filter)) || denies().any(|it| filter::overlap(&it, filter));
+        let is_any_denied = rules().any(|rules| rules.deny.overlap(filter))
+            || denies().any(|candidate| filter::overlap(&candidate, filter));
         if is_any_denied { ReadCoverage::Some } else { ReadCoverage::All }
     }
 
     /// Appends the rules that deny topics of `filter`.
     pub(crate) fn push_denials(&self, client: AclClient<'_>, filter: &str, scope: &mut Scope) {
         let plain = self.applicable_rules(client).flat_map(|rules| rules.deny.all());
-        let of_patterns = self.applicable_patterns(client).filter_map(|it| it.deny(client)).map(Cow::into_owned);
-        plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(false, it));
+        let from_patterns =
+            self.applicable_patterns(client).filter_map(|candidate| candidate.deny(client)).map(Cow::into_owned);
+        plain
+            .chain(from_patterns)
+            .filter(|candidate| filter::overlap(candidate, filter))
+            .for_each(|candidate| scope.push(false, candidate));
     }
 
     /// Appends the rules that let the client read topics of `filter`.
     pub(crate) fn push_grants(&self, client: AclClient<'_>, filter: &str, scope: &mut Scope) {
         let plain = self.applicable_rules(client).flat_map(|rules| rules.read.all());
         let patterns = self.applicable_patterns(client);
-        let of_patterns = patterns.filter_map(|it| it.grant(client, Right::Read, filter)).map(Cow::into_owned);
-        plain.chain(of_patterns).filter(|it| filter::overlap(it, filter)).for_each(|it| scope.push(true, it));
+        let from_patterns =
+            patterns.filter_map(|candidate| candidate.grant(client, Right::Read, filter)).map(Cow::into_owned);
+        plain
+            .chain(from_patterns)
+            .filter(|candidate| filter::overlap(candidate, filter))
+            .for_each(|candidate| scope.push(true, candidate));
     }
 
     /// Returns true if a `deny` matches the topic.
     pub(crate) fn denies(&self, client: AclClient<'_>, topic: &str) -> bool {
         self.applicable_rules(client).any(|rules| rules.deny.match_topic(topic))
-            || self.applicable_patterns(client).filter_map(|it| it.deny(client)).any(|it| topic::matches(&it, topic))
+            || self
+                .applicable_patterns(client)
+                .filter_map(|candidate| candidate.deny(client))
+                .any(|candidate| topic::matches(&candidate, topic))
     }
 
     fn may(&self, client: AclClient<'_>, right: Right, topic: &str) -> bool {
-        let grants = || self.applicable_patterns(client).filter_map(|it| it.grant(client, right, topic));
+        let grants = || self.applicable_patterns(client).filter_map(|candidate| candidate.grant(client, right, topic));
         !self.denies(client, topic)
             && (self.applicable_rules(client).any(|rules| rules.of(right).match_topic(topic))
-                || grants().any(|it| topic::matches(&it, topic)))
+                || grants().any(|candidate| topic::matches(&candidate, topic)))
     }
 
     fn applicable_rules(&self, client: AclClient<'_>) -> impl Iterator<Item = &AclRules> {
@@ -533,7 +547,7 @@ impl Acl {
             Some(name) => self.users.get(name),
             None => Some(&self.nameless),
         };
-        own.into_iter().chain([&self.everybody]).chain(self.applicable_groups(client).map(|group| &group.rules))
+        own.into_iter().chain([&self.all_clients]).chain(self.applicable_groups(client).map(|group| &group.rules))
     }
 
     fn applicable_patterns(&self, client: AclClient<'_>) -> impl Iterator<Item = &Pattern> {

@@ -136,7 +136,7 @@ struct DynsecRole {
 
 #[derive(Debug, Deserialize)]
 struct DynsecRule {
-    acltype: HashKind,
+    acltype: AclType,
     topic: String,
     #[serde(default)]
     priority: i32,
@@ -147,7 +147,7 @@ struct DynsecRule {
 /// Rule types, in the order in which a role's rules are tried.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "camelCase")]
-enum HashKind {
+enum AclType {
     PublishClientSend,
     PublishClientReceive,
     SubscribeLiteral,
@@ -228,13 +228,13 @@ impl DynamicSecurity {
     /// Decides whether the client may publish to a topic.
     #[must_use]
     pub fn may_write(&self, client: AclClient<'_>, topic: &str) -> Option<bool> {
-        self.decide(client, HashKind::PublishClientSend, topic, self.defaults.publish_client_send)
+        self.decide(client, AclType::PublishClientSend, topic, self.defaults.publish_client_send)
     }
 
     /// Decides whether the client may receive a message that matches one of its subscriptions.
     #[must_use]
     pub fn may_read(&self, client: AclClient<'_>, topic: &str) -> Option<bool> {
-        self.decide(client, HashKind::PublishClientReceive, topic, self.defaults.publish_client_receive)
+        self.decide(client, AclType::PublishClientReceive, topic, self.defaults.publish_client_receive)
     }
 
     /// Authorizes a subscription, like [`Acl::reading`](crate::Acl::reading).
@@ -245,7 +245,7 @@ impl DynamicSecurity {
         if !ruled.or(default_access(self.defaults.subscribe, filter))? {
             return Some(ReadCoverage::None);
         }
-        for rule in roles.iter().flat_map(|role| role.rules(HashKind::PublishClientReceive)) {
+        for rule in roles.iter().flat_map(|role| role.rules(AclType::PublishClientReceive)) {
             match rule.filter_for(client) {
                 Some(ruled) if !rule.allow && filter::overlap(&ruled, filter) => return Some(ReadCoverage::Some),
                 Some(ruled) if rule.allow && filter::covers(&ruled, filter) => return Some(ReadCoverage::All),
@@ -255,11 +255,11 @@ impl DynamicSecurity {
         Some(if self.defaults.publish_client_receive { ReadCoverage::All } else { ReadCoverage::Some })
     }
 
-    fn decide(&self, client: AclClient<'_>, kind: HashKind, name: &str, default: bool) -> Option<bool> {
+    fn decide(&self, client: AclClient<'_>, kind: AclType, name: &str, default: bool) -> Option<bool> {
         let mut rules = self.roles_of(client)?.iter().flat_map(|role| role.rules(kind));
         let matches = |rule: &&DynsecRule| rule.filter_for(client).is_some_and(|filter| topic::matches(&filter, name));
         // Subscribing to a `$` topic already required a rule.
-        let is_subscribed = kind == HashKind::PublishClientReceive && default;
+        let is_subscribed = kind == AclType::PublishClientReceive && default;
         rules.find(matches).map(|rule| rule.allow).or(is_subscribed.then_some(true)).or(default_access(default, name))
     }
 
@@ -307,7 +307,7 @@ impl DynsecRole {
         self
     }
 
-    fn rules(&self, kind: HashKind) -> impl Iterator<Item = &DynsecRule> {
+    fn rules(&self, kind: AclType) -> impl Iterator<Item = &DynsecRule> {
         self.acls.iter().filter(move |rule| rule.acltype == kind)
     }
 
@@ -316,8 +316,8 @@ impl DynsecRole {
             return Some(false);
         }
         let covers = |rule: &&DynsecRule| rule.filter_for(client).is_some_and(|ruled| filter::covers(&ruled, wanted));
-        let literal = self.rules(HashKind::SubscribeLiteral).find(|rule| rule.topic == wanted);
-        literal.or_else(|| self.rules(HashKind::SubscribePattern).find(covers)).map(|rule| rule.allow)
+        let literal = self.rules(AclType::SubscribeLiteral).find(|rule| rule.topic == wanted);
+        literal.or_else(|| self.rules(AclType::SubscribePattern).find(covers)).map(|rule| rule.allow)
     }
 }
 

@@ -229,10 +229,10 @@ impl Grant {
     /// Returns the estimated memory usage in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        let texts =
+        let strings =
             self.groups.iter().chain(&self.realm).chain(self.attributes.iter().flat_map(|(name, value)| [name, value]));
         let rules = self.rules.iter().flatten().map(|rule| size_of::<GrantRule>() + rule.topic.len());
-        size_of::<Self>() + texts.map(|text| size_of::<String>() + text.len()).chain(rules).sum::<usize>()
+        size_of::<Self>() + strings.map(|text| size_of::<String>() + text.len()).chain(rules).sum::<usize>()
     }
 }
 

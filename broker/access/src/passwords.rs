@@ -240,8 +240,8 @@ mod tests {
     fn parses_go_auth_hash() {
         let file = b"pump:PBKDF2$sha512$100$MDEyMzQ1Njc4OWFiY2RlZg==$NQ0HhrVmg10KxQjptbmqQ9lbVUGRj8DUn1roNc7+mx8=";
         let passwords = Passwords::parse(file).unwrap();
-        let is_right = |password| passwords.verify("pump", password);
-        assert!(is_right(b"secret") && !is_right(b"Secret"));
+        let is_valid = |password| passwords.verify("pump", password);
+        assert!(is_valid(b"secret") && !is_valid(b"Secret"));
     }
 
     #[test]

@@ -173,13 +173,13 @@ async fn socks5_proxy_connects_with_and_without_credentials() {
 #[tokio::test]
 async fn socks5_failures_report_reason() {
     let login = (&b"\x05\x01\x02"[..], &b"\x05\x02"[..]);
-    for (script, says) in [
+    for (script, expected) in [
         (vec![(&b"\x05\x01\x02"[..], &b"\x05\xff"[..])], "does not support password authentication"),
         (vec![(&b"\x05\x01\x02"[..], &b"HT"[..])], "invalid SOCKS5 proxy response"),
         (vec![login, (b"\x01\x02me\x02pw", b"\x01\x01")], "rejected the user name or password"),
         (vec![login, (b"\x01\x02me\x02pw", b"\x01\x00"), (CONNECT, b"\x05\x05\x00\x01")], "destination refused"),
     ] {
         let why = refused(&proxy(script).await).await;
-        assert!(why.starts_with("failed to connect through proxy 127.0.0.1:") && why.contains(says), "{why}");
+        assert!(why.starts_with("failed to connect through proxy 127.0.0.1:") && why.contains(expected), "{why}");
     }
 }

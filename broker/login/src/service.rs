@@ -129,20 +129,20 @@ impl ServiceClient {
     ) -> Result<(StatusCode, Bytes), Diagnostic> {
         let request = || self.request(body.clone(), authorization);
         let answer = async {
-            let anew = async { self.exchange(self.connect().await?, request()?).await };
-            let Some(known) = self.take_idle() else { return anew.await };
+            let reconnected = async { self.exchange(self.connect().await?, request()?).await };
+            let Some(known) = self.take_idle() else { return reconnected.await };
             // A server can close an idle connection at any time, and a router may have silently dropped it.
             let mut first = pin!(self.exchange(known, request()?));
             match timeout(time_limit / IDLE_TIMEOUT_PART, &mut first).await {
                 Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(_)) => return anew.await,
+                Ok(Err(_)) => return reconnected.await,
                 Err(_) => self.idle.lock().clear(), // the others are at least as old
             }
             // The service may just be slow, so keep the first request open.
             tokio::select! {
                 biased;
                 Ok(answer) = first => Ok(answer),
-                Ok(answer) = anew => Ok(answer),
+                Ok(answer) = reconnected => Ok(answer),
                 else => Err("no response, even after reconnecting".into()),
             }
         };

@@ -21,7 +21,8 @@ pub(crate) fn run<T>(is_heavy: bool, work: impl FnOnce() -> T) -> T {
 }
 
 fn run_limited<T>(threads: &Semaphore, is_heavy: bool, work: impl FnOnce() -> T) -> T {
-    let has_workers = || Handle::try_current().is_ok_and(|it| it.runtime_flavor() == RuntimeFlavor::MultiThread);
+    let has_workers =
+        || Handle::try_current().is_ok_and(|handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread);
     if is_heavy
         && has_workers()
         && let Ok(_permit) = threads.try_acquire()

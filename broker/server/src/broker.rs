@@ -434,14 +434,14 @@ impl Broker {
 
     /// Lets each connection process the packets sent before shutdown began, while all subscribers are still connected.
     async fn drain_inbound_packets(&self, end: Instant) {
-        let mut unheard = self.hub.registry.all();
-        unheard.iter().for_each(|session| session.lock().attachment.wake());
+        let mut undrained = self.hub.registry.all();
+        undrained.iter().for_each(|session| session.lock().attachment.wake());
         while Instant::now() < end {
-            unheard.retain(|session| {
+            undrained.retain(|session| {
                 let state = session.lock();
-                state.attachment.connected().is_some_and(|connected| !connected.is_heard_out)
+                state.attachment.connected().is_some_and(|connected| !connected.is_input_drained)
             });
-            if unheard.is_empty() {
+            if undrained.is_empty() {
                 return;
             }
             sleep(Duration::from_millis(1)).await;
@@ -473,10 +473,10 @@ impl Broker {
     fn publish_wills(&self) {
         let mut batch = PublishBatch::begin(&self.hub);
         for session in self.hub.registry.all() {
-            let is_lasting = |state: &SessionState| {
+            let survives_shutdown = |state: &SessionState| {
                 state.durable.is_some() || state.replica.is_some() && leaving::has_successor(&self.hub.replication)
             };
-            if is_lasting(&session.lock()) {
+            if survives_shutdown(&session.lock()) {
                 continue;
             }
             delay::publish_will_if_due(&self.hub, &mut batch, &session, |_| true);
@@ -506,7 +506,7 @@ fn open_storage(hub: &Arc<Hub>) -> Result<Vec<DueWill>, BrokerStartError> {
     });
     let failed = |source| BrokerStartError::Store { directory: directory.clone(), source };
     let (storage, state, mut report) = opened.map_err(failed)?;
-    report.messages = report.messages.saturating_sub(rows); // to an operator, devices are no messages
+    report.messages = report.messages.saturating_sub(rows); // operators do not count devices as messages
     hub.plane.attach_storage(storage);
     hub.diagnostics.set_report(report);
     let Some(storage) = hub.plane.storage() else { return Ok(Vec::new()) };

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// Processes moves whose commits have finished. If the commit failed, the move is reverted or retried.
-pub(crate) fn look(hub: &Hub, batch: &mut PublishBatch<'_>) {
+pub(crate) fn process_finished(hub: &Hub, batch: &mut PublishBatch<'_>) {
     let Some(storage) = hub.plane.storage() else { return };
     let may_publish = may_publish(&hub.plane);
     let mut again = Vec::new();
@@ -17,7 +17,9 @@ pub(crate) fn look(hub: &Hub, batch: &mut PublishBatch<'_>) {
     for id in moves.decided(storage) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
         match moved {
-            PendingSessionMove::Retained(replaced) if is_durable => replaced.let_go(storage, &mut batch.draft),
+            PendingSessionMove::Retained(replaced) if is_durable => {
+                replaced.finish_replacement(storage, &mut batch.draft)
+            }
             PendingSessionMove::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {
                     restored.extend(replaced.put_back(
@@ -42,7 +44,7 @@ pub(crate) fn look(hub: &Hub, batch: &mut PublishBatch<'_>) {
     }
     restored.iter().for_each(|topic| retained_in_cluster::store_later(&hub.plane, &hub.replication, topic));
     for (is_durable, moved) in again {
-        go_on(moved, hub, batch, is_durable);
+        resume_move(moved, hub, batch, is_durable);
     }
     // After a partition, the wills may belong to clients on the other side, whose nodes are about to report that they
     // are still connected.
@@ -52,11 +54,11 @@ pub(crate) fn look(hub: &Hub, batch: &mut PublishBatch<'_>) {
     }
 }
 
-fn go_on(moved: PendingSessionMove, hub: &Hub, batch: &mut PublishBatch<'_>, is_durable: bool) {
+fn resume_move(moved: PendingSessionMove, hub: &Hub, batch: &mut PublishBatch<'_>, is_durable: bool) {
     match moved {
         PendingSessionMove::Retained(_) | PendingSessionMove::Remembered(_) => {}
         PendingSessionMove::Will(due) => due::republish_will(due, hub, batch),
         PendingSessionMove::Shared(handed_on) => share_handover::retry_reassign(hub, batch, handed_on),
-        PendingSessionMove::Leftover(rest) => share_handover::go_on(rest, hub, is_durable),
+        PendingSessionMove::Leftover(rest) => share_handover::resume_handover(rest, hub, is_durable),
     }
 }

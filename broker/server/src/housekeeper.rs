@@ -68,13 +68,13 @@ async fn run(hub: Arc<Hub>) {
         }
         hub.replication.awake(&hub.plane.clock).await;
         if let Some(missed_ms) = hub.plane.clock.newly_missed_ms(&mut counted_ms) {
-            restore::hasten_expiry(&hub, missed_ms);
+            restore::advance_expiry(&hub, missed_ms);
         }
         accounts::apply_cluster_changes(&hub);
         ban_enforcement::apply_cluster_changes(&hub, &mut ban_changes);
         let mut batch = PublishBatch::for_task(&hub);
         hub.timers.record_turn(batch.now_ms);
-        failed_commits::look(&hub, &mut batch);
+        failed_commits::process_finished(&hub, &mut batch);
         run_timers(&hub, &mut batch);
         wake_timed_out_connections(&hub, batch.now_ms);
         expire_retained(&hub.plane, &hub.replication, &mut batch);
@@ -105,7 +105,7 @@ async fn run(hub: Arc<Hub>) {
             hub.diagnostics.watch.end_leases(batch.now_ms);
             hub.diagnostics.topics.discard_expired(batch.now_ms);
             eviction::reclaim_memory(&hub).await;
-            dropped.tell(&hub.plane, &hub.stats, now);
+            dropped.log_new_drops(&hub.plane, &hub.stats, now);
             events::log_suppressed_lines(&hub.stats, batch.now_ms);
         }
         if now >= sys.next(&hub.settings) {

@@ -83,7 +83,7 @@ pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) const ADDRESS_RETRY: Duration = Duration::from_secs(2);
 
 /// Interval between checks of the TLS files. A change takes effect once two checks in a row find the same files.
-pub(crate) const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of days before a certificate expires that an alarm is raised.
 pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
@@ -92,7 +92,7 @@ pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
 pub(crate) const CLIENT_CERTIFICATES_MAX: usize = 1_024;
 
 /// Maximum number of log lines per second about denied requests.
-pub(crate) const DENIALS_A_SECOND_MAX: u32 = 10;
+pub(crate) const DENIALS_PER_SECOND_MAX: u32 = 10;
 
 /// Default lifetime of a cluster invitation.
 pub(crate) const INVITATION_TTL_MS: u64 = 15 * 60 * 1000;
@@ -104,7 +104,7 @@ pub(crate) const INVITATION_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 pub(crate) const ACCOUNTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of log lines per minute about a client that connects repeatedly, or about an address that is denied.
-pub(crate) const REPEATS_TOLD_MAX: u32 = 10;
+pub(crate) const REPEATS_LOGGED_MAX: u32 = 10;
 
 /// Maximum number of clients or addresses whose log lines are rate-limited. Beyond this, lines are not limited, because
 /// the load isn't coming from just a few of them.
@@ -418,7 +418,7 @@ pub(crate) const INCIDENTS_MAX: usize = 1_024;
 pub const WATCH_LEASE_MS: u64 = 10_000;
 
 /// Target number of samples per second. Below this rate, every message is sampled.
-pub(crate) const SAMPLES_A_SECOND: u64 = 200;
+pub(crate) const SAMPLES_PER_SECOND: u64 = 200;
 
 /// Length of the sampling window, in milliseconds.
 pub(crate) const SAMPLE_WINDOW_MS: u64 = 5_000;
@@ -466,7 +466,7 @@ pub(crate) const WAITING_WILLS_BYTES_MAX: usize = 4 << 20;
 
 /// Bytes a connection may still send over the links in a busy period after its user has exhausted their share. Local
 /// applications often share one username, or have none.
-pub(crate) const MODEST_BYTES_MAX: usize = 2 << 10;
+pub(crate) const SMALL_BYTES_MAX: usize = 2 << 10;
 
 /// Approximate link traffic in bytes for opening and closing a connection, excluding its client ID and will.
 pub(crate) const CONNECTION_ROW_BYTES: usize = 200;
@@ -497,7 +497,7 @@ pub(crate) const AUDIT_REPEAT_MS: u64 = 3_600_000;
 pub(crate) const AUDIT_SERIES_MAX: usize = 500;
 
 /// Maximum number of these entries for one address.
-pub(crate) const AUDIT_SERIES_OF_ADDRESS_MAX: usize = 50;
+pub(crate) const AUDIT_SERIES_PER_ADDRESS_MAX: usize = 50;
 
 /// How long the response to a change waits for its audit entry to become durable.
 pub(crate) const AUDIT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -100,7 +100,7 @@ fn pool_names(quota: &Quota, quotas: &[Quota], identity: &Identity) -> Vec<Strin
         None => !is_named(scope(Some((*name).to_owned()))),
     };
     let ip = identity.peer.ip().to_canonical();
-    let contains = |one: &Quota| matches!(one.scope, QuotaScope::Address(Some(network)) if network.contains(&ip));
+    let contains = |other: &Quota| matches!(other.scope, QuotaScope::Address(Some(network)) if network.contains(&ip));
     match &quota.scope {
         QuotaScope::User(wanted) => {
             let user = identity.username.as_deref().filter(|_| identity.is_provisioning()).or(identity.proven());

@@ -204,7 +204,7 @@ impl RecoveredData {
             // No acknowledgement depends on the commit.
             let _ = storage.store().submit(draft);
             if let Some(rest) = rest {
-                share_handover::go_on(rest, hub, false);
+                share_handover::resume_handover(rest, hub, false);
             }
         }
         wills
@@ -395,13 +395,13 @@ fn session_message_meta(stored: &StoredMessageView<'_>) -> MessageMeta {
 
 /// Moves the expiry of restored messages and sessions earlier, because the broker was down for longer than its wall
 /// clock indicated at startup. A negative `missed_ms` postpones message expiry instead.
-pub(crate) fn hasten_expiry(hub: &Hub, missed_ms: i64) {
+pub(crate) fn advance_expiry(hub: &Hub, missed_ms: i64) {
     let Some(storage) = hub.plane.storage() else { return };
     let is_restored = |retained: &RetainedMessage| match retained.kept.as_ref().map(|kept| &kept.at) {
         Some(Location::At { sequence, .. }) => storage.is_restored(*sequence),
         _ => false,
     };
-    hub.plane.retained.hasten_expiry(&hub.plane.budget, missed_ms, is_restored);
+    hub.plane.retained.advance_expiry(&hub.plane.budget, missed_ms, is_restored);
     for session in hub.registry.all() {
         let mut state = session.lock();
         state.active.queue.storage().shorten_expiry(missed_ms, |sequence| storage.is_restored(sequence));

@@ -47,7 +47,7 @@ impl<S> Default for Absences<S> {
 impl<S: Clone> Absences<S> {
     /// Compares the view with the previous tick's. Returns true if a partition has just begun.
     pub fn handle_tick(&mut self, now_ms: u64, view: &ClusterView, counters: S) -> bool {
-        let was_whole = self.open.is_empty();
+        let had_no_absences = self.open.is_empty();
         let now = AbsencePeriod { since_ms: now_ms, until_ms: None, counters };
         if let Some((nodes, before)) = self.last.replace((view.others().collect(), now)) {
             for node in nodes.into_iter().filter(|node| view.get(*node).is_none()) {
@@ -58,7 +58,7 @@ impl<S: Clone> Absences<S> {
             view.get(*node).is_none()
                 || *absence.until_ms.get_or_insert(now_ms) - absence.since_ms >= REPORTED_ABSENCE_MS
         });
-        was_whole && !self.open.is_empty()
+        had_no_absences && !self.open.is_empty()
     }
 
     /// Returns the nodes that are absent or are still merging.

@@ -70,7 +70,7 @@ pub enum StorageTarget {
 pub enum IntakeAction {
     /// Nothing, because the message is already held or done.
     Known,
-    /// Respond that there is no space. Nothing is dropped to make way for the message, and the replica fetches it
+    /// Respond that there is no space. Nothing is dropped to free space for the message, and the replica fetches it
     /// later.
     Miss(Refused),
     /// Store the message at this position.

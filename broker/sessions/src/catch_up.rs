@@ -247,10 +247,10 @@ impl CatchUp {
             self.ask_at_ms.get_or_insert(now_ms + GAP_GRACE_MS);
             return Some(CatchUpStep::Wait);
         }
-        let unfound = unavailable.without(&self.late_gaps);
-        self.gaps.subtract(&unfound);
+        let not_found = unavailable.without(&self.late_gaps);
+        self.gaps.subtract(&not_found);
         self.restart_search(now_ms);
-        Some(CatchUpStep::Skip(unfound))
+        Some(CatchUpStep::Skip(not_found))
     }
 
     fn give_up_on_absent(&mut self, now_ms: u64, view: &ClusterView, is_patient: bool) {

@@ -140,10 +140,10 @@ impl Gaps {
     }
 
     /// Decides what to do about the messages that a search did not find.
-    pub(super) fn handle_not_found(&mut self, unfound: &MessageIdSet, view: &ClusterView, has_client_waited: bool) {
-        let existing = unfound.intersection(&self.elsewhere);
+    pub(super) fn handle_not_found(&mut self, not_found: &MessageIdSet, view: &ClusterView, has_client_waited: bool) {
+        let existing = not_found.intersection(&self.elsewhere);
         // A message that no node has ever reported was most likely never accepted.
-        self.given_up.add(&unfound.without(&existing));
+        self.given_up.add(&not_found.without(&existing));
         // As long as no client is waiting, a later search may still succeed.
         if !has_client_waited {
             return;

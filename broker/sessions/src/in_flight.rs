@@ -35,7 +35,7 @@ pub struct ExchangeReplica {
     /// Publishes that another node has sent and the local node has not resent yet.
     resumed: BTreeMap<MessageId, SentPublish>,
     /// The QoS 2 exchanges that the followers know about, or `None` while the client is not using QoS 2.
-    told: Option<Box<Exchanges>>,
+    reported: Option<Box<Exchanges>>,
     /// Version of the last report of the local exchanges.
     version: u64,
     restored: Option<RestoredExchanges>,
@@ -142,9 +142,10 @@ impl ExchangeReplica {
     }
 
     /// Resumes the QoS 2 publishes from [`ExchangeUpdate::Own`] that are not among the host's `open` exchanges.
-    pub fn recover(&mut self, open: &Exchanges, told: &Exchanges) {
+    pub fn recover(&mut self, open: &Exchanges, reported: &Exchanges) {
         let open = packet_ids(open);
-        let lacking = told.sent.iter().filter(|publish| publish.is_exactly_once && !open.contains(&publish.packet_id));
+        let lacking =
+            reported.sent.iter().filter(|publish| publish.is_exactly_once && !open.contains(&publish.packet_id));
         self.resumed.extend(lacking.map(|publish| (message_id_of(publish), publish.clone())));
     }
 
@@ -201,29 +202,29 @@ impl ExchangeReplica {
 
     /// Records that the host is sending a packet in a QoS 2 exchange.
     pub fn handle_exactly_once(&mut self) {
-        self.told.get_or_insert_default();
+        self.reported.get_or_insert_default();
     }
 
     /// Returns true if the followers may need to be notified of a change.
     #[must_use]
     pub const fn is_replicating_exchanges(&self) -> bool {
-        self.told.is_some()
+        self.reported.is_some()
     }
 
     /// Records the `open` QoS 2 exchanges as reported to the followers. Returns true if they changed, in which case the
     /// host must send them.
     pub fn record_reported(&mut self, open: Exchanges) -> bool {
-        let is_news = self.told.as_deref() != Some(&open);
-        if is_news {
-            self.told = open.has_exactly_once().then(|| Box::new(open));
+        let has_changed = self.reported.as_deref() != Some(&open);
+        if has_changed {
+            self.reported = open.has_exactly_once().then(|| Box::new(open));
         }
-        is_news
+        has_changed
     }
 
     /// Returns true if there are exchanges that a new follower must be informed of.
     #[must_use]
     pub fn has_exactly_once(&self) -> bool {
-        self.told.iter().chain(&self.later).any(|known| known.has_exactly_once())
+        self.reported.iter().chain(&self.later).any(|known| known.has_exactly_once())
     }
 
     /// Returns the orphans among a former leader's `open` exchanges, or `None` once a later leader has settled them. At
@@ -270,7 +271,7 @@ impl ExchangeReplica {
     }
 
     fn resume(&mut self, exchanges: Exchanges) {
-        self.told = Some(Box::default());
+        self.reported = Some(Box::default());
         self.settled = exchanges.settled;
         self.resumed = exchanges.sent.into_iter().map(|publish| (message_id_of(&publish), publish)).collect();
     }

@@ -157,7 +157,7 @@ pub struct SessionReplica {
     /// Rejected messages below this number are not searched for.
     arrived: Vec<MessageId>,
     /// Writers with done messages that have not been reported to other nodes.
-    untold: BTreeSet<u64>,
+    unreported: BTreeSet<u64>,
     /// Writers with done messages that the host has not persisted.
     unstored: BTreeSet<u64>,
     holders: Vec<NodeId>,
@@ -193,7 +193,7 @@ impl SessionReplica {
             seen: done.clone(),
             done,
             arrived: Vec::new(),
-            untold: BTreeSet::new(),
+            unreported: BTreeSet::new(),
             unstored: BTreeSet::new(),
             holders: Vec::new(),
             placement: 0,
@@ -233,7 +233,7 @@ impl SessionReplica {
         self.catch_up.iter_mut().for_each(|catch_up| catch_up.handle_new_view());
         self.order.handle_change();
         if !self.leftovers.is_empty() {
-            self.untold.extend(self.done.runs().map(|(first, _)| first.writer));
+            self.unreported.extend(self.done.runs().map(|(first, _)| first.writer));
         }
         if !self.held.message_ids().is_empty() {
             self.offer_at_ms = Some(0);
@@ -369,7 +369,7 @@ impl SessionReplica {
         if let Some(message_id) = self.held.remove(position) {
             self.order.remove(message_id);
             self.done.insert(message_id);
-            self.untold.insert(message_id.writer);
+            self.unreported.insert(message_id.writer);
             self.unstored.insert(message_id.writer);
         }
     }
@@ -443,7 +443,7 @@ impl SessionReplica {
         self.poll_catch_up(now_ms, view, &mut out);
         self.replies.retain(|(to, _)| *to != view.own);
         out.extend(std::mem::take(&mut self.replies).into_iter().map(|(to, purpose)| (to, self.report(purpose))));
-        if !self.untold.is_empty() {
+        if !self.unreported.is_empty() {
             out.extend(self.progress(view));
         }
         self.prune_done_messages();
@@ -459,7 +459,7 @@ impl SessionReplica {
     /// Returns a progress report for every node that has messages, even if no more messages are done.
     pub fn progress(&mut self, view: &ClusterView) -> Vec<(NodeId, ReplicaReport)> {
         let mut report = ReplicaReport::empty(ReportPurpose::Progress);
-        std::mem::take(&mut self.untold)
+        std::mem::take(&mut self.unreported)
             .into_iter()
             .for_each(|writer| report.done.add(&self.done.writer_subset(writer, RUNS_PER_WRITER_MAX)));
         let has_messages = |node: &NodeId| self.holders.contains(node) || self.leftovers.contains_key(node);
@@ -502,7 +502,7 @@ impl SessionReplica {
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.inspect().is_in_step() && self.untold.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+        self.inspect().is_in_step() && self.unreported.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
     }
 
     /// Records a message's arrival, and returns the highest number previously received from its writer.
@@ -535,7 +535,7 @@ impl SessionReplica {
         self.seen.add(&new);
         self.unstored.extend(new.runs().map(|(first, _)| first.writer));
         if self.holders.first() == Some(&view.own) {
-            self.untold.extend(new.runs().map(|(first, _)| first.writer));
+            self.unreported.extend(new.runs().map(|(first, _)| first.writer));
         }
         removed
     }

@@ -158,9 +158,9 @@ impl Ownership {
         // The row may have been in transit for a long time, so prefer the earlier time. A node that missed the failover
         // may have been on the client's side of a partition, so it starts counting now.
         let has_missed_failover = row.is_presumed && is_same_claim && self.is_connected();
-        let told_ms = time_before(now_ms, if has_missed_failover { 0 } else { row.absent_ms });
-        let known_ms = self.gone_at_ms.filter(|_| is_time_known).unwrap_or(told_ms);
-        self.gone_at_ms = is_gone.then_some(known_ms.min(told_ms));
+        let reported_ms = time_before(now_ms, if has_missed_failover { 0 } else { row.absent_ms });
+        let known_ms = self.gone_at_ms.filter(|_| is_time_known).unwrap_or(reported_ms);
+        self.gone_at_ms = is_gone.then_some(known_ms.min(reported_ms));
         RowEffect::NewTerms
     }
 
@@ -318,10 +318,10 @@ pub fn must_record(
     now: Stamp,
     value: Option<&[u8]>,
     row: Option<(Option<&[u8]>, Stamp)>,
-    is_whole: impl FnOnce() -> bool,
+    is_cluster_complete: impl FnOnce() -> bool,
 ) -> bool {
     let is_recent = row.is_some_and(|(_, stamp)| stamp.time >= now.time);
-    row.and_then(|(known, _)| known) != value || !(is_recent || is_whole())
+    row.and_then(|(known, _)| known) != value || !(is_recent || is_cluster_complete())
 }
 
 /// Compares a replica's subscription `own` with its row, which holds either an 8-byte epoch and a subscription, or a

@@ -18,9 +18,9 @@ pub fn own_range(node: NodeId, brokers: &[Peer]) -> RangeInclusive<u16> {
 
 /// Returns one of a member's two ranges. A lost follower may resend the publishes that were open when it was last
 /// reachable, so their identifiers are not used until the cluster is complete again.
-fn range(rank: usize, members: usize, is_whole: bool) -> RangeInclusive<u16> {
+fn range(rank: usize, members: usize, is_cluster_complete: bool) -> RangeInclusive<u16> {
     let len = (usize::from(u16::MAX) / (2 * members.max(1))).max(1);
-    let before = (2 * rank + usize::from(!is_whole)) * len;
+    let before = (2 * rank + usize::from(!is_cluster_complete)) * len;
     let id = |number: usize| u16::try_from(number).unwrap_or(u16::MAX);
     id(before + 1)..=id(before + len)
 }
@@ -33,7 +33,9 @@ mod tests {
     fn packet_id_ranges_do_not_overlap() {
         for members in 1..=100 {
             let mut last = 0;
-            for ids in (0..members).flat_map(|rank| [true, false].map(|is_whole| range(rank, members, is_whole))) {
+            for ids in (0..members)
+                .flat_map(|rank| [true, false].map(|is_cluster_complete| range(rank, members, is_cluster_complete)))
+            {
                 assert!(*ids.start() > last && ids.len() >= 32_767 / members, "{ids:?} with {members} members");
                 last = *ids.end();
             }

@@ -225,10 +225,10 @@ impl SendOrder {
 
     /// Returns each writer's oldest held-back message.
     fn oldest_held_back(&self) -> impl Iterator<Item = (MessageId, u64)> {
-        let of_next_writer = |(message_id, _): &(&MessageId, &u64)| {
+        let next_writer_entry = |(message_id, _): &(&MessageId, &u64)| {
             self.held_back.range(MessageId { writer: message_id.writer.checked_add(1)?, number: 0 }..).next()
         };
-        std::iter::successors(self.held_back.first_key_value(), of_next_writer)
+        std::iter::successors(self.held_back.first_key_value(), next_writer_entry)
             .map(|(message_id, position)| (*message_id, *position))
     }
 }

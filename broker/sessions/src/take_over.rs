@@ -63,8 +63,8 @@ impl<L: Fn(NodeId) -> u64> TakeoverContext<'_, L> {
         // A draining leader keeps a session until its connection closes, because only it knows whether the will is due.
         // A restarting leader only hands over wills, because a new leader would need different copies.
         let hands_over = |leader: &Candidate| leader.is_draining && (!leader.is_restarting || row.will.is_some());
-        let has_let_go = leader.is_none_or(|leader| hands_over(leader) && !row.is_connected);
-        if !has_let_go || view.successor(self.client_id) != Some(view.own) {
+        let is_released = leader.is_none_or(|leader| hands_over(leader) && !row.is_connected);
+        if !is_released || view.successor(self.client_id) != Some(view.own) {
             return TakeoverAction::Nothing;
         }
         if leader.is_none()

@@ -91,7 +91,7 @@ fn copy_lost_after_receipt_is_offered_again() {
     assert!(!leader.inspect().is_in_step());
 }
 
-/// Regression: a node with no space had searched in vain for a missed message. The search was about to end when space
+/// Regression: a node with no space had failed to find a missed message. The search was about to end when space
 /// became available, and a new message overtook the missed ones.
 #[test]
 fn new_message_restarts_search_for_older_ones() {

@@ -59,7 +59,7 @@ pub(super) fn checked_topic(name: &ImmutableString) -> NativeResult<()> {
     }
 }
 
-/// Returns the part of a text shown in an error.
+/// Returns the part of a string shown in an error.
 pub(super) fn cut(text: &str) -> &str {
     &text[..text.floor_char_boundary(200)]
 }
@@ -67,7 +67,7 @@ pub(super) fn cut(text: &str) -> &str {
 /// Converts a script value to a key or an identifier. `()` stands for none.
 ///
 /// # Errors
-/// The value is neither a text, a blob nor a number.
+/// The value is not a string, a blob or a number.
 pub(super) fn bytes_of(what: &str, value: &Dynamic) -> NativeResult<Option<Arc<[u8]>>> {
     if value.is_unit() {
         return Ok(None);

@@ -150,12 +150,13 @@ const fn name(verdict: &RuleVerdict) -> &'static str {
 
 /// Returns true if a rule has changed the contents of a message.
 fn is_changed(given: &Msg, left: &Msg) -> bool {
-    let one = given.content();
-    let other = left.content();
+    let before = given.content();
+    let after = left.content();
     !given.is_same(left)
-        && (one.topic != other.topic
-            || one.payload != other.payload
-            || (one.qos, one.retain, one.ttl, one.priority) != (other.qos, other.retain, other.ttl, other.priority)
-            || one.properties != other.properties
-            || (&one.key, &one.id) != (&other.key, &other.id))
+        && (before.topic != after.topic
+            || before.payload != after.payload
+            || (before.qos, before.retain, before.ttl, before.priority)
+                != (after.qos, after.retain, after.ttl, after.priority)
+            || before.properties != after.properties
+            || (&before.key, &before.id) != (&after.key, &after.id))
 }

@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 
 use rhai::{Array, Blob, Dynamic, EvalAltResult, FnPtr, INT, Module, NativeCallContext, plugin::*};
 
-use super::{NativeResult, SIZE_A_LOOK, failed, shown};
+use super::{NativeResult, SIZE_PER_CHECK, failed, shown};
 use crate::{call::charge, memory_usage, meter, values};
 
 pub(super) fn module() -> Module {
@@ -21,7 +21,7 @@ struct DeadlineCheck(usize);
 impl DeadlineCheck {
     fn go(&mut self, bytes: usize) -> NativeResult<()> {
         self.0 = self.0.saturating_add(bytes).saturating_add(size_of::<Dynamic>());
-        if self.0 < SIZE_A_LOOK {
+        if self.0 < SIZE_PER_CHECK {
             return Ok(());
         }
         self.0 = 0;
@@ -30,8 +30,8 @@ impl DeadlineCheck {
 }
 
 /// Returns true if two values are equal by their `==` operator. Values without such an operator are not equal.
-fn is_same(ctx: &NativeCallContext, one: &mut Dynamic, other: &mut Dynamic) -> NativeResult<bool> {
-    match ctx.call_native_fn_raw("==", true, &mut [one, other]) {
+fn is_same(ctx: &NativeCallContext, a: &mut Dynamic, b: &mut Dynamic) -> NativeResult<bool> {
+    match ctx.call_native_fn_raw("==", true, &mut [a, b]) {
         Ok(same) => Ok(same.as_bool().unwrap_or(false)),
         Err(error) if matches!(*error, EvalAltResult::ErrorFunctionNotFound(..)) => Ok(false),
         Err(error) => Err(error),
@@ -55,12 +55,12 @@ fn find(ctx: &NativeCallContext, array: &mut Array, value: &Dynamic, from: usize
 
 /// Compares two elements with a script function. The function returns a number, or true if the first
 /// element comes first.
-fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dynamic) -> NativeResult<Ordering> {
-    let said = comparer.call_raw(ctx, None, [one.clone(), other.clone()])?;
-    if let Some(order) = values::compare(&said, &Dynamic::ZERO) {
+fn compared(ctx: &NativeCallContext, comparer: &FnPtr, a: &Dynamic, b: &Dynamic) -> NativeResult<Ordering> {
+    let result = comparer.call_raw(ctx, None, [a.clone(), b.clone()])?;
+    if let Some(order) = values::compare(&result, &Dynamic::ZERO) {
         return Ok(order);
     }
-    match said.as_bool() {
+    match result.as_bool() {
         Ok(true) => Ok(Ordering::Less),
         Ok(false) => Ok(Ordering::Greater),
         Err(found) => {
@@ -69,13 +69,13 @@ fn compared(ctx: &NativeCallContext, comparer: &FnPtr, one: &Dynamic, other: &Dy
     }
 }
 
-/// Compares two numbers of any type, two texts, two characters or two booleans.
-fn natural_order(ctx: &NativeCallContext, one: &Dynamic, other: &Dynamic) -> NativeResult<Ordering> {
-    let of_texts = || Some(one.as_immutable_string_ref().ok()?.cmp(&*other.as_immutable_string_ref().ok()?));
-    let of_characters = || Some(one.as_char().ok()?.cmp(&other.as_char().ok()?));
-    let of_booleans = || Some(one.as_bool().ok()?.cmp(&other.as_bool().ok()?));
-    let order = values::compare(one, other).or_else(of_texts).or_else(of_characters).or_else(of_booleans);
-    order.ok_or_else(|| failed(ctx, format!("cannot compare {} with {}", shown(one), shown(other))))
+/// Compares two numbers of any type, two strings, two characters or two booleans.
+fn natural_order(ctx: &NativeCallContext, a: &Dynamic, b: &Dynamic) -> NativeResult<Ordering> {
+    let as_strings = || Some(a.as_immutable_string_ref().ok()?.cmp(&*b.as_immutable_string_ref().ok()?));
+    let as_characters = || Some(a.as_char().ok()?.cmp(&b.as_char().ok()?));
+    let as_booleans = || Some(a.as_bool().ok()?.cmp(&b.as_bool().ok()?));
+    let order = values::compare(a, b).or_else(as_strings).or_else(as_characters).or_else(as_booleans);
+    order.ok_or_else(|| failed(ctx, format!("cannot compare {} with {}", shown(a), shown(b))))
 }
 
 /// Sorts the elements with a stable merge sort. It ends at the first error and tolerates an inconsistent comparer.
@@ -92,8 +92,8 @@ fn sorted(
     let mut all = Array::with_capacity(left.len() + right.len());
     let mut left = left.into_iter().peekable();
     let mut right = right.into_iter().peekable();
-    while let (Some(one), Some(other)) = (left.peek(), right.peek()) {
-        let next = if compare(one, other)? == Ordering::Greater { right.next() } else { left.next() };
+    while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
+        let next = if compare(a, b)? == Ordering::Greater { right.next() } else { left.next() };
         all.extend(next);
     }
     all.extend(left);

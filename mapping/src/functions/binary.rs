@@ -12,7 +12,7 @@ use crate::values::{self, Number};
 struct NumberFormat {
     kind: NumberKind,
     bytes: usize,
-    little: bool,
+    is_little_endian: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -36,7 +36,7 @@ fn bytes_as_integers(blob: Dynamic) -> Box<dyn Iterator<Item = Dynamic>> {
 
 /// Parses the name of a binary format: `u8`, `i16be`, `f32le`.
 fn form(ctx: &NativeCallContext, name: &str) -> NativeResult<NumberFormat> {
-    let (short, little) = match (name.strip_suffix("be"), name.strip_suffix("le")) {
+    let (short, is_little_endian) = match (name.strip_suffix("be"), name.strip_suffix("le")) {
         (Some(short), _) => (short, false),
         (_, Some(short)) => (short, true),
         _ if matches!(name, "u8" | "i8") => (name, false),
@@ -58,7 +58,7 @@ fn form(ctx: &NativeCallContext, name: &str) -> NativeResult<NumberFormat> {
         _ => None,
     };
     match known {
-        Some((kind, bytes)) => Ok(NumberFormat { kind, bytes, little }),
+        Some((kind, bytes)) => Ok(NumberFormat { kind, bytes, is_little_endian }),
         None => {
             let what = "u8, i8, or one of u16, u24, u32, u64, i16, i24, i32, i64, f32, f64 followed by be or le";
             Err(failed(ctx, format!("invalid number format {name:?}: expected {what}")))
@@ -68,7 +68,7 @@ fn form(ctx: &NativeCallContext, name: &str) -> NativeResult<NumberFormat> {
 
 fn read(bytes: &[u8], form: NumberFormat) -> Dynamic {
     let join = |value: u64, byte: &u8| value << 8 | u64::from(*byte);
-    let value = if form.little { bytes.iter().rev().fold(0, join) } else { bytes.iter().fold(0, join) };
+    let value = if form.is_little_endian { bytes.iter().rev().fold(0, join) } else { bytes.iter().fold(0, join) };
     match form.kind {
         NumberKind::Unsigned => Number::from_i128(value.into()),
         NumberKind::Signed => Dynamic::from_int(signed(value, form.bytes * 8)),
@@ -103,7 +103,7 @@ fn write(ctx: &NativeCallContext, value: &Dynamic, form: NumberFormat) -> Native
     };
     let bytes = word.to_le_bytes();
     let bytes = bytes.iter().take(form.bytes).copied();
-    Ok(if form.little { bytes.collect() } else { bytes.rev().collect() })
+    Ok(if form.is_little_endian { bytes.collect() } else { bytes.rev().collect() })
 }
 
 fn low(int: i128) -> [u8; 8] {

@@ -76,8 +76,8 @@ mod encoding_functions {
     /// Decodes standard or URL-safe base64, with or without padding.
     #[rhai_fn(return_raw)]
     pub fn from_base64(ctx: NativeCallContext, text: &str) -> NativeResult<Blob> {
-        let of_addresses = text.contains(['-', '_']);
-        let engine = if of_addresses { URL_SAFE_PAD_INDIFFERENT } else { STANDARD_PAD_INDIFFERENT };
+        let is_url_safe = text.contains(['-', '_']);
+        let engine = if is_url_safe { URL_SAFE_PAD_INDIFFERENT } else { STANDARD_PAD_INDIFFERENT };
         decoded(&ctx, engine.decode(text))
     }
 

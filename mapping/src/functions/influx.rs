@@ -14,7 +14,7 @@ pub(super) fn module() -> Module {
     exported_module!(influx_functions)
 }
 
-/// Returns a text with a backslash before each special character.
+/// Returns the text with a backslash before each special character.
 ///
 /// # Errors
 /// The format has no way to write a line break, and a name that ends with a backslash would swallow its separator.
@@ -67,10 +67,10 @@ fn line(measurement: &str, tags: &Map, fields: &Map, time_unix_ns: i128) -> Resu
 /// Returns the time of a point in nanoseconds.
 ///
 /// InfluxDB keeps one point for each series and time, and many messages arrive in one millisecond. A time of the
-/// broker therefore gets the message's position as its nanoseconds, which is the same when the message comes again.
+/// broker therefore gets the message's position as its nanoseconds, which is the same when the message is redelivered.
 fn point_time(call: &CallState, time_unix_ms: INT) -> i128 {
-    let is_of_broker = [call.origin.time_unix_ms, call.now_unix_ms].contains(&time_unix_ms.cast_unsigned());
-    let within_ms = if is_of_broker { call.origin.position % NS_PER_MS } else { 0 };
+    let is_broker_time = [call.origin.time_unix_ms, call.now_unix_ms].contains(&time_unix_ms.cast_unsigned());
+    let within_ms = if is_broker_time { call.origin.position % NS_PER_MS } else { 0 };
     i128::from(time_unix_ms) * i128::from(NS_PER_MS) + i128::from(within_ms)
 }
 

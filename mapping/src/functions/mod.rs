@@ -28,7 +28,7 @@ pub(crate) use self::hash::fnv;
 use crate::{failure::NativeResult, meter, values};
 
 /// An input or result of at least this size (in bytes, elements or entries) triggers a deadline check.
-const SIZE_A_LOOK: usize = 16 << 10;
+const SIZE_PER_CHECK: usize = 16 << 10;
 
 /// Returns all function modules with their titles, in the order they appear in the reference.
 pub(crate) fn modules() -> [(&'static str, Module); 12] {
@@ -79,7 +79,7 @@ fn number(ctx: &NativeCallContext, value: &Dynamic) -> NativeResult<FLOAT> {
 /// Calls `act` with the bytes of a string or blob.
 fn with_bytes<R>(ctx: &NativeCallContext, value: &Dynamic, act: impl FnOnce(&[u8]) -> R) -> NativeResult<R> {
     let act = |bytes: &[u8]| {
-        if bytes.len() >= SIZE_A_LOOK {
+        if bytes.len() >= SIZE_PER_CHECK {
             meter::schedule_deadline_check();
         }
         act(bytes)
@@ -110,7 +110,7 @@ fn check_map_size(ctx: &NativeCallContext, len: usize) -> NativeResult<()> {
 
 /// Checks a length against a limit. A limit of 0 means no limit.
 fn fits(ctx: &NativeCallContext, of: &str, len: usize, limit: usize) -> NativeResult<()> {
-    if len >= SIZE_A_LOOK {
+    if len >= SIZE_PER_CHECK {
         meter::schedule_deadline_check();
     }
     if limit == 0 || len <= limit {

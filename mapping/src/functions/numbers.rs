@@ -9,10 +9,10 @@ use crate::values::{self, Number};
 const KELVIN: FLOAT = 273.15;
 
 /// Bar per pound-force per square inch (NIST SP 811, B.8).
-const BAR_OF_PSI: FLOAT = 0.068_947_572_931_683_6;
+const BAR_PER_PSI: FLOAT = 0.068_947_572_931_683_6;
 
 /// Kilometres per international mile.
-const KM_OF_MILE: FLOAT = 1.609_344;
+const KM_PER_MILE: FLOAT = 1.609_344;
 
 pub(super) fn module() -> Module {
     exported_module!(number_functions)
@@ -48,25 +48,25 @@ mod number_functions {
     /// Converts pounds per square inch to bar.
     #[rhai_fn(return_raw)]
     pub fn psi_to_bar(ctx: NativeCallContext, psi: Dynamic) -> NativeResult<FLOAT> {
-        Ok(number(&ctx, &psi)? * BAR_OF_PSI)
+        Ok(number(&ctx, &psi)? * BAR_PER_PSI)
     }
 
     /// Converts bar to pounds per square inch.
     #[rhai_fn(return_raw)]
     pub fn bar_to_psi(ctx: NativeCallContext, bar: Dynamic) -> NativeResult<FLOAT> {
-        Ok(number(&ctx, &bar)? / BAR_OF_PSI)
+        Ok(number(&ctx, &bar)? / BAR_PER_PSI)
     }
 
     /// Converts miles per hour to kilometers per hour, or miles to kilometers.
     #[rhai_fn(return_raw)]
     pub fn mph_to_kmh(ctx: NativeCallContext, mph: Dynamic) -> NativeResult<FLOAT> {
-        Ok(number(&ctx, &mph)? * KM_OF_MILE)
+        Ok(number(&ctx, &mph)? * KM_PER_MILE)
     }
 
     /// Converts kilometers per hour to miles per hour, or kilometers to miles.
     #[rhai_fn(return_raw)]
     pub fn kmh_to_mph(ctx: NativeCallContext, kmh: Dynamic) -> NativeResult<FLOAT> {
-        Ok(number(&ctx, &kmh)? / KM_OF_MILE)
+        Ok(number(&ctx, &kmh)? / KM_PER_MILE)
     }
 
     /// Rounds a number to `digits` decimal places (0 to 15), with ties away from zero. Integers are returned unchanged.

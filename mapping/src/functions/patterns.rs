@@ -17,15 +17,15 @@ const PATTERN_BYTES_MAX: usize = 2048;
 /// Maximum size in bytes of a compiled pattern, and of its automaton during a match.
 const COMPILED_BYTES_MAX: usize = 256 * 1024;
 
-/// Maximum length of a text in bytes. The time for a match is proportional to the length of the text times the size of
+/// Maximum input length in bytes. The time for a match is proportional to the length of the text times the size of
 /// the pattern, and a match cannot be interrupted.
 const TEXT_BYTES_MAX: usize = 64 * 1024;
 
 /// Maximum length of a replacement in bytes. Each group named in the replacement may be as long as the text.
 const REPLACEMENT_BYTES_MAX: usize = 2048;
 
-/// Length of a text in bytes from which a function triggers a deadline check.
-const BYTES_A_LOOK: usize = 4 * 1024;
+/// Input length in bytes at which a function triggers a deadline check.
+const BYTES_PER_CHECK: usize = 4 * 1024;
 
 /// Cache of compiled patterns. The most recently used pattern is at the end.
 static PATTERNS: Mutex<Vec<Regex>> = Mutex::new(Vec::new());
@@ -42,7 +42,7 @@ fn compiled(ctx: &NativeCallContext, pattern: &str, text: &str) -> NativeResult<
     if pattern.len() > PATTERN_BYTES_MAX {
         return Err(failed(ctx, format!("pattern must be at most {PATTERN_BYTES_MAX} bytes, got {}", pattern.len())));
     }
-    if text.len() >= BYTES_A_LOOK {
+    if text.len() >= BYTES_PER_CHECK {
         meter::schedule_deadline_check();
     }
     let mut patterns = PATTERNS.lock();

@@ -260,10 +260,10 @@ fn every_function_is_documented() {
         let functions = metadata["functions"].as_array().expect("functions").clone();
         functions.into_iter().map(|function| (function["signature"].to_string(), function)).collect::<Vec<_>>()
     };
-    let of_rhai = described(&rhai::Engine::new());
+    let rhai_functions = described(&rhai::Engine::new());
     let ours = described(&TestBench::new().engine);
     let ours: Vec<_> =
-        ours.iter().filter(|(signature, _)| of_rhai.iter().all(|(known, _)| known != signature)).collect();
+        ours.iter().filter(|(signature, _)| rhai_functions.iter().all(|(known, _)| known != signature)).collect();
     assert!(ours.len() > 90, "{}", ours.len());
     for (signature, function) in &ours {
         // Operators have no description, and neither do the numeric overloads, whose types are unnamed.

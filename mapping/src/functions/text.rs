@@ -8,7 +8,7 @@ pub(super) fn module() -> Module {
     exported_module!(text_functions)
 }
 
-/// Returns the padding with which a text reaches this number of characters.
+/// Returns the padding that extends a string to this number of characters.
 fn filling(ctx: &NativeCallContext, text: &str, characters: INT, fill: &str) -> NativeResult<String> {
     let mut letters = fill.chars();
     let (Some(fill), None) = (letters.next(), letters.next()) else {

@@ -135,7 +135,7 @@ struct ScannedFiles {
     /// Files by table name.
     known: BTreeMap<String, TableFile>,
     /// True while the directory cannot be read and the error has been reported.
-    told: bool,
+    is_reported: bool,
 }
 
 /// A table's file, as found by the last scan.
@@ -204,15 +204,15 @@ impl LookupTables {
         let mut files = self.files.lock();
         let found = match stamps(directory) {
             Ok(found) => found,
-            Err(_) if files.told => return Vec::new(),
+            Err(_) if files.is_reported => return Vec::new(),
             Err(error) => {
-                files.told = true;
+                files.is_reported = true;
                 let file = directory.clone();
                 let table = String::new();
                 return vec![LookupReload { file, table, result: Err(error.into()) }];
             }
         };
-        files.told = false;
+        files.is_reported = false;
         let mut reloads = Vec::new();
         files.known.retain(|table, stamp| {
             let there = found.contains_key(table);

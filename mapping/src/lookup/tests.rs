@@ -9,12 +9,12 @@ use crate::testing::TestBench;
 
 /// Reloads the tables and returns the results: `devices 2`, `devices gone`, or the error.
 fn reload(lookups: &LookupTables) -> Vec<String> {
-    let said = lookups.reload_if_changed().into_iter().map(|reload| match reload.result {
+    let lines = lookups.reload_if_changed().into_iter().map(|reload| match reload.result {
         Ok(Some(rows)) => format!("{} {rows}", reload.table),
         Ok(None) => format!("{} gone", reload.table),
         Err(error) => format!("{}: {error}", reload.table),
     });
-    said.collect()
+    lines.collect()
 }
 
 const DEVICES: &str = "\
@@ -101,8 +101,8 @@ fn reload_applies_changes_and_keeps_table_on_error() {
     let table = lookups.table("devices").expect("the table");
 
     directory.replace("devices.csv", "key,name\n1\n");
-    let said = reload(&lookups);
-    assert!(said.len() == 1 && said[0].starts_with("devices: line 2"), "{said:?}");
+    let lines = reload(&lookups);
+    assert!(lines.len() == 1 && lines[0].starts_with("devices: line 2"), "{lines:?}");
     assert!(reload(&lookups).is_empty(), "the error must be reported only once");
     assert_eq!(lookups.table("devices").map(|table| table.rows.len()), Some(2));
 
@@ -122,8 +122,8 @@ fn duplicate_table_files_are_reported_and_ignored() {
     directory.replace("t.csv", "key\n1\n");
     assert_eq!(reload(&lookups), ["t 1"]);
     directory.replace("t.json", "{}");
-    let said = reload(&lookups);
-    assert!(said.len() == 1 && said[0].contains("is also defined by"), "{said:?}");
+    let lines = reload(&lookups);
+    assert!(lines.len() == 1 && lines[0].contains("is also defined by"), "{lines:?}");
     assert!(reload(&lookups).is_empty());
     assert_eq!(lookups.table("t").map(|table| table.rows.len()), Some(1));
     fs::remove_file(directory.file("t.csv")).expect("removed");
@@ -137,9 +137,9 @@ fn oversized_file_and_invalid_name_are_reported() {
     let file = fs::File::create(directory.file("big.json")).expect("a file");
     file.set_len(FILE_BYTES_MAX + 1).expect("long");
     directory.replace("bad name.json", "{}");
-    let said = reload(&lookups);
-    assert!(said.iter().any(|said| said.contains("exceeds the maximum size of 16777216 bytes")), "{said:?}");
-    assert!(said.iter().any(|said| said.contains("invalid table name \"bad name\"")), "{said:?}");
+    let lines = reload(&lookups);
+    assert!(lines.iter().any(|line| line.contains("exceeds the maximum size of 16777216 bytes")), "{lines:?}");
+    assert!(lines.iter().any(|line| line.contains("invalid table name \"bad name\"")), "{lines:?}");
 }
 
 #[test]

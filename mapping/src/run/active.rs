@@ -56,7 +56,7 @@ pub(crate) struct ActivationReport {
     pub(crate) removed: Vec<String>,
     pub(crate) failed: Vec<(String, String)>,
     /// The error if a change could not be saved. The change is active in this process but will be lost on restart.
-    pub(crate) unkept: Option<TableError>,
+    pub(crate) save_error: Option<TableError>,
 }
 
 /// The active rule set, with its scripts and running rules.
@@ -96,18 +96,18 @@ impl ActiveRules {
     /// Loads the stored scripts at startup. Scripts that no longer load are skipped, since they may need functions that
     /// the host application no longer registers.
     pub(crate) fn begin(&mut self, shared: &Arc<MappingState>) {
-        let mut texts = self.library.active();
-        let mut left_out = BTreeSet::new();
+        let mut sources = self.library.active();
+        let mut skipped = BTreeSet::new();
         let ruleset = loop {
-            let errors = match load(shared, &texts) {
+            let errors = match load(shared, &sources) {
                 Ok(ruleset) => break ruleset,
                 Err(errors) => errors,
             };
             let wrong: BTreeSet<String> = errors.0.iter().map(|error| error.file.clone()).collect();
-            let before = texts.len();
+            let before = sources.len();
             for name in wrong {
-                if let Some(text) = texts.remove(&name) {
-                    let why = told(&errors, &name);
+                if let Some(text) = sources.remove(&name) {
+                    let why = format_errors(&errors, &name);
                     let error = summarize(&why);
                     tracing::error!(
                         script = name,
@@ -116,16 +116,16 @@ impl ActiveRules {
                         "failed to load stored script; skipping it"
                     );
                     self.record_file_error(&name, &text, &why);
-                    left_out.insert(name);
+                    skipped.insert(name);
                 }
             }
-            if texts.len() == before {
-                texts.clear(); // the errors name none of the scripts, so none can be trusted
+            if sources.len() == before {
+                sources.clear(); // the errors name none of the scripts, so none can be trusted
             }
         };
         self.put(shared, ruleset);
         // In a cluster, a queue may belong to a script that is about to arrive.
-        if left_out.is_empty() && shared.node.cluster().is_none() {
+        if skipped.is_empty() && shared.node.cluster().is_none() {
             let places: Vec<&RuleQueue> = self.runners.values().map(|runner| &runner.place).collect();
             rule_queue::tidy(&shared.node, &places);
         }
@@ -151,13 +151,14 @@ impl ActiveRules {
                 Ok(ruleset) => break Some(ruleset),
                 Err(errors) => errors,
             };
-            let is_wrong =
-                |one: &ScriptCandidate| one.text().is_some() && errors.0.iter().any(|error| error.file == one.name);
+            let is_wrong = |candidate: &ScriptCandidate| {
+                candidate.text().is_some() && errors.0.iter().any(|error| error.file == candidate.name)
+            };
             let (wrong, rest): (Vec<ScriptCandidate>, Vec<ScriptCandidate>) =
                 candidates.into_iter().partition(is_wrong);
             candidates = rest;
             for candidate in &wrong {
-                self.fail(candidate, told(&errors, &candidate.name), &mut switched);
+                self.fail(candidate, format_errors(&errors, &candidate.name), &mut switched);
             }
             if wrong.is_empty() {
                 candidates = self.accept_individually(shared, candidates, &mut switched);
@@ -195,32 +196,32 @@ impl ActiveRules {
     }
 
     fn sources_with(&self, candidates: &[ScriptCandidate]) -> BTreeMap<String, String> {
-        let mut texts = self.library.active();
+        let mut sources = self.library.active();
         for candidate in candidates {
             match candidate.text() {
-                Some(text) => drop(texts.insert(candidate.name.clone(), text.to_owned())),
-                None => drop(texts.remove(&candidate.name)),
+                Some(text) => drop(sources.insert(candidate.name.clone(), text.to_owned())),
+                None => drop(sources.remove(&candidate.name)),
             }
         }
-        texts
+        sources
     }
 
-    fn fail(&mut self, one: &ScriptCandidate, why: String, switched: &mut ActivationReport) {
-        if let ScriptRequest::Text(text, VersionSource::File) = &one.request {
-            let name = one.name.clone();
+    fn fail(&mut self, candidate: &ScriptCandidate, why: String, switched: &mut ActivationReport) {
+        if let ScriptRequest::Text(text, VersionSource::File) = &candidate.request {
+            let name = candidate.name.clone();
             let text = text.clone();
             self.record_file_error(&name, &text, &why);
         }
-        switched.failed.push((one.name.clone(), why));
+        switched.failed.push((candidate.name.clone(), why));
     }
 
-    fn accept(&mut self, shared: &MappingState, one: ScriptCandidate, switched: &mut ActivationReport) {
+    fn accept(&mut self, shared: &MappingState, candidate: ScriptCandidate, switched: &mut ActivationReport) {
         // Do this first, so that after a crash the new text is still in the shared table at the next start.
-        let sharing = match one.request {
+        let sharing = match candidate.request {
             ScriptRequest::Common(_) | ScriptRequest::CommonGone => Ok(()),
-            _ => common_scripts::share(&shared.node, &one.name, one.text()),
+            _ => common_scripts::share(&shared.node, &candidate.name, candidate.text()),
         };
-        let ScriptCandidate { name, request } = one;
+        let ScriptCandidate { name, request } = candidate;
         let (number, kept) = match request {
             ScriptRequest::Common(text) => {
                 let (number, kept) =
@@ -240,7 +241,7 @@ impl ActiveRules {
         }
         if let Err(error) = kept.and(sharing) {
             tracing::error!(%error, "{UNKEPT}");
-            switched.unkept = Some(error);
+            switched.save_error = Some(error);
         }
     }
 
@@ -385,27 +386,27 @@ impl RuleRunner {
     /// Stops the rule. Releases its queue and group, unless the next version uses the same queue and group.
     fn end(&self, shared: &MappingState, next: Option<&RuleQueue>) {
         self.stop.send_replace(true);
-        let goes_on = next.is_some_and(|next| next.queue == self.place.queue && next.group == self.place.group);
-        if !goes_on {
+        let is_reused = next.is_some_and(|next| next.queue == self.place.queue && next.group == self.place.group);
+        if !is_reused {
             self.place.leave(&shared.node);
         }
     }
 }
 
 /// Formats one script's errors.
-fn told(errors: &LoadErrors, name: &str) -> String {
-    let of_it: Vec<LoadError> = errors.0.iter().filter(|error| error.file == name).cloned().collect();
-    LoadErrors(of_it).to_string()
+fn format_errors(errors: &LoadErrors, name: &str) -> String {
+    let script_errors: Vec<LoadError> = errors.0.iter().filter(|error| error.file == name).cloned().collect();
+    LoadErrors(script_errors).to_string()
 }
 
 /// Compiles the scripts and checks that each `queued` rule can use its queue.
-fn load(shared: &MappingState, texts: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
-    let files: Vec<(&String, &String)> = texts.iter().collect();
+fn load(shared: &MappingState, sources: &BTreeMap<String, String>) -> Result<Ruleset, LoadErrors> {
+    let files: Vec<(&String, &String)> = sources.iter().collect();
     let ruleset = Ruleset::load(&shared.host, &files)?;
     let mut errors = Vec::new();
     for rule in ruleset.rules().iter().filter(|rule| rule.stage() == RuleStage::Queued) {
         if let Some(Err(why)) = RuleQueue::of(rule).map(|place| place.check(&shared.node)) {
-            let text = texts.get(rule.file()).map_or("", String::as_str);
+            let text = sources.get(rule.file()).map_or("", String::as_str);
             let message = why.context(format!("rule {:?}", rule.id()));
             errors.push(LoadError::at_line(rule.file(), text, rule.line(), message));
         }

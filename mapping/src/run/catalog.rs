@@ -61,7 +61,7 @@ impl Catalog for ScriptCatalog {
 
     fn store(&self, changes: &CatalogChanges) -> Result<(), Diagnostic> {
         let switched = self.0.active.lock().switch(&self.0, candidates(changes));
-        match (switched.failed.into_iter().next(), switched.unkept) {
+        match (switched.failed.into_iter().next(), switched.save_error) {
             (Some((_, why)), _) => Err(why.into()),
             (None, Some(error)) => Err(format!("{UNKEPT}: {error}").into()),
             (None, None) => Ok(()),

@@ -55,12 +55,12 @@ pub(super) fn newest_within(messages: &[Msg], bytes_max: usize) -> Vec<Value> {
     let mut records = Vec::new();
     let mut bytes = 0;
     for message in messages.iter().rev() {
-        let one = record::to_json(message);
-        bytes += one.to_string().len();
+        let json = record::to_json(message);
+        bytes += json.to_string().len();
         if bytes > bytes_max && !records.is_empty() {
             break;
         }
-        records.push(one);
+        records.push(json);
     }
     records.reverse();
     records

@@ -55,19 +55,19 @@ pub(super) async fn beside<R: Send + 'static>(
     shared: &Arc<MappingState>,
     act: impl FnOnce(&Arc<MappingState>) -> R + Send + 'static,
 ) -> Result<R, CommandError> {
-    let its = Arc::clone(shared);
-    let done = primer::frontend::system::spawn_blocking(move || act(&its)).await;
+    let state = Arc::clone(shared);
+    let done = primer::frontend::system::spawn_blocking(move || act(&state)).await;
     done.map_err(|_| "internal error: rule command panicked".into())
 }
 
 /// Activates a single candidate and waits until the change is durable.
-async fn switch(shared: &Arc<MappingState>, one: ScriptCandidate) -> Result<ActivationReport, CommandError> {
-    shared.node.backend().definition_files().check_unmanaged(&key_of(&one.name))?;
-    let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![one])).await?;
+async fn switch(shared: &Arc<MappingState>, candidate: ScriptCandidate) -> Result<ActivationReport, CommandError> {
+    shared.node.backend().definition_files().check_unmanaged(&key_of(&candidate.name))?;
+    let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![candidate])).await?;
     if let Some((_, why)) = switched.failed.first() {
         return Err(why.clone().into());
     }
-    if let Some(why) = &switched.unkept {
+    if let Some(why) = &switched.save_error {
         return Err(CommandError::unavailable(format!(
             "script change is in effect but could not be saved, so it will be lost on restart: {why}"
         )));
@@ -78,14 +78,14 @@ async fn switch(shared: &Arc<MappingState>, one: ScriptCandidate) -> Result<Acti
 
 pub(super) async fn apply(shared: Arc<MappingState>, request: ApplyScript) -> Result<Applied, CommandError> {
     let name = directory::name(&request.name)?;
-    let one =
+    let candidate =
         ScriptCandidate { name: name.clone(), request: ScriptRequest::Text(request.text, VersionSource::Applied) };
     if request.check == Some(true) {
-        let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[one])).await?;
+        let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[candidate])).await?;
         let ruleset = checked.map_err(|errors| errors.to_string())?;
         return Ok(applied(&name, None, &ruleset));
     }
-    let switched = switch(&shared, one).await?;
+    let switched = switch(&shared, candidate).await?;
     let version = switched.loaded.first().map(|(_, version)| *version);
     let ruleset = beside(&shared, |shared| Arc::clone(&shared.active.lock().ruleset)).await?;
     Ok(applied(&name, version, &ruleset))
@@ -155,7 +155,7 @@ async fn reload_now(shared: Arc<MappingState>, _: Reload) -> Result<ReloadReport
             .with_hint("start the broker with `--rules DIR`, or load a script with `primer rule apply FILE`"));
     }
     let reloaded = reload::beside(&shared).await;
-    reload::tell(&reloaded);
+    reload::log_outcome(&reloaded);
     stored(&shared.node).await?;
     let failed = reloaded.failed.into_iter().map(|(name, error)| FailedFile { name, error }).collect();
     Ok(ReloadReport { loaded: reloaded.loaded, removed: reloaded.removed, failed })

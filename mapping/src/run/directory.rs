@@ -14,7 +14,7 @@ pub(crate) const EXTENSION: &str = "rhai";
 const NAME_BYTES_MAX: usize = 128;
 
 /// Number of scans after which the files are read even if one of them is still changing.
-const RESTLESS_LOOKS: u32 = 10;
+const UNSTABLE_SCANS_MAX: u32 = 10;
 
 /// A directory that is scanned periodically.
 #[derive(Debug)]
@@ -24,9 +24,9 @@ pub(crate) struct RulesDirectory {
     /// True if the current content has been read.
     is_taken: bool,
     /// Number of consecutive scans that found a change.
-    restless: u32,
+    unstable_scans: u32,
     /// True while the directory cannot be read and the error has been reported.
-    is_told: bool,
+    is_reported: bool,
 }
 
 /// A directory's scripts by name, each with its source or the error from reading it.
@@ -34,7 +34,7 @@ pub(crate) type ScriptSources = BTreeMap<String, Result<String, String>>;
 
 impl RulesDirectory {
     pub(crate) fn new(directory: PathBuf) -> Self {
-        Self { directory, last: BTreeMap::new(), is_taken: false, restless: 0, is_told: false }
+        Self { directory, last: BTreeMap::new(), is_taken: false, unstable_scans: 0, is_reported: false }
     }
 
     pub(crate) fn directory(&self) -> &Path {
@@ -49,21 +49,21 @@ impl RulesDirectory {
     pub(crate) fn is_ready(&mut self) -> io::Result<bool> {
         let now = match stamps(&self.directory) {
             Ok(now) => now,
-            Err(_) if self.is_told => return Ok(false),
+            Err(_) if self.is_reported => return Ok(false),
             Err(error) => {
-                self.is_told = true;
+                self.is_reported = true;
                 self.is_taken = false;
                 return Err(error);
             }
         };
-        self.is_told = false;
+        self.is_reported = false;
         let is_quiet = now == self.last;
         if !is_quiet {
             self.last = now;
             self.is_taken = false;
         }
-        self.restless = if is_quiet { 0 } else { self.restless + 1 };
-        Ok(!self.is_taken && (is_quiet || self.restless.is_multiple_of(RESTLESS_LOOKS)))
+        self.unstable_scans = if is_quiet { 0 } else { self.unstable_scans + 1 };
+        Ok(!self.is_taken && (is_quiet || self.unstable_scans.is_multiple_of(UNSTABLE_SCANS_MAX)))
     }
 
     /// Reads all scripts.

@@ -111,12 +111,12 @@ impl Ingress for IngressHook {
             draft: Draft::default(),
             done: Vec::new(),
         };
-        let mut goes_on = true;
+        let mut passes_through = true;
         for instance in indexes.into_iter().filter_map(|index| ingress_rules.instances.get(index)) {
             match self.step(instance, &mut passing) {
                 IngressStep::On => {}
                 IngressStep::End => {
-                    goes_on = false;
+                    passes_through = false;
                     break;
                 }
                 IngressStep::Refused(code) => {
@@ -132,7 +132,7 @@ impl Ingress for IngressHook {
             instance.note(&mut passing.draft, changes);
         }
         let done = passing.done;
-        if goes_on && !passing.is_changed && passing.outputs.is_empty() && done.is_empty() {
+        if passes_through && !passing.is_changed && passing.outputs.is_empty() && done.is_empty() {
             return IngressDecision::Pass;
         }
         let undo = if done.is_empty() {
@@ -141,7 +141,7 @@ impl Ingress for IngressHook {
             Undo::new(move || done.iter().rev().for_each(|(instance, changes)| instance.revert_recorded(changes)))
         };
         IngressDecision::Changed {
-            message: goes_on.then(|| convert::message(&passing.message)),
+            message: passes_through.then(|| convert::message(&passing.message)),
             products: passing.outputs.iter().map(convert::product).collect(),
             draft: passing.draft,
             undo,

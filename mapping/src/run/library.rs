@@ -104,8 +104,8 @@ impl ScriptLibrary {
 
     /// Returns the names of scripts read from files.
     pub(crate) fn files(&self) -> Vec<String> {
-        let of_files = self.scripts.iter().filter(|(_, script)| script.status.file.is_some());
-        of_files.map(|(name, _)| name.clone()).collect()
+        let from_files = self.scripts.iter().filter(|(_, script)| script.status.file.is_some());
+        from_files.map(|(name, _)| name.clone()).collect()
     }
 
     /// Returns the source of a specific version.

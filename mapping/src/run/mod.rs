@@ -158,7 +158,7 @@ impl Mapping {
         });
         reload::tables(&shared);
         shared.active.lock().begin(&shared);
-        reload::tell(&reload::now(&shared, true));
+        reload::log_outcome(&reload::now(&shared, true));
         let hook = IngressHook { clock: node.backend().clock(), ingress_rules, tracers, admitted: 0.into() };
         node.backend().set_ingress(Arc::new(hook));
         node.backend().set_commands(COMMANDS, Arc::new(commands::router(Arc::downgrade(&shared))));
@@ -191,7 +191,7 @@ impl Mapping {
     /// Reloads the directory immediately, retrying any scripts that had errors.
     pub async fn reload(&self) -> ReloadOutcome {
         let reloaded = reload::beside(&self.shared).await;
-        reload::tell(&reloaded);
+        reload::log_outcome(&reloaded);
         reloaded
     }
 
@@ -222,14 +222,14 @@ async fn watch(shared: Weak<MappingState>) {
     loop {
         tokio::time::sleep(LOOK).await;
         let Some(shared) = shared.upgrade() else { break };
-        let looked = primer::frontend::system::spawn_blocking(move || {
+        let scanned = primer::frontend::system::spawn_blocking(move || {
             if shared.node.backend().is_stopping() {
                 return;
             }
-            reload::tell(&reload::reload_when_changed(&shared));
+            reload::log_outcome(&reload::reload_when_changed(&shared));
             shared.active.lock().revive(&shared);
         });
-        if looked.await.is_err() {
+        if scanned.await.is_err() {
             tracing::error!("panic while scanning rules directory");
         }
     }

@@ -251,11 +251,11 @@ fn finish_call(
         return Ok(CallDisposition::Retry(delivery, *delay));
     }
     let products: Vec<IngressOutput> = called.outputs.iter().map(convert::product).collect();
-    let why_dead = match verdict {
+    let dead_letter_reason = match verdict {
         RuleVerdict::DeadLetter(why) => Some(why.as_str()),
         _ => None,
     };
-    transaction.finish(delivery, &products, why_dead)?;
+    transaction.finish(delivery, &products, dead_letter_reason)?;
     stats.said(verdict);
     Ok(CallDisposition::Done)
 }
@@ -299,8 +299,8 @@ fn refused(
 ) -> Option<Delivery> {
     Stats::add(&instance.stats.outputs_refused, 1);
     let failure = format!("{}: {error}", rule.file());
-    let is_news = instance.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
-    if is_news && matches!(error, PublishError::Refused { why: Refused::NoSuchLog, .. }) {
+    let is_new_failure = instance.last_failure.lock().replace(failure.clone()).as_ref() != Some(&failure);
+    if is_new_failure && matches!(error, PublishError::Refused { why: Refused::NoSuchLog, .. }) {
         tracing::warn!(%error, "destination log not found; pausing rule until it exists");
     }
     if matches!(error, PublishError::Refused { why, .. } if *why != Refused::RecordTooLarge) {

@@ -47,30 +47,30 @@ pub(crate) fn reload_when_changed(shared: &Arc<MappingState>) -> ReloadOutcome {
 /// Reads the directory. With `again`, an unchanged file is also applied if it failed to load or another node replaced
 /// it.
 pub(crate) fn now(shared: &Arc<MappingState>, again: bool) -> ReloadOutcome {
-    let (texts, directory) = {
+    let (sources, directory) = {
         let mut folder = shared.folder.lock();
         let Some(folder) = folder.as_mut() else {
             record_files(shared, Path::new(""), &ScriptSources::new()); // the last process may have had a directory
             return ReloadOutcome::default();
         };
         match folder.read() {
-            Ok(texts) => (texts, folder.directory().to_owned()),
+            Ok(sources) => (sources, folder.directory().to_owned()),
             Err(error) => {
                 let file = folder.directory().display().to_string();
                 return ReloadOutcome { failed: vec![(file, error.to_string())], ..ReloadOutcome::default() };
             }
         }
     };
-    apply_directory_scripts(shared, &directory, texts, again)
+    apply_directory_scripts(shared, &directory, sources, again)
 }
 
 /// Reloads tables and scripts on a blocking thread, retrying any scripts that had errors.
 pub(crate) async fn beside(shared: &Arc<MappingState>) -> ReloadOutcome {
-    let its = Arc::clone(shared);
+    let state = Arc::clone(shared);
     let reloaded = primer::frontend::system::spawn_blocking(move || {
-        tables(&its);
-        let mut reloaded = now(&its, true);
-        reloaded.failed.extend(its.table_errors.lock().clone());
+        tables(&state);
+        let mut reloaded = now(&state, true);
+        reloaded.failed.extend(state.table_errors.lock().clone());
         reloaded
     });
     reloaded.await.unwrap_or_else(|_| ReloadOutcome {
@@ -80,14 +80,14 @@ pub(crate) async fn beside(shared: &Arc<MappingState>) -> ReloadOutcome {
 }
 
 /// Records which scripts come from the directory, so that commands cannot change them.
-fn record_files(shared: &MappingState, directory: &Path, texts: &ScriptSources) {
+fn record_files(shared: &MappingState, directory: &Path, sources: &ScriptSources) {
     let source = FileSource::RulesDirectory;
     let file = |name: &String| {
         let path = directory.join(name).display().to_string();
         (key_of(name), DefinitionFile { path, source, has_secret: false, node: None })
     };
     let backend = shared.node.backend();
-    let files = texts.keys().map(file).collect();
+    let files = sources.keys().map(file).collect();
     if let Err(error) = backend.definition_files().record(&backend.name(), source, &[DefinitionKind::Rule], &files) {
         tracing::error!(%error, "failed to protect the rules directory's scripts from changes by command");
     }
@@ -96,28 +96,28 @@ fn record_files(shared: &MappingState, directory: &Path, texts: &ScriptSources) 
 fn apply_directory_scripts(
     shared: &Arc<MappingState>,
     directory: &Path,
-    mut texts: ScriptSources,
+    mut sources: ScriptSources,
     again: bool,
 ) -> ReloadOutcome {
     let mut active = shared.active.lock();
     let files = shared.node.backend().definition_files();
     let mut failed = Vec::new();
-    texts.retain(|name, _| {
+    sources.retain(|name, _| {
         let mut local = files.containing(&key_of(name)).into_iter().filter(|file| file.node.is_none());
         let other = local.find(|file| file.source == FileSource::Configuration);
         failed.extend(other.iter().map(|file| (name.clone(), format!("script is already defined in {file}"))));
         other.is_none()
     });
-    record_files(shared, directory, &texts);
+    record_files(shared, directory, &sources);
     let mut candidates = Vec::new();
-    for name in active.library.files().into_iter().filter(|name| !texts.contains_key(name)) {
+    for name in active.library.files().into_iter().filter(|name| !sources.contains_key(name)) {
         active.forget_file(&name);
         // The script may have moved to this node's configuration.
         if files.containing(&key_of(&name)).iter().all(|file| file.node.is_some()) {
             candidates.push(ScriptCandidate { name, request: ScriptRequest::Gone });
         }
     }
-    for (name, text) in texts {
+    for (name, text) in sources {
         let was_wrong = again && active.library.error(&name).is_some();
         let is_replaced = |text: &str| again && active.library.active_text(&name) != Some(text);
         match text {
@@ -172,7 +172,7 @@ pub(crate) fn tables(shared: &MappingState) {
 }
 
 /// Logs the result of a reload.
-pub(crate) fn tell(reloaded: &ReloadOutcome) {
+pub(crate) fn log_outcome(reloaded: &ReloadOutcome) {
     let ReloadOutcome { loaded, removed, failed } = reloaded;
     if !loaded.is_empty() {
         tracing::info!(scripts = loaded.join(", "), "loaded rule scripts");

@@ -61,9 +61,9 @@ pub fn message(message: &Msg) -> Value {
             all.insert(name.to_owned(), json!(value));
         }
     };
-    let of_bytes = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    text("key", content.key.as_deref().map(of_bytes));
-    text("id", content.id.as_deref().map(of_bytes));
+    let lossy_string = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    text("key", content.key.as_deref().map(lossy_string));
+    text("id", content.id.as_deref().map(lossy_string));
     text("client", content.origin.client.as_deref().map(str::to_owned));
     text("user", content.origin.user.as_deref().map(str::to_owned));
     text("queue", content.origin.queue.as_deref().map(str::to_owned));

@@ -218,11 +218,11 @@ fn sweep(state: &mut RuleState, now: u64, under: &str, length: u64) -> usize {
 }
 
 /// Returns true if two values are equal for a script. Numbers are compared by value, not by type.
-fn same(one: &Dynamic, other: &Dynamic) -> Result<bool, ValueError> {
-    if let Some(order) = values::compare(one, other) {
+fn same(a: &Dynamic, b: &Dynamic) -> Result<bool, ValueError> {
+    if let Some(order) = values::compare(a, b) {
         return Ok(order.is_eq());
     }
-    Ok(values::to_cbor(one)? == values::to_cbor(other)?)
+    Ok(values::to_cbor(a)? == values::to_cbor(b)?)
 }
 
 pub(super) fn int(value: u64) -> INT {

@@ -170,8 +170,8 @@ impl MetricReader<'_> {
         let key = metric.alias.map_or(by_name, |alias| format!("{}#{alias}", self.prefix));
         if self.is_birth {
             if metric.alias.is_some() || (INT8..=INT64).contains(&metric.datatype) {
-                let told = minicbor::to_vec((&metric.name, metric.datatype)).map_err(|_| broken())?;
-                self.state.put(&key, &told)?;
+                let encoded = minicbor::to_vec((&metric.name, metric.datatype)).map_err(|_| broken())?;
+                self.state.put(&key, &encoded)?;
             }
         } else if let Some(kept) = self.state.get(&key) {
             (metric.name, metric.datatype) = minicbor::decode(kept).map_err(|_| broken())?;

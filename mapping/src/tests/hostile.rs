@@ -252,12 +252,12 @@ fn native_functions_check_result_size_first() {
 #[test]
 fn payload_with_many_tiny_elements_hits_memory_limit() {
     let cbor = [&[0x9a, 0, 0x10, 0, 0][..], &[0x80; 0x10_0000]].concat();
-    let of_cbor =
+    let cbor_message =
         Msg::new(MessageContent { topic: "a".into(), payload: cbor.as_slice().into(), ..MessageContent::default() });
     for (message, body) in [
         (message("a", &format!("[{}[]]", "[],".repeat(300_000))), "msg.json"),
         (message("a", &format!("[{}0]", "{\"\":1},".repeat(40_000))), "msg.json"),
-        (of_cbor, "msg.cbor"),
+        (cbor_message, "msg.cbor"),
     ] {
         let script = format!("rule(\"r\", \"a\", |msg| {{ let x = {body}; }});");
         let failure = slow_result(&script, &message).expect_err("fails");
@@ -361,10 +361,10 @@ fn host_function_panic_fails_only_that_message() {
 
 #[test]
 fn message_at_hop_limit_fails() {
-    let mut tired = message("a", "x");
-    let origin = std::sync::Arc::make_mut(&mut tired.content_mut().origin);
+    let mut at_limit = message("a", "x");
+    let origin = std::sync::Arc::make_mut(&mut at_limit.content_mut().origin);
     origin.hops = 16;
-    let failure = super::run_on("ok", &tired).result.expect_err("fails");
+    let failure = super::run_on("ok", &at_limit).result.expect_err("fails");
     assert_eq!(failure.reason, FailureReason::Hops);
 }
 
@@ -447,7 +447,7 @@ fn map_results_count_toward_limit_incrementally() {
 
 #[test]
 fn array_search_and_equality_work() {
-    for (body, says) in [
+    for (body, expected) in [
         ("[1, 2.5, \"x\", [1, 2], #{ a: 1 }].map(|v| [1, 2.5, \"x\", [1, 2], #{ a: 1 }].index_of(v))", "[0,1,2,3,4]"),
         (
             "[[1, 2, 1].contains(2), [1, 2].contains(3), [1].contains(\"a\"), [].contains(1)]",
@@ -463,7 +463,7 @@ fn array_search_and_equality_work() {
         ),
     ] {
         let called = run(&format!("publish(\"t\", {body}); ok"));
-        assert_eq!(super::text(&called.outputs[0].message), says, "{body}");
+        assert_eq!(super::text(&called.outputs[0].message), expected, "{body}");
     }
 }
 

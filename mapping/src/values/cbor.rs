@@ -198,7 +198,7 @@ fn bignum_to_decimal(bytes: &[u8], negative: bool) -> String {
 }
 
 /// Converts a bignum's decimal digits to big-endian bytes.
-fn decimal_to_bignum(digits: &str, less_one: bool) -> Vec<u8> {
+fn decimal_to_bignum(digits: &str, subtract_one: bool) -> Vec<u8> {
     let mut bytes: Vec<u8> = Vec::with_capacity(digits.len() / 2);
     for digit in digits.bytes().filter(u8::is_ascii_digit) {
         let mut carry = u16::from(digit - b'0');
@@ -211,7 +211,7 @@ fn decimal_to_bignum(digits: &str, less_one: bool) -> Vec<u8> {
             bytes.push(carry.to_be_bytes()[1]);
         }
     }
-    if less_one {
+    if subtract_one {
         for byte in &mut bytes {
             let borrowed;
             (*byte, borrowed) = byte.overflowing_sub(1);

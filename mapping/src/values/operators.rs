@@ -68,15 +68,15 @@ impl ArithmeticOperator {
 }
 
 /// Compares two numbers of any type. Returns `None` if either is NaN or not a number.
-pub(crate) fn compare(one: &Dynamic, other: &Dynamic) -> Option<Ordering> {
-    if let (Ok(one), Ok(other)) = (one.as_int(), other.as_int()) {
-        return Some(one.cmp(&other));
+pub(crate) fn compare(a: &Dynamic, b: &Dynamic) -> Option<Ordering> {
+    if let (Ok(a), Ok(b)) = (a.as_int(), b.as_int()) {
+        return Some(a.cmp(&b));
     }
-    if one.is_float() || other.is_float() {
-        return as_float(one)?.partial_cmp(&as_float(other)?);
+    if a.is_float() || b.is_float() {
+        return as_float(a)?.partial_cmp(&as_float(b)?);
     }
     let exact = |number| Decimal::parse(&number_text(number)?);
-    Some(exact(one)?.cmp(&exact(other)?))
+    Some(exact(a)?.cmp(&exact(b)?))
 }
 
 /// Compares a number with the numeric string at `operands[index]`.
@@ -104,8 +104,8 @@ fn compare_with_string(
 }
 
 /// Compares two strings numerically if both are numbers, and lexicographically otherwise.
-fn compare_strings(one: &str, other: &str) -> Ordering {
-    Decimal::parse(one).zip(Decimal::parse(other)).map_or_else(|| one.cmp(other), |(left, other)| left.cmp(&other))
+fn compare_strings(a: &str, b: &str) -> Ordering {
+    Decimal::parse(a).zip(Decimal::parse(b)).map_or_else(|| a.cmp(b), |(a, b)| a.cmp(&b))
 }
 
 /// Concatenates a string and a number, unless the string is numeric too, in which case a sum may have been intended.

@@ -112,8 +112,8 @@ fn zigbee2mqtt_publishes_only_changed_fields() {
 fn zigbee2mqtt_publishes_every_button_press() {
     let mut player = Player::of("zigbee2mqtt.rhai");
     for _ in 0..2 {
-        let said = player.publish("zigbee2mqtt/switch", r#"{"action":"single","battery":100}"#);
-        assert_eq!(said[0], r#"devices/switch/action "single""#);
+        let outputs = player.publish("zigbee2mqtt/switch", r#"{"action":"single","battery":100}"#);
+        assert_eq!(outputs[0], r#"devices/switch/action "single""#);
     }
     assert!(player.publish("zigbee2mqtt/switch", r#"{"action":"","battery":100}"#).is_empty());
     assert!(player.publish("zigbee2mqtt/switch", r#"{"action":null,"battery":100}"#).is_empty());

@@ -33,8 +33,8 @@ fn files() -> Vec<String> {
 
 #[test]
 fn bundled_rules_load_together_without_loops() {
-    let texts: Vec<(String, String)> = files().into_iter().map(|name| (name.clone(), text_of(&name))).collect();
-    let rules = Ruleset::load(&Host::new(), &texts).unwrap_or_else(|errors| panic!("{errors}"));
+    let sources: Vec<(String, String)> = files().into_iter().map(|name| (name.clone(), text_of(&name))).collect();
+    let rules = Ruleset::load(&Host::new(), &sources).unwrap_or_else(|errors| panic!("{errors}"));
     assert_eq!(rules.warnings(), []);
     for name in files() {
         assert!(rules.rules().iter().any(|rule| rule.file() == name), "{name} defines no rules");

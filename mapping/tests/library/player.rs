@@ -85,17 +85,17 @@ impl Player {
 
     /// Returns the outputs for topics that are silent now.
     pub(crate) fn silent(&mut self) -> Vec<String> {
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         let how = CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
         for rule in self.rules.rules() {
             let Some(state) = self.states.get_mut(rule.id()) else { continue };
             for last in rule.silent(state, self.now_ms, usize::MAX) {
                 let called = rule.call(&last, state, how);
                 assert_eq!(called.result, Ok(RuleVerdict::Ok));
-                said.extend(called.outputs.iter().map(line));
+                outputs.extend(called.outputs.iter().map(line));
             }
         }
-        said
+        outputs
     }
 
     /// Advances the clock and returns the outputs of any ticks that are then due.
@@ -103,20 +103,20 @@ impl Player {
         let last_ms = self.now_ms;
         self.now_ms += ms;
         let how = CallOptions { now_unix_ms: self.now_ms, running_ms: self.now_ms, is_traced: false };
-        let mut said = Vec::new();
+        let mut outputs = Vec::new();
         for rule in self.rules.rules() {
             if let Some((tick, state)) = rule.tick(last_ms, self.now_ms).zip(self.states.get_mut(rule.id())) {
-                said.extend(rule.call(&tick, state, how).outputs.iter().map(line));
+                outputs.extend(rule.call(&tick, state, how).outputs.iter().map(line));
             }
         }
-        said
+        outputs
     }
 
     /// Asserts that none of these payloads causes a failure or an output.
     pub(crate) fn ignores(&mut self, topic: &str, payloads: &[&[u8]]) {
         for payload in payloads {
-            let said = self.publish(topic, payload);
-            assert!(said.is_empty(), "{topic} {}: {said:?}", payload.escape_ascii());
+            let outputs = self.publish(topic, payload);
+            assert!(outputs.is_empty(), "{topic} {}: {outputs:?}", payload.escape_ascii());
         }
     }
 

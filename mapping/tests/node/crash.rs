@@ -8,9 +8,9 @@ use primer::Node;
 use primer_mapping::{Host, Mapping};
 
 use super::{
-    consumer, on, publish,
+    consumer, on, payloads, publish,
     sim::{CrashSimulator, Folder, Op, Random, SimDisk, seed},
-    texts, waiting,
+    waiting,
 };
 
 /// Sends each message with a sequence number to two queues, and from one of them on to a third.
@@ -61,16 +61,16 @@ async fn record(from: u64, steps: u64) -> Recorded {
 }
 
 /// Returns all messages in a queue, in order.
-async fn drain_queue_texts(node: &Node, queue: &str) -> Vec<String> {
+async fn drain_payloads(node: &Node, queue: &str) -> Vec<String> {
     let count = waiting(node, queue);
     if count == 0 {
         return Vec::new();
     }
-    texts(&mut consumer(node, queue), count).await
+    payloads(&mut consumer(node, queue), count).await
 }
 
 /// Lets the rules finish after the crash, and checks the queues.
-async fn check(folder: Folder, durable: usize, says: &str) {
+async fn check(folder: Folder, durable: usize, context: &str) {
     let node = on(&SimDisk::of(folder)).await;
     let rules = Mapping::start(&node, Host::new(), None);
     let begun = std::time::Instant::now();
@@ -80,17 +80,20 @@ async fn check(folder: Folder, durable: usize, says: &str) {
         })
         > 0
     {
-        assert!(begun.elapsed() < Duration::from_secs(20), "{says}: the rules are stalled");
+        assert!(begun.elapsed() < Duration::from_secs(20), "{context}: the rules are stalled");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    let right = drain_queue_texts(&node, "right").await;
-    let far = drain_queue_texts(&node, "far").await;
-    let twice = drain_queue_texts(&node, "twice").await;
-    assert!(twice.is_empty(), "{says}: delivered to the second rule twice: {twice:?}, far: {far:?}, right: {right:?}");
-    assert_eq!(right, far, "{says}");
-    assert!(right.len() >= durable, "{says}: only {} of {durable} durable messages survived", right.len());
+    let right = drain_payloads(&node, "right").await;
+    let far = drain_payloads(&node, "far").await;
+    let twice = drain_payloads(&node, "twice").await;
+    assert!(
+        twice.is_empty(),
+        "{context}: delivered to the second rule twice: {twice:?}, far: {far:?}, right: {right:?}"
+    );
+    assert_eq!(right, far, "{context}");
+    assert!(right.len() >= durable, "{context}: only {} of {durable} durable messages survived", right.len());
     for (at, text) in right.iter().enumerate() {
-        assert_eq!(*text, format!("{} {at}", at + 1), "{says}: the state must be consistent with the outputs");
+        assert_eq!(*text, format!("{} {at}", at + 1), "{context}: the state must be consistent with the outputs");
     }
     node.shutdown(Duration::from_secs(5)).await;
     drop(rules);
@@ -110,8 +113,8 @@ async fn outputs_appear_exactly_once_after_any_crash() {
             if random.below(8) == 0 {
                 cuts += 1;
                 let fate = random.next_u64();
-                let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
-                check(crashes.cut(fate), crashes.durable, &says).await;
+                let context = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
+                check(crashes.cut(fate), crashes.durable, &context).await;
             }
             crashes.pass(op);
         }

@@ -7,7 +7,7 @@ use primer_mapping::{Host, Mapping, ReloadOutcome};
 use primer_scratch::ScratchDir;
 use serde_json::json;
 
-use super::{ask, consumer, memory, on, publish, sim::SimDisk, texts, until, waiting};
+use super::{ask, consumer, memory, on, payloads, publish, sim::SimDisk, until, waiting};
 
 fn start(node: &Node, folder: &Path) -> Mapping {
     Mapping::start(node, Host::new(), Some(folder.to_owned()))
@@ -26,14 +26,14 @@ async fn changed_files_are_reloaded() {
     let rules = start(&node, &folder);
     let mut out = consumer(&node, "out");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["one x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["one x"]);
     folder.replace("r.rhai", script("two"));
     let all = ask(&node, "listRules", json!({})).await.unwrap();
     assert_eq!(all["directory"], folder.display().to_string());
     let begun = std::time::Instant::now();
     loop {
         publish(&node, "a/1", "x").await;
-        if texts(&mut out, 1).await == ["two x"] {
+        if payloads(&mut out, 1).await == ["two x"] {
             break;
         }
         assert!(begun.elapsed() < Duration::from_secs(20), "the file was never reloaded");
@@ -53,7 +53,7 @@ async fn invalid_file_keeps_old_version_and_others_load() {
     let rules = start(&node, &folder);
     let mut out = consumer(&node, "out");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["one x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["one x"]);
     folder.replace("a.rhai", "nonsense(");
     folder.replace("b.rhai", r#"rule("b", "b/+", |msg| { enqueue("out", "b"); ok });"#);
     let ReloadOutcome { loaded, removed, failed } = rules.reload().await;
@@ -62,7 +62,7 @@ async fn invalid_file_keeps_old_version_and_others_load() {
     assert_eq!(failed, ["a.rhai", "wrong.rhai"]);
     publish(&node, "a/1", "x").await;
     publish(&node, "b/1", "x").await;
-    let mut both = texts(&mut out, 2).await;
+    let mut both = payloads(&mut out, 2).await;
     both.sort();
     assert_eq!(both, ["b", "one x"]);
     let scripts = ask(&node, "listRules", json!({})).await.unwrap()["scripts"].clone();
@@ -76,7 +76,7 @@ async fn invalid_file_keeps_old_version_and_others_load() {
     loaded.sort();
     assert_eq!((&*loaded, failed.len()), (&["0.rhai".to_owned(), "a.rhai".to_owned()][..], 1), "{failed:?}");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["moved x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["moved x"]);
 }
 
 #[tokio::test]
@@ -87,15 +87,15 @@ async fn duplicate_rule_is_reported_and_others_stay_active() {
     folder.replace("b.rhai", script("two"));
     let rules = start(&node, &folder);
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["one x"]);
     let ReloadOutcome { failed, .. } = rules.reload().await;
     assert!(failed.len() == 1 && failed[0].1.contains("\"r\" is already defined at a.rhai:1"), "{failed:?}");
     fs::write(folder.file("bytes.rhai"), [0xff, 0xfe]).unwrap();
     fs::write(folder.file("sp ace.rhai"), script("x")).unwrap();
     let ReloadOutcome { failed, .. } = rules.reload().await;
-    let whys: Vec<&str> = failed.iter().map(|(_, why)| &**why).collect();
-    assert!(whys.iter().any(|why| why.contains("invalid UTF-8")), "{whys:?}");
-    assert!(whys.iter().any(|why| why.contains("invalid script name")), "{whys:?}");
+    let reasons: Vec<&str> = failed.iter().map(|(_, why)| &**why).collect();
+    assert!(reasons.iter().any(|why| why.contains("invalid UTF-8")), "{reasons:?}");
+    assert!(reasons.iter().any(|why| why.contains("invalid script name")), "{reasons:?}");
 }
 
 /// A file must not be read while it is being written, because half of a script may be valid too, just without the
@@ -114,7 +114,7 @@ async fn partially_written_file_is_not_loaded() {
     }
     fs::write(folder.file("r.rhai"), script("two")).unwrap();
     publish(&node, "a/1", "x").await;
-    let first = texts(&mut out, 1).await;
+    let first = payloads(&mut out, 1).await;
     assert!(first == ["one x"] || first == ["two x"], "{first:?}");
 }
 
@@ -130,7 +130,7 @@ async fn missing_directory_does_not_remove_rules() {
     assert_eq!((removed.len(), failed.len()), (0, 1));
     tokio::time::sleep(Duration::from_millis(1_200)).await;
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["one x"]);
     fs::rename(&away, &folder).unwrap();
     folder.replace("r.rhai", script("two"));
     assert_eq!(rules.reload().await.loaded, ["r.rhai"]);
@@ -149,11 +149,11 @@ async fn lookup_tables_load_from_rules_directory() {
     let mut out = consumer(&node, "out");
     publish(&node, "a/7", "x").await;
     publish(&node, "a/8", "x").await;
-    assert_eq!(texts(&mut out, 2).await, ["kitchen", "?"]);
+    assert_eq!(payloads(&mut out, 2).await, ["kitchen", "?"]);
     folder.replace("devices.csv", "id,room\n7,kitchen\n8,hall\n");
     rules.reload().await;
     publish(&node, "a/8", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["hall"]);
+    assert_eq!(payloads(&mut out, 1).await, ["hall"]);
     // An invalid table is reported, and the previous version is kept.
     folder.replace("devices.csv", "id,room\n7\n");
     let failed = rules.reload().await.failed;
@@ -161,7 +161,7 @@ async fn lookup_tables_load_from_rules_directory() {
     let errors = ask(&node, "listRules", json!({})).await.unwrap()["table_errors"].clone();
     assert!(errors[0].as_str().unwrap().contains("line 2"), "{errors}");
     publish(&node, "a/8", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["hall"]);
+    assert_eq!(payloads(&mut out, 1).await, ["hall"]);
     folder.replace("devices.csv", "id,room\n8,cellar\n");
     assert_eq!(rules.reload().await.failed.len(), 0);
     assert_eq!(ask(&node, "listRules", json!({})).await.unwrap()["table_errors"], json!([]));
@@ -184,7 +184,7 @@ async fn rollback_of_script_from_file_is_rejected() {
     let rules = start(&node, &folder);
     let mut out = consumer(&node, "out");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["two x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["two x"]);
     node.shutdown(Duration::from_secs(5)).await;
     drop((rules, out, node));
     // If a file is removed while the node is stopped, its rules and their queue are removed at the next start.

@@ -47,20 +47,20 @@ async fn next(consumer: &mut Consumer) -> Delivery {
 }
 
 /// Acknowledges the next `count` messages and returns their payloads as strings.
-async fn texts(consumer: &mut Consumer, count: usize) -> Vec<String> {
-    let mut texts = Vec::new();
-    while texts.len() < count {
+async fn payloads(consumer: &mut Consumer, count: usize) -> Vec<String> {
+    let mut payloads = Vec::new();
+    while payloads.len() < count {
         let delivery = next(consumer).await;
-        texts.push(delivery.text().unwrap().to_owned());
+        payloads.push(delivery.text().unwrap().to_owned());
         delivery.ack().unwrap();
     }
-    texts
+    payloads
 }
 
 /// Waits until a condition is true.
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+async fn until(what: &str, condition: impl Fn() -> bool) {
     let begun = tokio::time::Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(begun.elapsed() < LONG, "timed out waiting until {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

@@ -6,7 +6,7 @@ use primer::{Definition, Full, Message};
 use primer_mapping::{Host, Limits, Mapping, RuleStage};
 use serde_json::json;
 
-use super::{ask, consumer, memory, next, publish, stats, texts, until, waiting, with_script};
+use super::{ask, consumer, memory, next, payloads, publish, stats, until, waiting, with_script};
 
 #[tokio::test]
 async fn failed_message_is_dead_lettered_with_script_location() {
@@ -45,7 +45,7 @@ async fn exhausted_retries_are_dead_lettered() {
     }
     let letter = next(&mut consumer(&node, "$dead/rules/r")).await;
     assert_eq!(letter.envelope().dead_letter().unwrap().deliveries, 3);
-    assert_eq!(texts(&mut consumer(&node, "done"), 1).await, ["after 3"]);
+    assert_eq!(payloads(&mut consumer(&node, "done"), 1).await, ["after 3"]);
     let letter = next(&mut consumer(&node, "$dead/rules/no")).await;
     assert_eq!(letter.envelope().header("primer-reason"), Some("not wanted"));
     until("it is done with", || waiting(&node, "rules/pass") == 0).await;
@@ -64,15 +64,15 @@ async fn rule_on_queue_uses_separate_consumer_group() {
         rule("new", "$queue/jobs", #{ from: "now" }, |msg| { enqueue("news", msg); ok });"#;
     let rules = with_script(&node, script).await;
     jobs.push("after").await.unwrap();
-    assert_eq!(texts(&mut consumer(&node, "copies"), 2).await, ["before!", "after!"]);
-    assert_eq!(texts(&mut consumer(&node, "news"), 1).await, ["after"]);
-    assert_eq!(texts(&mut others, 2).await, ["before", "after"]);
+    assert_eq!(payloads(&mut consumer(&node, "copies"), 2).await, ["before!", "after!"]);
+    assert_eq!(payloads(&mut consumer(&node, "news"), 1).await, ["after"]);
+    assert_eq!(payloads(&mut others, 2).await, ["before", "after"]);
     // A removed rule must not keep messages in the queue.
     ask(&node, "removeScript", json!({"name": "test"})).await.unwrap();
     let groups: Vec<String> = jobs.info().groups.into_iter().map(|group| group.name).collect();
     assert_eq!(groups, ["default"]);
     jobs.push("later").await.unwrap();
-    assert_eq!(texts(&mut others, 1).await, ["later"]);
+    assert_eq!(payloads(&mut others, 1).await, ["later"]);
     until("nobody else wants it", || jobs.info().messages == 0).await;
     rules.stop().await;
 }
@@ -121,18 +121,18 @@ async fn looping_message_stops_at_hop_limit() {
 #[tokio::test]
 async fn full_target_queue_blocks_only_that_rule() {
     let node = memory().await;
-    let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
-    let small = node.create_queue("small", one).unwrap();
+    let single_slot = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
+    let small = node.create_queue("small", single_slot).unwrap();
     let script = r#"rule("slow", "a/+", |msg| { enqueue("small", msg); ok });
         rule("other", "a/+", |msg| { enqueue("large", msg); ok });"#;
     let _rules = with_script(&node, script).await;
     for number in 0..4 {
         publish(&node, "a/1", &number.to_string()).await;
     }
-    assert_eq!(texts(&mut consumer(&node, "large"), 4).await, ["0", "1", "2", "3"]);
+    assert_eq!(payloads(&mut consumer(&node, "large"), 4).await, ["0", "1", "2", "3"]);
     // The two rules run independently, so the other one may finish first.
     until("the rule is blocked", || (small.info().messages, waiting(&node, "rules/slow")) == (1, 3)).await;
-    assert_eq!(texts(&mut consumer(&node, "small"), 4).await, ["0", "1", "2", "3"]);
+    assert_eq!(payloads(&mut consumer(&node, "small"), 4).await, ["0", "1", "2", "3"]);
     assert!(stats(&node, "slow").await["stats"]["outputs_refused"].as_u64().unwrap() > 0);
 }
 
@@ -142,7 +142,7 @@ async fn at_most_once_rule_runs_and_mode_cannot_change() {
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("out", msg); ok });"#;
     let rules = with_script(&node, script).await;
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["x"]);
     until("it is done with", || waiting(&node, "rules/once") == 0).await;
     // A group's mode cannot change, or its existing messages would be delivered twice or not at all.
     let why = rules.apply("test", r#"rule("once", "a/+", |msg| ok);"#).await.unwrap_err().message;
@@ -162,7 +162,7 @@ async fn paused_rule_queue_resumes_in_order() {
     assert_eq!((own.info().messages, waiting(&node, "out")), (100, 0));
     own.resume();
     let expected: Vec<String> = (0..100).map(|number| number.to_string()).collect();
-    assert_eq!(texts(&mut consumer(&node, "out"), 100).await, expected);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 100).await, expected);
 }
 
 #[tokio::test]
@@ -176,7 +176,7 @@ async fn deleted_rule_queue_is_recreated() {
     })
     .await;
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["x"]);
 }
 
 #[tokio::test]
@@ -228,7 +228,7 @@ async fn at_most_once_rule_waits_for_full_queue() {
             publish(&node, "a/1", &number.to_string()).await;
         }
         let expected: Vec<String> = (0..8).map(|number| number.to_string()).collect();
-        assert_eq!(texts(&mut consumer(&node, "small"), 8).await, expected);
+        assert_eq!(payloads(&mut consumer(&node, "small"), 8).await, expected);
         assert!(begun.elapsed() < Duration::from_secs(9), "it took {:?}", begun.elapsed());
         publish(&node, "b/1", "x").await;
         let letter = next(&mut consumer(&node, "$dead/rules/again")).await;
@@ -266,7 +266,7 @@ async fn quickly_readded_rule_keeps_its_state() {
     })
     .await;
     let count = waiting(&node, "out");
-    let numbers = texts(&mut consumer(&node, "out"), count).await;
+    let numbers = payloads(&mut consumer(&node, "out"), count).await;
     let distinct: std::collections::BTreeSet<&String> = numbers.iter().collect();
     assert_eq!(distinct.len(), numbers.len(), "duplicate number");
 }
@@ -296,11 +296,11 @@ async fn retry_preserves_per_key_order() {
     }
     own.iter().for_each(primer::Queue::resume);
     for queue in ["out", "tried"] {
-        let all = texts(&mut consumer(&node, queue), 40).await;
+        let all = payloads(&mut consumer(&node, queue), 40).await;
         for topic in ["a/1", "a/2"] {
-            let of_topic: Vec<&String> = all.iter().filter(|text| text.starts_with(topic)).collect();
+            let for_topic: Vec<&String> = all.iter().filter(|text| text.starts_with(topic)).collect();
             let expected: Vec<String> = (0..20).map(|number| format!("{topic} {number}")).collect();
-            assert_eq!(of_topic, expected.iter().collect::<Vec<_>>(), "{queue}: {topic} is out of order");
+            assert_eq!(for_topic, expected.iter().collect::<Vec<_>>(), "{queue}: {topic} is out of order");
         }
         let last = all.iter().position(|text| text == "a/2 19");
         assert!(last < all.iter().position(|text| text == "a/1 2"), "{queue}: the retry blocked another key: {all:?}");
@@ -312,8 +312,8 @@ async fn retry_preserves_per_key_order() {
 async fn blocked_rule_does_not_delay_shutdown() {
     for mode in ["at_least_once", "at_most_once"] {
         let node = super::on(&super::sim::SimDisk::new()).await;
-        let one = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
-        node.create_queue("small", one).unwrap();
+        let single_slot = Definition { max_messages: 1, overflow: Full::Reject, ..Definition::default() };
+        node.create_queue("small", single_slot).unwrap();
         let script = r#"rule("slow", "a/+", #{ mode: "MODE" }, |msg| { enqueue("small", msg); ok });"#;
         let rules = with_script(&node, &script.replace("MODE", mode)).await;
         for number in 0..4 {
@@ -337,8 +337,8 @@ async fn list_problems_reports_rule_after_consecutive_failures() {
     let node = memory().await;
     let script = r#"rule("r", "a", #{ stage: "ingress" }, |msg| { if msg.text == "bad" { throw "boom"; } ok });"#;
     let rules = with_script(&node, script).await;
-    let problems_after = async |payloads: &[&str]| {
-        for payload in payloads {
+    let problems_after = async |inputs: &[&str]| {
+        for payload in inputs {
             publish(&node, "a", payload).await;
         }
         ask(&node, "listProblems", json!({})).await.unwrap()

@@ -7,7 +7,7 @@ use primer_mapping::{Host, Mapping};
 use primer_scratch::ScratchDir;
 use serde_json::{Value, json};
 
-use super::{ask, consumer, memory, on, publish, sim::SimDisk, texts, until, waiting, with_script};
+use super::{ask, consumer, memory, on, payloads, publish, sim::SimDisk, until, waiting, with_script};
 
 fn script(word: &str) -> String {
     format!("rule(\"r\", \"a/+\", |msg| {{ enqueue(\"out\", `{word} ${{msg.text}}`); ok }});")
@@ -23,14 +23,14 @@ async fn script_can_be_applied_rolled_back_and_removed() {
     let rules = with_script(&node, &script("one")).await;
     let mut out = consumer(&node, "out");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["one x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["one x"]);
     let applied = ask(&node, "applyScript", json!({"name": "test.rhai", "text": script("two")})).await.unwrap();
     assert_eq!(applied, json!({"version": 2, "rules": ["r"], "warnings": []}));
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["two x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["two x"]);
     assert_eq!(ask(&node, "rollbackScript", json!({"name": "test"})).await.unwrap(), json!({"version": 1}));
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut out, 1).await, ["one x"]);
+    assert_eq!(payloads(&mut out, 1).await, ["one x"]);
     let why = ask(&node, "rollbackScript", json!({"name": "test"})).await.unwrap_err();
     assert!(why.contains("no earlier version"), "{why}");
     assert_eq!(
@@ -50,7 +50,7 @@ async fn script_can_be_applied_rolled_back_and_removed() {
     assert_eq!(shown(&node).await["rules"], json!([]));
     assert_eq!(ask(&node, "rollbackScript", json!({"name": "test", "version": 1})).await.unwrap()["version"], 1);
     publish(&node, "a/1", "y").await;
-    assert_eq!(texts(&mut out, 1).await, ["one y"]);
+    assert_eq!(payloads(&mut out, 1).await, ["one y"]);
     drop(rules);
 }
 
@@ -77,7 +77,7 @@ async fn invalid_script_is_rejected_with_location() {
     let why = rules.apply("../x", &script("two")).await.unwrap_err().message;
     assert!(why.contains("invalid script name"), "{why}");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["one x"]);
     let checked =
         ask(&node, "applyScript", json!({"name": "test", "text": script("two"), "check": true})).await.unwrap();
     assert_eq!(checked, json!({"version": null, "rules": ["r"], "warnings": []}));
@@ -129,11 +129,11 @@ async fn scripts_state_and_messages_survive_restart() {
     let node = on(&disk).await;
     let rules = Mapping::start(&node, Host::new(), None);
     publish(&node, "a/1", "z").await;
-    let all = texts(&mut consumer(&node, "out"), 4).await;
+    let all = payloads(&mut consumer(&node, "out"), 4).await;
     assert_eq!(all, ["1 x", "2 y", "3 while it was stopped", "4 z"]);
     rules.apply("test", &counting.replace("`${n}", "`v2 ${n}")).await.unwrap();
     publish(&node, "a/1", "a").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["v2 5 a"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["v2 5 a"]);
     node.shutdown(Duration::from_secs(5)).await;
     drop((rules, node));
 
@@ -141,7 +141,7 @@ async fn scripts_state_and_messages_survive_restart() {
     let _rules = Mapping::start(&node, Host::new(), None);
     assert_eq!(ask(&node, "rollbackScript", json!({"name": "test"})).await.unwrap(), json!({"version": 1}));
     publish(&node, "a/1", "b").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["6 b"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["6 b"]);
     node.shutdown(Duration::from_secs(5)).await;
 }
 
@@ -181,7 +181,7 @@ async fn failure_to_store_script_is_reported() {
     let why = rules.apply("test", &script("one")).await.unwrap_err().message;
     assert!(why.contains("will be lost on restart") && why.contains("is full"), "{why}");
     publish(&node, "a/1", "x").await;
-    assert_eq!(texts(&mut consumer(&node, "out"), 1).await, ["one x"]);
+    assert_eq!(payloads(&mut consumer(&node, "out"), 1).await, ["one x"]);
 }
 
 #[tokio::test]

@@ -27,7 +27,7 @@ async fn silent_device_is_reported_with_last_message() {
     assert_eq!((alarm.topic(), alarm.text()), ("t/fridge", Some("4.6")));
     alarm.ack().unwrap();
     publish(&node, "t/fridge", "4.7").await;
-    assert_eq!(texts(&mut alarms, 1).await, ["4.7"], "each silence must be reported once");
+    assert_eq!(payloads(&mut alarms, 1).await, ["4.7"], "each silence must be reported once");
     let listed = ask(&node, "listRules", json!({})).await.unwrap();
     assert_eq!(listed["rules"][0]["silence_ms"], 300);
     mapping.stop().await;
@@ -47,7 +47,7 @@ async fn topic_with_queued_message_is_not_silent() {
     publish(&node, "t/fridge", "second").await;
     tokio::time::sleep(Duration::from_millis(1_000)).await; // three times the silence
     own.resume();
-    assert_eq!(texts(&mut alarms, 1).await, ["second"]);
+    assert_eq!(payloads(&mut alarms, 1).await, ["second"]);
     mapping.stop().await;
 }
 
@@ -65,7 +65,7 @@ async fn silence_tracking_survives_restart() {
     let node = on(&disk).await;
     let mapping = Mapping::start(&node, Host::new(), None);
     mapping.apply("test", RULE).await.unwrap(); // an hour is too long for a test
-    assert_eq!(texts(&mut consumer(&node, "alarms"), 1).await, ["4.5"]);
+    assert_eq!(payloads(&mut consumer(&node, "alarms"), 1).await, ["4.5"]);
     mapping.stop().await;
     node.shutdown(LONG).await;
 }
@@ -84,7 +84,7 @@ async fn timer_closes_windows_beyond_per_call_limit() {
     let mapping = with_script(&node, WINDOWS).await;
     let mut sums = consumer(&node, "sums");
     publish(&node, "t/1", "").await;
-    assert_eq!(texts(&mut sums, 250).await, (1000..1250).map(|key| key.to_string()).collect::<Vec<_>>());
+    assert_eq!(payloads(&mut sums, 250).await, (1000..1250).map(|key| key.to_string()).collect::<Vec<_>>());
     mapping.stop().await;
 }
 
@@ -93,7 +93,7 @@ async fn timer_rule_runs_once_per_period() {
     let node = memory().await;
     let mut ticks = consumer(&node, "ticks");
     let mapping = with_script(&node, r#"every("clock", "100ms", |msg| { enqueue("ticks", msg.time); ok });"#).await;
-    let times: Vec<u64> = texts(&mut ticks, 5).await.iter().map(|text| text.parse().unwrap()).collect();
+    let times: Vec<u64> = payloads(&mut ticks, 5).await.iter().map(|text| text.parse().unwrap()).collect();
     assert!(times.is_sorted_by(|a, b| a < b) && times.iter().all(|time| time % 100 == 0), "{times:?}");
     mapping.stop().await;
 }
@@ -116,7 +116,7 @@ async fn tick_waits_for_backlog_in_log() {
     let mapping = with_script(&node, script).await;
     let mut counted = 0;
     while counted < RECORDS {
-        let (count, late): (usize, usize) = serde_json::from_str(&texts(&mut windows, 1).await[0]).unwrap();
+        let (count, late): (usize, usize) = serde_json::from_str(&payloads(&mut windows, 1).await[0]).unwrap();
         assert_eq!(late, 0);
         counted += count;
     }

@@ -19,7 +19,7 @@ use primer_sets::{Bitmap, RangeSet};
 
 use self::cold::{ColdBacklog, PendingRemoval};
 pub use self::{
-    cold::RemovedItem,
+    cold::ItemOrStub,
     inspect::BacklogInspectView,
     memory::BacklogMemoryView,
     replication::BacklogReplicationView,
@@ -286,7 +286,7 @@ impl<T: BacklogItem> Backlog<T> {
                 let position = Position(entry.position);
                 let item = entry.item.take();
                 self.dropped_counts_mut().expired += 1;
-                item.into_iter().for_each(|item| self.leave(position, RemovedItem::Item(item)));
+                item.into_iter().for_each(|item| self.leave(position, ItemOrStub::Item(item)));
                 self.sweep();
                 continue;
             }
@@ -404,8 +404,8 @@ impl<T: BacklogItem> Backlog<T> {
         let mut tail = Vec::new();
         for (_, removed) in left.into_iter().flat_map(PendingRemoval::each) {
             match removed {
-                RemovedItem::Item(item) => tail.push(item),
-                RemovedItem::Stub(stub) => stored.insert(stub),
+                ItemOrStub::Item(item) => tail.push(item),
+                ItemOrStub::Stub(stub) => stored.insert(stub),
             }
         }
         tail.extend(fresh.into_iter().filter_map(|entry| entry.item));
@@ -425,8 +425,8 @@ impl<T: BacklogItem> Backlog<T> {
         let allows_fewer = begins_to_trim || bounds.messages_max < self.bounds.messages_max;
         let allows_less = begins_to_trim || bounds.bytes_max < self.bounds.bytes_max;
         let has_too_many = allows_fewer && self.len() >= bounds.messages_max;
-        let has_too_much = allows_less && self.bytes() >= bounds.bytes_max;
-        if bounds.overflow == OverflowPolicy::DropOldest && (has_too_many || has_too_much) {
+        let has_too_many_bytes = allows_less && self.bytes() >= bounds.bytes_max;
+        if bounds.overflow == OverflowPolicy::DropOldest && (has_too_many || has_too_many_bytes) {
             return false;
         }
         self.bounds = Arc::clone(bounds);
@@ -445,7 +445,7 @@ impl<T: BacklogItem> Backlog<T> {
     }
 
     /// Returns the durable messages that were removed without an acknowledgment since the last call.
-    pub fn poll_removed(&mut self) -> impl Iterator<Item = (Position, RemovedItem<T>)> + use<T> {
+    pub fn poll_removed(&mut self) -> impl Iterator<Item = (Position, ItemOrStub<T>)> + use<T> {
         let left = self.cold.as_mut().map(|cold| std::mem::take(&mut cold.left));
         self.cold.take_if(|cold| cold.is_empty());
         left.unwrap_or_default().into_iter().flat_map(PendingRemoval::each)
@@ -639,9 +639,9 @@ impl<T: BacklogItem> Backlog<T> {
     }
 
     /// Removes an unleased message. The caller must then call [`warm_up`](Self::warm_up).
-    fn remove_ready(&mut self, position: Position) -> Option<RemovedItem<T>> {
+    fn remove_ready(&mut self, position: Position) -> Option<ItemOrStub<T>> {
         if let Some(stub) = self.cold.as_mut().and_then(|cold| cold.stored.remove(position)) {
-            return Some(RemovedItem::Stub(stub));
+            return Some(ItemOrStub::Stub(stub));
         }
         let entry = match self.ready_index(position) {
             Some(index) => self.entries.remove(index),
@@ -649,7 +649,7 @@ impl<T: BacklogItem> Backlog<T> {
         };
         let item = entry?.item?;
         self.ready_bytes -= item.cost();
-        Some(RemovedItem::Item(item))
+        Some(ItemOrStub::Item(item))
     }
 
     /// Removes an unleased message and reports it through [`Self::poll_removed`]. Returns false if there is none.
@@ -696,11 +696,11 @@ impl<T: BacklogItem> Backlog<T> {
         self.cold.as_ref().map_or(0, |cold| cold.stored.bytes())
     }
 
-    fn leave(&mut self, position: Position, left: RemovedItem<T>) {
+    fn leave(&mut self, position: Position, left: ItemOrStub<T>) {
         let departure = match left {
-            RemovedItem::Item(item) if !item.is_durable() && !self.reports_all => return,
-            RemovedItem::Item(item) => PendingRemoval::Item(position, item),
-            RemovedItem::Stub(stub) => PendingRemoval::Stored(stub.into()),
+            ItemOrStub::Item(item) if !item.is_durable() && !self.reports_all => return,
+            ItemOrStub::Item(item) => PendingRemoval::Item(position, item),
+            ItemOrStub::Stub(stub) => PendingRemoval::Stored(stub.into()),
         };
         self.cold.get_or_insert_default().left.push(departure);
     }
@@ -739,7 +739,7 @@ impl<T: BacklogItem> Backlog<T> {
         }
         for (position, item) in left {
             self.ready_bytes -= item.cost();
-            self.leave(position, RemovedItem::Item(item));
+            self.leave(position, ItemOrStub::Item(item));
         }
         self.warm_up();
         shrink(&mut self.entries, BUSY_CAPACITY_MAX);

@@ -56,8 +56,8 @@ impl TrimCause {
             Limit::Memory => "memory limit",
             Limit::Disk => "disk limit",
         };
-        let of_user = self.user.as_ref().map(|user| format!(" from user {user:?}")).unwrap_or_default();
-        format!("{limit} reached; dropped the oldest messages{of_user}")
+        let user_suffix = self.user.as_ref().map(|user| format!(" from user {user:?}")).unwrap_or_default();
+        format!("{limit} reached; dropped the oldest messages{user_suffix}")
     }
 }
 
@@ -183,8 +183,8 @@ impl PublisherIndex {
         let (part_known, part_bytes) = self.known_among(part);
         let (whole_known, whole_bytes) = self.known_among(whole);
         let unknown_bytes = u64::from(whole_cost).saturating_sub(whole_bytes);
-        let of_unknown = (unknown_bytes * (part.len() - part_known)).checked_div(whole.len() - whole_known);
-        (part_bytes + of_unknown.unwrap_or(0)).min(whole_cost.into()) as u32
+        let unknown_share = (unknown_bytes * (part.len() - part_known)).checked_div(whole.len() - whole_known);
+        (part_bytes + unknown_share.unwrap_or(0)).min(whole_cost.into()) as u32
     }
 
     /// Selects the next messages to trim from a queue that holds `total` and may keep `amount_max`. The caller must
@@ -199,7 +199,7 @@ impl PublisherIndex {
         candidates: impl Fn() -> C,
     ) -> Option<TrimVictims> {
         let excess = total.checked_sub(amount_max).filter(|excess| *excess > 0)?;
-        let of_large_users = self.large_users(measure, total).and_then(|large| {
+        let large_user_bytes = self.large_users(measure, total).and_then(|large| {
             let large_part = |(positions, cost): (Bitmap, u32)| {
                 let part = self.published_by(&large, &positions);
                 let part_cost = (!part.is_empty()).then(|| self.cost_of(&part, &positions, cost))?;
@@ -210,7 +210,7 @@ impl PublisherIndex {
             Some(TrimVictims { positions, user: self.name_of(large.largest) })
         });
         // Large users may have nothing to trim if all their messages are leased.
-        of_large_users
+        large_user_bytes
             .or_else(|| Some(TrimVictims { positions: take_first(measure, excess, candidates())?, user: None }))
     }
 
@@ -230,19 +230,19 @@ impl PublisherIndex {
 
     /// Returns the subset of `positions` that the large users published.
     fn published_by(&self, large: &LargeUsers, positions: &Bitmap) -> Bitmap {
-        let mut of_large = Bitmap::default();
+        let mut large_positions = Bitmap::default();
         let mut unknown = positions.clone();
         for holding in self.holdings_near(positions) {
             let held = holding.positions.intersection(positions);
             unknown.subtract(&held);
             if !holding.is_pool() && large.tenants.contains(&holding.tenant) {
-                of_large.add(&held);
+                large_positions.add(&held);
             }
         }
         if large.tenants.contains(&TenantId::NOBODY) {
-            of_large.add(&unknown);
+            large_positions.add(&unknown);
         }
-        of_large
+        large_positions
     }
 
     /// Returns the count and total size of the indexed messages among `positions`.

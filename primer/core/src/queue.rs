@@ -64,7 +64,7 @@ pub use self::{
     window::{Assignment, Credit, DeliveryWindow, LeaseId, OtherConsumers},
 };
 use self::{dispatcher::DispatchPass, priority_list::MessageSlot, schedule::DelayedMessage, tracker::MessageTracker};
-pub use crate::backlog::{Position, RemovedItem, Stub};
+pub use crate::backlog::{ItemOrStub, Position, Stub};
 use crate::{
     commit::{Accepted, Refused},
     limits::KEYS_BYTES_MAX,
@@ -399,8 +399,9 @@ impl<T: QueueItem> Queue<T> {
             return Ok(());
         }
         let is_elsewhere = known.leases.get(&position).is_some_and(|other| other.consumer != consumer);
-        let is_of_group = lease >= known.first_lease;
-        if verdict != Verdict::Ack || is_elsewhere || !is_of_group || !self.tracker.messages.wants(slot, position) {
+        let belongs_to_group = lease >= known.first_lease;
+        if verdict != Verdict::Ack || is_elsewhere || !belongs_to_group || !self.tracker.messages.wants(slot, position)
+        {
             return Err(StaleLease);
         }
         self.tracker.finish(slot, position, EndReason::Acked, 0);
@@ -509,7 +510,7 @@ impl<T: QueueItem> Queue<T> {
     }
 
     /// Removes and returns a message, unless it is leased.
-    pub fn remove_one(&mut self, position: Position) -> Option<RemovedItem<T>> {
+    pub fn remove_one(&mut self, position: Position) -> Option<ItemOrStub<T>> {
         if self.tracker.is_leased(position.0) {
             return None;
         }

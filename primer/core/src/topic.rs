@@ -46,12 +46,12 @@ pub fn check_topic(topic: &str) -> Result<(), TopicError> {
     // The compiler vectorizes this to check all eight bytes of a chunk together.
     let is_plain = |byte: u8| text::is_plain_byte(byte) & (byte != b'+') & (byte != b'#');
     let are_plain = |some: &[u8; 8]| some.iter().fold(true, |all, byte| all & is_plain(*byte));
-    let is_usual = match topic.as_bytes().last_chunk() {
+    let is_plain_ascii = match topic.as_bytes().last_chunk() {
         // The last chunk overlaps the others, so that no trailing bytes are left over.
         Some(last) => are_plain(last) && topic.as_bytes().as_chunks().0.iter().all(are_plain),
         None => topic.bytes().all(is_plain),
     };
-    if is_usual && !topic.is_empty() && topic.len() <= TOPIC_BYTES_MAX {
+    if is_plain_ascii && !topic.is_empty() && topic.len() <= TOPIC_BYTES_MAX {
         return Ok(());
     }
     check_unusual_topic(topic)

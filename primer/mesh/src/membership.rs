@@ -248,10 +248,10 @@ impl Membership {
 
     /// Returns the members that can have clients and have not been silent for [`LOST_MS`].
     pub fn live_brokers(&self, now_ms: u64) -> impl Iterator<Item = NodeId> {
-        let is_living = move |member: &&ObservedMember| {
+        let is_live = move |member: &&ObservedMember| {
             member.is_steady || now_ms < self.lost_at_ms(now_ms, member.candidate.node, LOST_MS)
         };
-        self.members.iter().filter(|member| member.has_clients()).filter(is_living).map(|member| member.candidate.node)
+        self.members.iter().filter(|member| member.has_clients()).filter(is_live).map(|member| member.candidate.node)
     }
 
     /// Returns the number of unresponsive members that may still be dispatching queue messages.

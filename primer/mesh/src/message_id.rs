@@ -327,13 +327,13 @@ mod tests {
     proptest! {
         #[test]
         fn message_id_set_matches_btreeset_model(a in runs(), b in runs()) {
-            let (a, of_a) = both(&a);
-            let (b, of_b) = both(&b);
-            prop_assert_eq!(a.len(), of_a.len() as u64);
-            prop_assert_eq!(a.without(&b), one_by_one(of_a.difference(&of_b)));
-            prop_assert_eq!(a.intersection(&b), one_by_one(of_a.intersection(&of_b)));
-            for message_id in &of_b {
-                prop_assert_eq!(a.contains(*message_id), of_a.contains(message_id));
+            let (a, a_model) = both(&a);
+            let (b, b_model) = both(&b);
+            prop_assert_eq!(a.len(), a_model.len() as u64);
+            prop_assert_eq!(a.without(&b), one_by_one(a_model.difference(&b_model)));
+            prop_assert_eq!(a.intersection(&b), one_by_one(a_model.intersection(&b_model)));
+            for message_id in &b_model {
+                prop_assert_eq!(a.contains(*message_id), a_model.contains(message_id));
                 prop_assert_eq!(MessageId::from_bytes(message_id.to_bytes()), *message_id);
             }
         }

@@ -19,8 +19,8 @@ impl WallClock {
 
     /// Returns whether this clock is far ahead of or far behind another, or `None` if they are close.
     pub(crate) fn skew(self, other: Self) -> Option<Skew> {
-        let is_apart = self.offset_ms.abs_diff(other.offset_ms) >= u128::from(CLOCKS_APART_MS);
-        is_apart.then_some(if self.offset_ms > other.offset_ms { Skew::Ahead } else { Skew::Behind })
+        let has_diverged = self.offset_ms.abs_diff(other.offset_ms) >= u128::from(CLOCKS_APART_MS);
+        has_diverged.then_some(if self.offset_ms > other.offset_ms { Skew::Ahead } else { Skew::Behind })
     }
 }
 

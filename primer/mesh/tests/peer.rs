@@ -78,7 +78,8 @@ fn uncorrupted_frames_decode() {
     let bytes = conversation();
     let mut frames: Vec<Frame<MeshValue<Text>, Text>> = Vec::new();
     primer_mesh::link::wire::Decoder::default().read(0, &bytes, &mut frames).expect("valid frames");
-    let kinds = |is_it: fn(&Frame<MeshValue<Text>, Text>) -> bool| frames.iter().filter(|frame| is_it(frame)).count();
+    let kinds =
+        |predicate: fn(&Frame<MeshValue<Text>, Text>) -> bool| frames.iter().filter(|frame| predicate(frame)).count();
     assert!(kinds(|frame| matches!(frame, Frame::Forward(_))) > 5);
     assert!(kinds(|frame| matches!(frame, Frame::Rows(_))) > 5);
 }

@@ -132,8 +132,8 @@ fn idle_queue_memory() {
     });
 }
 
-fn percentile(sorted: &[Duration], of_100: usize) -> Duration {
-    sorted.get(sorted.len() * of_100 / 100).copied().unwrap_or_default()
+fn percentile(sorted: &[Duration], percent: usize) -> Duration {
+    sorted.get(sorted.len() * percent / 100).copied().unwrap_or_default()
 }
 
 /// Measures push-to-delivery latency alongside a backlog of a million messages, with and without browsing.

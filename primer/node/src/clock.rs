@@ -177,14 +177,14 @@ impl Clock {
     /// Returns the wall-clock time that the cluster agrees on, or the local wall clock if there is no cluster.
     pub(crate) fn wall_time(&self) -> WallTime {
         let own_ms = wall_ms();
-        let Some((told, at_ms)) = *self.shared.wall_time.lock() else { return WallTime::Agreed(own_ms) };
-        let now = |told_ms: u64| {
-            let common_ms = told_ms.saturating_add(self.now_ms().saturating_sub(at_ms));
+        let Some((reported, at_ms)) = *self.shared.wall_time.lock() else { return WallTime::Agreed(own_ms) };
+        let now = |reported_ms: u64| {
+            let common_ms = reported_ms.saturating_add(self.now_ms().saturating_sub(at_ms));
             if common_ms.abs_diff(own_ms) < CLOCKS_APART_MS { own_ms } else { common_ms }
         };
-        match told {
-            WallTime::Agreed(told_ms) => WallTime::Agreed(now(told_ms)),
-            WallTime::InDoubt(told_ms) => WallTime::InDoubt(now(told_ms)),
+        match reported {
+            WallTime::Agreed(reported_ms) => WallTime::Agreed(now(reported_ms)),
+            WallTime::InDoubt(reported_ms) => WallTime::InDoubt(now(reported_ms)),
         }
     }
 
@@ -236,8 +236,8 @@ impl Clock {
         if is_own_late {
             return None;
         }
-        let really_off_ms = off_ms(boot.last, agreed_ms.saturating_sub(self.now_ms()));
-        let missed_ms = really_off_ms.cast_signed() - off_ms(boot.last, boot.wall_ms).cast_signed();
+        let actual_off_ms = off_ms(boot.last, agreed_ms.saturating_sub(self.now_ms()));
+        let missed_ms = actual_off_ms.cast_signed() - off_ms(boot.last, boot.wall_ms).cast_signed();
         let new_ms = missed_ms - *counted_ms;
         let was_ahead = missed_ms <= -CLOCKS_APART_MS.cast_signed();
         if new_ms.unsigned_abs() <= DRIFT_MS_MAX || new_ms < 0 && !was_ahead {

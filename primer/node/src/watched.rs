@@ -34,12 +34,12 @@ impl<T> WatchedValue<T> {
         self.value.read()
     }
 
-    /// Waits until `is_so` returns true for the value.
-    pub(crate) async fn wait_for(&self, mut is_so: impl FnMut(&T) -> bool) {
+    /// Waits until `condition` returns true for the value.
+    pub(crate) async fn wait_for(&self, mut condition: impl FnMut(&T) -> bool) {
         loop {
             // Register before checking the value, so that a change in between isn't missed.
             let changed = self.changed.notified();
-            if is_so(&self.borrow()) {
+            if condition(&self.borrow()) {
                 return;
             }
             changed.await;

@@ -104,7 +104,7 @@ async fn groups_drain_cold_backlog_from_different_positions() {
             }));
         }
     }
-    let meddler = tokio::spawn(run_admin_operations(jobs.clone(), Arc::clone(&is_over)));
+    let admin = tokio::spawn(run_admin_operations(jobs.clone(), Arc::clone(&is_over)));
     let begun = Instant::now();
     for task in tasks {
         if timeout(LONG, task).await.is_err() {
@@ -114,7 +114,7 @@ async fn groups_drain_cold_backlog_from_different_positions() {
     }
     let took = begun.elapsed();
     is_over.store(true, Ordering::Relaxed);
-    let pages = meddler.await.unwrap();
+    let pages = admin.await.unwrap();
     println!("{COUNT} cold messages to three groups in {took:?}, {pages} pages browsed meanwhile");
     for (name, wanted, got) in all {
         assert_eq!(count(&got), wanted, "{name}");

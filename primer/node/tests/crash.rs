@@ -49,13 +49,13 @@ struct Incarnation {
 }
 
 impl Incarnation {
-    fn begin(&mut self, deed: UserAction) {
-        self.begun.push(deed);
+    fn begin(&mut self, action: UserAction) {
+        self.begun.push(action);
         self.disk.say(Op::Submitted(self.begun.len()));
     }
 
-    fn confirm(&mut self, deed: UserAction) {
-        self.confirmed.push(deed);
+    fn confirm(&mut self, action: UserAction) {
+        self.confirmed.push(action);
         self.disk.say(Op::Durable(self.confirmed.len()));
     }
 
@@ -168,7 +168,7 @@ async fn drain(queue: &Queue, name: &str) -> Vec<u64> {
     all
 }
 
-async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], says: &str) {
+async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], context: &str) {
     let node = open(&SimDisk::of(folder)).await;
     let jobs = node.queue("jobs").unwrap();
     let dead: Vec<u64> = match node.find_queue("$dead/jobs") {
@@ -180,46 +180,46 @@ async fn check(folder: Folder, begun: &[UserAction], confirmed: &[UserAction], s
     for (name, ..) in GROUPS.into_iter().filter(|_| exists) {
         found.insert(name, drain(&jobs, name).await);
     }
-    let began = |deed: UserAction| begun.contains(&deed);
+    let began = |action: UserAction| begun.contains(&action);
     for (group, numbers) in &found {
         let once: BTreeSet<&u64> = numbers.iter().collect();
-        assert_eq!(once.len(), numbers.len(), "{says}: {group} received duplicates: {numbers:?}");
-        assert!(numbers.iter().all(|number| began(UserAction::Push(*number))), "{says}: {group}: phantom message");
+        assert_eq!(once.len(), numbers.len(), "{context}: {group} received duplicates: {numbers:?}");
+        assert!(numbers.iter().all(|number| began(UserAction::Push(*number))), "{context}: {group}: phantom message");
         for key in 0..5 {
-            let its = numbers.iter().filter(|number| **number % 5 == key);
-            assert!(*group != "keys" || its.is_sorted(), "{says}: key {key} out of order: {numbers:?}");
+            let for_key = numbers.iter().filter(|number| **number % 5 == key);
+            assert!(*group != "keys" || for_key.is_sorted(), "{context}: key {key} out of order: {numbers:?}");
         }
     }
     let has = |group: &str, number: u64| found.get(group).is_some_and(|numbers| numbers.contains(&number));
     let once: BTreeSet<&u64> = dead.iter().collect();
-    assert_eq!(once.len(), dead.len(), "{says}: duplicate dead letter: {dead:?}");
-    for deed in confirmed {
-        match deed {
+    assert_eq!(once.len(), dead.len(), "{context}: duplicate dead letter: {dead:?}");
+    for action in confirmed {
+        match action {
             UserAction::Push(number) => {
                 let number = *number;
                 let is_done = began(UserAction::Ack("any", number)) || dead.contains(&number);
-                assert!(has("any", number) || is_done, "{says}: group `any` lost {number}");
+                assert!(has("any", number) || is_done, "{context}: group `any` lost {number}");
                 assert!(
                     has("keys", number) || began(UserAction::Ack("keys", number)),
-                    "{says}: group `keys` lost {number}"
+                    "{context}: group `keys` lost {number}"
                 );
             }
             UserAction::Ack(group, number) => {
-                assert!(!has(group, *number), "{says}: {number} was acked in {group} but reappeared");
+                assert!(!has(group, *number), "{context}: {number} was acked in {group} but reappeared");
             }
             UserAction::Reject(number) => {
                 assert!(
                     dead.contains(number) && !has("any", *number),
-                    "{says}: rejected message {number} must be dead-lettered"
+                    "{context}: rejected message {number} must be dead-lettered"
                 );
             }
             UserAction::Once(number) => {
-                assert!(!has("once", *number), "{says}: {number} was redelivered to an at-most-once group");
+                assert!(!has("once", *number), "{context}: {number} was redelivered to an at-most-once group");
             }
         }
     }
     for number in &dead {
-        assert!(began(UserAction::Reject(*number)) && !has("any", *number), "{says}: {number} is in two places");
+        assert!(began(UserAction::Reject(*number)) && !has("any", *number), "{context}: {number} is in two places");
     }
     node.shutdown(Duration::ZERO).await;
 }
@@ -238,10 +238,10 @@ async fn confirmed_operations_survive_crash_at_any_point() {
             if random.below(12) == 0 {
                 cuts += 1;
                 let fate = random.next_u64();
-                let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
+                let context = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
                 let begun = &incarnation.begun[..crashes.submitted];
                 let confirmed = &incarnation.confirmed[..crashes.durable];
-                check(crashes.cut(fate), begun, confirmed, &says).await;
+                check(crashes.cut(fate), begun, confirmed, &context).await;
             }
             crashes.pass(op);
         }
@@ -288,7 +288,7 @@ async fn overflow_dead_letter_is_in_exactly_one_queue_after_crash() {
     let log = disk.log();
     for (at, op) in log.iter().enumerate() {
         if random.below(6) == 0 {
-            let says = format!("before operation {at} of {}", log.len());
+            let context = format!("before operation {at} of {}", log.len());
             let node = open(&SimDisk::of(crashes.cut(random.next_u64()))).await;
             let all = match node.find_queue("jobs") {
                 Some(jobs) => drain(&jobs, "any").await,
@@ -299,11 +299,11 @@ async fn overflow_dead_letter_is_in_exactly_one_queue_after_crash() {
                 None => Vec::new(),
             };
             dead_seen += dead.len();
-            for deed in &confirmed[..crashes.durable] {
-                let UserAction::Push(number) = deed else { continue };
+            for action in &confirmed[..crashes.durable] {
+                let UserAction::Push(number) = action else { continue };
                 let places = [all.contains(number), dead.contains(number)].into_iter().filter(|is| *is).count();
                 let is_done = begun[..crashes.submitted].contains(&UserAction::Ack("any", *number));
-                assert!(places == 1 || is_done, "{says}: {number} is in {places} places");
+                assert!(places == 1 || is_done, "{context}: {number} is in {places} places");
             }
             node.shutdown(Duration::ZERO).await;
         }

@@ -22,8 +22,8 @@ async fn node() -> Node {
     Node::builder().start().await.unwrap()
 }
 
-async fn push(queue: &Queue, texts: impl IntoIterator<Item = &str>) {
-    for text in texts {
+async fn push(queue: &Queue, payloads: impl IntoIterator<Item = &str>) {
+    for text in payloads {
         queue.push(text).await.unwrap();
     }
 }
@@ -358,7 +358,7 @@ async fn errors_do_not_mention_mqtt_or_broker() {
 #[test]
 fn node_has_at_most_25_public_methods() {
     let listing = include_str!("../public-api.txt");
-    let of_node = listing.split("\n\n").find(|item| item.starts_with("// primer::Node\n")).unwrap();
-    let count = of_node.matches(" fn ").count();
+    let node_section = listing.split("\n\n").find(|item| item.starts_with("// primer::Node\n")).unwrap();
+    let count = node_section.matches(" fn ").count();
     assert!((20..=25).contains(&count), "{count} methods");
 }

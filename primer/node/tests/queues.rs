@@ -18,13 +18,13 @@ async fn node() -> Node {
     Node::builder().start().await.unwrap()
 }
 
-async fn push(queue: &Queue, texts: impl IntoIterator<Item = &str>) {
-    for text in texts {
+async fn push(queue: &Queue, payloads: impl IntoIterator<Item = &str>) {
+    for text in payloads {
         queue.push(text).await.unwrap();
     }
 }
 
-fn texts(deliveries: &[Delivery]) -> Vec<&str> {
+fn payloads(deliveries: &[Delivery]) -> Vec<&str> {
     deliveries.iter().map(|delivery| delivery.text().unwrap()).collect()
 }
 
@@ -62,12 +62,12 @@ async fn each_group_gets_all_messages_split_across_consumers() {
     push(&jobs, ["1", "2", "3", "4"]).await;
     let mut got = Vec::new();
     for worker in &mut workers {
-        let mut its = Vec::new();
+        let mut received = Vec::new();
         while let Some(delivery) = worker.try_next() {
-            its.push(delivery.text().unwrap().to_owned());
+            received.push(delivery.text().unwrap().to_owned());
             delivery.ack().unwrap();
         }
-        got.push(its.join(" "));
+        got.push(received.join(" "));
     }
     assert_eq!(got, ["1 3", "2 4", "1 2 3 4"]);
     assert!(jobs.info().messages == 0);
@@ -148,10 +148,10 @@ async fn delivery_respects_priority_delay_and_ttl() {
     tokio::time::sleep(SOON).await;
     let group = jobs.group("default").unwrap();
     let pulled = group.pull(10, Duration::ZERO).await.unwrap();
-    assert_eq!(texts(&pulled), ["high", "usual", "low"]);
+    assert_eq!(payloads(&pulled), ["high", "usual", "low"]);
     assert_eq!(Delivery::ack_all(pulled), 0);
     let pulled = group.pull(10, LONG).await.unwrap();
-    assert_eq!(texts(&pulled), ["later"]);
+    assert_eq!(payloads(&pulled), ["later"]);
     Delivery::ack_all(pulled);
     assert_eq!((jobs.info().messages, jobs.info().counts.expired), (0, 1));
     assert!(group.pull(10, SOON).await.unwrap().is_empty());

@@ -28,7 +28,7 @@ async fn take(queue: &Queue, group: &str, count: usize) -> Vec<Delivery> {
     taken
 }
 
-fn texts(deliveries: &[Delivery]) -> Vec<&str> {
+fn payloads(deliveries: &[Delivery]) -> Vec<&str> {
     deliveries.iter().map(|delivery| delivery.text().unwrap()).collect()
 }
 
@@ -57,16 +57,16 @@ async fn messages_and_group_progress_survive_restart() {
     let pending: Vec<_> = info.groups.iter().map(|group| (&*group.name, group.stats.pending)).collect();
     assert_eq!((info.messages, pending), (5, vec![("a", 3), ("b", 5)]));
     let left = take(&jobs, "a", 3).await;
-    assert_eq!((texts(&left), left[0].header("n")), (vec!["3", "4", "5"], Some("x")));
+    assert_eq!((payloads(&left), left[0].header("n")), (vec!["3", "4", "5"], Some("x")));
     let other = take(&jobs, "b", 5).await;
-    assert_eq!(texts(&other), ["1", "2", "3", "4", "5"]);
+    assert_eq!(payloads(&other), ["1", "2", "3", "4", "5"]);
     jobs.push("6").await.unwrap();
     assert_eq!(Delivery::ack_all(left.into_iter().chain(other)), 0);
     stop(node).await;
 
     let node = open(&folder).await;
     let jobs = node.find_queue("jobs").unwrap();
-    assert_eq!(texts(&take(&jobs, "a", 1).await), ["6"]);
+    assert_eq!(payloads(&take(&jobs, "a", 1).await), ["6"]);
     stop(node).await;
 }
 
@@ -136,8 +136,8 @@ async fn queue_metadata_and_dead_letters_survive_restart() {
         }
     }
     jobs.pause();
-    let fleeting = Definition { sync: Durability::Memory, ..Definition::default() };
-    node.create_queue("fleeting", fleeting).unwrap().push("gone").await.unwrap();
+    let in_memory = Definition { sync: Durability::Memory, ..Definition::default() };
+    node.create_queue("fleeting", in_memory).unwrap().push("gone").await.unwrap();
     stop(node).await;
 
     let node = open(&folder).await;
@@ -153,7 +153,7 @@ async fn queue_metadata_and_dead_letters_survive_restart() {
     assert_eq!(dead.move_to(None, 10).await.unwrap().moved, 1);
     jobs.resume();
     let all = take(&jobs, "default", 3).await;
-    let mut seen = texts(&all);
+    let mut seen = payloads(&all);
     assert_eq!(all[0].key(), Some(&b"k"[..]));
     seen.sort_unstable();
     assert_eq!(seen, ["bad", "later", "once"]);
@@ -254,7 +254,7 @@ async fn queue_ttl_applies_across_restart() {
     let node = open(&folder).await;
     let jobs = node.find_queue("jobs").unwrap();
     jobs.push("young").await.unwrap();
-    assert_eq!(texts(&take(&jobs, "default", 1).await), ["young"]);
+    assert_eq!(payloads(&take(&jobs, "default", 1).await), ["young"]);
     stop(node).await;
 }
 

@@ -103,7 +103,7 @@ async fn record(from: u64, steps: usize) -> Recorded {
     Recorded { log, pushed }
 }
 
-async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
+async fn check(folder: Folder, confirmed: &[u64], context: &str) -> usize {
     let node = open(&SimDisk::of(folder)).await;
     let count = node.table("counts").get("done").map_or(0, |value| String::from_utf8(value).unwrap().parse().unwrap());
     let source = drain(&node, "in", "rule").await;
@@ -111,17 +111,17 @@ async fn check(folder: Folder, confirmed: &[u64], says: &str) -> usize {
     let far = drain(&node, "far", "rule").await;
     let right = drain(&node, "right", "rule").await;
     for queue in [&source, &left, &right, &far] {
-        assert!(queue.windows(2).all(|pair| pair[0] < pair[1]), "{says}: duplicated or out of order: {queue:?}");
+        assert!(queue.windows(2).all(|pair| pair[0] < pair[1]), "{context}: duplicated or out of order: {queue:?}");
     }
-    assert_eq!(right.len(), count, "{says}: the count must match the messages");
+    assert_eq!(right.len(), count, "{context}: the count must match the messages");
     for number in confirmed {
         let in_source = source.contains(number);
         let in_right = right.contains(number);
         let behind = [left.contains(number), far.contains(number)];
-        assert!(in_source != in_right, "{says}: {number} in source: {in_source}, in output: {in_right}");
+        assert!(in_source != in_right, "{context}: {number} in source: {in_source}, in output: {in_right}");
         assert!(
             in_source || behind[0] != behind[1],
-            "{says}: {number} must be in exactly one of left and far: {behind:?}"
+            "{context}: {number} must be in exactly one of left and far: {behind:?}"
         );
     }
     node.shutdown(Duration::ZERO).await;
@@ -142,8 +142,8 @@ async fn transaction_is_atomic_at_any_crash_point() {
             if random.below(10) == 0 {
                 cuts += 1;
                 let fate = random.next_u64();
-                let says = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
-                processed += check(crashes.cut(fate), &pushed[..crashes.durable], &says).await;
+                let context = format!("seed {from}, before operation {at} of {}, fate {fate}", log.len());
+                processed += check(crashes.cut(fate), &pushed[..crashes.durable], &context).await;
             }
             crashes.pass(op);
         }
@@ -303,8 +303,8 @@ async fn transactional_dead_letter_keeps_reason() {
 #[tokio::test]
 async fn capacity_check_ignores_expired_messages() {
     let node = Node::builder().start().await.unwrap();
-    let one = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
-    let small = node.create_queue("small", one).unwrap();
+    let single_slot = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
+    let small = node.create_queue("small", single_slot).unwrap();
     assert!(small.backend().check_room(None, [10].into_iter()).is_ok());
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();
     assert!(small.backend().check_room(None, [10].into_iter()).is_err());
@@ -404,11 +404,11 @@ async fn chained_transactions_become_durable_in_order() {
         let mut second = left.group("rule").unwrap().consume(50).unwrap();
         let messages: Vec<Message> = (0..200_u64).map(|number| number.to_string().into()).collect();
         source.push_all(&messages).await.into_iter().for_each(|receipt| assert!(receipt.is_ok()));
-        let its = node.clone();
+        let task_node = node.clone();
         let far = node.clone();
         let one = tokio::spawn(async move {
             for _ in 0..100 {
-                step(&its, &mut first, &["left"], false).await;
+                step(&task_node, &mut first, &["left"], false).await;
             }
         });
         let two = tokio::spawn(async move {
@@ -429,8 +429,8 @@ async fn chained_transactions_become_durable_in_order() {
                 let left = drain(&node, "left", "rule").await;
                 let rest = drain(&node, "in", "rule").await;
                 let all: Vec<u64> = far.iter().chain(&left).chain(&rest).copied().collect();
-                let says = format!("incarnation {incarnation}, before operation {at}: {rest:?}, {left:?}, {far:?}");
-                assert_eq!(all, (0..all.len() as u64).collect::<Vec<_>>(), "{says}");
+                let context = format!("incarnation {incarnation}, before operation {at}: {rest:?}, {left:?}, {far:?}");
+                assert_eq!(all, (0..all.len() as u64).collect::<Vec<_>>(), "{context}");
                 node.shutdown(Duration::ZERO).await;
                 cuts += 1;
                 moved += far.len();

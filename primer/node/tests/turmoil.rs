@@ -117,7 +117,7 @@ async fn concurrent_operations_neither_deadlock_nor_lose_messages() {
         tasks.extend((0..3).map(|step| tokio::spawn(consume(jobs.clone(), name, Arc::clone(&seen), step))));
     }
     let is_over = Arc::new(AtomicBool::new(false));
-    let meddler = tokio::spawn(run_admin_operations(node.clone(), jobs.clone(), Arc::clone(&is_over)));
+    let admin = tokio::spawn(run_admin_operations(node.clone(), jobs.clone(), Arc::clone(&is_over)));
     // Each push waits for the disk, so this can take minutes on a slow one. Only a lack of progress counts as a
     // deadlock.
     let handled = || [&any, &keys].map(|seen| seen.lock().all.len());
@@ -132,7 +132,7 @@ async fn concurrent_operations_neither_deadlock_nor_lose_messages() {
         }
     }
     is_over.store(true, Ordering::Relaxed);
-    let rounds = timeout(LONG, meddler).await.expect("no deadlock").unwrap();
+    let rounds = timeout(LONG, admin).await.expect("no deadlock").unwrap();
     println!("{rounds} rounds of meddling");
     assert!(!keys.lock().is_out_of_order, "each key's messages must stay in order");
     assert_eq!(jobs.info().messages, 0);

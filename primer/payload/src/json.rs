@@ -132,8 +132,8 @@ fn replace_not_finite(text: &[u8], replacement: impl Fn(f64) -> &'static str) ->
 /// Returns the string literal, word or single byte at the start of `text`, which must not be empty.
 fn first_token(text: &[u8]) -> &[u8] {
     if text[0] != b'"' {
-        let is_of_word = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-        return &text[..text.iter().take_while(is_of_word).count().max(1)];
+        let is_word_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        return &text[..text.iter().take_while(is_word_byte).count().max(1)];
     }
     let mut end = 1;
     while let Some(byte) = text.get(end).filter(|byte| **byte != b'"') {

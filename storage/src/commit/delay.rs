@@ -38,22 +38,23 @@ pub(crate) struct DelayPlan {
 }
 
 impl CommitDelay {
-    /// Returns the delay for the next commit, if any. `on_their_way` is the number of messages that the last commit
-    /// acknowledged, plus the messages that arrived in the meantime. `last_commit` is the duration of that commit.
+    /// Returns the delay for the next commit, if any. `in_flight_messages` is the number of messages that the last
+    /// commit acknowledged, plus the messages that arrived in the meantime. `last_commit` is the duration of that
+    /// commit.
     pub(crate) fn plan(
         &mut self,
         waiting: PendingLoad,
-        on_their_way: usize,
+        in_flight_messages: usize,
         last_commit: Duration,
     ) -> Option<DelayPlan> {
         self.since_probe += 1;
-        let is_worth_it =
-            on_their_way >= COMMIT_DELAY_MESSAGES_MIN && (self.pays || self.since_probe >= COMMIT_DELAY_PROBE_EVERY);
+        let is_worthwhile = in_flight_messages >= COMMIT_DELAY_MESSAGES_MIN
+            && (self.pays || self.since_probe >= COMMIT_DELAY_PROBE_EVERY);
         // Don't hold up the commit for stragglers.
-        let wanted = (on_their_way - on_their_way / 16).min(waiting.enough()).min(GROUP_MESSAGES_MAX);
+        let wanted = (in_flight_messages - in_flight_messages / 16).min(waiting.enough()).min(GROUP_MESSAGES_MAX);
         // Never delay a commit that contains only changes, because the next messages may not arrive until those are
         // acknowledged.
-        if !is_worth_it || waiting.messages == 0 || wanted < larger(waiting.messages) {
+        if !is_worthwhile || waiting.messages == 0 || wanted < larger(waiting.messages) {
             return None;
         }
         self.since_probe = 0;

@@ -44,13 +44,13 @@ mod tests {
     /// each one.
     fn waits(takes_ms: &[Option<u64>]) -> Vec<bool> {
         let mut latency_probe = LatencyProbe::default();
-        let one = |(takes_ms, position): (&Option<u64>, u64)| {
+        let waits_for = |(takes_ms, position): (&Option<u64>, u64)| {
             let ticket = Ticket::new();
             latency_probe.on_arrival(position * 1_000, Duration::from_millis(20), position, &ticket);
             takes_ms.iter().for_each(|takes_ms| latency_probe.on_finished(position, || position * 1_000 + takes_ms));
             ticket.expected_releases() == 1
         };
-        takes_ms.iter().zip(0..).map(one).collect()
+        takes_ms.iter().zip(0..).map(waits_for).collect()
     }
 
     #[test]

@@ -109,11 +109,11 @@ impl PendingDrafts {
         self.bytes += draft.weight();
         self.messages += draft.entries.len();
         self.drafts.push_back(PendingDraft { draft, urgency, is_alone, seen_at: None });
-        let matters = match self.wake_at {
+        let should_wake = match self.wake_at {
             0 => urgency > Urgency::Soon || self.drafts.len() == 1 || self.bytes > GROUP_BYTES_MAX,
             enough => self.messages >= enough,
         };
-        self.waker.take_if(|_| matters)
+        self.waker.take_if(|_| should_wake)
     }
 
     /// Plans the next action, or returns `None` if there are no drafts. `gather` returns how long a sync may be
@@ -129,16 +129,16 @@ impl PendingDrafts {
         unseen.for_each(|submitted| submitted.seen_at = Some(now));
         let count = self.drafts_that_fit();
         // No draft can join a full commit, so waiting would only delay the next one.
-        let is_pressed = count < self.drafts.len() || self.is_closed;
+        let is_forced = count < self.drafts.len() || self.is_closed;
         let first = self.last + 1 - self.drafts.len() as u64;
         let needs = (first..).zip(&self.drafts).take(count);
         let needs: Vec<DraftNeed> =
-            needs.map(|(id, submitted)| submitted.need(now, delivery_wait, is_pressed || id <= self.hurried)).collect();
+            needs.map(|(id, submitted)| submitted.need(now, delivery_wait, is_forced || id <= self.hurried)).collect();
         let mut gather_until = None;
         if let Some(oldest) = needs.iter().position(|need| *need == DraftNeed::Sync) {
             let patience = self.drafts.iter().map(PendingDraft::patience).min()?;
             let until = self.drafts[oldest].seen_at? + gather(patience, self.messages);
-            if is_pressed || now >= until {
+            if is_forced || now >= until {
                 return Some(CommitAction::Sync(count));
             }
             gather_until = Some(until);
@@ -194,8 +194,9 @@ impl PendingDrafts {
 
     /// Returns true if the newest draft will be synced without delay, along with all earlier drafts.
     pub(crate) fn ends_with_sync(&self) -> bool {
-        let is_prompt =
-            |one: &PendingDraft| one.urgency == Urgency::Everything && one.patience() == Patience::Impatient;
+        let is_prompt = |pending: &PendingDraft| {
+            pending.urgency == Urgency::Everything && pending.patience() == Patience::Impatient
+        };
         self.drafts.back().is_some_and(is_prompt)
     }
 }

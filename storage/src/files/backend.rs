@@ -61,8 +61,8 @@ impl StorageBackend for CountingBackend {
         self.check()?;
         let bound = self.size.bound.load(Relaxed);
         if len > bound {
-            let says = format!("segment size of {len} bytes exceeds the limit of {bound} bytes");
-            return Err(io::Error::new(io::ErrorKind::StorageFull, says).into());
+            let message = format!("segment size of {len} bytes exceeds the limit of {bound} bytes");
+            return Err(io::Error::new(io::ErrorKind::StorageFull, message).into());
         }
         self.inner.set_len(len)?;
         self.size.len.store(len, Relaxed);

@@ -52,7 +52,7 @@ pub(crate) struct ManifestContents {
 #[derive(Debug, Default)]
 pub(crate) struct Manifest {
     turn: u64,
-    is_there: bool,
+    exists: bool,
 }
 
 impl Manifest {
@@ -65,8 +65,8 @@ impl Manifest {
         };
         let mut listed = ManifestContents::default();
         let mut is_known = true;
-        let is_there = file.len()? >= ROSTER_BYTES;
-        for place in (0..PLACES).filter(|_| is_there) {
+        let exists = file.len()? >= ROSTER_BYTES;
+        for place in (0..PLACES).filter(|_| exists) {
             let mut bytes = [0; PLACE_BYTES];
             if file.read(place * PLACE_BYTES as u64, &mut bytes).is_err() {
                 is_known = false;
@@ -80,7 +80,7 @@ impl Manifest {
         if !is_known {
             listed.numbers.clear(); // the other slot may be the older one, and list a segment that was removed since
         }
-        Ok((Self { turn: listed.turn, is_there }, listed))
+        Ok((Self { turn: listed.turn, exists }, listed))
     }
 
     /// Durably writes the segment list. Removes the file if the list cannot be written.
@@ -92,12 +92,12 @@ impl Manifest {
         match self.put(disk, turn, &encode(turn, next_sequence, numbers, salt)) {
             Ok(()) => {
                 self.turn = turn;
-                self.is_there = true;
+                self.exists = true;
                 return Ok(());
             }
             Err(error) => tracing::debug!(%error, "failed to write segment manifest"),
         }
-        self.is_there = false;
+        self.exists = false;
         match disk.remove(NAME) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => disk.sync(),
@@ -107,7 +107,7 @@ impl Manifest {
     fn put(&self, disk: &dyn Disk, turn: u64, bytes: &[u8]) -> io::Result<()> {
         let file = disk.open(NAME, true)?;
         let put = || {
-            if !self.is_there {
+            if !self.exists {
                 file.set_len(ROSTER_BYTES)?;
             }
             file.write(turn % PLACES * PLACE_BYTES as u64, bytes)?;
@@ -116,7 +116,7 @@ impl Manifest {
         let done = put();
         file.close()?;
         done?;
-        if self.is_there { Ok(()) } else { disk.sync() }
+        if self.exists { Ok(()) } else { disk.sync() }
     }
 }
 

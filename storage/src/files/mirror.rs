@@ -63,7 +63,7 @@ pub(crate) enum MirrorUrgency {
 impl MirrorUrgency {
     /// Returns the highest urgency among drafts that have not been applied to the state yet.
     pub(crate) fn of(drafts: &[Draft], state: &StoreState) -> Self {
-        let of_change = |change: &StoreChange| match change {
+        let change_urgency = |change: &StoreChange| match change {
             StoreChange::Put { queue, key, .. }
                 if state.queue(*queue).is_some_and(|queue| queue.entries.get(key).is_some()) =>
             {
@@ -75,7 +75,7 @@ impl MirrorUrgency {
             | StoreChange::Remove { .. } => Self::Soon,
             _ => Self::WithOthers,
         };
-        drafts.iter().flat_map(|draft| &draft.changes).map(of_change).max().unwrap_or(Self::WithOthers)
+        drafts.iter().flat_map(|draft| &draft.changes).map(change_urgency).max().unwrap_or(Self::WithOthers)
     }
 }
 

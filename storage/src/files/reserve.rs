@@ -16,7 +16,7 @@ pub(crate) const NAME: &str = "RESERVE";
 
 #[derive(Debug)]
 pub(crate) struct Reserve {
-    is_there: bool,
+    exists: bool,
     /// True if the file is missing because the disk is full.
     lacks_room: bool,
     try_at: Option<Instant>,
@@ -27,9 +27,9 @@ impl Reserve {
     /// Looks for a reserve left by an earlier process. If there is none, tries to create it, so that the writer detects
     /// a full disk before its first write.
     pub(crate) fn open(disk: &dyn Disk, now: Instant) -> Self {
-        let is_there = disk.open(NAME, false).is_ok_and(|file| file.len().is_ok_and(|len| len == RESERVE_BYTES));
-        let try_at = (!is_there).then_some(now);
-        let mut reserve = Self { is_there, lacks_room: false, try_at, pause: RETRY_PAUSE };
+        let exists = disk.open(NAME, false).is_ok_and(|file| file.len().is_ok_and(|len| len == RESERVE_BYTES));
+        let try_at = (!exists).then_some(now);
+        let mut reserve = Self { exists, lacks_room: false, try_at, pause: RETRY_PAUSE };
         reserve.refill(disk, now);
         reserve
     }
@@ -48,7 +48,7 @@ impl Reserve {
     pub(crate) fn give_up(&mut self, disk: &dyn Disk, now: Instant) {
         self.lacks_room = true;
         self.try_at = Some(now + RETRY_PAUSE);
-        if std::mem::take(&mut self.is_there) {
+        if std::mem::take(&mut self.exists) {
             tracing::warn!("disk is full; releasing reserved space for cleanup");
             remove(disk);
         }
@@ -69,7 +69,7 @@ impl Reserve {
         }
         match disk::create_prefilled_file(disk, NAME, RESERVE_BYTES) {
             Ok(()) => {
-                self.is_there = true;
+                self.exists = true;
                 self.lacks_room = false;
                 self.try_at = None;
                 self.pause = RETRY_PAUSE;

@@ -114,8 +114,8 @@ impl MessageRun {
 }
 
 /// Returns the later of two expiry times, where `None` means never.
-pub(crate) fn latest(one: Option<u64>, other: Option<u64>) -> Option<u64> {
-    Some(one?.max(other?))
+pub(crate) fn latest(a: Option<u64>, b: Option<u64>) -> Option<u64> {
+    Some(a?.max(b?))
 }
 
 #[cfg(test)]

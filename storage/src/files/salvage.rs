@@ -46,7 +46,7 @@ pub(crate) struct SalvagedFile {
     /// Journal rows that the file should contain.
     pub(crate) journaled: RowMap,
     /// Sequence numbers from the headers of rows with a bad CRC.
-    unsound: BTreeSet<u64>,
+    corrupt: BTreeSet<u64>,
     /// The segment's description, if found.
     pub(crate) about: Option<SegmentHeader>,
     /// Snapshot parts, by base and part number.
@@ -123,7 +123,7 @@ impl SalvagedFile {
     pub(crate) fn damaged_rows(&self) -> impl Iterator<Item = u64> {
         // Higher numbers come from bytes that happen to look like a header.
         let after_last = self.last_sequence().saturating_add(1);
-        self.unsound
+        self.corrupt
             .range(..=after_last)
             .copied()
             .filter(|sequence| self.rows(*sequence).next().is_none_or(|(found, _)| found != *sequence))
@@ -179,7 +179,7 @@ fn search(file: &dyn StorageBackend, salt: u64) -> io::Result<(SalvagedFile, Row
             found.bytes += taken as u64;
             return Some(taken);
         }
-        found.unsound.extend(record::claimed_sequence(bytes));
+        found.corrupt.extend(record::claimed_sequence(bytes));
         let body = record::read_about(bytes, |body| SegmentHeader::salt_of(body).filter(|known| *known == salt))?;
         found.unknown_format = found.unknown_format.or(SegmentHeader::decode(body).err());
         Some(HEADER_BYTES + body.len())

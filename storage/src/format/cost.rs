@@ -71,9 +71,12 @@ mod tests {
         const ROWS: u64 = 600;
         for len in [100, 1011, 1012, 1352, 1353, 2028, 2030, 2034, 2035, 4080, 4081, 8176, 8177, 16_368] {
             let taken = pages(ROWS, len) * PAGE_BYTES as u64;
-            let said = ROWS * row_cost(len);
+            let estimated = ROWS * row_cost(len);
             // Besides the rows, there are branch pages and partly filled pages at the edges.
-            assert!(taken >= said && taken < said + said / 16 + 80_000, "{len}: used {taken} bytes, estimated {said}");
+            assert!(
+                taken >= estimated && taken < estimated + estimated / 16 + 80_000,
+                "{len}: used {taken} bytes, estimated {estimated}"
+            );
         }
     }
 }

@@ -168,8 +168,8 @@ impl RowSeal {
 pub(crate) fn read_about(bytes: &[u8], salt_of: impl Fn(&[u8]) -> Option<u64>) -> Option<&[u8]> {
     let (kind, row) = parse(bytes)?;
     let body = &row[HEADER_BYTES..];
-    let is_sound = kind == RowKind::About && row[4..8] == RowSeal::new(salt_of(body)?).checksum(row).to_le_bytes();
-    is_sound.then_some(body)
+    let is_valid = kind == RowKind::About && row[4..8] == RowSeal::new(salt_of(body)?).checksum(row).to_le_bytes();
+    is_valid.then_some(body)
 }
 
 /// Returns the sequence number that the row at the start of `bytes` claims to have. Does not check the CRC.
@@ -201,18 +201,18 @@ mod tests {
     fn row_round_trips_and_detects_bit_flips() {
         let seal = RowSeal::new(77);
         for body in [&b""[..], b"x", &[7; 5_000]] {
-            let sound = seal.row(RowKind::Message, 0xFFFF_1234_5678, body);
+            let intact = seal.row(RowKind::Message, 0xFFFF_1234_5678, body);
             assert_eq!(
-                seal.read(&sound, 0xFFFF_1234_5678),
+                seal.read(&intact, 0xFFFF_1234_5678),
                 Some(VerifiedRow { kind: RowKind::Message, sequence: 0xFFFF_1234_5678, body })
             );
-            assert_eq!(seal.read(&sound, 1), None, "another row's key must be rejected");
-            for bit in 0..sound.len().min(200) * 8 {
-                let mut damaged = sound.clone();
+            assert_eq!(seal.read(&intact, 1), None, "another row's key must be rejected");
+            for bit in 0..intact.len().min(200) * 8 {
+                let mut damaged = intact.clone();
                 damaged[bit / 8] ^= 1 << (bit % 8);
                 assert_eq!(seal.read(&damaged, 0xFFFF_1234_5678), None, "bit {bit}");
             }
-            assert_eq!(seal.read_prefix(&sound[..sound.len() - 1]), None, "cut off");
+            assert_eq!(seal.read_prefix(&intact[..intact.len() - 1]), None, "cut off");
         }
     }
 

@@ -52,7 +52,7 @@ struct HistoryFile {
     /// True if blocks may be appended.
     is_open: bool,
     /// True if startup found bytes that aren't an intact block, due to either corruption or an interrupted write.
-    has_unsound_parts: bool,
+    has_damaged_parts: bool,
 }
 
 /// Parses the log ID and file number from a history file's name.
@@ -251,11 +251,11 @@ impl LogHistory {
         let mut files: Vec<_> = self.files.values().map(|file| (file.end, file.len)).collect();
         files.sort_unstable();
         let mut kept = 0;
-        let first_to_go = files.iter().rfind(|(_, len)| {
+        let first_evicted = files.iter().rfind(|(_, len)| {
             kept += len;
             kept > bytes
         });
-        first_to_go.map_or(0, |(end, _)| *end)
+        first_evicted.map_or(0, |(end, _)| *end)
     }
 
     /// Returns the offset to [`trim`](Self::trim) to in order to delete the oldest file.
@@ -282,9 +282,9 @@ impl LogHistory {
     /// expected to be missing, unless the start of a file is corrupt.
     #[must_use]
     pub fn complete_from(&self) -> u64 {
-        let begins_unsound =
-            |file: &HistoryFile| file.has_unsound_parts && file.blocks.first().is_none_or(|block| block.position > 0);
-        if self.files.values().any(begins_unsound) {
+        let starts_damaged =
+            |file: &HistoryFile| file.has_damaged_parts && file.blocks.first().is_none_or(|block| block.position > 0);
+        if self.files.values().any(starts_damaged) {
             return 0;
         }
         self.held().iter().next().map_or(u64::MAX, |(first, _)| first)
@@ -334,7 +334,7 @@ impl LogHistory {
             let (blocks, is_clean) = file::scan(self.log, &*file, &mut unreadable)?;
             found.blocks = blocks;
             found.is_open = is_clean && is_synced;
-            found.has_unsound_parts = !is_clean;
+            found.has_damaged_parts = !is_clean;
         }
         if unreadable.is_empty() {
             found.end = found.blocks.last().map_or(0, |block| block.end);

@@ -27,7 +27,7 @@ use crate::{
 };
 
 /// Maximum number of problems described per file. The rest are only counted.
-const PROBLEMS_TOLD: usize = 20;
+const PROBLEMS_REPORTED: usize = 20;
 
 /// The check's result for one file.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -68,10 +68,10 @@ impl CheckReport {
 }
 
 impl FileCheck {
-    fn problem(&mut self, says: impl Into<String>) {
+    fn problem(&mut self, description: impl Into<String>) {
         self.problems += 1;
-        if self.told.len() < PROBLEMS_TOLD {
-            self.told.push(says.into());
+        if self.told.len() < PROBLEMS_REPORTED {
+            self.told.push(description.into());
         }
     }
 }
@@ -159,10 +159,10 @@ fn check_file(
 ) -> Result<Segment, SegmentError> {
     file.bytes = opener.disk.open(&file.name, false).and_then(|file| Ok(file.len()?)).unwrap_or(0);
     let segment = opener.open_verified(number, READ_CACHE_BYTES)?;
-    let says = segment.about.number;
+    let header_number = segment.about.number;
     let base = segment.about.base;
-    if says != number {
-        file.problem(format!("file name does not match segment number {says} in the header"));
+    if header_number != number {
+        file.problem(format!("file name does not match segment number {header_number} in the header"));
     }
     if last_base.is_some_and(|last| base < last) {
         file.problem(format!("first record {base} overlaps the previous segment"));
@@ -261,7 +261,7 @@ fn check_rows(segment: &Segment, part: RecordTable, file: &mut FileCheck) -> Res
 }
 
 fn check_row(row: &VerifiedRow<'_>, open: &mut PartialRecord, file: &mut FileCheck) {
-    let makes_sense = match row.kind {
+    let is_valid = match row.kind {
         RowKind::Message => {
             file.messages += 1;
             message::split(row.body, |_| {}).is_some()
@@ -299,7 +299,7 @@ fn check_row(row: &VerifiedRow<'_>, open: &mut PartialRecord, file: &mut FileChe
         RowKind::Clean | RowKind::Commit | RowKind::Checkpoint => true,
         RowKind::Snapshot | RowKind::About | RowKind::Block => false,
     };
-    if !makes_sense {
+    if !is_valid {
         file.problem(format!("row {} has a valid checksum but is malformed", row.sequence));
     }
 }

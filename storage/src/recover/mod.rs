@@ -346,9 +346,9 @@ pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
 fn is_superseded(mirror: &SalvagedFile, opened: &BTreeMap<u64, Arc<Segment>>, refused: &[UnusableFile]) -> bool {
     let Some(own) = &mirror.about else { return false };
     let is_later = |header: &SegmentHeader| header.number > own.number && header.has_snapshot();
-    let is_later_and_whole =
+    let has_later_snapshot =
         |file: &UnusableFile| file.found.about.as_ref().is_some_and(is_later) && file.found.snapshot().is_some();
-    opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(is_later_and_whole)
+    opened.values().any(|segment| is_later(&segment.about)) || refused.iter().any(has_later_snapshot)
 }
 
 /// Returns the journal rows that follow `last_segment_row`, and reports any losses. Older rows are added to
@@ -370,8 +370,8 @@ pub(crate) fn read_journal(
     if was_in_use && !exists {
         report.missing.push(journal::NAME.to_owned());
     }
-    let is_spoilt = was_in_use && exists && !has_label;
-    let places = damaged + u64::from(is_spoilt);
+    let is_label_damaged = was_in_use && exists && !has_label;
+    let places = damaged + u64::from(is_label_damaged);
     if places > 0 {
         tracing::error!(
             count = places,
@@ -403,8 +403,9 @@ fn segment_numbers(names: &[String]) -> Vec<u64> {
 /// Returns the file names of listed segments that are missing. A segment that was set aside before the manifest was
 /// updated exists under another name, and does not count as missing.
 pub(crate) fn missing(listed: &[u64], names: &[String]) -> Vec<String> {
-    let is_there = |file: &str| names.iter().any(|name| name.strip_prefix(file).is_some_and(is_empty_or_aside_suffix));
-    listed.iter().map(|number| segment::name_of(*number)).filter(|file| !is_there(file)).collect()
+    let is_present =
+        |file: &str| names.iter().any(|name| name.strip_prefix(file).is_some_and(is_empty_or_aside_suffix));
+    listed.iter().map(|number| segment::name_of(*number)).filter(|file| !is_present(file)).collect()
 }
 
 fn is_empty_or_aside_suffix(suffix: &str) -> bool {
@@ -422,9 +423,9 @@ pub(crate) fn last_row(segment: &Segment) -> LastRow {
 
 /// Returns the last row across all segments.
 fn last_row_overall(opened: &BTreeMap<u64, Arc<Segment>>, refused: &[UnusableFile]) -> Option<LastRow> {
-    let of_opened = opened.values().map(|segment| last_row(segment));
-    let of_refused = refused.iter().map(|file| (file.found.last_sequence(), None));
-    of_opened.chain(of_refused).max_by_key(|(last, _)| *last)
+    let from_opened = opened.values().map(|segment| last_row(segment));
+    let from_refused = refused.iter().map(|file| (file.found.last_sequence(), None));
+    from_opened.chain(from_refused).max_by_key(|(last, _)| *last)
 }
 
 /// Space that a segment needs in addition to its rows, in bytes.
@@ -551,8 +552,8 @@ impl RecoveredStore {
             self.report.lost = self.state.lost(&self.ledger);
         }
         cursors.iter().for_each(|cursor| self.ledger.add_row_sizes(cursor.number, cursor.weight));
-        let of_newest = cursors.iter().filter(|cursor| Some(cursor.number) == self.ledger.segments().last());
-        self.active_bytes = of_newest.map(|cursor| cursor.weight.file_bytes).sum();
+        let in_newest = cursors.iter().filter(|cursor| Some(cursor.number) == self.ledger.segments().last());
+        self.active_bytes = in_newest.map(|cursor| cursor.weight.file_bytes).sum();
         Ok(())
     }
 }

@@ -65,10 +65,10 @@ fn newest_snapshot(
         Opened(&'a Segment),
         Salvaged(&'a SalvagedFile),
     }
-    let of_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
-    let of_found = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
+    let from_opened = opened.values().map(|segment| (&segment.about, From::Opened(segment)));
+    let from_salvaged = found.iter().filter_map(|file| Some((file.about.as_ref()?, From::Salvaged(file))));
     let mut all: Vec<(&SegmentHeader, From<'_>)> =
-        of_opened.chain(of_found).filter(|(about, _)| about.parts.is_some()).collect();
+        from_opened.chain(from_salvaged).filter(|(about, _)| about.parts.is_some()).collect();
     // Two segments have the same base if there was no checkpoint between them. The later one has the newer snapshot.
     all.sort_by_key(|(about, _)| std::cmp::Reverse((about.base, about.number)));
     for (about, from) in all {

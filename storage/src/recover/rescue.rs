@@ -27,7 +27,7 @@ pub(crate) struct Rescue<'f> {
     rows: Peekable<SortedRows<'f>>,
     state: StoreState,
     /// The segments that opened successfully.
-    sound: Vec<Arc<Segment>>,
+    intact: Vec<Arc<Segment>>,
     /// Rows that cleaning has moved to those segments. `None` until a record is found.
     kept: Option<RangeSet>,
 }
@@ -35,25 +35,25 @@ pub(crate) struct Rescue<'f> {
 impl<'f> Rescue<'f> {
     pub(crate) fn new(
         files: impl Iterator<Item = &'f SalvagedFile>,
-        sound: &BTreeMap<u64, Arc<Segment>>,
+        intact: &BTreeMap<u64, Arc<Segment>>,
         state: &StoreState,
     ) -> Self {
         let rows = salvage::merge(files.map(|file| file.rows(0)).collect()).peekable();
-        Self { rows, state: state.clone(), sound: sound.values().cloned().collect(), kept: None }
+        Self { rows, state: state.clone(), intact: intact.values().cloned().collect(), kept: None }
     }
 
     /// Returns true if an intact segment has an intact row with this sequence number.
     fn is_safe(&mut self, sequence: u64) -> bool {
-        if self.kept.get_or_insert_with(|| kept_rows(&self.sound)).contains(sequence) {
+        if self.kept.get_or_insert_with(|| kept_rows(&self.intact)).contains(sequence) {
             return true;
         }
-        let Some(home) = self.sound.iter().rfind(|segment| segment.about.base <= sequence) else { return false };
-        let mut is_there = false;
+        let Some(home) = self.intact.iter().rfind(|segment| segment.about.base <= sequence) else { return false };
+        let mut found = false;
         let read = home.scan(RecordTable::Stream, sequence..sequence + 1, |_, row| {
-            is_there = home.seal.read(row, sequence).is_some();
+            found = home.seal.read(row, sequence).is_some();
             ControlFlow::Break(())
         });
-        is_there && read.is_ok()
+        found && read.is_ok()
     }
 }
 

@@ -131,8 +131,8 @@ impl ScanCursor {
 
     /// Returns a lower bound for the next row's sequence number, or `None` at the end.
     fn next(&self) -> Option<u64> {
-        let of_rows = self.rows.front().map(|(sequence, _)| *sequence);
-        of_rows.or(self.entries.front().map(SummaryItem::sequence)).or(self.unread.clone().next())
+        let first_in_rows = self.rows.front().map(|(sequence, _)| *sequence);
+        first_in_rows.or(self.entries.front().map(SummaryItem::sequence)).or(self.unread.clone().next())
     }
 }
 
@@ -246,7 +246,7 @@ impl<'s> MessageVisitor<'s> {
     /// Visits a complete record and counts it in the ledger.
     fn record(&mut self, number: u64, record: &StoredRecord<'_>) {
         self.held.clear();
-        let is_sound = record.each_destination(|stored| {
+        let is_valid = record.each_destination(|stored| {
             // While a segment is being cleaned, a record exists in two segments.
             let was_in_run = self.in_runs.get(&stored.queue).is_some_and(|shown| shown.contains(stored.position));
             if self.state.holds(stored.queue, stored.position) && !was_in_run {
@@ -254,7 +254,7 @@ impl<'s> MessageVisitor<'s> {
                 (self.visit)(self.state, ScanItem::Message(stored));
             }
         });
-        if !is_sound {
+        if !is_valid {
             *self.damaged.entry(number).or_default() += 1;
         }
         self.report.messages += u64::from(!self.held.is_empty());

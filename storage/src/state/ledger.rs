@@ -205,7 +205,9 @@ impl Ledger {
     /// Otherwise, lengths are estimated from the extent's mean.
     pub(crate) fn remove(&mut self, queue: QueueId, positions: &Bitmap, len: Option<u32>) {
         let mut end = positions.end();
-        while let Some(first) = self.last_overlapping(queue, positions.first()..end).map(|it| it.positions.first()) {
+        while let Some(first) =
+            self.last_overlapping(queue, positions.first()..end).map(|found| found.positions.first())
+        {
             let extent = self.extents.remove(&(queue, first)).expect("the extent was just found");
             end = first;
             let gone = extent.positions.intersection(positions);

@@ -64,8 +64,8 @@ impl WearMeter {
 
     /// Returns when the wear level will drop if nothing more is written.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let milder_at = [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.aim_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
-        milder_at.into_iter().flatten().find(|at| *at > now)
+        let drops_at = [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.aim_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
+        drops_at.into_iter().flatten().find(|at| *at > now)
     }
 }
 

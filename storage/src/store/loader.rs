@@ -158,13 +158,13 @@ impl Loader {
     fn read<M>(&self, tail: &Tail, loaded: &mut [LoadResult<M>], decode: Decode<'_, M>) -> bool {
         let mut is_complete = true;
         for (some, first) in loaded.chunks_mut(READ_MESSAGES_MAX).zip((0..).step_by(READ_MESSAGES_MAX)) {
-            let decode = &mut |index, one: LoadedMessage<&[u8]>| decode(first + index, one);
+            let decode = &mut |index, message: LoadedMessage<&[u8]>| decode(first + index, message);
             // A read from memory cannot fail.
             let _ = read_from(&RowSource::Tail(&tail.read(), self.opener.seal()), None, some, &missing(some), decode);
             // Cleaning may move a record and remove its segment between the lookup and the read. Try once more.
             let searches = [SearchMode::Indexed, SearchMode::Complete, SearchMode::Complete];
-            let has_erred = searches.into_iter().any(|search| self.search(search, some, decode));
-            some.iter_mut().for_each(|request| request.is_unreadable = has_erred && request.message.is_none());
+            let has_failed = searches.into_iter().any(|search| self.search(search, some, decode));
+            some.iter_mut().for_each(|request| request.is_unreadable = has_failed && request.message.is_none());
             is_complete &= !some.iter().any(|request| request.is_unreadable);
         }
         is_complete
@@ -257,17 +257,17 @@ impl Loader {
         }
         let shared = &*self.shared;
         let streams = streams(shared);
-        let mut has_erred = shared.is_any_broken();
+        let mut has_failed = shared.is_any_broken();
         let originals = streams.iter().map(|(number, stream)| (*number, RecordTable::Stream, stream.clone()));
         let moved = streams.iter().rev().map(|(number, stream)| (*number, RecordTable::Kept, 0..stream.start));
         for (number, part, keys) in originals.chain(moved) {
             let may_be_here = |index: &usize| overlap(&loaded[*index].want.sequences(), &keys);
             let here: Vec<usize> = missing(loaded).into_iter().filter(may_be_here).collect();
             if !here.is_empty() {
-                has_erred |= !self.search_table(search, number, part, loaded, &here, decode);
+                has_failed |= !self.search_table(search, number, part, loaded, &here, decode);
             }
         }
-        search == SearchMode::Complete && (has_erred || self.report_suspect_segment(&streams, loaded))
+        search == SearchMode::Complete && (has_failed || self.report_suspect_segment(&streams, loaded))
     }
 
     /// Reads records from one table. Returns false if the segment cannot be read.
@@ -334,8 +334,8 @@ impl Loader {
     }
 }
 
-const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
-    one.start < other.end && other.start < one.end
+const fn overlap(a: &Range<u64>, b: &Range<u64>) -> bool {
+    a.start < b.end && b.start < a.end
 }
 
 /// Returns each segment's number, with the sequence numbers from its base to the next segment's.

@@ -72,8 +72,8 @@ pub fn content(identity: u64, len: usize) -> Vec<u8> {
 pub fn identify(bytes: &[u8]) -> What {
     let head = bytes.first_chunk::<8>().ok_or("it is too short")?;
     let identity = u64::from_le_bytes(*head);
-    let is_whole = bytes == content(identity, bytes.len());
-    if is_whole { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
+    let is_intact = bytes == content(identity, bytes.len());
+    if is_intact { Ok((identity, bytes.len())) } else { Err(format!("message {identity} has a wrong content")) }
 }
 
 /// Unwraps a message scanned by a store that has no metadata reader.
@@ -146,10 +146,10 @@ pub fn wait(store: &Store, commit: CommitId) -> bool {
 
 impl Found {
     /// Checks that every message was really submitted, and is stored exactly once at the right position.
-    pub fn assert_only_submitted_messages(&self, driver: &Driver, says: &str) {
+    pub fn assert_only_submitted_messages(&self, driver: &Driver, context: &str) {
         for (place, what) in &self.messages {
             let known = driver.ever.get(place).copied();
-            assert_eq!(what[..], [known.ok_or_else(|| "never submitted".to_owned())], "{says}: at {place:?}");
+            assert_eq!(what[..], [known.ok_or_else(|| "never submitted".to_owned())], "{context}: at {place:?}");
         }
     }
 
@@ -240,7 +240,7 @@ pub struct Driver {
     pub store: Store,
     /// Models after each submitted draft, starting with the empty model.
     pub models: Vec<Model>,
-    pub where_is: BTreeMap<(u32, u64), Arc<Ticket>>,
+    pub tickets: BTreeMap<(u32, u64), Arc<Ticket>>,
     /// Rejected messages. They may still be durable, because a failed commit can reach the disk.
     pub refused: BTreeMap<(u32, u64), (u64, usize)>,
     /// Every message ever submitted.
@@ -280,7 +280,7 @@ impl Driver {
             disk: disk.clone(),
             store,
             models: vec![Model::default()],
-            where_is: BTreeMap::new(),
+            tickets: BTreeMap::new(),
             refused: BTreeMap::new(),
             ever: BTreeMap::new(),
             moved: Vec::new(),
@@ -308,7 +308,7 @@ impl Driver {
     pub fn drop_queue(&mut self, id: u32) {
         self.draft.change(StoreChange::Drop(QueueId(id)));
         for position in self.model.queues.remove(&id).expect("the queue exists").messages.into_keys() {
-            let _ = Store::release(&self.where_is[&(id, position)]);
+            let _ = Store::release(&self.tickets[&(id, position)]);
         }
     }
 
@@ -325,7 +325,7 @@ impl Driver {
             let queue = self.model.queues.get_mut(id).expect("the queue exists");
             queue.messages.insert(*position, (identity, content.len()));
             self.ever.insert((*id, *position), (identity, content.len()));
-            self.where_is.insert((*id, *position), Arc::clone(&ticket));
+            self.tickets.insert((*id, *position), Arc::clone(&ticket));
             *position += 1;
         }
         self.draft.message_from(self.user, Arc::clone(&ticket), &destinations, self.expires_steady_ms, &[&content]);
@@ -342,7 +342,7 @@ impl Driver {
         queue.floor = queue.floor.max(floor);
         queue.gone = queue.gone.split_off(&queue.floor);
         queue.leases = queue.leases.split_off(&queue.floor);
-        let at = Store::release(&self.where_is[&(id, position)]);
+        let at = Store::release(&self.tickets[&(id, position)]);
         self.draft.change(StoreChange::Gone { queue: QueueId(id), position, floor, at });
     }
 
@@ -352,7 +352,7 @@ impl Driver {
         let message = queue.messages.remove(&position).expect("the message exists");
         self.moved.push(((id, position), message, queue.leases.remove(&position)));
         queue.gone.insert(position);
-        let at = Location::With(Arc::clone(&self.where_is[&(id, position)]));
+        let at = Location::With(Arc::clone(&self.tickets[&(id, position)]));
         self.draft.when_durable(Move::Gone { queue: QueueId(id), position, at });
         self.message(&[to], message.1);
     }
@@ -439,7 +439,7 @@ impl Driver {
             let queue = self.model.queues.get_mut(&id).expect("the queue exists");
             queue.gone.remove(&position);
             // A message added in the same draft was never written.
-            if self.where_is[&(id, position)].written().is_some() {
+            if self.tickets[&(id, position)].written().is_some() {
                 queue.messages.insert(position, message);
             } else {
                 self.refused.insert((id, position), message);
@@ -447,7 +447,7 @@ impl Driver {
             queue.leases.extend(lease.map(|tag| (position, tag))); // a lease stays even after a refusal
         }
         for (id, queue) in &mut self.model.queues {
-            let withdrawn = |position: &u64| self.where_is[&(*id, *position)].is_withdrawn();
+            let withdrawn = |position: &u64| self.tickets[&(*id, *position)].is_withdrawn();
             let (gone, held) = std::mem::take(&mut queue.messages).into_iter().partition(|(p, _)| withdrawn(p));
             queue.messages = held;
             self.refused.extend(BTreeMap::into_iter(gone).map(|(position, message)| ((*id, position), message)));
@@ -502,19 +502,19 @@ impl Driver {
 
 /// Opens the files left by a crash. The contents must match the model for some submitted draft, no older than the last
 /// durable one.
-pub fn check_crash(folder: Folder, models: &[Model], durable: usize, submitted: usize, says: &str) {
+pub fn check_crash(folder: Folder, models: &[Model], durable: usize, submitted: usize, context: &str) {
     let disk = SimDisk::of(folder);
-    let (store, found) = open_from_summaries(&disk, &small()).unwrap_or_else(|error| panic!("{says}: {error}"));
-    assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{says}: {:?}", found.report);
+    let (store, found) = open_from_summaries(&disk, &small()).unwrap_or_else(|error| panic!("{context}: {error}"));
+    assert!(found.report.files_damaged() == 0 && found.report.damaged == 0, "{context}: {:?}", found.report);
     found.assert_order();
     let mut why = Vec::new();
-    let is_right = (durable..=submitted).any(|at| match found.differs(&models[at]) {
+    let matches_model = (durable..=submitted).any(|at| match found.differs(&models[at]) {
         None => true,
         Some(differs) => {
             why.push(format!("after {at}: {differs}"));
             false
         }
     });
-    assert!(is_right, "{says}: {durable} durable, {submitted} submitted; {why:#?}");
+    assert!(matches_model, "{context}: {durable} durable, {submitted} submitted; {why:#?}");
     drop(store);
 }

@@ -172,7 +172,7 @@ impl SimDisk {
     /// operations that were not yet durable. The seed decides which of those survive, as in [`CrashSimulator::cut`].
     pub fn after_power_cut(&self, seed: u64) -> (Self, usize) {
         let inner = self.0.lock();
-        let mut crashes = CrashSimulator { sure: inner.before_log.clone(), ..CrashSimulator::default() };
+        let mut crashes = CrashSimulator { durable_folder: inner.before_log.clone(), ..CrashSimulator::default() };
         inner.log.as_ref().expect("requires a disk with recording enabled").iter().for_each(|op| crashes.pass(op));
         (Self::of(crashes.cut(seed)).record(), crashes.open.len())
     }
@@ -455,7 +455,7 @@ impl StorageBackend for SimFile {
 /// Replays a log to produce the files that a crash at any point would leave.
 #[derive(Debug, Default)]
 pub struct CrashSimulator {
-    sure: Folder,
+    durable_folder: Folder,
     /// Operations that are not durable yet, in their original order.
     open: Vec<Op>,
     pub submitted: usize,
@@ -467,21 +467,21 @@ impl CrashSimulator {
     pub fn pass(&mut self, op: &Op) {
         match op {
             Op::Sync { file: synced } => {
-                let sure = &mut self.sure;
+                let durable_folder = &mut self.durable_folder;
                 self.open.retain(|op| {
-                    let is_of_it = matches!(op, Op::Write { file, .. } | Op::SetLen { file, .. } if file == synced);
-                    if is_of_it {
-                        sure.apply(op, None);
+                    let is_for_file = matches!(op, Op::Write { file, .. } | Op::SetLen { file, .. } if file == synced);
+                    if is_for_file {
+                        durable_folder.apply(op, None);
                     }
-                    !is_of_it
+                    !is_for_file
                 });
             }
             Op::SyncNames => {
-                let sure = &mut self.sure;
+                let durable_folder = &mut self.durable_folder;
                 self.open.retain(|op| {
                     let is_data = matches!(op, Op::Write { .. } | Op::SetLen { .. });
                     if !is_data {
-                        sure.apply(op, None);
+                        durable_folder.apply(op, None);
                     }
                     is_data
                 });
@@ -498,7 +498,7 @@ impl CrashSimulator {
     /// Returns the files left by a crash at this point. Seed 0 loses all non-durable operations, seed 1 keeps them all,
     /// and other seeds choose at random.
     pub fn cut(&self, seed: u64) -> Folder {
-        let mut folder = self.sure.clone();
+        let mut folder = self.durable_folder.clone();
         let mut random = Random::new(seed);
         // Some crashes lose few operations, others many.
         let lost_of_16 = match seed {

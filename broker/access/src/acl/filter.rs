@@ -4,19 +4,19 @@
 //! The functions use loops instead of recursion, because client names can produce filters of any depth.
 
 /// Returns true if `filter` begins with a wildcard and `other`, a filter or a topic, begins with `$`.
-fn is_apart(filter: &str, other: &str) -> bool {
+fn excludes_dollar_topic(filter: &str, other: &str) -> bool {
     filter.starts_with(['+', '#']) && other.starts_with('$')
 }
 
 /// Returns true if some topic matches both filters.
-pub(crate) fn overlap(one: &str, other: &str) -> bool {
-    if is_apart(one, other) || is_apart(other, one) {
+pub(crate) fn overlap(first: &str, second: &str) -> bool {
+    if excludes_dollar_topic(first, second) || excludes_dollar_topic(second, first) {
         return false;
     }
-    let mut one = one.split('/');
-    let mut other = other.split('/');
+    let mut first = first.split('/');
+    let mut second = second.split('/');
     loop {
-        match (one.next(), other.next()) {
+        match (first.next(), second.next()) {
             (Some("#"), _) | (_, Some("#")) | (None, None) => return true,
             (Some(a), Some(b)) if a == "+" || b == "+" || a == b => {}
             _ => return false,
@@ -26,7 +26,7 @@ pub(crate) fn overlap(one: &str, other: &str) -> bool {
 
 /// Returns true if `rule` matches every topic that `filter` matches.
 pub(crate) fn covers(rule: &str, filter: &str) -> bool {
-    if is_apart(rule, filter) {
+    if excludes_dollar_topic(rule, filter) {
         return false;
     }
     let mut rule = rule.split('/');

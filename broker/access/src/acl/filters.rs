@@ -41,12 +41,12 @@ impl AclFilters {
 
     /// Returns true if a single filter in the set matches every topic that `filter` matches.
     pub(super) fn cover(&self, filter: &str) -> bool {
-        self.0.lies(filter.split('/'), true, FilterRelation::Covers)
+        self.0.has_relation(filter.split('/'), true, FilterRelation::Covers)
     }
 
     /// Returns true if some topic matches both `filter` and a filter in the set.
     pub(super) fn overlap(&self, filter: &str) -> bool {
-        self.0.lies(filter.split('/'), true, FilterRelation::Overlaps)
+        self.0.has_relation(filter.split('/'), true, FilterRelation::Overlaps)
     }
 
     /// Returns all filters in the set.
@@ -71,22 +71,22 @@ impl FilterNode {
     }
 
     /// Returns true if a filter under this node has the relation `how` to the other filter's remaining levels.
-    fn lies(&self, mut levels: Split<'_, char>, is_first: bool, how: FilterRelation) -> bool {
+    fn has_relation(&self, mut levels: Split<'_, char>, is_first: bool, how: FilterRelation) -> bool {
         let has_rest = self.next.contains_key("#");
         let Some(level) = levels.next() else { return self.ends || has_rest };
-        let goes_on = |node: &Self| node.lies(levels.clone(), false, how);
+        let rest_matches = |node: &Self| node.has_relation(levels.clone(), false, how);
         // Filters that begin with a wildcard do not match topics that begin with `$` [MQTT-4.7.2-1].
-        let is_apart = |name: &str| is_first && name.starts_with('$');
+        let is_hidden = |name: &str| is_first && name.starts_with('$');
         match (level, how) {
             ("#", FilterRelation::Covers) => has_rest,
             // `#` also matches the parent level (`a/#` matches `a`), and every level below.
-            ("#", FilterRelation::Overlaps) => self.ends || self.next.keys().any(|name| !is_apart(name)),
+            ("#", FilterRelation::Overlaps) => self.ends || self.next.keys().any(|name| !is_hidden(name)),
             ("+", FilterRelation::Overlaps) => {
-                has_rest || self.next.iter().any(|(name, node)| !is_apart(name) && goes_on(node))
+                has_rest || self.next.iter().any(|(name, node)| !is_hidden(name) && rest_matches(node))
             }
             _ => {
-                let by_wildcard = || has_rest || self.next.get("+").is_some_and(goes_on);
-                (level != "+" && self.next.get(level).is_some_and(goes_on)) || (!is_apart(level) && by_wildcard())
+                let by_wildcard = || has_rest || self.next.get("+").is_some_and(rest_matches);
+                (level != "+" && self.next.get(level).is_some_and(rest_matches)) || (!is_hidden(level) && by_wildcard())
             }
         }
     }

@@ -34,7 +34,7 @@ fn group_rules_apply_only_to_members() {
     assert_eq!(rights(NOBODY), ["--", "--", "--", "rw", "--"]);
     assert_eq!([member, ALICE].map(|client| acl.reading(client, "all/#")), [ReadCoverage::Some, ReadCoverage::All]);
     assert_eq!(
-        [member, ALICE].map(|it| acl.covering_line(it, Access::Deny, "all/alice")?.in_file.clone()),
+        [member, ALICE].map(|item| acl.covering_line(item, Access::Deny, "all/alice")?.in_file.clone()),
         [Some((5, "pattern deny all/%u".into())), None]
     );
     assert!(matches!(Acl::parse(b"group"), Err(AclError::Line { why: RuleError::NoGroup, .. })));
@@ -216,9 +216,9 @@ fn filter_is_classified_as_fully_partly_or_not_readable() {
 /// Returns all topics of one to three levels over a small alphabet.
 fn topics() -> Vec<String> {
     let level = ["a", "b", "$s", ""];
-    let one: Vec<String> = level.iter().map(|it| (*it).to_owned()).collect();
+    let one: Vec<String> = level.iter().map(|item| (*item).to_owned()).collect();
     let longer = |short: &[String]| -> Vec<String> {
-        short.iter().flat_map(|it| level.iter().map(move |level| format!("{it}/{level}"))).collect()
+        short.iter().flat_map(|item| level.iter().map(move |level| format!("{item}/{level}"))).collect()
     };
     let two = longer(&one);
     let three = longer(&longer(&one));
@@ -264,8 +264,8 @@ fn reference_may_read(text: &str, client: AclClient<'_>, topic: &str) -> bool {
         if access == "deny" && is_match {
             return false;
         }
-        let is_apart = topic.starts_with('$') && !is_dollar;
-        allowed |= is_match && access.starts_with("read") && !is_wide && !is_apart;
+        let is_hidden = topic.starts_with('$') && !is_dollar;
+        allowed |= is_match && access.starts_with("read") && !is_wide && !is_hidden;
     }
     allowed
 }

@@ -22,7 +22,7 @@ pub(super) fn read(issuer: Issuer, claims: &Map<String, Value>) -> Result<Grant,
         grant.is_superuser = boolean(value).ok_or(Field("`is_superuser` must be true or false"))?;
     }
     grant.attributes = field(claims, "client_attrs").map(attributes).transpose()?.unwrap_or_default();
-    let groups = texts(field(claims, "groups")).ok_or(Field("`groups` must be a list of strings"))?;
+    let groups = strings(field(claims, "groups")).ok_or(Field("`groups` must be a list of strings"))?;
     grant.groups = groups.into_iter().map(str::to_owned).chain(grant.attributes.get("group").cloned()).collect();
     (grant.rules, grant.is_complete) = match field(claims, "acl") {
         None => (None, false),
@@ -50,7 +50,7 @@ fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
 }
 
-fn texts(value: Option<&Value>) -> Option<Vec<&str>> {
+fn strings(value: Option<&Value>) -> Option<Vec<&str>> {
     value.map(items).unwrap_or_default().iter().map(Value::as_str).collect()
 }
 
@@ -82,7 +82,7 @@ fn allowed_topics(lists: &Map<String, Value>) -> Result<Vec<GrantRule>, GrantErr
     let mut rules = Vec::new();
     for name in lists.keys() {
         let action = operation(name).ok_or(Field("unknown field in `acl`, expected `pub`, `sub` or `all`"))?;
-        for topic in texts(field(lists, name)).ok_or(Field("topics in `acl` must be strings"))? {
+        for topic in strings(field(lists, name)).ok_or(Field("topics in `acl` must be strings"))? {
             rules.push(rule(true, action, topic)?);
         }
     }
@@ -109,8 +109,9 @@ fn ordered_rules(list: &[Value]) -> Result<Vec<GrantRule>, GrantError> {
         let retain = field(item, "retain").filter(|value| *value != "all");
         let retain = retain.map(|value| boolean(value).ok_or(Field("`retain` in an `acl` rule must be true or false")));
         let retain = retain.transpose()?;
-        let topics =
-            texts(field(item, "topic")).zip(texts(field(item, "topics"))).map(|(single, more)| [single, more].concat());
+        let topics = strings(field(item, "topic"))
+            .zip(strings(field(item, "topics")))
+            .map(|(single, more)| [single, more].concat());
         for topic in topics.filter(|all| !all.is_empty()).ok_or(Field("each rule in `acl` must have a topic"))? {
             rules.push(GrantRule { qos_bits, retain, ..rule(allows, action, topic)? });
         }

@@ -7,15 +7,15 @@ use super::{Hash, HashError, PasswordFileError, PasswordLineError, entry, split}
 /// # Errors
 /// Returns an error for the first malformed line. Other users' hashes are not validated.
 pub fn set(file: &str, user: &str, hash: &Hash) -> Result<String, PasswordFileError> {
-    let mut is_there = false;
+    let mut found = false;
     let mut text = change(file, |name, _| {
         if name != user {
             return Ok(LineEdit::Same);
         }
-        is_there = true;
+        found = true;
         Ok(LineEdit::New(format!("{user}:{hash}")))
     })?;
-    if !is_there {
+    if !found {
         if !text.is_empty() && !text.ends_with('\n') {
             text.push('\n');
         }
@@ -29,15 +29,15 @@ pub fn set(file: &str, user: &str, hash: &Hash) -> Result<String, PasswordFileEr
 /// # Errors
 /// Same as [`set`].
 pub fn remove(file: &str, user: &str) -> Result<Option<String>, PasswordFileError> {
-    let mut was_there = false;
+    let mut found = false;
     let text = change(file, |name, _| {
         if name != user {
             return Ok(LineEdit::Same);
         }
-        was_there = true;
+        found = true;
         Ok(LineEdit::None)
     })?;
-    Ok(was_there.then_some(text))
+    Ok(found.then_some(text))
 }
 
 /// Returns the file with each plaintext password replaced by a hash from `make`, and the number of passwords replaced.

@@ -135,7 +135,7 @@ impl Hash {
         let salt = LENIENT.decode(salt).map_err(|_| HashError::Damaged("salt is not valid base64"))?;
         let hash = LENIENT.decode(hash).map_err(|_| HashError::Damaged("digest is not valid base64"))?;
         check_salt(&salt)?;
-        let is_whole = match kind {
+        let has_valid_length = match kind {
             HashAlgorithm::Pbkdf2 { .. } if id == "sha512" => (SHA512_BYTES / 2..=SHA512_BYTES).contains(&hash.len()),
             HashAlgorithm::Sha512 | HashAlgorithm::Pbkdf2 { .. } => hash.len() == SHA512_BYTES,
             HashAlgorithm::Argon2id { .. } => {
@@ -143,7 +143,7 @@ impl Hash {
                     && (ARGON2_HASH_BYTES_MIN..=ARGON2_HASH_BYTES_MAX).contains(&hash.len())
             }
         };
-        if !is_whole {
+        if !has_valid_length {
             return Err(HashError::Damaged("invalid salt or digest length"));
         }
         Ok(Self { kind, salt: salt.into(), hash: hash.into() })

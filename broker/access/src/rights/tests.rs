@@ -69,8 +69,8 @@ fn topic_lists_do_not_fall_back_to_acl_file() {
     let grant = grant(&json!({"acl": {"pub": ["p/${username}"], "sub": ["s/#"], "all": ["a"]}}));
     let acl = Acl::parse(b"pattern #").unwrap();
     let rights = rights(&grant, Some(&acl));
-    let may =
-        ["p/alice", "s/1", "a", "b"].map(|it| (rights.may_read(it).unwrap(), rights.may_write(it, 0, false).unwrap()));
+    let may = ["p/alice", "s/1", "a", "b"]
+        .map(|topic| (rights.may_read(topic).unwrap(), rights.may_write(topic, 0, false).unwrap()));
     assert_eq!(may, [(false, true), (true, false), (true, true), (false, false)]);
 }
 
@@ -78,7 +78,7 @@ fn topic_lists_do_not_fall_back_to_acl_file() {
 fn grant_assigns_groups_and_superuser_bypasses_rules() {
     let acl = Acl::parse(b"group a\ntopic a\ngroup b\ntopic b\ngroup c\ntopic c\ntopic deny vault").unwrap();
     let member = grant(&json!({"groups": ["a"], "client_attrs": {"group": "b"}, "acl": null}));
-    assert_eq!(["a", "b", "c"].map(|it| rights(&member, Some(&acl)).may_read(it).unwrap()), [true, true, false]);
+    assert_eq!(["a", "b", "c"].map(|topic| rights(&member, Some(&acl)).may_read(topic).unwrap()), [true, true, false]);
     assert_eq!(rights(&member, None).may_read("c"), None);
     let root = grant(&json!({"is_superuser": true, "groups": "c", "acl": []}));
     assert_eq!(rights(&root, Some(&acl)).may_write("vault", 0, false), Some(true));
@@ -148,10 +148,11 @@ proptest! {
         filter in filters(),
     ) {
         let has_eq = rules.iter().any(|rule| !rule.2.is_empty());
-        let rules: Vec<_> = rules.iter().map(|(is, action, eq, it)| rule(is, action, &format!("{eq}{it}"))).collect();
+        let rules: Vec<_> =
+            rules.iter().map(|(is, action, eq, pattern)| rule(is, action, &format!("{eq}{pattern}"))).collect();
         let grant = grant(&json!({"acl": rules, "groups": "g"}));
         prop_assert_eq!(&Grant::from_stored(&grant.to_stored()), &grant);
-        let text: String = lines.iter().map(|(access, it)| format!("topic {access} {it}\n")).collect();
+        let text: String = lines.iter().map(|(access, pattern)| format!("topic {access} {pattern}\n")).collect();
         let acl = Acl::parse(format!("group g\n{text}").as_bytes()).unwrap();
         let rights = rights(&grant, Some(&acl));
         let topics = ["a", "b", "c", "a/a", "a/b", "b/a", "b/b", "c/c", "a/a/a", "a/b/a", "b/a/b", "b/b/c"];

@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn alerts_have_readable_messages() {
-        for (received, says) in [
+        for (received, expected) in [
             (
                 AlertDescription::CertificateRequired,
                 "server requires a client certificate (hint: specify one with `--cert` and `--key`)",
@@ -178,7 +178,7 @@ mod tests {
             (AlertDescription::InternalError, "server sent a fatal TLS alert: internal error"),
         ] {
             let why = crate::tests::with_hint(describe(&Error::AlertReceived(received)));
-            assert!(why.contains(says), "{says:?} not found in {why}");
+            assert!(why.contains(expected), "{expected:?} not found in {why}");
         }
     }
 

@@ -224,9 +224,9 @@ fn invalid_tls_files_are_named_in_errors() {
     let write = |name: &str, content: &str| Some(folder.write(name, content));
     let locked = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let none = write("none.pem", "nothing");
-    let refused = |tls: ClientTlsOptions, says: &str| {
-        let why = with_hint(make(&tls).expect_err(says));
-        assert!(why.contains(says), "{says:?} not found in {why}");
+    let refused = |tls: ClientTlsOptions, expected: &str| {
+        let why = with_hint(make(&tls).expect_err(expected));
+        assert!(why.contains(expected), "{expected:?} not found in {why}");
     };
     let ca = {
         let mut params = CertificateParams::new(Vec::new()).unwrap();

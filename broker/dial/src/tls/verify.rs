@@ -86,11 +86,11 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         // Public CAs always list the names, so only fall back to the common name if the operator has configured a CA.
-        let is_named_otherwise = || !self.named.authorities.is_empty() && has_common_name(end_entity, server_name);
+        let matches_common_name = || !self.named.authorities.is_empty() && has_common_name(end_entity, server_name);
         match self.verify(end_entity, intermediates, server_name, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.takes_any_name || is_named_otherwise() => Ok(ServerCertVerified::assertion()),
+            )) if self.takes_any_name || matches_common_name() => Ok(ServerCertVerified::assertion()),
             other => other.map(|()| ServerCertVerified::assertion()),
         }
     }

@@ -77,12 +77,12 @@ impl X509V1Verifier {
         signer: &X509Certificate<'_>,
     ) -> Result<(), CertificateError> {
         let lists = self.revoked.iter().filter_map(|list| CertificateRevocationList::from_der(list).ok());
-        let is_signers = |list: &CertificateRevocationList<'_>| {
+        let is_from_signer = |list: &CertificateRevocationList<'_>| {
             list.issuer().as_raw() == signer.subject().as_raw()
                 && self.has_signed(signer, list.tbs_cert_list.as_ref(), &list.signature_value.data)
         };
         let mut is_listed = self.revoked.is_empty();
-        for list in lists.map(|(_, list)| list).filter(is_signers) {
+        for list in lists.map(|(_, list)| list).filter(is_from_signer) {
             is_listed = true;
             if list.iter_revoked_certificates().any(|revoked| *revoked.serial() == certificate.tbs_certificate.serial) {
                 return Err(CertificateError::Revoked);

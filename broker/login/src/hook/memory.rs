@@ -208,11 +208,11 @@ impl LoginCacheWorker {
         if let Some(proof) = self.proofs.get(hash) {
             return hmac::verify(&self.proof_key, password.as_bytes(), proof.as_ref()).is_ok();
         }
-        let is_right = Hash::parse(hash).is_ok_and(|hash| hash.verify(password.as_bytes()));
-        if is_right {
+        let is_valid = Hash::parse(hash).is_ok_and(|hash| hash.verify(password.as_bytes()));
+        if is_valid {
             self.cache_proof(hash, password);
         }
-        is_right
+        is_valid
     }
 
     fn cache_proof(&mut self, hash: &str, password: &str) {

@@ -60,10 +60,10 @@ impl PendingPublishes {
         let at =
             self.list.iter().position(|flight| matches!(flight.stage, PublishStage::Waiting | PublishStage::Again))?;
         let mut flight = self.list.remove(at)?;
-        let is_again = flight.stage == PublishStage::Again;
+        let is_resend = flight.stage == PublishStage::Again;
         flight.stage = PublishStage::Sent;
         self.open += 1;
-        Some((flight, is_again))
+        Some((flight, is_resend))
     }
 
     /// Reinserts a publish taken by [`start_next`](Self::start_next), after all previously sent publishes.
@@ -87,10 +87,10 @@ impl PendingPublishes {
 
     /// Removes a completed publish. Returns false if no such publish is in flight at this QoS.
     pub(super) fn remove(&mut self, mid: u16, qos: QoS) -> bool {
-        let is_it = |flight: &PendingPublish| {
+        let is_match = |flight: &PendingPublish| {
             flight.mid == mid && flight.message.qos == qos && flight.stage != PublishStage::Waiting
         };
-        let Some(at) = self.list.iter().position(is_it) else { return false };
+        let Some(at) = self.list.iter().position(is_match) else { return false };
         self.list.remove(at);
         self.open = self.open.saturating_sub(1);
         true

@@ -474,12 +474,12 @@ impl ClientSession {
     fn send_waiting(&mut self) {
         let window = usize::from(self.options.inflight_max.min(self.server.receive_max));
         while self.server.is_connected
-            && let Some((flight, is_again)) = self.flights.start_next(window)
+            && let Some((flight, is_resend)) = self.flights.start_next(window)
         {
             let mid = flight.mid;
             let qos = flight.message.qos;
             let packet = publish_packet(&flight.message, Some(packet_id(mid)), self.options.version);
-            let result = self.send_publish(&Publish { dup: is_again, ..packet }, mid);
+            let result = self.send_publish(&Publish { dup: is_resend, ..packet }, mid);
             self.flights.put_back(flight);
             if let Err(error) = result {
                 self.flights.remove(mid, qos);

@@ -13,7 +13,7 @@ pub(super) struct ConnectionState {
     pub(super) version: Version,
     pub(super) is_bridge: bool,
     /// True if an acknowledgment may report that no subscriber matched, which only an MQTT 5.0 server may do (3.4.2.1).
-    pub(super) tells_no_match: bool,
+    pub(super) reports_no_match: bool,
     /// Maximum number of unacknowledged publishes to the client.
     pub(super) window: u16,
     /// Number of unacknowledged publishes to the client on this connection.
@@ -41,7 +41,7 @@ impl ConnectionState {
         Self {
             version: terms.version,
             is_bridge: terms.is_bridge,
-            tells_no_match: terms.version.is_v5(),
+            reports_no_match: terms.version.is_v5(),
             window: terms.window,
             unacked: 0,
             unanswered: 0,

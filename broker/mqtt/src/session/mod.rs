@@ -360,7 +360,8 @@ impl Session {
             server_keep_alive: false,
         };
         self.epoch = self.epoch.wrapping_add(1);
-        self.link = Some(Box::new(ConnectionState { tells_no_match: false, ..ConnectionState::new(&terms, options) }));
+        self.link =
+            Some(Box::new(ConnectionState { reports_no_match: false, ..ConnectionState::new(&terms, options) }));
     }
 }
 
@@ -461,7 +462,7 @@ impl Session {
         };
         let Some(link) = self.link.as_mut().filter(|_| waits_on == Some(epoch)) else { return };
         // Five bytes always fit: a client with a smaller maximum packet size could not receive its CONNACK.
-        let reason = if link.tells_no_match { reason } else { ReasonCode::SUCCESS };
+        let reason = if link.reports_no_match { reason } else { ReasonCode::SUCCESS };
         if token.qos == QoS::AtLeastOnce {
             link.release_receive_quota(true);
         }

@@ -65,12 +65,12 @@ pub(crate) fn judge(cases: Vec<Case>, role: EndpointRole, version: Version) {
         let is_connect = bytes.first().is_some_and(|first| first >> 4 == 1);
         let version = if is_connect { None } else { Some(version) };
         let got = decode_one(&bytes, role, version);
-        let is_right = match (&got, &is) {
+        let is_expected = match (&got, &is) {
             (Ok(len), ExpectedResult::Legal) => *len == bytes.len(),
             (Err((reason, clause)), ExpectedResult::Bad(wanted, named)) => reason == wanted && clause == named,
             _ => false,
         };
-        if !is_right {
+        if !is_expected {
             wrong.push(format!("{name}: {got:?}"));
         }
     }

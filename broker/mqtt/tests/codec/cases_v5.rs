@@ -211,7 +211,7 @@ fn subscribe_cases() {
     let cases = vec![
         Case("v5 SUBSCRIBE ok + sub id", subscribe(&[0x0B, 0xFF, 0xFF, 0xFF, 0x7F], "a/#", 0x2E), Legal),
         Case("v5 SUBSCRIBE shared", subscribe(&[], "$share/g/+/#", 0x1A), Legal),
-        Case("v5 SUBSCRIBE $shared is no share", subscribe(&[], "$shared", 0x04), Legal),
+        Case("v5 SUBSCRIBE $shared is not shared", subscribe(&[], "$shared", 0x04), Legal),
         Case("v5 SUBSCRIBE no local", subscribe(&[], "a", 0x04), Legal),
         Case("v5 SUBSCRIBE reserved option bits 0xC0", subscribe(&[], "a", 0xC0), malformed("MQTT-3.8.3-5")),
         Case("v5 SUBSCRIBE reserved option bit 0x40", subscribe(&[], "a", 0x40), malformed("MQTT-3.8.3-5")),

@@ -231,11 +231,14 @@ impl AccessGuard {
     #[must_use]
     pub fn unused_files(&self) -> Vec<String> {
         let AccessSnapshot { configured, general, .. } = &*self.now();
-        let of_users = configured.users_file.as_ref().filter(|_| general.users_file.is_none());
-        let of_rules = configured.rules_file.as_ref().filter(|_| general.rules_file.is_none());
+        let unused_users = configured.users_file.as_ref().filter(|_| general.users_file.is_none());
+        let unused_rules = configured.rules_file.as_ref().filter(|_| general.rules_file.is_none());
         let warning = |path: &PathBuf, what| format!("{} is ignored because {what} take precedence", path.display());
-        let of_users = of_users.map(|path| warning(path, "users managed with `primer user`"));
-        of_users.into_iter().chain(of_rules.map(|path| warning(path, "rules managed with `primer acl`"))).collect()
+        let unused_users = unused_users.map(|path| warning(path, "users managed with `primer user`"));
+        unused_users
+            .into_iter()
+            .chain(unused_rules.map(|path| warning(path, "rules managed with `primer acl`")))
+            .collect()
     }
 
     fn replace(&self, mut present: AccessSnapshot, accounts: Option<Arc<AccountSet>>) {
@@ -472,8 +475,8 @@ impl Authenticator for AccessGuard {
     fn may_take_over(&self, owner: &Identity, newcomer: &Identity) -> bool {
         let present = self.now();
         // If there are no users, no client can authenticate as a name that was originally verified by password.
-        let is_nobodys = !present.general.has_users() && !owner.is_certified && owner.grant.is_none();
-        present.options.shares_sessions || is_nobodys || owns_session(owner, newcomer) || !self.may_stay(owner)
+        let is_unowned = !present.general.has_users() && !owner.is_certified && owner.grant.is_none();
+        present.options.shares_sessions || is_unowned || owns_session(owner, newcomer) || !self.may_stay(owner)
     }
 
     fn knows_user(&self, name: &str) -> bool {

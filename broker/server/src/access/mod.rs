@@ -363,8 +363,8 @@ impl Authenticator for StaticUsers {
         let known = attempt.username.and_then(|name| self.users.get(name));
         // Unknown names take as long as known ones, so that clients cannot find out which names exist.
         let credentials = known.or_else(|| self.users.values().next());
-        let is_right = credentials.is_some_and(|c| c.verify(attempt.password.unwrap_or_default()));
-        if is_right && known.is_some() && attempt.password.is_some() {
+        let is_valid = credentials.is_some_and(|c| c.verify(attempt.password.unwrap_or_default()));
+        if is_valid && known.is_some() && attempt.password.is_some() {
             return Ok(Verification::Proven);
         }
         Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD)

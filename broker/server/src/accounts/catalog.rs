@@ -170,7 +170,8 @@ impl Catalog for AccountCatalog {
         let accounts = self.guard.accounts();
         let mut rules: BTreeMap<DefinitionKey, Vec<AclRule>> = BTreeMap::new();
         accounts.rules().for_each(|rule| rules.entry(rule_definition_key(rule)).or_default().push(rule.clone()));
-        let mut all: Definitions = rules.into_iter().map(|(key, its)| (key, json!(Permissions::of(&its)))).collect();
+        let mut all: Definitions =
+            rules.into_iter().map(|(key, subject_rules)| (key, json!(Permissions::of(&subject_rules)))).collect();
         for (name, hash) in accounts.users.users() {
             all.entry(DefinitionKind::User.key(name)).or_default()[PASSWORD_HASH] = hash.to_string().into();
         }
@@ -190,8 +191,9 @@ impl Catalog for AccountCatalog {
         let check_source =
             |what| if author == DefinitionAuthor::Client { check_source(&self.guard, what) } else { Ok(()) };
         if key.kind == DefinitionKind::Requirement {
-            let requirement =
-                [Requirement::Login, Requirement::Rule].into_iter().find(|it| requirement_definition_key(*it) == *key);
+            let requirement = [Requirement::Login, Requirement::Rule]
+                .into_iter()
+                .find(|candidate| requirement_definition_key(*candidate) == *key);
             let requirement = requirement.ok_or("name must be `login` or `acl`")?;
             if stored != Some(wanted) {
                 check_source(requirement)?;

@@ -154,8 +154,8 @@ impl AccountsContext {
 
     /// Returns the rules that grant access to one user by name.
     fn user_grant_rules(&self, name: &str) -> Vec<AclRule> {
-        let is_of_user = |rule: &&AclRule| rule.who == AclSubject::User && rule.name.as_deref() == Some(name);
-        self.guard.accounts().rules().filter(is_of_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
+        let is_for_user = |rule: &&AclRule| rule.who == AclSubject::User && rule.name.as_deref() == Some(name);
+        self.guard.accounts().rules().filter(is_for_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
     }
 
     fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {

@@ -83,8 +83,8 @@ pub(crate) fn router(hub: Weak<Hub>) -> CommandRouter<Arc<Hub>> {
 
 /// Returns the cluster, or the reason why the broker is not in one.
 fn cluster(plane: &Plane) -> Result<&Cluster, Diagnostic> {
-    let why_alone = if restore_hold::holds_cluster(&plane.node) { not_rejoined } else { not_in_cluster };
-    plane.node.cluster().filter(|cluster| !cluster.has_ended()).ok_or_else(why_alone)
+    let standalone_reason = if restore_hold::holds_cluster(&plane.node) { not_rejoined } else { not_in_cluster };
+    plane.node.cluster().filter(|cluster| !cluster.has_ended()).ok_or_else(standalone_reason)
 }
 
 async fn leave(hub: Arc<Hub>, _: Leave) -> Result<LeftCluster, CommandError> {
@@ -298,7 +298,7 @@ fn find(cluster: &Cluster, name: &str) -> Result<Peer, Diagnostic> {
             Err(Diagnostic::new(format!("node {name:?} not found"))
                 .with_hint("run `primer cluster status` to list nodes"))
         }
-        (Some(one), None) => Ok(one),
+        (Some(only), None) => Ok(only),
         _ => Err(Diagnostic::new(format!("node name {name:?} is ambiguous")).with_hint("specify the node ID instead")),
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct LoginThrottle {
     /// Limits both kinds of check together, because each check allocates several MiB.
     memory: Arc<Semaphore>,
     guesses: Mutex<LoginLimiter>,
-    told_at_s: AtomicU64,
+    logged_at_s: AtomicU64,
     /// A semaphore for each lane that has waiting attempts.
     gates: Mutex<HashMap<LoginLane, Arc<Semaphore>>>,
 }
@@ -64,7 +64,7 @@ impl LoginThrottle {
             memory: Arc::new(Semaphore::new((budget_bytes / BUDGET_BYTES_PER_PASSWORD_CHECK).max(1))),
             guesses: Mutex::default(),
             gates: Mutex::default(),
-            told_at_s: u64::MAX.into(),
+            logged_at_s: u64::MAX.into(),
         }
     }
 
@@ -94,7 +94,7 @@ impl LoginThrottle {
             };
             if wait_ms > 0 {
                 // An abandoned attempt passes the same delay on to the next one, so the log lines must be rate limited.
-                if self.told_at_s.swap(clock.now_ms() / 1_000, Relaxed) != clock.now_ms() / 1_000 {
+                if self.logged_at_s.swap(clock.now_ms() / 1_000, Relaxed) != clock.now_ms() / 1_000 {
                     tracing::info!(
                         parent: None,
                         address = %ip,

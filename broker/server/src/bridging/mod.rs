@@ -172,9 +172,10 @@ impl BridgeHandle {
         let mut topics = Vec::new();
         let mut after = None;
         loop {
-            let take = |one: &RetainedMessage| {
-                if one.publisher.as_ref() == Some(&bridge.client_id) && u64::from(one.unix_s) >= since_unix_s {
-                    topics.push(one.message.topic().to_owned());
+            let take = |retained: &RetainedMessage| {
+                if retained.publisher.as_ref() == Some(&bridge.client_id) && u64::from(retained.unix_s) >= since_unix_s
+                {
+                    topics.push(retained.message.topic().to_owned());
                 }
                 true
             };
@@ -194,8 +195,8 @@ impl BridgeHandle {
         loop {
             let mut batch = PublishBatch::for_task(hub);
             let mut found = Vec::new();
-            let take = |one: &RetainedMessage| {
-                found.push(one.clone());
+            let take = |retained: &RetainedMessage| {
+                found.push(retained.clone());
                 true
             };
             let page =

@@ -92,12 +92,12 @@ fn mark_stale(hub: &Hub, messages: &[InboundMessage]) -> Option<Vec<InboundMessa
 }
 
 /// Returns true if two messages can be routed together, like consecutive publishes from one client.
-fn is_burst(one: &InboundMessage, next: &InboundMessage) -> bool {
+fn is_burst(first: &InboundMessage, next: &InboundMessage) -> bool {
     let key = |arrived: &InboundMessage| (arrived.forwarded.qos, arrived.forwarded.retain);
-    !one.forwarded.retain
-        && key(one) == key(next)
-        && one.audience == next.audience
-        && one.forwarded.message.topic() == next.forwarded.message.topic()
+    !first.forwarded.retain
+        && key(first) == key(next)
+        && first.audience == next.audience
+        && first.forwarded.message.topic() == next.forwarded.message.topic()
 }
 
 /// The result of a delivery, along with the confirmations it still needs from other nodes.

@@ -67,12 +67,12 @@ pub(crate) fn answer(hub: &Hub, question: &[u8]) -> Option<Vec<u8>> {
     let newcomer = &schema::read_identity(question)?;
     let Some(session) = hub.registry.get(&newcomer.client_id) else { return Some(Vec::new()) };
     let mut state = session.lock();
-    let is_anothers = authorization::is_owned_by_other_user(hub, &state, newcomer);
+    let has_other_owner = authorization::is_owned_by_other_user(hub, &state, newcomer);
     if let Some(connected) = state.attachment.connected_mut() {
-        connected.intruders = connected.intruders.saturating_add(is_anothers.into());
-        connected.expects_successor |= !is_anothers;
+        connected.intruders = connected.intruders.saturating_add(has_other_owner.into());
+        connected.expects_successor |= !has_other_owner;
     }
-    Some(if is_anothers { ANOTHERS.to_vec() } else { Vec::new() })
+    Some(if has_other_owner { ANOTHERS.to_vec() } else { Vec::new() })
 }
 
 /// Counters a rejected client's later claim with a new one, which makes the other node end that client's connection and
@@ -88,13 +88,13 @@ pub(super) fn defend(plane: &Plane, replication: &NodeReplication, state: &mut S
     cluster.rows().observe(theirs);
     let claim = cluster.sessions().next_claim(&identity.client_id);
     state.claim = Some(Box::new(claim));
-    tell(cluster, claim, &identity);
+    announce_connect(cluster, claim, &identity);
     replication.defer(&identity.client_id); // the row follows the claim
     true
 }
 
 /// Notifies the other nodes that a client has connected.
-pub(super) fn tell(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
+pub(super) fn announce_connect(cluster: &Cluster, stamp: Stamp, identity: &Identity) {
     let address = identity.peer.to_string();
     cluster.tell_all(&ConnectNotice { stamp, address, client_id: identity.client_id.to_string() });
 }

@@ -23,7 +23,7 @@ use tokio::{
 use super::{client_ids, reconcile, reports};
 use crate::{
     access::Identity,
-    limits::{CONNECTION_ROW_BYTES, MODEST_BYTES_MAX, MOVE_TIMEOUT, OPEN_AFTER_MOVE_MS, REPLICA_TICK},
+    limits::{CONNECTION_ROW_BYTES, MOVE_TIMEOUT, OPEN_AFTER_MOVE_MS, REPLICA_TICK, SMALL_BYTES_MAX},
     replication::{exchanges, replicas, rows::SessionRows},
     session::{
         SessionState, SharedSession,
@@ -68,7 +68,7 @@ pub(crate) async fn charge_link_usage(
     // The will is sent twice: once in its row, and again when it is published.
     let will_bytes = will.map_or(0, |will| 2 * will.bytes());
     let bytes = CONNECTION_ROW_BYTES + identity.client_id.len() + will_bytes;
-    while bytes > MODEST_BYTES_MAX
+    while bytes > SMALL_BYTES_MAX
         && let Some(renewed) = cluster.link_shares().await_share(&share)
     {
         // Waiting for link capacity cannot fail.
@@ -115,7 +115,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
         let absent_ms = replica.ownership.absent_ms(now_ms).unwrap_or(0);
         let is_in_time = absent_ms < u64::from(row.expiry_s) * 1000;
         let claim = rows.cluster.sessions().next_claim(client_id);
-        client_ids::tell(rows.cluster, claim, identity);
+        client_ids::announce_connect(rows.cluster, claim, identity);
         let claimed =
             SessionRow { leader: rows.own.0, is_connected: false, will, absent_ms, is_presumed: false, ..row };
         rows.write(client_id, Some(&claimed.encode_to_vec()), claim);
@@ -175,7 +175,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         if let Some(cluster) = hub.plane.node.cluster() {
             let claim = cluster.rows().stamp();
             session.lock().claim = Some(Box::new(claim));
-            client_ids::tell(cluster, claim, identity);
+            client_ids::announce_connect(cluster, claim, identity);
         }
         return;
     };
@@ -210,7 +210,7 @@ pub(crate) fn opened(hub: &Arc<Hub>, session: &Arc<SharedSession>, identity: &Id
         hub.replication.retained_wills.lock().insert(Arc::clone(&session.client_id), will.clone());
     }
     if !client_ids::is_fresh(identity, terms) {
-        client_ids::tell(rows.cluster, claim, identity);
+        client_ids::announce_connect(rows.cluster, claim, identity);
     }
     let new = rows.encode_session_row(&state);
     if new.is_some() || row.is_some() {

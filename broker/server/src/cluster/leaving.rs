@@ -58,7 +58,7 @@ fn still_draining(cause: Diagnostic) -> CommandError {
 
 /// Describes an objection, naming the other nodes that may be causing it.
 pub(crate) fn explain(plane: &Plane, objection: StopObjection) -> Diagnostic {
-    let trouble = |peer: &Peer| {
+    let problem = |peer: &Peer| {
         let state = match &peer.member {
             _ if !peer.is_steady() => "is not responding",
             member if member.is_draining && !member.is_witness => "is draining",
@@ -68,9 +68,9 @@ pub(crate) fn explain(plane: &Plane, objection: StopObjection) -> Diagnostic {
         Some(format!("{} {state}", peer.member.name))
     };
     let peers = plane.node.cluster().map(Cluster::peers).unwrap_or_default();
-    let troubles: Vec<String> = peers.iter().skip(1).filter_map(trouble).collect();
+    let problems: Vec<String> = peers.iter().skip(1).filter_map(problem).collect();
     let text = objection.text();
-    let message = if troubles.is_empty() { text.to_owned() } else { format!("{text} ({})", troubles.join(", ")) };
+    let message = if problems.is_empty() { text.to_owned() } else { format!("{text} ({})", problems.join(", ")) };
     Diagnostic { message, hint: objection.hint().map(str::to_owned) }
 }
 
@@ -102,9 +102,9 @@ pub(crate) async fn drain(hub: &Hub, patience: Duration) -> bool {
         for session in hub.registry.all() {
             let state = session.lock();
             let Some(replica) = &state.replica else { continue };
-            let is_at_rest = replica.messages.is_idle();
+            let is_idle = replica.messages.is_idle();
             let must_hand_over = replica.ownership.is_leader() && (!is_restarting || state.will.is_some());
-            is_drained &= !must_hand_over && is_at_rest && replica.is_placed(hub.replication.view_number());
+            is_drained &= !must_hand_over && is_idle && replica.is_placed(hub.replication.view_number());
         }
         if is_drained || Instant::now() >= end {
             return is_drained;

@@ -79,8 +79,8 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &HealedPartition<CounterSnapshot>,
     let HealedPartition { returned, until_ms, duration_ms, counters: before } = heal;
     let peers = cluster.peers();
     let side = |has_returned: bool| -> Vec<String> {
-        let its = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
-        its.map(|peer| peer.member.name.clone()).collect()
+        let side_peers = peers.iter().filter(|peer| peer.is_steady() && returned.contains(&peer.id) == has_returned);
+        side_peers.map(|peer| peer.member.name.clone()).collect()
     };
     let clock = &hub.plane.clock;
     let after = CounterSnapshot::now(&hub.plane, &hub.stats);

@@ -82,9 +82,9 @@ fn merge(hub: &Hub, from: NodeId, whole: &SessionReport, report: &ReplicaReport)
         return None;
     }
     replicas::ensure_stored(&hub.plane, &hub.registry, &mut state);
-    let mut told = whole.exchanges.clone().unwrap_or_default();
-    let orphans = std::mem::take(&mut told.orphans);
-    let has_new_orphans = exchanges::learn(&hub.plane, &hub.replication, &mut state, told);
+    let mut reported = whole.exchanges.clone().unwrap_or_default();
+    let orphans = std::mem::take(&mut reported.orphans);
+    let has_new_orphans = exchanges::learn(&hub.plane, &hub.replication, &mut state, reported);
     replicas::merge(hub, &mut state, from, report);
     exchanges::adopt_orphans(&hub.plane, &mut state, orphans);
     if has_new_orphans {

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// Takes over a session if this node is its leader's successor, and places the replica according to the current view.
-pub(super) fn look_at(rows: &SessionRows<'_>, client_id: &str) {
+pub(super) fn review_session(rows: &SessionRows<'_>, client_id: &str) {
     let hub = rows.hub;
     let now_ms = hub.plane.clock.now_ms();
     let Some((Some(row), stamp)) = rows.session(client_id) else { return };

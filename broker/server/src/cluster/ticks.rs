@@ -123,7 +123,7 @@ async fn poll_busy(hub: &Arc<Hub>) -> bool {
 async fn sweep(hub: &Hub, cluster: &Cluster) {
     for keys in cluster.sessions().keys("").chunks(SWEEP_SLICE) {
         for client_id in keys.iter().filter(|key| !key.contains('\0') && !cluster.has_ended()) {
-            SessionRows::lock(hub).iter().for_each(|rows| take_over::look_at(rows, client_id));
+            SessionRows::lock(hub).iter().for_each(|rows| take_over::review_session(rows, client_id));
         }
         tokio::task::yield_now().await;
     }

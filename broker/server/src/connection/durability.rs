@@ -59,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let can_resume_replay = !could_replay && retained_replay::can_advance(state);
         drop(guard);
         settled.map_err(|violation| self.violated(&violation))?;
-        released.map_err(|why| ConnectionEnd::told(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
+        released.map_err(|why| ConnectionEnd::by_broker(ReasonCode::IMPLEMENTATION_SPECIFIC, Some(why.to_string())))?;
         if can_resume_replay {
             self.replay_retained();
         }
@@ -106,8 +106,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return None;
         }
         let mine = self.activity.awaiting.first();
-        let of_session = state.durable.as_ref().and_then(|durable| durable.first_awaited());
-        mine.into_iter().chain(of_session).min()
+        let session_commit = state.durable.as_ref().and_then(|durable| durable.first_awaited());
+        mine.into_iter().chain(session_commit).min()
     }
 
     /// Waits for the store to finish a closing connection's last publishes, so the next connection finds none

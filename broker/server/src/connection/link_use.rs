@@ -6,7 +6,7 @@ use primer::frontend::cluster::{Cluster, Confirmation, LinkShare};
 use primer_mqtt::codec::packet::Packet;
 
 use crate::{
-    limits::{LINK_BYTES_PER_BYTE_MAX, MODEST_BYTES_MAX},
+    limits::{LINK_BYTES_PER_BYTE_MAX, SMALL_BYTES_MAX},
     publish::batch::PublishBatch,
 };
 
@@ -31,9 +31,9 @@ impl LinkUsage {
     pub(super) fn admit(&mut self, cluster: &Cluster, batch: &mut PublishBatch<'_>, len: usize) -> LinkAdmission {
         self.is_waiting = false;
         batch.link_share = Some(Arc::clone(&self.share));
-        let is_modest = |period| self.bytes_in(period) + len <= MODEST_BYTES_MAX;
+        let is_small = |period| self.bytes_in(period) + len <= SMALL_BYTES_MAX;
         let is_share_spent =
-            cluster.link_shares().exhausted_period(&self.share).is_some_and(|period| !is_modest(period));
+            cluster.link_shares().exhausted_period(&self.share).is_some_and(|period| !is_small(period));
         let is_cut_short = self.is_cut_short;
         LinkAdmission {
             is_share_spent: is_share_spent || is_cut_short,

@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Poll::Ready(Ok(()));
         }
         let why = "not enough memory to receive packet".to_owned();
-        Poll::Ready(Err(ConnectionEnd::told(ReasonCode::QUOTA_EXCEEDED, Some(why))))
+        Poll::Ready(Err(ConnectionEnd::by_broker(ReasonCode::QUOTA_EXCEEDED, Some(why))))
     }
 
     /// Returns false if the disk hangs, because waiting for it would stall clients that can do without it.

@@ -102,7 +102,7 @@ pub(crate) struct Connection<S> {
     bridge: Option<BrokerName>,
     /// True if the connection went to sleep in its last turn.
     was_asleep: bool,
-    has_let_go: bool,
+    is_released: bool,
     /// The last value of [`BrokerSettings::reloads`](crate::settings::BrokerSettings::reloads) that this connection
     /// applied.
     reloads: u16,
@@ -141,7 +141,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             link_use: None,
             pattern: None,
             queue,
-            has_let_go: false,
+            is_released: false,
             reloads,
             counted,
             hub,
@@ -430,7 +430,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.poll_input_grace(cx) {
             return Ok(());
         }
-        Err(ConnectionEnd::told(ReasonCode::KEEP_ALIVE_TIMEOUT, None))
+        Err(ConnectionEnd::by_broker(ReasonCode::KEEP_ALIVE_TIMEOUT, None))
     }
 
     /// Returns true if the client has been silent for too long. Time during which reading is paused doesn't count.
@@ -514,7 +514,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
             self.activity.last_bytes = 0;
             if let Some(connected) = self.session.lock().attachment.connected_mut() {
-                connected.is_heard_out = true;
+                connected.is_input_drained = true;
             }
         }
         match (close, &self.activity.lost_because) {
@@ -524,7 +524,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 let is_expired =
                     reason == ReasonCode::NOT_AUTHORIZED && self.identity.is_expired(self.hub.plane.clock.unix_ms());
-                Err(ConnectionEnd::told(reason, is_expired.then(|| "credentials expired".to_owned())))
+                Err(ConnectionEnd::by_broker(reason, is_expired.then(|| "credentials expired".to_owned())))
             }
             (None, Some(why)) => Err(ConnectionEnd::lost(why.clone())),
             (None, None) => Ok(true),
@@ -569,7 +569,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let last = {
             let mut guard = self.session.lock();
             let state = &mut *guard;
-            if let Some((reason, why)) = &ending.tell {
+            if let Some((reason, why)) = &ending.notice {
                 let active = &mut *state.active;
                 active.machine.disconnect(*reason, why.as_deref(), &mut active.outbox);
             }
@@ -578,12 +578,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             std::mem::take(&mut state.active.outbox)
         };
         self.trace(&last);
-        self.has_let_go = true;
+        self.is_released = true;
         self.limiter = None; // the limiter has the client's place in its quotas
-        end::let_go(&self.hub, &self.session, ending.will_action, ending.session_expiry_s, || {
+        end::release_session(&self.hub, &self.session, ending.will_action, ending.session_expiry_s, || {
             events::disconnected(&self.hub, &self.session, &self.identity, &ending);
         });
-        let speaks = ending.tell.is_some();
+        let sends_disconnect = ending.notice.is_some();
         let writing = std::mem::take(&mut self.activity.writing);
         let unwritten = writing.get(self.activity.written..).unwrap_or_default();
         let stream = &mut self.stream;
@@ -596,7 +596,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             stream.write_all(unwritten).await?;
             stream.write_all(&last).await?;
             stream.shutdown().await?;
-            if speaks {
+            if sends_disconnect {
                 drain(stream).await?;
             }
             io::Result::Ok(())
@@ -925,7 +925,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 SessionStep::Disconnect { with_will, session_expiry_s } => {
                     let will_action = if *with_will { WillAction::WithWill } else { WillAction::Clean };
                     let why = "client sent DISCONNECT".to_owned();
-                    ending = Some(ConnectionEnd { will_action, tell: None, why, session_expiry_s: *session_expiry_s });
+                    ending =
+                        Some(ConnectionEnd { will_action, notice: None, why, session_expiry_s: *session_expiry_s });
                 }
                 SessionStep::Nothing | SessionStep::Credit | SessionStep::Delivered { .. } => {}
             }
@@ -953,12 +954,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn violated(&self, violation: &Violation) -> ConnectionEnd {
         self.hub.stats.counters.totals.violations.add(1);
-        ConnectionEnd::told(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
+        ConnectionEnd::by_broker(violation.reason, Some(format!("{} [{}]", violation.detail, violation.clause)))
     }
 
     /// Handles a step of a re-authentication (MQTT 5.0, 4.12.1). Other packets are still handled in the meantime.
     fn reauthenticate(&mut self, outcome: &ReasonPacket<'_>) -> Result<(), ConnectionEnd> {
-        let ended = |reason| ConnectionEnd::told(reason, Some("re-authentication failed".to_owned()));
+        let ended = |reason| ConnectionEnd::by_broker(reason, Some("re-authentication failed".to_owned()));
         let method =
             self.session.lock().active.machine.inspect().authentication_method().unwrap_or_default().to_owned();
         match outcome.reason {
@@ -1010,7 +1011,7 @@ impl<S> Drop for Connection<S> {
             charges.node.set(&self.hub.plane.budget, 0);
             charges.tenant.set(0);
         }
-        if !self.has_let_go {
+        if !self.is_released {
             let report = || {
                 events::notify_device_disconnect(
                     &self.hub.access,
@@ -1020,7 +1021,7 @@ impl<S> Drop for Connection<S> {
                     events::CLOSED,
                 );
             };
-            end::let_go(&self.hub, &self.session, WillAction::WithWill, None, report);
+            end::release_session(&self.hub, &self.session, WillAction::WithWill, None, report);
         }
     }
 }

@@ -161,8 +161,8 @@ mod tests {
     fn publisher_waiting_for_acks_keeps_its_rate() {
         for round_trip_ms in [0, 1, 5, 40, 300] {
             let (messages, _) = run(|_, answer_ms| answer_ms + round_trip_ms);
-            let unhindered = HOUR_MS / (SYNC_MS + round_trip_ms);
-            assert!(messages * 1_000 >= unhindered * 997, "{round_trip_ms} ms: {messages} of {unhindered}");
+            let ideal = HOUR_MS / (SYNC_MS + round_trip_ms);
+            assert!(messages * 1_000 >= ideal * 997, "{round_trip_ms} ms: {messages} of {ideal}");
         }
     }
 

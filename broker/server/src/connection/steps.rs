@@ -34,12 +34,12 @@ pub(super) const fn arrival<'s, 'a>(step: &'s SessionStep<'a>) -> Option<ClientP
 /// and before this one is.
 pub(super) fn burst_len(steps: &[SessionStep<'_>]) -> usize {
     let Some(first) = steps.first().and_then(arrival).map(|arrival| arrival.incoming) else { return 1 };
-    let goes_along = |step: &&SessionStep<'_>| {
+    let joins_burst = |step: &&SessionStep<'_>| {
         arrival(step).is_some_and(|ClientPublish { incoming, .. }| {
             !incoming.retain && incoming.qos == first.qos && *incoming.topic == *first.topic
         })
     };
-    let along = if first.retain { 0 } else { steps.iter().skip(1).take(BURST_MAX - 1).take_while(goes_along).count() };
+    let along = if first.retain { 0 } else { steps.iter().skip(1).take(BURST_MAX - 1).take_while(joins_burst).count() };
     1 + along
 }
 

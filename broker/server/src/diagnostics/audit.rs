@@ -21,7 +21,7 @@ use super::model::{AuditEntry, AuditKind};
 use crate::{
     access::customer_network,
     limits::{
-        AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX, AUDIT_SERIES_OF_ADDRESS_MAX,
+        AUDIT_ENTRIES_KEPT, AUDIT_ENTRIES_MAX, AUDIT_REPEAT_MS, AUDIT_SERIES_MAX, AUDIT_SERIES_PER_ADDRESS_MAX,
         AUDIT_TIMEOUT,
     },
 };
@@ -92,8 +92,8 @@ impl AuditTrail {
         }
         let key = state.next_key(&entry);
         write(node, &key, &entry);
-        for whose in [None, Some(customer_network(entry.from))] {
-            *state.series_counts.entry((kind, whose)).or_insert(0) += 1;
+        for network in [None, Some(customer_network(entry.from))] {
+            *state.series_counts.entry((kind, network)).or_insert(0) += 1;
         }
         state.series.insert((kind, series), (key, entry));
     }
@@ -155,11 +155,11 @@ impl AuditState {
 
     fn series_for_entry(&self, entry: &AuditEntry, reason: &str) -> AuditSeries {
         let from = customer_network(entry.from);
-        let count = |whose| self.series_counts.get(&(entry.kind, whose)).copied().unwrap_or(0);
+        let count = |network| self.series_counts.get(&(entry.kind, network)).copied().unwrap_or(0);
         let own = AuditSeries::Repetitions { from, user: entry.user.clone(), reason: reason.to_owned() };
         if self.series.contains_key(&(entry.kind, own.clone())) {
             own
-        } else if count(Some(from)) >= AUDIT_SERIES_OF_ADDRESS_MAX {
+        } else if count(Some(from)) >= AUDIT_SERIES_PER_ADDRESS_MAX {
             AuditSeries::RestOf(from)
         } else if count(None) >= AUDIT_SERIES_MAX {
             AuditSeries::Rest
@@ -250,7 +250,7 @@ mod tests {
         audit.note(&node, "login", entry(AuditKind::Refusal, "bob", 1));
         audit.end_series(&node);
         let entries = audit.entries(&node, |_| true);
-        assert_eq!((entries.len(), entries[0].1.user.as_deref()), (AUDIT_SERIES_OF_ADDRESS_MAX + 2, Some("bob")));
+        assert_eq!((entries.len(), entries[0].1.user.as_deref()), (AUDIT_SERIES_PER_ADDRESS_MAX + 2, Some("bob")));
         assert_eq!(entries.iter().map(|(_, entry)| entry.count).sum::<u64>(), 10_001);
     }
 }

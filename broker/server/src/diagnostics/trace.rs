@@ -25,7 +25,7 @@ use super::{
     topics::readable,
 };
 use crate::{
-    limits::{SAMPLE_WINDOW_MS, SAMPLES_A_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS},
+    limits::{SAMPLE_WINDOW_MS, SAMPLES_PER_SECOND, SHOWN_BYTES_MAX, TRACE_LINES_MAX, TRACES_MAX, WATCH_LEASE_MS},
     stats::traffic::AckSample,
 };
 
@@ -184,10 +184,10 @@ impl TrafficMonitor {
     }
 
     /// Adds a line to the traces for this client or this topic.
-    pub(crate) fn tell(&self, now_ms: u64, client: &str, topic: &str, line: impl Fn() -> String) {
+    pub(crate) fn add_line(&self, now_ms: u64, client: &str, topic: &str, line: impl Fn() -> String) {
         if self.is_tracing() {
-            let is_its = |trace: &&ActiveTrace| trace.client == client || trace.topic.as_deref() == Some(topic);
-            self.traces.read().values().filter(is_its).for_each(|trace| trace.lines.lock().add(now_ms, &line));
+            let is_relevant = |trace: &&ActiveTrace| trace.client == client || trace.topic.as_deref() == Some(topic);
+            self.traces.read().values().filter(is_relevant).for_each(|trace| trace.lines.lock().add(now_ms, &line));
         }
     }
 
@@ -198,7 +198,7 @@ impl TrafficMonitor {
             Kind::Ending => "disconnected",
             Kind::Change => "command",
         };
-        self.tell(now_ms, event.client, event.topic, || {
+        self.add_line(now_ms, event.client, event.topic, || {
             format!("     {what} ({}): {}", cut(event.client), event.detail)
         });
     }
@@ -308,9 +308,9 @@ impl Sampler {
         let publishes = self.second.2 + weight;
         self.second = (begun_ms, samples, publishes);
         if let elapsed_ms @ 1_000.. = now_ms.saturating_sub(begun_ms) {
-            self.one_in = (publishes * 1_000).div_ceil(elapsed_ms * SAMPLES_A_SECOND);
+            self.one_in = (publishes * 1_000).div_ceil(elapsed_ms * SAMPLES_PER_SECOND);
             self.second = (now_ms, 0, 0);
-        } else if samples > SAMPLES_A_SECOND && samples.is_multiple_of(SAMPLES_A_SECOND / 4) {
+        } else if samples > SAMPLES_PER_SECOND && samples.is_multiple_of(SAMPLES_PER_SECOND / 4) {
             self.one_in = 2 * weight;
         }
         1 + (primer::frontend::system::random() % (2 * self.one_in.max(1) - 1)) as i64
@@ -337,13 +337,13 @@ impl TraceLines {
         match (packet, receiver) {
             (Packet::Publish(publish), EndpointRole::Client) => {
                 let has_alias = publish.topic_alias == self.alias;
-                let is_it = publish.topic == topic || publish.topic.is_empty() && has_alias;
-                if is_it || has_alias {
-                    self.alias = publish.topic_alias.filter(|_| is_it);
+                let is_match = publish.topic == topic || publish.topic.is_empty() && has_alias;
+                if is_match || has_alias {
+                    self.alias = publish.topic_alias.filter(|_| is_match);
                 }
-                self.in_flight.extend(publish.packet_id.filter(|_| is_it));
-                self.has_met |= is_it;
-                is_it
+                self.in_flight.extend(publish.packet_id.filter(|_| is_match));
+                self.has_met |= is_match;
+                is_match
             }
             (Packet::PubAck(ack) | Packet::PubRec(ack), EndpointRole::Server) => self.in_flight.remove(&ack.packet_id),
             _ => false,
@@ -359,7 +359,7 @@ mod tests {
     fn traces_are_bounded_and_expire_without_viewer() {
         let watch = TrafficMonitor::default();
         assert_eq!((0..99).filter_map(|number| watch.take_lines(0, number, "c", None)).count(), TRACES_MAX);
-        (0..3_000).for_each(|now_ms| watch.tell(now_ms, "c", "", String::new));
+        (0..3_000).for_each(|now_ms| watch.add_line(now_ms, "c", "", String::new));
         let lines = watch.take_lines(3_000, 0, "c", None).unwrap();
         assert_eq!((lines.all.len(), lines.left_out), (TRACE_LINES_MAX, 2_000));
         watch.samples(4_000);

@@ -81,11 +81,11 @@ impl ConnectionArrival {
     /// Runs a read future, and records when the bytes it is waiting for arrive.
     pub(crate) async fn record_arrivals_during<F: Future>(self: &Arc<Self>, reads: F) -> F::Output {
         let mut reads = pin!(reads);
-        let mut noting: Option<Arc<RecordingWaker>> = None;
+        let mut recorder: Option<Arc<RecordingWaker>> = None;
         poll_fn(|cx| {
-            let known = noting.take().filter(|noting| noting.task.will_wake(cx.waker()));
-            let anew = || Arc::new(RecordingWaker { arrival: Arc::clone(self), task: cx.waker().clone() });
-            let waker = Waker::from(Arc::clone(noting.insert(known.unwrap_or_else(anew))));
+            let known = recorder.take().filter(|recorder| recorder.task.will_wake(cx.waker()));
+            let new_waker = || Arc::new(RecordingWaker { arrival: Arc::clone(self), task: cx.waker().clone() });
+            let waker = Waker::from(Arc::clone(recorder.insert(known.unwrap_or_else(new_waker))));
             reads.as_mut().poll(&mut Context::from_waker(&waker))
         })
         .await

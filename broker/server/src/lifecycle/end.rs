@@ -29,15 +29,15 @@ use crate::{
     will::{delay, due},
 };
 
-/// Releases the session when its connection closes. Calls `told` to announce the disconnect, publishes or schedules the
-/// will, and ends the session or schedules its expiry. Only then can another connection open the session, so this
+/// Releases the session when its connection closes. Calls `notify` to announce the disconnect, publishes or schedules
+/// the will, and ends the session or schedules its expiry. Only then can another connection open the session, so this
 /// connection's effects come first.
-pub(crate) fn let_go(
+pub(crate) fn release_session(
     hub: &Hub,
     session: &Arc<SharedSession>,
     will_action: WillAction,
     session_expiry_s: Option<u32>,
-    told: impl FnOnce(),
+    notify: impl FnOnce(),
 ) {
     let now_ms = hub.plane.clock.now_ms();
     let mut guard = session.lock();
@@ -58,7 +58,7 @@ pub(crate) fn let_go(
     let queue = state.durable.as_ref().map(|durable| durable.queue);
     let is_over = will_action == WillAction::Clean || due.is_some();
     drop(guard);
-    told();
+    notify();
     let mut batch = PublishBatch::for_task(hub);
     if due.is_some() {
         // If the session ends too, do that in the same commit as the will.
@@ -131,7 +131,7 @@ fn end_session_in_batch(hub: &Hub, session: &Arc<SharedSession>, mut batch: Publ
     let commit = if queue.is_some() { batch.submit_awaited(hub) } else { None };
     batch.finish(hub);
     if let Some(rest) = rest {
-        share_handover::go_on(rest, hub, false);
+        share_handover::resume_handover(rest, hub, false);
     }
     commit
 }

@@ -70,7 +70,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
         service.handle_connect(identity, terms.version.level(), totals);
     }
     let Identity { client_id, username, peer, .. } = identity;
-    hub.diagnostics.watch.tell(hub.plane.clock.now_ms(), client_id, "", || {
+    hub.diagnostics.watch.add_line(hub.plane.clock.now_ms(), client_id, "", || {
         let ConnectionTerms { version, clean_start, keep_alive_s, session_expiry_s, .. } = terms;
         let level = version.level();
         let user = cut(username.as_deref().unwrap_or_default());
@@ -98,7 +98,7 @@ pub(crate) fn connected(hub: &Hub, session: &SharedSession, identity: &Identity,
 pub(crate) fn republish_connected(hub: &Hub, client_id: &str) {
     let _order_guard = hub.replication.event_order.lock();
     let Some(session) = hub.registry.get(client_id) else { return };
-    let is_announced_and_open = |one: &ConnectedState| one.is_announced && one.close.is_none();
+    let is_announced_and_open = |connected: &ConnectedState| connected.is_announced && connected.close.is_none();
     let must_repeat = session.lock().attachment.connected().is_some_and(is_announced_and_open);
     if must_repeat {
         publish_connected(hub, &session);
@@ -138,7 +138,7 @@ pub(crate) fn disconnected(hub: &Hub, session: &SharedSession, identity: &Identi
     if !hub.stats.arrivals.is_quiet(&**client_id) {
         tracing::info!(parent: None, "Client {} disconnected: {}.", client_id.escape_debug(), ending.why);
     }
-    let reason = match &ending.tell {
+    let reason = match &ending.notice {
         None if ending.will_action == WillAction::Clean => "normal",
         None => CLOSED,
         Some((ReasonCode::SESSION_TAKEN_OVER, _)) => TAKEN_OVER,
@@ -185,16 +185,16 @@ pub(crate) fn notify_device_disconnect(
     };
     // A client that is moving may close its old socket before the broker does.
     let is_moving = reason == TAKEN_OVER || close == Some(ReasonCode::SESSION_TAKEN_OVER);
-    let is_sent_away =
+    let is_redirected =
         [ReasonCode::USE_ANOTHER_SERVER, ReasonCode::SERVER_MOVED].iter().any(|code| code.name() == reason);
-    let is_interruption = is_moving || is_sent_away || shutdown.is_stopping() && reason != "normal";
+    let is_interruption = is_moving || is_redirected || shutdown.is_stopping() && reason != "normal";
     service.handle_disconnect(identity, ClosedConnection { reason, is_interruption, totals });
 }
 
 /// Logs a connection that closed without opening a session, in the mosquitto format that fail2ban matches. A peer that
 /// sent nothing, such as a load balancer probe, is not logged as denied.
-pub(crate) fn turned_away(stats: &BrokerStats, peer: SocketAddr, has_spoken: bool, why: &Diagnostic) {
-    if !has_spoken {
+pub(crate) fn turned_away(stats: &BrokerStats, peer: SocketAddr, has_sent_data: bool, why: &Diagnostic) {
+    if !has_sent_data {
         tracing::debug!(parent: None, %peer, "connection closed before any data was received");
     } else if stats.turned_away.count(&peer.ip()) {
         tracing::info!(parent: None, hint = why.hint.as_deref(), "Client connection from {peer} denied: {why}");

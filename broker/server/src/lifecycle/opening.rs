@@ -154,10 +154,10 @@ impl Drop for SessionReservation<'_> {
         }
         let mut state = self.session.lock();
         state.attachment = Attachment::Free;
-        let is_nobodys = !state.is_established() && state.connections.waiting_len() <= 1;
+        let is_unowned = !state.is_established() && state.connections.waiting_len() <= 1;
         state.store_terms(&self.hub.plane, Some(0)); // in place of those of this connection
         drop(state);
-        if is_nobodys {
+        if is_unowned {
             // No acknowledgement depends on the confirmation.
             let _ = end::end_session(self.hub, self.session);
         }
@@ -384,12 +384,12 @@ fn store_opening(
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();
-    let has_new_rights = state.rights.reader().is_some_and(|reader| !reader.has_same_grant(identity));
+    let has_new_permissions = state.rights.reader().is_some_and(|reader| !reader.has_same_grant(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
         || !is_established
         || state.lifetime.expiry_s() != terms.session_expiry_s
-        || has_new_rights
+        || has_new_permissions
         || has_will
         || will.is_some()
         || durable.is_unsettled(storage);

@@ -82,7 +82,7 @@ pub(crate) async fn watch_certificates(hub: Arc<Hub>, present: impl Fn() -> Vec<
             present().iter().for_each(|listener| warn_about_expiry(&hub, listener));
         }
         report_problems(&hub, &mut reported, renew_certificates(&hub, present()).await);
-        sleep(limits::CERTIFICATE_LOOK_INTERVAL).await;
+        sleep(limits::CERTIFICATE_CHECK_INTERVAL).await;
         for listener in present() {
             let Some(tls) = listener.tls().cloned().filter(ListenerTls::files_changed) else { continue };
             let outcome = primer::frontend::system::spawn_blocking(move || tls.reload()).await;
@@ -192,23 +192,23 @@ async fn open<S: AsyncStream + 'static>(
         hub.diagnostics.client_certificates.lock().record(subject, *unix_s);
     }
     let mut first = Vec::with_capacity(512);
-    let has_spoken = tokio::select! {
+    let has_sent_data = tokio::select! {
         biased;
         read = timeout_at(deadline, origin.arrival.record_arrivals_during(stream.read_buf(&mut first))) => matches!(read, Ok(Ok(1..))),
         () = ticket.evicted() => false,
         () = hub.shutdown.begun() => return None,
     };
-    if !has_spoken {
+    if !has_sent_data {
         events::turned_away(&hub.stats, peer, false, &"no data received".into());
         return None;
     }
-    let shaken = tokio::select! {
+    let result = tokio::select! {
         biased;
-        shaken = timeout_at(deadline, handshake::perform_handshake(&acceptor, &mut stream, &origin, first)) => shaken,
+        result = timeout_at(deadline, handshake::perform_handshake(&acceptor, &mut stream, &origin, first)) => result,
         () = ticket.evicted() => Ok(Err(ConnectFailure::Refused(ReasonCode::SERVER_BUSY, CONNECTION_LIMIT.into()))),
         () = hub.shutdown.begun() => return None,
     };
-    let admitted = match shaken {
+    let admitted = match result {
         Ok(Ok(admitted)) => admitted,
         Ok(Err(ConnectFailure::Overtaken)) => {
             tracing::debug!("session taken over by a newer connection during handshake");

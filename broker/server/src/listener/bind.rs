@@ -28,7 +28,7 @@ impl ListeningSocket {
     }
 
     /// Returns true if the kernel reports that the peer process is running as root or as the socket's owner.
-    pub(crate) fn is_of_an_operator(&self, stream: &UnixStream) -> bool {
+    pub(crate) fn is_from_operator(&self, stream: &UnixStream) -> bool {
         const ROOT: u32 = 0;
         let Self::Unix(_, path) = self else { return false };
         stream.peer_cred().is_ok_and(|peer| peer.uid() == ROOT || Some(peer.uid()) == path.owner)

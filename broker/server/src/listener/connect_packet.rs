@@ -116,9 +116,9 @@ pub(super) fn parse_connect(hub: &Hub, buffer: &[u8]) -> Result<ConnectRequest, 
             count: 1,
         });
         let mut bytes = Vec::new();
-        let told = connect.properties.request_problem_information().unwrap_or(true);
+        let wants_reason = connect.properties.request_problem_information().unwrap_or(true);
         let bytes_max = connect.properties.maximum_packet_size().unwrap_or(u32::MAX);
-        refuse_connect(connect.version, reason, if told { why } else { "" }, bytes_max, &mut bytes);
+        refuse_connect(connect.version, reason, if wants_reason { why } else { "" }, bytes_max, &mut bytes);
         RejectionResponse { bytes, refusal: ConnectFailure::Refused(reason, why.into()) }
     };
     if hub.shutdown.is_stopping() {

@@ -50,7 +50,7 @@ enum SocketState {
 
 enum AcceptedStream {
     Tcp(TcpStream, SocketAddr),
-    Unix { stream: UnixStream, is_of_an_operator: bool },
+    Unix { stream: UnixStream, is_from_operator: bool },
 }
 
 impl BoundEndpoint {
@@ -114,7 +114,7 @@ impl BoundEndpoint {
 
     /// Retries binding until the address becomes available.
     async fn await_address(&self) {
-        let mut told = io::ErrorKind::AddrNotAvailable;
+        let mut last_logged = io::ErrorKind::AddrNotAvailable;
         while self.place().is_none() {
             sleep(limits::ADDRESS_RETRY).await;
             let listener = self.listener();
@@ -131,9 +131,9 @@ impl BoundEndpoint {
                     *state = SocketState::Open(listening);
                 }
                 Ok(None) => {}
-                Err(error) if error.kind() == told => {}
+                Err(error) if error.kind() == last_logged => {}
                 Err(error) => {
-                    told = error.kind();
+                    last_logged = error.kind();
                     tracing::warn!(listener = name, address = %place, %error, "failed to bind listener; retrying");
                 }
             }
@@ -182,7 +182,7 @@ impl BoundEndpoint {
             }
             ListeningSocket::Unix(socket, ..) => {
                 let (stream, _) = ready!(socket.poll_accept(cx))?;
-                AcceptedStream::Unix { is_of_an_operator: listening.is_of_an_operator(&stream), stream }
+                AcceptedStream::Unix { is_from_operator: listening.is_from_operator(&stream), stream }
             }
         };
         Poll::Ready(Ok(accepted))
@@ -200,8 +200,8 @@ impl AcceptedStream {
                 origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
                 enter(acceptor, Socket::new(stream), origin);
             }
-            Self::Unix { stream, is_of_an_operator } => {
-                let origin = ConnectionOrigin::from_unix_socket(&acceptor.order, is_of_an_operator, listener);
+            Self::Unix { stream, is_from_operator } => {
+                let origin = ConnectionOrigin::from_unix_socket(&acceptor.order, is_from_operator, listener);
                 origin.arrival.record_when_readable(|cx| stream.poll_read_ready(cx));
                 // Boxed like TLS and WebSocket streams, so they all share one instantiation of the connection code.
                 enter::<Box<dyn AsyncStream>>(acceptor, Box::new(stream), origin);

@@ -343,13 +343,13 @@ pub(super) async fn admit(
     }
     let login = LoginRequest { client_id, username, password: request.password.take(), origin: origin.clone() };
     let admitted = login.check(plane, access, turn.as_ref()).await;
-    let is_stranger =
+    let is_provisioning =
         admitted.as_ref().is_ok_and(|login| login.grant.as_ref().is_some_and(Grant::is_provisioning_grant));
     let outcome = admitted.as_ref().map(drop).map_err(|denial| denial.0);
-    record_login_outcome(turn.filter(|_| !is_stranger), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
+    record_login_outcome(turn.filter(|_| !is_provisioning), outcome, ReasonCode::BAD_USER_NAME_OR_PASSWORD);
     let AcceptedLogin { client_id, username, verification, grant } = admitted?;
     request.username = username;
-    if is_stranger {
+    if is_provisioning {
         request.client_id = assigned_id().map_err(|reason| (reason, NO_IDENTIFIER))?;
         request.terms.end_with_connection();
         request.will = None;

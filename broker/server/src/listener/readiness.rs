@@ -41,7 +41,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(400);
 
 /// Number of consecutive checks after which a problem is considered persistent (2 seconds). A store recovers from a
 /// single fault sooner than that.
-const LASTING_LOOKS: u32 = 5;
+const SUSTAINED_CHECKS: u32 = 5;
 
 const NO_LOGINS: &str = "no users are configured, so clients cannot log in (hint: run `primer user create NAME`, \
     or join a cluster with `primer cluster join SECRET@HOST`)";
@@ -152,20 +152,20 @@ pub(crate) fn refusal(hub: &Hub, identity: &Identity, session_expiry_s: u32) -> 
 /// shutdown.
 pub(crate) async fn watch(acceptor: Arc<Acceptor>) {
     let hub = &*acceptor.hub;
-    let mut failing_looks = 0;
-    let mut misplaced_looks = 0;
+    let mut failing_checks = 0;
+    let mut misplaced_checks = 0;
     while !hub.shutdown.is_stopping() {
         if let Some(storage) = hub.plane.storage() {
             storage.detect_stall();
         }
         if let Some(cluster) = hub.plane.node.cluster().filter(|_| hub.replication.is_on()) {
-            failing_looks = if store_fault(&hub.plane).is_some() { failing_looks + 1 } else { 0 };
-            misplaced_looks = if is_placed(&hub.plane, &hub.replication) { 0 } else { misplaced_looks + 1 };
+            failing_checks = if store_fault(&hub.plane).is_some() { failing_checks + 1 } else { 0 };
+            misplaced_checks = if is_placed(&hub.plane, &hub.replication) { 0 } else { misplaced_checks + 1 };
             let is_unready = check(&acceptor).iter().any(|(_, fault)| fault.is_some());
-            advertise_readiness(cluster, is_unready, misplaced_looks > LASTING_LOOKS);
+            advertise_readiness(cluster, is_unready, misplaced_checks > SUSTAINED_CHECKS);
             yield_clients(
                 hub,
-                failing_looks > LASTING_LOOKS && has_ready_peer(cluster) && !needs_consumers(&hub.plane),
+                failing_checks > SUSTAINED_CHECKS && has_ready_peer(cluster) && !needs_consumers(&hub.plane),
             );
         }
         tokio::time::sleep(WATCH_INTERVAL).await;
@@ -180,8 +180,8 @@ fn is_placed(plane: &Plane, replication: &NodeReplication) -> bool {
 }
 
 fn advertise_readiness(cluster: &Cluster, is_unready: bool, is_rebalancing: bool) {
-    let is_told = |own: &Peer| own.member.is_unready == is_unready && own.member.is_rebalancing == is_rebalancing;
-    if !cluster.peers().first().is_some_and(is_told) {
+    let is_advertised = |own: &Peer| own.member.is_unready == is_unready && own.member.is_rebalancing == is_rebalancing;
+    if !cluster.peers().first().is_some_and(is_advertised) {
         cluster.change_member(|member| {
             member.is_unready = is_unready;
             member.is_rebalancing = is_rebalancing;

@@ -63,9 +63,9 @@ pub(crate) struct BridgeOrigin {
     /// True if the message has a mark.
     pub(crate) is_marked: bool,
     /// True if the number in the mark can be trusted.
-    pub(crate) is_believed: bool,
+    pub(crate) is_number_trusted: bool,
     /// True if the message is new regardless of any mark it copied, such as a rule's output or an application's reply.
-    pub(crate) is_anew: bool,
+    pub(crate) is_new_message: bool,
     /// True if the message starts a ring probe.
     pub(crate) begins_hold: bool,
 }
@@ -73,10 +73,10 @@ pub(crate) struct BridgeOrigin {
 impl BridgeOrigin {
     /// For a message that did not come from another broker.
     pub(crate) const NONE: Self =
-        Self { came_from: None, is_marked: false, is_believed: false, is_anew: false, begins_hold: false };
+        Self { came_from: None, is_marked: false, is_number_trusted: false, is_new_message: false, begins_hold: false };
 
     /// For a new message, regardless of any mark it copied.
-    pub(crate) const ANEW: Self = Self { is_anew: true, ..Self::NONE };
+    pub(crate) const ANEW: Self = Self { is_new_message: true, ..Self::NONE };
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -222,17 +222,23 @@ impl LoopDetector {
         let is_misplaced =
             |mark: &LoopMark<'_>| mark.origin == own && mark.number != bound(mark.number / CHECK, message);
         let rules = mark.map_or(0, |mark| mark.rules);
-        let is_anew = mark.take_if(|mark| is_misplaced(mark) || state.is_answer(mark, message, knows_topic)).is_some();
-        let rules = rules.saturating_add(is_anew.into());
+        let is_new_message =
+            mark.take_if(|mark| is_misplaced(mark) || state.is_answer(mark, message, knows_topic)).is_some();
+        let rules = rules.saturating_add(is_new_message.into());
         let came_from = source.came_from;
-        let is_believed = source.trust == MarkTrust::Number;
-        let mut passage =
-            BridgeOrigin { came_from, is_marked: mark.is_some(), is_believed, is_anew, begins_hold: false };
+        let is_number_trusted = source.trust == MarkTrust::Number;
+        let mut passage = BridgeOrigin {
+            came_from,
+            is_marked: mark.is_some(),
+            is_number_trusted,
+            is_new_message,
+            begins_hold: false,
+        };
         // A copy at QoS 0 misses offline sessions, and so must not stand in for a copy at QoS 1.
         let key = mark
-            .filter(|_| is_believed)
+            .filter(|_| is_number_trusted)
             .map(|mark| stable_hash((mark.origin, mark.number, message.topic, is_acknowledged)));
-        let origin = mark.filter(|_| is_believed).map(|mark| mark.origin);
+        let origin = mark.filter(|_| is_number_trusted).map(|mark| mark.origin);
         let unmarked_at = origin.or(came_from).filter(|name| name.is_foreign());
         let repeat = if rules > RULES_MAX {
             Some(DuplicateReason::Looped)
@@ -267,12 +273,12 @@ impl LoopDetector {
     /// Appends the properties for a message being sent to other brokers.
     pub(crate) fn handle_exit(&self, exit: EgressContext, message: &MessageParts<'_>, out: &mut Vec<u8>) {
         let EgressContext { now_ms, own, passage, rules, exits } = exit;
-        let came_from = passage.came_from.filter(|_| !passage.is_anew);
-        let known = LoopMark::of(message.properties).filter(|_| !passage.is_anew);
+        let came_from = passage.came_from.filter(|_| !passage.is_new_message);
+        let known = LoopMark::of(message.properties).filter(|_| !passage.is_new_message);
         let mut mark = known.unwrap_or_else(|| LoopMark::new(came_from.unwrap_or(own), 0));
         if known.is_none() {
             mark.number = bound(self.next_number(), message);
-        } else if !passage.is_believed {
+        } else if !passage.is_number_trusted {
             mark.number = self.next_number() * CHECK + mark.number % CHECK; // the check digits are those of the origin
         }
         mark.rules = rules;

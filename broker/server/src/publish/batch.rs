@@ -52,7 +52,7 @@ pub(crate) struct PublishBatch<'b> {
     /// The publisher's share of the cluster links.
     pub(crate) link_share: Option<Arc<LinkShare>>,
     /// True if heavy work may move off the runtime's worker pool. False in calls from the host application.
-    may_step_aside: bool,
+    may_offload: bool,
     deliveries: usize,
     /// Number of session and queue entries that stay in memory until the draft is written.
     unwritten_entries: usize,
@@ -120,14 +120,14 @@ impl<'b> PublishBatch<'b> {
     /// Begins a batch in code that the host application may call.
     pub(crate) fn begin(hub: &'b Hub) -> Self {
         let mut batch = Self::for_task(hub);
-        batch.may_step_aside = false;
+        batch.may_offload = false;
         batch
     }
 
     /// Like [`begin`](Self::begin), for publishes from a client without a connection.
     pub(crate) fn begin_as(hub: &'b Hub, client: Arc<Identity>) -> Self {
         let mut batch = Self::for_read(hub, client, &[]);
-        batch.may_step_aside = false;
+        batch.may_offload = false;
         batch
     }
 
@@ -155,7 +155,7 @@ impl<'b> PublishBatch<'b> {
             has_many: true,
             sender,
             link_share: None,
-            may_step_aside: true,
+            may_offload: true,
             deliveries: 0,
             unwritten_entries: 0,
             run: MessageFactory::of(bytes),
@@ -206,12 +206,12 @@ impl<'b> PublishBatch<'b> {
     /// Counts deliveries that are about to be made. Returns true if they must move off the runtime's worker pool.
     pub(crate) const fn is_heavy_with(&mut self, deliveries: usize) -> bool {
         self.deliveries += deliveries;
-        self.may_step_aside && self.is_heavy()
+        self.may_offload && self.is_heavy()
     }
 
     /// Returns true if the batch has run so long that its remaining work must move off the runtime's worker pool.
     pub(crate) fn is_overdue(&self, plane: &Plane) -> bool {
-        self.may_step_aside && plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
+        self.may_offload && plane.clock.now_ms() > self.now_ms + TURN_MS_MAX
     }
 
     /// Returns true if the batch is more than one turn's worth of work.
@@ -308,13 +308,13 @@ impl<'b> PublishBatch<'b> {
     /// Moves the current burst into the draft, once all destinations are known.
     pub(crate) fn store(&mut self, plane: &Plane, burst: Burst<'_, '_>) {
         let Some(storage) = plane.storage() else { return };
-        let is_of_client = self.client().is_some();
+        let is_from_client = self.client().is_some();
         for (publication, stored) in burst.iter().zip(self.stored.drain(..)) {
             if let Some(ticket) = stored.ticket.filter(|_| !stored.destinations.is_empty()) {
                 // The batch held the ticket but is not a destination, so the release doesn't need to be recorded.
                 let _ = Store::release(&ticket);
                 // Another node has already acknowledged the message, or its publisher is gone.
-                if !is_of_client && publication.qos != QoS::AtMostOnce {
+                if !is_from_client && publication.qos != QoS::AtMostOnce {
                     self.draft.sync_soon();
                 }
                 let head = schema::content_head(publication.topic, publication.forward);

@@ -219,9 +219,9 @@ fn pack_bundle(burst: Burst<'_, '_>, indexes: Range<usize>) -> (usize, Vec<u8>) 
     payloads.0.reserve(BUNDLE_BYTES_MAX.min((indexes.len() - 1) * first.len()));
     let mut count = 1;
     for next in indexes.skip(1).map(|index| burst.get(index)) {
-        let is_alike = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;
+        let can_merge = next.forward == first.forward && next.expires_at_ms == first.expires_at_ms;
         // Count each message's full size, because the receiver stores the topic and properties with each one.
-        if !is_alike || (count + 1) * first.len().max(next.len()) > BUNDLE_BYTES_MAX {
+        if !can_merge || (count + 1) * first.len().max(next.len()) > BUNDLE_BYTES_MAX {
             break;
         }
         payloads.bytes(next.payload);
@@ -312,10 +312,10 @@ fn settle(hub: &Arc<Hub>, reaction: HolderReplyAction, bundle: SentBundle, settl
 
 /// Asks the first holder to discard a rejected message on the followers, which have already accepted it.
 fn withdraw(plane: &Plane, node: NodeId, addressees: &Addressees) {
-    let report = |one: &Addressee| {
-        let held = MessageId { writer: one.writer, number: one.number }.into();
+    let report = |addressee: &Addressee| {
+        let held = MessageId { writer: addressee.writer, number: addressee.number }.into();
         let report = ReplicaReport { held, ..ReplicaReport::empty(ReportPurpose::Withdraw) };
-        SessionReport::new(&one.client_id, one.epoch, &report, None)
+        SessionReport::new(&addressee.client_id, addressee.epoch, &report, None)
     };
     let reports = addressees.all.iter().filter(|addressee| addressee.is_first).map(report).collect();
     if let Some(cluster) = plane.node.cluster() {

@@ -52,8 +52,8 @@ impl DirectSender {
     /// Returns whether there is space for more output now, or `None` if the client has disconnected.
     fn room(&self) -> Option<bool> {
         let state = self.session.lock();
-        let is_there = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
-        is_there.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)
+        let is_current = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
+        is_current.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)
     }
 
     /// Sets whether the connection must stay open for the response to a command that may close it. A connection that

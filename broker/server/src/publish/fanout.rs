@@ -170,7 +170,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
         self.shares_frames = matches.len() > 1;
         let sessions = matches.chunk_by(|a, b| a.0 == b.0);
         for same in sessions.flat_map(|all| all.chunks(if needs_separate_copies(all) { 1 } else { all.len() })) {
-            let [(_, one), ..] = same else { continue };
+            let [(_, matched), ..] = same else { continue };
             let ids: Vec<u32> = same.iter().filter_map(|(_, subscription)| subscription.id).collect();
             let options = DeliveryOptions {
                 qos: same.iter().map(|(_, s)| s.options.qos).max().unwrap_or(QoS::AtMostOnce),
@@ -181,7 +181,7 @@ impl<'f, 'b> FanOut<'f, 'b> {
                 shares_frames: self.shares_frames,
                 message_id: None,
             };
-            self.deliver(&one.session, &options, 0..self.burst.len(), &mut *answer);
+            self.deliver(&matched.session, &options, 0..self.burst.len(), &mut *answer);
         }
     }
 
@@ -228,7 +228,7 @@ pub(super) fn needs_marked_copy(
     is_for_all: bool,
 ) -> bool {
     let asks = *id == Some(WANTS_MARKS);
-    let is_own = burst.first().from == Some(key) && !(asks && burst.first().provenance.passage.is_anew);
+    let is_own = burst.first().from == Some(key) && !(asks && burst.first().provenance.passage.is_new_message);
     options.no_local && options.retain_as_published && (asks || is_for_all) && !is_own
 }
 

@@ -58,18 +58,18 @@ fn inspect<'n>(hub: &Hub, topic: &str, nodes: impl Iterator<Item = &'n FilterSub
     }
     matches.sort_unstable_by_key(|(session, _)| session.key);
     let mut by_user = BTreeMap::<_, MatchTally<'_>>::new();
-    for of_session in matches.chunk_by(|a, b| a.0.key == b.0.key) {
-        let session = of_session[0].0;
+    for session_matches in matches.chunk_by(|a, b| a.0.key == b.0.key) {
+        let session = session_matches[0].0;
         let state = session.lock();
         let Some(user) = state.memory.account().tenant_name() else { continue };
         let is_connected =
             state.is_connected() || state.replica.as_ref().is_some_and(|replica| replica.ownership.is_connected());
-        let copies = of_session.iter().filter(|(_, gets_copy)| *gets_copy).count();
+        let copies = session_matches.iter().filter(|(_, gets_copy)| *gets_copy).count();
         let (idle, reached) = if state.takes(&hub.access, topic) {
             let reached = usize::from(is_connected && copies > 0);
             (copies - reached, reached)
         } else {
-            (of_session.len(), 0)
+            (session_matches.len(), 0)
         };
         let tally = by_user.entry(user.clone()).or_default();
         tally.idle += idle;

@@ -112,15 +112,17 @@ impl BundleIntake<'_> {
     ///
     /// A session that is unknown here, or has a different epoch, makes the result partial rather than a rejection.
     /// Either node may be missing the latest row, so the sender keeps the messages.
-    fn hold_for_session(&mut self, batch: &mut PublishBatch<'_>, one: &Addressee) {
+    fn hold_for_session(&mut self, batch: &mut PublishBatch<'_>, addressee: &Addressee) {
         let Self { hub, burst, path, ref mut holding } = *self;
         let stands_in = path == DeliveryPath::Spare;
         let topic = burst.first().topic;
-        let (Some(session), Some(mut note)) = (hub.registry.get(&one.client_id), schema::read_note(&one.note)) else {
-            holding.is_partial |= one.needs_copy();
+        let (Some(session), Some(mut note)) =
+            (hub.registry.get(&addressee.client_id), schema::read_note(&addressee.note))
+        else {
+            holding.is_partial |= addressee.needs_copy();
             return;
         };
-        if schema::has_many_ids(&one.note) {
+        if schema::has_many_ids(&addressee.note) {
             note.ids = SubscriptionIds::from_slice(&ids_of(&hub.plane, &session, topic));
         }
         let ids = note.ids.as_slice();
@@ -134,31 +136,33 @@ impl BundleIntake<'_> {
             shares_frames: false,
             message_id: None,
         };
-        let message_id_of =
-            |index: usize| MessageId { writer: one.writer, number: one.number.saturating_add(index as u64) };
+        let message_id_of = |index: usize| MessageId {
+            writer: addressee.writer,
+            number: addressee.number.saturating_add(index as u64),
+        };
         // The sender may not know yet that the disk has failed, and will hold the message itself.
         let may_decide = || stands_in || hub.plane.storage().is_none_or(|storage| storage.check_writable().is_ok());
-        let is_first = one.is_first && may_decide();
+        let is_first = addressee.is_first && may_decide();
         let mut state = session.lock();
         replicas::place(hub, &mut state);
-        let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == one.epoch) else {
-            holding.is_partial |= one.needs_copy();
+        let Some(replica) = state.replica.as_mut().filter(|replica| replica.note.epoch == addressee.epoch) else {
+            holding.is_partial |= addressee.needs_copy();
             return;
         };
         holding.known +=
             (0..burst.len()).filter(|index| replica.messages.has_seen(message_id_of(*index))).count() as u64;
         if stands_in {
             replica.messages.offer(batch.now_ms);
-        } else if one.needs_copy() && path.is_new() {
-            replica.messages.check_placement(batch.now_ms, one.placement);
+        } else if addressee.needs_copy() && path.is_new() {
+            replica.messages.check_placement(batch.now_ms, addressee.placement);
         }
         // A message meant for this node's previous process is stale, and must not be parked among new messages.
         let is_stale = path.is_new()
-            && one.placement != replica.messages.placement()
+            && addressee.placement != replica.messages.placement()
             && hub.replication.membership().is_starting(batch.now_ms);
         let path = if is_stale { DeliveryPath::Stale } else { path };
         state.ensure_buffer();
-        if one.needs_copy() {
+        if addressee.needs_copy() {
             let needs_sync = is_first || hub.settings.options().cluster.syncs_copies(topic);
             for index in 0..burst.len() {
                 let held = HeldMessage { burst, index, options, message_id: message_id_of(index), path, is_first };

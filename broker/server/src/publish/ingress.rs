@@ -76,16 +76,16 @@ fn apply_rules(
                         }
                         collector.count(0, DeliveryResult::Live); // the rule has handled the message
                     }
-                    let goes_on = message.map(|message| (IngressOutput { queue: None, message }, delay, false));
+                    let passed_through = message.map(|message| (IngressOutput { queue: None, message }, delay, false));
                     // Queues go first, because a queue may still reject its message, and the publisher would then
                     // resend the whole publish.
                     let (queued, shown): (Vec<IngressOutput>, Vec<IngressOutput>) =
                         products.into_iter().partition(|product| product.queue.is_some());
-                    let anew = |output| (output, None, true);
-                    let all = queued.into_iter().map(anew).chain(goes_on).chain(shown.into_iter().map(anew));
-                    for (product, delay, is_anew) in all {
+                    let as_new = |output| (output, None, true);
+                    let all = queued.into_iter().map(as_new).chain(passed_through).chain(shown.into_iter().map(as_new));
+                    for (product, delay, is_new_message) in all {
                         let mut provenance = *publication.provenance;
-                        provenance.passage.is_anew |= is_anew;
+                        provenance.passage.is_new_message |= is_new_message;
                         provenance.hops = provenance.hops.saturating_add(product.message.sent().hops);
                         produce(hub, batch, publication, &provenance, &product, collector, delay);
                     }
@@ -108,8 +108,9 @@ fn apply_rules(
 /// Checks that the destination queues, selected by name or topic, have space for the messages.
 fn check_room(plane: &Plane, message: Option<&Message>, products: &[IngressOutput]) -> Result<(), Refused> {
     let node = &plane.node;
-    let goes_on = message.map(|message| (&None, message));
-    let all = goes_on.into_iter().chain(products.iter().map(|IngressOutput { queue, message }| (queue, message)));
+    let passed_through = message.map(|message| (&None, message));
+    let all =
+        passed_through.into_iter().chain(products.iter().map(|IngressOutput { queue, message }| (queue, message)));
     all.into_iter().try_for_each(|(queue, message)| {
         let queues = match queue {
             Some(name) => node.find_queue(name).into_iter().collect(),

@@ -95,12 +95,12 @@ pub(crate) fn retain(
 /// Subscribers receive the message regardless, and one node's disk must not pin every node to an older value. Such
 /// messages aren't charged to any store, so their growth and the number of new topics are limited separately.
 fn retains_despite_rejection(plane: &Plane, cluster: &Cluster, notes: &RetainedRetries, message: &Message) -> bool {
-    let is_fault_of_disk = plane.storage().is_some_and(|storage| storage.check_writable().is_err());
+    let is_disk_fault = plane.storage().is_some_and(|storage| storage.check_writable().is_err());
     let has_place = cluster.retained().get(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
     let has_room =
         message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_memory_for_messages();
-    is_fault_of_disk && has_place && has_room
+    is_disk_fault && has_place && has_room
 }
 
 /// Applies retained messages that other nodes have changed.

@@ -123,17 +123,17 @@ pub(crate) fn enqueue(
     state.page_out_if_offline(&hub.plane);
     let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
     let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
-    let goes_at_all = credit > 0 && room > 0;
+    let can_send = credit > 0 && room > 0;
     // Messages that are sent immediately don't hold memory for long.
-    let is_greedy = !goes_at_all && state.memory.account().is_greedy(&hub.plane.budget);
+    let is_greedy = !can_send && state.memory.account().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
     let rejects = state.active.queue.bounds().overflow == OverflowPolicy::Reject;
     if state.must_trim_backlog(&hub.plane) {
         evict_oldest_messages(state, which.clone().map(|index| burst.get(index).len()).sum());
         state.account(&hub.plane);
     }
-    let is_at_its_end = state.memory.account().is_at_hard_limit(&hub.plane.budget, burst.first().len());
-    if is_at_its_end || (is_greedy && !keeps_dead && rejects) {
+    let is_at_limit = state.memory.account().is_at_hard_limit(&hub.plane.budget, burst.first().len());
+    if is_at_limit || (is_greedy && !keeps_dead && rejects) {
         state.count_drops(hub, Reason::MemoryFull, which.len() as u64);
         which.for_each(|index| answer(index, DeliveryResult::Queued(Err(Refused::MemoryFull))));
         return;
@@ -141,13 +141,13 @@ pub(crate) fn enqueue(
     // Messages that are sent immediately share the buffer they were read into. Queued messages must not pin that
     // buffer.
     for index in which {
-        let goes_at_once = credit > 0 && room > 0;
+        let sends_now = credit > 0 && room > 0;
         let ids = SubscriptionIds::from_slice(options.ids);
         let share = options.share.cloned();
         let publication = burst.get(index);
         credit = credit.saturating_sub(1);
         room = room.saturating_sub(publication.len());
-        if goes_at_all && is_full(state, delivery::cost(publication.len(), &ids) as usize) {
+        if can_send && is_full(state, delivery::cost(publication.len(), &ids) as usize) {
             state.pump(hub, batch.now_ms); // messages that can be sent now are not trimmed
         }
         let cost = delivery::cost(publication.len(), &ids) as usize;
@@ -160,22 +160,22 @@ pub(crate) fn enqueue(
             continue;
         }
         let answered = if state.durable.is_none() {
-            let message = if goes_at_once { batch.message(publication) } else { batch.own_message(burst, index) };
+            let message = if sends_now { batch.message(publication) } else { batch.own_message(burst, index) };
             let mut item = SessionItem::new(message, options.qos, options.retain, ids, share);
             item.was_retained = publication.retain;
             DeliveryResult::Queued(state.active.queue.push(batch.now_ms, item))
         } else {
-            let message = goes_at_once.then(|| batch.message(publication));
+            let message = sends_now.then(|| batch.message(publication));
             let item =
                 SessionItem { message, qos: options.qos, retain: options.retain, ids, share, ..SessionItem::blank() };
             store(hub, batch, state, options, publication, index, item)
         };
-        if !goes_at_once && matches!(answered, DeliveryResult::Queued(Ok(_)) | DeliveryResult::Stored) {
+        if !sends_now && matches!(answered, DeliveryResult::Queued(Ok(_)) | DeliveryResult::Stored) {
             state.record_publisher(state.active.queue.last_position(), publication.user, cost as u32);
         }
         answer(index, answered);
     }
-    if goes_at_all {
+    if can_send {
         state.pump(hub, batch.now_ms);
     } else {
         if state.active.queue.inspect().ready_len() > READY_KEPT_MAX || !state.is_connected() {
@@ -241,14 +241,14 @@ fn store(
     item.cost = delivery::cost(publication.len(), &item.ids);
     item.was_retained = publication.retain;
     item.expires_at_ms = publication.expires_at_ms;
-    let goes_at_once = item.message.is_some();
+    let sends_now = item.message.is_some();
     let qos = item.qos;
     match state.active.queue.push(batch.now_ms, item) {
         // The proof comes from the store, not the queue.
         Ok(_) => {
             let position = state.active.queue.last_position().0;
             // At QoS 2, the delivery itself waits for the store.
-            if goes_at_once && qos != QoS::ExactlyOnce {
+            if sends_now && qos != QoS::ExactlyOnce {
                 let wait = batch.options.data.as_ref().map(|data| data.store.delivery_wait).unwrap_or_default();
                 durable.latency_probe.on_arrival(batch.now_ms, wait, position, &ticket);
             }

@@ -109,7 +109,7 @@ pub(super) fn deliver_peer_burst<'g>(
 }
 
 /// Hands a message that its session could not deliver over to another member of the same share group, on any node.
-pub(crate) fn hand_on(
+pub(crate) fn reassign_message(
     hub: &Hub,
     batch: &mut PublishBatch<'_>,
     burst: Burst<'_, '_>,

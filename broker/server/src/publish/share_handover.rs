@@ -58,7 +58,7 @@ fn reassign_stored(hub: &Hub, batch: &mut PublishBatch<'_>, stub: &Stub, loaded:
     if message.is_expired(batch.now_ms) {
         return false;
     }
-    hand_on(&ReassignedMessage { message, qos: note.qos, retain: note.retain, share }, hub, batch)
+    reassign_message(&ReassignedMessage { message, qos: note.qos, retain: note.retain, share }, hub, batch)
 }
 
 /// Test helper that hands over stored messages in a batch that will be rejected.
@@ -97,7 +97,7 @@ fn reassign_all(hub: &Hub, batch: &mut PublishBatch<'_>, mut handed_on: Vec<Reas
     let mut undeliverable = 0;
     handed_on.retain(|message| {
         let len = batch.draft.len();
-        undeliverable += u64::from(!hand_on(message, hub, batch));
+        undeliverable += u64::from(!reassign_message(message, hub, batch));
         batch.draft.len() > len // the store may still refuse the message
     });
     hub.plane.drops.add(Reason::SessionEnded, undeliverable);
@@ -108,7 +108,7 @@ fn reassign_all(hub: &Hub, batch: &mut PublishBatch<'_>, mut handed_on: Vec<Reas
 
 /// Hands over the next few stored messages, oldest first, once the previous ones are durable. If the previous ones
 /// failed, retries them.
-pub(crate) fn go_on(mut handover: ShareHandover, hub: &Hub, is_durable: bool) {
+pub(crate) fn resume_handover(mut handover: ShareHandover, hub: &Hub, is_durable: bool) {
     if is_durable {
         hub.plane.drops.add(Reason::SessionEnded, std::mem::take(&mut handover.undeliverable));
         handover.taken.clear();
@@ -136,7 +136,7 @@ fn load_next(mut handover: ShareHandover, hub: &Hub) {
     let (Some(taker), Some(storage)) = (hub.me(), hub.plane.storage()) else { return };
     storage.store().load(wants, move |loaded| {
         if loaded.iter().any(|entry| entry.is_unreadable) {
-            return go_on(handover, &taker, false); // once more: the store has paused before it gave up
+            return resume_handover(handover, &taker, false); // retry; the store already paused before failing
         }
         reassign_loaded(handover, &taker, PublishBatch::begin(&taker), loaded);
     });
@@ -145,8 +145,8 @@ fn load_next(mut handover: ShareHandover, hub: &Hub) {
 fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: PublishBatch<'_>, loaded: Vec<LoadResult>) {
     for (stub, loaded) in handover.taken.iter().zip(loaded) {
         let message = loaded.message;
-        let is_handed_on = message.is_some_and(|it| reassign_stored(hub, &mut batch, stub, &it));
-        handover.undeliverable += u64::from(!is_handed_on);
+        let is_reassigned = message.is_some_and(|message| reassign_stored(hub, &mut batch, stub, &message));
+        handover.undeliverable += u64::from(!is_reassigned);
         let at = Location::Nowhere;
         let queue = handover.queue;
         let position = stub.position.0;
@@ -159,7 +159,10 @@ fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: PublishBat
     batch.finish(hub); // the new copies and the removals are one commit
 }
 
-fn hand_on(one: &ReassignedMessage, hub: &Hub, batch: &mut PublishBatch<'_>) -> bool {
-    let publication = Publication::of_message(&one.message, one.qos, one.retain, batch.now_ms);
-    !matches!(share_groups::hand_on(hub, batch, Burst::one(&publication), &one.share), DeliveryResult::Gone)
+fn reassign_message(reassigned: &ReassignedMessage, hub: &Hub, batch: &mut PublishBatch<'_>) -> bool {
+    let publication = Publication::of_message(&reassigned.message, reassigned.qos, reassigned.retain, batch.now_ms);
+    !matches!(
+        share_groups::reassign_message(hub, batch, Burst::one(&publication), &reassigned.share),
+        DeliveryResult::Gone
+    )
 }

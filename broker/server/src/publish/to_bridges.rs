@@ -108,7 +108,7 @@ fn route_of<'o>(hub: &Hub, burst: Burst<'_, '_>, outlet: &'o Outlet) -> Option<&
     let first = burst.first();
     let count = burst.len() as u64;
     let route = outlet.route_of(first.topic)?;
-    if !first.provenance.passage.is_anew && first.publisher == Some(&outlet.identity.client_id) {
+    if !first.provenance.passage.is_new_message && first.publisher == Some(&outlet.identity.client_id) {
         return None;
     }
     if hub.access.decider.restricts_reading() && !hub.access.decider.may_read(&outlet.identity, first.topic) {

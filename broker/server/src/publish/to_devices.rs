@@ -20,12 +20,13 @@ pub(super) fn handle(
     plane: &Plane,
     access: &AccessControl,
     batch: &mut PublishBatch<'_>,
-    one: &Publication<'_>,
+    publication: &Publication<'_>,
 ) -> Result<Option<Vec<u8>>, DeliveryResult> {
     let Some(service) = access.devices.service() else { return Err(DeliveryResult::Queued(Err(Refused::Stopping))) };
     // A connection's batch can contain other clients' wills.
-    let by = batch.client().filter(|by| one.publisher == Some(&by.client_id));
-    match blocking::run(batch.is_overdue(plane), || service.handle_publish(by, one.topic, one.payload)) {
+    let by = batch.client().filter(|by| publication.publisher == Some(&by.client_id));
+    match blocking::run(batch.is_overdue(plane), || service.handle_publish(by, publication.topic, publication.payload))
+    {
         PublishDecision::Pass(payload) => Ok(payload),
         PublishDecision::Taken(confirmation) => Err(batch.elsewhere(Receivers::Awaited(confirmation))),
         PublishDecision::Refused(why) => {

@@ -35,18 +35,18 @@ pub(crate) fn deliver_to_logs(
     });
     for (appender, index) in appenders.iter().flat_map(|appender| (0..burst.len()).map(move |index| (appender, index)))
     {
-        let one = burst.get(index);
-        let parts = one.parts();
+        let publication = burst.get(index);
+        let parts = publication.parts();
         let origin = RecordOrigin {
-            publisher: one.publisher.map(|client| &**client),
-            user: one.user.map(|user| &**user),
+            publisher: publication.publisher.map(|client| &**client),
+            user: publication.user.map(|user| &**user),
             key: None,
-            hops: one.provenance.hops,
+            hops: publication.provenance.hops,
         };
         let delivered = if batch.has_publisher() || collector.is_awaited() {
-            append(plane, batch, appender, &parts, origin, one.qos)
+            append(plane, batch, appender, &parts, origin, publication.qos)
         } else {
-            append_through_outbox(plane, batch, appender, &parts, origin, one.qos)
+            append_through_outbox(plane, batch, appender, &parts, origin, publication.qos)
         };
         collector.count(index, delivered);
     }

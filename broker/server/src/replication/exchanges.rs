@@ -29,24 +29,28 @@ use crate::{
     },
 };
 
-/// Returns the latest exchanges known to this node. QoS 1 publishes are included only if `is_whole` is set.
-pub(crate) fn report(plane: &Plane, state: &mut SessionState, is_whole: bool) -> Option<Exchanges> {
+/// Returns the latest exchanges known to this node. QoS 1 publishes are included only if `includes_qos1` is set.
+pub(crate) fn report(plane: &Plane, state: &mut SessionState, includes_qos1: bool) -> Option<Exchanges> {
     let orphans = orphans(state);
     let last_packet_id = state.active.machine.inspect().last_packet_id().into();
-    let open = Exchanges { orphans, last_packet_id, ..list_open(state, is_whole) };
+    let open = Exchanges { orphans, last_packet_id, ..list_open(state, includes_qos1) };
     let clock = &plane.clock;
     let replica = state.replica.as_mut()?;
     replica.exchanges.report(replica.note.served(), clock.to_steady(clock.now_ms()).unwrap_or(SteadyTime::ZERO), open)
 }
 
-/// Returns the exchanges that are open on this node. QoS 1 publishes are included only if `is_whole` is set.
-pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
+/// Returns the exchanges that are open on this node. QoS 1 publishes are included only if `includes_qos1` is set.
+pub(super) fn list_open(state: &mut SessionState, includes_qos1: bool) -> Exchanges {
     let Some(ReplicaState { messages, exchanges, .. }) = state.replica.as_deref_mut() else {
         return Exchanges::default();
     };
     exchanges.forget_done(messages);
-    let wanted =
-        state.active.machine.inspect().unacknowledged().filter(|publish| is_whole || publish.qos == QoS::ExactlyOnce);
+    let wanted = state
+        .active
+        .machine
+        .inspect()
+        .unacknowledged()
+        .filter(|publish| includes_qos1 || publish.qos == QoS::ExactlyOnce);
     let sent = wanted.filter_map(|UnacknowledgedPublish { packet_id, qos, position }| {
         let MessageId { writer, number } = messages.inspect().message_id_at(position.0)?;
         Some(SentPublish {
@@ -56,7 +60,8 @@ pub(super) fn list_open(state: &mut SessionState, is_whole: bool) -> Exchanges {
             is_exactly_once: qos == QoS::ExactlyOnce,
         })
     });
-    let sent = sent.chain(exchanges.resumed().filter(|publish| is_whole || publish.is_exactly_once).cloned()).collect();
+    let sent =
+        sent.chain(exchanges.resumed().filter(|publish| includes_qos1 || publish.is_exactly_once).cloned()).collect();
     let released =
         state.active.machine.inspect().released().into_iter().map(|packet_id| packet_id.get().into()).collect();
     let received = state
@@ -77,7 +82,7 @@ pub(crate) fn learn(plane: &Plane, replication: &NodeReplication, state: &mut Se
         replica.exchanges.suspect_former_leader();
     }
     match (replica.exchanges.learn(replica.note.served(), new), &mut state.durable) {
-        (ExchangeUpdate::Own(told), _) => recover_exchanges(plane, state, &told),
+        (ExchangeUpdate::Own(reported), _) => recover_exchanges(plane, state, &reported),
         (ExchangeUpdate::Store(later), Some(durable)) => {
             durable.put(schema::EXCHANGES.into(), later.encode_to_vec().into());
             durable.sync_soon();
@@ -188,11 +193,11 @@ pub(super) fn release_done(plane: &Plane, state: &mut SessionState, removed: &[u
 
 /// Recovers exchanges that an earlier process on this node reported to a follower, but that are missing from its disk,
 /// which may be an older image. After a crash, this at worst resends some PUBREL packets.
-fn recover_exchanges(plane: &Plane, state: &mut SessionState, told: &Exchanges) {
+fn recover_exchanges(plane: &Plane, state: &mut SessionState, reported: &Exchanges) {
     let open = list_open(state, false);
     let Some(replica) = &mut state.replica else { return };
-    replica.exchanges.recover(&open, told);
-    let ids = unused_packet_ids(state, told.released.iter().copied());
+    replica.exchanges.recover(&open, reported);
+    let ids = unused_packet_ids(state, reported.released.iter().copied());
     release(plane, state, &ids);
     release_done(plane, state, &[]);
 }

@@ -11,7 +11,7 @@ use primer::{
     },
 };
 use primer_core::{
-    backlog::{Position, RemovedItem, Stub},
+    backlog::{ItemOrStub, Position, Stub},
     message::Message,
 };
 use primer_sessions::{
@@ -104,7 +104,7 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
         let stored =
             || Some(FetchSource::Store(state.durable.as_ref()?.queue, state.active.stub_at(Position(position))?));
         let (source, cost) = match state.active.queue.inspect().peek(Position(position)) {
-            Some(RemovedItem::Item(SessionItem {
+            Some(ItemOrStub::Item(SessionItem {
                 message: Some(message),
                 qos,
                 retain,
@@ -119,8 +119,8 @@ fn next_page(state: &SessionState, wanted: &MessageIdSet) -> Option<Vec<(Message
                 schema::set_was_retained(&mut note, *was_retained);
                 (Some(FetchSource::Memory(message.clone(), note)), *cost)
             }
-            Some(RemovedItem::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
-            Some(RemovedItem::Stub(stub)) => (stored(), stub.cost),
+            Some(ItemOrStub::Item(item)) if !item.is_withdrawn() => (stored(), item.cost),
+            Some(ItemOrStub::Stub(stub)) => (stored(), stub.cost),
             _ => continue,
         };
         let Some(source) = source else { return Some(page).filter(|page| !page.is_empty()) };

@@ -16,7 +16,7 @@ use primer::{
 };
 use primer_core::{
     address::SHARE,
-    backlog::{OverflowPolicy, Position, RemovedItem},
+    backlog::{ItemOrStub, OverflowPolicy, Position},
 };
 use primer_mqtt::{ReasonCode, session::Session};
 use primer_sessions::{
@@ -75,7 +75,7 @@ pub(crate) fn replicate(
     let is_leased = |position: &Position| {
         matches!(
             state.active.queue.inspect().peek(*position),
-            Some(RemovedItem::Item(SessionItem { lease: Some(_), .. }))
+            Some(ItemOrStub::Item(SessionItem { lease: Some(_), .. }))
         )
     };
     let own =
@@ -114,8 +114,8 @@ pub(crate) fn place(hub: &Hub, state: &mut SessionState) {
     }
     // A node that is starting or partitioned briefly holds every session. That isn't worth a write.
     let membership = hub.replication.membership();
-    let is_for_a_moment = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
-    if replica.ownership.is_leader() || replica.is_holder() && !is_for_a_moment {
+    let is_temporary = membership.is_starting(hub.plane.clock.now_ms()) || membership.lacks_brokers();
+    if replica.ownership.is_leader() || replica.is_holder() && !is_temporary {
         ensure_stored(&hub.plane, &hub.registry, state);
     }
     exchanges::offer_orphans(&hub.replication, state);
@@ -279,7 +279,7 @@ pub(crate) fn outlives_expiry(plane: &Plane, replication: &NodeReplication, stat
     let is_adopted = state.claim.as_deref().is_some_and(|last| !claim::is_by(*last, replica.ownership.own()));
     let is_in_doubt = membership.may_miss_clients(now_ms) || is_adopted && membership.awaits_waking_nodes(now_ms);
     // The client is most likely gone, so its session must not cause other clients' messages to be rejected or delayed.
-    let is_in_the_way = || {
+    let affects_others = || {
         let bounds = state.active.queue.bounds();
         let is_half_full =
             state.active.queue.len() > bounds.messages_max / 2 || state.active.queue.bytes() > bounds.bytes_max / 2;
@@ -288,5 +288,5 @@ pub(crate) fn outlives_expiry(plane: &Plane, replication: &NodeReplication, stat
             || plane.storage().is_some_and(|storage| storage.is_above(COPIES_DISK_PERCENT))
             || state.subscriptions.filters().any(|filter| filter.starts_with(SHARE))
     };
-    is_in_doubt && now_ms < state.lifetime.ends_at_ms().saturating_add(EXPIRY_GRACE_MS) && !is_in_the_way()
+    is_in_doubt && now_ms < state.lifetime.ends_at_ms().saturating_add(EXPIRY_GRACE_MS) && !affects_others()
 }

@@ -77,7 +77,7 @@ impl SessionState {
 
     /// Frees memory in a session whose tenant is over its share. Closes a connection that isn't reading, or else pages
     /// queued messages out to the store. Without a store, drops the oldest. Returns the number of bytes freed.
-    pub(crate) fn let_go(&mut self, hub: &Hub) -> usize {
+    pub(crate) fn free_memory(&mut self, hub: &Hub) -> usize {
         if self.attachment.is_blocked() && self.attachment.close_reason().is_none() {
             tracing::warn!(
                 parent: None,

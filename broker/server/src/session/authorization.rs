@@ -30,15 +30,15 @@ pub(crate) fn is_owned_by_other_user(hub: &Hub, state: &SessionState, newcomer: 
     let Some(owner) = state.rights.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
         return false;
     };
-    let is_anothers = !hub.access.may_take_over(owner, newcomer);
-    if is_anothers {
+    let has_other_owner = !hub.access.may_take_over(owner, newcomer);
+    if has_other_owner {
         hub.stats.denials.log(hub.plane.clock.now_ms(), || {
             let _span = newcomer.span().entered();
             let owner = owner.username.as_deref().unwrap_or_default();
             tracing::info!(owner, "session belongs to another user; rejecting connection");
         });
     }
-    is_anothers
+    has_other_owner
 }
 
 /// Applies changed permissions. Disconnects the client if it may no longer connect, and stops any reads, consumers and

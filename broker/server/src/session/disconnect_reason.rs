@@ -7,7 +7,7 @@ use primer_mqtt::ReasonCode;
 pub(crate) struct ConnectionEnd {
     pub(crate) will_action: WillAction,
     /// Reason code and detail for an MQTT 5.0 client, sent before the connection is closed.
-    pub(crate) tell: Option<(ReasonCode, Option<String>)>,
+    pub(crate) notice: Option<(ReasonCode, Option<String>)>,
     /// Reason for the log and the event.
     pub(crate) why: String,
     /// Session expiry set by the client's DISCONNECT.
@@ -17,13 +17,13 @@ pub(crate) struct ConnectionEnd {
 impl ConnectionEnd {
     /// Creates the ending for a connection whose socket was closed or failed.
     pub(crate) fn lost(why: impl Into<String>) -> Self {
-        Self { will_action: WillAction::WithWill, tell: None, why: why.into(), session_expiry_s: None }
+        Self { will_action: WillAction::WithWill, notice: None, why: why.into(), session_expiry_s: None }
     }
 
     /// Creates the ending for a connection that the broker closes. An MQTT 5.0 client is sent the reason.
-    pub(crate) fn told(reason: ReasonCode, detail: Option<String>) -> Self {
+    pub(crate) fn by_broker(reason: ReasonCode, detail: Option<String>) -> Self {
         let why = detail.clone().unwrap_or_else(|| reason.name().to_owned());
-        Self { will_action: WillAction::WithWill, tell: Some((reason, detail)), why, session_expiry_s: None }
+        Self { will_action: WillAction::WithWill, notice: Some((reason, detail)), why, session_expiry_s: None }
     }
 }
 

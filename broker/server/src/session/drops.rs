@@ -1,7 +1,7 @@
 //! Counts the messages that a session drops or loses, and passes their removal on to its replica and the store.
 
 use primer::drops::Reason;
-use primer_core::backlog::{BacklogItem, Position, RemovedItem};
+use primer_core::backlog::{BacklogItem, ItemOrStub, Position};
 use primer_sessions::admission::DropReason;
 
 use super::{
@@ -29,8 +29,8 @@ impl SessionState {
     pub(crate) fn lose_withdrawn(&mut self, plane: &Plane, replication: &NodeReplication) {
         let Some(replica) = &self.replica else { return };
         let is_lost = |position: &Position| match self.active.queue.inspect().peek(*position) {
-            Some(RemovedItem::Item(item)) => item.is_withdrawn(),
-            Some(RemovedItem::Stub(_)) => false,
+            Some(ItemOrStub::Item(item)) => item.is_withdrawn(),
+            Some(ItemOrStub::Stub(_)) => false,
             None => true,
         };
         let lost: Vec<Position> =
@@ -82,8 +82,8 @@ impl SessionState {
             let Some(replica) = &mut self.replica else { return };
             let now_ms = hub.plane.clock.now_ms();
             let (expires_at_ms, sequence) = match &left {
-                RemovedItem::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
-                RemovedItem::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
+                ItemOrStub::Item(item) => (item.expires_at_ms, item.stub().map(|(sequence, _)| sequence)),
+                ItemOrStub::Stub(stub) => (stub.expires_at_ms, Some(stub.reference)),
             };
             let at = durable::location(left);
             let dropped = match now_ms > expires_at_ms {

@@ -58,9 +58,9 @@ pub(crate) async fn reclaim_memory(hub: &Hub) {
         let mut state = session.lock();
         // While the tenant is within its share, only offline sessions are trimmed. Their topics may be quiet, so no
         // incoming message would trim them.
-        let gives_way = excess > 0 || !state.is_connected() && state.is_served_here();
-        if gives_way && !state.has_ended() {
-            excess = excess.saturating_sub(state.let_go(hub));
+        let is_evictable = excess > 0 || !state.is_connected() && state.is_served_here();
+        if is_evictable && !state.has_ended() {
+            excess = excess.saturating_sub(state.free_memory(hub));
         }
     }
 }

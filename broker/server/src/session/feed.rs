@@ -143,9 +143,9 @@ impl SubscriptionFeed {
             }
             _ => {}
         }
-        let of_queue = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
-        let of_log = self.log.as_ref().is_some_and(|log| log.needs_explicit_ack());
-        self.is_explicit(worker, of_queue || of_log).map(drop)
+        let queue_needs_ack = self.consumer.as_ref().is_some_and(Consumer::needs_explicit_ack);
+        let log_needs_ack = self.log.as_ref().is_some_and(|log| log.needs_explicit_ack());
+        self.is_explicit(worker, queue_needs_ack || log_needs_ack).map(drop)
     }
 
     /// Stops consuming. Messages that the session has not taken return to their group.
@@ -236,12 +236,12 @@ impl SubscriptionFeed {
             self.close();
             return Ok(());
         }
-        let look = match address {
+        let alternative = match address {
             Some(FilterAddress::Queue { name, .. }) => format!("subscribe to $browse/{name}"),
             _ => "remove the $share/ prefix".to_owned(),
         };
         let why = Diagnostic::new("cannot consume at QoS 0 because messages could be lost")
-            .with_hint(format!("use QoS 1 (`-q 1`), or {look} to read without consuming"));
+            .with_hint(format!("use QoS 1 (`-q 1`), or {alternative} to read without consuming"));
         Err(FeedError(ReasonCode::IMPLEMENTATION_SPECIFIC, why))
     }
 

@@ -47,8 +47,8 @@ impl KeptAccount {
         let own = self.0.kept.used();
         let is_within_share =
             !budget.lacks_memory_for_messages() && !Budget::is_share_exhausted(own, budget.memory_left_for_messages());
-        let keeps_little = own + bytes <= budget.limit() / RESERVE_PART;
-        let has_reserve = keeps_little && tenants.reserve.used() + bytes < budget.free();
+        let uses_little = own + bytes <= budget.limit() / RESERVE_PART;
+        let has_reserve = uses_little && tenants.reserve.used() + bytes < budget.free();
         if !is_within_share && !has_reserve {
             return Err(Refused::MemoryFull);
         }

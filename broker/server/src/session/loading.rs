@@ -2,7 +2,7 @@
 
 use primer::frontend::storage::{LoadResult, LoadedMessage, Location, Positions, want};
 use primer_core::{
-    backlog::{Position, RemovedItem, Stub},
+    backlog::{ItemOrStub, Position, Stub},
     message::NEVER_MS,
 };
 
@@ -84,8 +84,8 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
     let next = replica.next_to_send(&state.active.queue, plane.clock.now_ms());
     // The next positions are only a guess at the send order. Loaded messages that are still waiting must not pile up,
     // or use the memory needed to fetch older ones.
-    let is_in_the_way = next.is_none() && state.memory.is_exhausted(&plane.budget);
-    if is_in_the_way || next.is_some() && state.active.queue.inspect().ready_bytes() > 4 * LOAD_BYTES_MAX {
+    let needs_memory = next.is_none() && state.memory.is_exhausted(&plane.budget);
+    if needs_memory || next.is_some() && state.active.queue.inspect().ready_bytes() > 4 * LOAD_BYTES_MAX {
         state.active.queue.memory_mut().page_out();
     }
     let Some(next) = next else { return Vec::new() };
@@ -97,10 +97,10 @@ fn next_stubs(plane: &Plane, state: &mut SessionState, messages_max: usize) -> V
 pub(crate) fn lose_all(hub: &Hub, state: &mut SessionState, lost: &Positions) {
     let Some(lost) = state.durable.as_ref().and_then(|durable| lost.get(&durable.queue)) else { return };
     for position in lost.numbers().map(Position) {
-        if let Some(RemovedItem::Stub(_)) = state.active.queue.inspect().peek(position) {
+        if let Some(ItemOrStub::Stub(_)) = state.active.queue.inspect().peek(position) {
             state.lose(&hub.plane, &hub.replication, position);
-            let was_there = state.active.queue.storage().handle_load_failure(position);
-            count_damaged(state, was_there);
+            let was_present = state.active.queue.storage().handle_load_failure(position);
+            count_damaged(state, was_present);
         }
     }
     state.count_dropped(hub);
@@ -118,13 +118,13 @@ fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[WantedMessage], lo
     let state = &mut *guard;
     for (wanted, item) in read {
         if item.is_none() {
-            state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have a sound copy
+            state.lose(&hub.plane, &hub.replication, wanted.stub().position); // another node may have an intact copy
         }
         match (wanted, item) {
             (WantedMessage::Ready(stub), Some(item)) => state.active.queue.storage().handle_loaded(stub.position, item),
             (WantedMessage::Ready(stub), None) => {
-                let was_there = state.active.queue.storage().handle_load_failure(stub.position);
-                count_damaged(state, was_there);
+                let was_present = state.active.queue.storage().handle_load_failure(stub.position);
+                count_damaged(state, was_present);
             }
             (WantedMessage::Leased(Stub { position, .. }), Some(item)) => {
                 if let Some(leased) = state.active.queue.get_mut(*position) {
@@ -132,8 +132,8 @@ fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[WantedMessage], lo
                 }
             }
             (WantedMessage::Leased(Stub { position, .. }), None) => {
-                let was_there = state.take_out(*position).is_some();
-                count_damaged(state, was_there);
+                let was_present = state.take_out(*position).is_some();
+                count_damaged(state, was_present);
             }
         }
     }
@@ -143,8 +143,8 @@ fn apply_loaded(hub: &Hub, session: &SharedSession, wanted: &[WantedMessage], lo
     state.attachment.wake();
 }
 
-fn count_damaged(state: &mut SessionState, was_there: bool) {
-    if let Some(durable) = state.durable.as_mut().filter(|_| was_there) {
+fn count_damaged(state: &mut SessionState, was_present: bool) {
+    if let Some(durable) = state.durable.as_mut().filter(|_| was_present) {
         durable.add_damaged();
     }
 }
@@ -169,8 +169,8 @@ pub(crate) fn ids_of(plane: &Plane, session: &SharedSession, topic: &str) -> Vec
     let trie = plane.routes.read();
     let mut ids = Vec::new();
     trie.matching(topic, |node| {
-        let its = node.direct().filter(|(key, _)| *key == session.key);
-        ids.extend(its.filter_map(|(_, subscription)| subscription.id));
+        let session_routes = node.direct().filter(|(key, _)| *key == session.key);
+        ids.extend(session_routes.filter_map(|(_, subscription)| subscription.id));
     });
     ids
 }

@@ -7,7 +7,7 @@ use primer::{
         storage::{CommitId, StoreChange},
     },
 };
-use primer_core::backlog::{BacklogItem, Position, RemovedItem};
+use primer_core::backlog::{BacklogItem, ItemOrStub, Position};
 use primer_mqtt::{
     ReasonCode,
     codec::packet::{PacketId, QoS},
@@ -189,11 +189,11 @@ impl SessionState {
             self.collect_dropped(hub); // later messages must not wait for these
             let position = self.replica.as_mut()?.next_to_send(&self.active.queue, now_ms)?;
             match self.active.queue.inspect().peek(position) {
-                Some(RemovedItem::Item(item)) if now_ms > item.expires_at_ms => {
+                Some(ItemOrStub::Item(item)) if now_ms > item.expires_at_ms => {
                     self.active.queue.replication().expire_at(position);
                 }
-                Some(RemovedItem::Item(_)) => return Some(position),
-                Some(RemovedItem::Stub(_)) => return None,
+                Some(ItemOrStub::Item(_)) => return Some(position),
+                Some(ItemOrStub::Stub(_)) => return None,
                 None => self.lose(&hub.plane, &hub.replication, position), // the store has refused the message
             }
         }

@@ -109,11 +109,11 @@ impl SharedSession {
         })
     }
 
-    /// Waits until `is_so` returns true. The state is checked whenever `changed` is notified.
-    pub(crate) async fn until(&self, is_so: impl Fn(&SessionState) -> bool) {
+    /// Waits until `condition` returns true. The state is checked whenever `changed` is notified.
+    pub(crate) async fn until(&self, condition: impl Fn(&SessionState) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if is_so(&self.lock()) {
+            if condition(&self.lock()) {
                 return;
             }
             changed.await;

@@ -272,8 +272,8 @@ impl SessionState {
     pub(crate) fn must_close(&self, shutdown: &Shutdown) -> Option<ReasonCode> {
         let reason = self.attachment.close_reason()?;
         let drains = reason == ReasonCode::SERVER_SHUTTING_DOWN && !shutdown.is_force_closing();
-        let is_at_work = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
-        let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_at_work();
+        let is_working = || self.consuming.as_ref().is_some_and(|consuming| consuming.leases.awaits_answer());
+        let waits = self.has_next() || self.backlog() > 0 || self.active.machine.in_flight() > 0 || is_working();
         let stays = self.attachment.owes_answer() || drains && waits;
         (!stays).then_some(reason)
     }

@@ -52,8 +52,9 @@ pub(crate) fn reading(
         }
         Some(FilterAddress::Queue { name, .. }) => {
             let queue = all_or_nothing(&address::queue_rule_topic(name));
-            let is_whole = queue == ReadCoverage::None || !is_routed || asked(split(whole).0) == ReadCoverage::All;
-            if is_whole { queue } else { ReadCoverage::Some }
+            let is_unrestricted =
+                queue == ReadCoverage::None || !is_routed || asked(split(whole).0) == ReadCoverage::All;
+            if is_unrestricted { queue } else { ReadCoverage::Some }
         }
         Some(FilterAddress::Browse { name, .. }) => all_or_nothing(&format!("{}{name}", address::BROWSE)),
         Some(FilterAddress::Log { name, .. }) => all_or_nothing(&format!("{}{name}", address::LOG)),

@@ -123,7 +123,7 @@ impl MoveList {
 
 impl RetainedReplacement {
     /// Completes a durable replacement by removing any inherited previous message, which the commit did not remove.
-    pub(crate) fn let_go(self, storage: &NodeStorage, draft: &mut Draft) {
+    pub(crate) fn finish_replacement(self, storage: &NodeStorage, draft: &mut Draft) {
         if let Some(kept) = self.before.and_then(|before| before.kept).filter(|_| self.inherits) {
             draft.change(kept.gone(storage.retained.id));
         }
@@ -196,8 +196,9 @@ impl UncommittedMoves {
     pub(crate) fn roll_back_rule_state(&self, storage: &NodeStorage) {
         let mut moves = self.0.lock();
         moves.decide(storage);
-        let is_refused =
-            |one: &(Option<bool>, PendingSessionMove)| matches!(one, (Some(false), PendingSessionMove::Remembered(_)));
+        let is_refused = |pending_move: &(Option<bool>, PendingSessionMove)| {
+            matches!(pending_move, (Some(false), PendingSessionMove::Remembered(_)))
+        };
         let ids: Vec<u64> = moves.open.iter().rev().filter(|(_, entry)| is_refused(entry)).map(|(id, _)| *id).collect();
         for id in ids {
             if let Some((_, PendingSessionMove::Remembered(undo))) = moves.open.remove(&id) {

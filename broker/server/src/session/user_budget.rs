@@ -277,8 +277,8 @@ impl TenantAccount {
     pub(crate) fn is_at_hard_limit(&self, node: &Budget, bytes: usize) -> bool {
         // A message being sent is in both the queue and the buffer. It must not take the last free bytes from smaller
         // ones, but a node with enough memory accepts a message of any size.
-        let takes_the_rest = node.is_short() && node.used() + 2 * bytes >= node.limit();
-        takes_the_rest || self.tenant.as_ref().is_some_and(|tenant| node.excess(tenant.memory.used() / 2) > 0)
+        let exhausts_memory = node.is_short() && node.used() + 2 * bytes >= node.limit();
+        exhausts_memory || self.tenant.as_ref().is_some_and(|tenant| node.excess(tenant.memory.used() / 2) > 0)
     }
 
     /// Returns true if the tenant has used half of the headroom that long backlogs leave.
@@ -347,16 +347,16 @@ mod tests {
         let mut had = Vec::new();
         for _ in 0..4 {
             let tenant = Tenant::new(&TenantName::User("x".into()));
-            let mut of_node = Charge::default();
-            let mut of_tenant = Charge::default();
+            let mut node_charge = Charge::default();
+            let mut tenant_charge = Charge::default();
             let mut bytes = 0;
             while !tenant.is_greedy(&node) {
                 bytes += 100;
-                of_node.set(&node, bytes);
-                of_tenant.set(&tenant.memory, bytes);
+                node_charge.set(&node, bytes);
+                tenant_charge.set(&tenant.memory, bytes);
             }
             had.push(bytes / 1_000);
-            charges.push(of_node);
+            charges.push(node_charge);
         }
         assert_eq!(had, [800, 160, 32, 6]);
         assert!(node.used() < node.limit());

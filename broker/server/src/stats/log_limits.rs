@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use crate::limits::{REPEATER_CHARS_MAX, REPEATERS_MAX, REPEATS_TOLD_MAX};
+use crate::limits::{REPEATER_CHARS_MAX, REPEATERS_MAX, REPEATS_LOGGED_MAX};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -30,8 +30,8 @@ struct MinuteWindow {
 
 #[derive(Debug, Default)]
 struct RepeatCount {
-    told: u32,
-    untold: u64,
+    logged: u32,
+    suppressed: u64,
     /// A prefix of the name, set once a line has been suppressed.
     name: Box<str>,
 }
@@ -45,38 +45,38 @@ impl RepeatLimiter {
             return true; // with so many names, no single name floods the log
         }
         let seen = seen.entry(hash).or_default();
-        let is_told = seen.told < REPEATS_TOLD_MAX;
-        seen.told += u32::from(is_told);
-        seen.untold += u64::from(!is_told);
-        if seen.untold == 1 {
+        let should_log = seen.logged < REPEATS_LOGGED_MAX;
+        seen.logged += u32::from(should_log);
+        seen.suppressed += u64::from(!should_log);
+        if seen.suppressed == 1 {
             seen.name = who.to_string().chars().take(REPEATER_CHARS_MAX).collect();
         }
-        is_told
+        should_log
     }
 
     /// Returns true if the last event was not logged.
     pub(crate) fn is_quiet<W: Hash + ?Sized>(&self, who: &W) -> bool {
         let hash = self.hasher.hash_one(who);
-        self.minute.lock().seen.get(&hash).is_some_and(|seen| seen.untold > 0)
+        self.minute.lock().seen.get(&hash).is_some_and(|seen| seen.suppressed > 0)
     }
 
     /// Rolls over to the next minute if the current one has ended. Returns the names with suppressed lines, and how
     /// many each had. A name stays suppressed until a minute passes without any of its events.
     pub(crate) fn end_minute(&self, now_ms: u64) -> Vec<(Box<str>, u64)> {
         let mut minute = self.minute.lock();
-        let mut untold = Vec::new();
+        let mut suppressed = Vec::new();
         if minute.number != now_ms / MINUTE_MS {
             minute.number = now_ms / MINUTE_MS;
             minute.seen.retain(|_, seen| {
-                let more = std::mem::take(&mut seen.untold);
+                let more = std::mem::take(&mut seen.suppressed);
                 if more > 0 {
-                    untold.push((seen.name.clone(), more));
+                    suppressed.push((seen.name.clone(), more));
                 }
                 more > 0
             });
             minute.seen.shrink_to_fit();
         }
-        untold
+        suppressed
     }
 }
 
@@ -88,11 +88,11 @@ mod tests {
     fn repeated_events_are_summarized_once_per_minute() {
         let repeats = RepeatLimiter::default();
         assert!(repeats.end_minute(MINUTE_MS).is_empty());
-        let told = (0..10_000).filter(|_| repeats.count("clone")).count();
-        assert_eq!(told, REPEATS_TOLD_MAX as usize);
+        let logged = (0..10_000).filter(|_| repeats.count("clone")).count();
+        assert_eq!(logged, REPEATS_LOGGED_MAX as usize);
         assert!(repeats.count("other") && repeats.is_quiet("clone") && !repeats.is_quiet("other"));
         assert!(repeats.end_minute(MINUTE_MS + 5_000).is_empty(), "the minute has not elapsed yet");
-        assert_eq!(repeats.end_minute(2 * MINUTE_MS), [("clone".into(), 10_000 - u64::from(REPEATS_TOLD_MAX))]);
+        assert_eq!(repeats.end_minute(2 * MINUTE_MS), [("clone".into(), 10_000 - u64::from(REPEATS_LOGGED_MAX))]);
         assert_eq!((0..500).filter(|_| repeats.count("clone")).count(), 0, "suppression must continue");
         assert_eq!(repeats.end_minute(3 * MINUTE_MS), [("clone".into(), 500)]);
         assert!(repeats.end_minute(4 * MINUTE_MS).is_empty());

@@ -46,13 +46,15 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
             // Queued messages go first, and the lookup resumes after them.
             has_room(&state) && deliver_retained(hub, &mut state, kept, &replay, now_ms)
         };
-        let page = match replay.is_at_service {
+        let page = match replay.is_at_device_service {
             true => hub.access.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
             false => hub.plane.retained.look_up(&replay.filter, after.as_deref(), &mut steps, now_ms, take),
         };
         match page {
             RetainedPage::More(after) => replay.after = Some(after),
-            RetainedPage::End if !replay.is_at_service && replay.filter.starts_with('$') => replay.is_at_service = true,
+            RetainedPage::End if !replay.is_at_device_service && replay.filter.starts_with('$') => {
+                replay.is_at_device_service = true
+            }
             RetainedPage::End => continue,
         }
         session.lock().active.replays.put_back(turn, replay);
@@ -165,8 +167,8 @@ fn has_room(state: &SessionState) -> bool {
     let holds = state.holds_packets()
         || state.replica.as_ref().is_some_and(|replica| replica.messages.inspect().is_catching_up());
     // While the queue is waiting for older messages, each retained message may make it grow.
-    let piles_up = state.active.queue.has_ready() && state.active.queue.inspect().memory() > PUMP_BYTES_MAX;
-    state.is_connected() && !holds && !piles_up && !state.has_next() && state.backlog() < PUMP_BYTES_MAX
+    let is_backed_up = state.active.queue.has_ready() && state.active.queue.inspect().memory() > PUMP_BYTES_MAX;
+    state.is_connected() && !holds && !is_backed_up && !state.has_next() && state.backlog() < PUMP_BYTES_MAX
 }
 
 /// Numbers the last message in a replicated session's queue.

@@ -144,8 +144,8 @@ impl RequestedFilter<'_> {
     }
 
     fn to_stored(&self, session: &SharedSession, id: Option<u32>) -> Box<[u8]> {
-        let of_log = self.is_log().then(|| session.lock().consuming.as_ref()?.stored(self.whole));
-        of_log.flatten().unwrap_or_else(|| SubscriptionRecord::new(self.options, id, None).to_bytes())
+        let log_record = self.is_log().then(|| session.lock().consuming.as_ref()?.stored(self.whole));
+        log_record.flatten().unwrap_or_else(|| SubscriptionRecord::new(self.options, id, None).to_bytes())
     }
 
     fn is_existing_queue(&self, plane: &Plane) -> bool {
@@ -240,17 +240,17 @@ fn look_up_retained(
     id: Option<u32>,
     mut suback: Option<&mut HeldSuback>,
 ) {
-    for one in wanted
+    for requested in wanted
         .iter()
         .filter(|request| request.refused.is_none() && request.group.is_none() && request.address.is_none())
     {
-        let sends_retained = match one.options.retain_handling {
+        let sends_retained = match requested.options.retain_handling {
             RetainHandling::Always => true,
-            RetainHandling::IfNew => one.is_new,
+            RetainHandling::IfNew => requested.is_new,
             RetainHandling::Never => false,
         };
-        state.active.replays.cancel(one.filter); // this subscription replaces the earlier one
-        let replay = sends_retained.then(|| RetainedLookup::new(one.filter, one.options.qos, id));
+        state.active.replays.cancel(requested.filter); // this subscription replaces the earlier one
+        let replay = sends_retained.then(|| RetainedLookup::new(requested.filter, requested.options.qos, id));
         match &mut suback {
             Some(suback) => suback.replays.extend(replay),
             None => replay.into_iter().for_each(|replay| state.active.replays.add(replay)),
@@ -285,8 +285,10 @@ fn reject_new_filters_if_unwritable(
     if let Some(durable) = &state.durable {
         let are_filters_safe = !is_unrecorded && !durable.has_unsaved_filters(storage);
         let is_stored = |whole: &str| are_filters_safe && state.subscriptions.filters().contains(whole);
-        let is_new = |one: &&mut RequestedFilter<'_>| !one.is_browse() && !is_stored(one.whole);
-        let refuse = |one: &mut RequestedFilter<'_>| one.refused = one.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
+        let is_new = |requested: &&mut RequestedFilter<'_>| !requested.is_browse() && !is_stored(requested.whole);
+        let refuse = |requested: &mut RequestedFilter<'_>| {
+            requested.refused = requested.refused.or(Some(ReasonCode::QUOTA_EXCEEDED))
+        };
         wanted.iter_mut().filter(is_new).for_each(refuse);
     }
 }
@@ -448,13 +450,13 @@ fn filtered_queue_advice(plane: &Plane, address: FilterAddress<'_>) -> Option<Di
     if node.find_queue(name).is_some() {
         return None;
     }
-    let (meant, rest) =
+    let (intended, rest) =
         name.rmatch_indices('/').find_map(|(at, _)| Some((node.find_queue(&name[..at])?, &name[at + 1..])))?;
-    let is_its_topic = meant.definition().bind.iter().any(|filter| topic::matches(filter, rest));
-    let meant = meant.name();
-    (form.suffix.is_some() || is_its_topic).then(|| {
+    let is_bound_topic = intended.definition().bind.iter().any(|filter| topic::matches(filter, rest));
+    let intended = intended.name();
+    (form.suffix.is_some() || is_bound_topic).then(|| {
         Diagnostic::new("queue subscriptions do not support topic filters")
-            .with_hint(format!("use {meant}/# to consume the whole queue, or create queue {name:?} first"))
+            .with_hint(format!("use {intended}/# to consume the whole queue, or create queue {name:?} first"))
     })
 }
 
@@ -467,19 +469,19 @@ fn check_memory(hub: &Hub, session: &SharedSession, identity: &Identity, wanted:
             state.memory.account().room(&hub.plane.budget),
         )
     };
-    for one in wanted.iter_mut().filter(|request| request.refused.is_none()) {
-        let bytes = cost(one.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(one.whole));
+    for requested in wanted.iter_mut().filter(|request| request.refused.is_none()) {
+        let bytes = cost(requested.whole) + hub.plane.node.cluster().map_or(0, |_| route_cost(requested.whole));
         // Most clients resubscribe after reconnecting, which uses no extra memory.
-        if (left == 0 || bytes > bytes_left) && session.lock().subscriptions.filters().contains(one.whole) {
+        if (left == 0 || bytes > bytes_left) && session.lock().subscriptions.filters().contains(requested.whole) {
             continue;
         }
         let fits_reserve = || {
             SUBSCRIPTIONS_MAX - left < reserve::SUBSCRIPTIONS_MAX
                 && bytes <= reserve::SUBSCRIPTION_BYTES_MAX
-                && reserve::admit_subscription(hub, identity, one.whole, one.is_existing_queue(&hub.plane))
+                && reserve::admit_subscription(hub, identity, requested.whole, requested.is_existing_queue(&hub.plane))
         };
         if left == 0 || bytes > bytes_left && !fits_reserve() {
-            one.refused = Some(ReasonCode::QUOTA_EXCEEDED);
+            requested.refused = Some(ReasonCode::QUOTA_EXCEEDED);
         } else {
             left -= 1;
             bytes_left = bytes_left.saturating_sub(bytes);
@@ -512,38 +514,38 @@ fn insert(
     let mut answers = hub.plane.routes.subscribe(session.key, entries.into_iter()).into_iter();
     let mut state = session.lock();
     let mut refused = Vec::new();
-    for one in wanted.iter_mut().filter(|requested| requested.refused.is_none()) {
-        let Some(mut answer) = (if one.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
-        if one.is_browse() {
-            one.browse = state.memory.account().browse();
-            if one.browse.is_none() {
+    for requested in wanted.iter_mut().filter(|requested| requested.refused.is_none()) {
+        let Some(mut answer) = (if requested.is_routed { answers.next() } else { Some(Ok(true)) }) else { break };
+        if requested.is_browse() {
+            requested.browse = state.memory.account().browse();
+            if requested.browse.is_none() {
                 let why = "too many concurrent queue browse requests for this user".into();
-                one.refuse(hub, &session.client_id, FeedError(ReasonCode::QUOTA_EXCEEDED, why));
+                requested.refuse(hub, &session.client_id, FeedError(ReasonCode::QUOTA_EXCEEDED, why));
             }
             continue; // browsing leaves no subscription
         }
-        let is_known = state.subscriptions.filters().contains(one.whole);
-        if one.is_log() {
+        let is_known = state.subscriptions.filters().contains(requested.whole);
+        if requested.is_log() {
             answer = Ok(!is_known);
         }
-        let within_quota = if is_known { Ok(()) } else { check_quota(hub, &state, one) };
-        let served =
-            within_quota.and_then(|()| one.feed(id).map(|feed| consume::subscribe(hub, &mut state, feed)).transpose());
+        let within_quota = if is_known { Ok(()) } else { check_quota(hub, &state, requested) };
+        let served = within_quota
+            .and_then(|()| requested.feed(id).map(|feed| consume::subscribe(hub, &mut state, feed)).transpose());
         if let Err(unserved) = served {
-            one.refuse(hub, &session.client_id, unserved);
-            if one.is_routed && !is_known {
-                refused.push(one.whole);
+            requested.refuse(hub, &session.client_id, unserved);
+            if requested.is_routed && !is_known {
+                refused.push(requested.whole);
             }
             continue;
         }
         match answer {
             Ok(is_new) => {
-                one.is_new = is_new;
-                state.add_subscription(one.whole);
-                state.announce(hub, one.whole);
+                requested.is_new = is_new;
+                state.add_subscription(requested.whole);
+                state.announce(hub, requested.whole);
             }
-            Err(TrieError::TooDeep) => one.refused = Some(ReasonCode::TOPIC_FILTER_INVALID),
-            Err(_) => one.refused = Some(ReasonCode::QUOTA_EXCEEDED),
+            Err(TrieError::TooDeep) => requested.refused = Some(ReasonCode::TOPIC_FILTER_INVALID),
+            Err(_) => requested.refused = Some(ReasonCode::QUOTA_EXCEEDED),
         }
     }
     // A filter that occurs twice may have been accepted the second time.

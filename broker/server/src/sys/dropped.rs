@@ -12,7 +12,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 
 /// Reasons that are not logged here: expected drops caused by a TTL, a session ending or a rule, and drops that have
 /// their own log lines.
-const UNTOLD: &[Reason] = &[
+const UNREPORTED: &[Reason] = &[
     Reason::Expired,
     Reason::Offline,
     Reason::SessionEnded,
@@ -28,39 +28,40 @@ const UNTOLD: &[Reason] = &[
 /// The counters as of the last check, and the time of the last line.
 #[derive(Debug, Default)]
 pub(crate) struct DropReporter {
-    told: Vec<u64>,
+    reported: Vec<u64>,
     last: Option<Instant>,
 }
 
 impl DropReporter {
     /// Logs new drops, unless the last line is too recent.
-    pub(crate) fn tell(&mut self, plane: &Plane, stats: &BrokerStats, now: Instant) {
+    pub(crate) fn log_new_drops(&mut self, plane: &Plane, stats: &BrokerStats, now: Instant) {
         if self.last.is_some_and(|last| now.duration_since(last) < PAUSE) {
             return;
         }
         let counts: Vec<u64> = Reason::ALL.iter().map(|reason| plane.drops.get(*reason)).collect();
-        let before = |at: usize| self.told.get(at).copied().unwrap_or(0);
-        let told = Reason::ALL.iter().enumerate().filter(|(_, reason)| !UNTOLD.contains(reason));
-        let news = told.map(|(at, reason)| (counts[at].saturating_sub(before(at)), reason.name()));
-        let news: Vec<_> =
-            news.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
-        if !news.is_empty() {
+        let before = |at: usize| self.reported.get(at).copied().unwrap_or(0);
+        let reportable = Reason::ALL.iter().enumerate().filter(|(_, reason)| !UNREPORTED.contains(reason));
+        let increases = reportable.map(|(at, reason)| (counts[at].saturating_sub(before(at)), reason.name()));
+        let increases: Vec<_> =
+            increases.filter(|(count, _)| *count > 0).map(|(count, name)| format!("{count} {name}")).collect();
+        if !increases.is_empty() {
             tracing::warn!(
-                reasons = news.join(", "),
+                reasons = increases.join(", "),
                 most_affected_client = most_affected_client_id(stats).as_deref(),
                 hint = "subscribe to $SYS/broker/drops/# for totals",
                 "messages were dropped"
             );
             self.last = Some(now);
         }
-        self.told = counts;
+        self.reported = counts;
     }
 }
 
 /// Returns the client ID of the session that has lost the most messages, if any.
 fn most_affected_client_id(stats: &BrokerStats) -> Option<String> {
     let mut sums = BTreeMap::new();
-    for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|entry| !UNTOLD.contains(&entry.1)) {
+    for (client_id, _, messages) in stats.session_drops.all().into_iter().filter(|entry| !UNREPORTED.contains(&entry.1))
+    {
         *sums.entry(client_id).or_insert(0) += messages;
     }
     let most = sums.into_iter().max_by_key(|(_, messages)| *messages);

@@ -57,8 +57,9 @@ pub(crate) fn values(
         ("alarm", snapshot.alarm.clone().unwrap_or_else(|| "none".to_owned())),
     ];
     let values = values.into_iter().map(|(name, value)| (format!("broker/store/{name}"), value));
-    let of_cause = |(cause, bytes): (Cause, u64)| (format!("broker/store/causes/{}", cause.name()), bytes.to_string());
-    values.chain(Cause::ALL.into_iter().zip(stats.written_by_cause).map(of_cause)).collect()
+    let cause_topic =
+        |(cause, bytes): (Cause, u64)| (format!("broker/store/causes/{}", cause.name()), bytes.to_string());
+    values.chain(Cause::ALL.into_iter().zip(stats.written_by_cause).map(cause_topic)).collect()
 }
 
 /// Returns the store's problems and their hints as one string; `None` if there are no problems.

@@ -171,15 +171,15 @@ fn totals(s: &SysSnapshot) -> Vec<(String, String)> {
         ("connections/refused", s.connects_refused),
         ("delayed/count", s.delayed),
     ];
-    let texts = [
+    let strings = [
         ("version", format!("primer version {}", env!("CARGO_PKG_VERSION"))),
         ("uptime", format!("{} seconds", s.uptime.as_secs())),
     ];
-    let stats = stats.into_iter().map(|(name, figure)| (name, figure.to_string()));
+    let stats = stats.into_iter().map(|(name, count)| (name, count.to_string()));
     let drops = s.drops.iter().map(|(reason, count)| (format!("broker/drops/{}", reason.name()), count.to_string()));
     let totals = s.totals.each().map(|(name, _, count)| (format!("broker/totals/{name}"), count.to_string()));
-    let of_mosquitto = texts.into_iter().chain(stats).map(|(name, value)| (format!("broker/{name}"), value));
-    of_mosquitto.chain(totals).chain(drops).collect()
+    let mosquitto_topics = strings.into_iter().chain(stats).map(|(name, value)| (format!("broker/{name}"), value));
+    mosquitto_topics.chain(totals).chain(drops).collect()
 }
 
 /// Returns the names of the responsive nodes, separated by commas.

@@ -160,8 +160,9 @@ fn complete_chain(chain: &mut Vec<CertificateDer<'static>>, authorities: &[Certi
     while chain.len() < CHAIN_MAX
         && let Some((_, wanted)) = chain.last().and_then(names)
     {
-        let is_next =
-            |one: &&CertificateDer<'_>| names(one).is_some_and(|(own, issuer)| own == wanted && issuer != own);
+        let is_next = |authority: &&CertificateDer<'_>| {
+            names(authority).is_some_and(|(own, issuer)| own == wanted && issuer != own)
+        };
         let Some(next) = authorities.iter().filter(|candidate| !chain.contains(candidate)).find(is_next) else {
             return;
         };

@@ -31,8 +31,8 @@ mod tests {
     use super::*;
 
     fn says(bytes: &[u8], word: &str) {
-        let said = detect_other_protocol(bytes).unwrap().message;
-        assert!(said.contains(word), "{bytes:?}: {said}");
+        let message = detect_other_protocol(bytes).unwrap().message;
+        assert!(message.contains(word), "{bytes:?}: {message}");
     }
 
     #[test]

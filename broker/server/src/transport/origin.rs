@@ -99,8 +99,8 @@ impl ListenerContext {
         let has_verification = if client.is_operator {
             present.trusts_operators
         } else {
-            let is_as_open = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
-            is_as_open || client.proven().is_some()
+            let is_as_permissive = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
+            is_as_permissive || client.proven().is_some()
         };
         has_verification && present.accepts_all_clients_of(&self.options)
     }
@@ -227,13 +227,13 @@ impl ConnectionOrigin {
         }
     }
 
-    /// Like [`Self::new`], for a Unix socket. `is_of_an_operator` is true if the peer is root or the socket's owner.
+    /// Like [`Self::new`], for a Unix socket. `is_from_operator` is true if the peer is root or the socket's owner.
     pub(crate) fn from_unix_socket(
         order: &Arc<ArrivalCounter>,
-        is_of_an_operator: bool,
+        is_from_operator: bool,
         listener: Arc<ListenerContext>,
     ) -> Self {
-        let is_operator = is_of_an_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
+        let is_operator = is_from_operator && listener.options.trusts_operators && listener.options.proxies.is_empty();
         Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
     }
 
@@ -250,12 +250,12 @@ impl ConnectionOrigin {
                 heard.note(); // log the connection as denied, even if the peer sends nothing
                 return Err("address is not a trusted proxy for this listener".into());
             }
-            let told = proxy::read(&mut stream).await?;
+            let header = proxy::read(&mut stream).await?;
             heard.reset_activity();
-            self.peer = told.source.unwrap_or(self.peer);
-            self.is_local = told.source.is_some_and(is_loopback);
+            self.peer = header.source.unwrap_or(self.peer);
+            self.is_local = header.source.is_some_and(is_loopback);
             if options.certificate_name == CertificateName::Common {
-                self.certified = told.common_name.map(Into::into);
+                self.certified = header.common_name.map(Into::into);
             }
         }
         if let Some(tls) = &self.listener.tls {
@@ -270,8 +270,8 @@ impl ConnectionOrigin {
         if let Some(websocket) = &options.websocket {
             let inner = websocket::accept(stream, websocket).await?;
             // A web page's author or a proxy's client may be anywhere, even if the browser or proxy runs locally.
-            self.is_local &= !inner.is_of_others();
-            self.is_operator &= !inner.is_of_others();
+            self.is_local &= !inner.is_indirect();
+            self.is_operator &= !inner.is_indirect();
             stream = Box::new(inner);
         }
         Ok((stream, self))
@@ -324,15 +324,15 @@ impl ConnectionSlot {
     /// Returns `None` if the broker or the listener is at its connection limit, unless an operator can use the reserve.
     pub(crate) fn new(hub: &Arc<Hub>, origin: &ConnectionOrigin) -> Option<Self> {
         let listener = &origin.listener;
-        let of_listener = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
-        let of_all = hub.stats.connections.up();
+        let listener_count = listener.lineage.connections.fetch_add(1, Ordering::Relaxed) + 1;
+        let broker_count = hub.stats.connections.up();
         // Dropping this reverts the counts.
         let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(listener) };
         let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
         if origin.is_operator && hub.reserve.operators.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return Some(Self::Reserved(Box::new(OperatorCount { count, is_remote: false })));
         }
-        let fits = of_all <= connections_max(hub) && of_listener <= listener.options.connections_max;
+        let fits = broker_count <= connections_max(hub) && listener_count <= listener.options.connections_max;
         fits.then_some(Self::Regular(count))
     }
 

@@ -121,8 +121,8 @@ pub(crate) fn republish_will(mut due: DueWill, hub: &Hub, batch: &mut PublishBat
         && let Some(session) = hub.registry.get(&due.client_id)
     {
         let state = session.lock();
-        let is_its = state.durable.as_ref().is_some_and(|durable| durable.queue == queue);
-        if is_its && state.will.is_some() {
+        let owns_queue = state.durable.as_ref().is_some_and(|durable| durable.queue == queue);
+        if owns_queue && state.will.is_some() {
             due.store = StoredWill::Nothing; // a new will has replaced the old will in the store
         }
     }

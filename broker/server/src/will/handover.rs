@@ -39,9 +39,9 @@ pub(crate) fn hand_over(hub: &Hub, batch: &mut PublishBatch<'_>) {
     let needs_help = has_failed || hub.replication.is_draining() && !pipeline::may_publish(&hub.plane);
     let Some(cluster) = hub.plane.node.cluster().filter(|_| needs_help) else { return };
     let view = hub.replication.view();
-    let sound: Vec<&Candidate> = view.staying().filter(|candidate| !candidate.is_unwritable).collect();
+    let writable: Vec<&Candidate> = view.staying().filter(|candidate| !candidate.is_unwritable).collect();
     // Choose at random, so a retry can get past a node that doesn't accept the will.
-    let chosen = sound.get(primer::frontend::system::random() as usize % sound.len().max(1));
+    let chosen = writable.get(primer::frontend::system::random() as usize % writable.len().max(1));
     let (Some(node), Some(hub)) = (chosen.map(|candidate| candidate.node), hub.me()) else { return };
     let Some(rows) = SessionRows::lock(&hub) else { return };
     let waiting: Vec<DueWill> = std::iter::from_fn(|| hub.waiting_wills.take()).collect();

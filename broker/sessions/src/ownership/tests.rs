@@ -34,12 +34,12 @@ fn exactly_one_of_two_connections_yields() {
 
 #[test]
 fn leader_reclaims_session_only_for_live_connection() {
-    let living = connection(A, 5);
-    let judge = |connection: LocalConnection| connection.judge(Some(&row(B, false)), claim::revise(living.claim, B));
-    assert_eq!(judge(living), OwnershipDecision::TakeBack);
-    assert_eq!(judge(LocalConnection { is_waking: true, ..living }), OwnershipDecision::Wait);
-    assert_eq!(judge(LocalConnection { is_waking: true, is_closing: true, ..living }), OwnershipDecision::CancelWill);
-    assert_eq!(living.judge(Some(&row(A, true)), living.claim), OwnershipDecision::Keep);
+    let live = connection(A, 5);
+    let judge = |connection: LocalConnection| connection.judge(Some(&row(B, false)), claim::revise(live.claim, B));
+    assert_eq!(judge(live), OwnershipDecision::TakeBack);
+    assert_eq!(judge(LocalConnection { is_waking: true, ..live }), OwnershipDecision::Wait);
+    assert_eq!(judge(LocalConnection { is_waking: true, is_closing: true, ..live }), OwnershipDecision::CancelWill);
+    assert_eq!(live.judge(Some(&row(A, true)), live.claim), OwnershipDecision::Keep);
 }
 
 #[test]

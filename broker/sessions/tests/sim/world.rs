@@ -121,7 +121,7 @@ impl World {
             9..=11 if self.faults != Faults::ManyWhileAway => drop(self.consume()),
             12..=14 => self.poll(at),
             15 => self.nodes[at].sync(),
-            16..=18 => self.look(at),
+            16..=18 => self.update_view(at),
             _ => {
                 for from in 0..self.nodes.len() {
                     while from != other && !self.random.one_in(4) && self.receive(from, at) {}
@@ -143,9 +143,10 @@ impl World {
         self.settle();
         for holder in self.nodes[0].holders() {
             let queue = &self.nodes[holder.0 as usize].memory.queue;
-            let is_there = |one: &Content| self.delivered.contains(one) || queue.values().any(|(_, held)| held == one);
+            let is_present =
+                |content: &Content| self.delivered.contains(content) || queue.values().any(|(_, held)| held == content);
             assert!(
-                self.acknowledged.iter().all(is_there),
+                self.acknowledged.iter().all(is_present),
                 "seed {seed}: node {holder} is missing an acknowledged message"
             );
         }
@@ -234,7 +235,7 @@ impl World {
         let writer = if self.mutant == Some(Mutant::KeepsWriterOverRestart) { at as u64 } else { self.counter };
         self.nodes[at] = Node::start(at, writer, self.nodes[at].claim, std::mem::take(&mut self.nodes[at].disk));
         self.nodes[at].term = self.counter;
-        self.look(at);
+        self.update_view(at);
     }
 
     fn reaches(&self, from: usize, to: usize) -> bool {
@@ -242,11 +243,11 @@ impl World {
     }
 
     fn refresh_all_views(&mut self) {
-        (0..self.nodes.len()).for_each(|at| self.look(at));
+        (0..self.nodes.len()).for_each(|at| self.update_view(at));
     }
 
     /// Updates a node's view. The node stands in for any holders that have gone silent.
-    fn look(&mut self, at: usize) {
+    fn update_view(&mut self, at: usize) {
         let reached: Vec<usize> = (0..self.nodes.len()).filter(|to| self.reaches(at, *to)).collect();
         let candidate = |to: &usize| Candidate {
             is_restarting: false,

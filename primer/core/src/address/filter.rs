@@ -127,9 +127,9 @@ impl<'a> FilterAddress<'a> {
             is_explicit,
             keeps_topic: dialect == FilterDialect::Emqx && !is_explicit,
         };
-        let is_of_rule = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
+        let is_rule_group = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
         let parsed = match Address::of(address) {
-            Address::Log(_) | Address::Queue(_) if is_of_rule => {
+            Address::Log(_) | Address::Queue(_) if is_rule_group => {
                 Err("group names that start with \"rule.\" are reserved for rules")
             }
             Address::Log(_) => log(form, group),
@@ -167,9 +167,9 @@ impl DeliveryForm<'_> {
             topic = format!("{ACK}{token}/{topic}").into();
         }
         // `ADDRESS/#` also matches the bare address, which is enough for a message with no topic of its own.
-        let is_needless = self.suffix == Some("#") && original == self.address;
+        let is_redundant = self.suffix == Some("#") && original == self.address;
         let fits = topic.len() + 1 + original.len() <= usize::from(u16::MAX);
-        if self.suffix.is_some() && !is_needless && fits {
+        if self.suffix.is_some() && !is_redundant && fits {
             topic = format!("{topic}/{original}").into();
         }
         topic

@@ -8,12 +8,13 @@ use std::collections::VecDeque;
 
 use super::{BacklogEntry, Position, Stub, Stubs, span::StoredSpan};
 
-/// A message that was removed from a queue, as either content or a reference. It must also be removed from the store.
+/// A message in memory, or a reference to it in the store. After removing one from a queue, the caller must also
+/// remove it from the store.
 #[derive(Debug, Clone, PartialEq)]
-pub enum RemovedItem<T> {
-    /// The message was in memory.
+pub enum ItemOrStub<T> {
+    /// The message is in memory.
     Item(T),
-    /// The message was only in the store.
+    /// The message is only in the store.
     Stub(Stub),
 }
 
@@ -34,13 +35,13 @@ pub(super) enum PendingRemoval<T> {
 }
 
 impl<T> PendingRemoval<T> {
-    pub(super) fn each(self) -> impl Iterator<Item = (Position, RemovedItem<T>)> {
+    pub(super) fn each(self) -> impl Iterator<Item = (Position, ItemOrStub<T>)> {
         let (item, span) = match self {
-            Self::Item(position, item) => (Some((position, RemovedItem::Item(item))), None),
+            Self::Item(position, item) => (Some((position, ItemOrStub::Item(item))), None),
             Self::Stored(span) => (None, Some(span)),
         };
         let stubs = span.into_iter().flat_map(|span| span.stubs_from(0));
-        item.into_iter().chain(stubs.map(|stub| (stub.position, RemovedItem::Stub(stub))))
+        item.into_iter().chain(stubs.map(|stub| (stub.position, ItemOrStub::Stub(stub))))
     }
 }
 

@@ -277,7 +277,7 @@ proptest! {
                     queue.storage().handle_loaded(position, letters[&at].clone());
                 }
                 Change::LeaseAt => {
-                    let is_in_memory = matches!(queue.inspect().peek(position), Some(RemovedItem::Item(_)));
+                    let is_in_memory = matches!(queue.inspect().peek(position), Some(ItemOrStub::Item(_)));
                     let is_ready = is_in_memory && model.get(&at) == Some(&false);
                     let leased = queue.replication().lease_at(position).map(|(_, letter)| letter.id);
                     prop_assert_eq!(leased, is_ready.then_some(at));

@@ -1,6 +1,6 @@
 //! Read-only queries about a backlog's messages and memory use.
 
-use super::{Backlog, BacklogEntry, BacklogItem, Position, RemovedItem, index_of};
+use super::{Backlog, BacklogEntry, BacklogItem, ItemOrStub, Position, index_of};
 
 /// Returned by [`Backlog::inspect`].
 #[derive(Debug)]
@@ -19,17 +19,17 @@ impl<T> Copy for BacklogInspectView<'_, T> {}
 impl<'b, T: BacklogItem> BacklogInspectView<'b, T> {
     /// Returns a message or its stub, whether or not it is leased.
     #[must_use]
-    pub fn peek(self, position: Position) -> Option<RemovedItem<&'b T>> {
+    pub fn peek(self, position: Position) -> Option<ItemOrStub<&'b T>> {
         let backlog = self.backlog;
         if let Some(index) = backlog.ready_index(position).or_else(|| backlog.find(position)) {
-            return backlog.entries.get(index)?.item.as_ref().map(RemovedItem::Item);
+            return backlog.entries.get(index)?.item.as_ref().map(ItemOrStub::Item);
         }
         let cold = backlog.cold.as_ref()?;
         if let Some(stub) = cold.stored.first_from(position).filter(|stub| stub.position == position) {
-            return Some(RemovedItem::Stub(stub));
+            return Some(ItemOrStub::Stub(stub));
         }
         let index = index_of(&cold.fresh, 0..cold.fresh.len(), position)?;
-        cold.fresh.get(index)?.item.as_ref().map(RemovedItem::Item)
+        cold.fresh.get(index)?.item.as_ref().map(ItemOrStub::Item)
     }
 
     /// Returns the leased messages, oldest first.

@@ -1,7 +1,7 @@
 //! Access by position, for a backlog whose messages are also delivered from other nodes. Such messages can arrive late
 //! and be sent out of position order.
 
-use super::{Backlog, BacklogEntry, BacklogItem, Position, RemovedItem, first_from};
+use super::{Backlog, BacklogEntry, BacklogItem, ItemOrStub, Position, first_from};
 
 /// Returned by [`Backlog::replication`].
 #[derive(Debug)]
@@ -56,8 +56,8 @@ impl<'b, T: BacklogItem> BacklogReplicationView<'b, T> {
     }
 
     /// Removes a message, even if it is leased or paged out.
-    pub fn remove(self, position: Position) -> Option<RemovedItem<T>> {
-        let left = self.backlog.ack(position).map(RemovedItem::Item).or_else(|| self.backlog.remove_ready(position));
+    pub fn remove(self, position: Position) -> Option<ItemOrStub<T>> {
+        let left = self.backlog.ack(position).map(ItemOrStub::Item).or_else(|| self.backlog.remove_ready(position));
         self.backlog.warm_up();
         left
     }

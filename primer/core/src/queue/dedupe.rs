@@ -64,11 +64,11 @@ impl Dedupe {
 
     /// Removes an ID if it belongs to the message at `position`. Returns true if it did.
     pub(super) fn remove(&mut self, id: &[u8], position: Position) -> bool {
-        let is_its = self.known.get(id).is_some_and(|known| known.position == position.0);
-        if is_its {
+        let is_same_message = self.known.get(id).is_some_and(|known| known.position == position.0);
+        if is_same_message {
             self.known.remove(id);
         }
-        is_its
+        is_same_message
     }
 
     /// Forgets the IDs whose window has elapsed.
@@ -136,10 +136,10 @@ impl Dedupe {
         ranks
     }
 
-    /// Forgets the IDs of the messages whose positions match `is_meant`.
-    pub(super) fn forget_messages(&mut self, is_meant: impl Fn(u64) -> bool) {
+    /// Forgets the IDs of the messages whose positions match `predicate`.
+    pub(super) fn forget_messages(&mut self, predicate: impl Fn(u64) -> bool) {
         for (_, id) in &self.order {
-            if self.known.get(id).is_some_and(|known| is_meant(known.position)) {
+            if self.known.get(id).is_some_and(|known| predicate(known.position)) {
                 self.known.remove(id);
                 self.forgotten.push(id.clone());
             }

@@ -119,8 +119,8 @@ impl<T: QueueItem> DispatchPass<'_, T> {
     /// following ones.
     fn check_returned(&mut self) -> Option<Deliverability<T>> {
         let (rank, attempts) = self.group_mut()?.returned.pop_first()?;
-        let look = self.look(rank.1, attempts);
-        if matches!(look, Deliverability::Cold) {
+        let deliverability = self.deliverability(rank.1, attempts);
+        if matches!(deliverability, Deliverability::Cold) {
             let MessageTracker { messages, groups, .. } = self.tracker;
             let returned = &mut groups.get_mut(self.slot)?.returned;
             returned.insert(rank, attempts);
@@ -128,20 +128,20 @@ impl<T: QueueItem> DispatchPass<'_, T> {
                 messages.ask_for(returned.keys().map(|(_, position)| *position).take(LOAD_WINDOW), LOAD_WINDOW);
             }
         }
-        Some(look)
+        Some(deliverability)
     }
 
     /// Advances the cursor past a message that was never dispatched. If it is only in the store, leaves the cursor in
     /// place and requests it along with the following ones.
     fn check_fresh(&mut self, list: usize, position: u64) -> Option<Deliverability<T>> {
-        let look = self.check_in_list(list, position, Attempts::default());
-        if matches!(look, Deliverability::Cold) {
+        let deliverability = self.check_in_list(list, position, Attempts::default());
+        if matches!(deliverability, Deliverability::Cold) {
             self.tracker.messages.request_load_from(list, position);
         } else {
             *self.group_mut()?.cursors.get_mut(list)? = position + 1;
             self.retries_mut().into_iter().for_each(Retries::record_first_delivery);
         }
-        Some(look)
+        Some(deliverability)
     }
 
     /// Returns the list and position of the highest-priority message that was never dispatched to the group, advancing
@@ -166,12 +166,12 @@ impl<T: QueueItem> DispatchPass<'_, T> {
 
     /// Checks whether a message can be delivered to the group now. Finishes it if it has expired, was rejected by its
     /// store, or has been delivered too many times. Sets a scheduled message aside until it is due.
-    fn look(&mut self, position: u64, attempts: Attempts) -> Deliverability<T> {
+    fn deliverability(&mut self, position: u64, attempts: Attempts) -> Deliverability<T> {
         let Some((list, _)) = self.tracker.messages.find(position) else { return Deliverability::Not };
         self.check_in_list(list, position, attempts)
     }
 
-    /// Same as [`look`](Self::look) for a message whose list is known.
+    /// Same as [`deliverability`](Self::deliverability) for a message whose list is known.
     fn check_in_list(&mut self, list: usize, position: u64, attempts: Attempts) -> Deliverability<T> {
         let Some(entry) = self.tracker.messages.lists.get(list).and_then(|list| list.get(position)) else {
             return Deliverability::Not;
@@ -338,7 +338,7 @@ impl<T: QueueItem> DispatchPass<'_, T> {
     fn next_for_key(&mut self, key: u64) -> Option<Deliverability<T>> {
         loop {
             let (position, attempts) = self.keys_mut()?.pop_front(key)?;
-            match self.look(position, attempts) {
+            match self.deliverability(position, attempts) {
                 Deliverability::Ready(ready) => return Some(Deliverability::Ready(ready)),
                 Deliverability::Cold => {
                     self.keys_mut()?.push_front(key, position, attempts);

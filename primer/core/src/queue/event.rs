@@ -2,7 +2,7 @@
 
 use primer_sets::Bitmap;
 
-use super::{Attempts, ConsumerId, GroupId, LeaseId, Position, RemovedItem};
+use super::{Attempts, ConsumerId, GroupId, ItemOrStub, LeaseId, Position};
 
 /// An event that the queue's owner must handle. Events must be handled in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,7 +33,7 @@ pub enum QueueEvent<T> {
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The message, if it is being dead-lettered.
-        left: Option<RemovedItem<T>>,
+        left: Option<ItemOrStub<T>>,
     },
     /// A message was removed from the queue.
     Gone {
@@ -46,7 +46,7 @@ pub enum QueueEvent<T> {
         /// Number of deliveries to the group; 0 if unknown.
         attempts: u32,
         /// The removed message, or its reference in the store.
-        left: RemovedItem<T>,
+        left: ItemOrStub<T>,
     },
     /// Like [`Done`](Self::Done), but for several stored messages. These are never dead-lettered.
     AllDone {

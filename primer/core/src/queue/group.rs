@@ -371,9 +371,9 @@ impl ConsumerGroupState {
     }
 
     pub(super) fn next_deadline_ms(&self) -> Option<u64> {
-        let of_windows = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
-        let of_retries = self.retries.as_ref().and_then(|retries| retries.next_deadline_ms());
-        [of_windows, self.delays.next_deadline_ms(), of_retries].into_iter().flatten().min()
+        let window_deadline = (self.soonest_ms != u64::MAX).then_some(self.soonest_ms);
+        let retry_deadline = self.retries.as_ref().and_then(|retries| retries.next_deadline_ms());
+        [window_deadline, self.delays.next_deadline_ms(), retry_deadline].into_iter().flatten().min()
     }
 }
 
@@ -447,8 +447,8 @@ impl ConsumerGroupState {
     /// Moves the parked keys of a removed or stuck consumer to other consumers.
     pub(super) fn orphan(&mut self, consumer: ConsumerId) {
         let Some(keys) = &mut self.keys else { return };
-        let its = keys.parked.remove(&consumer).unwrap_or_default();
-        its.into_iter().for_each(|key| self.park(key));
+        let parked = keys.parked.remove(&consumer).unwrap_or_default();
+        parked.into_iter().for_each(|key| self.park(key));
     }
 
     /// Assigns the orphaned keys now that a consumer has become available.

@@ -3,8 +3,8 @@
 use primer_sets::{Bitmap, RangeSet};
 
 use super::{
-    ConsumerId, Counts, Credit, DeliveryState, GroupId, GroupOptions, GroupStats, Occupancy, Overflow, PeekedMessage,
-    Position, Queue, QueueItem, RemovedItem, ReplicaRole, keys,
+    ConsumerId, Counts, Credit, DeliveryState, GroupId, GroupOptions, GroupStats, ItemOrStub, Occupancy, Overflow,
+    PeekedMessage, Position, Queue, QueueItem, ReplicaRole, keys,
 };
 use crate::{limits::PEEK_MAX, publishers::TrimCause, shares::TenantId};
 
@@ -86,10 +86,10 @@ impl<'q, T: QueueItem> InspectView<'q, T> {
     /// Returns the memory used by the messages, in bytes.
     #[must_use]
     pub fn memory_bytes(self) -> usize {
-        let of_ids = self.queue.dedupe.as_ref().map_or(0, |dedupe| dedupe.memory());
-        let of_keys: usize =
+        let id_bytes = self.queue.dedupe.as_ref().map_or(0, |dedupe| dedupe.memory());
+        let key_bytes: usize =
             self.queue.tracker.groups.iter().filter_map(|group| Some(group.keys.as_ref()?.memory())).sum();
-        self.queue.tracker.messages.memory() + of_ids + of_keys
+        self.queue.tracker.messages.memory() + id_bytes + key_bytes
     }
 
     /// Returns the portion of that memory used to index on-disk and delayed messages.
@@ -166,7 +166,7 @@ impl<'q, T: QueueItem> InspectView<'q, T> {
 
     /// Returns a message, or its reference in the store.
     #[must_use]
-    pub fn get(self, position: Position) -> Option<RemovedItem<T>> {
+    pub fn get(self, position: Position) -> Option<ItemOrStub<T>> {
         self.queue.tracker.messages.find(position.0)?.1.left(position.0)
     }
 

@@ -119,9 +119,9 @@ impl KeyStates {
 
     /// Takes the first key that is parked at a consumer.
     pub(super) fn next_parked(&mut self, consumer: ConsumerId) -> Option<u64> {
-        let its = self.parked.get_mut(&consumer)?;
-        let key = its.pop_front();
-        if its.is_empty() {
+        let parked = self.parked.get_mut(&consumer)?;
+        let key = parked.pop_front();
+        if parked.is_empty() {
             self.parked.remove(&consumer);
         }
         key

@@ -51,7 +51,7 @@ pub(super) struct Messages<T> {
     pub(super) hot_bytes: usize,
     pub(super) hot: usize,
     /// Lowest value of `hot_bytes` since [`Self::page_out_above`] last released memory.
-    chilled_bytes: usize,
+    hot_bytes_low: usize,
     /// No unleased message expires before this time.
     pub(super) soonest_expiry_ms: u64,
     /// Earliest time for the next expiry scan.
@@ -73,7 +73,7 @@ impl<T: QueueItem> Messages<T> {
             tracks_publishers: true,
             hot_bytes: 0,
             hot: 0,
-            chilled_bytes: 0,
+            hot_bytes_low: 0,
             soonest_expiry_ms: u64::MAX,
             expiry_rest_ms: 0,
             due: BTreeMap::new(),
@@ -221,8 +221,8 @@ impl<T: QueueItem> Messages<T> {
     ) -> Option<(EntryLocation, &mut PriorityEntry<T>)> {
         let (list, mut index) = self.lists.iter().enumerate().find_map(|(list, entries)| {
             let index = entries.index(position);
-            let has_it = |entry: &&PriorityEntry<T>| entry.positions.contains(position) && !entry.is_gone();
-            entries.at(index).filter(has_it).map(|_| (list, index))
+            let contains = |entry: &&PriorityEntry<T>| entry.positions.contains(position) && !entry.is_gone();
+            entries.at(index).filter(contains).map(|_| (list, index))
         })?;
         let entries = &mut self.lists[list];
         if !entries.entries[index].is_single() {
@@ -272,8 +272,8 @@ impl<T: QueueItem> Messages<T> {
 
     /// Returns the oldest message, if it is in memory.
     pub(super) fn first_item(&self) -> Option<&T> {
-        let firsts = self.lists.iter().filter_map(|list| list.at(0));
-        match &firsts.min_by_key(|entry| entry.position())?.place {
+        let heads = self.lists.iter().filter_map(|list| list.at(0));
+        match &heads.min_by_key(|entry| entry.position())?.place {
             MessageSlot::Hot(item) => Some(item),
             _ => None,
         }
@@ -353,7 +353,7 @@ impl<T: QueueItem> Messages<T> {
     }
 
     /// Moves the expiry time of all messages before position `below` earlier.
-    pub(super) fn hasten_expiry(&mut self, by_ms: i64, below: Position) {
+    pub(super) fn advance_expiry(&mut self, by_ms: i64, below: Position) {
         self.each_entry(|entry| {
             if entry.position() < below.0 {
                 entry.expires_at_ms = advanced_deadline(entry.expires_at_ms, by_ms);
@@ -423,16 +423,16 @@ impl<T: QueueItem> Messages<T> {
     /// Implements [`MemoryView::page_out`](super::MemoryView::page_out).
     pub(super) fn page_out(&mut self, groups: &GroupSlots) {
         self.page_out_to(self.fitting(READY_HOT_BYTES), groups);
-        self.chilled_bytes = 0; // lets the next turn apply a lower limit
+        self.hot_bytes_low = 0; // lets the next turn apply a lower limit
     }
 
     /// Implements [`MemoryView::page_out_above`](super::MemoryView::page_out_above).
     pub(super) fn page_out_above(&mut self, bytes_max: usize, groups: &GroupSlots) {
-        self.chilled_bytes = self.chilled_bytes.min(self.hot_bytes);
+        self.hot_bytes_low = self.hot_bytes_low.min(self.hot_bytes);
         // Unwritten messages stay in memory, and must not trigger a scan on every turn.
-        if self.hot_bytes > bytes_max.max(self.chilled_bytes + bytes_max / 4) {
+        if self.hot_bytes > bytes_max.max(self.hot_bytes_low + bytes_max / 4) {
             self.page_out_to(self.fitting(READY_HOT_BYTES.min(bytes_max / 2)), groups);
-            self.chilled_bytes = self.hot_bytes;
+            self.hot_bytes_low = self.hot_bytes;
         }
         self.fold(groups);
     }
@@ -444,7 +444,7 @@ impl<T: QueueItem> Messages<T> {
         for list in self.lists.iter_mut().rev() {
             // Counting lets the loop exit early in a long list with few in-memory messages.
             let mut unseen = list.hot;
-            let mut chilled = 0;
+            let mut paged_out = 0;
             for entry in list.entries.iter_mut().rev() {
                 if surplus == 0 || unseen == 0 {
                     break;
@@ -455,12 +455,12 @@ impl<T: QueueItem> Messages<T> {
                 if let Some((reference, len)) = item.stub() {
                     entry.place = MessageSlot::Stored { reference, slack: 0 };
                     entry.len = len;
-                    chilled += 1;
+                    paged_out += 1;
                     hot_bytes -= entry.cost as usize;
                 }
             }
-            list.hot -= chilled;
-            hot -= chilled;
+            list.hot -= paged_out;
+            hot -= paged_out;
         }
         self.hot = hot;
         self.hot_bytes = hot_bytes;
@@ -476,14 +476,14 @@ impl<T: QueueItem> Messages<T> {
 
     /// Returns the memory used by the messages, in bytes.
     pub(super) fn memory(&self) -> usize {
-        let of_lists: usize = self.lists.iter().map(PriorityList::memory).sum();
-        self.hot_bytes + of_lists + self.publishers.memory() + self.due.len() * DELAY_BYTES
+        let list_bytes: usize = self.lists.iter().map(PriorityList::memory).sum();
+        self.hot_bytes + list_bytes + self.publishers.memory() + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the portion of that memory used to index on-disk and delayed messages.
     pub(super) fn index_memory(&self) -> usize {
-        let of_bitmaps: usize = self.lists.iter().map(PriorityList::bitmap_memory).sum();
-        self.stored_entries() * size_of::<PriorityEntry<T>>() + of_bitmaps + self.due.len() * DELAY_BYTES
+        let bitmap_bytes: usize = self.lists.iter().map(PriorityList::bitmap_memory).sum();
+        self.stored_entries() * size_of::<PriorityEntry<T>>() + bitmap_bytes + self.due.len() * DELAY_BYTES
     }
 
     /// Returns the number of stored entries left after folding, excluding newer ones that are not folded yet.

@@ -1,6 +1,6 @@
 //! Types for browsing a queue without modifying it.
 
-use super::{Position, RemovedItem};
+use super::{ItemOrStub, Position};
 
 /// The delivery state of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ pub struct PeekedMessage<T> {
     /// The message's priority, 0 to 9.
     pub priority: u8,
     /// The message, or its reference in the store.
-    pub left: RemovedItem<T>,
+    pub left: ItemOrStub<T>,
     /// Whether the message is ready, leased or delayed.
     pub state: DeliveryState,
 }

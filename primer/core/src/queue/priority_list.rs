@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use primer_sets::Bitmap;
 
-use super::{QueueItem, RemovedItem};
+use super::{ItemOrStub, QueueItem};
 use crate::backlog::StoredSpan;
 
 /// Number of gaps tolerated in a list, in addition to one per message.
@@ -85,10 +85,10 @@ impl<T: QueueItem> PriorityEntry<T> {
     }
 
     /// Returns the message at one of the entry's positions, or `None` for a gap.
-    pub(super) fn left(&self, position: u64) -> Option<RemovedItem<T>> {
+    pub(super) fn left(&self, position: u64) -> Option<ItemOrStub<T>> {
         match &self.place {
-            MessageSlot::Hot(item) => Some(RemovedItem::Item(item.clone())),
-            _ => Some(RemovedItem::Stub(self.cold_span()?.stub(position))),
+            MessageSlot::Hot(item) => Some(ItemOrStub::Item(item.clone())),
+            _ => Some(ItemOrStub::Stub(self.cold_span()?.stub(position))),
         }
     }
 }

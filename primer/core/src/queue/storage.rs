@@ -115,7 +115,7 @@ impl<T: QueueItem> StorageView<'_, T> {
 
     /// Moves the expiry time of all messages before position `below` earlier.
     pub fn shorten_expiry(&mut self, by_ms: i64, below: Position) {
-        self.queue.tracker.messages.hasten_expiry(by_ms, below);
+        self.queue.tracker.messages.advance_expiry(by_ms, below);
     }
 
     /// Advances the next position to `position`, unless it is already higher.

@@ -226,7 +226,7 @@ fn one_by_one(events: Vec<QueueEvent<Letter>>) -> Vec<QueueEvent<Letter>> {
                 single.extend(positions.iter().map(Position).map(done));
             }
             QueueEvent::AllGone { positions, fate } => single.extend(positions.iter().map(Position).map(|position| {
-                let left = RemovedItem::Stub(Stub::exact(position, (0, 0), 0, 0));
+                let left = ItemOrStub::Stub(Stub::exact(position, (0, 0), 0, 0));
                 QueueEvent::Gone { group: None, position, fate, attempts: 0, left }
             })),
             event => single.push(event),

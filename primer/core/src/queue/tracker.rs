@@ -4,7 +4,7 @@
 use primer_sets::Bitmap;
 
 use super::{
-    Attempts, Counts, EndReason, GroupId, Position, QueueEvent, QueueItem, RemovedItem,
+    Attempts, Counts, EndReason, GroupId, ItemOrStub, Position, QueueEvent, QueueItem,
     group::rank,
     groups::GroupSlots,
     messages::{EntryLocation, Messages},
@@ -71,7 +71,7 @@ impl<T: QueueItem> MessageTracker<T> {
         if entry.wanted == 0 && self.groups.mask() != 0 {
             for stub in entry.cold_span().into_iter().flat_map(|span| span.stubs_from(0)) {
                 let position = stub.position;
-                let left = RemovedItem::Stub(stub);
+                let left = ItemOrStub::Stub(stub);
                 self.events.push(QueueEvent::Gone { group: None, position, fate: EndReason::Acked, attempts: 0, left });
             }
             return true;
@@ -285,8 +285,8 @@ impl<T: QueueItem> MessageTracker<T> {
         let Some(entry) = self.messages.take(at) else { return };
         self.counts.add_gone(fate, 1);
         let left = match (entry.cold_span(), entry.place) {
-            (_, MessageSlot::Hot(item)) => RemovedItem::Item(item),
-            (Some(span), _) => RemovedItem::Stub(span.stub(position)),
+            (_, MessageSlot::Hot(item)) => ItemOrStub::Item(item),
+            (Some(span), _) => ItemOrStub::Stub(span.stub(position)),
             (None, _) => return,
         };
         self.messages.unschedule(position);

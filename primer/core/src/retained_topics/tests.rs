@@ -20,8 +20,8 @@ fn topic_name() -> impl Strategy<Value = String> {
 }
 
 fn filter() -> impl Strategy<Value = String> {
-    let one = prop_oneof![3 => level(), 2 => Just("+")];
-    let filter = (prop::collection::vec(one, 0..5), any::<bool>()).prop_map(|(mut levels, multi)| {
+    let single_level = prop_oneof![3 => level(), 2 => Just("+")];
+    let filter = (prop::collection::vec(single_level, 0..5), any::<bool>()).prop_map(|(mut levels, multi)| {
         if multi || levels.is_empty() {
             levels.push("#");
         }

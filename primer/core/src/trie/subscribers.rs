@@ -219,14 +219,14 @@ impl<'s, K: Copy, V> Iterator for DirectSubscribers<'s, K, V> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match &mut self.0 {
-            SubscriberIter::One(one) => one.take(),
+            SubscriberIter::One(subscriber) => subscriber.take(),
             SubscriberIter::Many(many) => many.next().map(|(key, value)| (*key, value)),
         }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
         match &self.0 {
-            SubscriberIter::One(one) => one.iter().size_hint(),
+            SubscriberIter::One(subscriber) => subscriber.iter().size_hint(),
             SubscriberIter::Many(many) => many.size_hint(),
         }
     }

@@ -36,8 +36,8 @@ fn topic_name() -> impl Strategy<Value = String> {
 }
 
 fn filter() -> impl Strategy<Value = String> {
-    let one = prop_oneof![3 => level(), 2 => Just("+")];
-    let filter = (prop::collection::vec(one, 0..5), any::<bool>()).prop_map(|(mut levels, multi)| {
+    let single_level = prop_oneof![3 => level(), 2 => Just("+")];
+    let filter = (prop::collection::vec(single_level, 0..5), any::<bool>()).prop_map(|(mut levels, multi)| {
         if multi || levels.is_empty() {
             levels.push("#");
         }
@@ -111,13 +111,16 @@ proptest! {
     }
 
     #[test]
-    fn arbitrary_strings_are_handled_safely(texts in prop::collection::vec("[a/+#$é]{0,12}", 1..20), topic in "[a/+#$é]{0,12}") {
+    fn arbitrary_strings_are_handled_safely(
+        strings in prop::collection::vec("[a/+#$é]{0,12}", 1..20),
+        topic in "[a/+#$é]{0,12}",
+    ) {
         let mut trie = Trie::new();
-        for text in &texts {
+        for text in &strings {
             trie.insert(text, None, 1, 0).unwrap();
         }
         found(&trie, &topic);
-        for text in &texts {
+        for text in &strings {
             trie.remove(text, None, 1);
         }
         prop_assert_eq!(trie.node_count(), 1);

@@ -91,7 +91,9 @@ impl ClusterView {
         while chosen.iter().filter(|candidate| !candidate.is_draining).count() < copies {
             let free = self.nodes.iter().filter(|candidate| !candidate.is_draining && !chosen.contains(candidate));
             let is_new = |zone: &str| chosen.iter().all(|candidate| candidate.is_draining || candidate.zone != zone);
-            let rank = |one: &&Candidate| (!one.is_full, !one.is_program, is_new(&one.zone), weight(name, one.node));
+            let rank = |candidate: &&Candidate| {
+                (!candidate.is_full, !candidate.is_program, is_new(&candidate.zone), weight(name, candidate.node))
+            };
             let Some(next) = free.max_by_key(rank) else { break };
             chosen.push(next);
         }
@@ -109,8 +111,10 @@ impl ClusterView {
         if !expects_return || is_drain_waiting {
             return choice_in(self);
         }
-        let returned =
-            |one: &Candidate| Candidate { is_draining: one.is_draining && !one.is_restarting, ..one.clone() };
+        let returned = |candidate: &Candidate| Candidate {
+            is_draining: candidate.is_draining && !candidate.is_restarting,
+            ..candidate.clone()
+        };
         let nodes = self.nodes.iter().chain(&self.absent).map(returned).collect();
         let usual = choice_in(&Self { nodes, ..Self::default() });
         let stays =

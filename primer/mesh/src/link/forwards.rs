@@ -31,8 +31,13 @@ pub struct Reply {
 impl Reply {
     /// Builds a reply from the share groups' results, in audience order, and the result for everything else.
     #[must_use]
-    pub fn new(audience: &Audience, answer: ForwardResult, of_groups: impl IntoIterator<Item = ForwardResult>) -> Self {
-        let refusals = audience.groups.iter().zip(of_groups).filter_map(|(group, result)| Some((group, result.err()?)));
+    pub fn new(
+        audience: &Audience,
+        answer: ForwardResult,
+        group_results: impl IntoIterator<Item = ForwardResult>,
+    ) -> Self {
+        let refusals =
+            audience.groups.iter().zip(group_results).filter_map(|(group, result)| Some((group, result.err()?)));
         Self { answer, returned: refusals.map(|(group, code)| (Arc::clone(group), code)).collect() }
     }
 }
@@ -147,7 +152,7 @@ impl<C: Clone> OutgoingForwards<C> {
         free > 0 && !self.shares.is_exceeded(tenant, free)
     }
 
-    /// Adds a message. Returns `None` unless the list [has room](Self::has_capacity_for).
+    /// Adds a message. Returns `None` unless the list [has capacity](Self::has_capacity_for).
     pub fn push(&mut self, parcel: ForwardParcel<C>) -> Option<Forward<C>> {
         let fits_in_reserve = parcel.may_use_reserve && self.bytes < 2 * OUTGOING_BYTES_MAX;
         if !self.has_capacity_for(parcel.tenant) && !fits_in_reserve {

@@ -117,9 +117,9 @@ impl<A> GroupDispatcher<A> {
         if_new: &GroupProgress,
         random: impl FnOnce() -> u64,
     ) -> Option<Self> {
-        let of_last = log.current_provisional(now_ms, group).map(|known| known.progress.clone());
-        let of_log = || log.groups.get(group).and_then(|entry| GroupProgress::decode(&**entry).ok());
-        let progress = of_last.or_else(of_log).unwrap_or_else(|| if_new.clone());
+        let from_provisional = log.current_provisional(now_ms, group).map(|known| known.progress.clone());
+        let from_log = || log.groups.get(group).and_then(|entry| GroupProgress::decode(&**entry).ok());
+        let progress = from_provisional.or_else(from_log).unwrap_or_else(|| if_new.clone());
         let has_room = log.provisional.groups.len() < GROUPS_MAX || log.provisional.has_group(group);
         if !log.is_provisional(now_ms) || !has_room || progress.is_at_most_once {
             return None;
@@ -239,8 +239,8 @@ impl<A> GroupDispatcher<A> {
     }
 
     /// Removes the consumers that have stopped waiting.
-    pub fn retain_waiters(&mut self, is_there: impl Fn(&A) -> bool) {
-        self.waiting.retain(|waiter| is_there(&waiter.asker));
+    pub fn retain_waiters(&mut self, is_waiting: impl Fn(&A) -> bool) {
+        self.waiting.retain(|waiter| is_waiting(&waiter.asker));
     }
 
     /// Dispatches records to the waiting consumers. If `is_flushing` is set, the commit is never deferred.

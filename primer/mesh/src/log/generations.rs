@@ -23,7 +23,7 @@ pub struct Generations {
     /// True once this process has committed. Until then, the disk has no record of the process.
     is_stored: bool,
     /// True if there has been a commit since the generation was last announced to all nodes.
-    is_untold: bool,
+    is_unannounced: bool,
     /// The final generation of each earlier process, oldest first.
     earlier: Vec<Generation>,
     others: BTreeMap<IncarnationId, Generation>,
@@ -64,7 +64,7 @@ impl Generations {
     pub const fn advance(&mut self) {
         self.own.commits += 1;
         self.is_stored = true;
-        self.is_untold = true;
+        self.is_unannounced = true;
     }
 
     /// Returns true if the generation has advanced, in which case the host must send a frame to every node.
@@ -72,7 +72,7 @@ impl Generations {
     /// A voter outside the chains receives no other frames. Without this one, it would vouch for an old image and open
     /// a range with it.
     pub fn take_unannounced(&mut self) -> bool {
-        std::mem::take(&mut self.is_untold)
+        std::mem::take(&mut self.is_unannounced)
     }
 
     /// Forgets the generations of incarnations that have ended.
@@ -139,13 +139,13 @@ mod tests {
         let image = Generations::new(10, 0, Vec::new(), &StoredGenerations::default());
         let mut latest = image.clone();
         latest.advance();
-        let told = Some(latest.own);
-        assert!(restart(&restart(&latest, 20), 30).handle(PEER, None, told));
+        let reported = Some(latest.own);
+        assert!(restart(&restart(&latest, 20), 30).handle(PEER, None, reported));
 
         let mut restored = restart(&image, 20);
         (0..50).for_each(|_| restored.advance());
         for mut process in [restart(&restored, 30), restored] {
-            assert!(!process.handle(PEER, None, told));
+            assert!(!process.handle(PEER, None, reported));
             assert_eq!(process.own_generation_for(PEER), None, "the peer must keep its evidence");
         }
     }
@@ -171,9 +171,9 @@ mod tests {
         assert!(second.handle(NEW, None, None));
         assert!(!second.is_vouched_by(NEW));
 
-        let mut bereft = second.clone();
-        bereft.forget(&[PEER]);
-        assert!(bereft.is_vouched_by(NEW));
+        let mut without_peer = second.clone();
+        without_peer.forget(&[PEER]);
+        assert!(without_peer.is_vouched_by(NEW));
         assert!(second.handle(PEER, None, Some(first.own)));
         assert!(second.is_vouched_by(NEW));
     }
@@ -181,10 +181,10 @@ mod tests {
     #[test]
     fn generation_from_forgotten_start_is_accepted() {
         let mut process = Generations::new(1, 0, Vec::new(), &StoredGenerations::default());
-        let told = Some(process.own);
+        let reported = Some(process.own);
         for start in 2..2 * STARTS_MAX as u64 {
             process = restart(&process, start);
         }
-        assert!(process.handle(PEER, None, told));
+        assert!(process.handle(PEER, None, reported));
     }
 }

@@ -54,7 +54,7 @@ pub struct ReachableNodes {
     /// Size of the largest record that every node accepts, in bytes.
     pub record_bytes_max: usize,
     /// True if every incarnation that has not ended is responsive.
-    pub is_whole: bool,
+    pub all_reachable: bool,
     /// True if some node wants a directory and this node must create it.
     pub must_found: bool,
 }
@@ -141,7 +141,7 @@ impl Incarnations {
     ///
     /// # Panics
     /// Panics if a cluster has no members.
-    pub fn look(
+    pub fn observe(
         &mut self,
         now_ms: u64,
         cluster: Option<ClusterSnapshot<'_>>,
@@ -178,12 +178,13 @@ impl Incarnations {
             others.iter().filter(|other| !other.is_witness).filter_map(|other| Some(other.logs?.record_bytes_max));
         reach.record_bytes_max = sizes.fold(self.own.record_bytes_max, usize::min);
         reach.must_found = cluster.is_none_or(|cluster| cluster.is_ready) && self.is_founder(&answering);
-        reach.is_whole = members.iter().all(|member| member.is_steady)
+        reach.all_reachable = members.iter().all(|member| member.is_steady)
             && known.iter().all(|known| known.has_ended || reach.nodes.contains_key(&known.incarnation));
-        if reach.is_whole {
+        if reach.all_reachable {
             self.settles_at_ms = 0;
         }
-        let is_absent = |one: &&ObservedMember| cluster.is_some_and(|cluster| cluster.absent.contains(&one.candidate));
+        let is_absent =
+            |member: &&ObservedMember| cluster.is_some_and(|cluster| cluster.absent.contains(&member.candidate));
         reach.view = LogView {
             absent: others.iter().filter(is_absent).filter_map(|other| Some(peer(other, &other.logs?))).collect(),
             peers: answering

@@ -149,13 +149,13 @@ impl LocalLog {
     pub fn update_reachability(&mut self, now_ms: u64, replica: &LogReplica, reach: &ReachableNodes) {
         let chain = &replica.layout().chain;
         self.is_cut_off = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_none());
-        let is_whole = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_some())
+        let all_reachable = chain.iter().all(|incarnation| reach.view.get(*incarnation).is_some())
             && replica.is_open() == replica.is_member()
             && !self.must_reconcile;
         if self.is_blocked(now_ms) {
             self.returned_ms = now_ms;
         }
-        self.blocked_from_ms = (!is_whole).then(|| self.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
+        self.blocked_from_ms = (!all_reachable).then(|| self.blocked_from_ms.unwrap_or(now_ms + BLOCKED_MS));
     }
 
     /// Records that the head did not accept a request. On a slow link, this is the only sign of an outage.
@@ -237,12 +237,12 @@ impl LocalLog {
     /// only copy of all records from the outage would be on the node that just failed.
     #[must_use]
     pub fn may_drain_outbox(&self, now_ms: u64, reach: &ReachableNodes) -> bool {
-        let was_left_out = !self.is_member && self.was_replica();
+        let was_excluded = !self.is_member && self.was_replica();
         let is_short = self.layout.chain.len() < self.layout.copies as usize;
         let can_join = reach.view.get(reach.own).is_some();
-        let is_rejoining = was_left_out && is_short && can_join && now_ms < self.returned_ms + REJOIN_TIMEOUT_MS;
+        let is_rejoining = was_excluded && is_short && can_join && now_ms < self.returned_ms + REJOIN_TIMEOUT_MS;
         // Other nodes may be about to report that this disk is an old image whose outbox is already in their log.
-        let has_others = !reach.is_whole || !reach.nodes.is_empty();
+        let has_others = !reach.all_reachable || !reach.nodes.is_empty();
         let may_be_old_image = has_others && is_short && self.layout.chain == [reach.own] && now_ms < LOST_MS;
         !self.is_blocked(now_ms) && !is_rejoining && !may_be_old_image
     }

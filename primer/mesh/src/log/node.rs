@@ -170,9 +170,9 @@ impl LogNode {
             replica.layout.chain.iter().all(|incarnation| *incarnation == self.own || has_ended(incarnation))
         };
         // The empty node that replaced the voter must not claim the vote as well.
-        let has_taken_part = |replica: &LogReplica| replica.is_member() || replica.committed().index > 0;
+        let has_participated = |replica: &LogReplica| replica.is_member() || replica.committed().index > 0;
         self.replicas.values().all(has_no_other)
-            && (self.replicas.is_empty() || self.replicas.values().any(has_taken_part))
+            && (self.replicas.is_empty() || self.replicas.values().any(has_participated))
     }
 
     /// Updates the view and gives every log a turn. Call this about every 100 ms.
@@ -406,10 +406,10 @@ impl LogNode {
             // log simply yields to one with the same name.
             let is_empty = replica.end().offset == 0;
             // A log that has only ever existed on this node may have been created while the node ran on an old image.
-            let is_of_lost_history = was_doubted && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
+            let is_from_lost_history = was_doubted && !is_empty && layout.closed.is_empty() && layout.chain.len() == 1;
             // If the founding differs, an operator has recovered the deleted log's files on a standalone node.
             let has_tombstone = rank.origin == directory.rank.origin && directory.deleted.contains(id);
-            let was_deleted = has_tombstone || is_successor && !is_of_lost_history;
+            let was_deleted = has_tombstone || is_successor && !is_from_lost_history;
             if was_deleted || is_empty && directory.named(&layout.name).is_some() {
                 self.deleted.push(*id);
                 continue;

@@ -88,8 +88,8 @@ impl LogView {
     /// Returns true if all of a log's replicas are responsive but the log belongs on different nodes.
     #[must_use]
     pub fn is_misplaced(&self, layout: &LogLayout) -> bool {
-        let is_whole = layout.chain.iter().all(|replica| self.get(*replica).is_some());
-        is_whole && self.chain(layout, |_| true) != layout.chain
+        let all_reachable = layout.chain.iter().all(|replica| self.get(*replica).is_some());
+        all_reachable && self.chain(layout, |_| true) != layout.chain
     }
 
     /// Chooses the best set of voters: an odd number, in different zones. A voter stays until its incarnation ends or

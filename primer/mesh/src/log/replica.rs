@@ -455,8 +455,8 @@ impl LogReplica {
     pub fn put(&mut self, PutRequest { entry, expected }: &PutRequest) -> Result<AdmittedRequest, ReplicaRejection> {
         self.check_head()?;
         let current = self.latest(&entry.key);
-        let goes_back = entry.key == TRIM && u64::decode(&*entry.value).ok() < u64::decode(&*current).ok();
-        if current != entry.value && !goes_back {
+        let moves_backward = entry.key == TRIM && u64::decode(&*entry.value).ok() < u64::decode(&*current).ok();
+        if current != entry.value && !moves_backward {
             if expected.as_ref().is_some_and(|expected| *expected != current) {
                 return Err(ReplicaRejection::Conflict);
             }
@@ -617,8 +617,8 @@ impl LogReplica {
         let is_slow_newcomer = |incarnation| {
             view.get(incarnation).is_some_and(|peer| peer.is_slow) && !self.layout.chain.contains(&incarnation)
         };
-        let is_left_out = |incarnation| shunned.contains_key(&incarnation) || can_wait && is_slow_newcomer(incarnation);
-        let chain = view.chain(&self.layout, |incarnation| !is_left_out(incarnation));
+        let is_excluded = |incarnation| shunned.contains_key(&incarnation) || can_wait && is_slow_newcomer(incarnation);
+        let chain = view.chain(&self.layout, |incarnation| !is_excluded(incarnation));
         if chain.is_empty() {
             return None;
         }

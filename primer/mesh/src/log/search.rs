@@ -72,12 +72,12 @@ impl RecordSearch {
         None
     }
 
-    /// Returns the result once every node has been asked. `is_whole` is true if all incarnations were reachable.
-    pub fn end(&self, is_whole: bool, peers: impl FnOnce() -> Vec<Peer>) -> RecordSearchResult {
+    /// Returns the result once every node has been asked. `all_reachable` is true if all incarnations were reachable.
+    pub fn end(&self, all_reachable: bool, peers: impl FnOnce() -> Vec<Peer>) -> RecordSearchResult {
         let Some(status) = &self.member else { return RecordSearchResult::Blocked };
         let is_before_oldest = status.next_held(status.first).is_none_or(|oldest| self.offset < oldest);
         let is_evicted = status.may_have_evicted && is_before_oldest;
-        if self.have_all_answered && (is_whole || is_evicted && have_absent_peers_timed_out(&peers())) {
+        if self.have_all_answered && (all_reachable || is_evicted && have_absent_peers_timed_out(&peers())) {
             return self.skip(status, self.next.min(status.end));
         }
         // A node that is present but does not answer may be reconciling, and may have the records before a gap.

@@ -416,8 +416,8 @@ impl LogMark {
     /// Returns the end mark of a batch that starts at this mark.
     #[must_use]
     pub fn after(self, unix_ms: u64, records: &[Bytes], entries: &[MetadataEntry]) -> Self {
-        let of_entries = entries.iter().flat_map(|entry| [entry.key.as_bytes(), &entry.value]);
-        let hash = records.iter().map(|record| &**record).chain(of_entries).fold(self.hash, crc32c::crc32c_append);
+        let entry_bytes = entries.iter().flat_map(|entry| [entry.key.as_bytes(), &entry.value]);
+        let hash = records.iter().map(|record| &**record).chain(entry_bytes).fold(self.hash, crc32c::crc32c_append);
         let index = self.index.saturating_add(1);
         let offset = self.offset.saturating_add(records.len() as u64);
         Self { index, offset, unix_ms: unix_ms.max(self.unix_ms), hash }

@@ -25,13 +25,13 @@ pub enum TurnAction {
 }
 
 impl WriteSchedule {
-    /// Plans a turn. `deferrable` is the size of its inputs if they may all be deferred. `needs_look` is true if they
-    /// require a fresh view of the nodes.
-    pub fn plan(&mut self, now_ms: u64, deferrable: Option<usize>, needs_look: bool) -> TurnAction {
+    /// Plans a turn. `deferrable` is the size of its inputs if they may all be deferred. `needs_fresh_view` is true if
+    /// they require a fresh view of the nodes.
+    pub fn plan(&mut self, now_ms: u64, deferrable: Option<usize>, needs_fresh_view: bool) -> TurnAction {
         let deferred = deferrable.map(|bytes| self.deferred_bytes + bytes).filter(|bytes| *bytes <= MOVE_BYTES);
         let ends_deferral = deferred.is_none() && self.has_deferred();
         let turn = match deferred {
-            _ if now_ms >= self.tick_at_ms || ends_deferral || needs_look => TurnAction::Tick,
+            _ if now_ms >= self.tick_at_ms || ends_deferral || needs_fresh_view => TurnAction::Tick,
             Some(_) => TurnAction::Defer,
             None => TurnAction::Write,
         };

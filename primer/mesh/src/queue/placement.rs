@@ -63,11 +63,13 @@ impl Placement {
 
     /// Returns a view in which nodes that keep their places are not marked as full.
     pub(super) fn view_for_queue<'v>(&self, view: &'v ClusterView) -> Cow<'v, ClusterView> {
-        let keeps_place = |one: &Candidate| one.is_full && !one.is_unwritable && !self.has_stepped_back(one.node);
+        let keeps_place = |candidate: &Candidate| {
+            candidate.is_full && !candidate.is_unwritable && !self.has_stepped_back(candidate.node)
+        };
         let mut view = Cow::Borrowed(view);
         if view.nodes.iter().any(keeps_place) {
-            for one in view.to_mut().nodes.iter_mut().filter(|candidate| keeps_place(candidate)) {
-                one.is_full = false;
+            for candidate in view.to_mut().nodes.iter_mut().filter(|candidate| keeps_place(candidate)) {
+                candidate.is_full = false;
             }
         }
         view

@@ -264,13 +264,13 @@ impl<W> QueueReplica<W> {
             self.summary.done.add(&new);
             self.seen.add(&new);
             self.summary.groups.values_mut().for_each(|group| group.done.subtract(&new));
-            return self.rounds.values_mut().for_each(|round| round.untold.done.add(&new));
+            return self.rounds.values_mut().for_each(|round| round.unreported.done.add(&new));
         };
         let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
         let new = new.without(&group.done);
         group.done.add(&new);
         for round in self.rounds.values_mut().filter(|_| !new.is_empty()) {
-            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.add(&new);
+            round.unreported.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.add(&new);
         }
     }
 
@@ -289,12 +289,12 @@ impl<W> QueueReplica<W> {
             self.summary.done.insert(message_id);
             self.seen.insert(message_id);
             self.summary.groups.values_mut().for_each(|group| group.done.remove(message_id));
-            return self.rounds.values_mut().for_each(|round| round.untold.done.insert(message_id));
+            return self.rounds.values_mut().for_each(|round| round.unreported.done.insert(message_id));
         };
         let Some(group) = self.summary.groups.get_mut(name).filter(|group| group.is_present()) else { return };
         group.done.insert(message_id);
         for round in self.rounds.values_mut() {
-            round.untold.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.insert(message_id);
+            round.unreported.groups.entry(name.to_owned()).or_insert_with(|| group.header()).done.insert(message_id);
         }
     }
 
@@ -317,20 +317,20 @@ impl<W> QueueReplica<W> {
         if !group.is_present() {
             group.created_cluster_ms = now.as_ms().max(group.removed_cluster_ms.saturating_add(1));
             group.options = options;
-            self.tell_all();
+            self.schedule_full_summary();
         }
     }
 
     /// Removes a group on all nodes. A later creation that the local node has not heard of is unaffected.
     pub fn remove_group(&mut self, name: &str) {
         self.summary.groups.get_mut(name).into_iter().for_each(GroupState::remove);
-        self.tell_all();
+        self.schedule_full_summary();
     }
 
     /// Pauses or resumes the queue on all nodes. The latest change wins.
     pub fn set_paused(&mut self, now: ClusterTime, is_paused: bool) {
         self.summary.set_paused(now, is_paused);
-        self.tell_all();
+        self.schedule_full_summary();
     }
 
     /// Returns a summary that removes all known messages and groups. Messages unknown to this node are unaffected.
@@ -350,7 +350,7 @@ impl<W> QueueReplica<W> {
         let news = self.summary.merge(summary);
         self.is_stored &= news.done.is_empty() && news.done_by.is_empty();
         if news.has_header {
-            self.tell_all();
+            self.schedule_full_summary();
         }
         self.seen.add(&news.done);
         let gone = self.find(&news.done);
@@ -379,7 +379,7 @@ impl<W> QueueReplica<W> {
     /// Returns true if there is nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.rounds.values().all(SyncRound::is_calm)
+        self.rounds.values().all(SyncRound::is_quiescent)
             && !self.placement.is_shedding()
             && self.is_stored
             && self.absent.is_none()
@@ -390,9 +390,9 @@ impl<W> QueueReplica<W> {
     }
 
     /// Schedules the full summary to be persisted and sent to all nodes again.
-    pub fn tell_all(&mut self) {
+    pub fn schedule_full_summary(&mut self) {
         self.is_stored = false;
-        self.rounds.values_mut().for_each(|round| round.tells_all = true);
+        self.rounds.values_mut().for_each(|round| round.needs_full_summary = true);
     }
 
     /// Starts a new round with a node, if it is in the view.
@@ -465,8 +465,8 @@ impl<W> QueueReplica<W> {
         self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
         let changes = MergeChanges { takes_copies, ..self.merge(&update.summary) };
-        let is_of_present_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
-        if self.summary.leader.holder() == Some(from) && is_of_present_queue {
+        let is_for_current_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
+        if self.summary.leader.holder() == Some(from) && is_for_current_queue {
             self.take_inventory(update.inventory.as_ref());
         }
         if self.has_hole(&update.seen) {
@@ -537,12 +537,12 @@ impl<W> QueueReplica<W> {
         self.rounds.values_mut().for_each(|round| round.cursor.position = round.cursor.position.min(position));
     }
 
-    /// Returns the next update for a node, if any. Calls `look` for each message that the node is missing.
+    /// Returns the next update for a node, if any. Calls `lookup` for each message that the node is missing.
     pub fn poll_update(
         &mut self,
         now_ms: u64,
         to: NodeId,
-        mut look: impl FnMut(u64, MessageId) -> MessageLookup,
+        mut lookup: impl FnMut(u64, MessageId) -> MessageLookup,
     ) -> Option<ReplicaUpdate> {
         self.refresh_round(now_ms, to);
         let round = self.rounds.get_mut(&to)?;
@@ -563,7 +563,7 @@ impl<W> QueueReplica<W> {
                 if skipped > 0 {
                     continue;
                 }
-                match if bytes < PAGE_BYTES_MAX { look(position, message_id) } else { MessageLookup::Later } {
+                match if bytes < PAGE_BYTES_MAX { lookup(position, message_id) } else { MessageLookup::Later } {
                     MessageLookup::Sent(more) => {
                         bytes += more.max(1);
                         round.has.insert(message_id);
@@ -596,7 +596,7 @@ impl<W> QueueReplica<W> {
             });
         }
         let is_backlog = before.position < round.horizon;
-        let is_due = wants_answer || round.owes_answer || round.tells_all || round.is_update_due(now_ms, to);
+        let is_due = wants_answer || round.owes_answer || round.needs_full_summary || round.is_update_due(now_ms, to);
         is_due.then(|| self.next_update(now_ms, to, wants_answer, is_backlog))?
     }
 
@@ -618,18 +618,18 @@ impl<W> QueueReplica<W> {
     fn next_update(&mut self, now_ms: u64, to: NodeId, wants_answer: bool, is_backlog: bool) -> Option<ReplicaUpdate> {
         let inventory = self.inventory_for(to);
         let round = self.rounds.get_mut(&to)?;
-        let untold = std::mem::take(&mut round.untold);
-        let tells_all = std::mem::take(&mut round.tells_all);
+        let unreported = std::mem::take(&mut round.unreported);
+        let needs_full_summary = std::mem::take(&mut round.needs_full_summary);
         round.owes_answer = false;
         round.has_new_stats = false;
         round.sent_ms = now_ms;
         round.sent += 1;
-        round.has.add(&untold.done); // closes the gaps of messages that were done before they were sent
+        round.has.add(&unreported.done); // closes the gaps of messages that were done before they were sent
         let ReplicaSummary { leader, token_holder, deleted_cluster_ms, .. } = self.summary;
-        let summary = if tells_all {
+        let summary = if needs_full_summary {
             self.summary.clone()
         } else {
-            ReplicaSummary { leader, token_holder, deleted_cluster_ms, ..untold }
+            ReplicaSummary { leader, token_holder, deleted_cluster_ms, ..unreported }
         };
         let summary = self.without_hidden_completions(summary);
         let round = self.rounds.get(&to)?;
@@ -675,8 +675,8 @@ impl<W> QueueReplica<W> {
     /// Makes the local node step back until it has space again. Returns true if that state changed.
     fn update_own_place(&mut self, view: &ClusterView) -> bool {
         let is_full = view.get(view.own).is_some_and(|own| own.is_full);
-        let is_of_no_use = self.refusal_ms.is_some() || self.message_ids.iter_from(0).next().is_none();
-        let steps_back = is_full && (is_of_no_use || self.placement.has_stepped_back(view.own));
+        let is_useless = self.refusal_ms.is_some() || self.message_ids.iter_from(0).next().is_none();
+        let steps_back = is_full && (is_useless || self.placement.has_stepped_back(view.own));
         self.placement.set_stepped_back(view.own, steps_back)
     }
 
@@ -686,8 +686,8 @@ impl<W> QueueReplica<W> {
             return;
         }
         let copies = self.placement.copies;
-        let has_news = self.update_own_place(view);
-        if has_news || choose(&self.placement.view_for_queue(view), name, copies) != self.placement.chosen {
+        let has_changed = self.update_own_place(view);
+        if has_changed || choose(&self.placement.view_for_queue(view), name, copies) != self.placement.chosen {
             self.place(now_ms, view, name, copies);
         }
     }
@@ -805,7 +805,7 @@ impl<W> QueueReplica<W> {
         let unseen = self.unseen();
         if let Some(group) = self.summary.groups.get_mut(group).filter(|group| group.is_present()) {
             group.done.add(&unseen);
-            self.tell_all();
+            self.schedule_full_summary();
         }
     }
 
@@ -914,7 +914,7 @@ impl<W> QueueReplica<W> {
         };
         if let Some(node) = next {
             self.summary.leader = leader.next(node);
-            self.tell_all();
+            self.schedule_full_summary();
         }
     }
 
@@ -942,7 +942,7 @@ impl<W> QueueReplica<W> {
             }
             _ => return false,
         };
-        self.tell_all();
+        self.schedule_full_summary();
         token_holder.term > 0
     }
 
@@ -1017,7 +1017,7 @@ impl<W> QueueReplica<W> {
     /// Reports all completions so far to the other nodes.
     pub fn reveal_completions(&mut self) {
         if !std::mem::take(&mut self.hidden_ends.message_ids).is_empty() {
-            self.tell_all();
+            self.schedule_full_summary();
         }
     }
 
@@ -1070,13 +1070,13 @@ mod tests {
     type Replica = QueueReplica<()>;
 
     /// Gives the replica on node `own` a view of `nodes`. Its writer has the same number.
-    fn look(replica: &mut Replica, own: u64, nodes: &[u64]) {
+    fn set_view(replica: &mut Replica, own: u64, nodes: &[u64]) {
         let nodes = nodes.iter().map(|node| Candidate { node: NodeId(*node), ..Candidate::default() }).collect();
         replica.place(0, &ClusterView { own: NodeId(own), nodes, ..ClusterView::default() }, "jobs", 3);
     }
 
     /// Exchanges updates between two replicas until they go quiet. Returns the messages that the first one sent.
-    fn talk(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<MessageId> {
+    fn exchange_updates(replicas: &mut [Replica; 3], [first, second]: [usize; 2]) -> Vec<MessageId> {
         let mut sent = Vec::new();
         for [from, to] in [[first, second], [second, first]].repeat(5) {
             let update = replicas[from].poll_update(0, NodeId(to as u64), |_, message_id| {
@@ -1096,8 +1096,8 @@ mod tests {
         let view = ClusterView { own: NodeId(0), nodes: vec![candidate(0), candidate(1)], ..ClusterView::default() };
         for name in (0..20).map(|number| format!("queue-{number}")) {
             let mut replicas = [1, 2, 3].map(Replica::new);
-            (0..2).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1]));
-            talk(&mut replicas, [0, 1]);
+            (0..2).zip(&mut replicas).for_each(|(own, replica)| set_view(replica, own, &[0, 1]));
+            exchange_updates(&mut replicas, [0, 1]);
             replicas[0].elect(0, &view, &name, false);
             assert_eq!(replicas[0].summary().leader.holder(), None);
         }
@@ -1108,16 +1108,16 @@ mod tests {
     #[test]
     fn late_message_from_dead_node_is_forwarded() {
         let mut replicas = [1, 2, 3].map(Replica::new);
-        (0..).zip(&mut replicas).for_each(|(own, replica)| look(replica, own, &[0, 1, 2]));
-        talk(&mut replicas, [0, 1]);
+        (0..).zip(&mut replicas).for_each(|(own, replica)| set_view(replica, own, &[0, 1, 2]));
+        exchange_updates(&mut replicas, [0, 1]);
         let message_id = replicas[0].next_message_id();
         replicas[0].insert(0, message_id);
         let late = replicas[0].poll_update(0, NodeId(1), |_, _| MessageLookup::Sent(1)).unwrap();
 
-        (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| look(replica, own, &[1, 2]));
-        assert_eq!(talk(&mut replicas, [1, 2]), []);
+        (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| set_view(replica, own, &[1, 2]));
+        assert_eq!(exchange_updates(&mut replicas, [1, 2]), []);
         assert!(replicas[1].handle_update(0, NodeId(0), message_id.writer, &late).takes_copies);
         replicas[1].insert(0, message_id);
-        assert_eq!(talk(&mut replicas, [1, 2]), [message_id]);
+        assert_eq!(exchange_updates(&mut replicas, [1, 2]), [message_id]);
     }
 }

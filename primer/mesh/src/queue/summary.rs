@@ -132,7 +132,7 @@ impl ReplicaSummary {
     /// undoes nothing, and replicas that have exchanged summaries are identical. Nothing is inferred from absence, so a
     /// replica that has lost its state removes nothing elsewhere.
     pub(super) fn merge(&mut self, other: &Self) -> SummaryChanges {
-        let header = |one: &Self| (one.leader, one.token_holder, one.pause, one.deleted_cluster_ms);
+        let header = |summary: &Self| (summary.leader, summary.token_holder, summary.pause, summary.deleted_cluster_ms);
         let before = header(self);
         self.leader = self.leader.max(other.leader);
         self.token_holder = self.token_holder.max(other.token_holder);

@@ -56,9 +56,9 @@ pub(super) struct SyncRound {
     /// The leader and token holder that the peer last reported, or `None` until it has confirmed an update.
     pub(super) agreed: Option<(Leadership, Leadership)>,
     /// Changes to include in the next update.
-    pub(super) untold: ReplicaSummary,
+    pub(super) unreported: ReplicaSummary,
     /// True if the next update must include the full summary.
-    pub(super) tells_all: bool,
+    pub(super) needs_full_summary: bool,
     /// True if the queue's statistics have changed since the last update and the peer needs them.
     pub(super) has_new_stats: bool,
     /// Time of the last update.
@@ -85,7 +85,7 @@ pub(super) struct SyncRound {
 
 impl SyncRound {
     pub(super) fn begin(now_ms: u64, id: u64, writer: u64) -> Self {
-        Self { id, writer, begun_ms: now_ms, tells_all: true, ..Self::default() }
+        Self { id, writer, begun_ms: now_ms, needs_full_summary: true, ..Self::default() }
     }
 
     /// Records the peer's next update.
@@ -126,20 +126,21 @@ impl SyncRound {
 
     /// Returns true if messages have completed or statistics have changed since the last update.
     pub(super) fn has_news(&self) -> bool {
-        self.has_new_stats || self.untold != ReplicaSummary::default()
+        self.has_new_stats || self.unreported != ReplicaSummary::default()
     }
 
     /// Returns true if the pending changes justify an update of their own. A non-holder only urgently needs the
     /// completions of its own messages, which may save it a write.
     pub(super) fn is_update_due(&self, now_ms: u64, peer: NodeId) -> bool {
-        let is_of_peer = |message_ids: &MessageIdSet| message_ids.runs().any(|(first, _)| first.is_from_node(peer));
+        let has_ids_from_peer =
+            |message_ids: &MessageIdSet| message_ids.runs().any(|(first, _)| first.is_from_node(peer));
         self.has_news()
-            && (self.is_to_holder || now_ms >= self.sent_ms + NEWS_PAUSE_MS || is_of_peer(&self.untold.done))
+            && (self.is_to_holder || now_ms >= self.sent_ms + NEWS_PAUSE_MS || has_ids_from_peer(&self.unreported.done))
     }
 
     /// Returns true if there is nothing to send or confirm.
-    pub(super) fn is_calm(&self) -> bool {
-        self.unconfirmed.is_empty() && self.refuses_until_ms.is_none() && !self.tells_all && !self.has_news()
+    pub(super) fn is_quiescent(&self) -> bool {
+        self.unconfirmed.is_empty() && self.refuses_until_ms.is_none() && !self.needs_full_summary && !self.has_news()
     }
 
     /// Returns true if the peer's node is responsive but its replica is not.

@@ -34,10 +34,10 @@ impl Replacement<'_> {
     /// Returns true if the two sides of the healing partition retained different values.
     #[must_use]
     pub fn is_conflict(&self, now_ms: u64, membership: &Membership) -> bool {
-        let is_of_partition = |stamp: Stamp| membership.is_within_partition(now_ms, stamp.time);
+        let is_during_partition = |stamp: Stamp| membership.is_within_partition(now_ms, stamp.time);
         self.before.is_some_and(|before| before.payload() != self.message.payload())
-            && self.stamp_before.is_some_and(|before| !before.is_by(self.stamp.node) && is_of_partition(before))
-            && is_of_partition(self.stamp)
+            && self.stamp_before.is_some_and(|before| !before.is_by(self.stamp.node) && is_during_partition(before))
+            && is_during_partition(self.stamp)
     }
 
     /// Returns true if the row was delayed by a partition, a third node, or the local disk.

@@ -320,9 +320,9 @@ impl<V: RowValue> Feed<V> {
     /// Applies another node's rows, which arrive in the order they were written.
     pub fn apply_batch(&mut self, now_ms: u64, batch: &Batch<V>) -> MergeResult<V> {
         let numbers = batch.rows.iter().map(|row| row.mark);
-        let is_sound = numbers.eq((1..=batch.rows.len() as u64)
+        let is_contiguous = numbers.eq((1..=batch.rows.len() as u64)
             .map(|at| Mark { origin: batch.origin, number: batch.after.saturating_add(at) }));
-        if !is_sound || batch.origin == self.origin {
+        if !is_contiguous || batch.origin == self.origin {
             return MergeResult { changed: Vec::new(), written: Vec::new(), has_gap: true };
         }
         let has_gap = batch.after > self.known.seen.get(&batch.origin).copied().unwrap_or(0);

@@ -201,8 +201,8 @@ impl Plumtree {
     /// Returns true if a member is part of the trees. A writer sends its rows directly to members that are not.
     #[must_use]
     pub fn contains(&self, node: NodeId) -> bool {
-        let mates = self.zones.get(&node).and_then(|zone| self.reachable.get(zone));
-        mates.is_some_and(|mates| mates.contains(&node))
+        let zone_peers = self.zones.get(&node).and_then(|zone| self.reachable.get(zone));
+        zone_peers.is_some_and(|zone_peers| zone_peers.contains(&node))
     }
 
     /// Returns a member's zone, if known.

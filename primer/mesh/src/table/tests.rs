@@ -442,11 +442,11 @@ fn learning_time_restamps_new_rows_but_not_stored_ones() {
     before.write(1_000, b"stored", 1);
     let mut feed = restarted(&before, &[], 1_000);
     feed.write(1_500, b"new", 2);
-    let under_way = feed.next_stamp(1_600, b"new");
+    let in_flight = feed.next_stamp(1_600, b"new");
     feed.learn_time(1_600, ClusterTime::from_ms(61_600));
     let time_of = |feed: &Feed<u32>, key: &[u8]| feed.row(key).unwrap().stamp.time.as_ms();
     assert_eq!((time_of(&feed, b"stored"), time_of(&feed, b"new")), (1_000, 61_500));
-    assert!(feed.write_at(1_600, b"new", Some(3), under_way).is_some());
+    assert!(feed.write_at(1_600, b"new", Some(3), in_flight).is_some());
     assert_eq!((feed.get(b"new"), time_of(&feed, b"new")), (Some(&3), 61_600));
 }
 

@@ -124,8 +124,8 @@ impl Ledger {
 
     /// Returns the messages that have not arrived.
     pub(crate) fn missing(&self) -> Vec<(usize, Message)> {
-        let of_group = self.due_to_group.iter().map(|message| (usize::MAX, *message));
-        self.due.iter().filter(|due| !self.arrived.contains_key(due)).copied().chain(of_group).collect()
+        let for_group = self.due_to_group.iter().map(|message| (usize::MAX, *message));
+        self.due.iter().filter(|due| !self.arrived.contains_key(due)).copied().chain(for_group).collect()
     }
 }
 

@@ -107,8 +107,8 @@ impl World {
             _ => {
                 let all = self.network.of(node);
                 if !all.is_empty() {
-                    let one = all[self.random.index(all.len())];
-                    self.close(one);
+                    let chosen = all[self.random.index(all.len())];
+                    self.close(chosen);
                 }
                 return;
             }

@@ -53,9 +53,9 @@ impl World {
     }
 
     /// Runs until a condition holds, checking every 50 ms, and returns the elapsed time.
-    fn run_until(&mut self, what: &str, is_so: impl Fn(&Self) -> bool) -> u64 {
+    fn run_until(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> u64 {
         let begun_ms = self.now_ms;
-        while !is_so(self) {
+        while !condition(self) {
             assert!(self.now_ms < begun_ms + EXCHANGE_MS, "timed out waiting until {what}");
             self.run_for(10 * STEP_MS);
         }
@@ -69,9 +69,9 @@ impl World {
         self.sent = Some(Vec::new());
         self.nodes[writer].mesh.rows_mut().write(now_ms, &key, Number(1));
         self.carry_out(writer);
-        let has_it = |world: &Self, node| !world.is_awake(node) || world.nodes[node].mesh.rows().get(&key).is_some();
+        let knows_row = |world: &Self, node| !world.is_awake(node) || world.nodes[node].mesh.rows().get(&key).is_some();
         let took_ms =
-            self.run_until("all have the row", |world| (0..world.nodes.len()).all(|node| has_it(world, node)));
+            self.run_until("all have the row", |world| (0..world.nodes.len()).all(|node| knows_row(world, node)));
         self.run_for(500);
         let mut spread = SpreadCost { took_ms, ..SpreadCost::default() };
         for (from, to, frame) in self.sent.take().unwrap() {

@@ -129,8 +129,8 @@ impl Network {
 
     /// Returns one end of each of a node's connections.
     pub(crate) fn of(&self, node: usize) -> Vec<u64> {
-        let is_its = |connection: &Connection| connection.ends.0 == node || connection.ends.1 == node;
-        self.connections.iter().filter(|(_, connection)| is_its(connection)).map(|(id, _)| id * 2).collect()
+        let involves_node = |connection: &Connection| connection.ends.0 == node || connection.ends.1 == node;
+        self.connections.iter().filter(|(_, connection)| involves_node(connection)).map(|(id, _)| id * 2).collect()
     }
 
     pub(crate) fn cut(&mut self, from: usize, to: usize) {

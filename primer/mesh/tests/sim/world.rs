@@ -218,7 +218,8 @@ impl World {
 
     /// Checks that all nodes are connected, have the same rows, and owe their clients nothing.
     pub(crate) fn check_rest(&self) -> Result<(), String> {
-        let that = |is_so: bool, why: std::fmt::Arguments<'_>| if is_so { Ok(()) } else { Err(why.to_string()) };
+        let that =
+            |condition: bool, why: std::fmt::Arguments<'_>| if condition { Ok(()) } else { Err(why.to_string()) };
         for (at, node) in self.nodes.iter().enumerate() {
             let absent: Vec<_> =
                 node.mesh.members().peers().filter(|(_, presence)| *presence != PeerLiveness::Steady).collect();
@@ -260,9 +261,11 @@ impl World {
         if needs_answer || self.plan.faults == Faults::None {
             for (at, node) in self.nodes.iter().enumerate().filter(|(at, _)| *at != from) {
                 let known = self.nodes[from].mesh.rows().feed().seen_of(node.mesh.rows().feed().origin());
-                let is_due = |(filter, one): (&&str, &Subscription)| {
-                    let is_acked =
-                        one.acked_with.as_ref().is_some_and(|with| with.contains(&from) || one.number <= known);
+                let is_due = |(filter, subscription): (&&str, &Subscription)| {
+                    let is_acked = subscription
+                        .acked_with
+                        .as_ref()
+                        .is_some_and(|with| with.contains(&from) || subscription.number <= known);
                     is_acked && topic::matches(filter, topic)
                 };
                 if node.subscriptions.iter().any(is_due) {
@@ -348,8 +351,8 @@ impl World {
                     || self.nodes[*node].mesh.rows().feed().seen_of(mesh.rows().feed().origin()) >= number
             };
             let with = steady.map(|(node, _)| index_of(node)).filter(has_row).collect();
-            if let Some(one) = self.nodes[at].subscriptions.get_mut(filter) {
-                one.acked_with = Some(with);
+            if let Some(subscription) = self.nodes[at].subscriptions.get_mut(filter) {
+                subscription.acked_with = Some(with);
             }
         }
     }

@@ -137,7 +137,9 @@ pub(super) fn dial(shared: &Arc<ClusterState>, target: DialTarget) {
             Ok(peer) => Some(peer),
             Err(why) => {
                 // The loss of a node has already been logged.
-                why.filter(|_| matches!(target, DialTarget::Seed(_))).into_iter().for_each(|line| tell(&shared, *line));
+                why.filter(|_| matches!(target, DialTarget::Seed(_)))
+                    .into_iter()
+                    .for_each(|line| log_line(&shared, *line));
                 None
             }
         };
@@ -220,7 +222,7 @@ fn failure(message: &'static str, error: &io::Error) -> LogLine {
 
 /// Logs an error once for a connection that is retried every second. Errors in the first few seconds are not logged,
 /// because nodes that start at the same time do not find each other immediately.
-fn tell(shared: &Arc<ClusterState>, line: LogLine) {
+fn log_line(shared: &Arc<ClusterState>, line: LogLine) {
     let is_early = shared.clock.now_ms() < shared.started_ms + LOST_MS;
     if !is_early {
         shared.act_now(|endpoint, _| endpoint.warn_once(line));
@@ -254,7 +256,7 @@ fn begin(shared: &Arc<ClusterState>, peer: PeerStream, dialled: Option<DialTarge
         if error.kind() == io::ErrorKind::InvalidData {
             let line = failure("cluster protocol error; reconnecting every second", &error);
             let line = line.about(&shared.endpoint.lock().mesh, node);
-            tell(&shared, line);
+            log_line(&shared, line);
         } else {
             tracing::debug!(%error, "cluster connection closed");
         }
@@ -274,12 +276,12 @@ fn reject_removed_node(shared: &Arc<ClusterState>, PeerStream { mut stream, node
     encoder.push(0, &NodeFrame::Removed);
     encoder.take(&mut bytes, usize::MAX);
     spawn(shared, async move {
-        let told = async {
+        let exchange = async {
             stream.write_all(&bytes).await?;
             stream.flush().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
         };
         // If this times out, the node dials again.
-        let _ = timeout(DIAL_TIMEOUT, told).await;
+        let _ = timeout(DIAL_TIMEOUT, exchange).await;
     });
 }

@@ -47,9 +47,9 @@ pub(crate) fn read(body: &[u8]) -> Result<Vec<CommandRequest>, Diagnostic> {
     }
 }
 
-fn request(one: Value) -> CommandRequest {
+fn request(value: Value) -> CommandRequest {
     let unknown = |why: &str| CommandRequest { name: "unknown".to_owned(), correlation: None, fields: Err(why.into()) };
-    let Value::Object(mut object) = one else {
+    let Value::Object(mut object) = value else {
         return unknown("each command must be an object with a `command` field");
     };
     let correlation = object.remove("correlationData");

@@ -146,12 +146,12 @@ impl RetainedStore {
     ) -> Result<(), Option<RetainedMessage>> {
         let mut state = self.state.write();
         let known = state.topics.get(topic);
-        let is_it = match (known, refused) {
+        let is_same = match (known, refused) {
             (None, None) => true,
             (Some(known), Some(refused)) => known.kept.as_ref().is_some_and(|kept| kept.position == refused),
             _ => false,
         };
-        if !is_it {
+        if !is_same {
             return Err(before);
         }
         let expires_at_ms = before.as_ref().map(|before| before.message.expires_at_ms());
@@ -183,11 +183,11 @@ impl RetainedStore {
     }
 
     /// Makes the selected messages expire `by_ms` earlier.
-    pub fn hasten_expiry(&self, budget: &Budget, by_ms: i64, is_meant: impl Fn(&RetainedMessage) -> bool) {
+    pub fn advance_expiry(&self, budget: &Budget, by_ms: i64, predicate: impl Fn(&RetainedMessage) -> bool) {
         let mut state = self.state.write();
         let expiring =
             state.topics.iter().map(|(_, kept)| kept).filter(|kept| kept.message.expires_at_ms() != NEVER_MS);
-        for old in expiring.filter(|kept| is_meant(kept)).cloned().collect::<Vec<_>>() {
+        for old in expiring.filter(|kept| predicate(kept)).cloned().collect::<Vec<_>>() {
             let expires_at_ms = advanced_deadline(old.message.expires_at_ms(), by_ms);
             let new = RetainedMessage { message: old.message.expiring_at(expires_at_ms), ..old.clone() };
             state.bytes += cost(&new);
@@ -222,8 +222,8 @@ impl RetainedStore {
 
     /// Calls `visit` for each unexpired message whose topic matches `filter`. Releases the lock after every 256 topics.
     pub fn for_each_match(&self, filter: &str, now_ms: u64, mut visit: impl FnMut(&RetainedMessage)) {
-        let mut take = |one: &RetainedMessage| {
-            visit(one);
+        let mut take = |retained: &RetainedMessage| {
+            visit(retained);
             true
         };
         let mut after = None;

@@ -297,7 +297,7 @@ impl Appender {
             (logs.budget.is_spent(), Refused::MemoryFull),
             (state.bytes > BACKLOG_BYTES_MAX || logs.budget.excess(state.bytes) > 0, Refused::Overloaded),
         ];
-        limits.into_iter().try_for_each(|(is_so, why)| if is_so { Err(why) } else { Ok(()) })?;
+        limits.into_iter().try_for_each(|(is_violated, why)| if is_violated { Err(why) } else { Ok(()) })?;
         let open = state.chunks.pop_back_if(|chunk| chunk.charge.1.bytes() + bytes <= self.request_bytes());
         let mut chunk = open.unwrap_or_else(|| AppendBatch {
             request: AppendRequest { appender: self.id, number: state.number, ..AppendRequest::default() },

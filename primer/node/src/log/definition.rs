@@ -140,7 +140,7 @@ impl LogDefinition {
                 "filters must have at most 100 levels",
             ),
         ];
-        match faults.into_iter().find(|(is_so, ..)| *is_so) {
+        match faults.into_iter().find(|(is_violated, ..)| *is_violated) {
             Some((_, field, why)) => Err(DefinitionError { field, why: why.to_owned() }),
             None => Definition {
                 bind: self.bind.clone(),

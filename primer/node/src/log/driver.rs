@@ -101,7 +101,7 @@ impl LogDriver {
             schedule: WriteSchedule::default(),
             is_backlogged: false,
         });
-        driver.look(host);
+        driver.refresh_view(host);
         // The state is already durable, so a single-node chain can serve its records even if the disk accepts no more
         // writes. No node is connected yet, so the frames can be discarded.
         let _ = driver.machine.send(0);
@@ -124,14 +124,14 @@ impl LogDriver {
         let inputs = std::mem::take(&mut *self.logs.inputs.lock());
         let deferred = inputs.iter().map(|input| self.deferrable_bytes(host, input)).sum::<Option<usize>>();
         let is_known = |incarnation| self.logs.reach.borrow().nodes.contains_key(&incarnation);
-        let is_stranger = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
+        let is_from_unknown_node = |input: &Input| matches!(input, Input::Frame(frame) if !is_known(frame.from));
         self.incarnations.own.wants_directory |= inputs.iter().any(|input| matches!(input, Input::Found));
         self.incarnations.own.wants_directory |= host.services.cluster().is_none() && !self.shared.is_empty();
         self.incarnations.own.wants_directory &= self.machine.directory().voters.is_empty();
         let turn = self.schedule.plan(
             now_ms,
             deferred,
-            self.incarnations.own.wants_directory || inputs.iter().any(is_stranger),
+            self.incarnations.own.wants_directory || inputs.iter().any(is_from_unknown_node),
         );
         if turn == TurnAction::Tick {
             self.tick(host, now_ms);
@@ -186,7 +186,7 @@ impl LogDriver {
             self.incarnations.identity.must_reconcile = false;
             self.incarnations.has_changed = true;
         }
-        self.look(host);
+        self.refresh_view(host);
         self.machine.handle_tick(self.logs.reach.borrow().view.clone());
         if self.logs.generations.lock().take_unannounced() {
             let others: Vec<_> = self.logs.reach.borrow().nodes.keys().copied().collect();
@@ -194,7 +194,7 @@ impl LogDriver {
                 self.logs.send(LogFrame { to, ..LogFrame::default() });
             }
         }
-        let is_current = self.logs.reach.borrow().is_whole && !self.incarnations.identity.must_reconcile;
+        let is_current = self.logs.reach.borrow().all_reachable && !self.incarnations.identity.must_reconcile;
         if is_current && self.machine.must_promote() {
             tracing::warn!(
                 hint = "records stored only on the lost disks are missing unless one of those disks is restored",
@@ -230,7 +230,7 @@ impl LogDriver {
         }
     }
 
-    fn look(&mut self, host: &Arc<LogHost>) {
+    fn refresh_view(&mut self, host: &Arc<LogHost>) {
         let reach = incarnations::sync_with_cluster(&mut self.incarnations, host);
         self.logs.reach.update(|known| std::mem::replace(known, reach) != *known);
     }
@@ -339,7 +339,7 @@ impl LogDriver {
         if !self.incarnations.is_durable || self.incarnations.own.is_stuck != is_stuck {
             self.incarnations.is_durable = true;
             self.incarnations.own.is_stuck = is_stuck;
-            self.look(host);
+            self.refresh_view(host);
         }
         for log in writes.deleted.iter().filter_map(|id| self.shared.remove(id)) {
             log.state.lock().is_deleted = true;
@@ -386,7 +386,7 @@ impl LogDriver {
     fn mark_disk_stuck(&mut self, host: &Arc<LogHost>, patience_ms: u64) {
         self.machine.handle_stuck_disk();
         self.incarnations.own.is_stuck = true;
-        self.look(host);
+        self.refresh_view(host);
         self.logs.inputs.lock().retain(|input| matches!(input, Input::Moved(..)));
         for log in self.shared.values() {
             log.state.lock().handle_stuck_disk(self.logs.clock.now_ms() + patience_ms, &self.logs.reach.borrow());

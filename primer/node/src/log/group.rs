@@ -263,8 +263,8 @@ fn group_to_evict(status: &Status, tenant: TenantId) -> Result<Option<&GroupStat
     let is_abandoned = |group: &&GroupStatus| {
         let GroupProgress { first, next, pending, .. } = progress(group);
         // A rule briefly has no consumer when the head changes.
-        let is_of_rule = group.name.starts_with(name::GROUP_OF_RULE);
-        let is_unused = !is_of_rule && first.is_some_and(|first| next <= first + pending.len() as u64);
+        let is_rule_group = group.name.starts_with(name::GROUP_OF_RULE);
+        let is_unused = !is_rule_group && first.is_some_and(|first| next <= first + pending.len() as u64);
         // Such a position carries no more information than a new group's.
         let is_passed = next < status.first;
         group.consumers == 0 && (is_unused || is_passed)

@@ -80,7 +80,7 @@ impl LogHost {
         let mut layout = definition.layout(random(), name)?;
         if logs.catalog.borrow().directory.named(name).is_none() {
             logs.check_room(&layout)?;
-            logs.tell(Input::Found);
+            logs.send_input(Input::Found);
             logs.until(DECISION_S, |catalog| !catalog.directory.voters.is_empty()).await?;
             layout.chain = Some(logs.reach.borrow().view.chain(&layout, |_| true))
                 .filter(|chain| !chain.is_empty())
@@ -104,7 +104,7 @@ impl LogHost {
         if directory.voters.is_empty() || directory.is_majority(|voter| reach.view.get(voter).is_some()) {
             return Err(LogError::NotLost("a quorum of voters is reachable"));
         }
-        logs.tell(Input::Promote);
+        logs.send_input(Input::Promote);
         logs.until(DECISION_S, |catalog| catalog.directory.rank.era != directory.rank.era).await
     }
 

@@ -55,7 +55,7 @@ pub(super) fn sync_with_cluster(incarnations: &mut Incarnations, host: &Arc<LogH
     }
 
     let is_removed = |id: NodeId| host.tables.value(REMOVED, &id.to_string()).is_some();
-    let reach = incarnations.look(logs.clock.now_ms(), snapshot, is_removed);
+    let reach = incarnations.observe(logs.clock.now_ms(), snapshot, is_removed);
     for (id, log_member) in &reach.outdated {
         logs.send_to(
             *id,

@@ -194,7 +194,7 @@ impl Logs {
         })
     }
 
-    pub(super) fn tell(&self, input: Input) {
+    pub(super) fn send_input(&self, input: Input) {
         let mut inputs = self.inputs.lock();
         if !self.is_stopped() {
             inputs.push(input);
@@ -221,15 +221,19 @@ impl Logs {
         self.catalog.borrow().named(name).ok_or(LogError::Blocked)
     }
 
-    /// Waits up to `seconds` for `is_so` to return true.
-    pub(super) async fn until(&self, seconds: u32, is_so: impl FnMut(&LogRegistry) -> bool) -> Result<(), LogError> {
-        timeout(BEAT * seconds, self.catalog.wait_for(is_so)).await.map_err(|_| LogError::Blocked)
+    /// Waits up to `seconds` for `condition` to return true.
+    pub(super) async fn until(
+        &self,
+        seconds: u32,
+        condition: impl FnMut(&LogRegistry) -> bool,
+    ) -> Result<(), LogError> {
+        timeout(BEAT * seconds, self.catalog.wait_for(condition)).await.map_err(|_| LogError::Blocked)
     }
 
     /// Returns the maximum record size in bytes. The same limit applies to a request.
     pub(super) fn record_bytes_max(&self) -> usize {
-        let of_store = self.host().and_then(|host| Some(host.services.storage()?.store().draft_bytes_max() / 2));
-        of_store.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
+        let store_limit = self.host().and_then(|host| Some(host.services.storage()?.store().draft_bytes_max() / 2));
+        store_limit.unwrap_or(RECORD_BYTES_MAX).min(RECORD_BYTES_MAX)
     }
 
     pub(super) fn appender(&self, name: &str, has_outbox: bool) -> Arc<Appender> {
@@ -315,7 +319,7 @@ impl Logs {
             }
         }
         // An unreachable node may have records at later offsets that are older than this time.
-        Ok(if self.reach.borrow().is_whole { found } else { end })
+        Ok(if self.reach.borrow().all_reachable { found } else { end })
     }
 
     /// Resolves a start position to an offset.
@@ -343,8 +347,8 @@ impl Logs {
             }
         }
         // An unreachable node may have matching records at earlier offsets.
-        let is_whole = self.reach.borrow().is_whole;
-        Ok(if is_whole { found.max(first) } else { self.status(log).await?.before_hole(found) })
+        let all_reachable = self.reach.borrow().all_reachable;
+        Ok(if all_reachable { found.max(first) } else { self.status(log).await?.before_hole(found) })
     }
 
     /// Resolves a start position to an offset, failing if it is past the end of the log.
@@ -370,7 +374,7 @@ impl Logs {
 
     /// Asks each node in turn for the record at `offset`.
     pub(super) async fn search(self: &Arc<Self>, log: &SharedLog, offset: u64) -> RecordSearchResult {
-        let is_whole = self.reach.borrow().is_whole;
+        let all_reachable = self.reach.borrow().all_reachable;
         let mut search = RecordSearch::new(offset);
         for incarnation in self.sources(log) {
             let query = LogQuery { log: log.id, read: Some(offset), waits: true, ..LogQuery::default() };
@@ -378,7 +382,9 @@ impl Logs {
                 return found;
             }
         }
-        search.end(is_whole, || self.host().and_then(|host| Some(host.services.cluster()?.peers())).unwrap_or_default())
+        search.end(all_reachable, || {
+            self.host().and_then(|host| Some(host.services.cluster()?.peers())).unwrap_or_default()
+        })
     }
 
     /// Fetches records starting at an offset before the end of the log. Waits a limited time for a replica that has
@@ -409,9 +415,9 @@ impl Logs {
             // The topics that match a single filter may still fit.
             (Err(LogError::TooManyTopics), Some(filter)) => {
                 filtered.take_if(|(known, _)| **known != *filter);
-                let (_, one) = filtered.get_or_insert_with(|| (filter.into(), ChargedIndex::default()));
-                one.update(self, log, Some(filter)).await?;
-                Ok(one.index.select(wanted, topics_max))
+                let (_, filtered_index) = filtered.get_or_insert_with(|| (filter.into(), ChargedIndex::default()));
+                filtered_index.update(self, log, Some(filter)).await?;
+                Ok(filtered_index.index.select(wanted, topics_max))
             }
             (updated, _) => updated.map(|()| all.index.select(wanted, topics_max)),
         }
@@ -442,7 +448,7 @@ impl Logs {
 impl Logs {
     /// Waits for the amendment to be decided, then briefly for the other nodes to learn of it.
     pub(super) async fn amend(&self, amendment: Amendment) -> Result<(), LogError> {
-        self.tell(Input::Amend(amendment.clone()));
+        self.send_input(Input::Amend(amendment.clone()));
         self.until(DECISION_S, |catalog| !catalog.directory.lacks(&amendment)).await?;
         self.until(2, |catalog| catalog.is_spread).await.or(Ok(()))
     }
@@ -450,7 +456,7 @@ impl Logs {
     pub(super) async fn flush(&self) {
         if !self.catalog.borrow().directory.voters.is_empty() {
             let (done, flushed) = oneshot::channel();
-            self.tell(Input::Flush(done));
+            self.send_input(Input::Flush(done));
             // The store logs disk failures.
             let _ = timeout(BEAT * DECISION_S, flushed).await;
         }
@@ -512,7 +518,7 @@ impl Logs {
         let (own, start) = self.reach.borrow().identity();
         if frame.to == own && !self.generations.lock().handle(frame.from, frame.generation, frame.known) {
             let outdated = LogFrame { to: own, start, is_outdated: true, ..LogFrame::default() };
-            self.tell(Input::Frame(outdated.into()));
+            self.send_input(Input::Frame(outdated.into()));
             return None;
         }
         Some(frame)
@@ -707,7 +713,7 @@ impl Logs {
         match (log, query.pull.take()) {
             (None, _) => drop(asker),
             (Some(log), Some(pull)) => dispatcher::pass_on(self, &log, pull, asker),
-            _ if query.append.is_some() || query.put.is_some() => self.tell(Input::Request(query.into(), asker)),
+            _ if query.append.is_some() || query.put.is_some() => self.send_input(Input::Request(query.into(), asker)),
             (Some(log), None) => {
                 let answer = look_up(&log, &query, self.clock.now_ms())
                     .await

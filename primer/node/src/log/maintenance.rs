@@ -50,7 +50,7 @@ struct LogMaintenance {
     scrubber: ScrubSchedule,
     has_failed: bool,
     /// True once the files found at startup have been checked against the store.
-    has_looked_for_holes: bool,
+    has_checked_for_holes: bool,
     /// Background tasks that wait on other nodes.
     announcing: Option<OwnedTask>,
     repairing: Option<OwnedTask>,
@@ -60,7 +60,7 @@ struct LogMaintenance {
 }
 
 pub(super) async fn run(logs: Arc<Logs>) {
-    let mut chores = BTreeMap::<LogId, LogMaintenance>::new();
+    let mut tasks = BTreeMap::<LogId, LogMaintenance>::new();
     let mut charge = Charge::default();
     let stored = |key| logs.host().and_then(|host| host.tables.value(TABLE, key)).unwrap_or_default();
     let mut aging = RetentionClock::from_bytes(&stored(AGING));
@@ -68,15 +68,15 @@ pub(super) async fn run(logs: Arc<Logs>) {
     while let Some(host) = logs.host() {
         let all = logs.all();
         let reading = if all.is_empty() { None } else { read_clocks(&host, &mut aging) };
-        chores.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
+        tasks.retain(|id, _| logs.catalog.borrow().logs.contains_key(id));
         // Limit all logs combined to a small fraction of memory and of the store.
         let share = (logs.budget.limit() as u64).min(limit(&host)) / 32 / all.len().max(1) as u64;
         let now = host.services.clock.steady_time();
         for log in &all {
             let expiry = expiry(log, reading, &mut arrivals, now);
-            chores.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
+            tasks.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
-        store(&host, ARRIVALS, arrivals.take_unstored(now, |id| chores.contains_key(&id)));
+        store(&host, ARRIVALS, arrivals.take_unstored(now, |id| tasks.contains_key(&id)));
         make_room(&host, all.clone()).await;
         let is_full = is_full(&host);
         for log in &all {
@@ -139,9 +139,9 @@ fn limit(host: &Arc<LogHost>) -> u64 {
 }
 
 fn room(host: &Arc<LogHost>) -> DiskBudget {
-    let of_store = host.services.storage().map_or(0, |storage| storage.store().stats().file_bytes);
+    let store_bytes = host.services.storage().map_or(0, |storage| storage.store().stats().file_bytes);
     let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
-    DiskBudget::new(limit(host), of_store, used)
+    DiskBudget::new(limit(host), store_bytes, used)
 }
 
 /// Returns true if there is no file space left for older records.
@@ -240,7 +240,7 @@ impl LogMaintenance {
             }
             return;
         }
-        if !std::mem::replace(&mut self.has_looked_for_holes, true) && host.services.cluster().is_none() {
+        if !std::mem::replace(&mut self.has_checked_for_holes, true) && host.services.cluster().is_none() {
             // The next step reports disk errors.
             let _ = report_holes(log).await;
         }
@@ -287,7 +287,7 @@ impl LogMaintenance {
         };
         write(host, log, rows).await?;
         log.state.lock().release(index);
-        host.logs().tell(Input::Moved(log.id, index));
+        host.logs().send_input(Input::Moved(log.id, index));
         self.mover.handle_moved(index);
         Ok(())
     }

@@ -154,7 +154,7 @@ async fn drain(host: &Arc<LogHost>, appender: &Appender) -> Option<()> {
         .ok()?;
     while bytes(host, &appender.log) > 0 && !consumer.is_deleted() {
         let deliveries = timeout(BEAT, consumer.next_batch(PREFETCH)).await.unwrap_or_default();
-        let decode = |one: &Delivery| Some((one.position(), AppendRequest::decode(one.payload()).ok()?));
+        let decode = |delivery: &Delivery| Some((delivery.position(), AppendRequest::decode(delivery.payload()).ok()?));
         let requests: Vec<(Position, AppendRequest)> = deliveries.iter().filter_map(decode).collect();
         let mut left = requests.as_slice();
         while !left.is_empty() && !consumer.is_deleted() {

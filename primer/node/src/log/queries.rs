@@ -13,7 +13,7 @@ pub(crate) fn serve(host: &Arc<LogHost>) {
     let logs = Arc::clone(host.logs());
     host.services.channels.serve(move |frame, responder| {
         if let Some(frame) = logs.receive(frame) {
-            logs.tell(Input::Frame(frame.into()));
+            logs.send_input(Input::Frame(frame.into()));
         }
         responder.confirm();
     });

@@ -104,9 +104,9 @@ impl ReplicaComparison<'_> {
 
     /// Compares the records at an offset that both nodes hold.
     async fn records_differ(&self, offset: u64) -> Option<bool> {
-        let of_log = self.replica_page(offset).await?;
-        let of_node = self.log.read(offset).await.ok()??;
-        Some(of_log.rows().next() != of_node.rows().next())
+        let replica_page = self.replica_page(offset).await?;
+        let local_page = self.log.read(offset).await.ok()??;
+        Some(replica_page.rows().next() != local_page.rows().next())
     }
 
     async fn replica_page(&self, offset: u64) -> Option<RecordPage> {
@@ -138,7 +138,7 @@ impl ReplicaComparison<'_> {
         maintenance::write(&host, self.log, recent).await.ok()?;
         self.log.with_files(move |files| files.truncate(offset)).await.ok()?;
         let (done, is_durable) = oneshot::channel();
-        self.logs.tell(Input::Reset(self.log.id, done));
+        self.logs.send_input(Input::Reset(self.log.id, done));
         is_durable.await.ok()?;
         *self.log.last.lock().await = Default::default();
         Some(())

@@ -28,10 +28,10 @@ pub(super) async fn run(logs: Arc<Logs>, log: Arc<SharedLog>) {
                 log.state.lock().is_filling = false;
             }
         } else if status.next_held(status.first).is_some()
-            && let Ok(of_head) = logs.status(&log).await
+            && let Ok(head_status) = logs.status(&log).await
         {
             // Maintenance reports disk errors.
-            let _ = log.trim(of_head.first).await;
+            let _ = log.trim(head_status.first).await;
         }
         drop(host);
         // A node learns of a new chain slightly before it becomes a replica in it.
@@ -53,7 +53,7 @@ async fn trim_evicted(logs: &Arc<Logs>, log: &Arc<SharedLog>) -> Option<()> {
     }
     let mut oldest = own.next_held(own.first).unwrap_or(own.end);
     let sources = logs.sources(log);
-    if oldest == own.first || !logs.reach.borrow().is_whole {
+    if oldest == own.first || !logs.reach.borrow().all_reachable {
         return None;
     }
     for incarnation in sources {

@@ -89,11 +89,11 @@ impl SharedLog {
         !state.is_deleted && state.layout.name == name
     }
 
-    /// Waits until `is_so` returns true.
-    pub(super) async fn until(&self, is_so: impl Fn(&LocalLog) -> bool) {
+    /// Waits until `condition` returns true.
+    pub(super) async fn until(&self, condition: impl Fn(&LocalLog) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if is_so(&self.state.lock()) {
+            if condition(&self.state.lock()) {
                 return;
             }
             changed.await;

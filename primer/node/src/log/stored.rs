@@ -79,15 +79,15 @@ pub(super) struct Commit {
 impl FoundBatches {
     /// Adds a stored message. Returns false if it does not belong to a log.
     pub fn take(&mut self, state: &StoreState, stored: &StoredMessageView<'_>) -> bool {
-        let is_of_log = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
-        if is_of_log {
+        let is_log_queue = state.queue(stored.queue).is_some_and(|queue| queue.name.starts_with(LOG));
+        if is_log_queue {
             let at = Location::At { sequence: stored.sequence, len: stored.len };
             self.0
                 .entry(stored.queue)
                 .or_default()
                 .insert(stored.position, (at, LogBatch::decode(stored.content).unwrap_or_default()));
         }
-        is_of_log
+        is_log_queue
     }
 
     pub(super) fn restore(mut self, state: &StoreState) -> RestoredLogs {

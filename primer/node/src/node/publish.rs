@@ -160,9 +160,9 @@ fn route_all(
     // Route to queues first, because they may reject the message.
     let (queued, shown): (Vec<IngressOutput>, Vec<IngressOutput>) =
         products.into_iter().partition(|product| product.queue.is_some());
-    let goes_on = message.map(|message| IngressOutput { queue: None, message });
+    let passed_through = message.map(|message| IngressOutput { queue: None, message });
     let mut reached = false;
-    for IngressOutput { queue, message } in queued.into_iter().chain(goes_on).chain(shown) {
+    for IngressOutput { queue, message } in queued.into_iter().chain(passed_through).chain(shown) {
         let topic = queue.as_ref().map_or_else(String::new, |queue| queue_topic(queue));
         let built = message.build(node.parts.services.clock.now_ms(), &topic)?;
         reached |= route(node, &message, queue.as_deref(), &built, waits.as_deref_mut())?;

@@ -49,7 +49,7 @@ pub struct JointCommit {
     pub confirmations: Vec<Arc<Confirmation>>,
     /// True if the messages derive from QoS 0 publishes, and so need no stronger guarantees than those.
     pub is_from_qos_0: bool,
-    told: Vec<Box<dyn FnOnce(CommitId) + Send>>,
+    submit_callbacks: Vec<Box<dyn FnOnce(CommitId) + Send>>,
     records: Vec<PreparedRecord>,
 }
 
@@ -60,15 +60,15 @@ impl std::fmt::Debug for JointCommit {
 }
 
 impl JointCommit {
-    /// Calls `tell` with the commit ID once the draft is submitted.
-    pub fn on_submitted(&mut self, tell: impl FnOnce(CommitId) + Send + 'static) {
-        self.told.push(Box::new(tell));
+    /// Calls `callback` with the commit ID once the draft is submitted.
+    pub fn on_submitted(&mut self, callback: impl FnOnce(CommitId) + Send + 'static) {
+        self.submit_callbacks.push(Box::new(callback));
     }
 
     fn append(&mut self, other: Self) {
         self.draft.append(other.draft);
         self.awaits_earlier |= other.awaits_earlier;
-        self.told.extend(other.told);
+        self.submit_callbacks.extend(other.submit_callbacks);
         self.records.extend(other.records);
         self.confirmations.extend(other.confirmations);
     }
@@ -194,8 +194,8 @@ impl Transaction {
         self.take(products, None, false)
     }
 
-    /// Acknowledges a message and pushes the messages produced from it. If `why_dead` is set, the message is also
-    /// dead-lettered, as with [`dead_letter`](Self::dead_letter).
+    /// Acknowledges a message and pushes the messages produced from it. If `dead_letter_reason` is set, the message is
+    /// also dead-lettered, as with [`dead_letter`](Self::dead_letter).
     ///
     /// # Errors
     /// Fails if a queue rejects a message. All of this call's messages are then removed from their queues, and the
@@ -208,9 +208,9 @@ impl Transaction {
         &mut self,
         delivery: Delivery,
         products: &[IngressOutput],
-        why_dead: Option<&str>,
+        dead_letter_reason: Option<&str>,
     ) -> Result<(), (Delivery, PublishError)> {
-        match self.take(products, why_dead.map(|why| (&delivery, why)), delivery.is_tapped_by_rule()) {
+        match self.take(products, dead_letter_reason.map(|why| (&delivery, why)), delivery.is_tapped_by_rule()) {
             Ok(()) => {
                 self.ack(delivery);
                 Ok(())
@@ -347,14 +347,14 @@ impl Transaction {
         let commit = match node.parts.services.storage() {
             Some(storage) if !self.joint.draft.is_empty() || self.joint.awaits_earlier => {
                 let commit = submit(storage.store(), std::mem::take(&mut self.joint.draft));
-                self.joint.told.drain(..).for_each(|tell| tell(commit));
+                self.joint.submit_callbacks.drain(..).for_each(|callback| callback(commit));
                 Some(commit)
             }
             _ => None,
         };
         let acked = std::mem::take(&mut self.acked);
         let pushed = std::mem::take(&mut self.pushed);
-        let_go(&node, &pushed);
+        release_holds(&node, &pushed);
         let mut elsewhere = std::mem::take(&mut self.joint.confirmations);
         if node.parts.queues.replicator.is_on() {
             elsewhere.extend(
@@ -390,8 +390,9 @@ impl Transaction {
 /// Releases the messages that the store failed to write, so that their queues drop them. A transaction that includes
 /// such a message can never succeed. Acknowledging it would be wrong, because another node may have stored it.
 fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
-    let is_withdrawn =
-        |one: &mut Delivery| one.in_store().and(one.envelope().ticket()).is_some_and(Ticket::is_withdrawn);
+    let is_withdrawn = |delivery: &mut Delivery| {
+        delivery.in_store().and(delivery.envelope().ticket()).is_some_and(Ticket::is_withdrawn)
+    };
     for delivery in deliveries.extract_if(.., is_withdrawn) {
         // The lease may have expired in the meantime.
         let _ = delivery.release();
@@ -404,7 +405,8 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
     let Some(storage) = node.parts.services.storage() else { return Ok(()) };
     let store = storage.store();
-    let is_unwritten = |one: &&Delivery| one.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
+    let is_unwritten =
+        |delivery: &&Delivery| delivery.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
     deliveries.iter().filter(is_unwritten).for_each(Delivery::flush_deferred_write);
     // At-most-once messages are removed from the store before delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
@@ -549,7 +551,7 @@ impl TransactionStep {
         for PushedMessage { shared_queue, position, .. } in &self.pushed {
             shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));
         }
-        let_go(node, &self.pushed);
+        release_holds(node, &self.pushed);
     }
 }
 
@@ -561,11 +563,11 @@ fn remove_rejected_pushes(node: &Node, pushed: &[PushedMessage]) {
 }
 
 /// Lets the held queues resume delivery.
-fn let_go(node: &Node, pushed: &[PushedMessage]) {
+fn release_holds(node: &Node, pushed: &[PushedMessage]) {
     for (shared_queue, all) in by_queue(pushed) {
         let held: Vec<Position> = all.iter().filter(|push| push.is_held).map(|push| push.position).collect();
         if !held.is_empty() {
-            shared_queue.let_go(&node.parts.queues, &held);
+            shared_queue.release_holds(&node.parts.queues, &held);
         }
     }
 }

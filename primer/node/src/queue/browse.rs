@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_core::{
-    queue::{DeliveryState, PeekedMessage, Position, RemovedItem},
+    queue::{DeliveryState, ItemOrStub, PeekedMessage, Position},
     topic,
 };
 use serde::{Deserialize, Serialize};
@@ -145,8 +145,8 @@ pub(crate) async fn read_all(
     let mut all: Vec<(Position, DeliveryState, Option<Envelope>)> = Vec::with_capacity(peeked.len());
     for entry in peeked {
         let envelope = match entry.left {
-            RemovedItem::Item(item) => Some(Envelope::new(item.0, entry.position)),
-            RemovedItem::Stub(stub) => {
+            ItemOrStub::Item(item) => Some(Envelope::new(item.0, entry.position)),
+            ItemOrStub::Stub(stub) => {
                 stubs.push((all.len(), stub));
                 None
             }
@@ -158,12 +158,12 @@ pub(crate) async fn read_all(
         return all;
     }
     let wants = stubs.iter().map(|(_, stub)| want(queue, stub)).collect();
-    let (tell, told) = oneshot::channel();
+    let (reply_tx, reply_rx) = oneshot::channel();
     storage.store().load(wants, move |loaded| {
         // The caller may have given up.
-        let _ = tell.send(loaded);
+        let _ = reply_tx.send(loaded);
     });
-    let Ok(Ok(loaded)) = tokio::time::timeout(TIMEOUT, told).await else { return all };
+    let Ok(Ok(loaded)) = tokio::time::timeout(TIMEOUT, reply_rx).await else { return all };
     for ((index, stub), result) in stubs.iter().zip(&loaded) {
         let item = read(storage, result, stub);
         if let (Some(item), Some(place)) = (item, all.get_mut(*index)) {
@@ -181,7 +181,7 @@ impl Browse {
     pub(crate) fn wants(&self, envelope: &Envelope) -> bool {
         let time = envelope.published_at();
         let header = |(name, value): &(String, Option<String>)| match value {
-            Some(value) => envelope.headers().any(|(known, its)| known == name && its == value),
+            Some(value) => envelope.headers().any(|(known, actual)| known == name && actual == value),
             None => envelope.header(name).is_some(),
         };
         self.topic.as_ref().is_none_or(|filter| topic::matches(filter, envelope.topic()))

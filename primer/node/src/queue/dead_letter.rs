@@ -90,21 +90,21 @@ impl PendingDeadLetters {
     pub(crate) fn complete(&self, queues: &Queues) {
         let Some(storage) = queues.services.storage() else { return };
         let mut failed = Vec::new();
-        let mut sure = Vec::new();
+        let mut durable = Vec::new();
         let mut leaving = self.leaving.lock();
         while let Some(ResolvedCommit { value, result, .. }) = leaving.take_resolved(storage) {
             match (value, result) {
                 (LeavingMessage::DeadLetter(dead_letter), Ok(())) => {
-                    sure.push((dead_letter.origin, dead_letter.position));
+                    durable.push((dead_letter.origin, dead_letter.position));
                 }
                 (LeavingMessage::DeadLetter(dead_letter), Err(_)) => failed.push(dead_letter),
-                (LeavingMessage::Moved(from, position), Ok(())) => sure.push((from, position)),
+                (LeavingMessage::Moved(from, position), Ok(())) => durable.push((from, position)),
                 (LeavingMessage::Moved(..), Err(_)) => {}
             }
         }
         drop(leaving);
         self.failed.lock().append(&mut failed);
-        sure.into_iter().for_each(|(origin, position)| origin.state.lock().release_floor(position));
+        durable.into_iter().for_each(|(origin, position)| origin.state.lock().release_floor(position));
     }
 
     /// Retries the moves that failed.
@@ -118,7 +118,7 @@ impl PendingDeadLetters {
             let origin = Arc::clone(&dead_letter.origin);
             let position = dead_letter.position;
             match dead_letter.attempt(queues, now_ms, &mut draft) {
-                Ok(unsure) => begun.push(unsure),
+                Ok(pending_move) => begun.push(pending_move),
                 Err(MoveFinished) => origin.state.lock().release_floor(position),
             }
         }
@@ -224,7 +224,7 @@ pub(crate) fn with_reason(message: &Message, why: Option<&str>) -> Message {
 pub(super) fn leave(draft: &mut Draft, leaves: &[(QueueId, Position)], at: Location) {
     let mut at = crate::store::release_location(at);
     for (queue, position) in leaves {
-        let its = std::mem::replace(&mut at, Location::Nowhere);
-        draft.change(StoreChange::Gone { queue: *queue, position: position.0, floor: 0, at: its });
+        let location = std::mem::replace(&mut at, Location::Nowhere);
+        draft.change(StoreChange::Gone { queue: *queue, position: position.0, floor: 0, at: location });
     }
 }

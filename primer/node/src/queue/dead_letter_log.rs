@@ -37,26 +37,26 @@ impl DeadLetterLog {
     pub(crate) fn note(&self, now_ms: u64, letter: &DeadLetter, why: Option<&str>) {
         let DeadLetter { queue, group, reason, deliveries, .. } = letter;
         let why = why.unwrap_or_default();
-        let mut unsaid = self.0.lock();
-        if now_ms < unsaid.quiet_until_ms {
-            unsaid.add(queue, reason, why);
+        let mut suppressed = self.0.lock();
+        if now_ms < suppressed.quiet_until_ms {
+            suppressed.add(queue, reason, why);
             return;
         }
-        unsaid.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
-        drop(unsaid);
+        suppressed.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
+        drop(suppressed);
         tracing::warn!(?queue, ?group, reason, detail = why, deliveries, "moved message to dead-letter queue");
     }
 
     /// Logs the totals once the quiet period is over.
     pub(crate) fn sum_up(&self, now_ms: u64) {
-        let mut unsaid = self.0.lock();
-        if now_ms < unsaid.quiet_until_ms || unsaid.sums.is_empty() {
+        let mut suppressed = self.0.lock();
+        if now_ms < suppressed.quiet_until_ms || suppressed.sums.is_empty() {
             return;
         }
-        unsaid.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
-        let sums = std::mem::take(&mut unsaid.sums);
-        let others = std::mem::take(&mut unsaid.others);
-        drop(unsaid);
+        suppressed.quiet_until_ms = now_ms.saturating_add(QUIET_MS);
+        let sums = std::mem::take(&mut suppressed.sums);
+        let others = std::mem::take(&mut suppressed.others);
+        drop(suppressed);
         for ((queue, reason), DeadLetterTotal { messages, why }) in sums {
             tracing::warn!(?queue, reason, detail = &*why, count = messages, "moved messages to dead-letter queue");
         }
@@ -101,12 +101,12 @@ mod tests {
             log.note(11, &letter(&format!("q{queue}")), None);
         }
         {
-            let unsaid = log.0.lock();
+            let suppressed = log.0.lock();
             assert_eq!(
-                unsaid.sums[&("jobs".into(), "rejected")],
+                suppressed.sums[&("jobs".into(), "rejected")],
                 DeadLetterTotal { messages: 99_999, why: "broken".into() }
             );
-            assert_eq!((unsaid.sums.len(), unsaid.others), (LINES_MAX, 91));
+            assert_eq!((suppressed.sums.len(), suppressed.others), (LINES_MAX, 91));
         }
         log.sum_up(QUIET_MS - 1);
         assert_eq!(log.0.lock().others, 91, "the minute has not elapsed yet");

@@ -43,9 +43,9 @@ pub(crate) struct DeferredWrites {
 }
 
 impl DeferredWrites {
-    pub(crate) fn add(&mut self, one: DeferredMessage) {
-        self.bytes += one.message.len();
-        self.lines[usize::from(one.confirmation.is_some())].push_back(one);
+    pub(crate) fn add(&mut self, deferred: DeferredMessage) {
+        self.bytes += deferred.message.len();
+        self.lines[usize::from(deferred.confirmation.is_some())].push_back(deferred);
     }
 
     /// Discards settled messages. Returns the rest to be written once any of them is due, or if `is_urgent` is set.

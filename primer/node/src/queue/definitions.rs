@@ -45,7 +45,8 @@ pub(crate) fn store_patterns(queues: &Arc<Queues>, changes: &[(&str, Option<Defi
 /// It is stored as a pattern without wildcards, which is removed again once the queue is on disk or deleted.
 pub(crate) fn persist_in_memory_definition(queues: &Arc<Queues>, name: &str) -> Result<(), TableError> {
     let definition = queues.find(name).map(|queue| Definition::clone(&queue.definition()));
-    let definition = definition.filter(|it| it.sync == Durability::Memory && queues.services.storage().is_some());
+    let definition =
+        definition.filter(|definition| definition.sync == Durability::Memory && queues.services.storage().is_some());
     if name::is_for_operators(name) || definition.is_none() && queues.tables.value(PATTERNS, name).is_none() {
         return Ok(());
     }

@@ -95,8 +95,8 @@ impl Group {
     #[must_use]
     pub fn info(&self) -> Option<GroupInfo> {
         let state = self.shared_queue.state.lock();
-        let is_it = |(group, name, _): &(GroupId, &str, _)| *group == self.group && **name == *self.name;
-        let (group, name, options) = state.machine.inspect().groups().find(is_it)?;
+        let is_this_group = |(group, name, _): &(GroupId, &str, _)| *group == self.group && **name == *self.name;
+        let (group, name, options) = state.machine.inspect().groups().find(is_this_group)?;
         Some(GroupInfo {
             name: name.to_owned(),
             options: state.definition.of_group(name).effective_options(options),

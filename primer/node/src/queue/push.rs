@@ -246,7 +246,7 @@ impl Pusher<'_> {
                         .and_then(|(message, options)| self.take_in(state, now_ms, unix_ms, message, options)),
                 );
             }
-            let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_at_once);
+            let is_awaited = state.kept.is_some() && begun.iter().flatten().any(|taken| !taken.is_immediate);
             let submit = if is_awaited { Store::submit_messages } else { Store::write };
             let commit =
                 queues.services.storage().map(|storage| submit(storage.store(), std::mem::take(&mut state.draft)));
@@ -312,7 +312,7 @@ impl Pusher<'_> {
         commit: Option<CommitId>,
         notifier: &mut CommitNotifier<(Position, bool)>,
     ) -> PendingPush {
-        let commit = commit.filter(|_| !taken.is_at_once);
+        let commit = commit.filter(|_| !taken.is_immediate);
         let mut own = CommitNotifier::default();
         let notifier = if commit.is_some() { &mut own } else { notifier };
         let ack = notifier.open((taken.position, taken.is_duplicate));

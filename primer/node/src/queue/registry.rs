@@ -470,11 +470,11 @@ impl QueueRegistry {
 
     /// Returns true if the queue has nothing to lose, and a new queue with the same name would be identical.
     fn is_discardable(&self, queues: &Queues, shared_queue: &SharedQueue, state: &QueueState) -> bool {
-        let is_said = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
+        let is_declared = || state.is_own || self.patterns.read().names().any(|name| *name == *shared_queue.name);
         // An offline node has yet to learn which messages are settled.
         let is_awaited = state.replicated.is_some() && queues.services.lacks_members();
         let is_unused = state.machine.inspect().is_unused() && state.messages() == 0;
-        state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_said() && !is_awaited))
+        state.inboxes.is_empty() && (!shared_queue.is_known() || (is_unused && !is_declared() && !is_awaited))
     }
 
     /// Waits until a deletion in progress has freed the name.
@@ -599,19 +599,19 @@ mod tests {
         let held = node.queue("waited-for/0").unwrap();
         let worker = node.queue("waited-for/1").unwrap().consume(1).unwrap();
         node.create_queue("made", Definition::default()).unwrap();
-        let look = |now_ms| {
+        let sweep = |now_ms| {
             registry
                 .all()
                 .into_iter()
                 .filter(|shared_queue| registry.forget_unused(&node.parts.queues, shared_queue, now_ms))
                 .count()
         };
-        assert_eq!((look(1), look(WAIT_MS)), (0, 0));
-        assert_eq!(look(WAIT_MS + 1), 998);
+        assert_eq!((sweep(1), sweep(WAIT_MS)), (0, 0));
+        assert_eq!(sweep(WAIT_MS + 1), 998);
         assert_eq!(registry.all().len(), 3);
         assert!(node.parts.services.budget.used() < 10_000, "{}", node.parts.services.budget.used());
         drop((held, worker));
-        assert_eq!((look(2 * WAIT_MS), look(3 * WAIT_MS)), (0, 2));
+        assert_eq!((sweep(2 * WAIT_MS), sweep(3 * WAIT_MS)), (0, 2));
         assert!(node.find_queue("made").is_some());
     }
 }

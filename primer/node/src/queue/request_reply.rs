@@ -86,9 +86,9 @@ impl Calls {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let node = services.cluster().map_or_else(String::new, |cluster| format!("@{}", cluster.node()));
         let topic: Box<str> = format!("{REPLY}{:x}-{number}{node}", services.clock.unix_ms()).into();
-        let (tell, told) = oneshot::channel();
-        self.waiting.lock().insert(topic.clone(), tell);
-        (CallRegistration { calls: self, topic, number }, told)
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.waiting.lock().insert(topic.clone(), reply_tx);
+        (CallRegistration { calls: self, topic, number }, reply_rx)
     }
 
     /// Passes a reply to the pending call. Returns true if the call was still waiting.

@@ -226,8 +226,8 @@ fn restore_one(
     let groups = || groups.iter().filter_map(|(group, found)| Some((*group, found, store.queue(found.id)?)));
     // Groups may have settled messages that never reached the disk. If a new message reused such a position, those
     // groups would lose it at the next restart.
-    let of_groups = groups().map(|(_, found, known)| known.next_free().max(found.from));
-    let next = of_groups.fold(machine.inspect().next_position().0.max(known.next_free()), u64::max);
+    let group_positions = groups().map(|(_, found, known)| known.next_free().max(found.from));
+    let next = group_positions.fold(machine.inspect().next_position().0.max(known.next_free()), u64::max);
     machine.storage().skip_to(Position(next));
     let now = queues.services.clock.steady_time();
     shared_queue.with(queues, |state, now_ms| {

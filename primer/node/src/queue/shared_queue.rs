@@ -22,8 +22,8 @@ use primer_core::{
     limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, DeadLetterReason, EndReason, GroupId, GroupOptions, Position, PushOutcome, Queue,
-        QueueEvent, RemovedItem, ReplicaRole, Stub,
+        ConsumerId, Credit, DeadLetterReason, EndReason, GroupId, GroupOptions, ItemOrStub, Position, PushOutcome,
+        Queue, QueueEvent, ReplicaRole, Stub,
         name::{self, DEFAULT_GROUP},
     },
     shares::TenantId,
@@ -118,7 +118,7 @@ pub(crate) struct AcceptedPush {
     /// Where the message goes in the store. `None` for a duplicate or an in-memory queue.
     pub(crate) destination: Option<content::SoleDestination>,
     /// True if the publisher does not wait for the store.
-    pub(crate) is_at_once: bool,
+    pub(crate) is_immediate: bool,
 }
 
 /// A message to push.
@@ -295,7 +295,7 @@ impl SharedQueue {
         if !is_duplicate {
             state.trimmed_bytes = state.trimmed_bytes.saturating_sub(cost);
         }
-        let is_at_once = state.definition.sync != Durability::Batch;
+        let is_immediate = state.definition.sync != Durability::Batch;
         let kept = state.kept.as_ref().filter(|_| !is_duplicate);
         let destination =
             kept.map(|kept| content::SoleDestination { queue: kept.id, position: position.0, note, user });
@@ -313,7 +313,7 @@ impl SharedQueue {
                 kept.latency_probe.on_arrival(now_ms, storage.store().delivery_wait(), position.0, ticket);
             }
         }
-        Ok(AcceptedPush { position, is_duplicate, accepted, destination, is_at_once })
+        Ok(AcceptedPush { position, is_duplicate, accepted, destination, is_immediate })
     }
 
     /// Returns a group, creating it if necessary.
@@ -675,13 +675,13 @@ impl SharedQueue {
         queues: &Arc<Queues>,
         state: &mut QueueState,
         position: Position,
-        left: RemovedItem<SharedItem>,
+        left: ItemOrStub<SharedItem>,
         verdict: &DeadLetterCause,
     ) {
         let leaves = state.leaves(position, verdict);
         // The store must keep a message that other groups still need.
         let at = match &left {
-            RemovedItem::Item(item) if verdict.is_gone => item.0.at.clone(),
+            ItemOrStub::Item(item) if verdict.is_gone => item.0.at.clone(),
             _ => Location::Nowhere,
         };
         if self.is_dead() {
@@ -707,11 +707,11 @@ impl SharedQueue {
         queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
         state.hold_floor(position);
         match left {
-            RemovedItem::Item(item) => {
+            ItemOrStub::Item(item) => {
                 let origin = Arc::clone(self);
                 state.dead_letters.push(PendingDeadLetter { item: item.0, letter, why, origin, position, leaves, at });
             }
-            RemovedItem::Stub(stub) => {
+            ItemOrStub::Stub(stub) => {
                 self.load_and_dead_letter(queues, state, UnreadDeadLetter { stub, letter, why, leaves, at });
             }
         }
@@ -727,20 +727,20 @@ impl SharedQueue {
         let origin = Arc::clone(self);
         let position = stub.position;
         storage.store().load(vec![wanted], move |loaded| {
-            let (Some(storage), Some(one)) = (queues.services.storage(), loaded.first()) else { return };
+            let (Some(storage), Some(first)) = (queues.services.storage(), loaded.first()) else { return };
             let mut draft = Draft::default();
             let mut begun = None;
-            match read(storage, one, &stub) {
+            match read(storage, first, &stub) {
                 Some(item) => {
                     let item = Arc::new(item);
                     let of = Arc::clone(&origin);
                     let dead_letter = PendingDeadLetter { item, letter, why, origin: of, position, leaves, at };
                     match dead_letter.attempt(&queues, queues.services.clock.now_ms(), &mut draft) {
-                        Ok(unsure) => begun = Some(unsure),
+                        Ok(pending_move) => begun = Some(pending_move),
                         Err(MoveFinished) => origin.state.lock().release_floor(position),
                     }
                 }
-                None if one.is_unreadable => {
+                None if first.is_unreadable => {
                     tracing::warn!(
                         queue = &*letter.queue,
                         "failed to read dead letter; will retry after the next restart"
@@ -875,7 +875,7 @@ impl SharedQueue {
                 }
                 QueueEvent::Gone { group, position, fate, attempts, left } => {
                     count(queues, fate, 1);
-                    if let (EndReason::Void, RemovedItem::Item(item)) = (fate, &left) {
+                    if let (EndReason::Void, ItemOrStub::Item(item)) = (fate, &left) {
                         state.forget_dedupe_id(&item.0, position);
                     }
                     if fate != EndReason::Void {
@@ -979,7 +979,7 @@ impl SharedQueue {
     }
 
     /// Releases the holds on messages. The queue resumes delivery once the last hold is released.
-    pub(crate) fn let_go(self: &Arc<Self>, queues: &Arc<Queues>, held: &[Position]) {
+    pub(crate) fn release_holds(self: &Arc<Self>, queues: &Arc<Queues>, held: &[Position]) {
         self.with(queues, |state, _| {
             for position in held {
                 state.machine.release_hold();
@@ -1003,15 +1003,15 @@ impl SharedQueue {
     ) -> Result<PushedInDraft, Refused> {
         let ticket = queues.services.storage().map(|_| Arc::default());
         let unix_ms = queues.services.clock.unix_ms();
-        let ticket_of_it = ticket.as_ref();
-        let message_of_it = message.compact();
+        let ticket_ref = ticket.as_ref();
+        let compacted = message.compact();
         let options = options.clone();
         let offer = Offer {
-            message: message_of_it,
+            message: compacted,
             options,
             unix_ms,
             time_unix_ms,
-            ticket: ticket_of_it,
+            ticket: ticket_ref,
             is_own,
             copy_of: None,
             accepts_under_replication: is_own,
@@ -1039,8 +1039,9 @@ impl SharedQueue {
             }
             if let Some(Deferral { delay_ms, .. }) = deferral {
                 let due_ms = now_ms.saturating_add(delay_ms);
-                let one = DeferredMessage { due_ms, ticket, destination, message: message.clone(), confirmation: None };
-                state.deferred.get_or_insert_default().add(one);
+                let deferred =
+                    DeferredMessage { due_ms, ticket, destination, message: message.clone(), confirmation: None };
+                state.deferred.get_or_insert_default().add(deferred);
             } else {
                 content::write(draft, storage, ticket, &destination, message);
             }
@@ -1116,10 +1117,10 @@ impl SharedQueue {
 }
 
 /// Releases a message that has left its queue. Returns the location to record in the change that removes it.
-pub(crate) fn location(left: &RemovedItem<SharedItem>) -> Location {
+pub(crate) fn location(left: &ItemOrStub<SharedItem>) -> Location {
     match left {
-        RemovedItem::Item(item) => store::release_location(item.0.at.clone()),
-        RemovedItem::Stub(_) => Location::Nowhere,
+        ItemOrStub::Item(item) => store::release_location(item.0.at.clone()),
+        ItemOrStub::Stub(_) => Location::Nowhere,
     }
 }
 

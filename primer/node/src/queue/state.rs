@@ -13,8 +13,8 @@ use primer_core::{
     message::Message,
     publishers::Limit,
     queue::{
-        Attempts, ConsumerId, Credit, DeliveryRef, GroupId, GroupOptions, GroupStats, IdleGroup, Overflow, Position,
-        Queue, QueueEvent, RemovedItem, ReplicaRole, StaleLease, Verdict,
+        Attempts, ConsumerId, Credit, DeliveryRef, GroupId, GroupOptions, GroupStats, IdleGroup, ItemOrStub, Overflow,
+        Position, Queue, QueueEvent, ReplicaRole, StaleLease, Verdict,
     },
     shares::{TenantId, has_exceeded_share},
     time::SteadyTime,
@@ -91,7 +91,7 @@ pub(crate) struct StoredQueue {
     /// Pending move counts by position, for messages that have left the state machine but not the store, because their
     /// arrival in another queue is not durable yet. The floor must not rise above these positions, since the store
     /// forgets all messages below it.
-    pub(crate) unsure: BTreeMap<u64, u32>,
+    pub(crate) pending_moves: BTreeMap<u64, u32>,
     pub(crate) latency_probe: LatencyProbe,
     /// True if a group has settled a written message since the summary was last stored.
     pub(crate) has_stored_gone: bool,
@@ -105,7 +105,7 @@ impl StoredQueue {
             noted: BTreeSet::new(),
             restored_below,
             attempted_below: restored_below,
-            unsure: BTreeMap::new(),
+            pending_moves: BTreeMap::new(),
             latency_probe: LatencyProbe::default(),
             has_stored_gone: false,
         }
@@ -264,12 +264,12 @@ impl QueueState {
         // a queue that one user has filled, except when memory is nearly exhausted.
         let has = || self.begun_by.as_ref().map_or(self.charge.bytes(), |(tenant, _)| tenant.used());
         let is_large = || has() > queues.services.budget.limit() / SMALL_PART;
-        let is_anothers = || self.machine.inspect().is_filled_by_another(tenant);
+        let is_filled_by_other = || self.machine.inspect().is_filled_by_another(tenant);
         let has_reserve =
-            || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_anothers();
-        let is_too_much =
+            || queues.services.budget.free() > queues.services.budget.limit() / SMALL_PART && is_filled_by_other();
+        let exceeds_share =
             || queues.services.budget.lacks_memory_for_messages() && needs_share() && is_large() && !has_reserve();
-        if queues.services.budget.free() <= bytes || is_too_much() {
+        if queues.services.budget.free() <= bytes || exceeds_share() {
             return Err(Refused::MemoryFull);
         }
         Ok(())
@@ -278,24 +278,24 @@ impl QueueState {
     /// Returns the position below which no messages remain in either the state machine or the store.
     pub(crate) fn floor(&self) -> u64 {
         let floor = self.machine.inspect().floor().0;
-        let unsure = self.kept.as_ref().and_then(|kept| kept.unsure.first_key_value());
-        unsure.map_or(floor, |(position, _)| floor.min(*position))
+        let pending_moves = self.kept.as_ref().and_then(|kept| kept.pending_moves.first_key_value());
+        pending_moves.map_or(floor, |(position, _)| floor.min(*position))
     }
 
     /// Keeps the floor below a message that has left the state machine but may be restored from the store.
     pub(crate) fn hold_floor(&mut self, position: Position) {
         if let Some(kept) = &mut self.kept {
-            *kept.unsure.entry(position.0).or_default() += 1;
+            *kept.pending_moves.entry(position.0).or_default() += 1;
         }
     }
 
     /// Releases the floor after the message has durably reached another queue.
     pub(crate) fn release_floor(&mut self, position: Position) {
         let Some(kept) = &mut self.kept else { return };
-        if let Some(count) = kept.unsure.get_mut(&position.0) {
+        if let Some(count) = kept.pending_moves.get_mut(&position.0) {
             *count -= 1;
             if *count == 0 {
-                kept.unsure.remove(&position.0);
+                kept.pending_moves.remove(&position.0);
             }
         }
     }
@@ -677,9 +677,9 @@ impl QueueState {
         };
         let parcel = Parcel::from_dispatch(node, writer, dispatch, SharedItem(Arc::new(item)), message_id);
         inbox.dispatched_elsewhere.fetch_add(1, Ordering::Relaxed);
-        let takes_no_more =
+        let has_no_credit =
             self.machine.inspect().credit(group, consumer).is_none_or(|(credit, _)| credit.messages == 0);
-        match parcel.dispatcher.as_deref().filter(|_| parcel.lease.is_some() && takes_no_more) {
+        match parcel.dispatcher.as_deref().filter(|_| parcel.lease.is_some() && has_no_credit) {
             Some(dispatcher) => {
                 self.send_answer(group, consumer, dispatcher, ConsumerResponse::End(Verdict::Release), None);
             }
@@ -761,9 +761,9 @@ impl QueueState {
         verdict: &dead_letter::DeadLetterCause,
     ) -> Vec<(QueueId, Position)> {
         let Some(kept) = &self.kept else { return Vec::new() };
-        let of_queue = verdict.is_gone.then_some(kept.id);
-        let of_group = verdict.group.and_then(|group| kept.groups.get(&group).copied());
-        of_queue.into_iter().chain(of_group).map(|queue| (queue, position)).collect()
+        let queue_id = verdict.is_gone.then_some(kept.id);
+        let group_id = verdict.group.and_then(|group| kept.groups.get(&group).copied());
+        queue_id.into_iter().chain(group_id).map(|queue| (queue, position)).collect()
     }
 
     /// Dead-letters all collected messages as part of the draft. Returns the pending moves, paired with true if they
@@ -772,16 +772,16 @@ impl QueueState {
         let dead_letters = std::mem::take(&mut self.dead_letters);
         let draft = &mut self.draft;
         let mut ended = Vec::new();
-        let mut unsure = Vec::new();
+        let mut pending_moves = Vec::new();
         for dead_letter in dead_letters {
             let position = dead_letter.position;
             match dead_letter.attempt(queues, now_ms, draft) {
-                Ok(one) => unsure.push(one),
+                Ok(pending_move) => pending_moves.push(pending_move),
                 Err(MoveFinished) => ended.push(position),
             }
         }
         ended.into_iter().for_each(|position| self.release_floor(position));
-        unsure
+        pending_moves
     }
 }
 
@@ -867,7 +867,7 @@ impl QueueState {
         &mut self,
         queues: &Queues,
         Position(position): Position,
-        left: &RemovedItem<SharedItem>,
+        left: &ItemOrStub<SharedItem>,
     ) {
         let floor = self.floor();
         let Some(kept) = &mut self.kept else { return };
@@ -875,7 +875,7 @@ impl QueueState {
         let at = match (location(left), left) {
             // The removal must be written even if the message never is, because an ID is only restored at startup if
             // the store knows its position.
-            (Location::Released(_), RemovedItem::Item(item)) if item.0.id().is_some() => Location::Nowhere,
+            (Location::Released(_), ItemOrStub::Item(item)) if item.0.id().is_some() => Location::Nowhere,
             (at, _) => at,
         };
         kept.has_stored_gone |= !matches!(at, Location::Released(_));
@@ -1004,7 +1004,7 @@ impl QueueState {
         if self.is_own {
             self.persist_definition();
         }
-        self.replicated.iter_mut().for_each(|replicated| replicated.replica.tell_all());
+        self.replicated.iter_mut().for_each(|replicated| replicated.replica.schedule_full_summary());
         if self.machine.is_paused() {
             self.persist_pause_state();
         }
@@ -1096,7 +1096,7 @@ mod tests {
     }
 
     /// Expires idle groups and returns the remaining ones.
-    fn look(node: &Node, queue: &Queue) -> Vec<String> {
+    fn remaining_groups(node: &Node, queue: &Queue) -> Vec<String> {
         let shared_queue = node.parts.queues.registry.get(queue.name()).unwrap();
         shared_queue.with(&node.parts.queues, |state, _| state.expire_idle_groups("jobs", &node.parts.queues));
         queue.info().groups.into_iter().map(|group| group.name).collect()
@@ -1120,15 +1120,15 @@ mod tests {
         take_one(&queue, "looks", false).await;
         take_one(&queue, "works", true).await;
         let here = queue.group("here").unwrap().consume(1).unwrap();
-        assert_eq!(look(&node, &queue), ["looks", "works", "here"]);
+        assert_eq!(remaining_groups(&node, &queue), ["looks", "works", "here"]);
         later(&node, 30 * 24 - 1);
-        assert_eq!(look(&node, &queue), ["looks", "works", "here"]);
+        assert_eq!(remaining_groups(&node, &queue), ["looks", "works", "here"]);
         later(&node, 1);
-        assert_eq!(look(&node, &queue), ["here"]);
+        assert_eq!(remaining_groups(&node, &queue), ["here"]);
         drop(here);
-        look(&node, &queue);
+        remaining_groups(&node, &queue);
         later(&node, 30 * 24);
-        assert!(look(&node, &queue).is_empty());
+        assert!(remaining_groups(&node, &queue).is_empty());
         assert_eq!(queue.info().messages, 3, "undelivered messages must be kept for the next consumer");
     }
 
@@ -1156,9 +1156,9 @@ mod tests {
                 queue.push("x").await.unwrap();
                 take_one(&queue, "looks", false).await;
             }
-            assert_eq!(look(&node, &queue), ["looks"], "{round}");
+            assert_eq!(remaining_groups(&node, &queue), ["looks"], "{round}");
             later(&node, 11 * 24);
-            let is_left = look(&node, &queue).len();
+            let is_left = remaining_groups(&node, &queue).len();
             assert_eq!(is_left, usize::from(round < 2), "{round}");
             queue.push("the time").await.unwrap(); // writes the time as well
             node.shutdown(std::time::Duration::from_secs(1)).await;

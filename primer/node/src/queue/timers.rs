@@ -74,10 +74,10 @@ impl Wake for QueueTimers {
 /// while waiting.
 pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<QueueTimers>, clock: Clock) {
     let mut next_sweep = Instant::now() + SWEEP_INTERVAL;
-    let mut next_look = Instant::now();
+    let mut next_check = Instant::now();
     let mut counted_ms = 0;
     loop {
-        let mut next = next_sweep.min(next_look);
+        let mut next = next_sweep.min(next_check);
         if let Some(at_ms) = timers.deadlines.lock().next() {
             next = next.min(clock.instant(at_ms).into());
         }
@@ -96,11 +96,11 @@ pub(crate) async fn run(weak: Weak<Queues>, timers: Arc<QueueTimers>, clock: Clo
         service_due_queues(&queues).await;
         queues.dead_letters.complete(&queues);
         make_room(&queues);
-        if Instant::now() >= next_look {
+        if Instant::now() >= next_check {
             queues.services.storage().into_iter().for_each(NodeStorage::check_wall_clock);
             apply_missed_time(&queues, &mut counted_ms);
             handle_damage(&queues);
-            next_look = Instant::now() + CLOCK_INTERVAL;
+            next_check = Instant::now() + CLOCK_INTERVAL;
         }
         if Instant::now() >= next_sweep {
             sweep(&queues).await;
@@ -122,7 +122,7 @@ fn apply_missed_time(queues: &Arc<Queues>, counted_ms: &mut i64) {
 }
 
 async fn service_due_queues(queues: &Arc<Queues>) {
-    for looks in 1.. {
+    for serviced in 1.. {
         let due = queues.timers.deadlines.lock().pop_due(queues.services.clock.now_ms());
         let Some(shared_queue) = due.map(|key| queues.registry.by_key(key)) else { return };
         if let Some(shared_queue) = shared_queue {
@@ -132,7 +132,7 @@ async fn service_due_queues(queues: &Arc<Queues>) {
                 state.machine.handle_timeout(now_ms);
             });
         }
-        if looks % SLICE == 0 {
+        if serviced % SLICE == 0 {
             tokio::task::yield_now().await;
         }
     }

@@ -351,7 +351,7 @@ impl NodeStorage {
         let oldest = Some(self.store.next()).filter(|next| *next <= self.store.last());
         let options = self.store.options();
         let delay = options.delivery_wait + options.gather;
-        let is_hung = detector.look(self.clock.now_ms(), oldest, millis(delay));
+        let is_hung = detector.check(self.clock.now_ms(), oldest, millis(delay));
         if is_hung != self.is_hung() {
             self.is_hung.set(is_hung);
             if is_hung {

@@ -81,7 +81,8 @@ impl DefinitionFiles<'_> {
                 return Some(DefinitionFile { node: None, ..file });
             }
             let cluster = self.0.services.cluster().filter(|cluster| !cluster.has_ended())?;
-            let is_member = |name| cluster.peers().iter().any(|it| it.id != cluster.node() && it.member.name == name);
+            let is_member =
+                |name| cluster.peers().iter().any(|peer| peer.id != cluster.node() && peer.member.name == name);
             file.node.as_deref().is_some_and(is_member).then_some(file)
         };
         let mut files: Vec<_> = table.entries(&prefix).into_iter().filter_map(file).collect();

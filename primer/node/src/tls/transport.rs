@@ -42,7 +42,7 @@ const KEY_ENTRY: &str = "key";
 const HANDSHAKES_MAX: usize = 64;
 
 /// Minimum interval between warnings about rejected connections.
-const TELL_INTERVAL: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Maximum unsent data that the kernel buffers per connection: 64 KiB. Heartbeats queue up behind it.
 #[cfg(target_os = "linux")]
@@ -258,7 +258,7 @@ async fn run(listener: TcpListener, ends: Arc<Handshaker>, accepted: mpsc::Sende
             match timeout(HANDSHAKE_TIMEOUT, ends.welcome(stream)).await {
                 Ok(Ok(Some(peer))) => drop(accepted.send(peer).await),
                 Ok(Ok(None)) => {}
-                Ok(Err(error)) => refusals.tell(address, &error),
+                Ok(Err(error)) => refusals.log_rejection(address, &error),
                 Err(_) => tracing::debug!(peer = %address, "cluster handshake timed out"),
             }
         });
@@ -275,12 +275,12 @@ async fn run(listener: TcpListener, ends: Arc<Handshaker>, accepted: mpsc::Sende
 struct RejectionLog(parking_lot::Mutex<Option<(Instant, u64)>>);
 
 impl RejectionLog {
-    /// Logs a rejected connection, at most once per [`TELL_INTERVAL`].
-    fn tell(&self, address: SocketAddr, error: &io::Error) {
+    /// Logs a rejected connection, at most once per [`LOG_INTERVAL`].
+    fn log_rejection(&self, address: SocketAddr, error: &io::Error) {
         let mut last = self.0.lock();
-        if let Some((told_at, more)) = last.as_mut().filter(|(told_at, _)| told_at.elapsed() < TELL_INTERVAL) {
+        if let Some((logged_at, more)) = last.as_mut().filter(|(logged_at, _)| logged_at.elapsed() < LOG_INTERVAL) {
             *more += 1;
-            tracing::debug!(peer = %address, %error, ?told_at, "rejected cluster connection");
+            tracing::debug!(peer = %address, %error, told_at = ?logged_at, "rejected cluster connection");
             return;
         }
         let more = last.map_or(0, |(_, more)| more);

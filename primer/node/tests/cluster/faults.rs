@@ -13,7 +13,7 @@ use crate::sim::{Error, Fault, Random, SimDisk, What, seed};
 
 const QUEUES: [&str; 3] = ["in", "out", "$dead/in"];
 
-type Texts = Arc<Mutex<BTreeSet<String>>>;
+type Payloads = Arc<Mutex<BTreeSet<String>>>;
 
 struct Process {
     node: Node,
@@ -40,7 +40,7 @@ async fn work(node: Node, mut worker: Consumer, mut random: Random) {
     }
 }
 
-async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random: &mut Random) -> Process {
+async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Payloads, random: &mut Random) -> Process {
     let definition = Definition { dedupe_window: Duration::from_secs(600), ..Definition::default() };
     let node = Node::builder().disk(Arc::new(disk.clone())).queue("in", definition).start().await.unwrap();
     join(&node, listeners, id);
@@ -62,7 +62,7 @@ async fn boot(listeners: &Listeners, id: u64, disk: SimDisk, got: &Texts, random
 
 async fn run(seed: u64) -> usize {
     let listeners = Listeners::default();
-    let got = Texts::default();
+    let got = Payloads::default();
     let mut random = Random::new(seed);
     let mut all = Vec::new();
     let mut acknowledged = BTreeSet::new();
@@ -87,11 +87,12 @@ async fn run(seed: u64) -> usize {
             })),
             _ => {
                 // Each message is pushed in two consecutive steps, like a publisher retrying on another node.
-                let texts: Vec<String> = (step * 10..step * 10 + 20).map(|number| number.to_string()).collect();
-                let messages: Vec<Message> = texts.iter().map(|text| Message::new(&**text).id(&**text)).collect();
+                let payloads: Vec<String> = (step * 10..step * 10 + 20).map(|number| number.to_string()).collect();
+                let messages: Vec<Message> = payloads.iter().map(|text| Message::new(&**text).id(&**text)).collect();
                 let receipts = all[at].node.queue("in").unwrap().push_all(&messages).await;
-                acknowledged
-                    .extend(texts.into_iter().zip(receipts).filter_map(|(text, receipt)| receipt.ok().map(|_| text)));
+                acknowledged.extend(
+                    payloads.into_iter().zip(receipts).filter_map(|(text, receipt)| receipt.ok().map(|_| text)),
+                );
                 sleep(Duration::from_millis(random.below(100))).await;
             }
         }

@@ -84,9 +84,9 @@ fn join(node: &Node, listeners: &Listeners, id: u64) -> Cluster {
 }
 
 /// Waits until a condition holds.
-async fn until(what: &str, is_so: impl Fn() -> bool) {
+async fn until(what: &str, condition: impl Fn() -> bool) {
     timeout(TIMEOUT, async {
-        while !is_so() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     })
@@ -106,11 +106,11 @@ async fn start(listeners: &Listeners, nodes: std::ops::RangeInclusive<u64>) -> V
 
 /// Waits until a node can reach all the others.
 async fn whole(cluster: &Cluster, nodes: usize) {
-    let is_whole = || {
+    let is_formed = || {
         let peers = cluster.peers();
         peers.len() == nodes && peers.iter().all(Peer::is_steady)
     };
-    until("the cluster is whole", is_whole).await;
+    until("the cluster is whole", is_formed).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

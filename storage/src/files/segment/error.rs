@@ -86,9 +86,9 @@ pub(super) fn guarded<T>(work: impl FnOnce() -> Result<T, RedbFailure>) -> Resul
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(result) => result.map_err(|failure| failure.0),
         Err(panic) => {
-            let says = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
-            let says = says.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
-            Err(SegmentError::Failed(format!("redb panicked: {says}")))
+            let message = panic.downcast_ref::<&str>().map(|text| (*text).to_owned());
+            let message = message.or_else(|| panic.downcast_ref::<String>().cloned()).unwrap_or_default();
+            Err(SegmentError::Failed(format!("redb panicked: {message}")))
         }
     }
 }

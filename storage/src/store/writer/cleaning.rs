@@ -106,11 +106,11 @@ impl Cleaner {
             return (!must_evict).then_some(CleaningCandidate { number: *oversized, may_wait: false });
         }
         drop(segments);
-        let is_pressed = stream.is_at_high_watermark();
+        let is_under_pressure = stream.is_at_high_watermark();
         let garbage = || numbers.iter().filter(may_be).map(|number| stream.garbage_bytes(*number)).sum::<u64>();
         // Less garbage wouldn't free a file. It is usually the consumed start of a backlog, whose remainder is evicted
         // next.
-        let compacts = is_pressed && (!can_evict || garbage() >= stream.usual_segment_bytes);
+        let compacts = is_under_pressure && (!can_evict || garbage() >= stream.usual_segment_bytes);
         let is_worthwhile = |number: &&u64| {
             stream.is_emptier_than(**number, SPARSE_SHARE)
                 || stream.has_obsolete_large_snapshot(**number)
@@ -118,7 +118,7 @@ impl Cleaner {
         };
         let worthwhile = || numbers.iter().filter(may_be).filter(is_worthwhile);
         let emptiest = worthwhile().min_by_key(|number| stream.ledger.cost(**number))?;
-        let may_wait = worthwhile().count() == 1 && !is_pressed && !stream.reserve.lacks_room();
+        let may_wait = worthwhile().count() == 1 && !is_under_pressure && !stream.reserve.lacks_room();
         Some(CleaningCandidate { number: *emptiest, may_wait })
     }
 
@@ -225,7 +225,7 @@ struct CleaningStep {
 
 impl RecordToMove {
     /// Returns false if the record has fewer chunks than its head specifies.
-    fn is_whole(&self) -> bool {
+    fn has_all_chunks(&self) -> bool {
         self.rows.first().is_some_and(|(_, head)| usize::from(chunk_count(head)) < self.rows.len())
     }
 }
@@ -280,7 +280,7 @@ impl CleaningProgress {
             None if self.part == RecordTable::Kept => Some(Self { part: RecordTable::Stream, from: 0, ..*self }),
             None => None,
         };
-        moving.retain(RecordToMove::is_whole);
+        moving.retain(RecordToMove::has_all_chunks);
         Ok(CleaningStep { moving, damaged, next })
     }
 

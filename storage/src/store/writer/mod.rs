@@ -83,7 +83,7 @@ pub struct Writer {
     accompanied_at: Option<Instant>,
     last_commit: Duration,
     /// Number of messages that were pending or just acknowledged when the last group finished writing.
-    on_their_way: usize,
+    in_flight_messages: usize,
 }
 
 /// Work from another thread that the writer runs between commits.
@@ -160,7 +160,7 @@ impl Writer {
             delayed_until: None,
             accompanied_at: None,
             last_commit: Duration::ZERO,
-            on_their_way: 0,
+            in_flight_messages: 0,
         };
         writer.manage_space();
         writer
@@ -220,17 +220,17 @@ impl Writer {
         if let Some(until) = self.stream.pause_for_images() {
             return WriterTask::Wait(Some(until));
         }
-        let is_well = self.stream.retry_at.is_none();
+        let is_healthy = self.stream.retry_at.is_none();
         let timers = [
             (self.stream.retry_at, WriterTask::Retry),
-            (self.stream.reserve.try_at().filter(|_| is_well), WriterTask::Tend),
-            (self.cleaner.spared_until().filter(|_| is_well), WriterTask::Tend),
+            (self.stream.reserve.try_at().filter(|_| is_healthy), WriterTask::Tend),
+            (self.cleaner.spared_until().filter(|_| is_healthy), WriterTask::Tend),
             (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), WriterTask::Reopen),
-            (self.stream.journal.sync_at.filter(|_| is_well), WriterTask::Sync),
-            (self.stream.mirror.due_at.filter(|_| is_well && self.stream.may_write_mirror()), WriterTask::Mirror),
+            (self.stream.journal.sync_at.filter(|_| is_healthy), WriterTask::Sync),
+            (self.stream.mirror.due_at.filter(|_| is_healthy && self.stream.may_write_mirror()), WriterTask::Mirror),
             (self.waits_for_room_until.filter(|_| self.stream.is_making_room()), WriterTask::Tend),
-            (self.forecast_at.filter(|_| is_well), WriterTask::Tend),
-            (is_well.then_some(self.scrubber.due_at()), WriterTask::Scrub),
+            (self.forecast_at.filter(|_| is_healthy), WriterTask::Tend),
+            (is_healthy.then_some(self.scrubber.due_at()), WriterTask::Scrub),
         ];
         let mut until = self.wear_meter.deadline(now);
         let mut wait_for = |at: Instant| until = Some(until.map_or(at, |until| until.min(at)));
@@ -256,7 +256,7 @@ impl Writer {
             None if pending.is_closed => return WriterTask::Stop,
             None if self.repairer.is_searching() => return WriterTask::Repair,
             None if self.evictor.has_work(&self.stream) => return WriterTask::Evict,
-            None if !is_well => {}
+            None if !is_healthy => {}
             None if self.cleaner.segment().is_some() => return WriterTask::Clean,
             None if self.scrubber.is_summarizing() => return WriterTask::Summarize,
             None if !(self.stream.has_unconfirmed_commit || self.is_busy) => {}
@@ -282,7 +282,7 @@ impl Writer {
             return Some(plan);
         }
         let waiting = PendingLoad { messages: pending.messages, bytes: pending.bytes };
-        let Some(delay) = self.commit_delay.plan(waiting, self.on_their_way, self.last_commit) else {
+        let Some(delay) = self.commit_delay.plan(waiting, self.in_flight_messages, self.last_commit) else {
             return Some(plan);
         };
         pending.wake_at = delay.messages;
@@ -303,7 +303,7 @@ impl Writer {
         }
         self.committed_at = self.stream.now;
         self.is_timing = must_sync;
-        self.on_their_way = answered + self.stream.shared.pending.lock().messages;
+        self.in_flight_messages = answered + self.stream.shared.pending.lock().messages;
         if self.stream.journal.sync_at.is_none() && !self.stream.is_ahead {
             self.stream.shared.synced.store(last, Ordering::Release);
         }
@@ -431,8 +431,8 @@ impl Writer {
             self.stream.seal,
             &mut self.stream.state,
         );
-        let said = self.stream.checkpoint(&mut last);
-        if said.is_ok() && self.stream.may_write_mirror() {
+        let written = self.stream.checkpoint(&mut last);
+        if written.is_ok() && self.stream.may_write_mirror() {
             self.stream.mirror.add(&last, MirrorUrgency::WithOthers, self.stream.now);
             // A new snapshot records where each queue ends, so that losses can be counted if the newest segment goes
             // missing.
@@ -440,7 +440,7 @@ impl Writer {
             self.stream.mirror.renew(self.stream.now);
             self.stream.write_mirror();
         }
-        if let Err(error) = said.and_then(|()| self.stream.active()?.confirm_last_commit()) {
+        if let Err(error) = written.and_then(|()| self.stream.active()?.confirm_last_commit()) {
             let is_synced = self.stream.journal.sync().is_ok();
             tracing::warn!(%error, is_synced, "failed to close store cleanly");
             self.stream.shared.close_error.get_or_init(|| DiskError::of(&error));

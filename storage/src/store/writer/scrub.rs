@@ -169,8 +169,8 @@ impl ScrubRound {
 fn may_summarize(stream: &WriteStream, cleaner: &Cleaner, segment: &Segment) -> bool {
     let number = segment.about.number;
     let is_leaving = stream.suspects.contains_key(&number) || cleaner.segment() == Some(number);
-    let is_disk_well = !stream.is_ahead && !stream.is_doubtful && !stream.reserve.lacks_room();
-    segment.sealed_bounds().is_some() && !is_leaving && is_disk_well
+    let is_disk_healthy = !stream.is_ahead && !stream.is_doubtful && !stream.reserve.lacks_room();
+    segment.sealed_bounds().is_some() && !is_leaving && is_disk_healthy
 }
 
 /// Updates a segment's statistics, and writes its summary if that is worthwhile.

@@ -96,7 +96,7 @@ pub(crate) struct WriteStream {
     /// Size of the largest recent commit in bytes. Decays with every commit.
     large_commit: u64,
     /// A segment file's capacity in row bytes, as learned from files that filled up early.
-    learned_room: u64,
+    learned_capacity: u64,
     /// Set after a failed commit, when the in-memory state is ahead of the files, until the whole state is rewritten.
     pub(super) is_ahead: bool,
     /// True if the active segment may have a successor on disk that the writer does not use. Rows written to the active
@@ -171,7 +171,7 @@ impl WriteStream {
             active_bytes: begun_bytes + recovered.active_bytes,
             begun_bytes,
             large_commit: 0,
-            learned_room: u64::MAX,
+            learned_capacity: u64::MAX,
             is_ahead: false,
             is_superseded: false,
             is_doubtful: false,
@@ -507,9 +507,9 @@ impl WriteStream {
     pub(super) fn rotate_at(&self) -> u64 {
         let room = room_of(self.opener.len_max);
         // If the snapshot alone could fill a segment, every commit would trigger a rotation.
-        let learned_room = self.learned_room.max(2 * self.begun_bytes);
+        let learned_capacity = self.learned_capacity.max(2 * self.begun_bytes);
         // If there is no free slot for the next segment, fill the file as far as possible.
-        if self.free_slots() == 0 { room } else { room.min(learned_room) }
+        if self.free_slots() == 0 { room } else { room.min(learned_capacity) }
     }
 
     /// Lowers the assumed segment capacity after a file filled up earlier than its row sizes predicted, which happens
@@ -517,14 +517,14 @@ impl WriteStream {
     /// first. This matters most when no more segments are free.
     pub(super) fn lower_capacity_estimate(&mut self) {
         let least = self.opener.len_max / 4;
-        self.learned_room = (self.active_bytes / 20 * 19).max(least).min(self.learned_room);
+        self.learned_capacity = (self.active_bytes / 20 * 19).max(least).min(self.learned_capacity);
     }
 
     /// Raises the assumed capacity again, because rows may have become smaller. Only done while enough segments are
     /// free to absorb a wrong guess.
     fn raise_capacity_estimate(&mut self) {
-        if self.learned_room < self.opener.len_max && self.free_slots() > SEGMENTS_RESERVED + 2 {
-            self.learned_room += self.opener.len_max / 50;
+        if self.learned_capacity < self.opener.len_max && self.free_slots() > SEGMENTS_RESERVED + 2 {
+            self.learned_capacity += self.opener.len_max / 50;
         }
     }
 }
@@ -552,8 +552,8 @@ impl WriteStream {
             self.remove_dead_segments();
         }
         // Messages admitted before the disk filled up would use up the reserve.
-        let has_no_room = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
-        let is_refused = is_too_large || has_no_room;
+        let is_out_of_space = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
+        let is_refused = is_too_large || is_out_of_space;
         if is_refused {
             tracing::warn!(size_bytes = cost, is_too_large, "not enough storage space; rejecting messages");
             self.shared.set_error(match (is_too_large, self.reserve.lacks_room()) {
@@ -581,8 +581,8 @@ impl WriteStream {
         let counted = segments.values().filter(|segment| !(options.evicts && self.is_oversized(segment)));
         let counted = counted.filter(|segment| !self.is_kept_for_state(segment.about.number));
         // Half of the reserved segment is enough for the summaries, unless they have long indexes.
-        let of_summaries = self.summary_lens.values().sum::<u64>().saturating_sub(self.opener.len_max / 2);
-        let used = counted.map(|segment| self.charge(segment)).sum::<u64>() + of_summaries;
+        let summary_bytes = self.summary_lens.values().sum::<u64>().saturating_sub(self.opener.len_max / 2);
+        let used = counted.map(|segment| self.charge(segment)).sum::<u64>() + summary_bytes;
         (options.slots() * self.opener.len_max).saturating_sub(used + closed as u64 * self.usual_segment_bytes)
     }
 
@@ -809,9 +809,9 @@ impl WriteStream {
         let is_deleted = |name: &String| names.as_ref().is_some_and(|names| !names.contains(name));
         for hold in &self.images {
             let held = hold.held.lock();
-            let takes_room = !held.removed.is_empty() || held.log_files.keys().any(is_deleted);
+            let holds_space = !held.removed.is_empty() || held.log_files.keys().any(is_deleted);
             drop(held);
-            if takes_room {
+            if holds_space {
                 hold.abandon(NO_ROOM);
             }
         }
@@ -877,10 +877,10 @@ impl WriteStream {
         if !self.reserve.lacks_room() {
             self.journal.make(&self.opener, self.now);
         }
-        let is_used_up = self.free_slots() <= SEGMENTS_RESERVED
+        let is_exhausted = self.free_slots() <= SEGMENTS_RESERVED
             && self.stream_bytes() > self.rotate_at() / 6 * 5
             && !self.is_making_room();
-        self.shared.set_health(match (self.reserve.lacks_room(), is_used_up) {
+        self.shared.set_health(match (self.reserve.lacks_room(), is_exhausted) {
             (true, _) => StoreHealth::DiskFull,
             (false, true) => StoreHealth::BudgetUsedUp,
             (false, false) => StoreHealth::Well,

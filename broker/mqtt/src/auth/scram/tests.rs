@@ -75,7 +75,7 @@ fn exchange(user: (&str, &[u8]), login: (&str, &[u8])) -> Result<(String, bool),
     let proof = client.proof(ask.as_bytes());
     match server.step(&proof, |_| None)? {
         ServerStep::Done { username, server_final } => Ok((username, client.trusts(&server_final))),
-        ServerStep::Continue(_) => panic!("goes on"),
+        ServerStep::Continue(_) => panic!("expected the exchange to end"),
     }
 }
 

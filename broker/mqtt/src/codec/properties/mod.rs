@@ -96,7 +96,7 @@ getters! {
     server_reference: ServerReference, SERVER_REFERENCE, &'a str, "Another server to use.";
     reason_string: ReasonString, REASON_STRING, &'a str, "The reason, for people.";
     receive_maximum: ReceiveMaximum, RECEIVE_MAXIMUM, u16, "Receive maximum, at least 1.";
-    topic_alias_maximum: TopicAliasMaximum, TOPIC_ALIAS_MAXIMUM, u16, "Topic alias maximum; 0 is none.";
+    topic_alias_maximum: TopicAliasMaximum, TOPIC_ALIAS_MAXIMUM, u16, "Topic alias maximum; 0 disables aliases.";
     topic_alias: TopicAlias, TOPIC_ALIAS, u16, "Topic alias, at least 1.";
     maximum_qos: MaximumQos, MAXIMUM_QOS, u8, "The highest QoS of the server, 0 or 1.";
     retain_available: RetainAvailable, RETAIN_AVAILABLE, bool, "Whether the server retains messages.";

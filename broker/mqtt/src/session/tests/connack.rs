@@ -82,8 +82,8 @@ fn each_server_limit_is_announced() {
         (ServerOptions { keep_alive_max_s: 29, ..quiet() }, &[], "ServerKeepAlive(29)"),
         (ServerOptions { session_expiry_max_s: 5, ..quiet() }, &[Property::SessionExpiry(6)], "SessionExpiry(5)"),
     ];
-    for (options, asks, says) in cases {
-        assert_eq!(announced(asks, &options, ConnAckOptions::default()), [says]);
+    for (options, asks, expected) in cases {
+        assert_eq!(announced(asks, &options, ConnAckOptions::default()), [expected]);
     }
 }
 

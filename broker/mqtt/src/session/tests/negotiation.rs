@@ -35,14 +35,14 @@ fn empty_client_id_depends_on_version_and_clean_start() {
     for version in VERSIONS {
         for clean_start in [false, true] {
             let nameless = Connect { client_id: "", clean_start, ..connect(version) };
-            let is_welcome = version == Version::V5 || (version == Version::V311 && clean_start);
+            let is_accepted = version == Version::V5 || (version == Version::V311 && clean_start);
             match ConnectionTerms::negotiate(&nameless, &ServerOptions::default()) {
                 Ok(terms) => {
-                    assert!(is_welcome && terms.assign_client_id, "{version:?} {clean_start}");
+                    assert!(is_accepted && terms.assign_client_id, "{version:?} {clean_start}");
                     assert_eq!(terms.clean_start, clean_start);
                 }
                 Err((reason, _)) => {
-                    assert!(!is_welcome, "{version:?} {clean_start}");
+                    assert!(!is_accepted, "{version:?} {clean_start}");
                     assert_eq!(reason, ReasonCode::CLIENT_IDENTIFIER_NOT_VALID);
                 }
             }
@@ -65,8 +65,8 @@ fn session_expiry_is_capped_by_server_maximum() {
         assert_eq!(terms_with(&[Property::SessionExpiry(asked)], &options).session_expiry_s, got);
     }
     assert_eq!(terms_with(&[], &options).session_expiry_s, 0);
-    let for_ever = terms_with(&[Property::SessionExpiry(u32::MAX)], &ServerOptions::default());
-    assert_eq!(for_ever.session_expiry_s, SESSION_NEVER_EXPIRES);
+    let never_expires = terms_with(&[Property::SessionExpiry(u32::MAX)], &ServerOptions::default());
+    assert_eq!(never_expires.session_expiry_s, SESSION_NEVER_EXPIRES);
 }
 
 /// [MQTT-3.1.2-21] of 5.0: the server can only override the keep alive for 5.0 clients. If a client has disabled the

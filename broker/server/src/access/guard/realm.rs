@@ -53,10 +53,14 @@ impl Realm {
         let passwords = files.password_file.as_deref().map(read_passwords).transpose()?;
         let acl = files.acl_file.as_deref().map(read_acl).transpose()?;
         let security = files.dynamic_security_file.as_deref().map(read_security).transpose()?;
-        let (passwords, of_passwords) = passwords.unzip();
-        let (acl, of_acl) = acl.unzip();
-        let (security, of_security) = security.unzip();
-        let fingerprints = [(PASSWORD_FILE, of_passwords), (ACL_FILE, of_acl), ("dynamic security file", of_security)];
+        let (passwords, passwords_fingerprint) = passwords.unzip();
+        let (acl, acl_fingerprint) = acl.unzip();
+        let (security, security_fingerprint) = security.unzip();
+        let fingerprints = [
+            (PASSWORD_FILE, passwords_fingerprint),
+            (ACL_FILE, acl_fingerprint),
+            ("dynamic security file", security_fingerprint),
+        ];
         Ok(Self {
             users_file: files.dynamic_security_file.clone().or_else(|| files.password_file.clone()),
             rules_file: files.dynamic_security_file.clone().or_else(|| files.acl_file.clone()),

@@ -199,28 +199,28 @@ fn reload_is_atomic() {
     let guard = AccessGuard::load(options.clone()).unwrap();
     let other = guard.clone();
     let nobody = identity(None, HERE);
-    let says = |guard: &AccessGuard| {
+    let outcomes = |guard: &AccessGuard| {
         let enters = |name, password| guard.authenticate(&attempt(Some(name), Some(password))).is_ok();
         (enters("alice", "secret"), enters("bob", "bobs"), guard.may_read(&nobody, "a"), guard.may_read(&nobody, "b"))
     };
-    assert_eq!(says(&guard), (true, false, true, false));
+    assert_eq!(outcomes(&guard), (true, false, true, false));
     place.write("passwords", line("bob", "bobs"));
     place.write("acl", "topic b\ntpoic c\n");
     assert!(whole(&guard.reload().unwrap_err()).contains("line 2"));
-    assert_eq!(says(&guard), (true, false, true, false), "the valid password file must not be applied on its own");
+    assert_eq!(outcomes(&guard), (true, false, true, false), "the valid password file must not be applied on its own");
     place.write("acl", "topic b\n");
     let loaded = guard.reload().unwrap();
     assert_eq!(loaded, AccessFileCounts { users: Some(1), rules: Some(1) });
     assert_eq!(loaded.to_string(), "1 users, 1 ACL rules");
-    assert_eq!(says(&other), (false, true, false, true), "clones must share the reloaded state");
+    assert_eq!(outcomes(&other), (false, true, false, true), "clones must share the reloaded state");
     std::fs::remove_file(&rules).unwrap();
     assert!(guard.reload().is_err(), "reload must fail if a file is missing");
-    assert_eq!(says(&guard), (false, true, false, true));
+    assert_eq!(outcomes(&guard), (false, true, false, true));
     let loaded = guard
         .reload_with(AccessOptions { files: AccessFiles { acl_file: None, ..options.files.clone() }, ..options })
         .unwrap();
     assert_eq!(loaded.to_string(), "1 users, no ACL file");
-    assert_eq!(says(&guard), (false, true, true, true));
+    assert_eq!(outcomes(&guard), (false, true, true, true));
     assert!(!guard.restricts_reading() && guard.reload().is_ok());
 }
 

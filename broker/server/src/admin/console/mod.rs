@@ -23,7 +23,7 @@ use primer::{
 };
 use primer_core::{
     address::{Address, FilterAddress},
-    backlog::{Backlog, Position, RemovedItem},
+    backlog::{Backlog, ItemOrStub, Position},
     commit::{Accepted, CommitOutcome, Refused},
     topic,
 };
@@ -489,11 +489,11 @@ impl Console {
             let (sender, receiver) = oneshot::channel();
             storage.store().load(wants.clone(), move |loaded| drop(sender.send(loaded)));
             page.extend(wants.iter().zip(receiver.await.unwrap_or_default()).filter_map(|(want, loaded)| {
-                let one = loaded.message?;
+                let record = loaded.message?;
                 Some(SessionMessage {
                     position: want.position,
-                    qos: schema::read_note(&one.note)?.qos,
-                    message: schema::message(&one.content, u64::MAX)?,
+                    qos: schema::read_note(&record.note)?.qos,
+                    message: schema::message(&record.content, u64::MAX)?,
                     is_leased: false,
                 })
             }));
@@ -756,8 +756,8 @@ fn peek(
     for Position(position) in positions.by_ref().take(LOOKS_MAX) {
         let cost = match state.active.queue.inspect().peek(Position(position)) {
             None => continue,
-            Some(RemovedItem::Stub(stub)) => stub.cost,
-            Some(RemovedItem::Item(item)) => {
+            Some(ItemOrStub::Stub(stub)) => stub.cost,
+            Some(ItemOrStub::Item(item)) => {
                 let (qos, is_leased) = (item.qos, item.lease.is_some());
                 page.extend(item.message.clone().map(|message| SessionMessage { position, qos, message, is_leased }));
                 item.cost

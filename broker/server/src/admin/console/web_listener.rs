@@ -115,15 +115,15 @@ impl WebListener {
         };
         let turn = self.turn(actor, password).await;
         let permit = turn.core().await;
-        let is_right = primer::frontend::system::spawn_blocking(move || {
+        let is_valid = primer::frontend::system::spawn_blocking(move || {
             let _permit = permit;
             check()
         })
         .await
         .unwrap_or(false);
-        self.finish_login_attempt(turn, actor, is_right);
+        self.finish_login_attempt(turn, actor, is_valid);
         let secret = identity.credential.secret().cloned();
-        is_right.then(|| Credential::with_secret(secret, move || hub.access.revocation(&identity).is_none()))
+        is_valid.then(|| Credential::with_secret(secret, move || hub.access.revocation(&identity).is_none()))
     }
 
     /// Returns a credential that is valid until the user's current password is changed or removed.
@@ -134,8 +134,8 @@ impl WebListener {
 
     /// Applies the broker's login throttling to a secret that has already been checked. The caller must apply a
     /// timeout.
-    pub async fn throttle(&self, actor: &Actor, secret: &str, is_right: bool) {
-        self.finish_login_attempt(self.turn(actor, secret).await, actor, is_right);
+    pub async fn throttle(&self, actor: &Actor, secret: &str, is_valid: bool) {
+        self.finish_login_attempt(self.turn(actor, secret).await, actor, is_valid);
     }
 
     /// Returns false if the name or address is banned, or if the node has not yet received the bans and accounts.
@@ -163,8 +163,8 @@ impl WebListener {
         self.acceptor.login_throttle.wait(&hub.plane.clock, actor.peer.ip(), HashedCredentials { user, password }).await
     }
 
-    fn finish_login_attempt(&self, turn: LoginAttempt<'_>, actor: &Actor, is_right: bool) {
-        if is_right {
+    fn finish_login_attempt(&self, turn: LoginAttempt<'_>, actor: &Actor, is_valid: bool) {
+        if is_valid {
             return turn.record_success();
         }
         turn.record_failure();

@@ -181,29 +181,29 @@ const RULES: &str = "user writer\ntopic write #\ntopic write $queue/#\nuser read
 
 #[tokio::test]
 async fn acl_rejects_subscription_or_filters_per_message() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/a").await, "SubAck 7 [1]");
-    assert!(!it.is_restricted("reader"), "a fully readable filter must not need per-message checks");
+    assert!(!fixture.is_restricted("reader"), "a fully readable filter must not need per-message checks");
     for filter in ["closed/#", "open/secret", "$SYS/#", "$queue/other", "$share/g/closed/#", "$browse/jobs"] {
         assert_eq!(subscribe(&mut reader, filter).await, "SubAck 7 [128]", "{filter}");
     }
-    assert!(!it.is_restricted("reader"));
+    assert!(!fixture.is_restricted("reader"));
     assert_eq!(subscribe(&mut reader, "#").await, "SubAck 7 [1]");
-    assert!(it.is_restricted("reader"));
+    assert!(fixture.is_restricted("reader"));
     for topic in ["closed/a", "open/secret", "open/b"] {
         publish(&mut writer, topic, false).await;
     }
     assert_eq!(reader.read().await, "Publish open/b 1 x");
-    assert_eq!(it.withheld(), 0, "a message that was never queued must not count as dropped");
+    assert_eq!(fixture.withheld(), 0, "a message that was never queued must not count as dropped");
 }
 
 #[tokio::test]
 async fn unreadable_retained_messages_are_skipped() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     for topic in ["closed/a", "open/secret", "open/z"] {
         publish(&mut writer, topic, true).await;
     }
@@ -213,46 +213,46 @@ async fn unreadable_retained_messages_are_skipped() {
 
 #[tokio::test]
 async fn acl_change_applies_to_existing_subscriptions() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/+").await, "SubAck 7 [1]");
-    it.change("user writer\ntopic write #\nuser reader\ntopic read open/a\n");
+    fixture.change("user writer\ntopic write #\nuser reader\ntopic read open/a\n");
     publish(&mut writer, "open/b", false).await;
     publish(&mut writer, "open/a", false).await;
     assert_eq!(reader.read().await, "Publish open/a 1 x");
-    it.change("user writer\ntopic write #\n");
+    fixture.change("user writer\ntopic write #\n");
     publish(&mut writer, "open/a", false).await;
-    it.change("user writer\ntopic write #\nuser reader\ntopic read open/#\n");
+    fixture.change("user writer\ntopic write #\nuser reader\ntopic read open/#\n");
     publish(&mut writer, "open/c", false).await;
     assert_eq!(reader.read().await, "Publish open/c 1 x");
 }
 
 #[tokio::test]
 async fn queued_messages_are_dropped_when_access_is_revoked() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
     publish(&mut writer, "open/sent", false).await;
     assert_eq!(reader.read().await, "Publish open/sent 1 x");
-    it.lose(reader, "reader").await; // without an acknowledgement
+    fixture.lose(reader, "reader").await; // without an acknowledgement
     for topic in ["open/secret", "open/a", "open/b"] {
         publish(&mut writer, topic, false).await;
     }
-    it.change("user writer\ntopic write #\nuser reader\ntopic read open/b\n");
+    fixture.change("user writer\ntopic write #\nuser reader\ntopic read open/b\n");
     publish(&mut writer, "open/c", false).await; // checked with the rights of the absent reader
-    let mut reader = it.client("reader").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(reader.read().await, "Publish open/b 1 x");
-    assert_eq!(it.withheld(), 2, "only open/sent and open/a count; open/secret and open/c were never queued");
+    assert_eq!(fixture.withheld(), 2, "only open/sent and open/a count; open/secret and open/c were never queued");
 }
 
 /// Queued messages may come from a subscription that no longer exists.
 #[tokio::test]
 async fn queued_messages_are_rechecked_after_unsubscribe() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
     publish(&mut writer, "open/a", false).await;
     assert_eq!(reader.read().await, "Publish open/a 1 x");
@@ -262,38 +262,39 @@ async fn queued_messages_are_rechecked_after_unsubscribe() {
     let packet = Unsubscribe { packet_id, properties: Properties::EMPTY, filters: filters.as_filters() };
     reader.send(&Packet::Unsubscribe(packet)).await;
     assert!(reader.read().await.starts_with("UnsubAck"));
-    it.lose(reader, "reader").await;
-    it.change("user writer\ntopic write #\n");
+    fixture.lose(reader, "reader").await;
+    fixture.change("user writer\ntopic write #\n");
     for _ in 0..2 {
-        let mut reader = it.client("reader").await;
+        let mut reader = fixture.client("reader").await;
         reader.send(&Packet::PingReq).await;
         assert_eq!(reader.read().await, "PingResp", "the unacknowledged message must not be redelivered");
-        it.lose(reader, "reader").await;
+        fixture.lose(reader, "reader").await;
     }
-    assert_eq!(it.withheld(), 1);
-    assert!(!it.is_restricted("reader"), "no messages should be left to recheck");
+    assert_eq!(fixture.withheld(), 1);
+    assert!(!fixture.is_restricted("reader"), "no messages should be left to recheck");
 }
 
 /// Regression: a client that used another user's client ID got that session, including all messages from its
 /// subscriptions.
 #[tokio::test]
 async fn session_takeover_applies_new_users_permissions() {
-    let it = Fixture::start("user writer\ntopic write #\nuser boss\ntopic read #\nuser guest\ntopic read open/#\n");
-    let mut writer = it.client("writer").await;
-    let mut boss = it.client_as("desk", "boss", None).await;
+    let fixture =
+        Fixture::start("user writer\ntopic write #\nuser boss\ntopic read #\nuser guest\ntopic read open/#\n");
+    let mut writer = fixture.client("writer").await;
+    let mut boss = fixture.client_as("desk", "boss", None).await;
     assert_eq!(subscribe(&mut boss, "#").await, "SubAck 7 [1]");
-    it.lose(boss, "desk").await;
+    fixture.lose(boss, "desk").await;
     publish(&mut writer, "closed/a", false).await;
     publish(&mut writer, "open/a", false).await;
-    let mut guest = it.client_as("desk", "guest", None).await;
+    let mut guest = fixture.client_as("desk", "guest", None).await;
     assert_eq!(guest.read().await, "Publish open/a 1 x");
     acknowledge(&mut guest, 1).await;
     publish(&mut writer, "closed/b", false).await;
     publish(&mut writer, "open/b", false).await;
     assert_eq!(guest.read().await, "Publish open/b 1 x");
-    assert_eq!(it.withheld(), 1);
-    it.lose(guest, "desk").await;
-    let mut boss = it.client_as("desk", "boss", None).await;
+    assert_eq!(fixture.withheld(), 1);
+    fixture.lose(guest, "desk").await;
+    let mut boss = fixture.client_as("desk", "boss", None).await;
     assert_eq!(boss.read().await, "Publish open/b 1 x", "the unacknowledged message must be redelivered");
     publish(&mut writer, "closed/c", false).await;
     assert_eq!(boss.read().await, "Publish closed/c 1 x");
@@ -305,35 +306,35 @@ async fn session_takeover_applies_new_users_permissions() {
 async fn restored_messages_are_rechecked_on_reconnect() {
     let directory = ScratchDir::new("access-disk");
     let all = "user writer\ntopic write #\nuser reader\ntopic read open/#\n";
-    let it = Fixture::start_with(all, Some(&directory));
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
+    let fixture = Fixture::start_with(all, Some(&directory));
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(subscribe(&mut reader, "open/#").await, "SubAck 7 [1]");
-    it.lose(reader, "reader").await;
+    fixture.lose(reader, "reader").await;
     for topic in ["open/a", "open/b"] {
         publish(&mut writer, topic, false).await;
     }
-    assert!(!it.is_restricted("reader"));
-    it.broker.shutdown(Duration::ZERO).await;
+    assert!(!fixture.is_restricted("reader"));
+    fixture.broker.shutdown(Duration::ZERO).await;
     let some = "user writer\ntopic write #\nuser reader\ntopic read open/b\ntopic read open/d\n";
-    let it = Fixture::start_with(some, Some(&directory));
-    let mut writer = it.client("writer").await;
+    let fixture = Fixture::start_with(some, Some(&directory));
+    let mut writer = fixture.client("writer").await;
     for topic in ["open/c", "open/d"] {
         publish(&mut writer, topic, false).await;
     }
-    let mut reader = it.client("reader").await;
+    let mut reader = fixture.client("reader").await;
     assert_eq!(reader.read().await, "Publish open/b 1 x");
     assert_eq!(reader.read().await, "Publish open/d 1 x");
-    assert_eq!(it.withheld(), 1, "only open/a counts; open/c was never queued");
-    it.broker.shutdown(Duration::ZERO).await;
+    assert_eq!(fixture.withheld(), 1, "only open/a counts; open/c was never queued");
+    fixture.broker.shutdown(Duration::ZERO).await;
 }
 
 #[tokio::test]
 async fn shared_subscription_respects_member_permissions() {
-    let it = Fixture::start("user writer\ntopic write #\nuser one\ntopic read a/1\nuser two\ntopic read a/2\n");
-    let mut writer = it.client("writer").await;
-    let mut one = it.client("one").await;
-    let mut two = it.client("two").await;
+    let fixture = Fixture::start("user writer\ntopic write #\nuser one\ntopic read a/1\nuser two\ntopic read a/2\n");
+    let mut writer = fixture.client("writer").await;
+    let mut one = fixture.client("one").await;
+    let mut two = fixture.client("two").await;
     for member in [&mut one, &mut two] {
         assert_eq!(subscribe(member, "$share/g/a/+").await, "SubAck 7 [1]");
     }
@@ -344,15 +345,15 @@ async fn shared_subscription_respects_member_permissions() {
         assert_eq!(one.read().await, "Publish a/1 1 x");
         assert_eq!(two.read().await, "Publish a/2 1 x");
     }
-    assert_eq!(it.broker.hub.plane.drops.get(Reason::NoConsumer), 1, "no member may read a/3");
+    assert_eq!(fixture.broker.hub.plane.drops.get(Reason::NoConsumer), 1, "no member may read a/3");
 }
 
 #[tokio::test]
 async fn queue_access_is_checked_by_queue_name() {
-    let it = Fixture::start(RULES);
-    let mut writer = it.client("writer").await;
-    let mut reader = it.client("reader").await;
-    it.broker.hub.plane.node.queue("jobs").unwrap();
+    let fixture = Fixture::start(RULES);
+    let mut writer = fixture.client("writer").await;
+    let mut reader = fixture.client("reader").await;
+    fixture.broker.hub.plane.node.queue("jobs").unwrap();
     assert_eq!(subscribe(&mut reader, "open/+").await, "SubAck 7 [1]");
     assert_eq!(
         subscribe(&mut reader, "+/+").await,
@@ -362,9 +363,9 @@ async fn queue_access_is_checked_by_queue_name() {
     assert_eq!(subscribe(&mut reader, "$queue/jobs").await, "SubAck 7 [1]");
     publish(&mut writer, "$queue/jobs", false).await;
     assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
-    it.change("user writer\ntopic write #\ntopic write $queue/#\n");
+    fixture.change("user writer\ntopic write #\ntopic write $queue/#\n");
     publish(&mut writer, "$queue/jobs", false).await;
-    it.change(RULES);
+    fixture.change(RULES);
     // The first message was unacknowledged, so it returned to the queue when the client lost its permission.
     assert_eq!(reader.read().await, "Publish $queue/jobs 1 x");
     acknowledge(&mut reader, 2).await;
@@ -373,26 +374,26 @@ async fn queue_access_is_checked_by_queue_name() {
 
 #[tokio::test]
 async fn will_is_discarded_when_access_is_revoked() {
-    let it = Fixture::start("topic read wills/#\nuser a\ntopic write wills/a\nuser b\ntopic write wills/b\n");
-    let mut watcher = Client::from(&it.broker, HERE);
+    let fixture = Fixture::start("topic read wills/#\nuser a\ntopic write wills/a\nuser b\ntopic write wills/b\n");
+    let mut watcher = Client::from(&fixture.broker, HERE);
     watcher.connect("watcher").await;
     assert_eq!(watcher.read().await, "ConnAck 0x00");
     assert_eq!(subscribe(&mut watcher, "wills/#").await, "SubAck 7 [1]");
-    let a = it.client_as("a", "a", Some("wills/a")).await;
-    let b = it.client_as("b", "b", Some("wills/b")).await;
-    it.change("topic read wills/#\nuser b\ntopic write wills/b\n");
-    it.lose(a, "a").await;
-    it.lose(b, "b").await;
+    let a = fixture.client_as("a", "a", Some("wills/a")).await;
+    let b = fixture.client_as("b", "b", Some("wills/b")).await;
+    fixture.change("topic read wills/#\nuser b\ntopic write wills/b\n");
+    fixture.lose(a, "a").await;
+    fixture.lose(b, "b").await;
     assert_eq!(watcher.read().await, "Publish wills/b 0 gone");
 }
 
 /// A command response reaches the client even if it may not read the response topic.
 #[tokio::test]
 async fn command_responses_bypass_read_acl() {
-    let it = Fixture::start("user admin\ntopic write $CONTROL/#\ntopic read x\ntopic read y/#\ntopic deny y/z\n");
-    let mut admin = it.client("admin").await;
+    let fixture = Fixture::start("user admin\ntopic write $CONTROL/#\ntopic read x\ntopic read y/#\ntopic deny y/z\n");
+    let mut admin = fixture.client("admin").await;
     assert_eq!(subscribe(&mut admin, "#").await, "SubAck 7 [1]");
-    assert!(it.is_restricted("admin"));
+    assert!(fixture.is_restricted("admin"));
     admin.send(&super::command(QoS::AtMostOnce)).await;
     let answer = admin.read().await;
     assert!(answer.starts_with("Publish $CONTROL/queue/v1/response 0 {"), "{answer}");

@@ -71,9 +71,9 @@ fn publish(hub: &Hub, batch: &mut PublishBatch<'_>, message: &Message) {
 }
 
 /// Publishes retained messages in one batch, and waits for the store.
-async fn retain(hub: &Hub, texts: &[&str], is_refused: bool) {
+async fn retain(hub: &Hub, payloads: &[&str], is_refused: bool) {
     let mut batch = PublishBatch::begin(hub);
-    texts.iter().for_each(|text| publish(hub, &mut batch, &message("topic", text)));
+    payloads.iter().for_each(|text| publish(hub, &mut batch, &message("topic", text)));
     end(hub, batch, is_refused).await;
 }
 
@@ -96,9 +96,9 @@ fn retained(hub: &Hub) -> Vec<String> {
     found
 }
 
-async fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let end = Instant::now() + Duration::from_secs(10);
-    while !is_so() {
+    while !condition() {
         assert!(Instant::now() < end, "{what}");
         sleep(Duration::from_millis(5)).await;
     }
@@ -194,7 +194,7 @@ async fn delayed_message_is_retried_after_rejected_commit() {
         let mut transaction = delayed::publish_turn(hub, due.into_iter());
         force_commit_failure(&mut transaction.joint().draft);
         drop(transaction.commit().await.unwrap_err());
-        failed_commits::look(hub, &mut PublishBatch::begin(hub));
+        failed_commits::process_finished(hub, &mut PublishBatch::begin(hub));
         assert_eq!((retained(hub).len(), hub.delayed()), (0, 1));
         if waits {
             let consumer = tokio::spawn(delayed::run(Arc::clone(hub)));

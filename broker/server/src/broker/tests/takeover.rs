@@ -90,8 +90,8 @@ async fn packets_sent_before_reconnect_are_processed() {
         earlier.send(&connect_with_will("device")).await;
         assert_eq!(earlier.read().await, "ConnAck 0x00");
         let later = Client::of(&broker);
-        let said = bytes_of(&[publish(QoS::AtMostOnce, 0, b"last"), GOODBYE]);
-        let clients = at_once(vec![(earlier, said), (later, bytes_of(&[connect("device", true)]))]).await;
+        let sent = bytes_of(&[publish(QoS::AtMostOnce, 0, b"last"), GOODBYE]);
+        let clients = at_once(vec![(earlier, sent), (later, bytes_of(&[connect("device", true)]))]).await;
         let [mut earlier, mut later] = <[Client; 2]>::try_from(clients).ok().unwrap();
         assert_eq!(later.read().await, "ConnAck 0x00");
         assert_eq!(earlier.read().await, "closed");
@@ -113,10 +113,10 @@ async fn takeover_drains_and_acks_old_connection() {
     let mut earlier = Client { stream: near, unread: Vec::new() };
     earlier.connect("device").await;
     assert_eq!(earlier.read().await, "ConnAck 0x00");
-    let mut said = bytes_of(&[publish(QoS::AtMostOnce, 0, &[b'x'; 100])]).repeat(MESSAGES);
-    said.extend(bytes_of(&[publish(QoS::AtLeastOnce, 7, b"last"), publish(QoS::ExactlyOnce, 8, b"last")]));
+    let mut sent = bytes_of(&[publish(QoS::AtMostOnce, 0, &[b'x'; 100])]).repeat(MESSAGES);
+    sent.extend(bytes_of(&[publish(QoS::AtLeastOnce, 7, b"last"), publish(QoS::ExactlyOnce, 8, b"last")]));
     let later = Client::of(&broker);
-    let clients = at_once(vec![(earlier, said), (later, bytes_of(&[connect("device", true)]))]).await;
+    let clients = at_once(vec![(earlier, sent), (later, bytes_of(&[connect("device", true)]))]).await;
     let [mut earlier, mut later] = <[Client; 2]>::try_from(clients).ok().unwrap();
     assert_eq!(later.read().await, "ConnAck 0x00");
     assert_eq!(earlier.read().await, "PubAck 7");
@@ -136,10 +136,10 @@ async fn publishes_sent_before_shutdown_are_delivered() {
         writers.push(Client::connected(&broker, &format!("writer{number}")).await);
     }
     sleep(Duration::from_millis(2)).await;
-    let said = bytes_of(&[publish(QoS::AtMostOnce, 0, b"last"), GOODBYE]);
+    let sent = bytes_of(&[publish(QoS::AtMostOnce, 0, b"last"), GOODBYE]);
     let stopping = tokio::spawn(async move {
         for writer in &mut writers {
-            writer.stream.write_all(&said).await.unwrap();
+            writer.stream.write_all(&sent).await.unwrap();
         }
         broker.shutdown(TIMEOUT).await; // begins before any publish was read
         writers
@@ -188,8 +188,8 @@ async fn publishes_pipelined_after_connect_survive_takeover() {
         let device = format!("hasty{round}");
         let clients = (0..3_u8).map(|number| {
             let payload = [b'0' + number];
-            let said = [connect(&device, false), publish(QoS::AtMostOnce, 0, &payload), GOODBYE];
-            (Client::of(&kept.broker), bytes_of(&said))
+            let sent = [connect(&device, false), publish(QoS::AtMostOnce, 0, &payload), GOODBYE];
+            (Client::of(&kept.broker), bytes_of(&sent))
         });
         let _open = at_once(clients.collect()).await;
         for number in 0..3 {

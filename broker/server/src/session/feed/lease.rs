@@ -176,9 +176,9 @@ impl OpenLeases {
     #[inline]
     pub(crate) fn acknowledge_in_read(&mut self, lease: SessionLease, reason: ReasonCode) {
         match lease.kind {
-            LeaseKind::Implicit(of_group) if !reason.is_error() => {
+            LeaseKind::Implicit(group_leases) if !reason.is_error() => {
                 self.record_settled(lease.number);
-                self.acknowledged.add(of_group);
+                self.acknowledged.add(group_leases);
             }
             _ => self.acknowledge(lease, reason),
         }
@@ -194,24 +194,24 @@ impl OpenLeases {
     /// Settles a lease according to the client's reason code. 0x99 (payload format invalid) dead-letters the message.
     /// Any other error returns it to its group.
     pub(crate) fn acknowledge(&mut self, lease: SessionLease, reason: ReasonCode) {
-        let mut of_group = match lease.kind {
+        let mut group_leases = match lease.kind {
             LeaseKind::Position(unacknowledged, offset) => {
                 unacknowledged.lock().remove(&offset);
                 return;
             }
-            LeaseKind::Implicit(of_group) => of_group,
+            LeaseKind::Implicit(group_leases) => group_leases,
             LeaseKind::Explicit(_) if !reason.is_error() => return,
             LeaseKind::Explicit(_) => {
-                let Some(of_group) = self.explicit.remove(&lease.number) else { return };
-                of_group
+                let Some(group_leases) = self.explicit.remove(&lease.number) else { return };
+                group_leases
             }
         };
         self.record_settled(lease.number);
         let ended = match reason {
-            ReasonCode::PAYLOAD_FORMAT_INVALID => of_group
+            ReasonCode::PAYLOAD_FORMAT_INVALID => group_leases
                 .end(Verdict::Reject, Some("rejected by consumer with reason code 0x99 (payload format invalid)")),
-            _ if reason.is_error() => of_group.end(Verdict::Nack { delay_ms: None }, None),
-            _ => of_group.end(Verdict::Ack, None),
+            _ if reason.is_error() => group_leases.end(Verdict::Nack { delay_ms: None }, None),
+            _ => group_leases.end(Verdict::Ack, None),
         };
         if ended.is_err() {
             tracing::debug!("ignoring acknowledgment for expired lease");
@@ -242,7 +242,7 @@ impl OpenLeases {
         }
         self.renewed = Some((answered, now_ms));
         let implicit = self.received.values().chain(in_backlog).filter_map(|lease| match &lease.kind {
-            LeaseKind::Implicit(of_group) if lease.number > answered => Some(of_group),
+            LeaseKind::Implicit(group_leases) if lease.number > answered => Some(group_leases),
             _ => None,
         });
         delivery::Lease::renew_first(self.explicit.range(answered + 1..).map(|(_, lease)| lease).chain(implicit));
@@ -253,10 +253,10 @@ impl OpenLeases {
         let others = in_backlog.chain(self.received.into_values());
         let mut all = self.explicit;
         all.extend(others.filter_map(|lease| Some((lease.number, lease.into_group_lease()?))));
-        let has_company = all.len() > 1;
+        let has_other_leases = all.len() > 1;
         for (index, mut lease) in all.into_values().enumerate() {
-            let is_culprit =
-                index == 0 && counts_as_failure(lease.attempts(), has_company, leaving, self.last_answered.is_some());
+            let is_culprit = index == 0
+                && counts_as_failure(lease.attempts(), has_other_leases, leaving, self.last_answered.is_some());
             // The lease may already have ended.
             let _ = lease.end(if is_culprit { Verdict::Crash } else { Verdict::Abandon }, None);
         }
@@ -279,16 +279,21 @@ pub(crate) fn token(number: u64) -> String {
 }
 
 /// Returns true if the disconnect counts as a failure of the connection's oldest unacknowledged message.
-const fn counts_as_failure(oldest: Attempts, has_company: bool, leaving: DisconnectCause, has_answered: bool) -> bool {
+const fn counts_as_failure(
+    oldest: Attempts,
+    has_other_leases: bool,
+    leaving: DisconnectCause,
+    has_answered: bool,
+) -> bool {
     // If the client has completed other work, losing the oldest message once proves nothing. It may be finished, with
     // its acknowledgement still in the client's buffer. Or it may have reached a client that was already leaving:
     // `mosquitto_sub -C 1` then closes without a DISCONNECT.
-    let has_given_cause = !has_answered || oldest.is_suspect();
+    let is_implicated = !has_answered || oldest.is_suspect();
     match leaving {
         DisconnectCause::Dismissed => false,
         _ if oldest.exceeds_unanswered_limit() => true,
-        _ if has_company => false,
-        DisconnectCause::Lost => has_given_cause,
+        _ if has_other_leases => false,
+        DisconnectCause::Lost => is_implicated,
         // Many programs also send DISCONNECT when they exit on an exception.
         DisconnectCause::Goodbye => !has_answered,
     }

@@ -112,13 +112,13 @@ impl LogFeed {
         drop(unacknowledged);
         let Some(next) = reading.reader.bookmark(first_open) else { return false };
         // Each move costs a disk write, which isn't worth it for a few records on other topics.
-        let is_slight = match (self.bookmark.start, next.start) {
+        let is_minor = match (self.bookmark.start, next.start) {
             (Start::Offset(old), Start::Offset(new)) => {
                 reading.sent.is_none_or(|sent| sent < old) && (old..old.saturating_add(PASSED_OVER_MAX)).contains(&new)
             }
             _ => false,
         };
-        if next.log == self.bookmark.log && (next.start == self.bookmark.start || is_slight) {
+        if next.log == self.bookmark.log && (next.start == self.bookmark.start || is_minor) {
             return false;
         }
         self.bookmark = next;

@@ -12,7 +12,7 @@ use std::{
 };
 
 use primer_core::{
-    backlog::{Backlog, BacklogBounds, BacklogItem as _, Position, RemovedItem, Stub},
+    backlog::{Backlog, BacklogBounds, BacklogItem as _, ItemOrStub, Position, Stub},
     commit::CommitOutcome,
 };
 use primer_mqtt::session::{HibernatedSession, OutboundMessage, PublishToken, SendOutcome, Session};
@@ -109,9 +109,9 @@ impl ActiveSession {
     /// Returns the stub for a message whose content is only in the store.
     pub(crate) fn stub_at(&self, position: Position) -> Option<Stub> {
         match self.queue.inspect().peek(position)? {
-            RemovedItem::Stub(stub) => Some(stub),
-            RemovedItem::Item(item) if item.message.is_some() => None,
-            RemovedItem::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
+            ItemOrStub::Stub(stub) => Some(stub),
+            ItemOrStub::Item(item) if item.message.is_some() => None,
+            ItemOrStub::Item(item) => Some(Stub::exact(position, item.stub()?, item.cost, item.expires_at_ms)),
         }
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct ConnectedState {
     /// A pending request to close the connection, with the reason code for the client.
     pub(crate) close: Option<ReasonCode>,
     /// True once the connection has handled all input that arrived before it was asked to close or the broker stopped.
-    pub(crate) is_heard_out: bool,
+    pub(crate) is_input_drained: bool,
     /// True while the client is waiting for the response to a command that may revoke its own login or stop the node.
     pub(crate) awaits_answer: bool,
     /// Maximum time the client may stay silent, in milliseconds, or 0 for no limit.
@@ -135,9 +135,9 @@ impl Attachment {
 
     /// Returns true while a client whose own command is closing its connection is still waiting for the response.
     pub(crate) fn owes_answer(&self) -> bool {
-        let is_shut_out =
+        let is_denied =
             matches!(self.close_reason(), Some(ReasonCode::NOT_AUTHORIZED | ReasonCode::SERVER_SHUTTING_DOWN));
-        is_shut_out && self.connected().is_some_and(|connected| connected.awaits_answer)
+        is_denied && self.connected().is_some_and(|connected| connected.awaits_answer)
     }
 
     /// Asks the connection, if any, to close. An earlier request's reason takes precedence.
@@ -190,7 +190,7 @@ impl ConnectedState {
             is_blocked: false,
             gate: None,
             close: None,
-            is_heard_out: false,
+            is_input_drained: false,
             awaits_answer: false,
             silence_ms_max,
             alias_bytes: 0,

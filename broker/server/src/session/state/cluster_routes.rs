@@ -20,8 +20,8 @@ pub(crate) struct Announcement {
 impl Announcement {
     /// Returns the bytes charged for a filter's routes.
     pub(super) fn bytes(&self, whole: &str) -> usize {
-        let of_scope = self.scope.as_ref().map_or(0, |scope| ROUTE_COPIES * scope.bytes());
-        if self.need == RouteDemand::Nothing { 0 } else { route_cost(whole) + of_scope }
+        let scope_bytes = self.scope.as_ref().map_or(0, |scope| ROUTE_COPIES * scope.bytes());
+        if self.need == RouteDemand::Nothing { 0 } else { route_cost(whole) + scope_bytes }
     }
 }
 

@@ -7,7 +7,7 @@ use primer::frontend::storage::{
     Bitmap, CommitId, Draft, LatencyProbe, Location, NodeStorage, QueueId, Store, StoreChange,
 };
 use primer_core::{
-    backlog::{Position, RemovedItem},
+    backlog::{ItemOrStub, Position},
     commit::Refused,
     pending::{CommitQueue, ResolvedCommit},
 };
@@ -273,10 +273,10 @@ impl DurableSession {
 }
 
 /// Returns the location to record when a message is removed.
-pub(crate) fn location(left: RemovedItem<SessionItem>) -> Location {
+pub(crate) fn location(left: ItemOrStub<SessionItem>) -> Location {
     match left {
-        RemovedItem::Item(item) => item.at,
-        RemovedItem::Stub(_) => Location::Nowhere,
+        ItemOrStub::Item(item) => item.at,
+        ItemOrStub::Stub(_) => Location::Nowhere,
     }
 }
 

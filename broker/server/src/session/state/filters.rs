@@ -38,7 +38,7 @@ impl FilterSet {
 
     /// Removes a filter. Returns true if the filter was present.
     pub(crate) fn remove(&mut self, filter: &str) -> bool {
-        let (was_there, is_empty) = match self {
+        let (was_present, is_empty) = match self {
             Self::None => (false, true),
             Self::One(known, _) => (**known == *filter, **known == *filter),
             Self::Many(filters) => (filters.remove(filter).is_some(), filters.is_empty()),
@@ -46,7 +46,7 @@ impl FilterSet {
         if is_empty {
             *self = Self::None;
         }
-        was_there
+        was_present
     }
 
     pub(crate) fn announcement_mut(&mut self, filter: &str) -> Option<&mut Announcement> {

@@ -285,8 +285,8 @@ impl ReplicaState {
     pub(crate) fn is_unused(&self) -> bool {
         // Until the replica is placed, its list of holders says nothing about this node's role.
         let is_elsewhere = !self.ownership.is_leader() && self.placed_for.is_some() && !self.is_holder();
-        let is_at_rest = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
-        is_elsewhere && is_at_rest && self.messages.inspect().held_count() == 0
+        let is_idle = self.ownership.moving().is_none() && !self.is_scheduled && self.messages.is_idle();
+        is_elsewhere && is_idle && self.messages.inspect().held_count() == 0
     }
 
     /// Returns true if the holders were chosen for the current view and leader.

@@ -12,12 +12,12 @@ pub(crate) struct RetainedLookup {
     pub(crate) id: Option<u32>,
     pub(crate) after: Option<String>,
     /// True once the retained store has been searched and the lookup has moved on to the device service.
-    pub(crate) is_at_service: bool,
+    pub(crate) is_at_device_service: bool,
 }
 
 impl RetainedLookup {
     pub(crate) fn new(filter: &str, qos: QoS, id: Option<u32>) -> Self {
-        Self { filter: filter.into(), qos, id, after: None, is_at_service: false }
+        Self { filter: filter.into(), qos, id, after: None, is_at_device_service: false }
     }
 }
 

@@ -110,7 +110,7 @@ impl ListenerTls {
     /// per file, and is meant to be called every few seconds.
     #[must_use]
     pub fn files_changed(&self) -> bool {
-        self.0.watch.lock().look(files(&self.0.options))
+        self.0.watch.lock().poll_changed(files(&self.0.options))
     }
 
     /// Returns when the listener's own certificate expires, in Unix seconds. Negative for dates before 1970.
@@ -146,9 +146,9 @@ impl ListenerTls {
             .await
             .map_err(failure::explain)?;
         let alpn = self.0.alpn.as_bytes();
-        let asks_for_another =
+        let offers_only_other_protocols =
             start.client_hello().alpn().is_some_and(|mut protocols| !protocols.any(|protocol| protocol == alpn));
-        let mut config = Arc::clone(if asks_for_another { &serving.without_alpn } else { &serving.config });
+        let mut config = Arc::clone(if offers_only_other_protocols { &serving.without_alpn } else { &serving.config });
         if let Some(bytes_max) = start.io.fragment_bytes_max() {
             Arc::make_mut(&mut config).max_fragment_size = Some(bytes_max); // a copy for this connection
         }

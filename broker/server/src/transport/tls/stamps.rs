@@ -25,8 +25,8 @@ impl FileStamp {
             modified: (data.mtime(), data.mtime_nsec()),
             changed: (data.ctime(), data.ctime_nsec()),
         };
-        let looked: io::Result<fs::Metadata> = fs::metadata(path);
-        Self(looked.ok().map(facts))
+        let metadata: io::Result<fs::Metadata> = fs::metadata(path);
+        Self(metadata.ok().map(facts))
     }
 }
 
@@ -50,7 +50,7 @@ impl FileWatcher {
 
     /// Returns true if the files have changed since they were read, but not since the last check, which means none is
     /// still being written.
-    pub(super) fn look<'a>(&mut self, files: impl Iterator<Item = &'a Path>) -> bool {
+    pub(super) fn poll_changed<'a>(&mut self, files: impl Iterator<Item = &'a Path>) -> bool {
         let now: Vec<_> = files.map(FileStamp::of).collect();
         let is_steady = now == self.seen;
         let is_new = now != self.read;
@@ -72,15 +72,15 @@ mod tests {
         fs::write(&file, "1").unwrap();
         let files = || [file.as_path()].into_iter();
         let mut watch = FileWatcher::new(files());
-        assert!(!watch.look(files()));
+        assert!(!watch.poll_changed(files()));
         fs::write(&file, "22").unwrap();
-        assert!(!watch.look(files()), "the file may be partially written");
+        assert!(!watch.poll_changed(files()), "the file may be partially written");
         fs::write(&file, "333").unwrap();
-        assert!(!watch.look(files()), "it was");
-        assert!(watch.look(files()));
-        assert!(watch.look(files()), "the change must be reported until it is taken");
+        assert!(!watch.poll_changed(files()), "it was");
+        assert!(watch.poll_changed(files()));
+        assert!(watch.poll_changed(files()), "the change must be reported until it is taken");
         watch.take(files());
-        assert!(!watch.look(files()) && !watch.look(files()));
+        assert!(!watch.poll_changed(files()) && !watch.poll_changed(files()));
     }
 
     #[test]
@@ -95,10 +95,10 @@ mod tests {
         let files = || [link.as_path()].into_iter();
         let mut watch = FileWatcher::new(files());
         fs::remove_file(&link).unwrap();
-        assert!(!watch.look(files()), "a briefly missing file must not be reported");
+        assert!(!watch.poll_changed(files()), "a briefly missing file must not be reported");
         std::os::unix::fs::symlink(&second, &link).unwrap();
-        assert!(!watch.look(files()));
-        assert!(watch.look(files()));
+        assert!(!watch.poll_changed(files()));
+        assert!(watch.poll_changed(files()));
     }
 
     #[test]
@@ -110,8 +110,8 @@ mod tests {
         let missing = || [aside.as_path()].into_iter();
         let mut watch = FileWatcher::new(missing());
         fs::write(&aside, "1").unwrap();
-        assert!(!watch.look(missing()));
+        assert!(!watch.poll_changed(missing()));
         fs::remove_file(&aside).unwrap();
-        assert!(!watch.look(missing()) && !watch.look(missing()));
+        assert!(!watch.poll_changed(missing()) && !watch.poll_changed(missing()));
     }
 }

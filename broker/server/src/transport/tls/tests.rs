@@ -280,10 +280,10 @@ async fn invalid_client_certificates_are_rejected_with_reason() {
             (setup.authority.server(&["device.example"]), "does not include clientAuth"),
         ];
         let tls = setup.load();
-        for (issued, says) in cases {
+        for (issued, expected) in cases {
             let error = setup.client().with(&issued).refused(&tls).await;
             assert!(error.contains("client certificate rejected"), "{error}");
-            assert!(error.contains(says), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }
@@ -403,9 +403,9 @@ async fn non_tls_input_has_descriptive_error() {
         (&[0x16, 3, 1, 0, 100, 1, 0, 0, 96], "connection closed by client"),
         (&[0x16, 3, 1, 0, 4, 1, 0, 0, 0], "protocol error"),
     ];
-    for (bytes, says) in cases {
+    for (bytes, expected) in cases {
         let error = sent(&tls, bytes).await;
-        assert!(error.contains(says), "{bytes:?}: {error}");
+        assert!(error.contains(expected), "{bytes:?}: {error}");
     }
 }
 

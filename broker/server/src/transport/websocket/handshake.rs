@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Headers that proxies add.
-const PROXIES_SAY: [&str; 5] = ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
+const PROXY_HEADERS: [&str; 5] = ["forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via"];
 
 /// MQTT subprotocols in order of preference: `mqtt` [MQTT-6.0.0-4], then the one that MQTT 3.1 clients request.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
@@ -120,14 +120,14 @@ where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let answer = match read_request(&mut stream).await? {
-        Ok(request) => answer(&request, options).map(|bytes| (bytes, is_of_others(&request))),
+        Ok(request) => answer(&request, options).map(|bytes| (bytes, is_indirect(&request))),
         Err(refusal) => Err(refusal),
     };
     match answer {
-        Ok((bytes, is_of_others)) => {
+        Ok((bytes, is_indirect)) => {
             stream.write_all(&bytes).await?;
             stream.flush().await?;
-            Ok(WebSocket { is_of_others, ..WebSocket::new(stream) })
+            Ok(WebSocket { is_indirect, ..WebSocket::new(stream) })
         }
         Err(refusal) => {
             stream.write_all(&refusal.bytes()).await?;
@@ -141,9 +141,9 @@ where
 
 /// Returns true if the request comes from a web page or through a proxy. Browsers send the page's origin, and proxies
 /// add headers. Programs that connect directly do neither.
-fn is_of_others(request: &Request) -> bool {
+fn is_indirect(request: &Request) -> bool {
     let headers = request.headers();
-    headers.contains_key(ORIGIN) || PROXIES_SAY.iter().any(|name| headers.contains_key(*name))
+    headers.contains_key(ORIGIN) || PROXY_HEADERS.iter().any(|name| headers.contains_key(*name))
 }
 
 /// Reads up to the blank line that ends the request headers. The outer error is not reported to the client.

@@ -45,7 +45,7 @@ pub struct WebSocket<S> {
     has_ended: bool,
     /// The violation that ended the connection, until it has been reported to the reader.
     fault: Option<&'static str>,
-    is_of_others: bool,
+    is_indirect: bool,
 }
 
 impl<S> WebSocket<S> {
@@ -59,14 +59,14 @@ impl<S> WebSocket<S> {
             has_closed: false,
             has_ended: false,
             fault: None,
-            is_of_others: false,
+            is_indirect: false,
         }
     }
 
     /// Returns true if the client may be acting for someone else, because it is a proxy or a browser that sent a web
     /// page's origin.
-    pub const fn is_of_others(&self) -> bool {
-        self.is_of_others
+    pub const fn is_indirect(&self) -> bool {
+        self.is_indirect
     }
 
     /// Returns the underlying stream.
@@ -135,8 +135,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
         for _ in 0..WEBSOCKET_IDLE_READS_MAX {
             if this.has_ended {
                 let fault = this.fault.take();
-                let told = fault.map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::InvalidData, why)));
-                return Poll::Ready(told);
+                let result = fault.map_or(Ok(()), |why| Err(io::Error::new(io::ErrorKind::InvalidData, why)));
+                return Poll::Ready(result);
             }
             let before = buffer.filled().len();
             ready!(Pin::new(&mut this.stream).poll_read(cx, buffer))?;

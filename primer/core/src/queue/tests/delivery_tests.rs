@@ -126,7 +126,7 @@ fn reject_or_delivery_limit_dead_letters_message() {
     let Some(QueueEvent::Gone {
         fate: EndReason::Dead(DeadLetterReason::Deliveries),
         attempts: 3,
-        left: RemovedItem::Item(item),
+        left: ItemOrStub::Item(item),
         ..
     }) = events.first()
     else {

@@ -33,7 +33,7 @@ fn message_reaches_all_groups_and_is_removed_after_last() {
     let events = queue.take_events();
     let [
         QueueEvent::Done {
-            fate: EndReason::Dead(DeadLetterReason::Rejected), left: Some(RemovedItem::Item(item)), ..
+            fate: EndReason::Dead(DeadLetterReason::Rejected), left: Some(ItemOrStub::Item(item)), ..
         },
     ] = &events[..]
     else {

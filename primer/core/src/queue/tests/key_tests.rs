@@ -57,8 +57,8 @@ fn key_sticks_to_consumer_until_detach() {
     dispatch(&mut queue, 0);
     queue.consumers().detach(0, group, consumers[0]);
     check(&queue);
-    let its = homes.values().filter(|home| **home == consumers[0]).count();
-    assert_eq!(drain(&mut queue, 9).len(), 2 * its, "each other key must still have one message in flight");
+    let owned = homes.values().filter(|home| **home == consumers[0]).count();
+    assert_eq!(drain(&mut queue, 9).len(), 2 * owned, "each other key must still have one message in flight");
 }
 
 #[test]
@@ -210,8 +210,8 @@ fn at_most_once_preserves_key_order() {
         all.extend(ids(&given));
     }
     for key in 0..4 {
-        let its: Vec<u64> = all.iter().filter(|id| *id % 4 == key).copied().collect();
-        assert_eq!(its, [key, key + 4, key + 8, key + 12, key + 16]);
+        let for_key: Vec<u64> = all.iter().filter(|id| *id % 4 == key).copied().collect();
+        assert_eq!(for_key, [key, key + 4, key + 8, key + 12, key + 16]);
     }
     assert_eq!(consumers.len(), 2);
 }

@@ -50,10 +50,10 @@ fn idle_queue_has_small_footprint() {
             && queue.dedupe.is_none()
     );
     let lists = queue.tracker.messages.lists.capacity() * size_of::<PriorityList<Letter>>();
-    let of_group = group.consumers.capacity() * size_of::<group::ConsumerState>()
+    let group_bytes = group.consumers.capacity() * size_of::<group::ConsumerState>()
         + group.ring.capacity() * size_of::<ConsumerId>()
         + group.cursors.capacity() * size_of::<u64>()
         + group.leases.allocation_size();
-    let bytes = (size_of::<Queue<Letter>>(), size_of::<ConsumerGroupState>(), lists, of_group);
+    let bytes = (size_of::<Queue<Letter>>(), size_of::<ConsumerGroupState>(), lists, group_bytes);
     assert!(bytes.0 <= 384 && bytes.1 <= 384 && bytes.2 <= 256 && bytes.3 <= 256, "{bytes:?}");
 }

@@ -382,9 +382,9 @@ impl Model {
                 Order::Any if self.loading_retries.contains(&(serial, mail.position)) => {}
                 Order::Any => assert!(!is_ready || !is_alive, "{mail:?} should have been delivered first"),
                 Order::ByKey => {
-                    let is_of_key = key.is_some() && mail.letter.key == key && mail.rank().0 == rank.0;
+                    let has_same_key = key.is_some() && mail.letter.key == key && mail.rank().0 == rank.0;
                     let is_open = *state != State::Ended && is_alive && mail.due_ms == 0;
-                    assert!(!is_of_key || !is_open, "{mail:?} should have been delivered first");
+                    assert!(!has_same_key || !is_open, "{mail:?} should have been delivered first");
                 }
             }
         }

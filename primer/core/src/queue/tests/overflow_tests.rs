@@ -103,7 +103,7 @@ fn purge_and_remove_skip_leased_messages() {
     let mut queue = full(Overflow::Reject);
     let leased = dispatch(&mut queue, 0);
     assert!(queue.remove_one(leased[0].position).is_none());
-    assert!(matches!(queue.remove_one(Position(7)), Some(RemovedItem::Item(Letter { id: 7, .. }))));
+    assert!(matches!(queue.remove_one(Position(7)), Some(ItemOrStub::Item(Letter { id: 7, .. }))));
     assert!(queue.remove_one(Position(7)).is_none());
     assert!(queue.remove_one(Position(99)).is_none());
     assert_eq!(queue.purge(), 16);

@@ -49,7 +49,7 @@ fn peek_is_bounded_and_read_only() {
     assert_eq!(seen.len(), PEEK_MAX);
     assert_eq!(seen[0].state, DeliveryState::Leased);
     assert_eq!((seen[1].state, seen[1].priority), (DeliveryState::Ready, 4));
-    assert_eq!(seen[1].left, RemovedItem::Item(letter(1)));
+    assert_eq!(seen[1].left, ItemOrStub::Item(letter(1)));
     assert!(queue.take_events().is_empty() && queue.inspect().peek(Position(0), true, 0).is_empty());
     check(&queue);
 }

@@ -82,7 +82,7 @@ fn page_out_releases_newest_written_messages() {
     let last = queue.inspect().peek(Position(hot + 49), false, 2);
     assert_eq!(
         (&last[0].left, &last[1].left),
-        (&RemovedItem::Stub(stub(hot + 49)), &RemovedItem::Item(letter(hot + 50)))
+        (&ItemOrStub::Stub(stub(hot + 49)), &ItemOrStub::Item(letter(hot + 50)))
     );
     queue.set_prefetch(group, ConsumerId(0), u32::MAX);
     let all = load(&mut queue, 0);
@@ -156,11 +156,11 @@ fn paged_out_messages_preserve_key_order() {
         if all.is_empty() {
             break;
         }
-        let one: Given = all.remove(turn % all.len());
-        let last = &mut seen[(one.id % 5) as usize];
-        assert_eq!(one.id / 5, *last, "out of order");
+        let picked: Given = all.remove(turn % all.len());
+        let last = &mut seen[(picked.id % 5) as usize];
+        assert_eq!(picked.id / 5, *last, "out of order");
         *last += 1;
-        one.ack(&mut queue);
+        picked.ack(&mut queue);
     }
     check(&queue);
     assert!(queue.is_empty());

@@ -31,7 +31,7 @@ pub struct ForwardedMessage {
 
 impl PartialEq for ForwardedMessage {
     fn eq(&self, other: &Self) -> bool {
-        let parts = |one: &Self| (one.message.expires_at_ms(), one.qos, one.retain);
+        let parts = |parcel: &Self| (parcel.message.expires_at_ms(), parcel.qos, parcel.retain);
         let a = &self.message;
         let b = &other.message;
         parts(self) == parts(other)

@@ -79,7 +79,7 @@ pub(super) struct LogLines {
     copies: BTreeMap<NodeId, RunningCopy>,
     /// Warnings that are logged only once.
     warned: BTreeSet<LogLine>,
-    untold: Vec<LogLine>,
+    pending: Vec<LogLine>,
 }
 
 #[derive(Debug)]
@@ -97,7 +97,7 @@ struct RunningCopy {
 
 impl LogLines {
     pub(super) fn add(&mut self, line: LogLine) {
-        self.untold.push(line);
+        self.pending.push(line);
     }
 
     pub(super) fn add_once(&mut self, line: LogLine) {
@@ -163,7 +163,7 @@ impl LogLines {
                 self.add(LogLine::new(LogSeverity::Info, "connected to peer").about(mesh, node));
             }
         }
-        std::mem::take(&mut self.untold)
+        std::mem::take(&mut self.pending)
     }
 
     /// Returns the address of a second machine that is running with this node's ID.

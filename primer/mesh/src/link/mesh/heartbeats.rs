@@ -79,7 +79,7 @@ impl Heartbeats {
         let term_state = &mut peer.term_state;
         let lacks_rows =
             term_state.rows.confirmed_by_peer < table.feed.written() || term_state.rows.merge != Merge::Done;
-        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || term_state.responses.is_slow_there;
+        let is_awaited = lacks_rows || peer.outgoing.bytes() > 0 || term_state.responses.is_slow_at_peer;
         let probes = &mut term_state.probes;
         let interval_ms = if probes.has_sent_live { PROBE_MS } else { interval_ms };
         let is_due = is_awaited || probes.is_wanted || now_ms >= probes.answered_ms + interval_ms;

@@ -71,7 +71,7 @@ impl<V, C: Clone> Links<V, C> {
         self.outputs.push(output);
     }
 
-    pub(super) fn tell(&mut self, event: MeshEvent<V, C>) {
+    pub(super) fn emit(&mut self, event: MeshEvent<V, C>) {
         self.output(MeshOutput::Event(event));
     }
 
@@ -98,7 +98,7 @@ impl<V, C: Clone> Links<V, C> {
         if let Some(PeerPath::Direct(connection)) = self.peers.get(&next).and_then(|peer| peer.sending) {
             self.output(MeshOutput::Send(connection, Frame::Relay { from, to, frame: Box::new(frame) }));
         } else if frame.is_live() {
-            self.tell(MeshEvent::Dropped(1));
+            self.emit(MeshEvent::Dropped(1));
         }
     }
 
@@ -135,10 +135,10 @@ impl<V, C: Clone> Links<V, C> {
     /// Returns true if all members have been responding without interruption for [`WHOLE_MS`], and therefore have all
     /// older rows.
     pub(super) fn is_whole(&self, now_ms: u64) -> bool {
-        let has_lasted = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
+        let is_settled = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
         self.peers
             .values()
-            .all(|peer| peer.term_state.rows.has_received_all && peer.steady_since_ms.is_some_and(has_lasted))
+            .all(|peer| peer.term_state.rows.has_received_all && peer.steady_since_ms.is_some_and(is_settled))
     }
 
     /// Returns true while another node's rows have only partly arrived. A replaced row may be missing until the rest
@@ -173,7 +173,7 @@ impl<V, C: Clone> Links<V, C> {
     /// Passes a message from another node to the host.
     pub(super) fn emit_arrival(&mut self, from: Origin, number: Option<u64>, audience: Audience, content: C) {
         let audience = Audience { after_row: 0, ..audience };
-        self.tell(MeshEvent::Arrived { from, number, audience, content });
+        self.emit(MeshEvent::Arrived { from, number, audience, content });
     }
 
     /// Responds to messages received from another node.
@@ -241,7 +241,7 @@ impl<V, C: Clone> Links<V, C> {
             peer.term_state.probes.has_sent_live = true;
             self.send(to, frame);
         } else {
-            self.tell(MeshEvent::Dropped(1));
+            self.emit(MeshEvent::Dropped(1));
         }
     }
 

@@ -295,14 +295,14 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.has_member_change = true;
         self.update_trees(node);
         self.connections.close_all_to(&mut self.links, node);
-        self.links.tell(MeshEvent::Left(node));
+        self.links.emit(MeshEvent::Left(node));
         // All other messages either come from the node itself or have a copy here.
         let dropped = outgoing
             .unanswered()
             .filter(|forward| forward.audience.has_subscribers || !forward.audience.groups.is_empty())
             .count();
         if dropped > 0 {
-            self.links.tell(MeshEvent::Dropped(dropped as u64));
+            self.links.emit(MeshEvent::Dropped(dropped as u64));
         }
         self.table.report_known_rows(&mut self.links);
     }
@@ -422,7 +422,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             }
             if origin.node == self.origin.node {
                 if origin != self.origin {
-                    self.links.tell(MeshEvent::Copied(origin.node, connection));
+                    self.links.emit(MeshEvent::Copied(origin.node, connection));
                 }
                 // The dialing side needs to learn that it reached itself or a clone, and then closes the connection.
                 let answer = if is_answer {
@@ -496,13 +496,13 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let rival = peer.term_state.rival.filter(|rival| rival.term == origin.term).unwrap_or(first_hello);
         peer.term_state.rival = Some(rival);
         // A slow link can keep delivering a dead process's frames for a long time, but they carry old timestamps.
-        let has_gone_on =
+        let is_still_alive =
             peer.heard_ms > rival.since_ms + LOST_MS && peer.term_state.reported_time > rival.since.plus_ms(LOST_MS);
-        if has_gone_on {
+        if is_still_alive {
             peer.copy_term = Some(origin.term);
         }
         if peer.copy_term == Some(origin.term) {
-            self.links.tell(MeshEvent::Copied(origin.node, connection));
+            self.links.emit(MeshEvent::Copied(origin.node, connection));
         }
     }
 
@@ -531,9 +531,9 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             self.has_member_change = true;
         }
         peer.term_state.rows.digest = known;
-        let needs_it = is_new_term || peer.needs(now_ms, path);
+        let is_needed = is_new_term || peer.needs(now_ms, path);
         peer.term_state.traffic.is_congested |=
-            needs_it && peer.sending.is_some() && peer.term_state.traffic.is_busy(now_ms);
+            is_needed && peer.sending.is_some() && peer.term_state.traffic.is_busy(now_ms);
         peer.hear(now_ms);
         // An unsolicited hello does not prove that the peer can hear this node. It is counted once, so that both ends
         // of a new connection become steady together, but no more, since a peer whose responses are being lost keeps
@@ -546,7 +546,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             let hello = self.hello(now_ms, true);
             self.links.send_on(path, node, hello);
         }
-        if needs_it {
+        if is_needed {
             self.switch_to(node, path);
         }
         self.update_liveness(now_ms, node);
@@ -590,10 +590,10 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             Frame::Live(..) | Frame::Multicast(_) if peer.term_state.switches.record_live_message(path) => {
                 multicast::on_live(&mut self.links, origin, frame);
             }
-            Frame::Live(..) | Frame::Multicast(_) => self.links.tell(MeshEvent::Dropped(1)),
+            Frame::Live(..) | Frame::Multicast(_) => self.links.emit(MeshEvent::Dropped(1)),
             _ if !is_present_path => {} // the peer has repeated on its present path whatever was not answered
             Frame::Beat { heard, misses, times, is_slow, is_reply } => {
-                peer.term_state.responses.is_slow_there = is_slow;
+                peer.term_state.responses.is_slow_at_peer = is_slow;
                 peer.handle_beat(now_ms, heard);
                 let missed_before = std::mem::replace(&mut peer.term_state.misses, misses.iter().copied().collect());
                 for missed in misses.into_iter().filter(|peer_id| !missed_before.contains(peer_id)) {
@@ -660,11 +660,12 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         self.on_rows(now_ms, node, node, &merged);
         self.table.announce_difference(&mut self.links, now_ms, node, &seen_before, &merged);
         // A difference contains rows from all nodes.
-        let has_news = |(writer, peer): &(&NodeId, &PeerState<C>)| {
+        let has_unconfirmed_rows = |(writer, peer): &(&NodeId, &PeerState<C>)| {
             self.table.feed.seen_of(Origin { node: **writer, term: peer.term_state.term })
                 > peer.term_state.rows.confirmed_to_peer
         };
-        let writers: Vec<NodeId> = self.links.peers.iter().filter(has_news).map(|(writer, _)| *writer).collect();
+        let writers: Vec<NodeId> =
+            self.links.peers.iter().filter(has_unconfirmed_rows).map(|(writer, _)| *writer).collect();
         for writer in writers {
             self.table.confirm(&mut self.links, writer);
         }
@@ -723,7 +724,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
     fn notify_host(&mut self, row: &Row<MeshValue<V>>) {
         if let Some(key) = row.key.strip_prefix(&[HOST]) {
             let value = row.value.as_ref().and_then(MeshValue::as_host_value).cloned();
-            self.links.tell(MeshEvent::Changed { key: key.into(), value });
+            self.links.emit(MeshEvent::Changed { key: key.into(), value });
         }
     }
 }
@@ -804,7 +805,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             // next member instead.
             self.router.redirect_all(&mut self.links, &self.table, node);
         }
-        self.links.tell(MeshEvent::Presence(node, liveness));
+        self.links.emit(MeshEvent::Presence(node, liveness));
         self.table.report_known_rows(&mut self.links);
     }
 
@@ -861,8 +862,8 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             peer.liveness != PeerLiveness::Lost
                 || peer.backoff() > 1 && now_ms < peer.term_state.openings.last_ms + SEED_PAUSE_MS
         };
-        let is_there = |node: &NodeId| *node == self.origin.node || self.links.peers.get(node).is_some_and(is_found);
-        let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_there));
+        let is_located = |node: &NodeId| *node == self.origin.node || self.links.peers.get(node).is_some_and(is_found);
+        let missing = self.seeds.iter().enumerate().filter(|(_, node)| !node.as_ref().is_some_and(is_located));
         let missing: Vec<usize> = missing.map(|(seed, _)| seed).collect();
         for seed in missing {
             self.links.output(MeshOutput::DialSeed(seed));

@@ -41,7 +41,7 @@ impl Multicaster {
             } else if let Some(entry) = self.entry_for(links, table, to) {
                 by_entry.entry(entry).or_default().push((to, audience));
             } else {
-                links.tell(MeshEvent::Dropped(1));
+                links.emit(MeshEvent::Dropped(1));
             }
         }
         for (entry, receivers) in by_entry {
@@ -63,10 +63,10 @@ impl Multicaster {
             // Earlier or later messages may go through an entry, so this one needs a sequence number too.
             return links.has_path_to(to).then_some(to);
         };
-        let is_fit = |entry: &NodeId| {
+        let is_usable = |entry: &NodeId| {
             table.plumtree.contains(*entry) && table.plumtree.zone_of(*entry) == Some(zone) && links.has_path_to(*entry)
         };
-        if let Some(entry) = self.live_entries.get(zone).copied().filter(is_fit) {
+        if let Some(entry) = self.live_entries.get(zone).copied().filter(is_usable) {
             return Some(entry);
         }
         if !links.has_path_to(to) {
@@ -99,7 +99,7 @@ fn on_multicast<V, C: Clone>(
             let receivers = vec![(to, audience)];
             links.send_in_order(to, Frame::Multicast(Multicast { from, number, receivers, content }));
         } else {
-            links.tell(MeshEvent::Dropped(1));
+            links.emit(MeshEvent::Dropped(1));
         }
     }
 }

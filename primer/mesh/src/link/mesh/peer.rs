@@ -291,7 +291,7 @@ pub(super) struct ResponseTimes {
     pub(super) is_slow: bool,
     /// The peer's own `is_slow`, from its last heartbeat. Replies to this node's requests are queued there with the
     /// other messages.
-    pub(super) is_slow_there: bool,
+    pub(super) is_slow_at_peer: bool,
 }
 
 /// The message whose response is being timed.
@@ -390,7 +390,7 @@ impl<C: Clone> PeerState<C> {
             presence: self.liveness,
             is_unsteady: flapping.is_flapping,
             // The peer's own verdict is outdated once its heartbeats stop.
-            is_slow: responses.is_slow || responses.is_slow_there && is_steady,
+            is_slow: responses.is_slow || responses.is_slow_at_peer && is_steady,
             is_syncing: is_steady && (!rows.has_received_all || rows.is_resuming),
             through: match self.sending {
                 Some(PeerPath::Relay(through)) => Some(through),

@@ -218,7 +218,7 @@ impl MeshRouter {
             }
         }
         redirect(links, table, by, number, &parcel, detours);
-        links.tell(MeshEvent::Answered { by, number, answer });
+        links.emit(MeshEvent::Answered { by, number, answer });
     }
 
     /// Returns another node with members of the share group to receive a message. Prefers this node, then one that has
@@ -252,7 +252,7 @@ pub(super) fn forward<V: RowValue, C: Clone>(
     let number = forward.as_ref().map(|forward| forward.number);
     match forward {
         Some(Forward { number, audience, content, .. }) if to == links.origin.node => {
-            links.tell(MeshEvent::Arrived { from: links.origin, number: Some(number), audience, content });
+            links.emit(MeshEvent::Arrived { from: links.origin, number: Some(number), audience, content });
         }
         Some(forward) => links.send(to, Frame::Forward(forward)),
         None => {}
@@ -284,7 +284,7 @@ fn redirect<V: RowValue, C: Clone>(
         let audience = Audience { groups, is_final: parcel.audience.is_final, ..Audience::default() };
         all.extend(forward(links, table, to, ForwardParcel { refusal, ..copy_for_audience(audience, parcel) }));
     }
-    all.into_iter().for_each(|sent| links.tell(MeshEvent::Redirected { from, number, sent }));
+    all.into_iter().for_each(|sent| links.emit(MeshEvent::Redirected { from, number, sent }));
 }
 
 /// Copies a message and its routing history for a different audience.

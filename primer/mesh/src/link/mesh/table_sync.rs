@@ -78,7 +78,7 @@ impl<V: RowValue> TableSync<V> {
         let known =
             steady.map(|peer| peer.term_state.rows.confirmed_by_peer).min().unwrap_or_else(|| self.feed.written());
         if std::mem::replace(&mut self.known, known) != known {
-            links.tell(MeshEvent::Known(known));
+            links.emit(MeshEvent::Known(known));
         }
     }
 

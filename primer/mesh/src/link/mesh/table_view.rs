@@ -61,7 +61,8 @@ impl<'m, V: RowValue + PartialEq, C: Clone> RowsView<'m, V, C> {
         self.mesh.table.feed.written()
     }
 
-    /// Returns the stamp for a new host value, which the host can store before calling [`write_at`](super::RowsViewMut::write_at).
+    /// Returns the stamp for a new host value, which the host can store before calling
+    /// [`write_at`](super::RowsViewMut::write_at).
     #[must_use]
     pub fn next_stamp(self, now_ms: u64, key: &[u8]) -> Stamp {
         self.mesh.table.feed.next_stamp(now_ms, &host_key(key))
@@ -163,14 +164,14 @@ impl<V: RowValue + PartialEq, C: Clone> RowsViewMut<'_, V, C> {
 
     /// Takes the changes to the rows that the host [saves](RowValue::is_saved), using the host's keys.
     pub fn poll_unsaved(&mut self) -> Vec<UnsavedChange<V>> {
-        let of_host = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
+        let host_key = |key: Arc<[u8]>| Arc::from(key.get(1..).unwrap_or_default());
         let change = |unsaved: UnsavedChange<MeshValue<V>>| match unsaved {
             UnsavedChange::Row { key, value, stamp } => UnsavedChange::Row {
-                key: of_host(key),
+                key: host_key(key),
                 value: value.as_ref().and_then(MeshValue::as_host_value).cloned(),
                 stamp,
             },
-            UnsavedChange::Gone(key) => UnsavedChange::Gone(of_host(key)),
+            UnsavedChange::Gone(key) => UnsavedChange::Gone(host_key(key)),
             UnsavedChange::Writer(saved) => UnsavedChange::Writer(saved),
         };
         self.mesh.table.feed.take_unsaved().into_iter().map(change).collect()

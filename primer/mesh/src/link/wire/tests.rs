@@ -44,7 +44,7 @@ const NOW_MS: u64 = 1_000;
 /// The receiver's clock, which differs from the sender's.
 const THERE_MS: u64 = 50_000;
 
-fn texts() -> impl Strategy<Value = Text> {
+fn contents() -> impl Strategy<Value = Text> {
     let text = prop::collection::vec(any::<u8>(), 0..40);
     (0..9_u64, text).prop_map(|(left, text)| Text { due_ms: NOW_MS + left, text })
 }
@@ -57,15 +57,15 @@ fn marks() -> impl Strategy<Value = Mark> {
     (origins(), 1..9_u64).prop_map(|(origin, number)| Mark { origin, number })
 }
 
-fn seens() -> impl Strategy<Value = SeenNumbers> {
+fn seen_numbers() -> impl Strategy<Value = SeenNumbers> {
     prop::collection::btree_map(origins(), any::<u64>(), 0..4)
 }
 
 fn rows() -> impl Strategy<Value = Arc<Row<MeshValue<Text>>>> {
     let values = prop_oneof![
         readers().prop_map(MeshValue::Route),
-        texts().prop_map(MeshValue::Member),
-        texts().prop_map(MeshValue::Host)
+        contents().prop_map(MeshValue::Member),
+        contents().prop_map(MeshValue::Host)
     ];
     let key = prop::collection::vec(any::<u8>(), 0..9);
     let stamps = (cluster_times(), 1..4_u64).prop_map(|(time, node)| Stamp { time, node: NodeId(node) });
@@ -88,10 +88,10 @@ fn cluster_times() -> impl Strategy<Value = ClusterTime> {
 }
 
 fn differences() -> impl Strategy<Value = Difference<MeshValue<Text>>> {
-    let lists = (prop::collection::btree_set(marks(), 0..9), seens(), cluster_times());
+    let lists = (prop::collection::btree_set(marks(), 0..9), seen_numbers(), cluster_times());
     let lists = lists.prop_map(|(marks, seen, forgotten_until)| MarkList { marks, seen, forgotten_until });
     let rows = prop::collection::vec(rows(), 0..4);
-    let all = (rows, seens(), any::<bool>(), seens(), cluster_times(), prop::option::of(lists));
+    let all = (rows, seen_numbers(), any::<bool>(), seen_numbers(), cluster_times(), prop::option::of(lists));
     all.prop_map(|(rows, seen, has_more, forgotten, forgotten_until, list)| Difference {
         rows,
         seen,
@@ -132,21 +132,21 @@ fn gossip_frames() -> impl Strategy<Value = Wire> {
             .prop_map(|(marks, is_eager)| Frame::Announce { marks, is_eager }),
         nodes().prop_map(Frame::Graft),
         nodes().prop_map(Frame::Prune),
-        (origins(), any::<u64>(), receivers, texts()).prop_map(|(from, number, receivers, content)| {
+        (origins(), any::<u64>(), receivers, contents()).prop_map(|(from, number, receivers, content)| {
             Frame::Multicast(Multicast { from, number, receivers, content })
         }),
     ]
 }
 
 fn frames() -> impl Strategy<Value = Wire> {
-    let knowns = || (seens(), seens()).prop_map(|(seen, forgotten)| FeedDigest { seen, forgotten });
+    let digests = || (seen_numbers(), seen_numbers()).prop_map(|(seen, forgotten)| FeedDigest { seen, forgotten });
     let times = || {
         any::<[u64; 2]>()
             .prop_map(|[cluster_ms, wall_ms]| ClockReadings { cluster_time: ClusterTime::from_ms(cluster_ms), wall_ms })
     };
     let numbers = (1..=u64::MAX, any::<u64>(), any::<u64>());
     let simple = prop_oneof![
-        (origins(), knowns(), any::<bool>(), times()).prop_map(|(origin, known, is_answer, times)| Frame::Hello {
+        (origins(), digests(), any::<bool>(), times()).prop_map(|(origin, known, is_answer, times)| Frame::Hello {
             origin,
             known,
             is_answer,
@@ -157,16 +157,16 @@ fn frames() -> impl Strategy<Value = Wire> {
             .prop_map(|(heard, misses, times, is_slow)| Frame::Beat { heard, misses, times, is_slow, is_reply: false }),
         batches().prop_map(Frame::Rows),
         differences().prop_map(Frame::Difference),
-        knowns().prop_map(Frame::Compare),
+        digests().prop_map(Frame::Compare),
         any::<u64>().prop_map(Frame::Knows),
-        (numbers, audiences(), texts()).prop_map(|((number, after, oldest), audience, content)| {
+        (numbers, audiences(), contents()).prop_map(|((number, after, oldest), audience, content)| {
             Frame::Forward(Forward { number, after, oldest, audience, content })
         }),
         (any::<u32>(), any::<u8>(), replies()).prop_map(|(first, more, reply)| {
             let first = u64::from(first);
             Frame::Answer { first, last: first + u64::from(more), reply }
         }),
-        (audiences(), texts()).prop_map(|(audience, content)| Frame::Live(audience, content)),
+        (audiences(), contents()).prop_map(|(audience, content)| Frame::Live(audience, content)),
         gossip_frames(),
     ];
     let relayed = |(frame, from, to)| Frame::Relay { from, to, frame: Box::new(frame) };

@@ -19,9 +19,9 @@ fn other(incarnation: IncarnationId, previous_start: u64, start: u64) -> Observe
     member(2, true, Some(LogMember { incarnation, start, previous_start, ..LogMember::default() }))
 }
 
-fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> ReachableNodes {
+fn observe(incarnations: &mut Incarnations, others: &[ObservedMember]) -> ReachableNodes {
     let members = [&[member(1, true, None)], others].concat();
-    incarnations.look(
+    incarnations.observe(
         0,
         Some(ClusterSnapshot { absent: &[], members: &members, is_ready: true, voters_max: 3 }),
         |_| false,
@@ -31,10 +31,10 @@ fn look(incarnations: &mut Incarnations, others: &[ObservedMember]) -> Reachable
 #[test]
 fn disk_missing_known_start_is_outdated() {
     let mut incarnations = incarnations();
-    look(&mut incarnations, &[other(OTHER, 1, 2)]);
-    assert!(look(&mut incarnations, &[other(OTHER, 2, 3)]).is_whole);
-    let reach = look(&mut incarnations, &[other(OTHER, 2, 4)]);
-    assert_eq!((reach.outdated.len(), reach.view.get(OTHER), reach.is_whole), (1, None, false));
+    observe(&mut incarnations, &[other(OTHER, 1, 2)]);
+    assert!(observe(&mut incarnations, &[other(OTHER, 2, 3)]).all_reachable);
+    let reach = observe(&mut incarnations, &[other(OTHER, 2, 4)]);
+    assert_eq!((reach.outdated.len(), reach.view.get(OTHER), reach.all_reachable), (1, None, false));
 }
 
 #[test]
@@ -42,8 +42,8 @@ fn incarnation_ends_on_new_disk_or_departure_but_not_silence() {
     let silent = ObservedMember { is_steady: false, ..other(OTHER, 1, 2) };
     for (others, has_ended) in [(vec![silent], false), (vec![other(21, 0, 3)], true), (Vec::new(), true)] {
         let mut incarnations = incarnations();
-        look(&mut incarnations, &[other(OTHER, 1, 2)]);
-        assert_eq!(look(&mut incarnations, &others).view.ended.contains(&OTHER), has_ended);
+        observe(&mut incarnations, &[other(OTHER, 1, 2)]);
+        assert_eq!(observe(&mut incarnations, &others).view.ended.contains(&OTHER), has_ended);
     }
 }
 
@@ -51,9 +51,9 @@ fn incarnation_ends_on_new_disk_or_departure_but_not_silence() {
 fn joining_node_founds_only_with_peer_that_started_later() {
     let mut incarnations = incarnations();
     incarnations.own.wants_directory = true;
-    assert!(!look(&mut incarnations, &[]).must_found);
-    assert!(!look(&mut incarnations, &[other(OTHER, 0, 4)]).must_found);
-    assert!(look(&mut incarnations, &[other(OTHER, 4, 6)]).must_found);
+    assert!(!observe(&mut incarnations, &[]).must_found);
+    assert!(!observe(&mut incarnations, &[other(OTHER, 0, 4)]).must_found);
+    assert!(observe(&mut incarnations, &[other(OTHER, 4, 6)]).must_found);
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn new_member_is_expected_until_identified_or_lost() {
     let mut expects = |now_ms, newcomer| {
         let members = [member(1, true, None), newcomer];
         let cluster = ClusterSnapshot { absent: &[], members: &members, is_ready: true, voters_max: 3 };
-        incarnations.look(now_ms, Some(cluster), |_| false).view.expects_peer
+        incarnations.observe(now_ms, Some(cluster), |_| false).view.expects_peer
     };
     assert!(expects(60_000, member(2, true, None)));
     assert!(!expects(60_100, other(OTHER, 1, 2)));

@@ -40,9 +40,9 @@ impl<W> WaitersView<'_, W> {
             return Some((waiter, false));
         }
         let mark = self.replica.publishers.front()?.0;
-        let has_it =
+        let has_copy =
             |node| node == view.own || self.replica.rounds.get(&node).is_some_and(|round| round.confirmed.covers(mark));
-        let holders = view.nodes.iter().filter(|candidate| has_it(candidate.node));
+        let holders = view.nodes.iter().filter(|candidate| has_copy(candidate.node));
         let is_under_replicated = holders.clone().count() < copies;
         let leader = self.replica.summary.leader.holder().and_then(|node| view.get(node));
         let is_enough = holders.filter(|candidate| !candidate.is_draining).count() >= copies
@@ -59,10 +59,10 @@ impl<W> WaitersView<'_, W> {
         Some((waiter, is_under_replicated))
     }
 
-    /// Periodically removes the publishers for which `is_there` returns false. Patient waits can last for days.
-    pub fn prune(self, is_there: impl Fn(&W) -> bool) {
+    /// Periodically removes the publishers for which `is_waiting` returns false. Patient waits can last for days.
+    pub fn prune(self, is_waiting: impl Fn(&W) -> bool) {
         if self.replica.last_wait.is_multiple_of(PRUNE_INTERVAL) {
-            self.replica.publishers.retain(|(_, waiter)| is_there(waiter));
+            self.replica.publishers.retain(|(_, waiter)| is_waiting(waiter));
         }
     }
 

@@ -1,6 +1,6 @@
 //! Exchanges copies of messages with the queue's other replicas.
 
-use primer_core::queue::{Position, Queue, RemovedItem, Stub};
+use primer_core::queue::{ItemOrStub, Position, Queue, Stub};
 use primer_sets::RangeSet;
 
 use super::{
@@ -43,7 +43,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
             }
             let queued = queue.inspect().get(Position(position));
             let message = match &queued {
-                Some(RemovedItem::Item(message)) => Some(message),
+                Some(ItemOrStub::Item(message)) => Some(message),
                 _ => stream.loaded(position),
             };
             let Some(message) = message.filter(|_| room > 0) else {
@@ -80,7 +80,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         let mut stubs = Vec::new();
         let mut bytes = 0;
         for peeked in queue.inspect().peek(from, false, PAGE_MESSAGES_MAX) {
-            if let RemovedItem::Stub(stub) = peeked.left
+            if let ItemOrStub::Stub(stub) = peeked.left
                 && bytes < PAGE_BYTES_MAX
             {
                 bytes += stub.cost as usize;

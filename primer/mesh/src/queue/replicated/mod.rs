@@ -26,8 +26,8 @@ use std::{
 use primer_core::{
     commit::Refused,
     queue::{
-        ConsumerId, Credit, DeliveryRef, EndReason, GroupId, GroupOptions, GroupStats, LeaseId, Mode, Occupancy,
-        Overflow, Position, Queue, QueueEvent, QueueItem, RemovedItem, ReplicaRole,
+        ConsumerId, Credit, DeliveryRef, EndReason, GroupId, GroupOptions, GroupStats, ItemOrStub, LeaseId, Mode,
+        Occupancy, Overflow, Position, Queue, QueueEvent, QueueItem, ReplicaRole,
     },
     time::ClusterTime,
 };
@@ -472,7 +472,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
                 }
                 QueueEvent::Gone { position, fate: EndReason::Dead(_), .. } => self.begin_move(position.0),
                 QueueEvent::Gone { position, fate, left, .. } => {
-                    let id = if let RemovedItem::Item(item) = left { item.unique_id() } else { None };
+                    let id = if let ItemOrStub::Item(item) = left { item.unique_id() } else { None };
                     self.on_gone(now_ms, queue, *position, *fate, id.as_deref(), awaits_store);
                 }
             }
@@ -526,7 +526,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         group: GroupId,
         encode_options: fn(GroupOptions) -> Vec<u8>,
     ) {
-        let Some((_, name, options)) = queue.inspect().groups().find(|(one, ..)| *one == group) else { return };
+        let Some((_, name, options)) = queue.inspect().groups().find(|(id, ..)| *id == group) else { return };
         self.replica.add_group(now, name, encode_options(options));
         for positions in queue.inspect().finished_by(group) {
             self.replica.finish_all(&self.replica.inspect().message_ids_at(&positions), Some(name));
@@ -715,7 +715,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         let Some(original) = queue.inspect().find_original(now_ms, id, window_ms, LOST_MS) else { return false };
         match queue.inspect().get(original) {
-            Some(RemovedItem::Item(message)) if message.is_void() => false,
+            Some(ItemOrStub::Item(message)) if message.is_void() => false,
             Some(_) => {
                 self.duplicates.entry(original.0).or_default().insert(message_id);
                 true
@@ -758,7 +758,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
 
     /// Counts the leader's messages against the local watermarks.
     pub fn adopt_occupancy(&self, queue: &mut Queue<C>) {
-        let occupancy = |one: &QueueStats| Occupancy { messages: one.messages.into(), bytes: one.bytes.into() };
+        let occupancy = |stats: &QueueStats| Occupancy { messages: stats.messages.into(), bytes: stats.bytes.into() };
         queue.replication().set_occupancy_at_leader(self.stats_at_leader().map(occupancy));
     }
 

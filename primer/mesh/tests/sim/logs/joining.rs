@@ -24,16 +24,16 @@ fn view_of(incarnations: &[IncarnationId]) -> LogView {
 /// Runs all nodes for one second starting at `from_ms`. Packets to and from the node `slow` are dropped.
 fn run(nodes: &mut BTreeMap<IncarnationId, LogNode>, view: &LogView, from_ms: u64, slow: Option<IncarnationId>) {
     for now_ms in (from_ms..from_ms + 1_000).step_by(10) {
-        let mut under_way = Vec::new();
+        let mut in_flight = Vec::new();
         for (from, node) in nodes.iter_mut() {
             node.handle_tick(view.clone());
             node.decide(now_ms);
             node.take_writes();
-            under_way.extend(node.send(now_ms).into_iter().map(|(to, packet)| (*from, to, packet)));
+            in_flight.extend(node.send(now_ms).into_iter().map(|(to, packet)| (*from, to, packet)));
             node.take_commits();
         }
-        under_way.retain(|(from, to, _)| slow != Some(*from) && slow != Some(*to));
-        for (from, to, packet) in under_way {
+        in_flight.retain(|(from, to, _)| slow != Some(*from) && slow != Some(*to));
+        for (from, to, packet) in in_flight {
             nodes.get_mut(&to).expect("the node is in the view").handle_packet(now_ms, from, packet);
         }
     }

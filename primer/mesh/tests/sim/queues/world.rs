@@ -171,10 +171,10 @@ impl World {
         GROUPS.iter().for_each(|name| node.replica.add_group(ClusterTime::from_ms(self.now_ms), name, Vec::new()));
         node.own.term += 1;
         node.view.nodes.clear();
-        self.look(at);
+        self.update_view(at);
     }
 
-    fn look(&mut self, at: usize) {
+    fn update_view(&mut self, at: usize) {
         let nodes: Vec<Candidate> =
             self.nodes.iter().filter(|peer| peer.side == self.nodes[at].side).map(|peer| peer.own.clone()).collect();
         let keeps_rounds = self.is(Mutant::KeepsRounds);
@@ -195,7 +195,7 @@ impl World {
                 let group = self.random.index(GROUPS.len());
                 self.dispatch(at, group);
             }
-            6..8 => self.look(at),
+            6..8 => self.update_view(at),
             8 => self.fail(at),
             9..14 => self.turn(at),
             _ => {
@@ -350,7 +350,7 @@ impl World {
     /// Runs without faults until no node has anything to do.
     fn settle(&mut self) {
         let count = self.nodes.len();
-        (0..count).for_each(|at| self.look(at));
+        (0..count).for_each(|at| self.update_view(at));
         for _ in 0..200 {
             (0..count).for_each(|at| self.turn(at));
             let is_silent = self.links.values().all(VecDeque::is_empty);

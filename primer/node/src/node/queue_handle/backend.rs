@@ -193,18 +193,18 @@ impl QueueBackend<'_> {
         let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.should_persist(queues));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
-        let AcceptedPush { accepted, destination, is_at_once, is_duplicate, .. } =
+        let AcceptedPush { accepted, destination, is_immediate, is_duplicate, .. } =
             self.queue.shared_queue.accept(queues, state, now_ms, offer)?;
         Ok(match (destination, own.zip(copy)) {
             (Some(destination), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
                 let due_ms = now_ms.saturating_add(delay_ms);
-                let awaited = (is_awaited && !is_at_once).then(|| Confirmation::of(1));
-                let one = DeferredMessage { due_ms, ticket, destination, message, confirmation: awaited.clone() };
-                state.deferred.get_or_insert_default().add(one);
+                let awaited = (is_awaited && !is_immediate).then(|| Confirmation::of(1));
+                let deferred = DeferredMessage { due_ms, ticket, destination, message, confirmation: awaited.clone() };
+                state.deferred.get_or_insert_default().add(deferred);
                 awaited.map_or(OfferOutcome::Accepted(accepted), OfferOutcome::Deferred)
             }
             (Some(SoleDestination { queue, position, note, .. }), None) => {
-                OfferOutcome::ToStore { queue, position, note, at_once: is_at_once.then_some(accepted) }
+                OfferOutcome::ToStore { queue, position, note, at_once: is_immediate.then_some(accepted) }
             }
             (None, _) if is_duplicate => OfferOutcome::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
             (None, _) => OfferOutcome::Accepted(accepted),

@@ -15,7 +15,7 @@ use std::{
 
 use primer_core::{
     limits::PEEK_MAX,
-    queue::{Counts, DeliveryState, GroupOptions, PeekedMessage, Position, RemovedItem, name},
+    queue::{Counts, DeliveryState, GroupOptions, ItemOrStub, PeekedMessage, Position, name},
     shares::TenantId,
 };
 use primer_mesh::{
@@ -324,11 +324,11 @@ impl Queue {
     /// This method is not cancel safe. Once the future has been polled, the message may be delivered even if the future
     /// is dropped.
     pub async fn call(&self, message: impl Into<Message>, timeout: Duration) -> Result<Envelope, CallError> {
-        let (waiting, told) = self.node().parts.calls.begin(&self.node().parts.services);
+        let (waiting, reply_rx) = self.node().parts.calls.begin(&self.node().parts.services);
         let message = waiting.ask(message.into()).within(timeout);
         let answer = async {
             self.push(message).await?;
-            Ok(told.await.ok())
+            Ok(reply_rx.await.ok())
         };
         match tokio::time::timeout(timeout, answer).await {
             Ok(Ok(Some(answer))) => Ok(answer),
@@ -376,19 +376,19 @@ impl Queue {
         };
         // Without filters, peeking one message past the page shows whether there are more.
         let batch = if browse.has_conditions() { BATCH_MAX } else { BATCH_MAX.min(messages_max + 1) };
-        let mut looks = 0;
+        let mut examined = 0;
         let mut page_bytes = 0;
         while let Some(from) = at
-            && looks < LOOKS_MAX
+            && examined < LOOKS_MAX
             && page.messages.len() < messages_max
             && page_bytes < PAGE_BYTES_MAX
         {
-            let wanted = batch.min(LOOKS_MAX - looks);
+            let wanted = batch.min(LOOKS_MAX - examined);
             let mut peeked = self.shared_queue.state.lock().machine.inspect().peek(from, is_backward, wanted);
             let found = peeked.len();
             peeked.truncate(read_batch_len(&peeked));
             let is_at_end = found < wanted && peeked.len() == found;
-            looks += peeked.len();
+            examined += peeked.len();
             let next = |position: Position| match is_backward {
                 true => position.0.checked_sub(1).map(Position),
                 false => position.0.checked_add(1).map(Position),
@@ -543,9 +543,9 @@ impl Queue {
                 reply.next = Some(browse.from.resumed_at(seen.envelope.position()).into());
                 break;
             }
-            let one = encode_seen(&self.node.parts.queues, &seen);
-            bytes += one.encoded_len();
-            reply.messages.push(one);
+            let encoded = encode_seen(&self.node.parts.queues, &seen);
+            bytes += encoded.encoded_len();
+            reply.messages.push(encoded);
         }
         reply
     }
@@ -743,8 +743,8 @@ impl Queue {
             let queue = kept.id;
             let position = position.0;
             let at = match &left {
-                RemovedItem::Item(item) => item.0.at.clone(),
-                RemovedItem::Stub(_) => Location::Nowhere,
+                ItemOrStub::Item(item) => item.0.at.clone(),
+                ItemOrStub::Stub(_) => Location::Nowhere,
             };
             draft.when_durable(Move::Gone { queue, position, at });
             state.hold_floor(Position(position));
@@ -828,8 +828,8 @@ impl Queue {
 /// Returns how many of the leading messages fit in one disk read. At least one always does.
 fn read_batch_len(peeked: &[PeekedMessage<SharedItem>]) -> usize {
     let mut bytes = 0;
-    let fills_page = |one: &PeekedMessage<SharedItem>| {
-        if let RemovedItem::Stub(stub) = &one.left {
+    let fills_page = |entry: &PeekedMessage<SharedItem>| {
+        if let ItemOrStub::Stub(stub) = &entry.left {
             bytes += stub.len as usize;
         }
         bytes >= PAGE_BYTES_MAX

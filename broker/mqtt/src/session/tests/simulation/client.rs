@@ -328,7 +328,7 @@ impl Client {
         assert!(exchange.sent_here, "ack for {id}, which was not sent on this connection");
         assert_eq!(exchange.is_received, is_received, "out-of-sequence ack for {id}");
         self.quota = self.quota_max.min(self.quota + 1);
-        ledger.tell(exchange.number, reason);
+        ledger.record_response(exchange.number, reason);
     }
 
     fn receive(&mut self, publish: &Publish<'_>, plan: &Plan, random: &mut Random, ledger: &mut Ledger) {

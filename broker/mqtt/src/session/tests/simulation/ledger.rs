@@ -31,7 +31,7 @@ struct Published {
     qos: QoS,
     committed: u32,
     /// Final reason code received by the client.
-    told: Option<ReasonCode>,
+    final_reason: Option<ReasonCode>,
     forgotten: bool,
 }
 
@@ -104,7 +104,7 @@ impl Ledger {
 
     /// Records that the client has started sending a message.
     pub(super) fn publish(&mut self, number: u32, qos: QoS) {
-        self.published.insert(number, Published { qos, committed: 0, told: None, forgotten: false });
+        self.published.insert(number, Published { qos, committed: 0, final_reason: None, forgotten: false });
     }
 
     /// Records that the session has returned a publish for routing.
@@ -138,16 +138,16 @@ impl Ledger {
     }
 
     /// Records the final response to a client publish.
-    pub(super) fn tell(&mut self, number: u32, reason: ReasonCode) {
+    pub(super) fn record_response(&mut self, number: u32, reason: ReasonCode) {
         let published = self.published.get_mut(&number).unwrap();
-        assert_eq!(published.told.replace(reason), None);
+        assert_eq!(published.final_reason.replace(reason), None);
         assert!(reason.is_error() || published.committed > 0, "{number} was acknowledged but not committed");
     }
 
     /// Records a clean start by the client, which abandons its incomplete publishes.
     pub(super) fn record_clean_start(&mut self) {
         self.tally.count(Event::CleanStart);
-        self.published.values_mut().for_each(|published| published.forgotten |= published.told.is_none());
+        self.published.values_mut().for_each(|published| published.forgotten |= published.final_reason.is_none());
     }
 
     /// Records that the server has deleted the session.
@@ -169,7 +169,7 @@ impl Ledger {
     }
 
     /// Records that the session skipped a message that exceeds the client's maximum packet size.
-    pub(super) fn leave_out(&mut self, number: u32) {
+    pub(super) fn record_skipped(&mut self, number: u32) {
         self.tally.count(Event::TooLarge);
         self.pushed.get_mut(&number).unwrap().forgiven = true;
         self.in_use.retain(|_, entry| entry.number != number);
@@ -201,7 +201,7 @@ impl Ledger {
     }
 
     /// Checks complete packets written by the server.
-    pub(super) fn look_at(&mut self, mut bytes: &[u8]) {
+    pub(super) fn check_output(&mut self, mut bytes: &[u8]) {
         let rules =
             DecodeOptions { role: EndpointRole::Client, version: Some(self.version), max_packet_size: u32::MAX };
         while !bytes.is_empty() {
@@ -311,8 +311,8 @@ impl Ledger {
             assert!(is_kept, "message {number} was lost: {pushed:?}");
         }
         for (number, published) in self.published.iter().filter(|(_, published)| !published.forgotten) {
-            let Published { qos, committed, told, .. } = published;
-            let is_kept = match (qos, told.map(ReasonCode::is_error)) {
+            let Published { qos, committed, final_reason, .. } = published;
+            let is_kept = match (qos, final_reason.map(ReasonCode::is_error)) {
                 (QoS::AtMostOnce, _) | (QoS::AtLeastOnce, Some(true)) => true,
                 (QoS::AtLeastOnce, Some(false)) => *committed >= 1,
                 (QoS::ExactlyOnce, Some(refused)) => *committed == u32::from(!refused),

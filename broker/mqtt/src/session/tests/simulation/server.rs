@@ -112,7 +112,7 @@ impl Server {
 
     /// Passes new output to the ledger.
     fn show(&mut self, ledger: &mut Ledger) {
-        ledger.look_at(&self.fresh);
+        ledger.check_output(&self.fresh);
         self.out.append(&mut self.fresh);
     }
 
@@ -128,7 +128,7 @@ impl Server {
                 let delivery = OutboundMessage { topic: &topic, payload: &payload, ..delivery(item.qos) };
                 if self.session.send_again(resend, &delivery, &mut self.fresh) == SendOutcome::TooLarge {
                     self.queue.ack(resend.position);
-                    ledger.leave_out(number);
+                    ledger.record_skipped(number);
                 }
             } else if self.session.credit() > 0 {
                 let Some((position, item)) = self.queue.lease(0) else { return };
@@ -141,7 +141,7 @@ impl Server {
                     _ => self.session.send(&delivery, position, WriteOrder::Immediate, &mut self.fresh),
                 };
                 if sent == SendOutcome::TooLarge {
-                    ledger.leave_out(number);
+                    ledger.record_skipped(number);
                 }
                 if sent == SendOutcome::TooLarge || delivery.qos == QoS::AtMostOnce {
                     self.queue.ack(position);

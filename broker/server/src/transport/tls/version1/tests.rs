@@ -35,9 +35,9 @@ async fn invalid_v1_certificate_is_rejected_with_reason() {
         (Authority::new("another").x509_v1_client("device"), "not signed by a trusted CA"),
         (setup.authority.expired_x509_v1_client("device"), "certificate has expired"),
     ];
-    for (issued, says) in cases {
+    for (issued, expected) in cases {
         let error = setup.client().with(&issued).refused(&tls).await;
-        assert!(error.contains(says), "{error}");
+        assert!(error.contains(expected), "{error}");
     }
 }
 

@@ -111,9 +111,9 @@ fn violations_report_reason_and_close_code() {
         (vec![0x82, 0xff, 0x80, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0], "invalid WebSocket frame length", 1002),
         (frame(0x88, &[3]), "truncated status code", 1002),
     ];
-    for (bytes, says, code) in cases {
+    for (bytes, expected, code) in cases {
         let (why, answer) = fault(&bytes);
-        assert!(why.contains(says), "{why}");
+        assert!(why.contains(expected), "{why}");
         assert_eq!(answer, CloseStatus(Some(code)), "{why}");
     }
 }

@@ -146,10 +146,10 @@ async fn invalid_requests_get_specific_errors() {
         (format!("{GOOD}\u{1}"), "400 ", "unexpected data after the request headers"),
         (format!("GET /mqtt HTTP/1.1\r\n{}\r\n", "A: b\r\n".repeat(200)), "400 ", "headers"),
     ];
-    for (request, status, says) in cases {
+    for (request, status, expected) in cases {
         let (answer, error) = refused(&request).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status}")), "{answer}");
-        assert!(answer.contains(says), "{answer}");
+        assert!(answer.contains(expected), "{answer}");
         assert!(matches!(error, WebSocketError::NotWebSocket(_)), "{error}");
     }
 }
@@ -172,11 +172,11 @@ async fn non_http_input_is_identified_without_response() {
         (b"\r\n\r\n\0\r\nQUIT\n\x21\x11", "PROXY"),
         (&[0xff; 600], "non-HTTP data"),
     ];
-    for (bytes, says) in cases {
+    for (bytes, expected) in cases {
         let (answer, served) = send_request_in_chunks(bytes, bytes.len(), &WebSocketOptions::default()).await;
         assert_eq!(answer, "");
         let error = served.unwrap_err();
-        assert!(matches!(error, WebSocketError::NotHttp { received, .. } if received.contains(says)), "{error}");
+        assert!(matches!(error, WebSocketError::NotHttp { received, .. } if received.contains(expected)), "{error}");
     }
 }
 

@@ -209,9 +209,9 @@ impl Pair {
     /// Checks that no dispatchable message was left behind.
     fn check_nothing_dispatchable(&self) {
         for crew in &self.model.crews {
-            let its = || self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
+            let crew_workers = || self.model.workers.iter().filter(|worker| worker.serial == crew.serial);
             let is_free = |worker: &Worker| worker.window.free() > 0 && (worker.window.is_empty() || !crew.had_suspect);
-            if its().count() == 0 || !its().any(is_free) {
+            if crew_workers().count() == 0 || !crew_workers().any(is_free) {
                 continue;
             }
             let is_any = crew.options.order == Order::Any;
@@ -227,7 +227,7 @@ impl Pair {
                         .flat_map(|group| group.delays.keys_held()),
                 )
                 .collect();
-            if !is_any && !its().all(is_free) {
+            if !is_any && !crew_workers().all(is_free) {
                 continue;
             }
             let ready = self.model.mails.iter().find(|mail| {

@@ -80,7 +80,7 @@ pub(super) struct World {
     open: Vec<BTreeMap<u64, Open>>,
     due_ms: BTreeMap<u64, u64>,
     /// Messages that have been confirmed to their publishers.
-    told: BTreeSet<u64>,
+    confirmed_ids: BTreeSet<u64>,
     /// Group and message ID pairs that are durably finished.
     over: BTreeSet<(usize, u64)>,
     /// Messages in `over` that a consumer acknowledged.
@@ -130,7 +130,7 @@ impl World {
             letters: 0,
             open: Vec::new(),
             due_ms: BTreeMap::new(),
-            told: BTreeSet::new(),
+            confirmed_ids: BTreeSet::new(),
             over: BTreeSet::new(),
             confirmed: BTreeSet::new(),
             settled: BTreeSet::new(),
@@ -159,7 +159,7 @@ impl World {
                 96..98 => self.crash(),
                 _ => self.rule(),
             }
-            self.look();
+            self.dispatch_and_handle();
         }
         self.finish();
     }
@@ -354,7 +354,7 @@ impl World {
     }
 
     /// Dispatches and handles the resulting events.
-    fn look(&mut self) {
+    fn dispatch_and_handle(&mut self) {
         self.handle_events();
         if self.random.one_in(4) {
             return; // several calls may come before the next dispatch
@@ -442,8 +442,8 @@ impl World {
         }
         if crew.options.order == Order::ByKey && mine.key.is_some() {
             for (position, other) in self.open[n].range(..given.position.0) {
-                let is_alike = other.key == mine.key && other.priority == mine.priority && !other.is_scheduled;
-                assert!(!is_alike, "{position} has the same key and should have been delivered first");
+                let is_same_class = other.key == mine.key && other.priority == mine.priority && !other.is_scheduled;
+                assert!(!is_same_class, "{position} has the same key and should have been delivered first");
             }
         }
     }
@@ -476,7 +476,7 @@ impl World {
                 self.store.records.insert(position, record);
                 self.store.ids.extend(id.map(|(id, until_ms)| (id, (position, until_ms))));
                 note!(self, "{} is told", letter.id);
-                self.told.insert(letter.id);
+                self.confirmed_ids.insert(letter.id);
             }
             Entry::Done(group, position, letter, fate) => {
                 let n = group.unwrap();
@@ -558,7 +558,8 @@ impl World {
             "leftover records in the store: {:?}",
             (&store.records, &store.done)
         );
-        for (letter, n) in self.told.iter().flat_map(|letter| (0..self.crews.len()).map(move |n| (letter, n))) {
+        for (letter, n) in self.confirmed_ids.iter().flat_map(|letter| (0..self.crews.len()).map(move |n| (letter, n)))
+        {
             assert!(
                 self.over.contains(&(n, *letter)),
                 "{letter} was confirmed as durable, but group {n} never received it"

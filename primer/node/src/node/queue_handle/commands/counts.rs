@@ -49,8 +49,8 @@ impl QueueCountsCall {
     fn part(&self, node: &Node, info: &QueueInfo) -> CountsByOutcome {
         let is_leader = info.leader.zip(node.cluster()).is_none_or(|(leader, cluster)| leader == cluster.node());
         let Counts { refused, duplicates, .. } = info.counts;
-        let turned_away = Counts { refused, duplicates, ..Counts::default() };
-        let mut part = counts_by_outcome(if is_leader || self.with_copies { &info.counts } else { &turned_away });
+        let rejected = Counts { refused, duplicates, ..Counts::default() };
+        let mut part = counts_by_outcome(if is_leader || self.with_copies { &info.counts } else { &rejected });
         part.retain(|_, count| *count > 0);
         part
     }
