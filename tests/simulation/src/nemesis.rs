@@ -140,7 +140,7 @@ impl<'s> Nemesis<'s> {
         let is_boot = world.machines[at].process.is_none();
         if is_boot || condition.disk != before.disk {
             // The disk may fail in the middle of a commit.
-            let good_operations = world.dice.below(4);
+            let good_operations = world.rng.below(4);
             set_disk(&world.machines[at].disk, condition.disk, good_operations);
         }
         if is_boot || condition.clock != before.clock {

@@ -45,11 +45,11 @@ pub(crate) fn run(schedule: &Schedule, observers: Observers) -> Violations {
 fn record_panics() {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
-        let usual = panic::take_hook();
+        let default_hook = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             PANICS.with_borrow_mut(|panics| match panics {
                 Some(panics) => panics.push(info.to_string()),
-                None => usual(info),
+                None => default_hook(info),
             });
         }));
     });
@@ -84,9 +84,9 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
 fn promote_without_majority(world: &mut World) {
     let is_damaged =
         |at: &usize| world.machines[*at].disk.snapshot().names.keys().any(|name| name.contains(".damaged"));
-    let (damaged, sound): (Vec<usize>, Vec<usize>) = world.running().into_iter().partition(is_damaged);
+    let (damaged, intact): (Vec<usize>, Vec<usize>) = world.running().into_iter().partition(is_damaged);
     // If only two of three nodes are running now, the third never returns.
-    if let ([_], [survivor], 3) = (&damaged[..], &sound[..], world.machines.len()) {
+    if let ([_], [survivor], 3) = (&damaged[..], &intact[..], world.machines.len()) {
         world.command(*survivor, "cluster", &json!({"command": "promote", "accept_loss": true}));
     }
 }
@@ -94,7 +94,7 @@ fn promote_without_majority(world: &mut World) {
 /// Follows the operator guide for when a node was added and another node's disk was lost: forgets the dead node, and
 /// unblocks the log if its voters or replicas were lost with the disk.
 fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
-    world.await_whole();
+    world.await_fully_connected();
     world.machines.iter_mut().for_each(|machine| machine.is_in_service = true);
     let Some(loss) = schedule.spells.iter().find(|spell| spell.fault.loses_disk()) else { return };
     let at = world.all().find(|at| *at != loss.node).expect("a cluster has at least two nodes");
@@ -128,8 +128,8 @@ fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
 
 /// Gives the now fault-free cluster time to merge and deliver. Returns the violations that remain.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
-    let patience = if world.has_bridge() { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
-    let end = world.steps + patience;
+    let timeout = if world.has_bridge() { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
+    let end = world.steps + timeout;
     // Delay the first check until all aftereffects of the last fault, such as wills, have happened.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;
     loop {

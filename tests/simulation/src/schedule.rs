@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, fmt, ops::Range};
 
 use crate::{
-    dice::Dice,
+    rng::Rng,
     world::{LinkFaults, SECOND, SLOW_BYTES, seconds},
 };
 
@@ -156,9 +156,9 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    fn any(dice: &mut Dice, nodes: usize) -> Self {
-        let wrong_time = dice.pick(&[WrongTime::Year1970, WrongTime::HourLate, WrongTime::MonthAhead]);
-        let of_one_node = [
+    fn any(rng: &mut Rng, nodes: usize) -> Self {
+        let wrong_time = rng.pick(&[WrongTime::Year1970, WrongTime::HourLate, WrongTime::MonthAhead]);
+        let single_node_faults = [
             Self::PowerCut,
             Self::PowerCut,
             Self::Kill,
@@ -166,14 +166,14 @@ impl Fault {
             Self::DiskHangs,
             Self::DiskReadOnly,
             Self::DiskFull,
-            Self::DiskSmall(dice.index(8)),
+            Self::DiskSmall(rng.index(8)),
             Self::SyncFails,
             Self::OldImage,
             Self::BootsWith(wrong_time),
             Self::BootsWith(wrong_time),
             Self::JumpsTo(wrong_time),
         ];
-        let of_clusters = [
+        let cluster_faults = [
             Self::Blackout,
             Self::NeverReturns,
             Self::OldImage,
@@ -184,14 +184,18 @@ impl Fault {
             Self::OneWayCut,
             Self::LargePacketsLost,
             Self::Reset,
-            Self::thin_links(dice),
+            Self::thin_links(rng),
         ];
-        if nodes == 1 { dice.pick(&of_one_node) } else { dice.pick(&[&of_one_node[..], &of_clusters].concat()) }
+        if nodes == 1 {
+            rng.pick(&single_node_faults)
+        } else {
+            rng.pick(&[&single_node_faults[..], &cluster_faults].concat())
+        }
     }
 
     /// Returns a 160 kbit/s or 1 Mbit/s link limit.
-    fn thin_links(dice: &mut Dice) -> Self {
-        Self::ThinLinks(dice.pick(&[SLOW_BYTES, MEGABIT]))
+    fn thin_links(rng: &mut Rng) -> Self {
+        Self::ThinLinks(rng.pick(&[SLOW_BYTES, MEGABIT]))
     }
 
     /// Returns true if the node loses data that it has synced.
@@ -222,56 +226,56 @@ impl ScheduledFault {
     const STEPS_MIN: u64 = SECOND / 2;
 
     /// Returns a spell that begins during the previous one, just before its end, during recovery, or well after it.
-    fn after(last: Option<&Self>, dice: &mut Dice, nodes: usize) -> Self {
-        let start = last.map_or(BEGIN + SECOND, |last| match dice.below(4) {
-            0 => dice.within(last.steps.clone()),
-            1 => last.steps.end - dice.within(1..Self::STEPS_MIN),
-            2 => last.steps.end + dice.below(3 * SECOND / 2),
-            _ => last.steps.end + dice.within(2 * SECOND..4 * SECOND),
+    fn after(last: Option<&Self>, rng: &mut Rng, nodes: usize) -> Self {
+        let start = last.map_or(BEGIN + SECOND, |last| match rng.below(4) {
+            0 => rng.within(last.steps.clone()),
+            1 => last.steps.end - rng.within(1..Self::STEPS_MIN),
+            2 => last.steps.end + rng.below(3 * SECOND / 2),
+            _ => last.steps.end + rng.within(2 * SECOND..4 * SECOND),
         });
         // Durations below the thresholds for a node to count as silent or lost, above them, and above the time the
         // status may take to update.
-        let longest = dice.pick(&[3 * SECOND / 4, 2 * SECOND, 5 * SECOND, 5 * SECOND, 15 * SECOND]);
-        let length = dice.within(longest * 3 / 4..longest);
+        let longest = rng.pick(&[3 * SECOND / 4, 2 * SECOND, 5 * SECOND, 5 * SECOND, 15 * SECOND]);
+        let length = rng.within(longest * 3 / 4..longest);
         let node = match last {
-            Some(last) if dice.one_in(2) => last.node,
-            _ => dice.index(nodes),
+            Some(last) if rng.one_in(2) => last.node,
+            _ => rng.index(nodes),
         };
         let fault = match last {
-            Some(last) if dice.one_in(6) => last.fault,
-            _ => Fault::any(dice, nodes),
+            Some(last) if rng.one_in(6) => last.fault,
+            _ => Fault::any(rng, nodes),
         };
         Self { fault, node, steps: start..start + length }
     }
 
     /// Returns the chronic faults of a low-quality gateway, which persist while other faults come and go.
-    fn chronic(dice: &mut Dice, node: usize, end: u64) -> Vec<Self> {
-        let clock = Fault::BootsWith(dice.pick(&[WrongTime::Year1970, WrongTime::Year1970, WrongTime::HourLate]));
-        let disk = dice.pick(&[Fault::DiskReadOnly, Fault::DiskReadOnly, Fault::DiskSmall(0)]);
-        let link = dice.pick(&[Fault::ThinLinks(MEGABIT), Fault::LargePacketsLost]);
+    fn chronic(rng: &mut Rng, node: usize, end: u64) -> Vec<Self> {
+        let clock = Fault::BootsWith(rng.pick(&[WrongTime::Year1970, WrongTime::Year1970, WrongTime::HourLate]));
+        let disk = rng.pick(&[Fault::DiskReadOnly, Fault::DiskReadOnly, Fault::DiskSmall(0)]);
+        let link = rng.pick(&[Fault::ThinLinks(MEGABIT), Fault::LargePacketsLost]);
         let choices: [&[Fault]; 4] = [&[clock], &[disk], &[link], &[clock, disk]];
-        let faults = dice.pick(&choices);
+        let faults = rng.pick(&choices);
         faults.iter().map(|fault| Self { fault: *fault, node, steps: BEGIN + SECOND / 2..end }).collect()
     }
 
     /// Returns the actions of an operator who removes a node without waiting for it to finish draining.
-    fn departure(dice: &mut Dice, node: usize, start: u64) -> [Self; 3] {
-        let off = start + dice.within(SECOND..8 * SECOND);
-        let forgotten = off + dice.within(4 * SECOND..8 * SECOND);
+    fn departure(rng: &mut Rng, node: usize, start: u64) -> [Self; 3] {
+        let off = start + rng.within(SECOND..8 * SECOND);
+        let forgotten = off + rng.within(4 * SECOND..8 * SECOND);
         let spell = |fault, start| Self { fault, node, steps: start..start + SECOND };
         [spell(Fault::Drains, start), spell(Fault::NeverReturns, off), spell(Fault::Forgotten, forgotten)]
     }
 
     /// Returns the spells for one routine operation or routine fault.
-    fn everyday(dice: &mut Dice, node: usize, start: u64) -> Vec<Self> {
+    fn everyday(rng: &mut Rng, node: usize, start: u64) -> Vec<Self> {
         let spell = |fault, seconds: Range<u64>| Self {
             fault,
             node,
             steps: start + seconds.start * SECOND..start + seconds.end * SECOND,
         };
-        match dice.below(8) {
+        match rng.below(8) {
             0 | 1 => vec![spell(Fault::ZoneCut, 0..5)],
-            2 | 3 => vec![spell(Fault::Restarts, 0..dice.within(3..7))],
+            2 | 3 => vec![spell(Fault::Restarts, 0..rng.within(3..7))],
             4 => vec![spell(Fault::Drains, 0..1), spell(Fault::Resumes, 3..4)],
             5 => vec![spell(Fault::Drains, 0..1), spell(Fault::Restarts, 3..6)],
             6 => vec![spell(Fault::Rotates, 0..1), spell(Fault::Stalls, 0..4)],
@@ -311,15 +315,15 @@ impl Schedule {
         let mut schedule = Self::draw(seed);
         schedule.workloads.insert(Workload::SkewedClocks);
         // These are drawn separately, so that a seed keeps its other workloads and its faults.
-        schedule.workloads.extend(Dice::new(seed, "has commands").one_in(2).then_some(Workload::Commands));
-        schedule.workloads.extend(Dice::new(seed, "stateful rules").one_in(2).then_some(Workload::StatefulRules));
+        schedule.workloads.extend(Rng::new(seed, "has commands").one_in(2).then_some(Workload::Commands));
+        schedule.workloads.extend(Rng::new(seed, "stateful rules").one_in(2).then_some(Workload::StatefulRules));
         schedule
     }
 
     fn draw(seed: u64) -> Self {
-        let mut dice = Dice::new(seed, "schedule");
+        let mut rng = Rng::new(seed, "schedule");
         if seed >= EVERYDAY_FROM {
-            return Self::everyday(seed, &mut dice);
+            return Self::everyday(seed, &mut rng);
         }
         let (node_counts, fault_counts): (&[usize], &[usize]) = if seed >= CHANGING_FROM {
             (&[2, 2, 3, 3, 3, 4, 4, 5], &[0, 1, 1, 2, 2, 2, 3, 3])
@@ -331,56 +335,56 @@ impl Schedule {
         } else {
             (&[1, 2, 2, 2, 2, 2, 2, 3], &[5])
         };
-        let nodes = dice.pick(node_counts);
-        let has_all = dice.one_in(8);
-        let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2) || has_all).collect();
+        let nodes = rng.pick(node_counts);
+        let has_all = rng.one_in(8);
+        let workloads = Workload::ALL.into_iter().filter(|_| rng.one_in(2) || has_all).collect();
         let mut spells: Vec<ScheduledFault> = Vec::new();
-        for _ in 0..dice.pick(fault_counts) {
-            let spell = ScheduledFault::after(spells.last(), &mut dice, nodes);
+        for _ in 0..rng.pick(fault_counts) {
+            let spell = ScheduledFault::after(spells.last(), &mut rng, nodes);
             // Two copies of a message cannot survive the loss of two disks.
             if spell.fault.loses_disk() && spells.iter().any(|earlier| earlier.fault.loses_disk()) {
                 continue;
             }
             let merge = spell.steps.end..spell.steps.end + 5 * SECOND;
-            let is_merge_slow = spell.fault.is_split() && dice.one_in(3);
+            let is_merge_slow = spell.fault.is_split() && rng.one_in(3);
             let node = spell.node;
             spells.push(spell);
             if is_merge_slow {
-                spells.push(ScheduledFault { fault: Fault::thin_links(&mut dice), node, steps: merge });
+                spells.push(ScheduledFault { fault: Fault::thin_links(&mut rng), node, steps: merge });
             }
         }
         let mut schedule = Self { seed, nodes, workloads, spells };
-        if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && dice.one_in(4)) {
-            let lasting = ScheduledFault::chronic(&mut dice, first.node, schedule.end() + 4 * SECOND);
-            schedule.spells.extend(lasting);
+        if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && rng.one_in(4)) {
+            let chronic = ScheduledFault::chronic(&mut rng, first.node, schedule.end() + 4 * SECOND);
+            schedule.spells.extend(chronic);
         }
         if seed >= CHANGING_FROM {
-            schedule.change_members(&mut dice);
+            schedule.change_members(&mut rng);
         }
         schedule
     }
 
     /// Returns a schedule whose events do not overlap.
-    fn everyday(seed: u64, dice: &mut Dice) -> Self {
-        let nodes = dice.pick(&[2, 3, 3, 3, 4, 5, 6]);
-        let workloads = Workload::ALL.into_iter().filter(|_| dice.one_in(2)).collect();
+    fn everyday(seed: u64, rng: &mut Rng) -> Self {
+        let nodes = rng.pick(&[2, 3, 3, 3, 4, 5, 6]);
+        let workloads = Workload::ALL.into_iter().filter(|_| rng.one_in(2)).collect();
         let mut schedule = Self { seed, nodes, workloads, spells: Vec::new() };
         schedule.workloads.extend(seed.is_multiple_of(5).then_some(Workload::Wan));
         let mut start = BEGIN + SECOND;
-        if dice.one_in(6) {
+        if rng.one_in(6) {
             schedule.workloads.insert(Workload::Stream);
             let steps = start..start + 8 * SECOND;
-            schedule.spells.push(ScheduledFault { fault: Fault::Stalls, node: dice.index(nodes), steps });
+            schedule.spells.push(ScheduledFault { fault: Fault::Stalls, node: rng.index(nodes), steps });
             return schedule;
         }
-        for _ in 0..dice.within(1..3) {
-            let node = dice.index(nodes);
-            schedule.spells.extend(ScheduledFault::everyday(dice, node, start));
-            start = schedule.end() + dice.within(SECOND..4 * SECOND);
+        for _ in 0..rng.within(1..3) {
+            let node = rng.index(nodes);
+            schedule.spells.extend(ScheduledFault::everyday(rng, node, start));
+            start = schedule.end() + rng.within(SECOND..4 * SECOND);
         }
-        if dice.one_in(3) {
+        if rng.one_in(3) {
             // The node keeps running for a while, and its clients keep trying to connect to it.
-            let node = dice.index(nodes);
+            let node = rng.index(nodes);
             let spell = |fault, start| ScheduledFault { fault, node, steps: start..start + SECOND };
             schedule.spells.extend([spell(Fault::Leaves, start), spell(Fault::NeverReturns, start + 7 * SECOND)]);
         }
@@ -388,16 +392,16 @@ impl Schedule {
     }
 
     /// Adds a join, a departure or both, at any point during the other faults.
-    fn change_members(&mut self, dice: &mut Dice) {
+    fn change_members(&mut self, rng: &mut Rng) {
         let during_faults = BEGIN + SECOND..self.end();
-        let departs = dice.one_in(2) && !self.spells.iter().any(|spell| spell.fault.loses_disk());
+        let departs = rng.one_in(2) && !self.spells.iter().any(|spell| spell.fault.loses_disk());
         if departs {
-            let node = dice.index(self.nodes);
-            let start = dice.within(during_faults.clone());
-            self.spells.extend(ScheduledFault::departure(dice, node, start));
+            let node = rng.index(self.nodes);
+            let start = rng.within(during_faults.clone());
+            self.spells.extend(ScheduledFault::departure(rng, node, start));
         }
-        if !departs || dice.one_in(2) {
-            let start = dice.within(during_faults);
+        if !departs || rng.one_in(2) {
+            let start = rng.within(during_faults);
             self.spells.push(ScheduledFault {
                 fault: Fault::Joins,
                 node: self.nodes,

@@ -8,10 +8,10 @@
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
 mod checks;
-mod dice;
 mod exemptions;
 mod load;
 mod nemesis;
+mod rng;
 mod run;
 mod schedule;
 #[path = "../../../storage/tests/sim/mod.rs"]

@@ -62,7 +62,7 @@ pub(crate) struct Survey {
 impl Survey {
     /// Queries all nodes. Returns an error message if one does not respond.
     pub(crate) fn take(world: &mut World, load: &mut Load) -> Result<Self, String> {
-        if !world.is_whole() {
+        if !world.is_fully_connected() {
             return Err("the nodes do not all hear each other".to_owned());
         }
         let registers = &load.registers.used();
@@ -99,9 +99,9 @@ impl NodeState {
         state.retained = retained.map(|message| (message.topic.clone(), message.text())).collect();
         drop(reader);
         for kind in Kind::ALL {
-            let of_kind: Vec<Register> = registers.iter().copied().filter(|register| register.kind == kind).collect();
-            if !of_kind.is_empty() {
-                state.read_registers(world, at, kind, of_kind)?;
+            let matching: Vec<Register> = registers.iter().copied().filter(|register| register.kind == kind).collect();
+            if !matching.is_empty() {
+                state.read_registers(world, at, kind, matching)?;
             }
         }
         for name in QUEUES.into_iter().chain([RULED]) {

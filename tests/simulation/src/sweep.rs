@@ -12,7 +12,7 @@ use crate::{
     schedule::{CHANGING_FROM, EVERYDAY_FROM, Fault, Schedule},
     story,
     world::{
-        Observers, USUAL_WORKLOADS,
+        DEFAULT_WORKLOADS, Observers,
         trace::{Place, Trace},
     },
 };
@@ -68,8 +68,8 @@ fn replay(seed: u64) {
     }
     let known = known_failures();
     let is_known = violations.keys().all(|checker| known.contains(&(seed, (*checker).to_owned())));
-    let remark = if is_known { "as known-failures.txt says" } else { "which known-failures.txt does not list" };
-    assert!(violations.is_empty(), "seed {seed} violates {:?}, {remark}", violations.keys());
+    let note = if is_known { "as known-failures.txt says" } else { "which known-failures.txt does not list" };
+    assert!(violations.is_empty(), "seed {seed} violates {:?}, {note}", violations.keys());
     println!("The seed {seed} keeps all invariants.");
 }
 
@@ -113,8 +113,8 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
         println!("{}", story::explain_failure(&Schedule::of(*seed), checker));
     }
     assert!(new.is_empty(), "new failures (replay one with `cargo xtask sim --seed N`): {new:?}");
-    let mended: Vec<_> = known.difference(&failures).collect();
-    assert!(mended.is_empty(), "known failures now pass (update the list with `cargo xtask sim --record`): {mended:?}");
+    let fixed: Vec<_> = known.difference(&failures).collect();
+    assert!(fixed.is_empty(), "known failures now pass (update the list with `cargo xtask sim --record`): {fixed:?}");
 }
 
 /// With correct clocks, and disks that keep what they have synced, no failure may be listed as known.
@@ -123,7 +123,7 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
     let results = for_seeds(0..number_from_env("PRIMER_SEEDS").unwrap_or(20), |seed| {
         let mut schedule = Schedule::of(seed);
-        schedule.workloads = USUAL_WORKLOADS.into();
+        schedule.workloads = DEFAULT_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
         schedule.spells.retain(|spell| !is_clock(spell.fault) && !spell.fault.loses_disk());
         let violations = run(&schedule, Observers::default());

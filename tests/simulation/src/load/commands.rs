@@ -9,7 +9,7 @@ use super::{
     persistent,
 };
 use crate::{
-    dice::Dice,
+    rng::Rng,
     schedule::BEGIN,
     world::{REMOTE, SECOND, World, software::INBOUND},
 };
@@ -101,7 +101,7 @@ impl Valve {
 }
 
 pub(crate) struct Commands {
-    dice: Dice,
+    rng: Rng,
     cloud: Client,
     /// Each topic and the step at which its commands stop. A command sent after the last fault would mask misordering.
     topics: Vec<(String, u64)>,
@@ -112,24 +112,24 @@ pub(crate) struct Commands {
 
 impl Commands {
     pub(crate) fn begin(world: &mut World) -> Self {
-        let mut dice = Dice::new(world.seed, "commands");
+        let mut rng = Rng::new(world.seed, "commands");
         let start = BEGIN.max(world.steps);
         let mut cloud = Client::default();
         cloud.dial(world, REMOTE, wire::connect(Version::V5, "commander"));
         let topics =
             INBOUND.iter().flat_map(|(name, _)| (0..TOPICS_PER_BRIDGE).map(move |index| format!("cmd/{name}/{index}")));
-        let topics = topics.map(|topic| (topic, start + dice.within(SECOND..20 * SECOND))).collect();
+        let topics = topics.map(|topic| (topic, start + rng.within(SECOND..20 * SECOND))).collect();
         let mut valves: Vec<Valve> = world.all().map(|node| Valve::subscribe(world, Kind::Clean, node)).collect();
         for kind in [Kind::Stays, Kind::Moves, Kind::Away] {
-            let node = dice.index(world.machines.len());
+            let node = rng.index(world.machines.len());
             valves.push(Valve::subscribe(world, kind, node));
         }
-        Self { dice, cloud, topics, sent: BTreeMap::new(), valves }
+        Self { rng, cloud, topics, sent: BTreeMap::new(), valves }
     }
 
     pub(crate) fn act(&mut self, world: &World) {
         for (topic, end) in &self.topics {
-            if (BEGIN..*end).contains(&world.steps) && self.dice.one_in(SECOND) {
+            if (BEGIN..*end).contains(&world.steps) && self.rng.one_in(SECOND) {
                 let number = self.sent.len() as u16 + 1;
                 self.cloud
                     .send(&wire::publish(Version::V5, topic, number.to_string().as_bytes()).qos(1, number).build());
@@ -137,10 +137,10 @@ impl Commands {
             }
         }
         for valve in &mut self.valves {
-            let is_back = valve.client.is_idle() && self.dice.one_in(SECOND / 5);
+            let is_back = valve.client.is_idle() && self.rng.one_in(SECOND / 5);
             match valve.kind {
-                Kind::Moves if is_back || self.dice.one_in(3 * SECOND) => {
-                    valve.connect(world, self.dice.index(world.machines.len()));
+                Kind::Moves if is_back || self.rng.one_in(3 * SECOND) => {
+                    valve.connect(world, self.rng.index(world.machines.len()));
                 }
                 Kind::Clean | Kind::Stays if is_back => valve.connect(world, valve.client.node),
                 _ => {}
@@ -151,8 +151,8 @@ impl Commands {
     /// Reconnects any disconnected persistent valves once the cluster is whole.
     pub(crate) fn gather(&mut self, world: &World) {
         for valve in &mut self.valves {
-            if valve.kind != Kind::Clean && valve.client.is_idle() && world.is_whole() {
-                valve.connect(world, self.dice.pick(&world.running()));
+            if valve.kind != Kind::Clean && valve.client.is_idle() && world.is_fully_connected() {
+                valve.connect(world, self.rng.pick(&world.running()));
             }
         }
     }

@@ -4,7 +4,7 @@ use primer_harness::wire::{self, Version, Will};
 
 use super::client::{Client, Event};
 use crate::{
-    dice::Dice,
+    rng::Rng,
     world::{SECOND, World},
 };
 
@@ -41,7 +41,7 @@ impl Device {
 }
 
 pub(crate) struct Devices {
-    dice: Dice,
+    rng: Rng,
     pub(crate) all: Vec<Device>,
 }
 
@@ -53,14 +53,14 @@ impl Devices {
             is_announced: false,
             repeat_at: None,
         };
-        Self { dice: Dice::new(seed, "devices"), all: (0..DEVICES).map(device).collect() }
+        Self { rng: Rng::new(seed, "devices"), all: (0..DEVICES).map(device).collect() }
     }
 
     /// Occasionally moves a device to another node.
     pub(crate) fn act(&mut self, world: &World) {
-        if self.dice.one_in(5 * SECOND) {
-            let node = self.dice.index(world.machines.len());
-            self.all[self.dice.index(DEVICES)].connect(world, node);
+        if self.rng.one_in(5 * SECOND) {
+            let node = self.rng.index(world.machines.len());
+            self.all[self.rng.index(DEVICES)].connect(world, node);
         }
     }
 
@@ -68,8 +68,8 @@ impl Devices {
     pub(crate) fn receive(&mut self, world: &World) {
         let now = world.steps;
         for device in &mut self.all {
-            if device.client.is_idle() && self.dice.one_in(SECOND / 2) {
-                device.connect(world, self.dice.index(world.machines.len()));
+            if device.client.is_idle() && self.rng.one_in(SECOND / 2) {
+                device.connect(world, self.rng.index(world.machines.len()));
             }
             if device.repeat_at.take_if(|at| *at <= now).is_some() {
                 device.announce();

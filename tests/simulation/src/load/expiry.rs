@@ -4,7 +4,7 @@ use primer_harness::wire::{self, Version, prop};
 
 use super::persistent;
 use crate::{
-    dice::Dice,
+    rng::Rng,
     world::{Connection, SECOND, World},
 };
 
@@ -22,7 +22,7 @@ pub(crate) const LATECOMER: &str = "latecomer";
 pub(crate) const FRESH: &str = "fresh";
 
 pub(crate) struct Visitors {
-    dice: Dice,
+    rng: Rng,
     /// Client with a short-lived session that has published a short-lived message.
     present: Option<Connection>,
     visits: usize,
@@ -32,21 +32,21 @@ pub(crate) struct Visitors {
 
 impl Visitors {
     pub(crate) fn begin(world: &mut World) -> Self {
-        let mut dice = Dice::new(world.seed, "visitors");
-        let at = dice.index(world.machines.len());
+        let mut rng = Rng::new(world.seed, "visitors");
+        let at = rng.index(world.machines.len());
         world.connect(at, persistent(LATECOMER), &[(PERISHABLE, 1)]);
-        Self { dice, present: None, visits: 0, has_unanswered: false }
+        Self { rng, present: None, visits: 0, has_unanswered: false }
     }
 
     /// Ends the current visit and starts the next one, about once a second.
     pub(crate) fn act(&mut self, world: &World) {
-        if !self.dice.one_in(SECOND) {
+        if !self.rng.one_in(SECOND) {
             return;
         }
         self.leave();
         self.visits += 1;
         let connect = wire::connect(Version::V5, &format!("visitor{}", self.visits)).session_expiry(EXPIRY_S);
-        self.present = world.dial(self.dice.index(world.machines.len()), connect);
+        self.present = world.dial(self.rng.index(world.machines.len()), connect);
         if let Some(visitor) = &mut self.present {
             visitor.send(&wire::subscribe(Version::V5, 1, &[(VISITORS, 1)]));
             let message = wire::publish(Version::V5, PERISHABLE, b"expired").qos(1, 2);

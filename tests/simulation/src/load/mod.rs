@@ -151,7 +151,7 @@ impl Load {
     pub(crate) fn await_ready(&mut self, world: &mut World) {
         world.until("all nodes are ready", |world| {
             self.run(world, 5);
-            (world.is_whole() && world.all().all(|at| world.objections(at).is_empty())).then_some(())
+            (world.is_fully_connected() && world.all().all(|at| world.stop_blockers(at).is_empty())).then_some(())
         });
     }
 

@@ -3,7 +3,7 @@
 use primer_harness::wire::{self, Publish, Version, prop};
 
 use super::client::{Client, Event};
-use crate::{dice::Dice, schedule::Workload, world::World};
+use crate::{rng::Rng, schedule::Workload, world::World};
 
 /// A message's number serves as its topic, payload and packet identifier, and is never reused.
 pub(crate) type Number = u16;
@@ -72,14 +72,14 @@ struct Publisher {
 }
 
 pub(crate) struct Publishers {
-    dice: Dice,
+    rng: Rng,
     by_node: Vec<Publisher>,
     connections: usize,
 }
 
 impl Publishers {
     pub(crate) fn new(world: &World) -> Self {
-        Self { dice: Dice::new(world.seed, "publishers"), by_node: Vec::new(), connections: 0 }
+        Self { rng: Rng::new(world.seed, "publishers"), by_node: Vec::new(), connections: 0 }
     }
 
     /// Publishes about six messages per second in total, or a hundred while `is_busy`.
@@ -87,7 +87,7 @@ impl Publishers {
         self.by_node.resize_with(world.machines.len(), Publisher::default);
         let nodes = self.by_node.len() as u64;
         for at in world.all() {
-            if self.dice.one_in(if is_busy { nodes } else { 16 * nodes }) {
+            if self.rng.one_in(if is_busy { nodes } else { 16 * nodes }) {
                 self.publish(world, numbers, at);
             }
         }
@@ -121,7 +121,7 @@ impl Publishers {
             }
             self.connections += 1;
             publisher.connection = self.connections;
-            publisher.qos = if self.dice.one_in(2) && world.has(Workload::Qos1) { 1 } else { 2 };
+            publisher.qos = if self.rng.one_in(2) && world.has(Workload::Qos1) { 1 } else { 2 };
         }
         let sent = numbers.add(at, Some(publisher.connection), world.steps);
         let number = sent.number;

@@ -11,7 +11,7 @@ use super::{
     persistent,
 };
 use crate::{
-    dice::Dice,
+    rng::Rng,
     schedule::Workload,
     world::{SECOND, World, request, responses},
 };
@@ -96,7 +96,7 @@ pub(crate) struct Operation {
 /// The client for one kind of register. It has at most one operation in progress.
 struct Operator {
     kind: Kind,
-    dice: Dice,
+    rng: Rng,
     client: Client,
     /// Index of the operation in progress.
     pending: Option<usize>,
@@ -112,8 +112,8 @@ pub(crate) struct Registers {
 impl Registers {
     pub(crate) fn new(world: &World) -> Self {
         let operator = |kind| {
-            let dice = Dice::new(world.seed, &format!("{kind:?}"));
-            Operator { kind, dice, client: Client::default(), pending: None, task: None }
+            let rng = Rng::new(world.seed, &format!("{kind:?}"));
+            Operator { kind, rng, client: Client::default(), pending: None, task: None }
         };
         let operators = Kind::ALL.into_iter().filter(|kind| world.has(kind.workload())).map(operator).collect();
         Self { operators, operations: Vec::new() }
@@ -127,7 +127,7 @@ impl Registers {
     /// Starts about one operation per second for each kind.
     pub(crate) fn act(&mut self, world: &World) {
         for operator in &mut self.operators {
-            if operator.pending.is_none() && operator.dice.one_in(SECOND) {
+            if operator.pending.is_none() && operator.rng.one_in(SECOND) {
                 operator.begin(world, &mut self.operations);
             }
         }
@@ -151,10 +151,10 @@ impl Registers {
 
 impl Operator {
     fn begin(&mut self, world: &World, operations: &mut Vec<Operation>) {
-        let register = Register { kind: self.kind, entry: world.steps / ENTRY_STEPS + self.dice.below(2) };
-        let node = self.dice.index(world.machines.len());
+        let register = Register { kind: self.kind, entry: world.steps / ENTRY_STEPS + self.rng.below(2) };
+        let node = self.rng.index(world.machines.len());
         let value = if self.kind.has_values() { operations.len() } else { PRESENT };
-        let value = (self.dice.below(5) < 3).then_some(value);
+        let value = (self.rng.below(5) < 3).then_some(value);
         if world.machines[node].process.is_none() {
             return;
         }

@@ -10,7 +10,7 @@ use super::{
     numbers::{Number, parse_message_number},
 };
 use crate::{
-    dice::Dice,
+    rng::Rng,
     schedule::Workload,
     world::{REMOTE, SECOND, World, software::NUMBERED},
 };
@@ -238,7 +238,7 @@ impl Subscriber {
 }
 
 pub(crate) struct Subscribers {
-    dice: Dice,
+    rng: Rng,
     pub(crate) all: Vec<Subscriber>,
 }
 
@@ -247,7 +247,7 @@ impl Subscribers {
         let mut all = Vec::new();
         for role in &ROLES {
             if world.has(role.workload) {
-                let node = Dice::new(world.seed, role.name).index(world.machines.len());
+                let node = Rng::new(world.seed, role.name).index(world.machines.len());
                 all.push(Subscriber::subscribe(
                     world,
                     role,
@@ -255,15 +255,15 @@ impl Subscribers {
                 ));
             }
         }
-        Self { dice: Dice::new(world.seed, "subscribers"), all }
+        Self { rng: Rng::new(world.seed, "subscribers"), all }
     }
 
     pub(crate) fn act(&mut self, world: &World) {
         for subscriber in &mut self.all {
-            let is_back = subscriber.client.is_idle() && self.dice.one_in(SECOND / 5);
+            let is_back = subscriber.client.is_idle() && self.rng.one_in(SECOND / 5);
             match subscriber.role.habit {
-                ConnectionPattern::Moves(stay) if is_back || self.dice.one_in(stay) => {
-                    subscriber.reconnect(world, self.dice.index(world.machines.len()));
+                ConnectionPattern::Moves(stay) if is_back || self.rng.one_in(stay) => {
+                    subscriber.reconnect(world, self.rng.index(world.machines.len()));
                 }
                 ConnectionPattern::Brief if subscriber.client.is_idle() && subscriber.client.was_sent_away => {
                     subscriber.reconnect(world, (subscriber.client.node + 1) % world.machines.len());
@@ -276,7 +276,7 @@ impl Subscribers {
 
     /// Reconnects all disconnected subscribers once the cluster is whole.
     pub(crate) fn gather(&mut self, world: &World) {
-        if !world.is_whole() {
+        if !world.is_fully_connected() {
             return;
         }
         let running = world.running();
@@ -287,7 +287,7 @@ impl Subscribers {
         for subscriber in self.all.iter_mut().filter(may_return).filter(|subscriber| subscriber.client.is_idle()) {
             let last = subscriber.client.node;
             let stays = subscriber.role.habit == ConnectionPattern::Stays && running.contains(&last);
-            subscriber.reconnect(world, if stays { last } else { self.dice.pick(&running) });
+            subscriber.reconnect(world, if stays { last } else { self.rng.pick(&running) });
         }
     }
 

@@ -68,7 +68,7 @@ impl Watcher {
     pub(crate) fn receive(&mut self, world: &World, at: usize) {
         let now = world.steps;
         if now.is_multiple_of(LOOK) {
-            self.look(world, at);
+            self.sample(world, at);
         }
         if world.has(Workload::Stream) && self.subscribed_at.is_some() && STREAM.contains(&now) {
             let message = wire::publish(Version::V5, &format!("stream/{at}"), now.to_string().as_bytes());
@@ -96,7 +96,7 @@ impl Watcher {
         }
     }
 
-    fn look(&mut self, world: &World, at: usize) {
+    fn sample(&mut self, world: &World, at: usize) {
         if self.subscribed_at.is_some() {
             let beat = wire::publish(Version::V5, &format!("beat/{at}"), world.steps.to_string().as_bytes());
             self.client.send(&beat.qos(1, (world.steps / LOOK) as u16).build());
@@ -121,7 +121,7 @@ fn status(world: &World, node: &Node) -> BTreeMap<usize, ReportedPeerState> {
         let Some(at) = world.machines.iter().position(|machine| machine.id == peer.id) else { continue };
         let is_unsteady = peer.link.as_ref().is_some_and(|link| link.is_unsteady);
         let is_connected = peer.is_steady() && peer.link.as_ref().is_none_or(|link| !link.is_syncing);
-        let said = if !is_connected {
+        let state = if !is_connected {
             ReportedPeerState::Away
         } else if peer.link.as_ref().is_some_and(|link| link.is_slow) {
             ReportedPeerState::Slow
@@ -130,7 +130,7 @@ fn status(world: &World, node: &Node) -> BTreeMap<usize, ReportedPeerState> {
         } else {
             ReportedPeerState::Well
         };
-        listed.insert(at, said);
+        listed.insert(at, state);
     }
     listed
 }

@@ -14,7 +14,7 @@ fn with_will(number: Number, expiry_s: u32) -> Connect {
 
 #[derive(Default)]
 pub(crate) struct Wills {
-    mortals: Vec<(Number, Connection)>,
+    clients: Vec<(Number, Connection)>,
     /// Wills that must not be published.
     pub(crate) unwanted: BTreeSet<Number>,
 }
@@ -31,13 +31,13 @@ impl Wills {
     pub(crate) fn connect_will_clients(&mut self, world: &World, numbers: &mut Numbers, at: usize) {
         for expiry_s in [0, 3600] {
             let number = numbers.add(at, None, world.steps).number;
-            self.mortals.extend(world.dial(at, with_will(number, expiry_s)).map(|connection| (number, connection)));
+            self.clients.extend(world.dial(at, with_will(number, expiry_s)).map(|connection| (number, connection)));
         }
     }
 
     /// Drops these clients' connections. The will of each client that received a CONNACK counts as acknowledged.
     pub(crate) fn drop_will_clients(&mut self, world: &World, numbers: &mut Numbers) {
-        for (number, mut connection) in self.mortals.drain(..) {
+        for (number, mut connection) in self.clients.drain(..) {
             if connection.next().is_some_and(|connack| connack.reason() == Some(0)) {
                 numbers.get_mut(number).acknowledged_at = Some(world.steps);
             }
@@ -52,7 +52,7 @@ impl Wills {
     ) -> FailoverClient {
         let number = numbers.add(node, None, world.steps).number;
         self.unwanted.insert(number);
-        let connect = with_will(number, world.dice.pick(&[0, 3600]));
+        let connect = with_will(number, world.rng.pick(&[0, 3600]));
         FailoverClient { connection: world.connect(node, connect.clone(), &[]), connect, node }
     }
 

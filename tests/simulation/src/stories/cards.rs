@@ -50,20 +50,20 @@ fn publish(world: &mut World, at: usize, numbers: Range<u16>) {
 /// Receives and acknowledges messages, and returns their payloads.
 #[track_caller]
 fn receive(world: &mut World, subscriber: &mut Connection, count: usize) -> Vec<String> {
-    let mut texts = Vec::new();
-    while texts.len() < count {
-        match world.until(&format!("a message after {texts:?}"), |_| subscriber.next()) {
+    let mut payloads = Vec::new();
+    while payloads.len() < count {
+        match world.until(&format!("a message after {payloads:?}"), |_| subscriber.next()) {
             Packet::Publish(message) => {
                 let pid = message.pid.unwrap();
                 subscriber.send(&if message.qos == 1 { wire::puback(pid) } else { wire::pubrec(pid) });
-                texts.push(message.text());
+                payloads.push(message.text());
             }
             Packet::Ack { kind: Ack::Pubrel, pid, .. } => subscriber.send(&wire::pubcomp(pid)),
             Packet::Suback { .. } => {}
             other => panic!("{other:?}"),
         }
     }
-    texts
+    payloads
 }
 
 /// Checks that each number arrives once, and in order per node. Numbers 11 to 20 may come from a different node.
@@ -129,7 +129,7 @@ fn messages_not_stored_by_bad_card_survive_blackout() {
         drop(silent);
         world.machines[SICK].disk.set_fault(None);
         world.all().for_each(|at| world.boot(at));
-        world.await_whole();
+        world.await_fully_connected();
         let mut meter = world.connect(SICK, persistent("meter"), &[]);
         expect(world, &mut meter, 1..21);
     });

@@ -222,7 +222,7 @@ fn crashes_do_not_delay_session_expiry() {
     for (seed, nodes) in (0..12).zip((1..=3).cycle()) {
         let world = &mut start(seed, nodes, &[]);
         let _brief = world.connect(0, wire::connect(Version::V5, "brief").session_expiry(30), &[]);
-        let _lasting = world.connect(0, wire::connect(Version::V5, "lasting").session_expiry(70), &[]);
+        let _persistent = world.connect(0, wire::connect(Version::V5, "lasting").session_expiry(70), &[]);
         for at in world.all().cycle().take(6) {
             world.cut_power(at);
             world.run(if seed % 2 == 0 { 5 * SECOND } else { SECOND });
@@ -346,7 +346,7 @@ fn idle_wan_zones_use_little_traffic_and_detect_dead_node() {
         assert!(bytes_a_day < 50_000_000, "{nodes} nodes: {bytes_a_day} bytes per day");
         world.cut_power(1);
         world.run(5 * SECOND);
-        assert!(world.is_whole(), "each node must see only the running nodes");
+        assert!(world.is_fully_connected(), "each node must see only the running nodes");
         bytes_a_day
     });
     assert!(of_six < 2 * of_two, "with nine times as many pairs, traffic grew from {of_two} to {of_six} bytes");

@@ -52,7 +52,7 @@ fn leader_sends_pubrel_after_losing_pubrec_in_power_cut() {
     world.run(SECOND / 2);
     world.cut_power_losing_unsynced(0);
     world.boot(0);
-    world.until("the leader has merged", |world| world.objections(0).is_empty().then_some(()));
+    world.until("the leader has merged", |world| world.stop_blockers(0).is_empty().then_some(()));
     world.run(SECOND);
     let mut meter = world.connect(0, persistent("meter"), &[]);
     expect_release(&mut world, &mut meter, pid);
@@ -153,7 +153,7 @@ fn leader_avoids_packet_ids_of_unreachable_former_leader() {
 fn leader_avoids_packet_ids_that_lost_follower_may_resume() {
     let (mut world, _before_the_restart) = start(2);
     restart(&mut world, 0);
-    world.await_whole();
+    world.await_fully_connected();
     let mut meter = world.connect(0, persistent("meter"), &[]);
     let old = deliver(&mut world, 0, &mut meter);
     world.cut_off(0);

@@ -19,7 +19,7 @@ fn acked_message_for_member_on_dead_node_is_durable() {
             world.cut_off(0);
             world.run(3 * SECOND / 2);
             world.heal();
-            world.await_whole();
+            world.await_fully_connected();
         }
         world.run(SECOND);
         world.cut_power(0);
@@ -27,7 +27,7 @@ fn acked_message_for_member_on_dead_node_is_durable() {
         assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
         world.cut_power_losing_unsynced(1);
         world.all().for_each(|at| world.boot(at));
-        world.await_whole();
+        world.await_fully_connected();
         let mut member = world.connect(0, persistent("member"), &[]);
         let message = world.until("the message", |_| member.next());
         assert!(matches!(&message, Packet::Publish(message) if message.text() == "paid"), "{message:?}");

@@ -10,7 +10,7 @@ use primer_harness::{
 
 use super::simulate;
 use crate::{
-    dice::Dice,
+    rng::Rng,
     world::{Connection, Observers, SECOND, World, software::Access},
 };
 
@@ -71,7 +71,7 @@ impl Honest {
 
 /// The user `x`, who never acknowledges anything.
 struct Hostile {
-    dice: Dice,
+    rng: Rng,
     connections: Vec<Connection>,
     pid: u16,
     /// Maximum payload size. The longest topics are a fifth of this.
@@ -80,7 +80,7 @@ struct Hostile {
 
 impl Hostile {
     fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
-        choices[self.dice.index(choices.len())]
+        choices[self.rng.index(choices.len())]
     }
 
     fn step(&mut self, world: &World) {
@@ -89,12 +89,12 @@ impl Hostile {
             while connection.next().is_some() {}
         }
         self.connections.retain(|connection| !connection.is_closed);
-        if self.connections.is_empty() || self.dice.index(8) == 0 {
+        if self.connections.is_empty() || self.rng.index(8) == 0 {
             return self.connect(world);
         }
-        let at = self.dice.index(self.connections.len());
+        let at = self.rng.index(self.connections.len());
         self.pid += 1;
-        let packet = match self.dice.index(20) {
+        let packet = match self.rng.index(20) {
             0 => return drop(self.connections.swap_remove(at)),
             1..=3 => wire::unsubscribe(Version::V5, self.pid, &[&self.filter()]),
             4..=8 => {
@@ -107,21 +107,21 @@ impl Hostile {
     }
 
     fn connect(&mut self, world: &World) {
-        let own = format!("x{}", self.dice.index(6));
+        let own = format!("x{}", self.rng.index(6));
         let (reader, ..) = self.pick(&READERS);
         let connect = connect_as_user("x", self.pick(&[&own, &own, reader, SENSOR])).clean(self.pick(&[true, false]));
         let connect = connect.session_expiry(self.pick(&[0, 600])).will(Will::new("dev/x/will", b"x").qos(1).retain());
-        self.connections.extend(world.dial(self.dice.index(world.machines.len()), connect));
+        self.connections.extend(world.dial(self.rng.index(world.machines.len()), connect));
     }
 
     fn filter(&mut self) -> String {
         let (_, of_reader, _) = self.pick(&READERS);
-        let own_group = format!("$share/{}/dev/#", self.dice.index(1_000));
+        let own_group = format!("$share/{}/dev/#", self.rng.index(1_000));
         self.pick(&[of_reader, of_reader, &own_group, "#", "+/+/#", "$share/workers/#", "dev/x/#"]).to_owned()
     }
 
     fn publish(&mut self) -> Publish {
-        let long = format!("dev/x/{:01$}", self.dice.index(50), self.bytes_max / 5);
+        let long = format!("dev/x/{:01$}", self.rng.index(50), self.bytes_max / 5);
         let new = format!("dev/x/{}", self.pid);
         let topic = self.pick(&["dev/y/state", "$queue/jobs", "$delayed/600/dev/x/a", "dev/x/job", &long, &new, &new]);
         let payload = vec![b'x'; self.pick(&[0, 10, self.bytes_max])];
@@ -147,11 +147,11 @@ fn honest_publish(step: u64) -> Vec<u8> {
 fn access(memory_bytes_max: usize) -> Access {
     let folder = ScratchDir::new("hostile");
     folder.write("acl", ACL);
-    let rights = AccessGuard::load(AccessOptions {
+    let access_guard = AccessGuard::load(AccessOptions {
         files: AccessFiles { acl_file: Some(folder.file("acl")), ..AccessFiles::default() },
         ..AccessOptions::default()
     });
-    Access { rights: rights.unwrap(), memory_bytes_max, store: None, max_messages: None }
+    Access { access_guard: access_guard.unwrap(), memory_bytes_max, store: None, max_messages: None }
 }
 
 /// Restarts all nodes with access rules, and with sockets that buffer as many unsent bytes as the real broker's.
@@ -162,7 +162,7 @@ fn restart_with(world: &mut World, access: &Access) {
         world.machines[at].access = Some(access.clone());
         world.boot(at);
     }
-    world.await_whole();
+    world.await_fully_connected();
 }
 
 /// Runs the site and returns what each honest client received.
@@ -177,7 +177,7 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
     for at in world.all() {
         world.with(at, |node| node.define("jobs", jobs.clone()).and_then(|()| node.queue("jobs")).unwrap());
     }
-    world.await_whole();
+    world.await_fully_connected();
     let mut honest = Vec::new();
     for (client_id, filter, expiry_s) in READERS {
         let at = world.any();
@@ -208,7 +208,7 @@ fn run(seed: u64, nodes: usize, access: &Access, mut hostile: Option<Hostile>) -
 /// Runs a seed's site with and without `x`, whose payloads are at most `bytes_max` bytes.
 fn compare(world: &World, bytes_max: usize) {
     let access = access(MEMORY_BYTES_MAX);
-    let hostile = Hostile { dice: Dice::new(world.seed, "hostile"), connections: Vec::new(), pid: 0, bytes_max };
+    let hostile = Hostile { rng: Rng::new(world.seed, "hostile"), connections: Vec::new(), pid: 0, bytes_max };
     let [alone, beside] = [None, Some(hostile)].map(|hostile| run(world.seed, world.machines.len(), &access, hostile));
     assert!(alone.iter().all(|got| got.len() as u64 >= STEPS / 20), "{alone:?}");
     for (client, (alone, beside)) in alone.iter().zip(&beside).enumerate() {

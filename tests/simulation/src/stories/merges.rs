@@ -449,7 +449,7 @@ fn device_on_full_disk_is_online_after_two_partitions() {
         world.cut_off(0);
         world.run(5 * SECOND);
         world.heal();
-        world.await_whole();
+        world.await_fully_connected();
         if is_first {
             // The store has accepted the will and rejects its withdrawal.
             fill_disk(world, 0);
@@ -543,7 +543,7 @@ fn interrupted_merge() -> (World, Connection, Vec<String>) {
     (0..200).step_by(10).for_each(|first| publish_numbers(&mut world, first..first + 10));
     world.heal();
     world.slow_down();
-    world.await_whole();
+    world.await_fully_connected();
     publish_numbers(&mut world, 200..203);
     world.run(SECOND);
     world.cut_off(0);
@@ -570,7 +570,7 @@ fn publish_order_survives_interrupted_merge() {
             world.boot(0);
         }
         world.heal();
-        world.await_whole();
+        world.await_fully_connected();
         publish_numbers(world, 203..210);
         got.extend(payloads(world, &mut subscriber));
         assert_eq!(message_numbers(&got), Vec::from_iter(0..210), "restart: {does_restart}");
@@ -588,7 +588,7 @@ fn publish_order_survives_subscriber_node_restart_mid_merge() {
     let mut subscriber = world.connect(1, persistent("historian"), &[]);
     got.extend(payloads(world, &mut subscriber));
     world.heal();
-    world.await_whole();
+    world.await_fully_connected();
     got.extend(payloads(world, &mut subscriber));
     let mut seen = BTreeSet::new();
     let first_arrivals: Vec<u16> = message_numbers(&got).into_iter().filter(|number| seen.insert(*number)).collect();
@@ -606,7 +606,7 @@ fn client_offline_across_two_partitions_receives_in_order() {
     (0..200).step_by(10).for_each(|first| publish_numbers(world, first..first + 10));
     world.heal();
     world.slow_down();
-    world.await_whole();
+    world.await_fully_connected();
     publish_numbers(world, 200..203);
     world.cut_off(0);
     world.run(11 * 60 * SECOND);
@@ -703,7 +703,7 @@ fn repeated_bridge_creation_wins_over_earlier_deletion() {
     run(world, 1, &json!({"command": "deleteBridge", "name": "spare"}));
     run(world, 0, &create);
     world.heal();
-    world.await_whole();
+    world.await_fully_connected();
     world.run(2 * SECOND);
     run(world, 1, &json!({"command": "getBridge", "name": "spare"}));
 }

@@ -33,18 +33,18 @@ use crate::{
     load::Load,
     run, story,
     sweep::number_from_env,
-    world::{Observers, USUAL_WORKLOADS, World},
+    world::{DEFAULT_WORKLOADS, Observers, World},
 };
 
 /// Runs a script for each seed, alternating between two and three nodes. `PRIMER_SEEDS=N` runs N seeds, and
 /// `PRIMER_SEED=N` runs only seed N. Set `PRIMER_LOG` to print the brokers' logs.
-fn simulate(usual_seeds: u64, script: fn(&mut World)) {
-    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(usual_seeds);
+fn simulate(default_seeds: u64, script: fn(&mut World)) {
+    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(default_seeds);
     for seed in number_from_env("PRIMER_SEED").map_or(all, |seed| seed..seed + 1) {
         let observers = Observers::default();
         let subscriber = story::subscriber(&observers.time, TestWriter::new);
         let _logging = std::env::var_os("PRIMER_LOG").map(|_| tracing::subscriber::set_default(subscriber));
-        script(&mut World::start_with(seed, 2 + seed as usize % 2, USUAL_WORKLOADS.into(), observers));
+        script(&mut World::start_with(seed, 2 + seed as usize % 2, DEFAULT_WORKLOADS.into(), observers));
     }
 }
 

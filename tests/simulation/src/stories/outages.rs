@@ -25,9 +25,9 @@ fn node_dropped_from_chain_reads_local_records() {
     assert_eq!(numbers(world, second), [1, 2]);
 
     let first_page = read_page(world, second, json!({}));
-    assert_eq!((texts(&first_page), &first_page["has_provisional"]), (vec!["1"], &json!(true)), "{first_page}");
+    assert_eq!((payloads(&first_page), &first_page["has_provisional"]), (vec!["1"], &json!(true)), "{first_page}");
     let next_page = read_page(world, second, json!({"from": first_page["next"], "provisional": "earliest"}));
-    assert_eq!(texts(&next_page), ["2"]);
+    assert_eq!(payloads(&next_page), ["2"]);
 }
 
 /// Returns one page from the command behind `primer log read` and `primer log follow`.
@@ -40,7 +40,7 @@ fn read_page(world: &mut World, at: usize, mut fields: Value) -> Value {
     response["data"].take()
 }
 
-fn texts(page: &Value) -> Vec<&str> {
+fn payloads(page: &Value) -> Vec<&str> {
     page["records"].as_array().unwrap().iter().map(|record| record["text"].as_str().unwrap()).collect()
 }
 
@@ -79,7 +79,7 @@ fn log_follow_receives_records_from_returning_node() {
         for _ in 0..30 {
             let fields = json!({"from": page["next"], "provisional": page["provisional"], "wait": true});
             page = read_page(world, 1 - first, fields);
-            got.extend(texts(&page));
+            got.extend(payloads(&page));
         }
         got
     };

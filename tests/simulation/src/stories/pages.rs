@@ -25,7 +25,7 @@ fn aged_pair(world: &mut World) -> [Folder; 2] {
     world.connect(0, persistent(SLEEPER), &[("n/#", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
     for number in 0..MESSAGES {
-        let noise: String = (0..40).map(|_| format!(" {:x}", world.dice.next())).collect();
+        let noise: String = (0..40).map(|_| format!(" {:x}", world.rng.next())).collect();
         let message = wire::publish(Version::V5, "n/1", format!("{number}{noise}").as_bytes()).qos(1, 1);
         publisher.send(&Publish { retain: number == 0, ..message }.build());
         assert_eq!(world.until("a PUBACK", |_| publisher.next()).reason(), Some(0));
@@ -41,7 +41,7 @@ fn start_from(world: &mut World, images: [Folder; 2]) {
         world.machines[at].load_image(image);
         world.boot(at);
     }
-    world.await_whole();
+    world.await_fully_connected();
 }
 
 fn zero(folder: &mut Folder, name: &str, page: u64) {
@@ -71,7 +71,7 @@ fn expect(world: &mut World, mut subscriber: Connection, count: u16) {
 /// Lets the scrub find the damage, then checks that the damaged node has everything without its peer.
 fn check_repair(world: &mut World, damaged: usize) {
     world.run(FIRST_SCRUB);
-    assert_eq!(world.objections(1 - damaged), [""; 0]);
+    assert_eq!(world.stop_blockers(1 - damaged), [""; 0]);
     world.kill(1 - damaged);
     world.run(5 * SECOND);
     for queue in QUEUES {

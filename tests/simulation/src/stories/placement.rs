@@ -305,7 +305,7 @@ fn publishes_are_replicated_while_holder_catches_up() {
     push(world, holders[0], 0..3_000);
     world.slow_down();
     world.boot(holders[1]);
-    world.await_whole();
+    world.await_fully_connected();
     world.run(2 * SECOND);
     push(world, holders[0], 3_000..3_001);
     assert!(messages_at(world, &holders)[1] < 3_000, "the holder must still be behind");

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use primer_harness::wire::{self, Packet, Version};
 
 use crate::{
-    dice::Dice,
     load::persistent,
+    rng::Rng,
     schedule::EVERYDAY_FROM,
     sweep::number_from_env,
     world::{Connection, SECOND, World},
@@ -62,7 +62,7 @@ fn first_out_of_order(world: &mut World, mut van: Connection, sensors: &[Sensor]
 
 /// Returns the ordering violations.
 fn replace_nodes(seed: u64) -> Vec<String> {
-    let mut dice = Dice::new(seed, "replacements");
+    let mut rng = Rng::new(seed, "replacements");
     let world = &mut World::start(seed, NODES);
     let vans: Vec<String> = (0..VANS).map(|number| format!("van{number}")).collect();
     for (id, at) in vans.iter().zip(world.all().cycle()) {
@@ -72,22 +72,22 @@ fn replace_nodes(seed: u64) -> Vec<String> {
     let sensors = &mut Vec::from_iter(world.all().map(sensor));
     run(world, sensors, 4 * SECOND);
     for _ in 0..3 {
-        let at = dice.index(NODES);
+        let at = rng.index(NODES);
         world.kill(at);
-        if !dice.one_in(3) {
+        if !rng.one_in(3) {
             world.machines[at].replace_hardware();
         }
-        run(world, sensors, dice.pick(&[SECOND / 5, SECOND, 4 * SECOND]));
+        run(world, sensors, rng.pick(&[SECOND / 5, SECOND, 4 * SECOND]));
         world.boot(at);
         run(world, sensors, 2 * SECOND);
         let is_ready = (0..200).any(|_| {
             run(world, sensors, SECOND / 2);
-            world.all().all(|at| world.objections(at).is_empty())
+            world.all().all(|at| world.stop_blockers(at).is_empty())
         });
         assert!(is_ready, "the cluster must become ready");
     }
     let check = |id: &String| {
-        let van = world.connect(dice.index(NODES), persistent(id), &[]);
+        let van = world.connect(rng.index(NODES), persistent(id), &[]);
         Some(format!("seed {seed}: {id} gets {}", first_out_of_order(world, van, sensors)?))
     };
     vans.iter().filter_map(check).collect()

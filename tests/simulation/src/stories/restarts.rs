@@ -28,7 +28,7 @@ fn rolling_restarts_under_load_lose_nothing() {
         let mut load = Load::begin(world);
         for at in world.all() {
             load.await_ready(world);
-            world.await_whole();
+            world.await_fully_connected();
             load.run(world, SECOND);
             restart(world, &mut load, at);
         }

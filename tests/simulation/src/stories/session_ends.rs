@@ -64,7 +64,7 @@ fn boot_before_network(world: &mut World) {
     world.boot(0);
     world.run(4 * SECOND);
     world.heal();
-    world.await_whole();
+    world.await_fully_connected();
     world.run(SECOND / 2);
 }
 
@@ -221,7 +221,7 @@ fn client_that_disconnects_as_partition_heals_loses_nothing() {
         let (mut world, client) = stay_connected_through_partition(brief());
         world.heal();
         drop(client);
-        world.await_whole();
+        world.await_fully_connected();
         world.run(SECOND / 2);
         assert_eq!(resume(&mut world, at), (true, vec!["open".to_owned()]), "node{at}");
     }
@@ -237,7 +237,7 @@ fn client_loses_nothing_when_its_node_restarts_during_partition() {
         world.cut_power(0);
         world.heal();
         world.boot(0);
-        world.await_whole();
+        world.await_fully_connected();
         world.run(delay);
         assert_eq!(resume(&mut world, at), (true, vec!["open".to_owned()]), "node{at}, after {delay} steps");
     }
@@ -249,7 +249,7 @@ fn client_loses_nothing_when_its_node_restarts_during_partition() {
 fn session_expires_during_power_failure_after_healed_partition() {
     let (mut world, mut client) = stay_connected_through_partition(brief());
     world.heal();
-    world.await_whole();
+    world.await_fully_connected();
     assert_eq!(payloads(&mut world, &mut client), ["open"]);
     world.run(10 * SECOND);
     world.cut_power(0);

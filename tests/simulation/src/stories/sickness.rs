@@ -16,18 +16,18 @@ type NodeFault = fn(&mut World, usize);
 
 /// Makes a node unhealthy, with a publisher and a subscriber on the two other nodes. Returns the latency of each PUBACK
 /// in steps.
-fn waits(sick: usize, fall_ill: NodeFault) -> Vec<u64> {
+fn waits(sick: usize, inject_fault: NodeFault) -> Vec<u64> {
     let mut world = World::start(0, 3);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
     let mut publisher = world.connect(3 - sick, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
-    fall_ill(&mut world, sick);
+    inject_fault(&mut world, sick);
     let publish = |pid| {
-        let begun = world.steps;
+        let start_step = world.steps;
         publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(1, pid).build());
         let answer = world.until("a PUBACK", |_| publisher.next());
         assert!(matches!(answer, Packet::Ack { .. }) && answer.reason() == Some(0), "{answer:?}");
-        let steps = world.steps - begun;
+        let steps = world.steps - start_step;
         world.run(SECOND / 4);
         steps
     };
@@ -38,17 +38,17 @@ fn waits(sick: usize, fall_ill: NodeFault) -> Vec<u64> {
 #[ignore = "slow"]
 fn unhealthy_node_delays_other_clients_only_once() {
     const FULL: Fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
-    let ills: [(&str, NodeFault, u64); 3] = [
+    let faults: [(&str, NodeFault, u64); 3] = [
         ("cut off", World::cut_off, 2 * SECOND),
         ("full disk", |world, at| world.machines[at].disk.set_fault(Some(FULL)), 2 * SECOND),
         // Publishers wait for the follower's sync until its disk is considered hung, which takes 3 s.
         ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true), 4 * SECOND),
     ];
     let mut has_hit_the_follower = false;
-    for (name, fall_ill, pause_max) in ills {
+    for (name, inject_fault, pause_max) in faults {
         // One of the two nodes is the follower.
         for sick in [1, 2] {
-            let waits = waits(sick, fall_ill);
+            let waits = waits(sick, inject_fault);
             let long: Vec<u64> = waits.iter().copied().filter(|steps| *steps > SECOND / 2).collect();
             assert!(long.len() <= 1 && long.iter().all(|steps| *steps < pause_max), "{name}, node {sick}: {waits:?}");
             has_hit_the_follower |= !long.is_empty();
@@ -65,13 +65,13 @@ fn hung_disk_on_session_leader_delays_other_nodes_once() {
     let mut publisher = world.connect(1, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
     world.machines[0].set_disk_hangs(true);
-    for (pid, patience) in [(1, 5 * SECOND), (2, SECOND / 2), (3, SECOND / 2)] {
+    for (pid, timeout) in [(1, 5 * SECOND), (2, SECOND / 2), (3, SECOND / 2)] {
         publisher.send(&wire::publish(Version::V5, "tariff", pid.to_string().as_bytes()).qos(1, pid).build());
-        assert_eq!(world.within(patience, |_| publisher.next()).and_then(|answer| answer.reason()), Some(0));
+        assert_eq!(world.within(timeout, |_| publisher.next()).and_then(|answer| answer.reason()), Some(0));
     }
     let status = world.command(1, "cluster", &serde_json::json!({"command": "status"}));
     assert_eq!(status["data"]["nodes"][1]["is_unwritable"], true);
-    assert!(!world.objections(1).is_empty(), "the node must report that it has the only durable copies");
+    assert!(!world.stop_blockers(1).is_empty(), "the node must report that it has the only durable copies");
 
     world.cut_power_losing_unsynced(0);
     world.cut_power_losing_unsynced(1);
@@ -101,7 +101,7 @@ fn subscribers_on_hung_disk_node_get_each_message_once() {
             );
         }
     }
-    world.objections(0); // it has to answer
+    world.stop_blockers(0); // it has to answer
 }
 
 /// A frozen node accepts nothing, while 24 MiB is published for a subscriber on it.
@@ -163,7 +163,7 @@ fn both_ends_report_congested_link_as_slow() {
     world.step();
     let _waiting_at_the_far_end = world.dial(1, wire::connect(Version::V5, ""));
     assert!(world.within(10 * SECOND, |world| (slow_ends(world) == [true; 2]).then_some(())).is_some());
-    assert!(!world.objections(0).is_empty());
+    assert!(!world.stop_blockers(0).is_empty());
     world.heal();
     world.run(10 * SECOND);
     assert_eq!(slow_ends(world), [false; 2]);

@@ -76,7 +76,7 @@ fn stub_node_knows_session_when_starting_alone() {
     world.cut_power_losing_unsynced(alone);
 
     world.all().for_each(|at| world.boot(at));
-    world.await_whole();
+    world.await_fully_connected();
     assert_eq!(receive(world, 0), Vec::from_iter(0..10));
 }
 

@@ -11,15 +11,15 @@ use crate::{
 
 /// Waits for a random time: too short for a node to count as silent, too short for it to count as lost, or longer.
 fn pause(world: &mut World, load: &mut Load) {
-    let steps_max = world.dice.pick(&[SECOND / 4, SECOND / 4, 2 * SECOND, 5 * SECOND]);
-    let steps = world.dice.within(steps_max / 2..steps_max);
+    let steps_max = world.rng.pick(&[SECOND / 4, SECOND / 4, 2 * SECOND, 5 * SECOND]);
+    let steps = world.rng.within(steps_max / 2..steps_max);
     load.run(world, steps);
 }
 
 /// Cuts a machine's power after its disk has been stalled for up to 150 ms.
 fn cut_power(world: &mut World, load: &mut Load, at: usize) {
     world.machines[at].set_disk_hangs(true);
-    let steps = world.dice.below(16);
+    let steps = world.rng.below(16);
     load.run(world, steps);
     world.cut_power(at);
 }
@@ -60,7 +60,7 @@ fn single_faults_cause_no_qos_2_duplicates() {
             load.wills.connect_will_clients(world, &mut load.numbers, at);
             let survivor = load.wills.add_failover_client(world, &mut load.numbers, at);
             load.run(world, SECOND / 2);
-            if world.dice.one_in(2) {
+            if world.rng.one_in(2) {
                 cut_power(world, &mut load, at);
             } else {
                 world.note(format!("node{at} falls asleep"));

@@ -20,7 +20,7 @@ use super::{
     system::{SimulatedSystem, WallClock},
 };
 use crate::{
-    dice::Dice,
+    rng::Rng,
     sim::{Folder, SimDisk},
 };
 
@@ -38,7 +38,7 @@ pub(crate) struct Machine {
     pub(crate) is_in_service: bool,
     pub(crate) process: Option<Process>,
     does_disk_hang: Arc<AtomicBool>,
-    dice: Dice,
+    rng: Rng,
 }
 
 pub(crate) struct Process {
@@ -57,7 +57,7 @@ pub(crate) struct Process {
 impl Machine {
     pub(crate) fn new(seed: u64, name: String, time: &Time) -> Self {
         let mut machine = Self {
-            dice: Dice::new(seed, &name),
+            rng: Rng::new(seed, &name),
             name,
             id: NodeId(0),
             disk: SimDisk::new(),
@@ -74,7 +74,7 @@ impl Machine {
 
     /// Replaces this machine with an empty one.
     pub(crate) fn replace_hardware(&mut self) {
-        self.id = NodeId(self.dice.next());
+        self.id = NodeId(self.rng.next());
         self.load_image(Folder::default());
     }
 
@@ -92,9 +92,9 @@ impl Machine {
         &mut self,
         start: impl FnOnce() -> Result<(Broker, Parts), BrokerStartError>,
     ) -> Result<(), BrokerStartError> {
-        let dice = Dice::new(self.dice.next(), "process");
-        self.disk.set_salt(self.dice.next());
-        let system = Rc::new(SimulatedSystem::new(self.clock.clone(), dice, Arc::clone(&self.does_disk_hang)));
+        let rng = Rng::new(self.rng.next(), "process");
+        self.disk.set_salt(self.rng.next());
+        let system = Rc::new(SimulatedSystem::new(self.clock.clone(), rng, Arc::clone(&self.does_disk_hang)));
         let _system = simulation::enter(system.clone());
         let span = tracing::error_span!("", at = %self.name);
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
@@ -122,8 +122,8 @@ impl Machine {
             process.enter(|| process.system.write_unobserved());
         }
         let unheard = self.disk.log().len() - before;
-        self.disk.truncate_log(before + self.dice.index(unheard + 1));
-        let seed = if self.dice.one_in(2) { 0 } else { self.dice.next() };
+        self.disk.truncate_log(before + self.rng.index(unheard + 1));
+        let seed = if self.rng.one_in(2) { 0 } else { self.rng.next() };
         self.disk.after_power_cut(seed)
     }
 

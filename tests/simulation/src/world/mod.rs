@@ -35,7 +35,7 @@ use self::{
     trace::Trace,
 };
 use crate::{
-    dice::Dice,
+    rng::Rng,
     schedule::{EVERYDAY_FROM, Workload, Workloads},
 };
 
@@ -64,7 +64,7 @@ pub(crate) fn seconds(step: u64) -> String {
 }
 
 /// Default workloads for scripted tests.
-pub(crate) const USUAL_WORKLOADS: [Workload; 4] =
+pub(crate) const DEFAULT_WORKLOADS: [Workload; 4] =
     [Workload::Sessions, Workload::Queues, Workload::Wills, Workload::Expiry];
 
 #[derive(Debug, Clone, Default)]
@@ -80,7 +80,7 @@ pub(crate) struct World {
     pub(crate) steps: u64,
     pub(crate) workloads: Workloads,
     /// Source of a script's random choices.
-    pub(crate) dice: Dice,
+    pub(crate) rng: Rng,
     pub(crate) machines: Vec<Machine>,
     pub(crate) network: Arc<Mutex<Network>>,
     /// The machine at the far end of the bridge, which never has faults.
@@ -92,18 +92,18 @@ pub(crate) struct World {
 impl World {
     /// Starts the machines with the default workloads and waits until the cluster is whole.
     pub(crate) fn start(seed: u64, nodes: usize) -> Self {
-        Self::start_with(seed, nodes, USUAL_WORKLOADS.into(), Observers::default())
+        Self::start_with(seed, nodes, DEFAULT_WORKLOADS.into(), Observers::default())
     }
 
     pub(crate) fn start_with(seed: u64, nodes: usize, workloads: Workloads, observers: Observers) -> Self {
         let machine = |name| Machine::new(seed, name, &observers.time);
-        let network = Network::new(Dice::new(seed, "network"), observers.trace.clone());
+        let network = Network::new(Rng::new(seed, "network"), observers.trace.clone());
         let mut world = Self {
             seed,
             zones: if seed % 4 == 3 || seed >= EVERYDAY_FROM { 2 } else { 1 },
             steps: 0,
             workloads,
-            dice: Dice::new(seed, "script"),
+            rng: Rng::new(seed, "script"),
             machines: (0..nodes).map(|at| machine(format!("node{at}"))).collect(),
             network: Arc::new(Mutex::new(network)),
             remote: machine("remote".to_owned()),
@@ -116,7 +116,7 @@ impl World {
         for at in world.all() {
             world.boot(at);
         }
-        world.await_whole();
+        world.await_fully_connected();
         world
     }
 
@@ -139,7 +139,7 @@ impl World {
 
     /// Returns a random machine index.
     pub(crate) fn any(&mut self) -> usize {
-        self.dice.index(self.machines.len())
+        self.rng.index(self.machines.len())
     }
 
     /// Adds a line to the run's story.
@@ -200,7 +200,7 @@ impl World {
         let is_skewed = self.has(Workload::SkewedClocks);
         let machine = &mut self.machines[at];
         if is_skewed {
-            machine.clock.skew_ms = Dice::new(self.seed, &format!("skew{at}")).below(2001).cast_signed() - 1000;
+            machine.clock.skew_ms = Rng::new(self.seed, &format!("skew{at}")).below(2001).cast_signed() - 1000;
         }
         let configuration = Configuration {
             node: ClusterOptions {
@@ -294,22 +294,22 @@ impl World {
 impl World {
     /// Waits until every node is in contact with all the others.
     #[track_caller]
-    pub(crate) fn await_whole(&mut self) {
-        self.until("the cluster is whole", |world| world.is_whole().then_some(()));
+    pub(crate) fn await_fully_connected(&mut self) {
+        self.until("the cluster is whole", |world| world.is_fully_connected().then_some(()));
     }
 
     /// Returns true if every running node is in contact with all other running nodes.
-    pub(crate) fn is_whole(&self) -> bool {
-        let heard = |node: &Node| node.cluster().unwrap().peers().iter().filter(|peer| peer.is_steady()).count();
+    pub(crate) fn is_fully_connected(&self) -> bool {
+        let steady_peers = |node: &Node| node.cluster().unwrap().peers().iter().filter(|peer| peer.is_steady()).count();
         let running = self.running();
-        running.iter().all(|at| self.with(*at, heard) == running.len())
+        running.iter().all(|at| self.with(*at, steady_peers) == running.len())
     }
 
     /// Waits until every store has recovered from its disk faults.
     #[track_caller]
     pub(crate) fn await_stores(&mut self) {
-        let is_well = |world: &Self| world.all().all(|at| world.process(at).is_store_healthy());
-        self.until("all stores take messages", |world| is_well(world).then_some(()));
+        let is_healthy = |world: &Self| world.all().all(|at| world.process(at).is_store_healthy());
+        self.until("all stores take messages", |world| is_healthy(world).then_some(()));
     }
 
     pub(crate) fn process(&self, at: usize) -> &Process {
@@ -382,7 +382,7 @@ impl World {
     }
 
     /// Returns the reasons why a node must not be stopped now, like `primer cluster ready`.
-    pub(crate) fn objections(&mut self, at: usize) -> Vec<String> {
+    pub(crate) fn stop_blockers(&mut self, at: usize) -> Vec<String> {
         let mut response = self.command(at, "cluster", &json!({"command": "ready"}));
         serde_json::from_value(response["data"]["objections"].take()).unwrap()
     }

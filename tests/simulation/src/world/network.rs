@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::trace::{Place, Trace};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// Index of the machine that runs the broker at the far end of the bridge.
 pub(crate) const REMOTE: usize = usize::MAX;
@@ -104,13 +104,13 @@ pub(crate) struct Network {
     pub(crate) links: LinkFaults,
     /// Bytes sent from one machine to another, including TLS, TCP and IP overhead.
     pub(crate) traffic: BTreeMap<(usize, usize), usize>,
-    dice: Dice,
+    rng: Rng,
     trace: Trace,
     buffer: Vec<u8>,
 }
 
 impl Network {
-    pub(crate) fn new(dice: Dice, trace: Trace) -> Self {
+    pub(crate) fn new(rng: Rng, trace: Trace) -> Self {
         Self {
             buffer_bytes: WHOLE_RUN_BYTES,
             listeners: BTreeMap::new(),
@@ -118,7 +118,7 @@ impl Network {
             for_remote: Vec::new(),
             links: LinkFaults::default(),
             traffic: BTreeMap::new(),
-            dice,
+            rng,
             trace,
             buffer: vec![0; FAST_BYTES],
         }
@@ -135,12 +135,12 @@ impl Network {
     fn carry(&mut self, sender: &mut CableEnd, receiver: &mut CableEnd) -> bool {
         let from = sender.machine;
         let to = receiver.machine;
-        if !self.passes(from, to) || self.dice.one_in(4) {
+        if !self.passes(from, to) || self.rng.one_in(4) {
             return true;
         }
         if sender.stuck.is_empty() {
-            let room = self.links.bandwidth.unwrap_or(FAST_BYTES);
-            let Some(bytes) = sender.socket.read(&mut self.buffer[..room]) else { return false };
+            let budget = self.links.bandwidth.unwrap_or(FAST_BYTES);
+            let Some(bytes) = sender.socket.read(&mut self.buffer[..budget]) else { return false };
             sender.stuck.extend_from_slice(bytes);
         }
         let is_lost = sender.stuck.len() > SMALL_PACKET_BYTES && self.links.narrow.contains(&(from, to));

@@ -56,7 +56,7 @@ pub(crate) struct Configuration<'w> {
 /// A site's user permissions, and the memory that its users share on each node.
 #[derive(Debug, Clone)]
 pub(crate) struct Access {
-    pub(crate) rights: AccessGuard,
+    pub(crate) access_guard: AccessGuard,
     pub(crate) memory_bytes_max: usize,
     /// `None` for the smallest disk limit, with short segments.
     pub(crate) store: Option<StoreOptions>,
@@ -134,9 +134,9 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
     let mut parts = Parts::default();
     let prepare = |bridging: &BridgeHandle| parts = Parts::start(bridging, workloads, dialer, max_messages);
     let broker = match access {
-        Some(Access { rights, memory_bytes_max, .. }) => {
+        Some(Access { access_guard, memory_bytes_max, .. }) => {
             options.node.memory_bytes_max = memory_bytes_max;
-            start_broker(options, ByName, rights, prepare)
+            start_broker(options, ByName, access_guard, prepare)
         }
         None => start_broker(options, AnonymousAuthenticator, OpenAuthorizer, prepare),
     }?;

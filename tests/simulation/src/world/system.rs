@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::{STEP, Time};
-use crate::dice::Dice;
+use crate::rng::Rng;
 
 /// True time at the start of each run: 2026-09-21.
 const START_UNIX_MS: i64 = 1_790_000_000_000;
@@ -59,14 +59,14 @@ impl WallClock {
 
 pub(crate) struct SimulatedSystem {
     clock: WallClock,
-    dice: RefCell<Dice>,
+    rng: RefCell<Rng>,
     does_disk_hang: Arc<AtomicBool>,
     writer: RefCell<Weak<Mutex<Writer>>>,
 }
 
 impl SimulatedSystem {
-    pub(crate) fn new(clock: WallClock, dice: Dice, does_disk_hang: Arc<AtomicBool>) -> Self {
-        Self { clock, dice: dice.into(), does_disk_hang, writer: RefCell::default() }
+    pub(crate) fn new(clock: WallClock, rng: Rng, does_disk_hang: Arc<AtomicBool>) -> Self {
+        Self { clock, rng: rng.into(), does_disk_hang, writer: RefCell::default() }
     }
 
     /// Lets the writer do any due work while no other task runs, so that nothing observes these commits.
@@ -79,8 +79,8 @@ impl SimulatedSystem {
     }
 
     fn spawn_steps(&self, step: impl FnMut(Instant, &Waker) -> StepOutcome + Send + 'static) {
-        let dice = Dice::new(self.random(), "latency");
-        tokio::spawn(run_steps(step, dice, Arc::clone(&self.does_disk_hang)));
+        let rng = Rng::new(self.random(), "latency");
+        tokio::spawn(run_steps(step, rng, Arc::clone(&self.does_disk_hang)));
     }
 }
 
@@ -91,7 +91,7 @@ impl System for SimulatedSystem {
     }
 
     fn random(&self) -> u64 {
-        self.dice.borrow_mut().next()
+        self.rng.borrow_mut().next()
     }
 
     fn run_store(&self, writer: Writer, mut loader: Loader) {
@@ -114,7 +114,7 @@ impl Wake for Signal {
 /// Stands in for one of the store's threads. A step takes no time, so the disk latency is simulated before it.
 async fn run_steps(
     mut step: impl FnMut(Instant, &Waker) -> StepOutcome,
-    mut dice: Dice,
+    mut rng: Rng,
     does_disk_hang: Arc<AtomicBool>,
 ) {
     let signal = Arc::new(Signal::default());
@@ -129,7 +129,7 @@ async fn run_steps(
             StepOutcome::Wait(None) => signal.0.notified().await,
             StepOutcome::Stopped => return,
         }
-        let latency_ms = if dice.one_in(4) { dice.within(1..LATENCY_MS_MAX) } else { 1 };
+        let latency_ms = if rng.one_in(4) { rng.within(1..LATENCY_MS_MAX) } else { 1 };
         sleep(Duration::from_millis(latency_ms)).await;
     }
 }

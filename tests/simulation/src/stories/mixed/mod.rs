@@ -14,7 +14,7 @@ use primer_harness::wire::{self, Ack, Connect, Packet, Version, prop};
 
 use self::traffic::{Devices, Mix, Reading, SHORT_TTL_S, TOPICS};
 use crate::{
-    dice::Dice,
+    rng::Rng,
     schedule::Workload,
     sweep::number_from_env,
     world::{Connection, Observers, Process, REMOTE, SECOND, World, software::Access},
@@ -78,21 +78,21 @@ struct Site {
 impl Site {
     /// Starts the nodes and creates destinations without consumers, each limited to `max_messages`.
     fn start(seed: u64, workers: &[Worker], max_messages: Option<usize>) -> Self {
-        let mut dice = Dice::new(seed, "mix");
-        let mix = Mix::random(&mut dice);
-        let sessions = dice.pick(&[Destination::SharedSessions, Destination::SeparateSessions]);
-        let all = [Destination::Queue(dice.pick(workers)), Destination::Outbox, sessions];
-        let required = dice.pick(&all);
-        let destinations: Vec<Destination> = all.into_iter().filter(|it| *it == required || dice.one_in(3)).collect();
-        let nodes = 1 + dice.index(2);
+        let mut rng = Rng::new(seed, "mix");
+        let mix = Mix::random(&mut rng);
+        let sessions = rng.pick(&[Destination::SharedSessions, Destination::SeparateSessions]);
+        let all = [Destination::Queue(rng.pick(workers)), Destination::Outbox, sessions];
+        let required = rng.pick(&all);
+        let destinations: Vec<Destination> = all.into_iter().filter(|it| *it == required || rng.one_in(3)).collect();
+        let nodes = 1 + rng.index(2);
         let workloads = destinations.contains(&Destination::Outbox).then_some(Workload::Bridge).into_iter().collect();
         let mut world = World::start_with(seed, nodes, workloads, Observers::default());
         println!("seed {seed}: {nodes} nodes, {destinations:?}, {mix:?}");
-        let rights = AccessGuard::load(AccessOptions::default()).unwrap();
+        let access_guard = AccessGuard::load(AccessOptions::default()).unwrap();
         let store = StoreOptions { budget_bytes: DISK_LIMIT_BYTES, ..StoreOptions::default() };
         for machine in &mut world.machines {
             machine.access = Some(Access {
-                rights: rights.clone(),
+                access_guard: access_guard.clone(),
                 memory_bytes_max: MEMORY_LIMIT_BYTES,
                 store: Some(store.clone()),
                 max_messages,
@@ -128,7 +128,7 @@ impl Site {
         let world = &mut self.world;
         world.all().for_each(|at| world.kill(at));
         world.all().for_each(|at| world.boot(at));
-        world.await_whole();
+        world.await_fully_connected();
     }
 
     /// Returns the highest memory use of any node, in bytes.
@@ -236,8 +236,8 @@ fn expected(destination: Destination, readings: &[Reading]) -> impl Iterator<Ite
 }
 
 /// Runs a scenario for each seed. `PRIMER_SEEDS=N` runs N seeds, and `PRIMER_SEED=N` runs only seed N.
-fn for_each_seed(usual_seeds: u64, scenario: fn(u64)) {
-    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(usual_seeds);
+fn for_each_seed(default_seeds: u64, scenario: fn(u64)) {
+    let all = 0..number_from_env("PRIMER_SEEDS").unwrap_or(default_seeds);
     number_from_env("PRIMER_SEED").map_or(all, |seed| seed..seed + 1).for_each(scenario);
 }
 
@@ -254,7 +254,7 @@ fn mixed_backlog_is_delivered_in_full() {
         devices.flush(&mut site.world);
         site.world.run(u64::from(SHORT_TTL_S + 1) * SECOND);
         site.print_stats();
-        if site.world.dice.one_in(2) {
+        if site.world.rng.one_in(2) {
             site.restart();
             let picture_bytes = site.mix.picture_interval.map_or(0, |_| 110_000);
             let bytes = site.memory_bytes().saturating_sub(empty_bytes + picture_bytes);
@@ -303,7 +303,7 @@ impl Flood {
         site.mix.picture_interval.take_if(|_| !self.has_other_users || self.max_messages.is_some());
         for _ in 0..Self::LEN {
             devices.publish(&mut site.world, &site.mix, flooder, self.payload_bytes);
-            let others = u64::from(self.has_other_users && site.world.dice.one_in(20));
+            let others = u64::from(self.has_other_users && site.world.rng.one_in(20));
             devices.publish_mix(&mut site.world, &site.mix, others);
         }
         devices.flush(&mut site.world);

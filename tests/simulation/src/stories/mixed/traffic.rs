@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use primer_harness::wire::{self, Packet, Version, prop};
 
 use crate::{
-    dice::Dice,
+    rng::Rng,
     world::{Connection, SECOND, World},
 };
 
@@ -34,14 +34,14 @@ pub(super) struct Mix {
 }
 
 impl Mix {
-    pub(super) fn random(dice: &mut Dice) -> Self {
+    pub(super) fn random(rng: &mut Rng) -> Self {
         Self {
-            users: dice.pick(&[1, 2, 5]),
-            ttls_s: dice.pick(&[&[0][..], &[MONTH_S, 2 * MONTH_S], &[0, 0, 0, MONTH_S], &[0, MONTH_S, SHORT_TTL_S]]),
-            priorities: dice.pick(&[&[4][..], &[4, 4, 4, 9], &[1, 4, 9]]),
-            sizes: dice.pick(&[&[86][..], &[20, 86, 86, 300]]),
-            keys: dice.pick(&[7, 500]),
-            picture_interval: dice.pick(&[None, Some(50)]),
+            users: rng.pick(&[1, 2, 5]),
+            ttls_s: rng.pick(&[&[0][..], &[MONTH_S, 2 * MONTH_S], &[0, 0, 0, MONTH_S], &[0, MONTH_S, SHORT_TTL_S]]),
+            priorities: rng.pick(&[&[4][..], &[4, 4, 4, 9], &[1, 4, 9]]),
+            sizes: rng.pick(&[&[86][..], &[20, 86, 86, 300]]),
+            keys: rng.pick(&[7, 500]),
+            picture_interval: rng.pick(&[None, Some(50)]),
         }
     }
 }
@@ -65,7 +65,7 @@ struct Device {
 
 /// One device per user, spread across the nodes.
 pub(super) struct Devices {
-    dice: Dice,
+    rng: Rng,
     devices: Vec<Device>,
     pub(super) readings: Vec<Reading>,
 }
@@ -78,14 +78,14 @@ impl Devices {
             Device { connection, next_pid: 0, in_flight: BTreeMap::new() }
         };
         let devices = (0..users).map(connect).collect();
-        Self { dice: Dice::new(world.seed, "devices"), devices, readings: Vec::new() }
+        Self { rng: Rng::new(world.seed, "devices"), devices, readings: Vec::new() }
     }
 
     /// Publishes readings from random users.
     pub(super) fn publish_mix(&mut self, world: &mut World, mix: &Mix, count: u64) {
         for _ in 0..count {
-            let user = self.dice.index(mix.users);
-            let size = self.dice.pick(mix.sizes);
+            let user = self.rng.index(mix.users);
+            let size = self.rng.pick(mix.sizes);
             self.publish(world, mix, user, size);
         }
     }
@@ -93,12 +93,12 @@ impl Devices {
     /// Publishes a reading to `n/TOPIC`, and sometimes a picture.
     pub(super) fn publish(&mut self, world: &mut World, mix: &Mix, user: usize, size: usize) {
         let number = self.readings.len() as u64;
-        let ttl_s = self.dice.pick(mix.ttls_s);
+        let ttl_s = self.rng.pick(mix.ttls_s);
         let reading = Reading {
             user,
-            topic: self.dice.below(TOPICS),
-            key: self.dice.below(mix.keys),
-            priority: self.dice.pick(mix.priorities),
+            topic: self.rng.below(TOPICS),
+            key: self.rng.below(mix.keys),
+            priority: self.rng.pick(mix.priorities),
             is_short_lived: ttl_s == SHORT_TTL_S,
         };
         self.readings.push(reading);
@@ -122,7 +122,7 @@ impl Devices {
 
     /// Returns an incompressible payload.
     fn payload(&mut self, number: u64, size: usize) -> Vec<u8> {
-        let noise = std::iter::repeat_with(|| self.dice.next().to_le_bytes()).flatten();
+        let noise = std::iter::repeat_with(|| self.rng.next().to_le_bytes()).flatten();
         number.to_le_bytes().into_iter().chain(noise).take(size).collect()
     }
 

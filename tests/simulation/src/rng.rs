@@ -7,9 +7,9 @@ use primer_random::Random;
 
 /// One stream of random numbers.
 #[derive(Debug, Clone)]
-pub(crate) struct Dice(Random);
+pub(crate) struct Rng(Random);
 
-impl Dice {
+impl Rng {
     /// Returns the stream for the named part, derived from `seed`.
     pub(crate) fn new(seed: u64, part: &str) -> Self {
         let mix = |state: u64, byte: u8| Random::new(state ^ u64::from(byte)).next_u64();
