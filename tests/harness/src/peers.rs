@@ -38,8 +38,8 @@ pub fn command(program: &str) -> Command {
 #[track_caller]
 pub fn postgres(program: &str) -> Command {
     let versions = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
-    let of_debian = versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.is_file());
-    Command::new(require("PostgreSQL", of_debian.max().or_else(|| on_path(program))))
+    let debian_paths = versions.map(|version| version.path().join("bin").join(program)).filter(|path| path.is_file());
+    Command::new(require("PostgreSQL", debian_paths.max().or_else(|| on_path(program))))
 }
 
 /// Returns a Python interpreter that can import the module: `PRIMER_PYTHON`, `target/interop/venv`, or the system's.

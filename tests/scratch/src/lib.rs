@@ -115,16 +115,16 @@ mod tests {
 
     #[test]
     fn directories_are_empty_distinct_and_removed() {
-        let one = ScratchDir::new("same");
-        let other = ScratchDir::new("same");
-        assert!(one.path() != other.path() && one.arg("").contains("same"));
-        assert_eq!(fs::read_dir(&one).map(Iterator::count).ok(), Some(0));
-        let file = one.write("a/b", "first");
-        one.replace("a/b", "second");
+        let first = ScratchDir::new("same");
+        let second = ScratchDir::new("same");
+        assert!(first.path() != second.path() && first.arg("").contains("same"));
+        assert_eq!(fs::read_dir(&first).map(Iterator::count).ok(), Some(0));
+        let file = first.write("a/b", "first");
+        first.replace("a/b", "second");
         assert_eq!(fs::read_to_string(&file).ok().as_deref(), Some("second"));
-        assert_eq!(fs::read_dir(one.file("a")).map(Iterator::count).ok(), Some(1));
-        drop(one);
-        assert!(!file.exists() && other.exists());
+        assert_eq!(fs::read_dir(first.file("a")).map(Iterator::count).ok(), Some(1));
+        drop(first);
+        assert!(!file.exists() && second.exists());
     }
 
     #[test]

@@ -45,13 +45,13 @@ fn denials_are_logged_with_rate_limit() {
     let _line = broker.wait_for_line(r#"client="curious"}: publish rejected topic="b" qos=1 retain=false"#);
     assert_eq!(client.subscribe("$SYS/#", 1), 0x87);
     let _line = broker.wait_for_line(r##"subscription rejected client="curious" filter="$SYS/#""##);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     for _ in 0..500 {
         client.publish("b", "denied", 1);
     }
     // At most 10 lines per second. The first and the last second may be partial, and the loop may take any time.
     let lines = broker.stderr().lines().filter(|line| line.contains("publish rejected")).count() as u64;
-    let lines_max = 10 * (begun.elapsed().as_secs() + 3);
+    let lines_max = 10 * (started.elapsed().as_secs() + 3);
     assert!(lines <= lines_max, "{lines} lines");
 }
 

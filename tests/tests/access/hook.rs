@@ -165,8 +165,8 @@ fn hung_service_gets_bounded_requests_and_spares_local_users() {
     let service = Service::start(Reply::Silence);
     let mut broker = start(&place, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
     let address = broker.addr();
-    let comes = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
-    let waiting: Vec<_> = (0..6).map(|number| thread::spawn(move || comes(number))).collect();
+    let try_login = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
+    let waiting: Vec<_> = (0..6).map(|number| thread::spawn(move || try_login(number))).collect();
     eventually("two requests are pending", || service.requests().len() >= 2);
     assert_eq!([0; 3].map(|_| code(&broker, &login("r", "root", "r"))), [0; 3]);
     assert_eq!(service.requests().len(), 2);

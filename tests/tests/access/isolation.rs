@@ -204,10 +204,10 @@ fn fake_database_does_not_receive_cleartext_password() {
     let (mut stream, _) = server.accept().expect("the bridge");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("failed to decline TLS and request a cleartext password");
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     // A bridge that has sent the password waits for a response.
-    let _ = stream.read_to_end(&mut heard);
-    assert!(!String::from_utf8_lossy(&heard).contains("hunter2"));
+    let _ = stream.read_to_end(&mut received);
+    assert!(!String::from_utf8_lossy(&received).contains("hunter2"));
     eventually("the bridge reports the reason", || {
         against(&broker, "bridge show up").stdout.contains("cleartext password")
     });

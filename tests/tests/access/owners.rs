@@ -145,10 +145,10 @@ fn revoked_permissions_apply_to_wills_and_delayed_messages() {
     rules("user writer\ntopic write late/b\nuser reader\ntopic read #\n");
     broker.start_again();
     let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
-    let mut told: Vec<(String, String)> =
+    let mut received: Vec<(String, String)> =
         reader.recv_publishes(2).iter().map(|message| (message.topic.clone(), message.text())).collect();
-    told.sort();
-    assert_eq!(told, [("late/b".to_owned(), "goes".to_owned()), ("late/b".to_owned(), "stays".to_owned())]);
+    received.sort();
+    assert_eq!(received, [("late/b".to_owned(), "goes".to_owned()), ("late/b".to_owned(), "stays".to_owned())]);
     reader.expect_no_publish_before_ping();
     // Repeat with a reload instead of a restart.
     rules(RULES);

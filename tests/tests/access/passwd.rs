@@ -79,7 +79,7 @@ fn errors_are_reported_and_leave_file_unchanged() {
     let file = place.path("users");
     let missing = place.path("nowhere");
     fs::write(&file, "alice:secret\nbob\n").expect("a file");
-    for (words, file, password, said) in [
+    for (words, file, password, expected) in [
         ("passwd a", &missing, "x", "No such file"),
         ("create a", &file, "x", "users: line 2"),
         ("hash", &file, "", "users: line 2"),
@@ -90,7 +90,7 @@ fn errors_are_reported_and_leave_file_unchanged() {
         ("create a --iterations 5", &missing, "x", "`--iterations` requires"),
         ("create a", &place.path("no/folder"), "x", "No such file"),
     ] {
-        user(words, file, password).failed(1, &[said]);
+        user(words, file, password).failed(1, &[expected]);
     }
     fs::write(&file, "alice:x\n").expect("a file");
     user("create alice", &file, "y").failed(1, &["already", "primer user passwd"]);

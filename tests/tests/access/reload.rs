@@ -31,18 +31,18 @@ fn reload_disconnects_clients_no_longer_authorized() {
     write(&place, "users = ['listed:4', 'unlisted:5']\n", &users);
     let mut broker = Launch::new().args(&["--config", &place.path("primer.toml")]).start();
     let names = [("kept", "1"), ("changed", "2"), ("removed", "3"), ("listed", "4"), ("unlisted", "5")];
-    let [mut kept_one, mut changed_one, mut removed_one, mut listed_one, mut unlisted_one] =
+    let [mut kept_client, mut changed_client, mut removed_client, mut listed_client, mut unlisted_client] =
         names.map(|(name, password)| connect(&broker, name, password));
     // A 3.1.1 client cannot receive a reason code, but is disconnected too.
     let mut old = Client::v311_with(broker.addr(), "old", |connect| connect.user("removed").password(b"3"));
 
     write(&place, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
     broker.sighup_and_wait_for("reloaded configuration access=\"2 users");
-    for gone in [&mut removed_one, &mut unlisted_one, &mut changed_one] {
+    for gone in [&mut removed_client, &mut unlisted_client, &mut changed_client] {
         assert_eq!(gone.expect_closed(), Some(0x87));
     }
     assert_eq!(old.expect_closed(), None);
-    for stays in [&mut kept_one, &mut listed_one] {
+    for stays in [&mut kept_client, &mut listed_client] {
         stays.ping();
     }
     let _line = broker.wait_for_line("client is no longer authorized to connect; disconnecting");

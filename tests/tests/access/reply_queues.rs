@@ -12,7 +12,7 @@ use super::{
 use crate::durable::fixture::wait_for_condition;
 
 /// Idle queues are evicted every five seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a site with enough memory for about 3,300 queues, and connects two different users.
 fn site(place: &Place) -> (Broker, Client, Client) {
@@ -51,7 +51,7 @@ fn emptied_reply_queues_release_memory() {
     assert!(use_queue(&mut other, "orders", Some("billing")));
     for number in 0..3_600 {
         let name = format!("reply/{number}");
-        wait_for_condition("a new queue is accepted", PATIENCE, || use_queue(&mut app, &name, Some("caller")));
+        wait_for_condition("a new queue is accepted", WAIT_TIMEOUT, || use_queue(&mut app, &name, Some("caller")));
     }
     assert!(app.publish_retained("state", vec![0; 500_000], 1) < 0x80);
     against(&broker, "queue show orders").printed(0, &["billing"]);
@@ -69,7 +69,9 @@ fn eviction_respects_group_expiry_from_pattern() {
     let (broker, mut app, _) = site(&place);
     assert!(use_queue(&mut app, "keep/0", None));
     assert!((0..600).all(|number| use_queue(&mut app, &format!("reply/{number}"), None)));
-    wait_for_condition("a reply queue is evicted", PATIENCE, || against(&broker, "queue show reply/0").code != Some(0));
+    wait_for_condition("a reply queue is evicted", WAIT_TIMEOUT, || {
+        against(&broker, "queue show reply/0").code != Some(0)
+    });
     against(&broker, "queue show keep/0").printed(0, &["default"]);
 }
 

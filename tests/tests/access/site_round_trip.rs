@@ -211,8 +211,8 @@ fn generator_covers_every_setting() {
         let error = site.with_file("diff", &format!("[{kind}.x]\nzzzzzzzzzzzz = 1")).stderr;
         let markers = ["expected one of ", "valid settings: ", "valid settings are "];
         let list = markers.iter().find_map(|marker| error.split_once(marker)?.1.lines().next()).expect(&error);
-        let of_kind = generated.iter().filter(|(table, _)| table.starts_with(kind));
-        let mut covered: BTreeSet<&str> = of_kind.flat_map(|(_, names)| names).copied().collect();
+        let matching = generated.iter().filter(|(table, _)| table.starts_with(kind));
+        let mut covered: BTreeSet<&str> = matching.flat_map(|(_, names)| names).copied().collect();
         covered.extend(["permissions", "topic"].into_iter().filter(|_| kind == "groups")); // for users only
         let missing =
             Vec::from_iter(list.split(", ").map(|it| it.trim_matches('`')).filter(|it| !covered.contains(it)));

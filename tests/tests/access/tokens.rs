@@ -182,18 +182,18 @@ fn token_expiry_closes_connection_but_keeps_session() {
     let broker = start(&place, &format!("{}leeway = 0", with_secret(ROOT)));
     let mut root = root(&broker);
     root.subscribe("state", 1);
-    let comes = |user: &str, lasts_s: u64| {
+    let connect_packet = |user: &str, lasts_s: u64| {
         let token = signer.token(&json!({"sub": user, "exp": now_s() + lasts_s, "acl": {"all": ["state", "do"]}}));
         login("c", "", &token).clean(false).session_expiry(600)
     };
-    Client::open(broker.addr(), &comes("pump", 3600)).subscribe("do", 1);
-    let short = comes("pump", 3).will(Will::new("state", b"gone"));
+    Client::open(broker.addr(), &connect_packet("pump", 3600)).subscribe("do", 1);
+    let short = connect_packet("pump", 3).will(Will::new("state", b"gone"));
     assert_eq!(Client::open(broker.addr(), &short).expect_closed(), Some(NOT_AUTHORIZED));
     assert_eq!(root.recv().text(), "gone");
     assert_eq!(root.publish("do", "stop", 1), 0);
     assert_eq!(code(&broker, &short), NOT_AUTHORIZED);
-    assert_eq!(code(&broker, &comes("mallory", 3600)), 0x85);
-    assert_eq!(Client::open(broker.addr(), &comes("pump", 3600)).recv().text(), "stop");
+    assert_eq!(code(&broker, &connect_packet("mallory", 3600)), 0x85);
+    assert_eq!(Client::open(broker.addr(), &connect_packet("pump", 3600)).recv().text(), "stop");
 }
 
 /// There is no ACL file, so only the stored grant keeps messages out of the session.
@@ -203,10 +203,10 @@ fn token_acl_binds_offline_session_after_restart_and_restore() {
     let place = Place::new();
     let signer = Signer::with_secret(&place, SECRET);
     let mut broker = start(&place, &with_secret(ROOT));
-    let comes = |topics: &[&str]| {
+    let connect_packet = |topics: &[&str]| {
         login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": topics}}))).clean(false).session_expiry(600)
     };
-    let mut pump = Client::open(broker.addr(), &comes(&["t/own"]));
+    let mut pump = Client::open(broker.addr(), &connect_packet(&["t/own"]));
     assert_eq!(pump.subscribe("t/+", 1), 1);
     pump.disconnect();
     let publish = |broker: &Broker, text: &str| {
@@ -226,15 +226,15 @@ fn token_acl_binds_offline_session_after_restart_and_restore() {
     publish(&broker, "restored");
 
     // The broader token would receive the other messages if they had been queued.
-    let mut pump = Client::open(broker.addr(), &comes(&["t/#"]));
-    let texts: Vec<String> = pump.recv_publishes(3).iter().map(|message| message.text().to_string()).collect();
-    assert_eq!(texts, ["offline", "restarted", "restored"]);
+    let mut pump = Client::open(broker.addr(), &connect_packet(&["t/#"]));
+    let payloads: Vec<String> = pump.recv_publishes(3).iter().map(|message| message.text().to_string()).collect();
+    assert_eq!(payloads, ["offline", "restarted", "restored"]);
     pump.unsubscribe("t/+");
     pump.subscribe("t/other", 1);
     pump.subscribe("t/own", 1);
     pump.disconnect();
     publish(&broker, "narrowed");
-    assert_eq!(Client::open(broker.addr(), &comes(&["t/own"])).recv().text(), "narrowed");
+    assert_eq!(Client::open(broker.addr(), &connect_packet(&["t/own"])).recv().text(), "narrowed");
 }
 
 #[test]
@@ -251,10 +251,10 @@ fn token_acl_applies_to_replica_on_other_node() {
     });
     let _lines =
         (first.wait_for_line("connected to peer node=\"n1\""), second.wait_for_line("connected to peer node=\"n0\""));
-    let comes = |topic: &str| {
+    let connect_packet = |topic: &str| {
         login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": [topic]}}))).clean(false).session_expiry(600)
     };
-    let mut pump = Client::open(first.addr(), &comes("t/own"));
+    let mut pump = Client::open(first.addr(), &connect_packet("t/own"));
     assert_eq!(pump.subscribe("t/+", 1), 1);
     pump.disconnect();
     let mut root = root(&second);
@@ -266,7 +266,7 @@ fn token_acl_applies_to_replica_on_other_node() {
     first.kill9();
     publish("survivor");
     // The broader token would receive the other messages if they had been queued.
-    let mut pump = Client::open(second.addr(), &comes("t/#"));
+    let mut pump = Client::open(second.addr(), &connect_packet("t/#"));
     assert_eq!([0; 2].map(|_| pump.recv().text().to_string()), ["both nodes", "survivor"]);
 }
 

@@ -11,10 +11,10 @@ fn every_row_counts_all_messages_from_correct_bridge() {
     assert_eq!(ran.code, Some(0), "{ran:?}");
     let rows = &ran.json()["rows"];
     for (at, messages) in [Some(1500), Some(1500), Some(2500), Some(1500), None].into_iter().enumerate() {
-        let one = &rows[at]["brokers"][0];
-        let messages = messages.unwrap_or_else(|| count(one, "accepted").max(1));
-        let counts = ["accepted", "arrived", "lost", "doubled", "reordered"].map(|name| count(one, name));
-        assert_eq!(counts, [messages, messages, 0, 0, 0], "row {at}: {one}");
+        let broker_report = &rows[at]["brokers"][0];
+        let messages = messages.unwrap_or_else(|| count(broker_report, "accepted").max(1));
+        let counts = ["accepted", "arrived", "lost", "doubled", "reordered"].map(|name| count(broker_report, name));
+        assert_eq!(counts, [messages, messages, 0, 0, 0], "row {at}: {broker_report}");
     }
     // 1,500 messages need two windows, and each window takes 50 ms.
     assert!(number(rows, "/3/brokers/0/seconds") > 0.09, "{rows}");
@@ -36,8 +36,12 @@ fn lost_and_duplicated_messages_are_counted() {
         bridges.concat()
     );
     let report = bench("bridge --quiet --json --row live -n 200 --patience 5", &["--broker", &edge]).faulty();
-    let one = &report["rows"][0]["brokers"][0];
-    assert_eq!(["accepted", "arrived", "lost", "doubled"].map(|name| count(one, name)), [200, 180, 20, 180], "{one}");
+    let broker_report = &report["rows"][0]["brokers"][0];
+    assert_eq!(
+        ["accepted", "arrived", "lost", "doubled"].map(|name| count(broker_report, name)),
+        [200, 180, 20, 180],
+        "{broker_report}"
+    );
 }
 
 #[test]

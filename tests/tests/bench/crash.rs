@@ -74,9 +74,9 @@ fn durable_primer_and_mosquitto_are_built_in() {
 
 #[test]
 fn invalid_options_are_rejected_with_clear_messages() {
-    for (words, says) in [("-n 0", "must be at least 1"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "at least 28")] {
+    for (words, expected) in [("-n 0", "must be at least 1"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "at least 28")] {
         let ran = crash(words, &primer("none", ""));
         assert_ne!(ran.code, Some(0), "{ran:?}");
-        assert!(ran.stderr.contains(says), "{ran:?}");
+        assert!(ran.stderr.contains(expected), "{ran:?}");
     }
 }

@@ -7,13 +7,13 @@ use crate::bench::odd_broker::{BrokerFault, FaultyBroker};
 
 const QUICK: &str = "--patience 1 --warm-up 0 --json --quiet -s 28";
 
-fn against(oddity: BrokerFault, words: &str) -> Ran {
-    against_for("0.3", oddity, words)
+fn against(fault: BrokerFault, words: &str) -> Ran {
+    against_for("0.3", fault, words)
 }
 
 /// Runs the benchmark, measuring for `seconds`.
-fn against_for(seconds: &str, oddity: BrokerFault, words: &str) -> Ran {
-    let broker = FaultyBroker::start(oddity);
+fn against_for(seconds: &str, fault: BrokerFault, words: &str) -> Ran {
+    let broker = FaultyBroker::start(fault);
     bench(&format!("{words} -d {seconds} {QUICK}"), &["-p", &broker.port()])
 }
 

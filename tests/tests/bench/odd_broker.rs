@@ -42,7 +42,7 @@ use BrokerFault::{
 };
 
 struct State {
-    oddity: BrokerFault,
+    fault: BrokerFault,
     subscribers: Vec<(Vec<u8>, TcpStream)>,
     connections: Vec<TcpStream>,
     messages: u64,
@@ -56,11 +56,11 @@ pub(crate) struct FaultyBroker {
 }
 
 impl FaultyBroker {
-    pub(crate) fn start(oddity: BrokerFault) -> Self {
+    pub(crate) fn start(fault: BrokerFault) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();
         let state =
-            State { oddity, subscribers: Vec::new(), connections: Vec::new(), messages: 0, held: None, is_dead: false };
+            State { fault, subscribers: Vec::new(), connections: Vec::new(), messages: 0, held: None, is_dead: false };
         let state = Arc::new(Mutex::new(state));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -92,8 +92,8 @@ fn serve(state: &Mutex<State>, mut stream: TcpStream) {
             return;
         }
         match first >> 4 {
-            1 if state.oddity == Refuses => return drop(ours.write_all(&[0x20, 2, 0, 5])),
-            1 if state.oddity == ClosesAtOnce => {
+            1 if state.fault == Refuses => return drop(ours.write_all(&[0x20, 2, 0, 5])),
+            1 if state.fault == ClosesAtOnce => {
                 // Send the data and close together, so that the client sees both in one event.
                 let _ = ours.write_all(&[0x20, 2, 0, 0]);
                 let _ = ours.shutdown(Shutdown::Both);
@@ -102,7 +102,7 @@ fn serve(state: &Mutex<State>, mut stream: TcpStream) {
             1 => write(&mut ours, &[0x20, 2, 0, 0]),
             3 => state.publish(first, &body),
             8 => state.subscribe(&body, &mut ours),
-            12 if state.oddity == Hangs && state.messages >= 100 => {}
+            12 if state.fault == Hangs && state.messages >= 100 => {}
             12 => write(&mut ours, &[0xD0, 0]),
             14 => return,
             _ => {}
@@ -113,7 +113,7 @@ fn serve(state: &Mutex<State>, mut stream: TcpStream) {
 impl State {
     fn subscribe(&mut self, body: &[u8], stream: &mut TcpStream) {
         let length = usize::from(body[3]);
-        let qos = if self.oddity == Downgrades { 0 } else { body[4 + length] };
+        let qos = if self.fault == Downgrades { 0 } else { body[4 + length] };
         self.subscribers.push((body[4..4 + length].to_vec(), stream.try_clone().expect("failed to clone the stream")));
         write(stream, &[0x90, 3, body[0], body[1], qos]);
     }
@@ -125,7 +125,7 @@ impl State {
         let topic = body[2..2 + usize::from(body[1])].to_vec();
         let mut bytes = vec![first, u8::try_from(body.len()).expect("the packet length must fit in one byte")];
         bytes.extend_from_slice(body);
-        match self.oddity {
+        match self.fault {
             DropsTenth if is_tenth => return,
             DoublesTenth if is_tenth => bytes.extend_from_within(..),
             SwapsTenth if is_tenth => {
@@ -146,7 +146,7 @@ impl State {
         if let Some(held) = self.held.take() {
             bytes.extend_from_slice(&held);
         }
-        let goes_to_all = self.oddity == Misroutes && is_hundredth;
+        let goes_to_all = self.fault == Misroutes && is_hundredth;
         for (_, stream) in self.subscribers.iter_mut().filter(|(filter, _)| goes_to_all || *filter == topic) {
             write(stream, &bytes);
         }

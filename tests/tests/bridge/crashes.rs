@@ -21,7 +21,7 @@ const WINDOW: u32 = 1_000;
 
 /// Returns the number of messages and the number of kills.
 fn size() -> (u32, u32) {
-    let number = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
+    let number = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     (number("PRIMER_BACKLOG", 30_000), number("PRIMER_FAULTS", 4))
 }
 

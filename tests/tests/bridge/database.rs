@@ -65,9 +65,9 @@ impl Database {
     pub(crate) fn start_again(&mut self) {
         let settings = "-c ssl=on -c ssl_cert_file=../server.pem -c ssl_key_file=../server.key -c shared_buffers=32MB \
                         -c synchronous_commit=off -c unix_socket_directories= -c dynamic_shared_memory_type=mmap";
-        let begun = Instant::now();
+        let started = Instant::now();
         while self.try_query("SELECT 1").is_err() {
-            assert!(begun.elapsed() < TIMEOUT, "the database failed to start: {}", self.log());
+            assert!(started.elapsed() < TIMEOUT, "the database failed to start: {}", self.log());
             // The server refuses to start while a process from the previous one is still exiting.
             if self.server.as_mut().is_none_or(|server| server.try_wait().is_ok_and(|end| end.is_some())) {
                 let log = fs::File::options().create(true).append(true).open(self.files.join("log")).expect("a file");
@@ -134,12 +134,12 @@ impl Database {
     /// Waits until a table has at least `least` rows, and returns the count.
     #[track_caller]
     pub(crate) fn await_rows(&self, table: &str, least: u32) -> u32 {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let count = self.try_query(&format!("SELECT count(*) FROM {table}"));
             match count.as_ref().map(|count| count.parse().expect("a number")) {
                 Ok(count) if count >= least => return count,
-                _ => assert!(begun.elapsed() < TIMEOUT, "got {count:?} of {least} rows: {}", self.log()),
+                _ => assert!(started.elapsed() < TIMEOUT, "got {count:?} of {least} rows: {}", self.log()),
             }
         }
     }

@@ -131,12 +131,12 @@ fn shipped_rules_accept_every_sample_payload() {
     let mut listener = reader(broker.addr(), "#");
     publish_corpus(&broker);
     let mut missing = Vec::from_iter(CORPUS.iter().map(|sample| sample.output));
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     while !missing.is_empty() {
         let message =
-            listener.recv_publish(20 * SILENCE).unwrap_or_else(|| panic!("{missing:?} missing from {heard:?}"));
+            listener.recv_publish(20 * SILENCE).unwrap_or_else(|| panic!("{missing:?} missing from {received:?}"));
         missing.retain(|(topic, part)| message.topic != *topic || !message.text().contains(part));
-        heard.push((message.text(), message.topic));
+        received.push((message.text(), message.topic));
     }
     assert!(!against(&broker, "queue ls").text().contains("$dead/rules"));
 }

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::{
     bridge::fixture::{Edge, number_of, publish_numbers},
-    durable::fixture::figure,
+    durable::fixture::store_stat,
 };
 
 /// A request that is waiting for its response.
@@ -121,7 +121,7 @@ fn qos_0_through_rule_to_sink_is_not_synced() {
     std::fs::write(&script, r#"rule("forward", "in", |msg| { publish("a/1", msg.text); ok });"#).expect("a script");
     against(&edge.broker, &format!("rule apply {}", script.display())).text();
     against(&edge.broker, "bridge resume up").text();
-    let before = figure(&edge.broker, "syncs");
+    let before = store_stat(&edge.broker, "syncs");
     let mut sensor = Client::v5(edge.addr(), "");
     for number in 0..200 {
         sensor.publish(["in", "a/1"][number % 2], number.to_string(), 0);
@@ -129,7 +129,7 @@ fn qos_0_through_rule_to_sink_is_not_synced() {
         assert_eq!(post.lines(), [number.to_string()]);
         post.answer("200 OK");
     }
-    let syncs = figure(&edge.broker, "syncs") - before;
+    let syncs = store_stat(&edge.broker, "syncs") - before;
     assert!(syncs < 50, "{syncs} syncs for 200 messages");
 }
 
@@ -147,18 +147,18 @@ fn only_bad_line_in_batch_is_dead_lettered() {
 #[test]
 fn json_and_single_payloads_carry_topic_and_properties() {
     let props = [prop::content_type("image/png"), prop::user_property("unit", "bar")];
-    let [many, one] = ["json", "payload"].map(|body| {
+    let [batched, single] = ["json", "payload"].map(|body| {
         let (edge, posts) = start(&format!("body = \"{body}\"\nusername = \"van\"\npassword = \"secret\""));
         Client::v5(edge.addr(), "pump").publish_with("a/b c", "21.5", 1, &props);
         against(&edge.broker, "bridge resume up").text();
         next(&posts)
     });
-    let first = &serde_json::from_str::<Value>(&many.body).expect("JSON")[0];
+    let first = &serde_json::from_str::<Value>(&batched.body).expect("JSON")[0];
     let expected = json!(["a/b c", "21.5", "pump", {"unit": "bar"}]);
     assert_eq!(json!(["topic", "payload", "client_id", "user_properties"].map(|key| &first[key])), expected);
-    assert_eq!(one.body, "21.5");
+    assert_eq!(single.body, "21.5");
     for line in ["primer-topic: a/b%20c", "content-type: image/png", "authorization: basic dmfuonnly3jlda=="] {
-        assert!(one.head.contains(line), "{}", one.head);
+        assert!(single.head.contains(line), "{}", single.head);
     }
 }
 

@@ -147,7 +147,7 @@ fn definition_accepts_toml_or_json_and_rejects_invalid() {
     assert_eq!((&created["definition"]["rate"], &created["state"]), (&json!(7.0), &json!("disabled")));
     let changed = with_input(&edge, "bridge update up -f - --json", r#"{"rate": null, "timestamp": true}"#).json();
     assert_eq!((&changed["definition"]["rate"], &changed["definition"]["timestamp"]), (&Value::Null, &json!(true)));
-    for (words, says) in [
+    for (words, expected) in [
         ("update up password=secret", "`--remote-password VALUE`"),
         ("update up --wait-for-remote 1h", "wait_for_remote: must be between 0s and 10s"),
         ("update up --remote-password-file /etc/passwd", "must end in .password"),
@@ -157,7 +157,7 @@ fn definition_accepts_toml_or_json_and_rejects_invalid() {
         ("create up mqtt://127.0.0.1:2", "`primer bridge update up`"),
         ("create other localhost", "must be a URL"),
     ] {
-        against(&edge, &format!("bridge {words}")).failed(1, &[says]);
+        against(&edge, &format!("bridge {words}")).failed(1, &[expected]);
     }
     with_input(&edge, "bridge create other -f -", toml).failed(1, &["table [bridges.other] not found"]);
 }

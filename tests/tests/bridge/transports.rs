@@ -78,11 +78,11 @@ fn proxy_resolves_host_and_tunnels_bridge() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let address = listener.local_addr().expect("an address");
         let target = far.addr();
-        let (tell, told) = mpsc::channel();
+        let (sender, receiver) = mpsc::channel();
         thread::spawn(move || -> io::Result<()> {
             let mut near = listener.accept()?.0;
             let mut far = TcpStream::connect(target)?;
-            tell.send(grant(&mut near, proxy.starts_with("socks"))?).expect("the test is still receiving");
+            sender.send(grant(&mut near, proxy.starts_with("socks"))?).expect("the test is still receiving");
             let mut from = far.try_clone()?;
             let mut to = near.try_clone()?;
             thread::spawn(move || io::copy(&mut from, &mut to));
@@ -93,7 +93,7 @@ fn proxy_resolves_host_and_tunnels_bridge() {
         let mut there = reader(far.addr(), "a/#");
         publish_numbers(edge.addr(), "a/1", 0..10, 1);
         expect_numbers(&mut there, "a/1", 0..10);
-        let request = told.recv_timeout(TIMEOUT).expect("a request");
+        let request = receiver.recv_timeout(TIMEOUT).expect("a request");
         assert!(request.contains("office.invalid") && request.contains(asked), "{request}");
     }
 }

@@ -145,7 +145,7 @@ fn sub_fails_when_all_subscriptions_are_denied() {
 
 #[test]
 fn sub_fails_when_any_subscription_is_denied() {
-    for (version, connack, suback, says) in [
+    for (version, connack, suback, expected) in [
         (
             "311",
             &b"\x20\x02\x00\x00"[..],
@@ -156,7 +156,7 @@ fn sub_fails_when_any_subscription_is_denied() {
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, connack), (SUBSCRIBE, suback)]));
         let left = end(start(&mut ours(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
-        left.failed(1, &[&format!("error: the broker rejected the subscription to \"$SYS/#\"{says}")]);
+        left.failed(1, &[&format!("error: the broker rejected the subscription to \"$SYS/#\"{expected}")]);
     }
 }
 
@@ -169,7 +169,7 @@ fn sub_fails_when_output_disk_is_full() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("the device");
     let mut command = ours(broker.port(), "sub", &["-t", "full", "-C", "1"]);
     let output = command.stdout(full).stderr(std::process::Stdio::piped()).output().expect("the program");
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("standard output"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{stderr}");
+    assert!(stderr.contains("standard output"), "{stderr}");
 }

@@ -283,11 +283,11 @@ fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     second.start_again();
     eventually("the node writes the file", || marker.exists());
 
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let mut ann = log_in(second, "ann", "secret").expect("a user");
     ann.subscribe("$SYS/broker/uptime", 0);
     assert_eq!(ann.recv_publishes(3).len(), 3);
-    assert!(begun.elapsed().as_secs() < 12);
+    assert!(started.elapsed().as_secs() < 12);
 }
 
 /// Regression: a certificate with a removed user's name gained access that a rule had denied to that name.

@@ -14,7 +14,7 @@ use crate::cluster::fixture::{
 use crate::durable::fixture::wait_for_condition;
 
 /// A 32-byte entry per message would exceed this memory limit. The disk limit gives short segments.
-const SMALL_BOX: &[&str] = &["--memory-limit", "16M", "--disk-limit", "68M"];
+const SMALL_NODE: &[&str] = &["--memory-limit", "16M", "--disk-limit", "68M"];
 const MESSAGES: u32 = 300_000;
 const WINDOW: u16 = 500;
 
@@ -47,9 +47,12 @@ fn segment_bytes(node: &Broker) -> u64 {
 
 /// Returns the bytes that a node has read from its files so far.
 fn read_bytes(node: &Broker) -> u64 {
-    let figures = std::fs::read_to_string(format!("/proc/{}/io", node.pid()))
+    let io_stats = std::fs::read_to_string(format!("/proc/{}/io", node.pid()))
         .expect("failed to read the process's I/O statistics");
-    figures.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("missing or invalid rchar field")
+    io_stats
+        .lines()
+        .find_map(|line| line.strip_prefix("rchar: ")?.parse().ok())
+        .expect("missing or invalid rchar field")
 }
 
 /// Regression: the outbox kept one message per 256 bytes of the memory limit, and startup needed an entry for each.
@@ -62,7 +65,7 @@ fn outbox_queue_and_session_backlogs_can_exceed_memory() {
     let site = ScratchDir::new("backlog");
     let bridge = "[bridges.office]\naddress = \"mqtt://127.0.0.1:1\"\nout = [{ topic = \"van/#\" }]\n";
     site.write("primer.toml", bridge);
-    let mut node = Broker::with_args(&[DATA, SMALL_BOX, &["--config", &site.arg("primer.toml")]].concat());
+    let mut node = Broker::with_args(&[DATA, SMALL_NODE, &["--config", &site.arg("primer.toml")]].concat());
     json(&node, &["queue", "create", "q", "--bind", "van/#"]);
     subscribe_and_leave(&node, "office", "van/#");
     Client::v5(node.addr(), "driver").publish_retained("route", "north", 1);
@@ -91,7 +94,7 @@ fn outbox_queue_and_session_backlogs_can_exceed_memory() {
 #[test]
 #[ignore = "slow"]
 fn long_backlog_is_compressed_refills_empty_node_and_purges() {
-    let mut nodes = Cluster::start_with(2, &[DATA, SMALL_BOX].concat()).nodes;
+    let mut nodes = Cluster::start_with(2, &[DATA, SMALL_NODE].concat()).nodes;
     json(&nodes[0], &["queue", "create", "q", "--bind", "van/#"]);
     publish_readings(&nodes[0], 0..MESSAGES);
     let payload_bytes: usize = (0..MESSAGES).map(|number| reading(number).len()).sum();

@@ -94,11 +94,11 @@ fn backup_reports_missing_node_and_restore_detects_truncation() {
     eventually("the node is reported as lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
     let ran = against(&cluster.nodes[0], &format!("backup --compress {file}"));
     assert!(ran.code == Some(2) && ran.stderr.contains("missing data from node2"), "{}", ran.stderr);
-    let whole = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
-    let whole = String::from_utf8(whole).expect("lines");
-    fs::write(&file, &whole[..whole.rfind("{\"primer_dump\"").expect("a part")]).expect("a file");
+    let contents = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
+    let contents = String::from_utf8(contents).expect("lines");
+    fs::write(&file, &contents[..contents.rfind("{\"primer_dump\"").expect("a part")]).expect("a file");
     assert!(String::from_utf8_lossy(&restore(&place).stderr).contains("is truncated"));
-    fs::write(&file, whole).expect("a file");
+    fs::write(&file, contents).expect("a file");
     let restored = restore(&place);
     assert!(restored.status.success() && String::from_utf8_lossy(&restored.stderr).contains("no data from node2"));
     expect_all(&place, 20, 20);

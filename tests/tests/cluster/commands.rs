@@ -26,21 +26,21 @@ fn states(node: &Broker) -> Vec<String> {
 #[track_caller]
 fn fails(node: &Broker, arguments: &[&str], word: &str) {
     let output = primer(node, arguments);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains(word), "{arguments:?}: {said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains(word), "{arguments:?}: {stderr}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn brokers_join_and_leave_at_runtime() {
-    let (mut one, _) = alone("one");
+    let (mut first, _) = alone("one");
     let (mut two, _) = alone("two");
     fails(&two, &["cluster", "status"], "not part of a cluster");
-    let created = json(&one, &["cluster", "create"]);
+    let created = json(&first, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
-    let secret = json(&one, &["cluster", "secret"]);
-    assert_ne!(json(&one, &["cluster", "create"])["join"], invitation, "each invitation must be unique");
-    assert_eq!(json(&one, &["cluster", "secret"]), secret, "the cluster secret must not change");
+    let secret = json(&first, &["cluster", "secret"]);
+    assert_ne!(json(&first, &["cluster", "create"])["join"], invitation, "each invitation must be unique");
+    assert_eq!(json(&first, &["cluster", "secret"]), secret, "the cluster secret must not change");
     // After a wrong secret or address, the broker is still standalone and can try again.
     let host = invitation.rsplit_once('@').expect("SECRET@HOST").1;
     fails(&two, &["cluster", "join", &format!("a secret with a mistake@{host}")], "cluster secret mismatch");
@@ -50,14 +50,14 @@ fn brokers_join_and_leave_at_runtime() {
         "failed to connect to a cluster node",
     );
     json(&two, &["cluster", "join", &invitation]);
-    eventually("both nodes are connected", || states(&one) == ["one here", "two connected"]);
+    eventually("both nodes are connected", || states(&first) == ["one here", "two connected"]);
     // Both remember the cluster.
-    one.kill9();
+    first.kill9();
     two.kill9();
-    one.start_again();
+    first.start_again();
     two.start_again();
     eventually("both nodes have reconnected", || states(&two) == ["two here", "one connected"]);
-    let mut there = Client::v5(one.addr(), "there");
+    let mut there = Client::v5(first.addr(), "there");
     there.subscribe("#", 1);
     let mut here = Client::v5(two.addr(), "here");
     assert_eq!(here.publish("a", "both", 1), 0);
@@ -66,15 +66,15 @@ fn brokers_join_and_leave_at_runtime() {
     let left = json(&two, &["cluster", "leave"]);
     assert_eq!(here.expect_closed(), Some(0x9C), "expected reason code \"Use another server\"");
     assert!(two.wait(TIMEOUT).is_some_and(|status| status.success()));
-    eventually("the remaining node has forgotten the one that left", || states(&one) == ["one here"]);
+    eventually("the remaining node has forgotten the one that left", || states(&first) == ["one here"]);
     there.expect_no_publish_before_ping();
     // The departed node serves no clients, even if no other node is there to reject it.
-    one.pause();
+    first.pause();
     two.start_again();
     assert!(Client::try_open(two.addr(), &wire::connect(Version::V5, "here")).is_err());
     assert!(two.wait(TIMEOUT).is_some_and(|status| !status.success()));
-    one.resume();
-    json(&one, &["cluster", "forget", "--undo", left["id"].as_str().expect("an identifier")]);
+    first.resume();
+    json(&first, &["cluster", "forget", "--undo", left["id"].as_str().expect("an identifier")]);
     two.start_again();
     assert_eq!(Client::v5(two.addr(), "here").publish("a", "back", 1), 0);
     assert_eq!(there.recv().text(), "back");

@@ -7,17 +7,17 @@ use crate::cluster::fixture::{Cluster, eventually, json, primer};
 #[test]
 fn queue_definition_is_shared_by_all_nodes() {
     let cluster = Cluster::start(2);
-    let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
-    json(one, &["queue", "create", "jobs", "--max-deliveries", "7"]);
-    json(one, &["queue", "update", "jobs", "--max-deliveries", "9"]);
+    let [first, second] = [&cluster.nodes[0], &cluster.nodes[1]];
+    json(first, &["queue", "create", "jobs", "--max-deliveries", "7"]);
+    json(first, &["queue", "update", "jobs", "--max-deliveries", "9"]);
     let exists = |node| primer(node, &["queue", "show", "jobs"]).status.success();
     let deliveries_max = |node| json(node, &["queue", "show", "jobs"])["definition"]["max_deliveries"].clone();
-    eventually("the other node has the queue", || exists(other) && deliveries_max(other) == 9);
-    json(other, &["queue", "update", "jobs", "--max-deliveries", "3"]);
-    eventually("the update reaches the first node", || deliveries_max(one) == 3);
-    json(other, &["queue", "put", "jobs", "-m", "water the plants"]);
-    json(one, &["queue", "rm", "jobs"]);
-    eventually("the queue is deleted on all nodes", || !exists(other));
+    eventually("the other node has the queue", || exists(second) && deliveries_max(second) == 9);
+    json(second, &["queue", "update", "jobs", "--max-deliveries", "3"]);
+    eventually("the update reaches the first node", || deliveries_max(first) == 3);
+    json(second, &["queue", "put", "jobs", "-m", "water the plants"]);
+    json(first, &["queue", "rm", "jobs"]);
+    eventually("the queue is deleted on all nodes", || !exists(second));
 }
 
 #[test]

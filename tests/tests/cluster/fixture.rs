@@ -55,7 +55,7 @@ impl Cluster {
         };
         let nodes: Vec<Broker> = ports.iter().enumerate().map(start).collect();
         let cluster = Self { nodes };
-        cluster.wait_until_whole();
+        cluster.wait_until_fully_connected();
         for node in &cluster.nodes {
             let _line = node.wait_for_line("user accounts are in sync with the cluster");
         }
@@ -64,7 +64,7 @@ impl Cluster {
 
     /// Waits until each node has connected to all others.
     #[track_caller]
-    pub(crate) fn wait_until_whole(&self) {
+    pub(crate) fn wait_until_fully_connected(&self) {
         for (at, node) in self.nodes.iter().enumerate() {
             for other in (0..self.nodes.len()).filter(|other| *other != at) {
                 let _line = node.wait_for_line(&format!("connected to peer node=\"node{other}\""));
@@ -90,8 +90,8 @@ pub(crate) fn primer(node: &Broker, arguments: &[&str]) -> Output {
 pub(crate) fn json(node: &Broker, arguments: &[&str]) -> Value {
     let output = primer(node, &[arguments, &["--json"]].concat());
     // The status is still valid output while a node is lost.
-    let tells_trouble = arguments == ["cluster", "status"] && output.status.code() == Some(3);
-    assert!(output.status.success() || tells_trouble, "{}", String::from_utf8_lossy(&output.stderr));
+    let reports_degraded = arguments == ["cluster", "status"] && output.status.code() == Some(3);
+    assert!(output.status.success() || reports_degraded, "{}", String::from_utf8_lossy(&output.stderr));
     serde_json::from_slice(&output.stdout).expect("JSON")
 }
 
@@ -181,8 +181,8 @@ fn pass(ways: &RelayState, way: usize, mut from: TcpStream, mut to: TcpStream) {
             continue;
         }
         let speed = ways.speed.load(Ordering::Relaxed);
-        let room = if speed == 0 { buffer.len() } else { 4 << 10 };
-        match from.read(&mut buffer[..room]) {
+        let chunk_size = if speed == 0 { buffer.len() } else { 4 << 10 };
+        match from.read(&mut buffer[..chunk_size]) {
             Ok(0) => break,
             Ok(len) if to.write_all(&buffer[..len]).is_ok() => {
                 ways.passed.fetch_add(len, Ordering::Relaxed);

@@ -30,7 +30,7 @@ fn sign_in(node: &Broker, user: &str) -> Client {
     Client::open(node.addr(), &connect_as_user(user, ""))
 }
 
-fn texts(client: &mut Client, count: usize) -> Vec<String> {
+fn recv_payloads(client: &mut Client, count: usize) -> Vec<String> {
     client.recv_publishes(count).iter().map(wire::Publish::text).collect()
 }
 
@@ -55,7 +55,7 @@ fn member_without_read_permission_is_skipped() {
         let numbers: Vec<String> = (0..10).map(|number| number.to_string()).collect();
         let publishes = numbers.iter().map(|number| wire::publish(Version::V5, "dev/y/job", number.as_bytes()));
         assert_eq!(publish_all(&mut y, publishes), 10);
-        assert_eq!(texts(&mut worker, 10), numbers, "x at node {node}, with an expiry of {expiry_s} s");
+        assert_eq!(recv_payloads(&mut worker, 10), numbers, "x at node {node}, with an expiry of {expiry_s} s");
         x.expect_no_publish_before_ping();
     }
 }
@@ -255,7 +255,7 @@ fn message_ids_are_scoped_per_user() {
         let id_property = [prop::user_property("primer-id", id)];
         assert_eq!(client.publish_with(&format!("dev/{user}/job"), format!("{user}{id}"), 1, &id_property), reason);
     }
-    assert_eq!(texts(&mut worker, 3), ["x1", "y1", "y2"]);
+    assert_eq!(recv_payloads(&mut worker, 3), ["x1", "y1", "y2"]);
 }
 
 /// Regression: `x` used up the space for retained and delayed messages, so `y`'s were rejected.

@@ -35,12 +35,12 @@ fn pulled_message_can_be_acked_on_any_node() {
     let first = Http::as_role(&cluster.nodes[0], "operator");
     let second = first.to(&cluster.nodes[1]);
     second.poll_until_body_contains("nodes", &["node0", "node1"]);
-    for (puller, answerer) in [(&first, &second), (&second, &first)] {
+    for (puller, acker) in [(&first, &second), (&second, &first)] {
         cluster.client(0, "publisher").publish("$queue/jobs", "a", 1);
         let pulled = puller.expect(r#"POST queues/jobs/pull {"wait_ms": 10000}"#, 200, &["token"]).json();
         let ack = format!("POST leases/{}/ack", pulled["data"][0]["token"].as_str().expect("a token"));
-        answerer.expect(&ack, 204, &[]);
-        answerer.expect(&ack, 404, &["lease not found"]);
+        acker.expect(&ack, 204, &[]);
+        acker.expect(&ack, 404, &["lease not found"]);
         first.poll_until_body_contains("queues/jobs", &[r#""messages":0"#]);
     }
 }

@@ -29,10 +29,10 @@ fn connect_valves(node: &Broker) -> [Client; 2] {
 
 /// Receives commands until the valve has seen both `old` and `new`, with `new` last.
 fn receive_until_settled(valve: &mut Client, mut received: Vec<Publish>) -> Vec<Publish> {
-    let texts = |received: &[Publish]| received.iter().map(Publish::text).collect::<Vec<_>>();
-    while !(texts(&received).contains(&"old".to_owned()) && texts(&received).ends_with(&["new".to_owned()])) {
+    let payloads = |received: &[Publish]| received.iter().map(Publish::text).collect::<Vec<_>>();
+    while !(payloads(&received).contains(&"old".to_owned()) && payloads(&received).ends_with(&["new".to_owned()])) {
         let next = valve.recv_publish(Duration::from_secs(30));
-        received.push(next.unwrap_or_else(|| panic!("the valve never settled; received {:?}", texts(&received))));
+        received.push(next.unwrap_or_else(|| panic!("the valve never settled; received {:?}", payloads(&received))));
     }
     received
 }

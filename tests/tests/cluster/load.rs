@@ -152,8 +152,8 @@ fn fail_links_and_disks(count: usize) {
     // With `drop-oldest`, a full disk may evict acknowledged session messages.
     let mut sites =
         Sites::start_with(count, &Launch::new().args(&["--disk-limit", "40M", "--set", "sessions.overflow=reject"]));
-    let harm = |run: &Run, sites: &mut Sites, at, fault| run.harm(sites, at, fault);
-    run(&mut sites, |sites| &sites.nodes, (5, Extras { has_bridge: true, has_log: true }), harm);
+    let inject = |run: &Run, sites: &mut Sites, at, fault| run.inject_fault(sites, at, fault);
+    run(&mut sites, |sites| &sites.nodes, (5, Extras { has_bridge: true, has_log: true }), inject);
 }
 
 /// Runs client hops and duplicate client IDs, a rolling restart, and a cold start that begins with the last node. With

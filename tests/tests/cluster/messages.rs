@@ -69,9 +69,9 @@ fn two_zone_cluster() -> Cluster {
     let mut cluster = Cluster::start_with(3, DATA);
     cluster.nodes[0].add_args(&["--set", "cluster.zone=van"]);
     cluster.nodes[0].restart();
-    let hears_all =
+    let receives_all =
         |node| json(node, &["cluster", "status"]).to_string().matches(r#""state":"connected""#).count() == 2;
-    eventually("the van reconnects", || cluster.nodes.iter().all(hears_all));
+    eventually("the van reconnects", || cluster.nodes.iter().all(receives_all));
     cluster
 }
 

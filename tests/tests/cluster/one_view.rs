@@ -24,7 +24,8 @@ fn queue_counters_are_cluster_wide_without_double_counting() {
     assert_eq!(worker.recv_publishes(30).len(), 30);
     await_messages(&cluster.nodes[leader], "jobs", 0);
 
-    let counts = |one: &Value| json!(["pushed", "refused", "delivered", "acked"].map(|fate| &one["counts"][fate]));
+    let counts =
+        |view: &Value| json!(["pushed", "refused", "delivered", "acked"].map(|counter| &view["counts"][counter]));
     let all = json!([30, 3, 30, 30]);
     for node in &cluster.nodes {
         assert_eq!(counts(&queue_info(node, "jobs")), all);

@@ -26,14 +26,17 @@ fn drain_hands_over_sessions_and_queues() {
     json(&cluster.nodes[0], &["queue", "create", "here", "--local"]);
     publish_numbers(&cluster.nodes[0], "$queue/here", 0..3);
     publish_numbers(&cluster.nodes[0], "$queue/jobs", 0..500);
-    let stranding = primer(&cluster.nodes[0], &["cluster", "leave"]);
-    assert!(String::from_utf8_lossy(&stranding.stderr).contains("3 messages in local queues"), "{stranding:?}");
+    let rejected_leave = primer(&cluster.nodes[0], &["cluster", "leave"]);
+    assert!(
+        String::from_utf8_lossy(&rejected_leave.stderr).contains("3 messages in local queues"),
+        "{rejected_leave:?}"
+    );
     assert_eq!(json(&cluster.nodes[0], &["cluster", "drain"])["only_here"], 3);
     assert_eq!(connected.expect_closed(), Some(0x9C), "expected reason code Use Another Server");
     let refused = Client::try_open(cluster.nodes[0].addr(), &wire::connect(Version::V5, "van"));
     assert_eq!(refused.err().and_then(|refused| refused.code), Some(0x88));
-    let of_last_node = primer(&cluster.nodes[1], &["cluster", "drain"]);
-    assert!(String::from_utf8_lossy(&of_last_node.stderr).contains("node0 is draining"), "{of_last_node:?}");
+    let last_drain = primer(&cluster.nodes[1], &["cluster", "drain"]);
+    assert!(String::from_utf8_lossy(&last_drain.stderr).contains("node0 is draining"), "{last_drain:?}");
     let status = primer(&cluster.nodes[1], &["status"]);
     assert!(String::from_utf8_lossy(&status.stdout).contains("\"node0\" is draining"), "{status:?}");
     assert_eq!(primer(&cluster.nodes[0], &["health"]).status.code(), Some(1));

@@ -32,19 +32,19 @@ fn workers_share_messages_and_each_group_receives_all() {
 #[test]
 fn queue_commands_apply_cluster_wide() {
     let cluster = Cluster::start(2);
-    let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
-    publish_numbers(one, "$queue/jobs", 0..10);
-    json(other, &["queue", "pause", "jobs"]);
-    let mut client = worker(one, "$queue/jobs");
+    let [first, second] = [&cluster.nodes[0], &cluster.nodes[1]];
+    publish_numbers(first, "$queue/jobs", 0..10);
+    json(second, &["queue", "pause", "jobs"]);
+    let mut client = worker(first, "$queue/jobs");
     client.expect_no_publish(SILENCE);
-    assert_eq!(json(other, &["queue", "purge", "jobs"])["messages"], 10);
-    assert_eq!(queue_info(one, "jobs")["messages"], 0);
-    publish_numbers(other, "$queue/jobs", 10..12);
-    json(one, &["queue", "resume", "jobs"]);
+    assert_eq!(json(second, &["queue", "purge", "jobs"])["messages"], 10);
+    assert_eq!(queue_info(first, "jobs")["messages"], 0);
+    publish_numbers(second, "$queue/jobs", 10..12);
+    json(first, &["queue", "resume", "jobs"]);
     expect_numbers(&mut client, 10..12);
-    await_messages(other, "jobs", 0);
-    json(other, &["queue", "rm", "jobs"]);
-    publish_numbers(other, "$queue/jobs", 12..14);
+    await_messages(second, "jobs", 0);
+    json(second, &["queue", "rm", "jobs"]);
+    publish_numbers(second, "$queue/jobs", 12..14);
     expect_numbers(&mut client, 12..14);
 }
 
@@ -125,14 +125,14 @@ fn clients_cannot_access_internal_delayed_queue() {
 #[test]
 fn local_queue_survives_rm_while_other_node_has_messages() {
     let cluster = Cluster::start(2);
-    let [one, other] = [&cluster.nodes[0], &cluster.nodes[1]];
-    json(other, &["queue", "create", "video", "--local"]);
-    publish_numbers(other, "$queue/video", 0..5);
-    await_messages(one, "video", 0);
-    json(one, &["queue", "rm", "video"]);
-    let _line = other.wait_for_line("local queue still has messages on this node");
-    eventually("the queue is restored", || primer(one, &["queue", "show", "video"]).status.success());
-    expect_numbers(&mut worker(other, "$queue/video"), 0..5);
+    let [first, second] = [&cluster.nodes[0], &cluster.nodes[1]];
+    json(second, &["queue", "create", "video", "--local"]);
+    publish_numbers(second, "$queue/video", 0..5);
+    await_messages(first, "video", 0);
+    json(first, &["queue", "rm", "video"]);
+    let _line = second.wait_for_line("local queue still has messages on this node");
+    eventually("the queue is restored", || primer(first, &["queue", "show", "video"]).status.success());
+    expect_numbers(&mut worker(second, "$queue/video"), 0..5);
 }
 
 /// Regression: each copy became a separate message.

@@ -60,7 +60,7 @@ fn returning_node_does_not_restore_stale_retained_messages() {
         "an isolated node must still have the stale values"
     );
     cluster.nodes[0].start_again();
-    cluster.wait_until_whole();
+    cluster.wait_until_fully_connected();
     for node in 0..2 {
         assert_eq!(retained(&cluster, node, "lamp/#", 2), ["lamp/1=off", "lamp/3=on"], "node {node}");
     }
@@ -99,10 +99,10 @@ fn subscriber_converges_on_winner_of_concurrent_publishes() {
             }
         });
     }
-    let mut looker = cluster.client(0, "looker");
-    looker.subscribe("valve/+", 1);
+    let mut observer = cluster.client(0, "looker");
+    observer.subscribe("valve/+", 1);
     // This client may also receive the republished winners, which don't have the retain flag set.
-    let from_store = std::iter::repeat_with(|| looker.recv()).filter(|message| message.retain).take(TOPICS);
+    let from_store = std::iter::repeat_with(|| observer.recv()).filter(|message| message.retain).take(TOPICS);
     let stored: BTreeMap<_, _> = from_store.map(|message| (message.topic.clone(), message.text())).collect();
     let mut last = BTreeMap::new();
     let mut count = 0;

@@ -25,10 +25,10 @@ fn assert_wills_published_once(fail: impl FnOnce(&mut Broker), come_back: impl F
     fail(&mut cluster.nodes[0]);
     let _quick = device(&cluster.nodes[2], "quick", 3600);
     drop(devices);
-    let mut heard: Vec<String> =
+    let mut received: Vec<String> =
         watcher.recv_publishes(3).iter().map(|message| format!("{} {}", message.topic, message.text())).collect();
-    heard.sort();
-    assert_eq!(heard, ["state/clean offline", "state/kept offline", "state/quick online"]);
+    received.sort();
+    assert_eq!(received, ["state/clean offline", "state/kept offline", "state/quick online"]);
     come_back(&mut cluster.nodes[0]);
     cluster.client(0, "late").ping();
     watcher.expect_no_publish(3 * SILENCE);

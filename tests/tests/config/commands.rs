@@ -8,12 +8,12 @@ const GOOD: &str = "[mqtt]\nmax_qos = 1\n[listeners.tcp.lan]\nbind = ':18830'\n"
 fn valid_config_passes_with_warnings() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     for line in ["config check -c primer.toml", "serve --config primer.toml --test-config"] {
-        let said = folder.run(line, &[]);
-        said.says(&["warning: primer.toml:4: listeners.tcp.lan.bind: anyone who can reach", "\nok\n"]);
+        let output = folder.run(line, &[]);
+        output.says(&["warning: primer.toml:4: listeners.tcp.lan.bind: anyone who can reach", "\nok\n"]);
     }
-    let said = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
-    said.says(&["ok\n"]);
-    assert_eq!(said.stdout, "checked primer.toml\nok\n", "there must be no warning when users are configured");
+    let output = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
+    output.says(&["ok\n"]);
+    assert_eq!(output.stdout, "checked primer.toml\nok\n", "there must be no warning when users are configured");
 }
 
 #[test]
@@ -23,16 +23,16 @@ fn invalid_config_reports_all_errors_and_does_not_start() {
     for line in
         ["config check -c etc/primer.toml", "serve -c etc/primer.toml", "serve -c etc/primer.toml --test-config"]
     {
-        let said = folder.run(line, &[("PRIMER_MQTT__MAX_QOSS", "1")]);
-        assert_eq!(said.code, Some(1), "{}", said.stderr);
-        said.refuses(&[
+        let output = folder.run(line, &[("PRIMER_MQTT__MAX_QOSS", "1")]);
+        assert_eq!(output.code, Some(1), "{}", output.stderr);
+        output.refuses(&[
             "PRIMER_MQTT__MAX_QOSS: unknown environment variable\nhint: did you mean `PRIMER_MQTT__MAX_QOS`?",
             "etc/primer.toml:2: mqtt.max_qos: must be an integer from 0 to 2, got 7",
             "etc/primer.toml:3: listeners.ssl.a.certfile: missing required setting",
             "etc/primer.toml:4: listeners.ssl.a.keyfile: file etc/none.key not found",
             "etc/primer.toml:5: acess: unknown table\nhint: did you mean `access`?",
         ]);
-        assert_eq!(said.stderr.lines().filter(|line| !line.starts_with("hint: ")).count(), 5, "{}", said.stderr);
+        assert_eq!(output.stderr.lines().filter(|line| !line.starts_with("hint: ")).count(), 5, "{}", output.stderr);
     }
 }
 
@@ -56,9 +56,9 @@ fn explain_shows_value_and_source() {
     let environment = [("PRIMER_CONFIG", "primer.toml"), ("PRIMER_MQTT__MAX_QOS", "0")];
     explain("mqtt.max_qos", &environment).says(&["mqtt.max_qos = 0\n", "from      PRIMER_MQTT__MAX_QOS\n"]);
     explain("mqtt.max_qos --set mqtt.max_qos=2", &environment).says(&["mqtt.max_qos = 2\n", "from      --set\n"]);
-    let said = explain("-c primer.toml --set storage.commit_delay=20ms", &[]);
-    said.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.commit_delay = \"20ms\"  # --set\n"]);
-    assert!(!said.stdout.contains("default"), "{}", said.stdout);
+    let output = explain("-c primer.toml --set storage.commit_delay=20ms", &[]);
+    output.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.commit_delay = \"20ms\"  # --set\n"]);
+    assert!(!output.stdout.contains("default"), "{}", output.stdout);
     Folder::new(&[])
         .run("config explain --all", &[])
         .says(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
@@ -70,23 +70,23 @@ fn explain_shows_value_and_source() {
 #[test]
 fn show_round_trips_and_redacts_passwords() {
     let folder = Folder::new(&[("primer.toml", GOOD), ("q.toml", "[queues.'a/+']\npriority = 7\n")]);
-    let said = folder.run("config show -c primer.toml --queues q.toml --data d --set mqtt.max_inflight=9", &[]);
-    said.says(&[
+    let output = folder.run("config show -c primer.toml --queues q.toml --data d --set mqtt.max_inflight=9", &[]);
+    output.says(&[
         "max_qos = 1\n",
         "[listeners.tcp.lan]\n",
         "[queues.\"a/+\"]\n",
         "priority = 7\n",
         "max_inflight = 9\n",
     ]);
-    folder.write("again.toml", &said.stdout);
+    folder.write("again.toml", &output.stdout);
     folder.run("config check -c again.toml", &[]).says(&["ok\n"]);
-    assert_eq!(folder.run("config show -c again.toml", &[]).stdout, said.stdout);
-    let said = folder.run("config show --user ann:swordfish", &[]);
-    said.says(&["users = [\"ann:***\"]"]);
-    assert!(!said.stdout.contains("swordfish"));
-    let said = folder.run("config check --user :swordfish", &[]);
-    said.refuses(&["--user: access.users: must be a list of \"NAME:PASSWORD\" strings"]);
-    assert!(!said.stderr.contains("swordfish"), "{}", said.stderr);
+    assert_eq!(folder.run("config show -c again.toml", &[]).stdout, output.stdout);
+    let output = folder.run("config show --user ann:swordfish", &[]);
+    output.says(&["users = [\"ann:***\"]"]);
+    assert!(!output.stdout.contains("swordfish"));
+    let output = folder.run("config check --user :swordfish", &[]);
+    output.refuses(&["--user: access.users: must be a list of \"NAME:PASSWORD\" strings"]);
+    assert!(!output.stderr.contains("swordfish"), "{}", output.stderr);
 }
 
 #[test]

@@ -52,26 +52,26 @@ impl Folder {
 }
 
 impl CommandOutput {
-    /// Asserts that the command succeeded and that stdout contains every string in `texts`.
+    /// Asserts that the command succeeded and that stdout contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn says(&self, texts: &[&str]) {
+    pub(crate) fn says(&self, expected: &[&str]) {
         assert_eq!(self.code, Some(0), "{}{}", self.stdout, self.stderr);
-        self.prints(texts);
+        self.prints(expected);
     }
 
-    /// Asserts that stdout contains every string in `texts`.
+    /// Asserts that stdout contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn prints(&self, texts: &[&str]) {
-        for text in texts {
+    pub(crate) fn prints(&self, expected: &[&str]) {
+        for text in expected {
             assert!(self.stdout.contains(text), "{text:?} not found in {}", self.stdout);
         }
     }
 
-    /// Asserts that the command failed and that stderr contains every string in `texts`.
+    /// Asserts that the command failed and that stderr contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn refuses(&self, texts: &[&str]) {
+    pub(crate) fn refuses(&self, expected: &[&str]) {
         assert!(matches!(self.code, Some(1 | 2)), "{:?}: {}{}", self.code, self.stdout, self.stderr);
-        for text in texts {
+        for text in expected {
             assert!(self.stderr.contains(text), "{text:?} not found in {}", self.stderr);
         }
     }

@@ -15,53 +15,53 @@ bridge_psk 00ff
 #[test]
 fn import_converts_mosquitto_conf_to_toml() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
-    let said = folder.run("import mosquitto.conf", &[]);
-    assert_eq!(said.code, Some(3), "the disabled bridge must count as a behavior change");
-    said.prints(&[
+    let output = folder.run("import mosquitto.conf", &[]);
+    assert_eq!(output.code, Some(3), "the disabled bridge must count as a behavior change");
+    output.prints(&[
         "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"",
         "max_inflight = 40",
         "[bridges.other]\nenabled = false\naddress = \"mqtts://192.0.2.1:1883\"",
         "# mosquitto.conf:3: autosave",
     ]);
-    let (lost, needless) = said.stderr.split_once("Options that are no longer needed:\n").expect("two groups");
-    assert!(lost.starts_with("Differences from mosquitto:\nmosquitto.conf:7: bridge_psk: "), "{}", said.stderr);
-    assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", said.stderr);
+    let (lost, needless) = output.stderr.split_once("Options that are no longer needed:\n").expect("two groups");
+    assert!(lost.starts_with("Differences from mosquitto:\nmosquitto.conf:7: bridge_psk: "), "{}", output.stderr);
+    assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", output.stderr);
     assert_eq!(folder.run("import mosquitto.conf --output primer.toml", &[]).code, Some(3));
-    assert_eq!(folder.read("primer.toml"), said.stdout);
+    assert_eq!(folder.read("primer.toml"), output.stdout);
     folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
     folder.run("import mosquitto.conf -o primer.toml", &[]).refuses(&["primer.toml already exists"]);
     // An existing output file is reported before the input file is read.
     folder.run("import none.conf -o primer.toml", &[]).refuses(&["primer.toml already exists\nhint: "]);
-    assert_eq!(folder.read("primer.toml"), said.stdout);
+    assert_eq!(folder.read("primer.toml"), output.stdout);
 }
 
 #[test]
 fn import_errors_include_line_numbers() {
     let folder = Folder::new(&[("mosquitto.conf", "\nlistener x\nmax_qos 9\n")]);
-    let said = folder.run("import mosquitto.conf", &[]);
-    said.refuses(&[
+    let output = folder.run("import mosquitto.conf", &[]);
+    output.refuses(&[
         "mosquitto.conf:2: listener: must be a port number",
         "mosquitto.conf:3: max_qos: must be an integer from 0 to 2, got 9",
     ]);
-    assert!(said.stdout.is_empty(), "{}", said.stdout);
+    assert!(output.stdout.is_empty(), "{}", output.stdout);
     folder.run("import none.conf", &[]).refuses(&["none.conf: failed to read file"]);
 }
 
 #[test]
 fn unknown_mosquitto_option_fails_import() {
     let folder = Folder::new(&[("m.conf", "listener 1883\nalow_anonymous true\n")]);
-    let said = folder.run("import m.conf", &[]);
-    said.refuses(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
-    assert_eq!((said.code, &*said.stdout), (Some(1), ""));
+    let output = folder.run("import m.conf", &[]);
+    output.refuses(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
+    assert_eq!((output.code, &*output.stdout), (Some(1), ""));
 }
 
 #[test]
 fn serving_mosquitto_conf_suggests_import() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
-    let said = folder.run("serve -c mosquitto.conf", &[]);
+    let output = folder.run("serve -c mosquitto.conf", &[]);
     let says = "error: mosquitto.conf:1: this looks like a mosquitto.conf, not a TOML file\n\
                 hint: convert it with `primer import mosquitto.conf`\n";
-    assert_eq!((said.code, &*said.stderr), (Some(1), says));
+    assert_eq!((output.code, &*output.stderr), (Some(1), says));
 }
 
 #[test]
@@ -74,10 +74,10 @@ fn unsupported_access_rules_are_reported_first_with_exit_code_3() {
     ] {
         let conf = format!("autosave_interval 60\nlistener 1883\n{lines}\n");
         let folder = Folder::new(&[("m.conf", &conf), ("acl", "user admin\ntopic #\n")]);
-        let said = folder.run("import m.conf", &[]);
-        assert_eq!((said.code, said.stdout.contains("enabled = false")), (Some(3), is_off), "{lines}");
-        let first = said.stderr.split("Options that are no longer needed:").next().expect("a text");
-        assert!(first.starts_with("Differences from mosquitto:") && first.contains(words), "{}", said.stderr);
+        let output = folder.run("import m.conf", &[]);
+        assert_eq!((output.code, output.stdout.contains("enabled = false")), (Some(3), is_off), "{lines}");
+        let first = output.stderr.split("Options that are no longer needed:").next().expect("a text");
+        assert!(first.starts_with("Differences from mosquitto:") && first.contains(words), "{}", output.stderr);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::cluster::fixture::eventually;
 struct Demo {
     process: Child,
     output: BufReader<ChildStdout>,
-    said: String,
+    transcript: String,
     temporary: ScratchDir,
 }
 
@@ -26,24 +26,24 @@ impl Demo {
         let mut process =
             command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().expect("failed to start the demo");
         let output = BufReader::new(process.stdout.take().expect("a pipe"));
-        let mut demo = Self { process, output, said: String::new(), temporary };
+        let mut demo = Self { process, output, transcript: String::new(), temporary };
         demo.poll_until_body_contains("Dashboard  http://");
         demo
     }
 
     fn poll_until_body_contains(&mut self, words: &str) {
-        while !self.said.contains(words) {
+        while !self.transcript.contains(words) {
             assert!(
-                self.output.read_line(&mut self.said).expect("text") > 0,
+                self.output.read_line(&mut self.transcript).expect("text") > 0,
                 "{words:?} not found in output: {}",
-                self.said
+                self.transcript
             );
         }
     }
 
     /// Returns the text that follows each occurrence of `label`.
     fn after(&self, label: &str) -> Vec<&str> {
-        self.said.split(label).skip(1).filter_map(|rest| rest.trim_start().split([',', '\n']).next()).collect()
+        self.transcript.split(label).skip(1).filter_map(|rest| rest.trim_start().split([',', '\n']).next()).collect()
     }
 
     fn client(&self, broker: usize) -> Client {
@@ -56,7 +56,7 @@ impl Demo {
 
     /// Waits for the demo to exit, asserts that it left nothing behind, and returns the exit code.
     fn end(&mut self) -> Option<i32> {
-        self.output.read_to_string(&mut self.said).expect("text");
+        self.output.read_to_string(&mut self.transcript).expect("text");
         let status = self.process.wait().expect("its end");
         eventually("all files are removed", || self.temporary.path().read_dir().expect("a directory").next().is_none());
         assert!(self.after("pid ").iter().all(|pid| !Path::new(&format!("/proc/{pid}/cwd")).exists()));
@@ -64,9 +64,9 @@ impl Demo {
     }
 
     /// Returns a route's latest counts: acknowledged, delivered, repeated, waiting and lost.
-    fn figures(&self, route: &str) -> Vec<u64> {
+    fn counts(&self, route: &str) -> Vec<u64> {
         let row = self.after(route).pop().expect("a ledger");
-        row.split_whitespace().map(|figure| figure.parse().expect("a number")).collect()
+        row.split_whitespace().map(|count| count.parse().expect("a number")).collect()
     }
 }
 
@@ -75,7 +75,7 @@ impl Drop for Demo {
         // The demo has usually exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
-        println!("{}", self.said);
+        println!("{}", self.transcript);
     }
 }
 
@@ -83,10 +83,10 @@ impl Drop for Demo {
 fn demo_loses_nothing_when_node_and_uplink_are_killed() {
     let mut demo = Demo::start(&["--for", "15s"]);
     assert_eq!(demo.end(), Some(0));
-    assert!(demo.said.contains("kill -9 gate-2") && demo.said.contains("kill -9 cloud"));
+    assert!(demo.transcript.contains("kill -9 gate-2") && demo.transcript.contains("kill -9 cloud"));
     for route in ["> worker", "> historian", "> cloud"] {
         assert!(
-            matches!(demo.figures(route)[..], [acknowledged @ (1..), delivered, _, 0, 0] if delivered >= acknowledged)
+            matches!(demo.counts(route)[..], [acknowledged @ (1..), delivered, _, 0, 0] if delivered >= acknowledged)
         );
     }
 }
@@ -104,10 +104,10 @@ fn edited_rule_is_reported_as_failing_until_fixed() {
     };
     edit("msg.json.missing.field");
     demo.poll_until_body_contains("Your rule \"overheat\" is failing: heat.rhai:1");
-    assert!(!demo.said.contains("Your rule is active"));
+    assert!(!demo.transcript.contains("Your rule is active"));
     edit("ok");
     demo.poll_until_body_contains("Your rule is active");
-    assert_eq!(demo.said.matches("is failing").count(), 1);
+    assert_eq!(demo.transcript.matches("is failing").count(), 1);
     Command::new("kill").args(["-INT", &demo.process.id().to_string()]).status().expect("kill runs");
     demo.end();
 }
@@ -136,7 +136,7 @@ fn ledger_detects_lost_messages() {
     let purged = demo.command(&["queue", "purge", "alarms"])["messages"].as_u64();
     demo.command(&["queue", "resume", "alarms"]);
     assert_eq!(demo.end(), Some(1));
-    assert_eq!((demo.figures("> worker").pop(), demo.figures("> cloud").pop()), (purged, Some(0)));
+    assert_eq!((demo.counts("> worker").pop(), demo.counts("> cloud").pop()), (purged, Some(0)));
 }
 
 #[test]

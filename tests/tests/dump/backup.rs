@@ -179,12 +179,12 @@ fn truncated_or_corrupt_backup_leaves_store_unchanged() {
     assert_eq!(against(&broker, &format!("backup {file}")).code, Some(0));
     broker.kill9();
     let before = files(Path::new(&data));
-    let whole = fs::read(&file).expect("the file");
-    let mut damaged = whole.clone();
-    damaged[whole.len() / 2] ^= 1;
+    let contents = fs::read(&file).expect("the file");
+    let mut damaged = contents.clone();
+    damaged[contents.len() / 2] ^= 1;
     let cases = [
-        (&whole[..whole.len() / 2], "is truncated"),
-        (&whole[..whole.len() - 1], "is truncated"),
+        (&contents[..contents.len() / 2], "is truncated"),
+        (&contents[..contents.len() - 1], "is truncated"),
         (&damaged[..], "backup "),
     ];
     for (bytes, why) in cases {

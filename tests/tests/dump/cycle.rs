@@ -73,12 +73,12 @@ pub(super) fn fill(broker: &Broker) -> FilledState {
     watcher.disconnect();
     let will =
         Will::new("wills/w", b"gone").qos(1).retain().props(&[prop::will_delay_interval(2), prop::content_type("w")]);
-    let willed =
+    let with_will =
         Client::v5_with(broker.addr(), "willed", |connect| connect.clean(false).session_expiry(3600).will(will));
     Client::v311_with(broker.addr(), "old", |connect| connect.clean(false)).disconnect();
     let delayed_since = Instant::now();
     publisher.publish("$delayed/3/d/t", "later", 1);
-    willed.abort();
+    with_will.abort();
     publisher.disconnect();
     FilledState { in_flight, delayed_since }
 }

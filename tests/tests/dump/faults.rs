@@ -16,13 +16,13 @@ fn dumped(place: &ScratchDir) -> Vec<u8> {
 
 /// Asserts that restoring into a new directory fails, both from a file and from stdin, and leaves no files behind.
 #[track_caller]
-pub(crate) fn refused(place: &ScratchDir, dump: &[u8], texts: &[&str]) {
+pub(crate) fn refused(place: &ScratchDir, dump: &[u8], expected: &[&str]) {
     let file = place.arg("bad");
     let target = place.arg("target");
     fs::write(&file, dump).expect("a file");
-    primer(&["restore", "--data", &target, &file]).failed_with(texts);
+    primer(&["restore", "--data", &target, &file]).failed_with(expected);
     assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore wrote files");
-    primer_with(&["restore", "--data", &target, "-"], dump).failed_with(texts);
+    primer_with(&["restore", "--data", &target, "-"], dump).failed_with(expected);
     assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore left files behind");
 }
 
@@ -88,7 +88,7 @@ fn invalid_lines_report_line_number_and_expected_value() {
     let options = r#"{"qos":1,"no_local":false,"retain_as_published":false,"retain_handling":0}"#;
     let subscriber = session("a").replace("{}", &format!(r#"{{"f":{options}}}"#));
     let stranger = session("a").replace("{}", r#"{},"by":{"client_id":"a","address":"nowhere"}"#);
-    for (lines, texts) in [
+    for (lines, expected) in [
         (vec!["hello"], vec!["not a Primer backup", "got \"hello\""]),
         (vec!["{}"], vec!["not a Primer backup", "must be {\"primer_dump\""]),
         (vec![&*header.replace("8,", "7,")], vec!["format 7", "supports formats"]),
@@ -119,7 +119,7 @@ fn invalid_lines_report_line_number_and_expected_value() {
         let body = lines.join("\n") + "\n";
         let counts = r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#;
         let end = format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{:08x}\"}}}}\n", crc32c(body.as_bytes()));
-        refused(&place, (body + &end).as_bytes(), &texts);
+        refused(&place, (body + &end).as_bytes(), &expected);
     }
 }
 

@@ -24,11 +24,11 @@ impl Ran {
         self
     }
 
-    /// Asserts that the command failed and that stderr contains every string in `texts`.
+    /// Asserts that the command failed and that stderr contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn failed_with(self, texts: &[&str]) -> Self {
+    pub(crate) fn failed_with(self, expected: &[&str]) -> Self {
         assert_ne!(self.code, Some(0), "the command unexpectedly succeeded");
-        assert!(texts.iter().all(|text| self.stderr.contains(text)), "{texts:?} not found in: {}", self.stderr);
+        assert!(expected.iter().all(|text| self.stderr.contains(text)), "{expected:?} not found in: {}", self.stderr);
         self
     }
 

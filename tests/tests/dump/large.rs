@@ -12,7 +12,7 @@ use crate::dump::fixture::{command, files, primer};
 /// Runs `primer` to completion. Returns the elapsed time and peak memory use in KiB.
 #[track_caller]
 pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut child = command(args).spawn().expect("failed to start primer");
     let mut peak_kib = 0;
     let status = loop {
@@ -22,7 +22,7 @@ pub(crate) fn measured(args: &[&str]) -> (Duration, u64) {
         }
         std::thread::sleep(Duration::from_millis(2));
     };
-    let took = begun.elapsed();
+    let took = started.elapsed();
     let mut stderr = String::new();
     if let Some(mut pipe) = child.stderr.take() {
         std::io::Read::read_to_string(&mut pipe, &mut stderr).expect("its words");

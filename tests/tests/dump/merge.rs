@@ -35,12 +35,12 @@ fn merge_replaces_only_same_name_sessions_and_retained() {
     let broker = serve(&into);
     let mut both = durable(&broker, "both");
     assert!(both.session_present());
-    let texts: Vec<String> = both.recv_publishes(4).iter().map(|message| message.text()).collect();
-    assert_eq!(texts, ["message 0 for both", "message 1 for both", "message 2 for both", "retained of both"]);
+    let payloads: Vec<String> = both.recv_publishes(4).iter().map(|message| message.text()).collect();
+    assert_eq!(payloads, ["message 0 for both", "message 1 for both", "message 2 for both", "retained of both"]);
     both.expect_no_publish_before_ping();
     let mut there = durable(&broker, "there");
-    let texts: Vec<String> = there.recv_publishes(4).iter().map(|message| message.text()).collect();
-    assert_eq!(texts, ["for both sessions", "for one", "kept", "later"]);
+    let payloads: Vec<String> = there.recv_publishes(4).iter().map(|message| message.text()).collect();
+    assert_eq!(payloads, ["for both sessions", "for one", "kept", "later"]);
     let mut reader = Client::v5(broker.addr(), "reader");
     reader.subscribe("#", 1);
     let mut retained: Vec<String> = reader.recv_publishes(3).iter().map(|message| message.text()).collect();

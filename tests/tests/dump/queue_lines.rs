@@ -27,7 +27,7 @@ fn invalid_queue_lines_are_reported_with_line_number() {
     };
     let message = to(r#""position":0,"priority":4,"published_unix_ms":1"#);
     let many: Vec<String> = (0..65).map(|n| group.replace("\"g\"", &format!("\"g{n}\""))).collect();
-    for (lines, texts) in [
+    for (lines, expected) in [
         (vec![jobs.replace("\"next\"", "\"color\":1,\"next\"")], vec!["line 2", "unknown field `color`"]),
         (vec![with_group(&group.replace("\"from\"", "\"color\":1,\"from\""))], vec!["line 2", "unknown field `color`"]),
         (vec![jobs.replace("\"paused\":false,", "")], vec!["line 2", "missing field `paused`"]),
@@ -65,7 +65,7 @@ fn invalid_queue_lines_are_reported_with_line_number() {
         refused(
             &place,
             &handwritten_dump(&lines, r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#),
-            &texts,
+            &expected,
         );
     }
     let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;

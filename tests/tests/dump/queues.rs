@@ -48,7 +48,7 @@ fn seen(broker: &Broker, name: &str) -> Vec<Value> {
     page["messages"].as_array().expect("a list").clone()
 }
 
-fn texts(messages: &[Value]) -> Vec<&str> {
+fn payloads(messages: &[Value]) -> Vec<&str> {
     messages.iter().map(|message| message["text"].as_str().unwrap_or("(no text)")).collect()
 }
 
@@ -94,8 +94,8 @@ fn fill(broker: &Broker) -> Instant {
 }
 
 /// Exercises the queues and returns a transcript of everything that clients observe.
-fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
-    let mut told = Vec::new();
+fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
+    let mut transcript = Vec::new();
     let list = queue(broker, "ls");
     let names: Vec<String> =
         list["queues"].as_array().expect("queues").iter().map(|summary| summary["name"].to_string()).collect();
@@ -106,8 +106,8 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         let definition = &info["definition"];
         let is_paused = &info["is_paused"];
         let messages = &info["messages"];
-        told.push(format!("{name}: {messages}, {is_paused}, {definition}"));
-        told.extend(groups);
+        transcript.push(format!("{name}: {messages}, {is_paused}, {definition}"));
+        transcript.extend(groups);
         for mut message in seen(broker, name) {
             // Each process reads the clocks independently, so the times can differ by a millisecond.
             if let (Some(due), Some(sent)) = (message["due_unix_ms"].as_u64(), message["time_unix_ms"].as_u64()) {
@@ -117,21 +117,21 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
                 // The message may become due between two observations.
                 fields.retain(|name, _| !["state", "due_unix_ms"].contains(&name.as_str()));
             }
-            told.push(message.to_string());
+            transcript.push(message.to_string());
         }
     }
-    let mut does = |what: &str, got: Vec<String>| told.push(format!("{what}: {got:?}"));
+    let mut does = |what: &str, got: Vec<String>| transcript.push(format!("{what}: {got:?}"));
     let soon = got(broker, "late --wait 6s");
     assert!(delayed_since.elapsed() >= Duration::from_secs(4), "the delayed message arrived early");
     does("soon", soon);
     queue(broker, "put jobs -m twice --id i-0");
     queue(broker, "put jobs -m new");
-    does("texts", texts(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
+    does("texts", payloads(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
     does("last", vec![seen(broker, "jobs").last().expect("a message")["position"].to_string()]);
     does("third", got(broker, "jobs --nack"));
     does("jobs", got(broker, "jobs -n 10"));
     does("audit", got(broker, "jobs --group audit -n 10"));
-    does("empty", texts(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
+    does("empty", payloads(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
     let dead = seen(broker, "jobs --dead");
     let dead = dead
         .iter()
@@ -154,7 +154,7 @@ fn tell(broker: &Broker, delayed_since: Instant) -> Vec<String> {
     does("resumed", got(broker, "stopped"));
     let mut session = durable(broker, "s");
     does("session", vec![session.recv().text()]);
-    told
+    transcript
 }
 
 #[test]
@@ -182,22 +182,22 @@ fn restored_queues_behave_like_originals() {
     assert_eq!(shared.len(), 1, "a shared payload must be dumped only once");
     assert_eq!(shared[0]["message"]["to"].as_array().map(Vec::len), Some(3), "{}", shared[0]);
     // Run both brokers in parallel, because both have delayed messages pending.
-    let told = std::thread::scope(|scope| {
+    let transcript = std::thread::scope(|scope| {
         let brokers = [&first, &second].map(|data| {
             scope.spawn(move || {
                 let broker = serve(data);
-                let told = tell(&broker, delayed_since);
+                let transcript = exercise_queues(&broker, delayed_since);
                 stop(broker);
-                told
+                transcript
             })
         });
         brokers.map(|broker| broker.join().expect("the observer thread panicked"))
     });
-    for (original, other) in told[0].iter().zip(&told[1]) {
+    for (original, other) in transcript[0].iter().zip(&transcript[1]) {
         assert_eq!(original, other);
     }
-    assert_eq!(told[0].len(), told[1].len());
-    let said = |what: &str| told[1].iter().any(|line| line == what);
+    assert_eq!(transcript[0].len(), transcript[1].len());
+    let was_observed = |what: &str| transcript[1].iter().any(|line| line == what);
     for what in [
         r#"texts: ["job-1", "job-2", "job-4", "job-5", "job-6", "new"]"#,
         r#"last: ["7"]"#,
@@ -214,7 +214,7 @@ fn restored_queues_behave_like_originals() {
         r#"soon: ["soon"]"#,
         r#"session: ["for three"]"#,
     ] {
-        assert!(said(what), "{what} not found in {:#?}", told[1]);
+        assert!(was_observed(what), "{what} not found in {:#?}", transcript[1]);
     }
 }
 
@@ -279,7 +279,7 @@ fn merge_appends_dumped_messages_after_existing_ones() {
         ask(&broker, "put jobs -m again --id", &[id]).good();
     }
     let all = ["kept-0", "kept-1", "kept-2", "dump-0", "dump-1", "dump-2"];
-    assert_eq!(texts(&seen(&broker, "jobs")), all);
+    assert_eq!(payloads(&seen(&broker, "jobs")), all);
     assert_eq!(got(&broker, "jobs -n 10"), ["kept-1 #3", "kept-2", "dump-1 #3", "dump-2"]);
     assert_eq!(got(&broker, "jobs --group there -n 10"), all);
     assert_eq!(got(&broker, "jobs --group backup -n 10"), all);

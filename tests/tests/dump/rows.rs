@@ -95,14 +95,14 @@ fn invalid_rows_are_reported_with_line_number() {
     let place = ScratchDir::new("dump");
     let good = row("t", "k", "dg==");
     let longest = "A".repeat(1_398_100);
-    for (lines, texts) in [
+    for (lines, expected) in [
         (vec![good.clone(), good.clone()], ["line 3", "duplicate row \"k\" in table \"t\"", "unique keys"]),
         (vec![row(&"t".repeat(256), "k", "")], ["line 2", "256 bytes", "at most 255 bytes"]),
         (vec![row("t\0", "k", "")], ["line 2", "invalid table name \"t\\0\"", "without U+0000"]),
         (vec![row("t", &"k".repeat(1_025), "")], ["line 2", "key in table \"t\" is 1025 bytes", "at most 1,024 bytes"]),
         (vec![row("t", "k", &format!("{longest}AAA="))], ["line 2", "is 1048577 bytes", "at most 1,048,576"]),
     ] {
-        refused(&place, &dump_of(&lines), &texts);
+        refused(&place, &dump_of(&lines), &expected);
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
     refused(&place, &handwritten_dump(&[&good], none), &["line 3", "missing field `rows`"]);

@@ -205,8 +205,8 @@ fn failed_restore_changes_nothing() {
     let backup = back_up_stopped(&place);
 
     // On a stream, truncation is detected only after the directories have been created.
-    let whole = fs::read(&backup).expect("the backup");
-    ran::run(&["restore", "-", &place.arg("a/b")], &whole[..whole.len() - 20]).failed(1, &["is truncated"]);
+    let contents = fs::read(&backup).expect("the backup");
+    ran::run(&["restore", "-", &place.arg("a/b")], &contents[..contents.len() - 20]).failed(1, &["is truncated"]);
     assert!(!place.file("a").exists());
 
     // This file blocks the rules directory, which is created after primer.toml has been replaced.

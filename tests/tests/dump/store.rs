@@ -11,8 +11,8 @@ fn check_locates_flipped_bit() {
     let place = ScratchDir::new("dump");
     let data = place.arg("data");
     small_store(&data, "s", 1_000);
-    let sound = primer(&["store", "check", "--json", "--data", &data]).good().json();
-    assert_eq!((&sound["sound"], &sound["messages"], &sound["sessions"]), (&true.into(), &1_002.into(), &1.into()));
+    let intact = primer(&["store", "check", "--json", "--data", &data]).good().json();
+    assert_eq!((&intact["sound"], &intact["messages"], &intact["sessions"]), (&true.into(), &1_002.into(), &1.into()));
     let file = place.file("data").join("0000000001.redb");
     let bytes = fs::read(&file).expect("the segment");
     let at = find(&bytes, b" for s").expect("the block's first payload was not found");
@@ -22,8 +22,8 @@ fn check_locates_flipped_bit() {
     let before = files(&place.file("data"));
     let found = primer(&["store", "check", "--data", &data]);
     assert_eq!(found.code, Some(1), "{}", found.stderr);
-    let says = String::from_utf8(found.stdout).expect("text");
-    assert!(says.contains("0000000001.redb") && says.contains("CORRUPT") && says.contains("row "), "{says}");
+    let stdout = String::from_utf8(found.stdout).expect("text");
+    assert!(stdout.contains("0000000001.redb") && stdout.contains("CORRUPT") && stdout.contains("row "), "{stdout}");
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
     assert!(before == files(&place.file("data")), "a check must not modify the store");
@@ -66,8 +66,8 @@ fn corrupt_page_number_does_not_cause_huge_allocation() {
     let mut limited = Command::new("sh");
     limited.args(["-c", "ulimit -d 900000 && exec \"$0\" \"$@\""]).arg(program::command().get_program());
     let output = limited.args(["store", "check", "--data", &data]).output().expect("failed to run primer");
-    let says = String::from_utf8_lossy(&output.stdout);
-    assert!(says.contains("CORRUPT") && says.contains("1002 live messages"), "{output:?}");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(stdout.contains("CORRUPT") && stdout.contains("1002 live messages"), "{output:?}");
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {

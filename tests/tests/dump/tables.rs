@@ -42,10 +42,10 @@ fn counted(broker: &Broker, messages: usize, queue: &str) -> Vec<String> {
         assert_eq!(client.publish("in/a", "", 1), 0);
     }
     assert!(client.subscribe(&format!("$queue/{queue}"), 1) < 0x80);
-    let texts = client.recv_publishes(messages).iter().map(|message| message.text()).collect();
+    let payloads = client.recv_publishes(messages).iter().map(|message| message.text()).collect();
     client.ping();
     client.disconnect();
-    texts
+    payloads
 }
 
 /// Returns the sorted names of the tables in a dump.
@@ -154,7 +154,7 @@ fn invalid_tables_are_reported_with_line_number() {
     let long = "k".repeat(1_025);
     let longest = "A".repeat(699_052);
     let too_long = format!("{}AA==", &longest[..699_048]); // 524,287 bytes
-    for (lines, texts) in [
+    for (lines, expected) in [
         (vec![good.clone(), good.clone()], vec!["line 3", "duplicate table \"t\"", "unique"]),
         (vec![table("t", &[("k", ""), ("k", "")])], vec!["line 2", "duplicate key \"k\"", "unique keys"]),
         (vec![table("t", &[("", "")])], vec!["line 2", "key in table \"t\" is 0 bytes", "1 to 1,024 bytes"]),
@@ -170,12 +170,12 @@ fn invalid_tables_are_reported_with_line_number() {
         (vec![r#"{"table":{"name":"t"}}"#.to_owned()], vec!["line 2", "missing field `entries`"]),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &handwritten_dump(&lines, NOTHING_ELSE), &texts);
+        refused(&place, &handwritten_dump(&lines, NOTHING_ELSE), &expected);
     }
     let keys: Vec<String> = (0..17).map(|n| n.to_string()).collect();
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*too_long)).collect();
-    let texts = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
-    refused(&place, &handwritten_dump(&[&table("t", &many)], NOTHING_ELSE), &texts);
+    let expected = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
+    refused(&place, &handwritten_dump(&[&table("t", &many)], NOTHING_ELSE), &expected);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
     refused(
         &place,
@@ -230,10 +230,11 @@ fn store_stats_list_tables() {
     }
     let large = ("large", 1, 9);
     let small = ("small", 2, 3);
-    let told = |(name, entries, bytes): (&str, u64, u64)| json!({ "name": name, "entries": entries, "bytes": bytes });
-    assert_eq!(stats["tables"], json!([told(large), told(small)]));
+    let table_json =
+        |(name, entries, bytes): (&str, u64, u64)| json!({ "name": name, "entries": entries, "bytes": bytes });
+    assert_eq!(stats["tables"], json!([table_json(large), table_json(small)]));
     let by = ["store", "stats", "--json", "--by", "messages", "--top", "1", "--data", &data];
-    assert_eq!(primer(&by).good().json()["tables"], json!([told(small)]));
+    assert_eq!(primer(&by).good().json()["tables"], json!([table_json(small)]));
     let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
     assert!(text.contains("  3 entries, 12 bytes\n") && text.contains("  table large\n"), "{text}");
 }

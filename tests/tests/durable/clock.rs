@@ -9,7 +9,7 @@ use primer_harness::wire::{Publish, prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};
 
 use crate::durable::fixture::{
-    Stop, create_offline_session, end, fetch, persistent_client, settle, stop_and_restart, texts, wait_for_condition,
+    Stop, create_offline_session, end, fetch, payloads, persistent_client, settle, stop_and_restart, wait_for_condition,
 };
 
 /// A broker whose wall clock is controlled by the test.
@@ -99,7 +99,7 @@ fn message_expires_on_time_after_clock_is_set_back() {
     clocked.set("-20440d");
     stop_and_restart(&mut clocked.broker, Stop::Kill);
     std::thread::sleep(Duration::from_secs(2) + SILENCE);
-    assert_eq!(texts(&fetch(clocked.broker.addr(), Version::V5, "away", 1)), ["long"]);
+    assert_eq!(payloads(&fetch(clocked.broker.addr(), Version::V5, "away", 1)), ["long"]);
     assert!(persistent_client(clocked.broker.addr(), Version::V5, "away").session_present());
 }
 
@@ -176,5 +176,5 @@ fn slow_clock_corrected_between_starts_expires_nothing() {
         clocked.folder.write("time", at_boot);
         clocked.broker.start_again();
     }
-    assert_eq!(texts(&fetch(clocked.broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
+    assert_eq!(payloads(&fetch(clocked.broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
 }

@@ -6,7 +6,7 @@ use primer_harness::wire::{prop, publish};
 use primer_harness::{Broker, Client, SILENCE, Version, ran::against};
 
 use crate::durable::fixture::{
-    Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart, texts,
+    Stop, broker, create_offline_session, each, end, fetch, payloads, persistent_client, settle, stop_and_restart,
 };
 
 /// Messages that became due while the broker was down are published at startup, in due-time order. The rest are
@@ -18,21 +18,21 @@ fn delayed_messages_are_published_when_due_or_at_startup() {
         let mut broker = broker();
         create_offline_session(broker.addr(), version, "away", "later/#", 2);
         let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
-        let begun = Instant::now();
+        let started = Instant::now();
         for (seconds, text) in [(4, "fourth"), (1, "first"), (2, "third"), (1, "second")] {
             publisher.publish(&format!("$delayed/{seconds}/later/x"), text, 1 + seconds % 2);
         }
         end(&mut broker, stop);
-        std::thread::sleep(Duration::from_millis(2200).saturating_sub(begun.elapsed()));
+        std::thread::sleep(Duration::from_millis(2200).saturating_sub(started.elapsed()));
         broker.start_again();
         let mut subscriber = persistent_client(broker.addr(), version, "away");
         let messages = subscriber.recv_publishes(3);
-        assert!(begun.elapsed() < Duration::from_secs(4), "startup took too long for this test");
-        assert_eq!(texts(&messages), ["first", "second", "third"]);
+        assert!(started.elapsed() < Duration::from_secs(4), "startup took too long for this test");
+        assert_eq!(payloads(&messages), ["first", "second", "third"]);
         let topics: Vec<_> = messages.iter().map(|message| (message.topic.as_str(), message.qos)).collect();
         assert_eq!(topics, [("later/x", 2), ("later/x", 2), ("later/x", 1)]);
         assert_eq!(subscriber.recv().text(), "fourth");
-        assert!(begun.elapsed() >= Duration::from_millis(3950), "after {:?}", begun.elapsed());
+        assert!(started.elapsed() >= Duration::from_millis(3950), "after {:?}", started.elapsed());
         subscriber.ping();
         settle(&broker);
         stop_and_restart(&mut broker, stop);
@@ -51,7 +51,7 @@ fn overdue_backlog_is_published_in_due_time_order() {
     create_offline_session(broker.addr(), Version::V5, "away", "backlog", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let text = |number: usize| format!("{number:01000}");
-    let begun = Instant::now();
+    let started = Instant::now();
     for number in 1..=COUNT {
         let topic = format!("$delayed/{}/backlog", LATE_DELAY.as_secs());
         publisher.send(&publish(Version::V5, &topic, text(number).as_bytes()).qos(1, number as u16).build());
@@ -60,7 +60,7 @@ fn overdue_backlog_is_published_in_due_time_order() {
     publisher.publish("$delayed/600/backlog", "not due", 1);
     publisher.publish(&format!("$delayed/{}/backlog", EARLY_DELAY.as_secs()), text(0), 1);
     end(&mut broker, Stop::Kill);
-    assert!(begun.elapsed() < LATE_DELAY - EARLY_DELAY, "publishing took too long for this test");
+    assert!(started.elapsed() < LATE_DELAY - EARLY_DELAY, "publishing took too long for this test");
     std::thread::sleep(LATE_DELAY);
     broker.start_again();
     let messages = persistent_client(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
@@ -109,7 +109,7 @@ fn delayed_message_is_delivered_once_across_kills() {
         std::thread::sleep(Duration::from_millis(30));
     }
     std::thread::sleep(Duration::from_millis(500));
-    let mut got: Vec<usize> = texts(&fetch(broker.addr(), Version::V5, "away", COUNT))
+    let mut got: Vec<usize> = payloads(&fetch(broker.addr(), Version::V5, "away", COUNT))
         .iter()
         .map(|text| text.parse().expect("a number"))
         .collect();
@@ -136,10 +136,10 @@ fn delayed_message_keeps_properties_and_retain_flag() {
         assert_eq!((messages[0].topic.as_str(), messages[0].props.as_slice()), ("whole/props", &props[..]));
         assert_eq!(messages[1].topic, "whole/kept");
         stop_and_restart(&mut broker, stop);
-        let mut looker = Client::v5(broker.addr(), "looker");
-        looker.subscribe("whole/#", 1);
-        let kept = looker.recv();
+        let mut observer = Client::v5(broker.addr(), "looker");
+        observer.subscribe("whole/#", 1);
+        let kept = observer.recv();
         assert_eq!((kept.topic.as_str(), kept.retain), ("whole/kept", true));
-        looker.expect_no_publish(SILENCE / 4);
+        observer.expect_no_publish(SILENCE / 4);
     }
 }

@@ -7,7 +7,9 @@ use std::process::Output;
 
 use primer_harness::{Client, Launch, Version, port, program};
 
-use crate::durable::fixture::{Stop, broker, broker_with, create_offline_session, end, fetch, stop_and_restart, texts};
+use crate::durable::fixture::{
+    Stop, broker, broker_with, create_offline_session, end, fetch, payloads, stop_and_restart,
+};
 use crate::durable::mount::Mount;
 
 /// Runs `primer serve --data DIR`, which must fail, and returns its error message.
@@ -55,7 +57,7 @@ fn directory_locked_by_another_broker_is_rejected() {
     // The lock is released when the process dies, even though the file remains.
     assert!(data.join("LOCK").exists());
     broker.start_again();
-    assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 1)), ["the first one goes on"]);
+    assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "away", 1)), ["the first one goes on"]);
 }
 
 #[test]
@@ -148,7 +150,7 @@ fn unexpected_files_are_moved_aside_or_ignored() {
         end(&mut broker, if incarnation == 1 { Stop::Term } else { Stop::Kill });
     }
     broker.start_again();
-    assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 4)), ["x", "0", "1", "2"]);
+    assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "away", 4)), ["x", "0", "1", "2"]);
     assert!(broker.stderr().contains("moved the file aside"), "{}", broker.stderr());
     assert!(!broker.stderr().contains("panicked"), "{}", broker.stderr());
     assert_eq!(fs::read_to_string(data.join("notes.txt")).expect("the unrelated file must still exist"), "mine");
@@ -183,7 +185,7 @@ fn broker_starts_with_corrupt_store() {
         Client::v5(broker.addr(), "publisher").publish("fresh", "goes on", 1);
         end(&mut broker, Stop::Kill);
         broker.start_again();
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "fresh", 1)), ["goes on"], "{name}");
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "fresh", 1)), ["goes on"], "{name}");
     }
 }
 
@@ -208,7 +210,7 @@ fn missing_store_file_is_reported_once() {
     let mut watcher = Client::v5(broker.addr(), "watcher");
     watcher.subscribe("$SYS/broker/store/alarm", 0);
     assert_eq!(watcher.recv().text(), "none");
-    assert_eq!(texts(&fetch(broker.addr(), Version::V5, "fresh", 1)), ["goes on"]);
+    assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "fresh", 1)), ["goes on"]);
 }
 
 /// Missing directories are created recursively, even with spaces and non-ASCII characters in their names.
@@ -218,6 +220,6 @@ fn missing_data_directory_is_created() {
     create_offline_session(first.addr(), Version::V5, "away", "made", 1);
     Client::v5(first.addr(), "publisher").publish("made", "x", 1);
     first.restart();
-    assert_eq!(texts(&fetch(first.addr(), Version::V5, "away", 1)), ["x"]);
+    assert_eq!(payloads(&fetch(first.addr(), Version::V5, "away", 1)), ["x"]);
     assert!(first.dir().join("a/b c/é/LOCK").exists());
 }

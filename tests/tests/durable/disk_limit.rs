@@ -92,12 +92,12 @@ pub(crate) fn assert_drains(broker: &Broker, id: &str, wanted: &[u32]) {
 /// reopened.
 #[track_caller]
 fn drain_at_least(broker: &Broker, id: &str, count: usize) -> Vec<u32> {
-    let patience =
+    let timeout =
         |received: usize| if received < count { primer_harness::TIMEOUT } else { Duration::from_millis(1500) };
     let mut client = persistent_client(broker.addr(), Version::V5, id);
     assert!(client.session_present());
     let mut numbers = Vec::new();
-    while let Some(message) = client.recv_publish(patience(numbers.len())) {
+    while let Some(message) = client.recv_publish(timeout(numbers.len())) {
         numbers.push(number_of(&message.payload));
     }
     client.ping();
@@ -174,9 +174,9 @@ fn v311_publisher_is_disconnected_at_disk_limit() {
     }
     // The broker still accepts persistent sessions, subscriptions, and messages without subscribers. A new persistent
     // session is rejected only while the store is finishing a file, and is accepted a moment later.
-    let lasting = wire::connect(Version::V311, "older").clean(false);
-    wait_for_condition("it is let in", Duration::from_secs(5), || Client::try_open(broker.addr(), &lasting).is_ok());
-    let mut older = Client::open(broker.addr(), &lasting);
+    let persistent = wire::connect(Version::V311, "older").clean(false);
+    wait_for_condition("it is let in", Duration::from_secs(5), || Client::try_open(broker.addr(), &persistent).is_ok());
+    let mut older = Client::open(broker.addr(), &persistent);
     assert_eq!(older.subscribe("other", 1), 1);
     older.publish("nobody", "x", 1);
     older.publish("nobody", "x", 2);
@@ -224,10 +224,10 @@ fn drop_oldest_stays_within_disk_limit() {
     assert!(numbers.len() * PAYLOAD_BYTES > LIMIT_BYTES as usize / 4, "only {} messages were kept", numbers.len());
     let first = numbers[0];
     assert_eq!(numbers, (first..total).collect::<Vec<_>>(), "the newest messages must be kept without gaps");
-    let mut looker = Client::v5(broker.addr(), "looker");
-    looker.subscribe("kept", 1);
-    assert_eq!(looker.recv().text(), "retained messages stay");
-    assert_eq!(looker.publish("quiet", "x", 1), 0);
+    let mut observer = Client::v5(broker.addr(), "looker");
+    observer.subscribe("kept", 1);
+    assert_eq!(observer.recv().text(), "retained messages stay");
+    assert_eq!(observer.publish("quiet", "x", 1), 0);
     assert!(persistent_client(broker.addr(), Version::V5, "bystander").recv().text() == "x");
 }
 
@@ -266,12 +266,12 @@ fn subscriber_that_keeps_up_loses_nothing() {
     subscriber.subscribe("stream", 2);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let total = (2 * LIMIT_BYTES / PAYLOAD_BYTES as u64) as u32;
-    let begun = Instant::now();
+    let started = Instant::now();
     for number in 0..total {
         assert_eq!(publisher.publish("stream", numbered(number), 1 + (number % 2) as u8), 0, "message {number}");
         assert_eq!(number_of(&subscriber.recv().payload), number);
     }
-    println!("{total} messages with a subscriber that keeps up: {:.1} s", begun.elapsed().as_secs_f64());
+    println!("{total} messages with a subscriber that keeps up: {:.1} s", started.elapsed().as_secs_f64());
     let size = size_of(&broker.dir().join("data"));
     assert!(size <= LIMIT_BYTES, "{size} bytes exceeds the limit of {LIMIT_BYTES}");
     subscriber.ping();

@@ -32,10 +32,10 @@ fn take_all(broker: &Broker, group: &str, qos: u8) -> Vec<u32> {
     assert_eq!(client.subscribe(&format!("$share/{group}/{JOBS}"), qos), qos);
     let mut numbers = Vec::new();
     // The first message waits for a commit, which can take seconds when other programs are writing heavily.
-    let mut patience = Duration::from_secs(6);
-    while let Some(message) = client.recv_publish(patience) {
+    let mut timeout = Duration::from_secs(6);
+    while let Some(message) = client.recv_publish(timeout) {
         numbers.push(number_of(&message.payload));
-        patience = Duration::from_secs(2);
+        timeout = Duration::from_secs(2);
     }
     client.ping();
     client.disconnect();

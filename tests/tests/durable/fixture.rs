@@ -114,7 +114,7 @@ pub(crate) fn fetch(addr: SocketAddr, version: Version, id: &str, count: usize) 
 }
 
 /// Returns the payloads as strings.
-pub(crate) fn texts(messages: &[primer_harness::Publish]) -> Vec<String> {
+pub(crate) fn payloads(messages: &[primer_harness::Publish]) -> Vec<String> {
     messages.iter().map(primer_harness::Publish::text).collect()
 }
 
@@ -129,7 +129,7 @@ pub(crate) fn wait_for_condition(what: &str, limit: Duration, mut is_it: impl Fn
 }
 
 /// Returns a store statistic from a report that is published after this call.
-pub(crate) fn figure(broker: &Broker, name: &str) -> u64 {
+pub(crate) fn store_stat(broker: &Broker, name: &str) -> u64 {
     let mut client = Client::v5(broker.addr(), "figures");
     client.subscribe("$SYS/broker/uptime", 0);
     client.recv_publishes(3);

@@ -4,7 +4,7 @@ use primer_harness::wire::{Ack, publish, pubrel};
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    Stop, broker, create_offline_session, each, fetch, persistent_client, settle, stop_and_restart, texts,
+    Stop, broker, create_offline_session, each, fetch, payloads, persistent_client, settle, stop_and_restart,
 };
 
 /// The broker stops after sending PUBREC. The client misses the PUBREC and resends its PUBLISH [MQTT-4.3.3-10].
@@ -28,7 +28,7 @@ fn resent_publish_is_not_delivered_twice() {
         publisher.send(&pubrel(77));
         assert_eq!(publisher.await_ack(Ack::Pubcomp, 77), 0);
         publisher.publish("in", "next", 2);
-        assert_eq!(texts(&fetch(broker.addr(), version, "away", 2)), ["once", "next"]);
+        assert_eq!(payloads(&fetch(broker.addr(), version, "away", 2)), ["once", "next"]);
     }
 }
 
@@ -49,7 +49,7 @@ fn new_message_reusing_pending_packet_id_is_delivered() {
                 stop_and_restart(&mut broker, stop);
             }
         }
-        assert_eq!(texts(&fetch(broker.addr(), version, "away", 3)), ["one", "two", "three"]);
+        assert_eq!(payloads(&fetch(broker.addr(), version, "away", 3)), ["one", "two", "three"]);
     }
 }
 
@@ -71,7 +71,7 @@ fn pubrel_is_answered_after_restart() {
             publisher.send(&pubrel(pid));
             assert_eq!(publisher.await_ack(Ack::Pubcomp, pid), 0);
         }
-        assert_eq!(texts(&fetch(broker.addr(), version, "away", 5)), ["1", "2", "3", "4", "5"]);
+        assert_eq!(payloads(&fetch(broker.addr(), version, "away", 5)), ["1", "2", "3", "4", "5"]);
     }
 }
 
@@ -100,7 +100,7 @@ fn released_packet_id_can_be_reused() {
         stop_and_restart(&mut broker, stop);
         let mut publisher = persistent_client(broker.addr(), version, "publisher");
         send(&broker, &mut publisher, "third");
-        assert_eq!(texts(&fetch(broker.addr(), version, "away", 3)), ["first", "second", "third"]);
+        assert_eq!(payloads(&fetch(broker.addr(), version, "away", 3)), ["first", "second", "third"]);
     }
 }
 
@@ -130,7 +130,7 @@ fn publish_interrupted_at_any_point_is_delivered_once() {
             publisher.disconnect();
         }
         let wanted: Vec<String> = (1..=60).map(|number: u32| number.to_string()).collect();
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 60)), wanted, "--set storage.sync={sync}");
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "away", 60)), wanted, "--set storage.sync={sync}");
     }
 }
 

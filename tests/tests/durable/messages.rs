@@ -165,7 +165,7 @@ fn puback_is_not_repeated_after_restart() {
     publisher.publish("told", "x", 1);
     stop_and_restart(&mut broker, Stop::Kill);
     let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
-    let begun = Instant::now();
+    let started = Instant::now();
     assert_eq!(publisher.recv_other(Duration::from_millis(100)), None::<Packet>);
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed() < Duration::from_secs(5));
 }

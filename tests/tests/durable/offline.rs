@@ -4,7 +4,8 @@ use primer_harness::wire::publish;
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    Stop, broker, broker_with, create_offline_session, each, fetch, persistent_client, settle, stop_and_restart, texts,
+    Stop, broker, broker_with, create_offline_session, each, fetch, payloads, persistent_client, settle,
+    stop_and_restart,
 };
 
 /// Acknowledged messages are delivered exactly once, in order and with their QoS. DUP isn't set, because they were
@@ -22,7 +23,7 @@ fn offline_messages_survive_restart() {
         stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), version, "away", 40);
         let wanted: Vec<String> = (0..40).map(|number: u32| number.to_string()).collect();
-        assert_eq!(texts(&messages), wanted);
+        assert_eq!(payloads(&messages), wanted);
         for (number, message) in messages.iter().enumerate() {
             let topic = format!("offline/{}", number % 3);
             let qos = 1 + number % 2;
@@ -47,7 +48,7 @@ fn order_is_preserved_across_multiple_restarts() {
     let messages = fetch(broker.addr(), Version::V5, "away", 30);
     let wanted: Vec<String> =
         (0..6).flat_map(|incarnation| (0..5).map(move |number| format!("{incarnation}.{number}"))).collect();
-    assert_eq!(texts(&messages), wanted);
+    assert_eq!(payloads(&messages), wanted);
 }
 
 /// Messages that the client has acknowledged aren't redelivered. All others are.
@@ -70,7 +71,7 @@ fn acked_messages_are_not_redelivered() {
         settle(&broker);
         stop_and_restart(&mut broker, stop);
         let messages = fetch(broker.addr(), version, "away", 3);
-        assert_eq!(texts(&messages), ["7", "8", "9"]);
+        assert_eq!(payloads(&messages), ["7", "8", "9"]);
         stop_and_restart(&mut broker, Stop::Term);
         fetch(broker.addr(), version, "away", 0);
     }
@@ -114,7 +115,7 @@ fn qos_0_messages_are_stored_only_with_queue_qos0() {
             stop_and_restart(&mut broker, stop);
             let messages = fetch(broker.addr(), Version::V311, "away", count);
             let wanted: Vec<String> = (0..6).filter(|n| count == 6 || n % 2 == 1).map(|n: u32| n.to_string()).collect();
-            assert_eq!(texts(&messages), wanted);
+            assert_eq!(payloads(&messages), wanted);
             assert!(messages.iter().all(|message| message.qos == message.text().parse::<u8>().unwrap_or(9) % 2));
         }
     }
@@ -132,7 +133,7 @@ fn messages_persist_regardless_of_publisher_session() {
         own.publish("who", "lasting", 2);
         own.disconnect();
         stop_and_restart(&mut broker, stop);
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "away", 2)), ["clean", "lasting"]);
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "away", 2)), ["clean", "lasting"]);
     }
 }
 
@@ -160,6 +161,6 @@ fn long_backlog_is_delivered_completely_and_in_order() {
     };
     let mut subscriber = Client::v5_with(broker.addr(), "away", few);
     let wanted: Vec<String> = (0..COUNT).map(|number| number.to_string()).collect();
-    assert_eq!(texts(&subscriber.recv_publishes(COUNT)), wanted);
+    assert_eq!(payloads(&subscriber.recv_publishes(COUNT)), wanted);
     subscriber.expect_no_publish(SILENCE / 4);
 }

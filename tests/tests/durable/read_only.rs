@@ -4,8 +4,8 @@
 use primer_harness::{Broker, Client, Version, eventually};
 
 use crate::durable::fixture::{
-    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, create_offline_session, end, fetch, persistent_client, settle,
-    texts,
+    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, create_offline_session, end, fetch, payloads, persistent_client,
+    settle,
 };
 use crate::durable::mount::Mount;
 
@@ -31,7 +31,7 @@ fn fill(broker: Broker) -> (Broker, Vec<String>) {
 }
 
 fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
-    assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
+    assert_eq!(payloads(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
     let mut client = persistent_client(broker.addr(), Version::V5, id);
     assert_eq!(client.subscribe("in", 1), 1, "an existing subscription must be accepted");
     assert_eq!(client.subscribe("new", 1), QUOTA_EXCEEDED);
@@ -65,7 +65,7 @@ fn broker_starts_on_read_only_disk_and_delivers_backlog() {
         card.remount("rw");
         broker.start_again();
         assert_eq!(
-            texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES)),
+            payloads(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES)),
             sent,
             "the backlog must be unchanged"
         );
@@ -98,12 +98,12 @@ fn backlog_is_delivered_while_writes_fail() {
     let mut publisher = Client::v5(broker.addr(), "");
     assert_eq!(publisher.publish("in", "refused", 1), 0x83);
     for id in ["away-1", "away-2"] {
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, id, MESSAGES)), sent);
     }
     broker.fail_writes(false);
     eventually("the disk accepts writes again", || publisher.publish("in", "last", 1) == 0);
     assert_eq!(
-        texts(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES + 1)),
+        payloads(&fetch(broker.addr(), Version::V5, "away-3", MESSAGES + 1)),
         [sent, vec!["last".to_owned()]].concat()
     );
 }

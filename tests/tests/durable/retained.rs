@@ -6,7 +6,7 @@ use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    NOBODY, Stop, broker, create_offline_session, each, end, settle, stop_and_restart, texts,
+    NOBODY, Stop, broker, create_offline_session, each, end, payloads, settle, stop_and_restart,
 };
 
 /// Returns the retained messages that a new subscriber to `filter` receives.
@@ -45,7 +45,7 @@ fn latest_retained_message_survives_restart() {
         for _ in 0..2 {
             stop_and_restart(&mut broker, stop);
             let messages = kept(&broker, version, "kept/#", 5);
-            assert_eq!(texts(&messages), ["again", "3", "set", "set", "set"]);
+            assert_eq!(payloads(&messages), ["again", "3", "set", "set", "set"]);
             let qos: Vec<u8> = messages.iter().map(|message| message.qos).collect();
             assert_eq!(qos, [2, 2, 0, 1, 2]);
         }
@@ -53,7 +53,7 @@ fn latest_retained_message_survives_restart() {
         publisher.publish_retained("kept/set/1", "anew", 1);
         publisher.publish_retained("kept/replaced", "", 1);
         stop_and_restart(&mut broker, stop);
-        assert_eq!(texts(&kept(&broker, version, "kept/#", 4)), ["again", "set", "anew", "set"]);
+        assert_eq!(payloads(&kept(&broker, version, "kept/#", 4)), ["again", "set", "anew", "set"]);
     }
 }
 
@@ -68,7 +68,7 @@ fn acked_retained_changes_survive_kill() {
         let wanted = if round % 2 == 0 { NOBODY } else { 0 };
         assert_eq!(publisher.publish_retained("promise", round.to_string(), 1 + round % 2), wanted);
         stop_and_restart(&mut broker, Stop::Kill);
-        assert_eq!(texts(&kept(&broker, Version::V5, "promise", 1)), [round.to_string()]);
+        assert_eq!(payloads(&kept(&broker, Version::V5, "promise", 1)), [round.to_string()]);
         if round % 3 == 2 {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             assert_eq!(publisher.publish_retained("promise", "", 1), NOBODY);
@@ -130,7 +130,7 @@ fn retained_message_is_also_queued_for_offline_subscribers() {
         stop_and_restart(&mut broker, stop);
         kept(&broker, Version::V5, "both", 0);
         let messages = crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 3);
-        assert_eq!(texts(&messages), ["one", "two", ""]);
+        assert_eq!(payloads(&messages), ["one", "two", ""]);
     }
 }
 
@@ -167,8 +167,11 @@ fn first_change_after_restart_removes_no_other_message() {
         std::thread::sleep(Duration::from_millis(1300));
         settle(&broker);
         stop_and_restart(&mut broker, stop);
-        assert_eq!(texts(&kept(&broker, Version::V5, "own/kept", 1)), ["new"]);
+        assert_eq!(payloads(&kept(&broker, Version::V5, "own/kept", 1)), ["new"]);
         std::thread::sleep(Duration::from_millis(2200));
-        assert_eq!(texts(&crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 2)), ["first", "second"]);
+        assert_eq!(
+            payloads(&crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 2)),
+            ["first", "second"]
+        );
     }
 }

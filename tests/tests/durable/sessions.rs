@@ -213,8 +213,8 @@ fn connect_and_subscribe_skip_commit_delay() {
     let window = Duration::from_secs(10);
     let broker =
         crate::durable::fixture::broker_with(&["--set", &format!("storage.commit_delay={}ms", window.as_millis())]);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     let mut client = persistent_client(broker.addr(), Version::V5, "device");
     client.subscribe("t", 1);
-    assert!(begun.elapsed() < window / 2, "{:?}", begun.elapsed());
+    assert!(started.elapsed() < window / 2, "{:?}", started.elapsed());
 }

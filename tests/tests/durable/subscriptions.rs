@@ -4,8 +4,8 @@ use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    NO_LOCAL, NOBODY, RETAIN_AS_PUBLISHED, Stop, broker, create_offline_session, each, fetch, persistent_client,
-    stop_and_restart, texts,
+    NO_LOCAL, NOBODY, RETAIN_AS_PUBLISHED, Stop, broker, create_offline_session, each, fetch, payloads,
+    persistent_client, stop_and_restart,
 };
 
 /// The first client after the restart publishes, and its message reaches the offline subscribers.
@@ -23,7 +23,7 @@ fn subscriptions_are_restored_before_clients_are_accepted() {
             assert_eq!(publisher.publish(&format!("live/{n}/x"), n.to_string(), 1 + n % 2), 0, "somebody subscribes");
         }
         for n in 0..20 {
-            assert_eq!(texts(&fetch(broker.addr(), version, &format!("away-{n}"), 1)), [n.to_string()]);
+            assert_eq!(payloads(&fetch(broker.addr(), version, &format!("away-{n}"), 1)), [n.to_string()]);
         }
     }
 }
@@ -63,7 +63,7 @@ fn unsubscribe_is_durable_before_unsuback() {
         let mut publisher = Client::v5(broker.addr(), "publisher");
         assert_eq!(publisher.publish("gone/a", "x", 1), NOBODY);
         assert_eq!(publisher.publish("gone/b", "y", 1), 0);
-        assert_eq!(texts(&fetch(broker.addr(), version, "away", 1)), ["y"]);
+        assert_eq!(payloads(&fetch(broker.addr(), version, "away", 1)), ["y"]);
     }
 }
 
@@ -96,7 +96,7 @@ fn subscription_identifiers_are_kept() {
         stop_and_restart(&mut broker, stop);
         Client::v5(broker.addr(), "publisher").publish("ids/x", "after", 2);
         let messages = fetch(broker.addr(), Version::V5, "away", 2);
-        assert_eq!(texts(&messages), ["before", "after"]);
+        assert_eq!(payloads(&messages), ["before", "after"]);
         for message in messages {
             let mut props = message.props.clone();
             props.sort_by_key(|p| format!("{p:?}"));

@@ -7,7 +7,7 @@ use primer_harness::wire::{self, Ack};
 use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
 
 use crate::durable::fixture::{
-    Stop, broker_with, connect_persistent_manual_ack, figure, settle, stop_and_restart, texts,
+    Stop, broker_with, connect_persistent_manual_ack, payloads, settle, stop_and_restart, store_stat,
 };
 use crate::durable::mount::Mount;
 
@@ -39,7 +39,7 @@ fn pair(more: &[&str]) -> [Broker; 2] {
 /// Returns the number of journal bytes synced so far. The total sync count would also include the syncs that redb
 /// performs in the first idle second to prepare for a fast startup.
 fn synced_bytes(broker: &Broker) -> u64 {
-    let unawaited = figure(broker, "causes/unawaited");
+    let unawaited = store_stat(broker, "causes/unawaited");
     unawaited
         + ["messages", "state"]
             .map(|cause| await_sys(broker, &format!("store/causes/{cause}"), |_| true))
@@ -66,7 +66,7 @@ fn deliver_promptly(node: &Broker, topic: &str) -> Client {
 /// Asserts that almost none of the messages in `loads` loads were written.
 fn assert_unwritten(node: &Broker, loads: u64) {
     await_sys(node, "store/trimmed/acknowledged", |skipped| skipped >= loads * SKIPPED);
-    assert!(figure(node, "commits") < MESSAGES * 3 / 4, "too many commits for these messages");
+    assert!(store_stat(node, "commits") < MESSAGES * 3 / 4, "too many commits for these messages");
 }
 
 /// Checks the flash wear guarantee in the quick test tier. It spends almost all of its time waiting.
@@ -145,7 +145,7 @@ fn rule_writes_only_its_output_which_survives_kill() {
     }
     // The QoS 0 messages never even reach the store.
     await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= SKIPPED / 2);
-    assert!(figure(&broker, "commits") < MESSAGES / 5, "too many commits for these messages");
+    assert!(store_stat(&broker, "commits") < MESSAGES / 5, "too many commits for these messages");
     assert_eq!(publisher.publish("t", "81", 1), 0);
     stop_and_restart(&mut broker, Stop::Kill);
     let mut worker = Client::v5(broker.addr(), "worker");
@@ -170,7 +170,7 @@ fn qos_0_survives_kill_and_is_synced_only_on_log_read() {
     let read = |broker: &Broker| {
         let mut reader = Client::v5(broker.addr(), "reader");
         reader.subscribe("$log/records/from/earliest", 0);
-        texts(&reader.recv_publishes(MESSAGES as usize))
+        payloads(&reader.recv_publishes(MESSAGES as usize))
     };
     let records = read(&broker);
     let after = synced_bytes(&broker);
@@ -235,12 +235,12 @@ fn wear_benchmark_shows_near_minimum_block_writes() {
     let output = bench.arg(card.path()).output().expect("failed to run the benchmark");
     assert!(output.status.success(), "{output:?}");
     let result: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
-    let of_message = |row: usize, name: &str| {
+    let per_message = |row: usize, name: &str| {
         let number = |name: &str| result["rows"][row][name].as_f64().expect("a number");
         number(name) / number("messages")
     };
     for name in ["written_bytes", "write_requests"] {
-        let [floor, away, log, fifty] = [0, 1, 2, 3].map(|row| of_message(row, name));
+        let [floor, away, log, fifty] = [0, 1, 2, 3].map(|row| per_message(row, name));
         assert!(floor > 0.0 && away.max(log) <= 1.3 * floor && fifty <= 0.3 * floor, "{result:#}");
     }
 }

@@ -7,7 +7,7 @@ use primer_harness::wire::{Will, prop};
 use primer_harness::{Broker, Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart, texts,
+    Stop, broker, create_offline_session, each, end, fetch, payloads, persistent_client, settle, stop_and_restart,
     wait_for_condition,
 };
 
@@ -41,7 +41,7 @@ fn connected_client_will_is_published_after_restart() {
         drop(client);
         std::thread::sleep(SILENCE);
         let messages = fetch(broker.addr(), version, "heir", 1);
-        assert_eq!(texts(&messages), ["connected"]);
+        assert_eq!(payloads(&messages), ["connected"]);
         assert!(!version.is_v5() || messages[0].props == [prop::content_type("will")]);
         stop_and_restart(&mut broker, stop);
         std::thread::sleep(SILENCE);
@@ -72,14 +72,14 @@ fn clean_session_will_is_published_after_restart() {
         let mut returns = Client::connect_with(broker.addr(), version, "returns", |c| c.clean(true));
         returns.publish_retained("state/returns", "online", 1);
         for _ in 0..2 {
-            let mut looker = Client::connect_with(broker.addr(), version, "looker", |c| c.clean(true));
-            looker.subscribe("state/#", 1);
+            let mut observer = Client::connect_with(broker.addr(), version, "looker", |c| c.clean(true));
+            observer.subscribe("state/#", 1);
             let mut states: Vec<_> =
-                looker.recv_publishes(3).into_iter().map(|it| (it.topic.clone(), it.text())).collect();
+                observer.recv_publishes(3).into_iter().map(|it| (it.topic.clone(), it.text())).collect();
             states.sort_unstable();
             let awaited = [("state/polite", "online"), ("state/returns", "online"), ("state/stays", "offline")];
             assert_eq!(states, awaited.map(|(topic, text)| (topic.to_owned(), text.to_owned())), "after {stop:?}");
-            looker.disconnect();
+            observer.disconnect();
             stop_and_restart(&mut broker, stop);
         }
     }
@@ -159,7 +159,7 @@ fn overdue_will_is_published_at_startup() {
         std::thread::sleep(Duration::from_millis(1300));
         broker.start_again();
         std::thread::sleep(SILENCE);
-        let mut got = texts(&fetch(broker.addr(), Version::V5, "heir", 2));
+        let mut got = payloads(&fetch(broker.addr(), Version::V5, "heir", 2));
         got.sort_unstable();
         assert_eq!(got, ["due", "ended"]);
         let alive = |id: &str| persistent_client(broker.addr(), Version::V5, id).session_present();
@@ -204,7 +204,7 @@ fn will_is_published_once_across_kills() {
             std::thread::sleep(Duration::from_millis(20));
         }
         std::thread::sleep(SILENCE);
-        assert_eq!(texts(&fetch(broker.addr(), Version::V5, "heir", 1)), ["once"], "round {round}");
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "heir", 1)), ["once"], "round {round}");
     }
 }
 
@@ -219,8 +219,8 @@ fn retained_will_survives_restart() {
     std::thread::sleep(SILENCE);
     settle(&broker);
     stop_and_restart(&mut broker, Stop::Kill);
-    let mut looker = Client::v311(broker.addr(), "looker");
-    looker.subscribe("will/#", 1);
-    let kept = looker.recv();
+    let mut observer = Client::v311(broker.addr(), "looker");
+    observer.subscribe("will/#", 1);
+    let kept = observer.recv();
     assert_eq!((kept.text().as_str(), kept.retain), ("state: gone", true));
 }

@@ -25,10 +25,10 @@ fn ordinary_client_is_served_alongside_greedy_ones() {
         let mosquitto = Launch::mosquitto();
         let broker = mosquitto.start();
         let neighbour = Neighbour::of(&broker);
-        let is_through = std::panic::catch_unwind(|| load(&broker)).is_ok();
+        let has_succeeded = std::panic::catch_unwind(|| load(&broker)).is_ok();
         let served =
             neighbour.stop().map_or_else(|_| "was not served".to_owned(), |(_, longest)| format!("{longest:?}"));
-        println!("at mosquitto: {served}{}", if is_through { "" } else { ", and the load did not come through" });
+        println!("at mosquitto: {served}{}", if has_succeeded { "" } else { ", and the load did not come through" });
     }
 }
 

@@ -76,9 +76,9 @@ impl Drop for Running {
 }
 
 fn await_broker(address: SocketAddr) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while TcpStream::connect(address).is_err() {
-        assert!(begun.elapsed() < TIMEOUT, "it listens");
+        assert!(started.elapsed() < TIMEOUT, "it listens");
         thread::sleep(Duration::from_millis(10));
     }
 }

@@ -14,9 +14,9 @@ fn delayed_messages_do_not_pin_read_buffers() {
     let mut client = Client::v311(broker.addr(), "greedy");
     let neighbour = Neighbour::of(&broker);
     let before = broker.resident_bytes();
-    let one = publish(Version::V311, "$delayed/3600/x", b"x").build();
+    let packet = publish(Version::V311, "$delayed/3600/x", b"x").build();
     for _ in 0..50 {
-        client.send(&one.repeat(1_000));
+        client.send(&packet.repeat(1_000));
         client.ping();
     }
     let grown = broker.resident_bytes().saturating_sub(before);

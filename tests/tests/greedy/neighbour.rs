@@ -37,10 +37,10 @@ impl Neighbour {
             let mut rounds = 0;
             let mut longest = Duration::ZERO;
             while !stop.load(Ordering::Relaxed) {
-                let begun = Instant::now();
+                let started = Instant::now();
                 work(&mut client);
                 client.ping();
-                longest = longest.max(begun.elapsed());
+                longest = longest.max(started.elapsed());
                 rounds += 1;
                 thread::sleep(Duration::from_millis(10));
             }
@@ -58,10 +58,10 @@ impl Neighbour {
 
     /// Stops the client and prints its statistics. Panics if a request was rejected or exceeded the harness timeout.
     #[track_caller]
-    pub(crate) fn leave(self, beside: &str) {
+    pub(crate) fn leave(self, scenario: &str) {
         let (rounds, longest) = self.stop().expect("the neighbour must be served");
         assert!(rounds > 0, "the neighbour must be served at least once");
-        println!("beside {beside}: {rounds} rounds, the longest {longest:?}");
+        println!("beside {scenario}: {rounds} rounds, the longest {longest:?}");
     }
 }
 

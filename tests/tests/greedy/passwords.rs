@@ -70,9 +70,9 @@ fn password_guessing_does_not_lock_out_users() {
     thread::sleep(Duration::from_secs(3)); // longer than the connect timeout
     let mut longest = Duration::ZERO;
     for round in 0..10 {
-        let begun = Instant::now();
+        let started = Instant::now();
         assert!(is_let_in(&broker, "10.1.0.1", "known", "right"), "round {round}");
-        longest = longest.max(begun.elapsed());
+        longest = longest.max(started.elapsed());
     }
     pause.store(100, Ordering::Relaxed);
     thread::sleep(Duration::from_secs(3));

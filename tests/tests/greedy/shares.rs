@@ -131,8 +131,8 @@ fn non_expiring_sessions_leave_capacity_for_others() {
     let mut broker = folder.start(&args);
     let persistent_connect = |n: u32| greedy(&format!("{n:0>4000}")).clean(false).session_expiry(u32::MAX);
     // Opens sessions until the broker rejects one, and returns the number of sessions.
-    let fill = |broker: &Broker, begun: u32| {
-        for n in begun..1_500 {
+    let fill = |broker: &Broker, started: u32| {
+        for n in started..1_500 {
             match Client::try_open(broker.addr(), &persistent_connect(n)) {
                 Ok(client) => client.disconnect(),
                 Err(refused) => {
@@ -143,10 +143,10 @@ fn non_expiring_sessions_leave_capacity_for_others() {
         }
         panic!("the session limit was never reached");
     };
-    let mut begun = 0;
+    let mut started = 0;
     for _ in 0..2 {
-        begun = fill(&broker, begun);
-        assert!(begun > 50, "{begun}");
+        started = fill(&broker, started);
+        assert!(started > 50, "{started}");
         let known = Client::open(broker.addr(), &persistent_connect(7));
         assert!(known.session_present(), "an existing session must be kept");
         known.disconnect();

@@ -24,9 +24,9 @@ fn fan_out_to_many_groups_does_not_starve_other_clients() {
     let publishes = (1..=20).flat_map(|pid| publish(Version::V311, "t", b"x").qos(1, pid).build());
     publisher.send(&publishes.collect::<Vec<_>>());
     (1..=20).for_each(|pid| assert_eq!(publisher.await_ack(Ack::Puback, pid), 0));
-    let [one, mut other] = members;
-    one.abort();
-    let got = other.recv_publishes(200_000);
+    let [first, mut second] = members;
+    first.abort();
+    let got = second.recv_publishes(200_000);
     assert_eq!(got.len(), 200_000);
     neighbour.leave("200,000 deliveries of one read");
 }

@@ -18,9 +18,9 @@ fn worker(broker: &Broker, version: Version, id: &str, filter: &str) -> Client {
     client
 }
 
-fn push(broker: &Broker, topic: &str, texts: &[&str]) {
+fn push(broker: &Broker, topic: &str, payloads: &[&str]) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    texts.iter().for_each(|text| assert_eq!(publisher.publish(topic, text, 1), 0));
+    payloads.iter().for_each(|text| assert_eq!(publisher.publish(topic, text, 1), 0));
 }
 
 fn user<'p>(message: &'p Publish, name: &str) -> Option<&'p str> {

@@ -48,9 +48,9 @@ fn worker(broker: &Broker, id: &str, filter: &str, qos: u8) -> Client {
     client
 }
 
-fn push(broker: &Broker, texts: &[&str]) {
+fn push(broker: &Broker, payloads: &[&str]) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    for text in texts {
+    for text in payloads {
         assert_eq!(publisher.publish(JOBS, text, 1), 0);
     }
     publisher.disconnect();
@@ -72,7 +72,7 @@ fn await_empty(broker: &Broker) {
     }
 }
 
-fn texts(messages: &[Publish]) -> Vec<String> {
+fn payloads(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()
 }
 
@@ -153,11 +153,11 @@ fn full_queue_rejects_v5_and_disconnects_v311() {
                 let packet = primer_harness::wire::publish(Version::V311, topic, b"d").qos(qos, pid).build();
                 old.send(&packet);
                 old.expect_closed();
-                let mut taker = Client::v5(broker.addr(), "taker");
-                taker.subscribe(JOBS, 1);
-                assert_eq!(texts(&taker.recv_publishes(2)), ["a", "b"]);
-                taker.ping();
-                taker.disconnect();
+                let mut subscriber = Client::v5(broker.addr(), "taker");
+                subscriber.subscribe(JOBS, 1);
+                assert_eq!(payloads(&subscriber.recv_publishes(2)), ["a", "b"]);
+                subscriber.ping();
+                subscriber.disconnect();
             }
         }
     }
@@ -178,7 +178,7 @@ fn takeover_requeues_in_flight_messages_once() {
                 client.subscribe(JOBS, qos);
             }
             let messages = client.recv_publishes(3);
-            assert_eq!(texts(&messages), ["a", "b", "c"]);
+            assert_eq!(payloads(&messages), ["a", "b", "c"]);
             assert_eq!(info(&broker)["groups"][0]["leased"], 3, "{}", info(&broker));
             std::mem::forget(client); // stays connected until the next client takes over
         }
@@ -295,16 +295,16 @@ fn one_client_consumes_from_thousands_of_queues() {
         let some: Vec<(&str, u8)> = some.iter().map(|filter| (&**filter, 1)).collect();
         assert!(client.subscribe_with(&some, &[]).iter().all(|code| *code == 1));
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     assert_eq!(client.recv_publishes(QUEUES).len(), QUEUES);
-    println!("{QUEUES} queues emptied in {:?}", begun.elapsed());
+    println!("{QUEUES} queues emptied in {:?}", started.elapsed());
     client.ping();
-    let begun = Instant::now();
+    let started = Instant::now();
     for number in 0..500 {
         publisher.publish(&format!("$queue/many/{number}"), "again", 1);
         assert_eq!(client.recv().text(), "again");
     }
-    println!("500 messages, one at a time, in {:?}", begun.elapsed());
+    println!("500 messages, one at a time, in {:?}", started.elapsed());
 }
 
 /// When a lease expires over MQTT, the message goes to another consumer and a late acknowledgment has no effect.
@@ -339,11 +339,11 @@ fn failed_message_waits_for_retry_delay() {
     let mut client = worker(&broker, "worker", JOBS, 1);
     push(&broker, &["a"]);
     let message = client.recv();
-    let begun = Instant::now();
+    let started = Instant::now();
     client.send(&ack_with(Ack::Puback, message.pid.expect("QoS 1"), 0x83, None));
     client.expect_no_publish(Duration::from_millis(400));
     assert_eq!(client.recv().text(), "a");
-    assert!(begun.elapsed() > Duration::from_millis(650));
+    assert!(started.elapsed() > Duration::from_millis(650));
 }
 
 /// When memory is exhausted, publishers are rejected while consumers continue. A purge frees memory again.
@@ -421,7 +421,7 @@ fn removed_group_stops_delivering_until_resubscribe() {
     push(&broker, &["b"]);
     client.expect_no_publish(SILENCE);
     assert_eq!(client.subscribe(filter, 1), 1);
-    assert_eq!(texts(&client.recv_publishes(2)), ["a", "b"], "messages must be kept until a group exists");
+    assert_eq!(payloads(&client.recv_publishes(2)), ["a", "b"], "messages must be kept until a group exists");
 }
 
 /// Publishes until `end`; returns the number of messages.

@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, Publish, SILENCE, Version};
 
-fn look(broker: &Broker, version: Version, filter: &str, count: usize) -> Vec<Publish> {
+fn browse(broker: &Broker, version: Version, filter: &str, count: usize) -> Vec<Publish> {
     let mut client = Client::connect_with(broker.addr(), version, "looker", |c| c);
     assert!(client.subscribe(filter, 1) < 3);
     let seen = client.recv_publishes(count);
@@ -25,7 +25,7 @@ fn browse_does_not_modify_queue() {
         worker.subscribe("$queue/jobs", 1);
         worker.recv();
         for (from, count) in [("", 250), ("/from/200", 50), ("/from/1000", 0)] {
-            let shown = look(&broker, version, &format!("$browse/jobs{from}/#"), count);
+            let shown = browse(&broker, version, &format!("$browse/jobs{from}/#"), count);
             let first = 250 - count;
             for (n, message) in shown.iter().enumerate() {
                 let n = first + n;
@@ -56,25 +56,25 @@ fn browse_paginates_long_queue() {
         publisher.publish("$queue/jobs", n.to_string(), 0);
     }
     publisher.ping();
-    let seen = look(&broker, Version::V5, "$browse/jobs", 1000);
-    let says = |message: &Publish, wanted| prop::user_properties(&message.props).contains(&wanted);
-    assert!(says(&seen[999], ("primer-last", "true")) && says(&seen[999], ("primer-next", "1000")));
-    assert!(!says(&seen[998], ("primer-last", "true")));
-    let rest = look(&broker, Version::V5, "$browse/jobs/from/1000", 100);
-    assert!(says(&rest[99], ("primer-last", "true")));
+    let seen = browse(&broker, Version::V5, "$browse/jobs", 1000);
+    let has_property = |message: &Publish, wanted| prop::user_properties(&message.props).contains(&wanted);
+    assert!(has_property(&seen[999], ("primer-last", "true")) && has_property(&seen[999], ("primer-next", "1000")));
+    assert!(!has_property(&seen[998], ("primer-last", "true")));
+    let rest = browse(&broker, Version::V5, "$browse/jobs/from/1000", 100);
+    assert!(has_property(&rest[99], ("primer-last", "true")));
 }
 
 #[test]
 fn browse_can_start_at_timestamp() {
     let broker = Broker::start();
     Client::v5(broker.addr(), "publisher").publish("$queue/jobs", "a", 1);
-    assert_eq!(look(&broker, Version::V311, "$browse/jobs/from/2026-01-01T00:00:00Z", 1).len(), 1);
-    assert_eq!(look(&broker, Version::V311, "$browse/jobs/from/2126-01-01T00:00:00Z", 0).len(), 0);
+    assert_eq!(browse(&broker, Version::V311, "$browse/jobs/from/2026-01-01T00:00:00Z", 1).len(), 1);
+    assert_eq!(browse(&broker, Version::V311, "$browse/jobs/from/2126-01-01T00:00:00Z", 0).len(), 0);
 }
 
 #[test]
 fn browsing_unknown_queue_returns_nothing() {
     let broker = Broker::start();
-    look(&broker, Version::V5, "$browse/nothing", 0);
-    look(&broker, Version::V311, "$browse/$dead/nothing", 0);
+    browse(&broker, Version::V5, "$browse/nothing", 0);
+    browse(&broker, Version::V311, "$browse/$dead/nothing", 0);
 }

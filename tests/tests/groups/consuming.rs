@@ -26,15 +26,15 @@ fn with_prefetch() -> Broker {
     broker
 }
 
-fn push(broker: &Broker, topic: &str, texts: &[&str]) {
+fn push(broker: &Broker, topic: &str, payloads: &[&str]) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    for text in texts {
+    for text in payloads {
         assert_eq!(publisher.publish(topic, text, 1), 0, "the message must have a recipient");
     }
     publisher.disconnect();
 }
 
-fn texts(messages: &[Publish]) -> Vec<String> {
+fn payloads(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()
 }
 
@@ -57,7 +57,7 @@ fn queue_keeps_messages_until_acked() {
             let mut client = Client::connect_with(broker.addr(), version, "worker", |c| c);
             client.subscribe(JOBS, qos);
             let messages = client.recv_publishes(3);
-            assert_eq!(texts(&messages), ["a", "b", "c"], "{version:?} QoS {qos}");
+            assert_eq!(payloads(&messages), ["a", "b", "c"], "{version:?} QoS {qos}");
             assert!(messages.iter().all(|message| message.qos == qos && !message.dup && message.topic == JOBS));
             client.ping();
             client.disconnect();
@@ -95,8 +95,8 @@ fn lost_consumer_messages_are_redelivered_to_others() {
 fn qos_2_message_is_acked_only_at_pubcomp() {
     for version in Version::BOTH {
         let broker = with_prefetch();
-        let lasting = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
-        let mut first = Client::connect_with(broker.addr(), version, "first", lasting);
+        let persistent = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
+        let mut first = Client::connect_with(broker.addr(), version, "first", persistent);
         first.manual_ack();
         first.subscribe(JOBS, 2);
         push(&broker, JOBS, &["a", "b"]);
@@ -114,7 +114,7 @@ fn qos_2_message_is_acked_only_at_pubcomp() {
         first.abort();
         assert_eq!(second.recv().text(), "b");
         second.expect_no_publish(SILENCE / 2);
-        let mut first = Client::connect_with(broker.addr(), version, "first", lasting);
+        let mut first = Client::connect_with(broker.addr(), version, "first", persistent);
         assert!(first.session_present());
         first.expect_no_publish(SILENCE / 2);
     }
@@ -140,8 +140,8 @@ fn disconnect_after_unsubscribe_requeues_messages() {
 #[test]
 fn offline_session_holds_no_queue_messages() {
     let broker = Broker::start();
-    let lasting = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
-    let mut first = Client::v5_with(broker.addr(), "first", lasting);
+    let persistent = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(600);
+    let mut first = Client::v5_with(broker.addr(), "first", persistent);
     first.manual_ack();
     first.subscribe(JOBS, 1);
     push(&broker, JOBS, &["a"]);
@@ -155,7 +155,7 @@ fn offline_session_holds_no_queue_messages() {
     let taken = second.recv();
     assert_eq!([again.text(), taken.text()], ["a", "b"]);
     // The first client reconnects with its subscription intact, and receives new messages.
-    let mut first = Client::v5_with(broker.addr(), "first", lasting);
+    let mut first = Client::v5_with(broker.addr(), "first", persistent);
     assert!(first.session_present());
     first.expect_no_publish(SILENCE);
     second.ack(&taken);
@@ -184,9 +184,9 @@ fn message_is_dead_lettered_after_max_deliveries() {
         let letter = dead.recv();
         assert_eq!((letter.text(), &*letter.topic), ("poison".to_owned(), "$dead/jobs"));
         assert_eq!(user(&letter, "primer-topic"), Some(JOBS));
-        let says = ["primer-dead-reason", "primer-dead-queue", "primer-dead-group", "primer-dead-deliveries"]
+        let properties = ["primer-dead-reason", "primer-dead-queue", "primer-dead-group", "primer-dead-deliveries"]
             .map(|name| user(&letter, name).expect("missing dead-letter property"));
-        assert_eq!(says, ["max_deliveries", "jobs", "default", "20"]);
+        assert_eq!(properties, ["max_deliveries", "jobs", "default", "20"]);
     }
 }
 
@@ -197,9 +197,9 @@ fn each_group_receives_all_messages_split_among_members() {
     let mut b = worker(&broker, Version::V311, "b", "$share/b/$queue/jobs", 1);
     let all: Vec<String> = (0..10).map(|n| n.to_string()).collect();
     push(&broker, JOBS, &all.iter().map(String::as_str).collect::<Vec<_>>());
-    let of_a: Vec<Vec<String>> = a.iter_mut().map(|client| texts(&client.recv_publishes(5))).collect();
+    let of_a: Vec<Vec<String>> = a.iter_mut().map(|client| payloads(&client.recv_publishes(5))).collect();
     assert_eq!(of_a.concat().into_iter().collect::<BTreeSet<_>>(), all.iter().cloned().collect());
-    assert_eq!(texts(&b.recv_publishes(10)), all);
+    assert_eq!(payloads(&b.recv_publishes(10)), all);
 }
 
 /// A queue never has more messages in flight than the client's Receive Maximum. Other consumers receive the rest.
@@ -213,7 +213,7 @@ fn receive_maximum_limits_prefetch() {
     let had = slow.recv_publishes(2);
     slow.expect_no_publish(SILENCE);
     let mut fast = worker(&broker, Version::V5, "fast", JOBS, 1);
-    assert_eq!(texts(&fast.recv_publishes(3)), ["3", "4", "5"], "messages must not wait for the slow consumer");
+    assert_eq!(payloads(&fast.recv_publishes(3)), ["3", "4", "5"], "messages must not wait for the slow consumer");
     push(&broker, JOBS, &["6"]);
     assert_eq!(fast.recv().text(), "6");
     assert_eq!(fast.unsubscribe(JOBS), 0);
@@ -235,7 +235,7 @@ fn queues_and_topics_share_a_session() {
     client.subscribe_with(&[("$queue/more", 1)], &[prop::subscription_identifier(7)]);
     let messages = client.recv_publishes(4);
     let pids: BTreeSet<_> = messages.iter().map(|message| message.pid).collect();
-    assert_eq!((pids.len(), texts(&messages).len()), (4, 4));
+    assert_eq!((pids.len(), payloads(&messages).len()), (4, 4));
     let more = messages.iter().find(|message| message.text() == "d").expect("it came");
     assert_eq!(prop::number(&more.props, prop::SUBSCRIPTION_IDENTIFIER), Some(7));
     assert_eq!(client.unsubscribe(JOBS), 0);

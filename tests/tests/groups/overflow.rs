@@ -27,8 +27,8 @@ fn check(args: &[&str], is_killed: bool) {
             broker.start_again();
         }
         let mut panel = Client::connect_with(broker.addr(), version, &id, |c| c.clean(false).session_expiry(600));
-        let texts: Vec<_> = panel.recv_publishes(3).iter().map(primer_harness::Publish::text).collect();
-        assert_eq!(texts, ["0", "1", "2"]);
+        let payloads: Vec<_> = panel.recv_publishes(3).iter().map(primer_harness::Publish::text).collect();
+        assert_eq!(payloads, ["0", "1", "2"]);
         panel.expect_no_publish(SILENCE / 4);
         panel.disconnect();
         let mut operator = Client::v5(broker.addr(), "operator");

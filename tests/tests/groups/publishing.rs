@@ -55,8 +55,8 @@ fn user_properties_set_priority_and_delay() {
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/jobs", 1);
     let messages = worker.recv_publishes(4);
-    let texts: Vec<_> = messages.iter().map(primer_harness::Publish::text).collect();
-    assert_eq!(texts, ["high", "usual", "low", "later"]);
+    let payloads: Vec<_> = messages.iter().map(primer_harness::Publish::text).collect();
+    assert_eq!(payloads, ["high", "usual", "low", "later"]);
     for message in &messages {
         let users = prop::user_properties(&message.props);
         assert!(users.contains(&("mine", "kept")), "{users:?}");

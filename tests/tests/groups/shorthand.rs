@@ -7,9 +7,9 @@ use primer_harness::{Broker, Client, Publish, SILENCE, wire::prop};
 
 fn publish(broker: &Broker, topic: &str, count: usize) -> BTreeSet<String> {
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    let texts: BTreeSet<String> = (0..count).map(|n| n.to_string()).collect();
-    texts.iter().for_each(|text| assert_eq!(publisher.publish(topic, text, 1), 0));
-    texts
+    let payloads: BTreeSet<String> = (0..count).map(|n| n.to_string()).collect();
+    payloads.iter().for_each(|text| assert_eq!(publisher.publish(topic, text, 1), 0));
+    payloads
 }
 
 fn members(broker: &Broker, filter: &str) -> [Client; 2] {

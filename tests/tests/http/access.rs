@@ -201,10 +201,10 @@ fn ban_revokes_sign_ins_and_is_audited() {
     alice.expect("GET me", 401, &["BAD_TOKEN"]);
     stranger.expect(&login("alice", "a"), 401, &[]);
     let entries = administrator.expect("GET audit?user=alice", 200, &[]).json()["data"].take();
-    let whats: Vec<_> = entries.as_array().expect("a list").iter().map(|entry| &entry["what"]).collect();
+    let actions: Vec<_> = entries.as_array().expect("a list").iter().map(|entry| &entry["what"]).collect();
     let refused = "GET /audit requires the administrator role";
     let ban = "POST /banned http_api as=clientid";
-    assert_eq!(whats, ["HTTP sign-in failed", ban, refused, "signed in with a password"]);
+    assert_eq!(actions, ["HTTP sign-in failed", ban, refused, "signed in with a password"]);
     administrator.expect("GET audit?kind=change", 200, &["POST /banned alice"]);
     stranger.with("Authorization: Basic b2xkOnNlY3JldA==").expect("GET me", 401, &[]); // old:secret
     administrator.expect("GET audit?user=old", 200, &["unknown or deleted API key"]);

@@ -65,8 +65,9 @@ fn device_is_created_listed_updated_banned_and_deleted() {
         http.expect(request, 404, &["NOT_FOUND", r#"device \"b\" not found"#]);
     }
     let changes = ["POST /devices a/1, a/2, b", "PUT /devices/a/1 new secret", "DELETE /devices/b"];
-    let said = [viewer.expect("GET incidents", 200, &changes).body, viewer.get("devices").to_string(), broker.stderr()];
-    assert!([old, new].iter().filter_map(|secret| secret.as_str()).all(|secret| !said.concat().contains(secret)));
+    let responses =
+        [viewer.expect("GET incidents", 200, &changes).body, viewer.get("devices").to_string(), broker.stderr()];
+    assert!([old, new].iter().filter_map(|secret| secret.as_str()).all(|secret| !responses.concat().contains(secret)));
     operator.expect("GET /things/b/shadow", 404, &["devices.twin = true"]);
 }
 

@@ -82,12 +82,14 @@ fn packaged_rules_pass_promtool_and_use_existing_metrics() {
         .collect();
     assert!(rules.len() > 20);
     let rules = write(broker.dir(), "board.yml", &format!("groups: [{{name: board, rules: [{}]}}]", rules.join(",")));
-    let mut of_metrics = peers::tool("promtool");
-    let mut of_rules = peers::tool("promtool");
+    let mut check_metrics = peers::tool("promtool");
+    let mut check_rules = peers::tool("promtool");
     succeed(
-        of_metrics.args(["check", "metrics"]).stdin(File::open(write(broker.dir(), "metrics", &text)).expect("a file")),
+        check_metrics
+            .args(["check", "metrics"])
+            .stdin(File::open(write(broker.dir(), "metrics", &text)).expect("a file")),
     );
-    succeed(of_rules.args(["check", "rules", "packaging/prometheus/alerts.yml"]).arg(rules));
+    succeed(check_rules.args(["check", "rules", "packaging/prometheus/alerts.yml"]).arg(rules));
 }
 
 /// Regression: each of three nodes fired two alerts.

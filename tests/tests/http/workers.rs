@@ -29,9 +29,9 @@ fn pulled_messages_support_ack_nack_reject_and_extend() {
             .iter()
             .for_each(|text| assert_eq!(publisher.publish(&format!("{kind}/7"), text, 1), 0));
         let jobs = pull(&http, &source, r#"{"max": 9, "wait_ms": 10000}"#);
-        let texts: Vec<&Value> = jobs.iter().map(|job| &job["text"]).collect();
+        let payloads: Vec<&Value> = jobs.iter().map(|job| &job["text"]).collect();
         assert_eq!(
-            (texts, &jobs[0]["topic"]),
+            (payloads, &jobs[0]["topic"]),
             (vec![&"good".into(), &"fails".into(), &"bad".into(), &"long".into()], &format!("{kind}/7").into())
         );
         answer(&other, &jobs[0], "ack", 404);

@@ -131,13 +131,13 @@ fn brokers_joined_by_mosquitto_do_not_loop() {
     let gateway = Gateway::start(&[&brokers[0], &brokers[1]], "");
     let mut local = gateway.client();
     brokers.iter().for_each(wait_for_bridge);
-    let [mut one, mut other] = brokers.each_ref().map(everything);
-    one.publish("from-one", "", 1);
-    assert_eq!(topics_until(&mut other, "from-one"), ["from-one"]);
-    other.publish("from-other", "", 1);
-    assert_eq!(topics_until(&mut one, "from-other"), ["from-one", "from-other"]);
-    one.publish("end", "", 1);
-    assert_eq!(topics_until(&mut other, "end"), ["from-other", "end"]);
+    let [mut first, mut second] = brokers.each_ref().map(everything);
+    first.publish("from-one", "", 1);
+    assert_eq!(topics_until(&mut second, "from-one"), ["from-one"]);
+    second.publish("from-other", "", 1);
+    assert_eq!(topics_until(&mut first, "from-other"), ["from-one", "from-other"]);
+    first.publish("end", "", 1);
+    assert_eq!(topics_until(&mut second, "end"), ["from-other", "end"]);
     let mut topics = topics_until(&mut local, "end"); // over two connections, so the order varies
     topics.sort();
     assert_eq!(topics, ["end", "from-one", "from-other"]);

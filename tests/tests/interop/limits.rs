@@ -24,11 +24,11 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
             let mut longest = Duration::ZERO;
             // The loop ends when the sender is dropped, including during a panic.
             while stopped.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                let begun = Instant::now();
+                let started = Instant::now();
                 client.ping();
                 client.publish(&topic, "x", 0);
                 client.recv();
-                longest = longest.max(begun.elapsed());
+                longest = longest.max(started.elapsed());
             }
             longest
         });

@@ -230,12 +230,12 @@ fn request_is_answered_via_response_topic() {
     server.subscribe("ask", 1);
     let args = ["-V", "mqttv5", "-q", "1", "-t", "ask", "-e", "answers/1", "-m", "2+2"];
     let mut command = program(&broker, "mosquitto_rr", &args);
-    let asker = Program::start(&mut command);
+    let requester = Program::start(&mut command);
     let question = server.recv();
     let reply_to = primer_harness::wire::prop::text(&question.props, primer_harness::wire::prop::RESPONSE_TOPIC);
     assert_eq!((question.text().as_str(), reply_to), ("2+2", Some("answers/1")));
     server.publish("answers/1", "4", 1);
-    assert_eq!(asker.succeed().lines(), ["4"]);
+    assert_eq!(requester.succeed().lines(), ["4"]);
 }
 
 /// Returns pseudo-random binary data.

@@ -138,13 +138,13 @@ async fn publish_all<P: RumqttcClient>(mut peer: P, qos: u8, cuts: &[u32]) {
 
 async fn check_sequence_order<P: RumqttcClient + Send + 'static>(qos: u8) {
     let broker = Broker::start();
-    let mut taker: P = subscribed(&broker, "taker", qos).await;
+    let mut subscriber: P = subscribed(&broker, "taker", qos).await;
     let sender = P::open(&broker, "sender");
     let sending = publish_all(sender, qos, &[]);
     let taking = async {
         let mut wanted = 0;
         while wanted < COUNT {
-            if let RumqttcEvent::Message { number, qos: got } = taker.next().await {
+            if let RumqttcEvent::Message { number, qos: got } = subscriber.next().await {
                 assert_eq!((number, got), (wanted, qos));
                 wanted += 1;
             }
@@ -157,19 +157,19 @@ async fn check_sequence_order<P: RumqttcClient + Send + 'static>(qos: u8) {
 /// deliveries stay in order.
 async fn check_subscriber_reconnect<P: RumqttcClient>() {
     let broker = Broker::start();
-    let mut taker: P = subscribed(&broker, "taker", 1).await;
+    let mut subscriber: P = subscribed(&broker, "taker", 1).await;
     let sending = publish_all(P::open(&broker, "sender"), 1, &[]);
     let taking = async {
         let mut wanted = 0;
         let mut received = 0;
         while wanted < COUNT {
-            match taker.next().await {
+            match subscriber.next().await {
                 RumqttcEvent::Message { number, .. } => {
                     assert!(number <= wanted, "received {number} before {wanted}");
                     wanted += u32::from(number == wanted);
                     received += 1;
                     if received % 1_000 == 500 {
-                        taker.cut();
+                        subscriber.cut();
                     }
                 }
                 RumqttcEvent::Connected { session_present } => assert!(session_present),
@@ -183,13 +183,13 @@ async fn check_subscriber_reconnect<P: RumqttcClient>() {
 /// The publisher drops its connection and reconnects. It resends unacknowledged messages, and none is lost.
 async fn check_publisher_reconnect<P: RumqttcClient>() {
     let broker = Broker::start();
-    let mut taker: P = subscribed(&broker, "taker", 1).await;
+    let mut subscriber: P = subscribed(&broker, "taker", 1).await;
     let sender = P::open(&broker, "sender");
     let sending = publish_all(sender, 1, &[500, 1_500, 2_500, 4_000]);
     let taking = async {
         let mut missing: BTreeSet<u32> = (0..COUNT).collect();
         while !missing.is_empty() {
-            if let RumqttcEvent::Message { number, .. } = taker.next().await {
+            if let RumqttcEvent::Message { number, .. } = subscriber.next().await {
                 missing.remove(&number);
             }
         }
@@ -214,16 +214,16 @@ async fn check_queue_groups<P: RumqttcClient + Send + 'static>() {
         workers.push((group, id, peer));
     }
     let sending = publish_all(P::open(&broker, "sender"), 1, &[]);
-    let (tell, mut told) = tokio::sync::mpsc::unbounded_channel();
+    let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let mut tasks = Vec::new();
     for (group, id, mut peer) in workers {
-        let tell = tell.clone();
+        let sender = sender.clone();
         tasks.push(async move {
             let mut received = 0;
             loop {
                 match peer.next().await {
                     RumqttcEvent::Message { number, .. } => {
-                        if tell.send((group, number)).is_err() {
+                        if sender.send((group, number)).is_err() {
                             return;
                         }
                         received += 1;
@@ -237,12 +237,12 @@ async fn check_queue_groups<P: RumqttcClient + Send + 'static>() {
             }
         });
     }
-    drop(tell);
+    drop(sender);
     let [a1, a2, b1, b2] = tasks.try_into().unwrap_or_else(|_| panic!("four workers"));
     let counting = async {
         let mut missing = [("a", (0..COUNT).collect::<BTreeSet<u32>>()), ("b", (0..COUNT).collect())];
         while missing.iter().any(|(_, numbers)| !numbers.is_empty()) {
-            let (group, number) = told.recv().await.expect("the workers must keep running");
+            let (group, number) = receiver.recv().await.expect("the workers must keep running");
             for (of, numbers) in &mut missing {
                 if *of == group {
                     numbers.remove(&number);

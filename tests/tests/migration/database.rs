@@ -86,17 +86,17 @@ fn offline_devices_get_messages_from_before_and_after_import() {
 #[ignore = "needs mosquitto"]
 fn corrupt_or_unsupported_database_is_not_imported() {
     let place = MosquittoSite::new();
-    let sound = fs::read(fill(&place)).unwrap();
+    let intact = fs::read(fill(&place)).unwrap();
     let data = place.folder.file("primer-data");
     let import = |bytes: &[u8]| {
         fs::write(place.folder.file("other.db"), bytes).unwrap();
         ran::run(&["import", &place.arg("other.db"), "--data", &place.arg("primer-data")], b"")
     };
     // The version follows 15 magic bytes and an unused 4-byte checksum.
-    let of_the_future = [&sound[..19], &[0, 0, 0, 99], &sound[23..]].concat();
-    let with_zeroed_page = [&sound[..4096], &[0; 4096], &sound[8192..]].concat();
+    let future_version = [&intact[..19], &[0, 0, 0, 99], &intact[23..]].concat();
+    let with_zeroed_page = [&intact[..4096], &[0; 4096], &intact[8192..]].concat();
     for (bytes, words) in
-        [(&sound[..sound.len() - 3], "corrupt"), (&with_zeroed_page, "corrupt"), (&of_the_future, "99")]
+        [(&intact[..intact.len() - 3], "corrupt"), (&with_zeroed_page, "corrupt"), (&future_version, "99")]
     {
         import(bytes).failed(1, &["nothing was imported", words]);
         assert!(!data.exists());

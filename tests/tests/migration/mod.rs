@@ -29,7 +29,7 @@ struct MosquittoSite {
 const PASSWORDS: [(&str, &str); 3] =
     [("boiler", "hot"), ("reader", "all of it"), ("Ärger", "pässword:mit:doppelpunkt")];
 
-const RIGHTS: &str = "# Everybody, with or without a name\n\
+const ACL_RULES: &str = "# Everybody, with or without a name\n\
     topic read public/#\n\
     \n\
     user boiler\n\
@@ -56,7 +56,7 @@ impl MosquittoSite {
         let _paths = authority.client("van7", None).write(&folder, "van7");
         let mut foreign = Authority::new("somebody else");
         let _paths = foreign.client("van7", None).write(&folder, "forged");
-        let _path = write(&folder, "acl", RIGHTS);
+        let _path = write(&folder, "acl", ACL_RULES);
         let file = folder.file("passwords");
         for (index, (name, password)) in PASSWORDS.iter().enumerate() {
             let mut command = peers::command("mosquitto_passwd");

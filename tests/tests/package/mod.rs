@@ -95,8 +95,8 @@ fn package_installs_upgrades_removes_and_purges() {
         "/packages/inside.sh",
     ]);
     let output = namespaces.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.ends_with("all is well\n"), "{output:#?}");
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.ends_with("all is well\n"), "{output:#?}");
     follow_migration_guide(&folder);
 }
 
@@ -106,6 +106,6 @@ fn follow_migration_guide(folder: &Path) {
     namespaces.args(["-k", "5", "300", "unshare", "-mnpf", "--cgroup", "sh", "-eu", "-c", OUTSIDE, "sh"]).arg(folder);
     let systemd = ["env", "container=test", "/lib/systemd/systemd", "--system", "--unit=site.target"];
     let output = namespaces.args(systemd).output().unwrap();
-    let said = fs::read_to_string(folder.join("site.log")).unwrap_or_default();
-    assert!(said.ends_with("the site has moved\n"), "{said}\n{output:#?}");
+    let text = fs::read_to_string(folder.join("site.log")).unwrap_or_default();
+    assert!(text.ends_with("the site has moved\n"), "{text}\n{output:#?}");
 }

@@ -6,7 +6,7 @@ use primer_harness::wire::prop;
 use primer_harness::{Broker, Client, SILENCE, Version};
 use serde_json::{Value, json};
 
-use crate::queues::fixture::{ask, responses, run, texts};
+use crate::queues::fixture::{ask, payloads, responses, run};
 
 const TOPIC: &str = "$CONTROL/queue/v1";
 
@@ -81,7 +81,7 @@ fn browse_resumes_from_cursor() {
         (json!({"before": 1}), &["0"], json!(null)),
     ] {
         let answers = ask(&mut client, &json!([{"command": "browse", "name": "a", "from": from, "max": 2}]));
-        assert_eq!(texts(&answers[0]["data"]["messages"]), wanted);
+        assert_eq!(payloads(&answers[0]["data"]["messages"]), wanted);
         assert_eq!(answers[0]["data"]["next"], next, "from {from}");
     }
 }

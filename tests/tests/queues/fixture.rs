@@ -26,7 +26,7 @@ pub(crate) fn run(arguments: &[&str], input: &[u8]) -> Ran {
 
 /// Returns the `text` field of each message.
 #[track_caller]
-pub(crate) fn texts(messages: &Value) -> Vec<&str> {
+pub(crate) fn payloads(messages: &Value) -> Vec<&str> {
     let messages = messages.as_array().unwrap_or_else(|| panic!("expected an array: {messages}"));
     messages.iter().map(|message| message["text"].as_str().unwrap_or("(no text)")).collect()
 }

@@ -3,7 +3,7 @@
 use primer_harness::{Broker, Client, ran::lines};
 use serde_json::json;
 
-use crate::queues::fixture::{queue, queue_with, texts};
+use crate::queues::fixture::{payloads, queue, queue_with};
 
 #[test]
 fn payloads_come_from_arguments_files_lines_and_standard_input() {
@@ -17,7 +17,7 @@ fn payloads_come_from_arguments_files_lines_and_standard_input() {
     queue_with(&broker, "put q", &[], b"all\nof it\n").text();
     queue(&broker, "put q -f no-such-file", &[]).failed(1, &["no-such-file"]);
     let got = queue(&broker, "get q -n 100 --wait 300ms --json", &[]).json();
-    assert_eq!(texts(&got), ["one", "two words", "(no text)", "a", "", "last", "all\nof it\n"]);
+    assert_eq!(payloads(&got), ["one", "two words", "(no text)", "a", "", "last", "all\nof it\n"]);
     assert_eq!(got[2]["payload"], "/wBieXRlcw==");
 }
 
@@ -31,14 +31,14 @@ fn put_options_reach_queue_and_consumer() {
     queue(&broker, options, &["--content-type", "text/plain"]).text();
     queue(&broker, options, &[]).text(); // the same identifier
     let seen = queue(&broker, "browse q --json", &[]).json();
-    assert_eq!(texts(&seen["messages"]), ["late", "low", "high"]);
+    assert_eq!(payloads(&seen["messages"]), ["late", "low", "high"]);
     let late = &seen["messages"][0];
     let high = &seen["messages"][2];
     assert_eq!(late["state"], "waiting");
     assert_eq!((&high["key"], &high["id"], &high["topic"]), (&json!("k"), &json!("i"), &json!("plant/7")));
     assert_eq!((&high["priority"], &high["content_type"]), (&json!(9), &json!("text/plain")));
     let got = queue(&broker, "get q -n 2 --json", &[]).json();
-    assert_eq!(texts(&got), ["high", "low"]);
+    assert_eq!(payloads(&got), ["high", "low"]);
     assert_eq!(got[0]["topic"], "plant/7");
     let headers = got[0]["headers"].as_array().expect("headers");
     assert!(headers.contains(&json!(["a", "b"])) && headers.contains(&json!(["c", ""])), "{headers:?}");
@@ -55,7 +55,7 @@ fn rejected_put_reports_reason() {
     queue(&broker, "create small --max-messages 2", &[]).text();
     let refused = queue_with(&broker, "put small --lines", &[], b"a\nb\nc\nd\n");
     refused.failed(1, &["failed to add message to queue \"small\"", "quota exceeded", "queue is full"]);
-    assert_eq!(texts(&queue(&broker, "browse small --json", &[]).json()["messages"]), ["a", "b"]);
+    assert_eq!(payloads(&queue(&broker, "browse small --json", &[]).json()["messages"]), ["a", "b"]);
     queue(&broker, "put a//b -m x", &[]).failed(1, &["topic name invalid"]);
 }
 
@@ -70,17 +70,17 @@ fn browse_filters_messages_without_consuming() {
     assert_eq!(shown[0], "POSITION AGE PRIORITY STATE TOPIC PAYLOAD");
     assert!(shown[1].starts_with("0 ") && shown[1].ends_with(" 4 ready a/1 a1"), "{shown:?}");
     assert!(shown[3].ends_with("a2\\nwith a line\\u{1b}[2J"), "{shown:?}");
-    let texts_of = |words: &str| {
+    let payload_prefixes = |words: &str| {
         let data = queue(&broker, &format!("browse q --json {words}"), &[]).json();
-        texts(&data["messages"]).iter().map(|text| text.get(..2).unwrap_or(text).to_owned()).collect::<Vec<_>>()
+        payloads(&data["messages"]).iter().map(|text| text.get(..2).unwrap_or(text).to_owned()).collect::<Vec<_>>()
     };
-    assert_eq!(texts_of("--from newest"), ["a2", "b1", "a1"]);
-    assert_eq!(texts_of("--from newest -n 1"), ["a2"]);
-    assert_eq!(texts_of("--from 1"), ["b1", "a2"]);
-    assert_eq!(texts_of("--topic a/+"), ["a1", "a2"]);
-    assert_eq!(texts_of("--header kind"), ["a1", "b1"]);
-    assert_eq!(texts_of("--header kind=y"), ["b1"]);
-    assert_eq!(texts_of("--since 1h"), ["a1", "b1", "a2"]);
+    assert_eq!(payload_prefixes("--from newest"), ["a2", "b1", "a1"]);
+    assert_eq!(payload_prefixes("--from newest -n 1"), ["a2"]);
+    assert_eq!(payload_prefixes("--from 1"), ["b1", "a2"]);
+    assert_eq!(payload_prefixes("--topic a/+"), ["a1", "a2"]);
+    assert_eq!(payload_prefixes("--header kind"), ["a1", "b1"]);
+    assert_eq!(payload_prefixes("--header kind=y"), ["b1"]);
+    assert_eq!(payload_prefixes("--since 1h"), ["a1", "b1", "a2"]);
     queue(&broker, "browse q --until 1h", &[]).failed(1, &["no matching messages"]);
     let full = queue(&broker, "browse q --full --from 2", &[]);
     assert!(full.text().contains("topic: a/2\n") && full.text().contains("\n\na2\nwith a line"), "{full:?}");
@@ -93,10 +93,10 @@ fn browse_paginates_and_truncates_large_payloads() {
     let many: String = (0..450).map(|number| format!("{number}\n")).collect();
     queue_with(&broker, "put q --lines", &[], many.as_bytes()).text();
     let seen = queue(&broker, "browse q -n 1000 --json", &[]).json();
-    let all = texts(&seen["messages"]);
+    let all = payloads(&seen["messages"]);
     assert_eq!((all.len(), all[449], &seen["next"]), (450, "449", &json!(null)));
     let backward = queue(&broker, "browse q -n 440 --from newest --json", &[]).json();
-    assert_eq!((texts(&backward["messages"])[439], &backward["next"]), ("10", &json!({"before": 10})));
+    assert_eq!((payloads(&backward["messages"])[439], &backward["next"]), ("10", &json!({"before": 10})));
     // Three 1 MB payloads don't fit in one response, so each is truncated.
     for _ in 0..3 {
         queue_with(&broker, "put large", &[], &vec![b'x'; 1 << 20]).text();
@@ -138,7 +138,7 @@ fn messages_are_moved_to_another_queue() {
     assert_eq!(queue(&broker, "move a b -n 1", &[]).text(), "moved 1 message from \"a\" to \"b\"\n");
     let moved = queue(&broker, "move a b --json", &[]).json();
     assert_eq!((&moved["moved"], &moved["refused"]), (&json!(1), &json!(1)));
-    assert_eq!(texts(&queue(&broker, "browse a --json", &[]).json()["messages"]), ["three"]);
+    assert_eq!(payloads(&queue(&broker, "browse a --json", &[]).json()["messages"]), ["three"]);
     assert_eq!(queue(&broker, "get b -n 9 --wait 200ms", &[]).text(), "one\ntwo\n");
 }
 
@@ -164,6 +164,6 @@ fn bound_queue_captures_matching_publishes() {
     let mut client = Client::v311(broker.addr(), "sensor");
     client.publish("sensors/1", "21.5", 1);
     client.publish("other/1", "x", 1);
-    assert_eq!(texts(&queue(&broker, "browse q --json", &[]).json()["messages"]), ["21.5"]);
+    assert_eq!(payloads(&queue(&broker, "browse q --json", &[]).json()["messages"]), ["21.5"]);
     client.disconnect();
 }

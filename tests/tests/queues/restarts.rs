@@ -3,7 +3,7 @@
 use primer_harness::Broker;
 use serde_json::json;
 
-use crate::queues::fixture::{queue, queue_with, texts};
+use crate::queues::fixture::{payloads, queue, queue_with};
 
 /// Starts a broker with a data directory.
 fn broker() -> Broker {
@@ -29,7 +29,7 @@ fn queue_and_its_settings_survive_kill() {
     assert_eq!((&info["definition"]["max_messages"], &info["definition"]["bind"]), (&json!(60), &json!(["a/+"])));
     assert_eq!((&info["is_paused"], &info["is_kept"], &info["messages"]), (&json!(true), &json!(true), &json!(3)));
     let seen = queue(&broker, "browse jobs --json", &[]).json();
-    assert_eq!(texts(&seen["messages"]), ["two", "three", "shown"]);
+    assert_eq!(payloads(&seen["messages"]), ["two", "three", "shown"]);
     assert_eq!(seen["messages"][2]["topic"], "plant/7");
     queue(&broker, "resume jobs", &[]).text();
     assert_eq!(queue(&broker, "get jobs -n 3", &[]).text(), "two\nthree\nshown\n");
@@ -62,7 +62,7 @@ fn moved_messages_survive_restart() {
     assert_eq!(messages(1), (json!("jobs"), json!(250)));
     assert_eq!(queue(&broker, "move --dead jobs --json", &[]).json()["moved"], 50);
     let got = queue(&broker, "get jobs -n 400 --wait 500ms --json", &[]).json();
-    let mut numbers: Vec<u32> = texts(&got).iter().map(|text| text.parse().expect("a number")).collect();
+    let mut numbers: Vec<u32> = payloads(&got).iter().map(|text| text.parse().expect("a number")).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, (0..300).collect::<Vec<u32>>(), "each message must appear exactly once");
 }

@@ -46,8 +46,8 @@ fn new_limits_apply_only_to_new_connections() {
     let mut old = site.client("old");
     site.reload("[mqtt]\nmax_packet_size = 1000\nmax_qos = 1\nreceive_maximum = 7\nretain_available = false\n");
     let mut new = site.client("new");
-    let told = [prop::MAXIMUM_PACKET_SIZE, prop::MAXIMUM_QOS, prop::RECEIVE_MAXIMUM, prop::RETAIN_AVAILABLE];
-    assert_eq!(told.map(|id| prop::number(new.connack_props(), id)), [1000, 1, 7, 0].map(Some));
+    let advertised = [prop::MAXIMUM_PACKET_SIZE, prop::MAXIMUM_QOS, prop::RECEIVE_MAXIMUM, prop::RETAIN_AVAILABLE];
+    assert_eq!(advertised.map(|id| prop::number(new.connack_props(), id)), [1000, 1, 7, 0].map(Some));
     new.send(&publish(Version::V5, "t", &[0; 2000]).build());
     assert_eq!(new.expect_closed(), Some(0x95));
     assert!(old.publish_retained("t", [0; 2000], 2) < 0x80);

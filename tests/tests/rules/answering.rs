@@ -24,13 +24,13 @@ impl FakeRulesBroker {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let port = listener.local_addr().expect("its address").port();
         let asked = Arc::new(Mutex::new(Vec::new()));
-        let heard = Arc::clone(&asked);
+        let recorded = Arc::clone(&asked);
         let answers = Arc::new(answers);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let heard = Arc::clone(&heard);
+                let recorded = Arc::clone(&recorded);
                 let answers = Arc::clone(&answers);
-                thread::spawn(move || serve(stream, &heard, &answers));
+                thread::spawn(move || serve(stream, &recorded, &answers));
             }
         });
         Self { port, asked }
@@ -72,9 +72,9 @@ fn serve(mut stream: TcpStream, asked: &Mutex<Vec<Value>>, answers: &Value) {
 fn answer(command: &Publish, asked: &Mutex<Vec<Value>>, answers: &Value) -> Vec<u8> {
     assert_eq!(command.topic, TOPIC);
     let request: Value = serde_json::from_slice(&command.payload).expect("JSON");
-    let one = request["commands"][0].clone();
-    let name = one["command"].as_str().expect("a command").to_owned();
-    asked.lock().expect("no panic").push(one);
+    let first_command = request["commands"][0].clone();
+    let name = first_command["command"].as_str().expect("a command").to_owned();
+    asked.lock().expect("no panic").push(first_command);
     let known = &answers[&name];
     let response = match known.get("error") {
         Some(error) if known.as_object().is_some_and(|known| known.len() == 1) => {

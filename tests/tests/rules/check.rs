@@ -48,9 +48,9 @@ fn check_reports_errors_with_position() {
         // The dry run reports the same errors.
         rules(&["test", &file, "--stdin"], "").said(1, words);
     }
-    let one = place.arg("syntax.rhai");
+    let single_file = place.arg("syntax.rhai");
     let two = place.arg("unknown.rhai");
-    rules(&["check", &one, &two], "").said(1, &["syntax.rhai:2:6", "unknown.rhai:2:3", "found 2 errors"]);
+    rules(&["check", &single_file, &two], "").said(1, &["syntax.rhai:2:6", "unknown.rhai:2:3", "found 2 errors"]);
     let twice = place.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     let again = place.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");
     rules(&["check", &twice, &again], "").said(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is already defined"]);

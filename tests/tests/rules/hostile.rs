@@ -8,7 +8,7 @@ use crate::rules::fixture::Place;
 use crate::rules::serving::{serve, stats, until};
 
 /// Each script's name, body and expected failure reason. An empty reason matches any.
-const HARM: [(&str, &str, &str); 10] = [
+const HOSTILE_RULES: [(&str, &str, &str); 10] = [
     ("loop", "loop { }", "time"),
     ("text", "let s = \"x\"; loop { s += s; }", "size"),
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
@@ -24,7 +24,7 @@ const HARM: [(&str, &str, &str); 10] = [
 
 fn rules(stage: &str) -> String {
     let mut text = "fn fn_f(n) { fn_f(n + 1) + 1 }\n".to_owned();
-    for (name, body, _) in HARM {
+    for (name, body, _) in HOSTILE_RULES {
         let options = if stage == "queued" {
             "may_loop: true, max_messages: 200, overflow: \"drop_oldest\""
         } else {
@@ -40,23 +40,23 @@ fn assert_other_clients_unaffected(stage: &str, feeds: usize) {
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("good/#", 1);
-    let mut harmed = Client::v5(broker.addr(), "harmed");
+    let mut victim = Client::v5(broker.addr(), "harmed");
     let mut client = Client::v5(broker.addr(), "other");
     let mut longest = Duration::ZERO;
     for round in 0..feeds {
-        for (name, ..) in HARM {
+        for (name, ..) in HOSTILE_RULES {
             // Use QoS 0, because this test doesn't depend on the acknowledgment.
-            harmed.publish(&format!("harm/{name}"), "x", 0);
+            victim.publish(&format!("harm/{name}"), "x", 0);
         }
         for number in 0..20 {
-            let begun = Instant::now();
+            let started = Instant::now();
             assert_eq!(client.publish("good/1", format!("{round} {number}"), 1), 0);
             assert_eq!(sub.recv().text(), format!("{round} {number}"));
-            longest = longest.max(begun.elapsed());
+            longest = longest.max(started.elapsed());
         }
     }
     println!("{stage}: the longest way of another message was {longest:?}");
-    for (name, _, reason) in HARM {
+    for (name, _, reason) in HOSTILE_RULES {
         if stage == "ingress" && name == "circle" {
             continue; // published messages do not pass rules of stage ingress again
         }

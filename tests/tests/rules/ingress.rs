@@ -97,9 +97,9 @@ fn failing_rule_follows_on_error_policy() {
     assert_eq!(client.publish("broken/refuse", "x", 1), 0x83);
     assert_eq!(client.publish("broken/drop", "x", 1), 0);
     sub.expect_no_publish_before_ping();
-    let figures = stats(&mut client, "wrong");
-    assert_eq!((&figures["stats"]["failures"]["error"], &figures["stats"]["passed"]), (&json!(1), &json!(1)));
-    assert!(figures["last_failure"].as_str().is_some_and(|why| why.starts_with("rules.rhai:19:")), "{figures}");
+    let rule_stats = stats(&mut client, "wrong");
+    assert_eq!((&rule_stats["stats"]["failures"]["error"], &rule_stats["stats"]["passed"]), (&json!(1), &json!(1)));
+    assert!(rule_stats["last_failure"].as_str().is_some_and(|why| why.starts_with("rules.rhai:19:")), "{rule_stats}");
 }
 
 #[test]
@@ -191,14 +191,14 @@ fn rule_can_redirect_to_delayed_but_not_sys_topics() {
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("out/#", 1);
     let mut client = Client::v5(broker.addr(), "pub");
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     assert_eq!(client.publish("in/later", "x", 1), 0);
     let message = sub.recv();
     assert_eq!((&*message.topic, message.text()), ("out/later", "x".to_owned()));
     assert!(
-        begun.elapsed() >= std::time::Duration::from_millis(900),
+        started.elapsed() >= std::time::Duration::from_millis(900),
         "the message arrived after only {:?}",
-        begun.elapsed()
+        started.elapsed()
     );
     assert_eq!(client.publish("in/own", "x", 1), 0);
     assert_eq!(stats(&mut client, "own")["stats"]["failures"]["error"], 1);

@@ -36,8 +36,8 @@ rule("count", "in/+", #{ stage: "ingress" }, |msg| {
 /// Number of in-flight messages per publisher.
 const WINDOW: u64 = 20;
 
-fn env(name: &str, usual: u64) -> u64 {
-    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(usual)
+fn env(name: &str, default: u64) -> u64 {
+    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
 }
 
 /// Connects to the broker; returns `None` if the broker is not available.
@@ -91,9 +91,9 @@ fn publish(addr: SocketAddr, id: &str, is_over: &AtomicBool, acknowledged: &Mute
 }
 
 /// Counts the occurrences of each string.
-fn counted(texts: &[String]) -> BTreeMap<&str, usize> {
+fn tally(payloads: &[String]) -> BTreeMap<&str, usize> {
     let mut all = BTreeMap::new();
-    for text in texts {
+    for text in payloads {
         *all.entry(&**text).or_default() += 1;
     }
     all
@@ -110,7 +110,7 @@ fn outputs_appear_exactly_once_after_kills() {
     let is_over = AtomicBool::new(false);
     let acknowledged = Mutex::new(BTreeSet::new());
     let addr = broker.addr();
-    let begun = Instant::now();
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for id in ["a", "b", "c"] {
             let is_over = &is_over;
@@ -125,7 +125,7 @@ fn outputs_appear_exactly_once_after_kills() {
         is_over.store(true, Ordering::Relaxed);
     });
     let mut control = Client::v5(addr, "control");
-    let killed = begun.elapsed();
+    let killed = started.elapsed();
     for rule in ["split", "on"] {
         // The rules can take a while on a busy machine, so fail only if they make no progress.
         let mut last = u64::MAX;
@@ -140,7 +140,7 @@ fn outputs_appear_exactly_once_after_kills() {
             std::thread::sleep(Duration::from_millis(20));
         }
     }
-    println!("the kills took {killed:?}, and the rules {:?} after that", begun.elapsed() - killed);
+    println!("the kills took {killed:?}, and the rules {:?} after that", started.elapsed() - killed);
     let acknowledged = acknowledged.into_inner().expect("no panic");
     let right = drain(&broker, "right");
     let far = drain(&broker, "far");
@@ -151,7 +151,7 @@ fn outputs_appear_exactly_once_after_kills() {
         right.len(),
         far.len(),
         gate.len(),
-        begun.elapsed().as_secs_f64()
+        started.elapsed().as_secs_f64()
     );
     assert!(acknowledged.len() as u64 > rounds * 20, "too few messages for a meaningful test");
     // The rule's counter matches its outputs: no number occurs twice, and none is missing.
@@ -159,18 +159,18 @@ fn outputs_appear_exactly_once_after_kills() {
         let number = text.split(' ').next().and_then(|number| number.parse().ok());
         assert_eq!(number, Some(at + 1), "output {at} is {text:?}: state and outputs have diverged");
     }
-    let bare = |texts: &[String]| -> Vec<String> {
-        texts.iter().map(|text| text.split_once(' ').expect("a number").1.to_owned()).collect()
+    let strip_numbers = |payloads: &[String]| -> Vec<String> {
+        payloads.iter().map(|text| text.split_once(' ').expect("a number").1.to_owned()).collect()
     };
-    let right = bare(&right);
-    let far = bare(&far);
-    for (name, texts) in [("right", &right), ("far", &far), ("gate", &gate)] {
-        let all = counted(texts);
+    let right = strip_numbers(&right);
+    let far = strip_numbers(&far);
+    for (name, payloads) in [("right", &right), ("far", &far), ("gate", &gate)] {
+        let all = tally(payloads);
         let twice: Vec<&&str> = all.iter().filter(|(_, count)| **count > 1).map(|(text, _)| text).collect();
         assert!(twice.is_empty(), "{name}: {} duplicate messages: {:?}", twice.len(), &twice[..twice.len().min(5)]);
         let lost: Vec<&String> = acknowledged.iter().filter(|text| !all.contains_key(&***text)).collect();
         assert!(lost.is_empty(), "{name}: {} lost messages: {:?}", lost.len(), &lost[..lost.len().min(5)]);
     }
-    assert_eq!(counted(&right), counted(&far));
-    assert_eq!(counted(&right), counted(&gate), "every message that passed the gate must have its outputs");
+    assert_eq!(tally(&right), tally(&far));
+    assert_eq!(tally(&right), tally(&gate), "every message that passed the gate must have its outputs");
 }

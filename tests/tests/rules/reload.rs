@@ -67,11 +67,11 @@ fn reloads(change: impl Fn(u64, &Place, &mut Client), uses_commands: bool) {
             waiting < before
         });
     }
-    let texts = drain(&broker, "out");
+    let payloads = drain(&broker, "out");
     let all: u64 = published.values().sum();
     assert!(all > 200, "too few messages for a meaningful test: {published:?}");
     let mut last: BTreeMap<&str, (u64, [u64; 2])> = BTreeMap::new();
-    for text in &texts {
+    for text in &payloads {
         let words: Vec<&str> = text.split(' ').collect();
         let number: Vec<u64> = words[1..].iter().map(|word| word.parse().expect("a number")).collect();
         let [number, guard, stamp] = number[..] else { panic!("{text}") };

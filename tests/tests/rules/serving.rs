@@ -32,9 +32,9 @@ pub(crate) fn ask(client: &mut Client, command: &Value) -> Value {
 /// Polls until a condition is true.
 #[track_caller]
 pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
-    let begun = Instant::now();
+    let started = Instant::now();
     while !is_so() {
-        assert!(begun.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -43,10 +43,10 @@ pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 pub(crate) fn drain(broker: &Broker, queue: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), &format!("drain-{queue}"));
     assert!(client.subscribe(&format!("$queue/{queue}"), 1) < 0x80);
-    let mut texts = Vec::new();
+    let mut payloads = Vec::new();
     while let Some(message) = client.recv_publish(Duration::from_secs(2)) {
-        texts.push(message.text());
+        payloads.push(message.text());
     }
     client.disconnect();
-    texts
+    payloads
 }

@@ -24,15 +24,15 @@ fn dry_run_advances_time_between_and_after_messages() {
         json!({"topic": topic, "payload": minute.to_string(), "time": minute * 60_000})
     };
     let input = format!("{}\n{}\n{}\n", line("a", 0), line("b", 5), line("b", 14));
-    let told = |then: &[&str]| {
+    let run_cases = |then: &[&str]| {
         let data = rules(&[&["test", &file, "--stdin", "--json"], then].concat(), &input).json_with(0);
         let cases = data["cases"].as_array().expect("cases").clone();
         let made = |case: &Value| case["outputs"][0]["message"]["payload"].as_str().unwrap_or_default().to_owned();
         cases.iter().map(made).collect::<Vec<String>>()
     };
-    assert_eq!(told(&[]), ["a after 0"], "the timer must fire before the message at minute 14");
-    assert_eq!(told(&["--then", "9m"]), ["a after 0"]);
-    assert_eq!(told(&["--then", "10m"]), ["a after 0", "b after 14"]);
+    assert_eq!(run_cases(&[]), ["a after 0"], "the timer must fire before the message at minute 14");
+    assert_eq!(run_cases(&["--then", "9m"]), ["a after 0"]);
+    assert_eq!(run_cases(&["--then", "10m"]), ["a after 0", "b after 14"]);
     let listed = rules(&["check", &file], "");
     assert!(listed.text().contains("sensors/+/temp silent for 10 m"), "{listed:?}");
 }

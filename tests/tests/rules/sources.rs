@@ -60,12 +60,12 @@ fn dry_run_reads_queued_and_retained_messages_from_dump() {
     }
     let json = rules(&["test", &file, "--dump", &plain, "--queue", "jobs", "--json"], "").json_with(0);
     assert_eq!((&json["messages"], &json["rules"]["jobs"]["calls"]), (&json!(1), &json!(1)));
-    let whole = std::fs::read_to_string(&plain).expect("the dump");
-    let json = rules(&["test", &file, "--dump", "-", "--json"], &whole).json_with(0);
+    let contents = std::fs::read_to_string(&plain).expect("the dump");
+    let json = rules(&["test", &file, "--dump", "-", "--json"], &contents).json_with(0);
     assert_eq!(json["messages"], json!(4));
     let none = rules(&["test", &file, "--dump", &plain, "--queue", "jbos"], "");
     none.said(1, &["no messages for queue \"jbos\""]);
-    let half = &whole[..whole.len() / 2];
+    let half = &contents[..contents.len() / 2];
     let cut = rules(&["test", &file, "--dump", &place.file("half.jsonl", half)], "");
     cut.said(1, &["half.jsonl", "is truncated"]);
     rules(&["test", &file, "--dump", &file], "").said(1, &["r.rhai", "not a Primer backup"]);

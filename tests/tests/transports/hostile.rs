@@ -262,6 +262,6 @@ fn parallel_connections_do_not_bypass_login_throttle() {
     let answers: Vec<Option<u8>> = guesses.collect::<Vec<_>>().into_iter().map(|guess| guess.join().unwrap()).collect();
     // Five attempts run concurrently until five have failed. Then one runs after 1 s, 2 s, 4 s and so on, for ten
     // seconds.
-    let looked_at = answers.iter().filter(|answer| **answer == Some(4)).count();
-    assert!((5..=16).contains(&looked_at), "{looked_at} login attempts were checked");
+    let checked = answers.iter().filter(|answer| **answer == Some(4)).count();
+    assert!((5..=16).contains(&checked), "{checked} login attempts were checked");
 }

@@ -11,17 +11,18 @@ use crate::transports::fixture::{Place, assert_publish_delivered};
 #[track_caller]
 fn expect_notification(socket: &UnixDatagram, word: &str) {
     let mut buffer = [0; 4096];
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..1000 {
-        let n =
-            socket.recv(&mut buffer).unwrap_or_else(|error| panic!("did not receive {word} ({error}), only {heard:?}"));
+        let n = socket
+            .recv(&mut buffer)
+            .unwrap_or_else(|error| panic!("did not receive {word} ({error}), only {received:?}"));
         let text = String::from_utf8_lossy(&buffer[..n]).into_owned();
         if text.lines().any(|line| line.starts_with(word)) {
             return;
         }
-        heard.push(text);
+        received.push(text);
     }
-    panic!("did not receive {word}, only {heard:?}");
+    panic!("did not receive {word}, only {received:?}");
 }
 
 #[test]

@@ -52,7 +52,7 @@ pub(crate) fn topics(site: &Site, kind: Kind) {
     site.primer("queue get bad --reject");
     let filters =
         ["$queue/alarms", "$share/guards/$queue/doors/#", "$log/telemetry/from/earliest", "$dead/bad", "$browse/kept"];
-    let _worker = site.hire(kind, &filters);
+    let _worker = site.spawn_worker(kind, &filters);
     expect_jobs_started(
         site,
         &[
@@ -77,10 +77,10 @@ pub(crate) fn one_job(site: &Site, kind: Kind) {
     for run in 0..runs {
         let mut worker = if kind == Kind::Mosquitto {
             let mut command = kind.interpreter();
-            command.args(mosquitto_options(site.entrance().port(), site.version)).args(["-t", PLAIN, "-C", "1"]);
+            command.args(mosquitto_options(site.entry_node().port(), site.version)).args(["-t", PLAIN, "-C", "1"]);
             Worker::of(command)
         } else {
-            site.hire(kind, &[safe_filter(kind)])
+            site.spawn_worker(kind, &[safe_filter(kind)])
         };
         site.until("the worker has left", || worker.has_ended());
         let job = if kind == Kind::Mosquitto { worker.output() } else { site.done().pop().expect("a job") };
@@ -95,10 +95,10 @@ pub(crate) fn crash(site: &Site, kind: Kind) {
     let bad: &[u32] = if kind == Kind::NodeRed { &[25] } else { &[0, 25] };
     site.primer("queue create jobs --max-deliveries 2");
     site.publish(PLAIN, (0..50).map(|n| if bad.contains(&n) { format!("{n} 5 crash") } else { format!("{n} 5") }));
-    let mut worker = site.hire(kind, &[safe_filter(kind)]);
+    let mut worker = site.spawn_worker(kind, &[safe_filter(kind)]);
     site.until("the queue is empty", || {
         if worker.has_ended() {
-            worker = site.hire(kind, &[safe_filter(kind)]);
+            worker = site.spawn_worker(kind, &[safe_filter(kind)]);
         }
         site.waiting("jobs") == 0
     });
@@ -112,7 +112,7 @@ pub(crate) fn lease(site: &Site, kind: Kind) {
     // paho uses the numbers from the original report. The other clients show that a fixed prefetch is safe too.
     let (count, prefetch) = if kind == Kind::Paho { (30, "auto") } else { (10, "10") };
     site.primer(&format!("queue create jobs --lease 2s --max-deliveries 3 --prefetch {prefetch}"));
-    let _worker = site.hire(kind, &[safe_filter(kind)]);
+    let _worker = site.spawn_worker(kind, &[safe_filter(kind)]);
     site.until("the worker has started", || site.queue("jobs")["consumers"] == 1);
     site.publish(PLAIN, (0..count).map(|number| format!("{number} 500")));
     site.until("the queue is empty", || site.waiting("jobs") == 0);
@@ -123,7 +123,7 @@ pub(crate) fn lease(site: &Site, kind: Kind) {
 /// Regression: the first worker prefetched a backlog of 200, leaving nothing for a second worker.
 pub(crate) fn second_worker(site: &Site, kind: Kind) {
     site.publish(PLAIN, (0..200).map(|number| format!("{number} 250")));
-    let _first = site.hire(kind, &[safe_filter(kind)]);
+    let _first = site.spawn_worker(kind, &[safe_filter(kind)]);
     site.until("the first worker is at work", || site.done().len() >= 5);
     let _second = site.spawn_worker_with_ledger(kind, &[safe_filter(kind)], "second");
     site.until("the second worker has done five jobs", || site.lines_of("second", "done").len() >= 5);
@@ -133,10 +133,10 @@ pub(crate) fn second_worker(site: &Site, kind: Kind) {
 pub(crate) fn killed(site: &Site, kind: Kind) {
     site.primer("queue create jobs --prefetch 200");
     site.publish(PLAIN, (0..200).map(|number| format!("{number} {}", if number == 0 { 2_000 } else { 0 })));
-    let first = site.hire(kind, &[safe_filter(kind)]);
+    let first = site.spawn_worker(kind, &[safe_filter(kind)]);
     site.until("the first job has begun", || !site.lines_of("ledger", "begin").is_empty());
     drop(first);
-    let _second = site.hire(kind, &[safe_filter(kind)]);
+    let _second = site.spawn_worker(kind, &[safe_filter(kind)]);
     site.until("the queue is empty", || site.waiting("jobs") == 0);
     assert_eq!((BTreeSet::from_iter(site.done()), site.dead()), (names(0..200), names([])));
 }
@@ -144,7 +144,7 @@ pub(crate) fn killed(site: &Site, kind: Kind) {
 /// Regression: no common client could send a negative acknowledgment or extend a lease.
 pub(crate) fn answers(site: &Site, kind: Kind) {
     site.primer("queue create jobs --lease 2s --max-deliveries 2");
-    let _worker = site.hire(kind, &[EXPLICIT]);
+    let _worker = site.spawn_worker(kind, &[EXPLICIT]);
     site.until("the worker has started", || site.queue("jobs")["consumers"] == 1);
     site.publish(PLAIN, ["long 3000 extend", "fails 0 nack 200ms", "bad 0 reject no such printer", "good 0"]);
     site.until("the queue is empty", || site.waiting("jobs") == 0);
@@ -165,7 +165,8 @@ pub(crate) fn one_sensor(site: &Site, kind: Kind) {
     for (topic, job) in [("7/temp", "a"), ("8/temp", "b"), ("7/temp", "c"), ("7/door", "d"), ("8/temp", "e")] {
         site.publish(&format!("plant/{topic}"), [format!("{job} 0")]);
     }
-    let _worker = site.hire(kind, &["$log/telemetry/from/1h/plant/7/#", "$log/telemetry/from/last/plant/+/temp"]);
+    let _worker =
+        site.spawn_worker(kind, &["$log/telemetry/from/1h/plant/7/#", "$log/telemetry/from/last/plant/+/temp"]);
     expect_jobs_started(
         site,
         &[
@@ -185,7 +186,7 @@ pub(crate) fn producer(site: &Site, kind: Kind) {
         return; // a producer needs user properties
     }
     site.primer("log create l");
-    let port = site.entrance().port();
+    let port = site.entry_node().port();
     for (epoch, number, code) in [("a", "1", 0), ("a", "2", 0), ("a", "1", 0x10), ("b", "1", 0), ("a", "2", 0x10)] {
         let mut command = kind.interpreter();
         if kind == Kind::Mosquitto {
@@ -203,6 +204,6 @@ pub(crate) fn producer(site: &Site, kind: Kind) {
         assert!(producer.output().contains(&format!("RC:{code}")), "{epoch} {number}: {}", producer.output());
     }
     assert_eq!(against(&site.nodes[0], "log read l --raw").text(), "x\nx\nx\n");
-    assert!(site.entrance().wait_for_line("must send a new `primer-epoch`").contains("WARN"));
-    await_sys(site.entrance(), "drops/duplicate", |count| count == 2);
+    assert!(site.entry_node().wait_for_line("must send a new `primer-epoch`").contains("WARN"));
+    await_sys(site.entry_node(), "drops/duplicate", |count| count == 2);
 }

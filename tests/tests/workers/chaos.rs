@@ -23,12 +23,12 @@ fn only_poison_jobs_are_dead_lettered_despite_random_kills() {
     let site = Site::start(5, 2);
     site.primer("queue create jobs");
     // Each kind has workers with both protocol versions, on both nodes.
-    let hire = |index: usize| {
+    let spawn = |index: usize| {
         let kind = KINDS[index / 3];
         let version = if index.is_multiple_of(3) { 4 } else { 5 };
         Worker::start(kind, site.nodes[index % 2].port(), version, &[safe_filter(kind)], &site.folder.file("ledger"))
     };
-    let mut workers: Vec<Worker> = (0..3 * KINDS.len()).map(hire).collect();
+    let mut workers: Vec<Worker> = (0..3 * KINDS.len()).map(spawn).collect();
     site.until("all workers have started", || site.queue("jobs")["consumers"] == workers.len());
     site.publish("$queue/jobs", (0..JOBS).map(|n| format!("{n} 100{}", if BAD.contains(&n) { " crash" } else { "" })));
 
@@ -38,13 +38,13 @@ fn only_poison_jobs_are_dead_lettered_despite_random_kills() {
     site.until("the queue is empty", || {
         if Instant::now() >= kill_at {
             let victim = random.index(workers.len());
-            workers[victim] = hire(victim);
+            workers[victim] = spawn(victim);
             kills += 1;
             kill_at = Instant::now() + KILL_INTERVAL;
         }
         for (index, worker) in workers.iter_mut().enumerate() {
             if worker.has_ended() {
-                *worker = hire(index);
+                *worker = spawn(index);
             }
         }
         site.waiting("jobs") == 0

@@ -10,7 +10,7 @@ fn check(kind: Kind, name: &str) {
     let mut command = kind.interpreter();
     let mut site = Site::start(4, 1);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../examples/workers").join(name);
-    let port = site.entrance().port().to_string();
+    let port = site.entry_node().port().to_string();
     let worker = if kind == Kind::NodeRed {
         let flow =
             std::fs::read_to_string(path).expect("the flow").replace("1883", &port).replace("localhost", "127.0.0.1");

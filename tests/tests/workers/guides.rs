@@ -51,10 +51,10 @@ fn check(kind: Kind) {
     assert!(filters.len() >= 15, "{filters:?}");
     // Testing one filter at a time would reveal nothing more, and Node-RED takes seconds to start. Browse filters run
     // before the consumers.
-    let (looks, others): (Vec<&str>, Vec<&str>) =
+    let (browse_filters, others): (Vec<&str>, Vec<&str>) =
         filters.iter().map(String::as_str).partition(|filter| filter.starts_with("$browse/"));
-    for filters in [looks, others] {
-        let _worker = site.hire(kind, &filters);
+    for filters in [browse_filters, others] {
+        let _worker = site.spawn_worker(kind, &filters);
         for filter in &filters {
             let plain = topic::split_shared(filter).expect("a filter").map_or(*filter, |(_, plain)| plain);
             site.until(filter, || {

@@ -13,7 +13,7 @@ use crate::workers::worker::{Kind, Worker};
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Arguments for every node.
-const ALONE: [&str; 4] = ["--data", "data", "--set", "sys.interval=1"];
+const NODE_ARGS: [&str; 4] = ["--data", "data", "--set", "sys.interval=1"];
 
 /// The rule from the README.
 pub(crate) const RULE: &str = r#"rule("overheat", "sensors/+/temp", |msg| { enqueue("alarms", msg); ok });"#;
@@ -42,8 +42,8 @@ impl Site {
         let seeds: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let join = format!("a secret for the tests@{}", seeds.join(","));
         let start = |own: &String| match count {
-            1 => Broker::with_args(&ALONE),
-            _ => Broker::with_args(&[&ALONE[..], &["--join", &join, "--cluster-bind", own]].concat()),
+            1 => Broker::with_args(&NODE_ARGS),
+            _ => Broker::with_args(&[&NODE_ARGS[..], &["--join", &join, "--cluster-bind", own]].concat()),
         };
         let site = Self { nodes: seeds.iter().map(start).collect(), version, folder };
         if count > 1 {
@@ -53,7 +53,7 @@ impl Site {
     }
 
     /// Returns the node that the workers connect to.
-    pub(crate) fn entrance(&self) -> &Broker {
+    pub(crate) fn entry_node(&self) -> &Broker {
         self.nodes.last().expect("a node")
     }
 
@@ -72,20 +72,20 @@ impl Site {
         }
     }
 
-    pub(crate) fn hire(&self, kind: Kind, filters: &[&str]) -> Worker {
+    pub(crate) fn spawn_worker(&self, kind: Kind, filters: &[&str]) -> Worker {
         self.spawn_worker_with_ledger(kind, filters, "ledger")
     }
 
     /// Starts a worker that writes to the named ledger.
     pub(crate) fn spawn_worker_with_ledger(&self, kind: Kind, filters: &[&str], ledger: &str) -> Worker {
-        Worker::start(kind, self.entrance().port(), self.version, filters, &self.folder.file(ledger))
+        Worker::start(kind, self.entry_node().port(), self.version, filters, &self.folder.file(ledger))
     }
 
     /// Returns the ledger lines that start with `word`, with that word removed.
     pub(crate) fn lines_of(&self, ledger: &str, word: &str) -> Vec<String> {
         let text = std::fs::read_to_string(self.folder.file(ledger)).unwrap_or_default();
-        let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
-        whole.filter_map(|line| Some(line.strip_prefix(word)?.trim_start().to_owned())).collect()
+        let complete_lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+        complete_lines.filter_map(|line| Some(line.strip_prefix(word)?.trim_start().to_owned())).collect()
     }
 
     /// Returns the names of the finished jobs, including duplicates.
@@ -115,8 +115,8 @@ impl Site {
             return BTreeSet::new();
         }
         let page = self.primer("queue browse jobs --dead -n 1000");
-        let texts = page["messages"].as_array().into_iter().flatten().filter_map(|message| message["text"].as_str());
-        texts.filter_map(|text| text.split(' ').next()).map(str::to_owned).collect()
+        let payloads = page["messages"].as_array().into_iter().flatten().filter_map(|message| message["text"].as_str());
+        payloads.filter_map(|text| text.split(' ').next()).map(str::to_owned).collect()
     }
 
     /// Waits until a condition holds.

@@ -235,8 +235,9 @@ impl Client {
     /// Waits for an acknowledgment and returns its reason code. Other packets are buffered.
     #[track_caller]
     pub fn await_ack(&mut self, kind: Ack, pid: u16) -> u8 {
-        let is_it = |packet: &Packet| matches!(packet, Packet::Ack { kind: k, pid: p, .. } if *k == kind && *p == pid);
-        self.await_other(is_it).reason().unwrap_or(0)
+        let is_match =
+            |packet: &Packet| matches!(packet, Packet::Ack { kind: k, pid: p, .. } if *k == kind && *p == pid);
+        self.await_other(is_match).reason().unwrap_or(0)
     }
 
     /// Sends a PINGREQ and waits for the PINGRESP, reading every packet that the broker sent before it.

@@ -133,7 +133,7 @@ impl LoadClient {
     /// Publishes the load, waits until all messages are acknowledged, and returns the elapsed time.
     #[track_caller]
     pub fn publish_many(&mut self, load: &Load) -> Duration {
-        let begun = Instant::now();
+        let started = Instant::now();
         let qos = qos_from_number(load.qos);
         let window = if load.qos == 0 { u64::MAX } else { u64::from(load.window.max(1)) };
         let mut sent = 0;
@@ -150,7 +150,7 @@ impl LoadClient {
             self.flush();
             done += if load.qos == 0 { sent - done } else { self.take_acks() };
         }
-        begun.elapsed()
+        started.elapsed()
     }
 
     /// Receives and acknowledges messages until `count` have arrived or none arrives for `idle`. Returns their tally.

@@ -162,11 +162,11 @@ mod tests {
 
     #[test]
     fn merged_tallies_form_exact_sequence() {
-        let mut whole = tally(&[0, 1]);
-        whole.merge(&tally(&[2, 3]));
-        whole.assert_exact(7, 0..4);
-        whole.merge(&tally(&[3]));
-        assert_eq!(whole.doubled(), 1);
+        let mut complete = tally(&[0, 1]);
+        complete.merge(&tally(&[2, 3]));
+        complete.assert_exact(7, 0..4);
+        complete.merge(&tally(&[3]));
+        assert_eq!(complete.doubled(), 1);
     }
 
     #[test]

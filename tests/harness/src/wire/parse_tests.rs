@@ -81,9 +81,9 @@ fn packet_length_needs_only_fixed_header() {
 
 #[test]
 fn malformed_packets_are_rejected() {
-    let whole = publish(Version::V5, "topic", b"").qos(1, 1).props(&[prop::content_type("x")]).build();
-    for cut in 0..whole.len() {
-        assert!(try_parse(&whole[..cut], true).is_err(), "truncated to {cut} bytes");
+    let packet = publish(Version::V5, "topic", b"").qos(1, 1).props(&[prop::content_type("x")]).build();
+    for cut in 0..packet.len() {
+        assert!(try_parse(&packet[..cut], true).is_err(), "truncated to {cut} bytes");
     }
     for bytes in [
         frame(0x60, &[0, 1]),          // PUBREL without its flag

@@ -52,16 +52,16 @@ fn sparkplug_births_are_retained_and_drive_presence() {
 fn disconnected_edge_node_goes_offline() {
     let place = Place::new();
     let broker = start(&place, "[devices]\nsparkplug = true");
-    let born = |topics: &[&str]| {
+    let publish_births = |topics: &[&str]| {
         let mut edge = Client::v5(broker.addr(), "");
         topics
             .iter()
             .for_each(|topic| assert_eq!(edge.publish(&format!("spBv1.0/g/{topic}"), payload(2), 1) & 0x80, 0));
         edge
     };
-    let first = born(&["NBIRTH/n", "DBIRTH/n/d", "NBIRTH/moved"]);
-    let second = born(&["NBIRTH/moved"]);
-    let _third = born(&["NBIRTH/polite", "NDEATH/polite"]);
+    let first = publish_births(&["NBIRTH/n", "DBIRTH/n/d", "NBIRTH/moved"]);
+    let second = publish_births(&["NBIRTH/moved"]);
+    let _third = publish_births(&["NBIRTH/polite", "NDEATH/polite"]);
     assert_eq!(device(&broker, "show spBv1.0/g/polite")["reason"], "NDEATH");
     first.disconnect();
     eventually("only the device with the later birth is online", || listed(&broker, "--online") == ["spBv1.0/g/moved"]);

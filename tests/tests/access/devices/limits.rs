@@ -46,13 +46,13 @@ fn group_members_share_publish_rate_without_loss() {
     let broker = start(&place, "[devices]\npublish_quotas = ['group pumps=50']");
     let ways = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
     let mut pumps = ways.map(|way| Client::open(broker.addr(), &way));
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..50 {
         pumps.iter_mut().for_each(|pump| assert!(pump.publish("t", "", 1) < 0x80));
     }
     // This is a lower bound, so a busy machine cannot break it. Each member on its own fits within the first second's
     // allowance.
-    assert!(begun.elapsed() > Duration::from_millis(800), "{:?}", begun.elapsed());
+    assert!(started.elapsed() > Duration::from_millis(800), "{:?}", started.elapsed());
 }
 
 /// Regression: a connection's first read was free, and its entire debt was charged to the other members.
@@ -65,11 +65,11 @@ fn flood_briefly_delays_next_connection_from_same_address() {
     watcher.subscribe("last", 0);
     let flood = [publish(Version::V5, "t", b"").build().repeat(2_000), publish(Version::V5, "last", b"").build()];
     let mut flooder = Client::v5(broker.addr(), "");
-    let begun = Instant::now();
+    let started = Instant::now();
     flooder.send(&flood.concat());
     watcher.recv();
     Client::v5(broker.addr(), "").ping();
-    assert!(begun.elapsed() > Duration::from_secs(1), "{:?}", begun.elapsed());
+    assert!(started.elapsed() > Duration::from_secs(1), "{:?}", started.elapsed());
 }
 
 #[test]

@@ -28,11 +28,11 @@ fn place() -> Place {
 fn secret_grants_device_identity_and_groups_after_crash() {
     let place = place();
     let mut broker = start(&place, &format!("{CONFIG}[log]\nlevel = 'trace'"));
-    let one = add(&broker, "p1 --group pumps");
+    let added = add(&broker, "p1 --group pumps");
     let two = add(&broker, "p2 --user line");
     broker.restart();
-    let by_token = |id| connect(Version::V5, id).user(&one);
-    for way in [login("p1", "any", &one), login("other", "p1", &one), by_token(""), by_token(&one)] {
+    let by_token = |id| connect(Version::V5, id).user(&added);
+    for way in [login("p1", "any", &added), login("other", "p1", &added), by_token(""), by_token(&added)] {
         let mut pump = Client::open(broker.addr(), &way);
         assert_eq!(may_write(&mut pump, ["pumps/p1", "pumps/other", "line"]), [true, false, false]);
         assert_eq!(listed(&broker, "--online"), ["p1"]);
@@ -41,7 +41,7 @@ fn secret_grants_device_identity_and_groups_after_crash() {
         may_write(&mut Client::open(broker.addr(), &login("p2", "", &two)), ["pumps/p2", "line"]),
         [false, true]
     );
-    let mistyped = &one[..one.len() - 1];
+    let mistyped = &added[..added.len() - 1];
     for way in [login("p1", "p1", &two), login("p1", "eve", "eve"), connect(Version::V5, "p1")] {
         assert_eq!(code(&broker, &way), WRONG);
     }

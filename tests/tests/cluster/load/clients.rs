@@ -40,7 +40,7 @@ pub(super) struct Tally {
 pub(super) struct ClientDisruption {
     node: SocketAddr,
     /// Time of the publish, or of the close.
-    begun: Instant,
+    started_at: Instant,
     what: String,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Run {
     pub(super) sent: Mutex<BTreeMap<Number, SocketAddr>>,
     pub(super) acknowledged: Mutex<BTreeSet<Number>>,
     pub(super) tallies: Mutex<BTreeMap<&'static str, Tally>>,
-    pub(super) setbacks: Mutex<Vec<ClientDisruption>>,
+    pub(super) disruptions: Mutex<Vec<ClientDisruption>>,
     /// Longest waits for a PUBACK or PUBREC, for a CONNACK, and from a fault until all subscribers receive new
     /// messages.
     pub(super) longest: Mutex<[Duration; 3]>,
@@ -67,9 +67,9 @@ pub(super) struct Run {
     /// True once a full disk has allowed the log to drop records.
     pub(super) may_trim_log: AtomicBool,
     /// True while the publishers are throttled.
-    pub(super) is_calm: AtomicBool,
+    pub(super) is_throttled: AtomicBool,
     /// True while redirected publishers should return to their original node.
-    pub(super) is_going_back: AtomicBool,
+    pub(super) is_returning: AtomicBool,
     pub(super) has_enough: AtomicBool,
     pub(super) is_over: AtomicBool,
 }
@@ -91,9 +91,9 @@ impl Run {
             match raw.recv_within(Duration::from_millis(50)) {
                 Received::Packet(bytes) => return Some(wire::parse(&bytes, true)),
                 Received::Closed => {
-                    lock(&self.setbacks).push(ClientDisruption {
+                    lock(&self.disruptions).push(ClientDisruption {
                         node: *node,
-                        begun: Instant::now(),
+                        started_at: Instant::now(),
                         what: "closed".to_owned(),
                     });
                     break;
@@ -111,19 +111,19 @@ impl Run {
     ) -> Option<((Raw, SocketAddr), bool)> {
         eventually("a node is running", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
         let alive = lock(&self.alive);
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let node = far.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
         let mut link = (Raw::connect(node), node);
         drop(alive);
         link.0.try_send(&connect.build()).ok()?;
         let Packet::Connack { session_present, code: 0, .. } = self.next(&mut link)? else { return None };
-        self.record_wait(1, begun);
+        self.record_wait(1, started_at);
         Some((link, session_present))
     }
 
-    pub(super) fn record_wait(&self, kind: usize, begun: Instant) {
+    pub(super) fn record_wait(&self, kind: usize, started_at: Instant) {
         let longest = &mut lock(&self.longest)[kind];
-        *longest = begun.elapsed().max(*longest);
+        *longest = started_at.elapsed().max(*longest);
     }
 
     fn is_first_node_of(&self, publisher: usize, node: SocketAddr) -> bool {
@@ -135,14 +135,14 @@ impl Run {
     pub(super) fn publish(&self, publisher: usize, turn: usize, number: &mut u64) -> Option<()> {
         let (mut link, _) = self.connect((turn, None), &wire::connect(Version::V5, ""))?;
         while !self.has_enough.load(Relaxed) {
-            if self.is_going_back.load(Relaxed) && !self.is_first_node_of(publisher, link.1) {
+            if self.is_returning.load(Relaxed) && !self.is_first_node_of(publisher, link.1) {
                 return None;
             }
             *number += 1;
             lock(&self.sent).insert((publisher, *number), link.1);
             let topic = format!("n/{publisher}");
             let retain = *number % 10 == 1;
-            let begun = Instant::now();
+            let started_at = Instant::now();
             let text = format!("{publisher} {number}");
             link.0
                 .try_send(
@@ -153,15 +153,19 @@ impl Run {
             match self.next(&mut link)? {
                 Packet::Ack { kind: Ack::Pubrec, reason: ..0x80, .. } => {
                     lock(&self.acknowledged).insert((publisher, *number));
-                    self.record_wait(0, begun);
+                    self.record_wait(0, started_at);
                 }
                 refusal => {
-                    lock(&self.setbacks).push(ClientDisruption { node: link.1, begun, what: format!("{refusal:?}") });
+                    lock(&self.disruptions).push(ClientDisruption {
+                        node: link.1,
+                        started_at,
+                        what: format!("{refusal:?}"),
+                    });
                 }
             }
             link.0.try_send(&wire::pubrel(1)).ok()?;
             self.next(&mut link)?;
-            thread::sleep(Duration::from_millis(if self.is_calm.load(Relaxed) { 250 } else { 5 }));
+            thread::sleep(Duration::from_millis(if self.is_throttled.load(Relaxed) { 250 } else { 5 }));
         }
         Some(())
     }
@@ -203,9 +207,9 @@ impl Run {
     /// Runs a check with the publishers throttled. At full speed they saturate a small machine, which makes every step
     /// slow.
     pub(super) fn with_throttled_load(&self, check: impl FnOnce()) {
-        self.is_calm.store(true, Relaxed);
+        self.is_throttled.store(true, Relaxed);
         check();
-        self.is_calm.store(false, Relaxed);
+        self.is_throttled.store(false, Relaxed);
     }
 
     pub(super) fn await_messages(&self) {
@@ -216,8 +220,8 @@ impl Run {
     /// Checks that none of `nodes` has rejected a publish or closed a connection since `since`.
     #[track_caller]
     pub(super) fn check_no_disruptions(&self, nodes: &[SocketAddr], since: Instant) {
-        for ClientDisruption { node, begun, what } in lock(&self.setbacks).iter() {
-            assert!(*begun < since || !nodes.contains(node), "a client of {node} was disrupted: {what}");
+        for ClientDisruption { node, started_at, what } in lock(&self.disruptions).iter() {
+            assert!(*started_at < since || !nodes.contains(node), "a client of {node} was disrupted: {what}");
         }
     }
 

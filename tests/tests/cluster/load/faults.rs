@@ -16,7 +16,7 @@ use super::{
 use crate::cluster::fixture::{Sites, eventually, json, status_of};
 
 /// Delay after which a client may be too late to prevent its will, which is due 3 s after its node was last heard from.
-const IN_TIME: Duration = Duration::from_secs(2);
+const SAFE_RECONNECT_DELAY: Duration = Duration::from_secs(2);
 
 /// Connects a client with a numbered will. The session is persistent for every second fault.
 fn with_will(node: &Broker, id: &str, fault: usize, number: u64) -> Client {
@@ -60,7 +60,7 @@ impl Run {
         let living = alive.clone();
         drop((alive, doomed));
         let returned = quick.map(|_| with_will(&nodes[other], "quick", fault, unwanted));
-        if failed_at.elapsed() > IN_TIME {
+        if failed_at.elapsed() > SAFE_RECONNECT_DELAY {
             println!("fault {fault}: the machine was too slow to bring a client back in time");
             lock(&self.sent).insert((WILLS, unwanted), nodes[at].addr());
         }
@@ -87,7 +87,7 @@ impl Run {
 
     /// Cuts or slows a node's links, or breaks or fills its disk. Clients on the other nodes stay connected and keep
     /// publishing and receiving (14).
-    pub(super) fn harm(&self, sites: &Sites, at: usize, fault: usize) {
+    pub(super) fn inject_fault(&self, sites: &Sites, at: usize, fault: usize) {
         let node = &sites.nodes[at];
         let other = &sites.nodes[(at + 1) % sites.nodes.len()];
         let healthy: Vec<_> = sites.nodes.iter().map(Broker::addr).filter(|address| *address != node.addr()).collect();
@@ -137,9 +137,9 @@ impl Run {
             self.with_throttled_load(|| check_reports(&sites.nodes, at, reports));
         }
         // A node with a bad disk may have redirected its clients, and the next fault needs publishers on every node.
-        self.is_going_back.store(true, Relaxed);
+        self.is_returning.store(true, Relaxed);
         self.witness(other, "n/+", &[node.addr()]);
-        self.is_going_back.store(false, Relaxed);
+        self.is_returning.store(false, Relaxed);
     }
 
     /// Stops a node as an operator would, and starts another build, or the one under test if `program` is `None` (15).

@@ -150,14 +150,14 @@ fn publish_noise(node: &Broker) {
 #[test]
 #[ignore = "slow"]
 fn records_are_kept_while_any_replica_has_space() {
-    for (limit, has_room) in [("500M", true), ("36M", false)] {
+    for (limit, has_space) in [("500M", true), ("36M", false)] {
         let head = lone(0, &["--disk-limit", "36M"]);
         log(&head, "create l");
         let _follower = lone(1, &["--disk-limit", limit, "--join", &invite(&head)]);
         assert_eq!(await_chain(&head, 2), [0, 1]);
         publish_noise(&head);
         drop(head.wait_for_line("evicting oldest log records"));
-        if has_room {
+        if has_space {
             let mut reader = worker(&head, "$log/l/from/0");
             (0..400).for_each(|offset| assert_eq!(header(&reader.recv(), "primer-offset"), Some(offset)));
         } else {

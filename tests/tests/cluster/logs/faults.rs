@@ -52,8 +52,8 @@ fn follow(address: SocketAddr, is_over: &AtomicBool) -> Vec<(u64, String)> {
         let _ = catch_unwind(std::panic::AssertUnwindSafe(|| {
             let mut client = Client::v5(address, "");
             assert_eq!(client.subscribe(&format!("$log/l/from/{}", seen.len()), 1), 1);
-            while let Some(one) = client.recv_publish(Duration::from_secs(2)).filter(|_| !is_over.load(Relaxed)) {
-                seen.push((header(&one, "primer-offset").unwrap_or(u64::MAX), one.text()));
+            while let Some(message) = client.recv_publish(Duration::from_secs(2)).filter(|_| !is_over.load(Relaxed)) {
+                seen.push((header(&message, "primer-offset").unwrap_or(u64::MAX), message.text()));
             }
         }));
         thread::sleep(Duration::from_millis(200));
@@ -96,7 +96,7 @@ fn fault(sites: &mut Sites, kind: &str, victim: usize, acknowledged: &[AtomicU64
 #[test]
 #[ignore = "slow"]
 fn random_faults_never_lose_duplicate_or_reorder_records() {
-    let setting = |name, usual| std::env::var(name).map_or(usual, |text| text.parse().expect("a number"));
+    let setting = |name, default| std::env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let mut sites = Sites::start(3);
     let seed = setting("PRIMER_SEED", 1_usize);
     let mut random = primer_random::Random::new(seed as u64);

@@ -25,8 +25,9 @@ const NO_OFFSET: u64 = u64::MAX;
 /// Returns the offset and payload of every record in log `l`.
 #[track_caller]
 pub(crate) fn records(node: &Broker) -> Vec<(u64, String)> {
-    let row =
-        |one: Value| (one["offset"].as_u64().unwrap_or(NO_OFFSET), one["text"].as_str().expect("a text").to_owned());
+    let row = |record: Value| {
+        (record["offset"].as_u64().unwrap_or(NO_OFFSET), record["text"].as_str().expect("a text").to_owned())
+    };
     let ran = against(node, "log read l --json");
     assert_eq!(ran.code, Some(0), "{}", ran.stderr);
     ran.stdout.lines().map(|line| row(serde_json::from_str(line).expect("JSON"))).collect()
@@ -58,8 +59,9 @@ fn produce(node: &Broker, number: u64) -> u8 {
 pub(crate) fn await_chain(node: &Broker, copies: usize) -> Vec<usize> {
     let mut chain = None;
     eventually("all replicas are in sync", || {
-        let node_of =
-            |one: &Value| one["node"].as_str().filter(|_| one["missing"] == 0)?.strip_prefix("node")?.parse().ok();
+        let node_of = |replica: &Value| {
+            replica["node"].as_str().filter(|_| replica["missing"] == 0)?.strip_prefix("node")?.parse().ok()
+        };
         let logs = log(node, "ls");
         chain = logs["logs"][0]["replicas"]
             .as_array()
@@ -76,9 +78,9 @@ fn lose_store(node: &mut Broker) {
     let paths = || std::fs::read_dir(&data).expect("a folder").flatten().map(|entry| entry.path());
     eventually("the files are labeled", || paths().any(|path| path.extension().is_some_and(|end| end == "label")));
     node.kill9();
-    let is_of_log =
+    let is_log_file =
         |path: &std::path::PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with("log-"));
-    paths().filter(|path| !is_of_log(path)).for_each(|path| std::fs::remove_file(path).expect("removed"));
+    paths().filter(|path| !is_log_file(path)).for_each(|path| std::fs::remove_file(path).expect("removed"));
     node.start_again();
     let _line = node.wait_for_line("recovered log from its files");
     eventually("the log is recovered", || log(node, "ls")["logs"][0]["name"] == "l");

@@ -10,7 +10,7 @@ fn publish(node: &Broker, messages: &[(&str, &str)]) {
     messages.iter().for_each(|(topic, payload)| assert_eq!(client.publish(topic, payload, 1), 0));
 }
 
-fn texts(client: &mut Client, count: usize) -> Vec<String> {
+fn recv_payloads(client: &mut Client, count: usize) -> Vec<String> {
     client.recv_publishes(count).iter().map(|message| message.text()).collect()
 }
 
@@ -63,15 +63,15 @@ fn from_last_redelivers_until_acked_then_follows() {
     let mut client = resume(second, "panel");
     client.manual_ack();
     client.subscribe("$log/l/from/last/#", 1);
-    assert_eq!(texts(&mut client, 2), ["a", "b"]);
+    assert_eq!(recv_payloads(&mut client, 2), ["a", "b"]);
     client.abort();
     let mut client = resume(second, "panel");
-    assert_eq!(texts(&mut client, 2), ["a", "b"], "only the last record of each topic must be redelivered");
+    assert_eq!(recv_payloads(&mut client, 2), ["a", "b"], "only the last record of each topic must be redelivered");
     publish(first, &[("p/1", "c")]);
-    assert_eq!(texts(&mut client, 1), ["c"]);
+    assert_eq!(recv_payloads(&mut client, 1), ["c"]);
     client.disconnect();
     publish(first, &[("p/1", "d"), ("p/1", "e")]);
-    assert_eq!(texts(&mut resume(second, "panel"), 2), ["d", "e"]);
+    assert_eq!(recv_payloads(&mut resume(second, "panel"), 2), ["d", "e"]);
     assert_eq!(Client::v5(first.addr(), "").subscribe("$share/g/$log/l/from/last", 1), 0x8F);
 }
 
@@ -83,7 +83,7 @@ fn filtered_session_advances_past_unmatched_records() {
     client.subscribe("$log/l/from/earliest/p/7", 1);
     publish_numbers(&broker, "p/8", 0..3_000);
     publish(&broker, &[("p/7", "a")]);
-    assert_eq!(texts(&mut client, 1), ["a"]);
+    assert_eq!(recv_payloads(&mut client, 1), ["a"]);
     client.disconnect();
     log(&broker, "trim l --before latest");
     publish(&broker, &[("p/7", "b")]);
@@ -113,12 +113,12 @@ fn reader_receives_only_authorized_topics() {
     let mut members = Vec::new();
     for filter in ["$log/l/from/earliest", "$log/l/from/last/#", "$share/g/$log/l"] {
         let mut client = connect("x", filter);
-        assert_eq!(texts(&mut client, 1), ["own"], "{filter}");
+        assert_eq!(recv_payloads(&mut client, 1), ["own"], "{filter}");
         client.expect_no_publish(SILENCE);
         members.push(client);
     }
     assert_eq!(
-        texts(&mut connect("root", "$share/g/$log/l"), 2),
+        recv_payloads(&mut connect("root", "$share/g/$log/l"), 2),
         ["secret"; 2],
         "records that x cannot read must stay available"
     );
@@ -135,7 +135,7 @@ fn same_group_name_with_different_filters_is_two_groups() {
     log(&broker, "create l --bind p/#");
     let [mut seven, mut eight] = ["7", "8"].map(|n| worker(&broker, &format!("$share/g/$log/l/from/earliest/p/{n}")));
     publish(&broker, &[("p/7", "a"), ("p/8", "b"), ("p/9", "c")]);
-    assert_eq!([texts(&mut seven, 1), texts(&mut eight, 1)], [["a"], ["b"]]);
+    assert_eq!([recv_payloads(&mut seven, 1), recv_payloads(&mut eight, 1)], [["a"], ["b"]]);
     let lags =
         || log(&broker, "show l")["groups"].as_array().into_iter().flatten().filter(|group| group["lag"] == 0).count();
     eventually("both groups have caught up", || lags() == 2);

@@ -7,7 +7,7 @@ use primer_harness::wire::Publish;
 use super::publisher::Sent;
 
 /// Maximum number of faults reported per subscriber/publisher pair.
-const TOLD_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 
 /// The messages that a subscriber received from each publisher, in arrival order.
 #[derive(Debug)]
@@ -66,8 +66,8 @@ impl Received {
         let mut verdict = DeliveryReport::default();
         let pair = format!("{} of {}", self.id, sent.id);
         let mut seen = BTreeSet::new();
-        let mut tell = |text: String| {
-            if verdict.faults.len() < TOLD_MAX {
+        let mut add_fault = |text: String| {
+            if verdict.faults.len() < REPORTED_MAX {
                 verdict.faults.push(text);
             }
         };
@@ -78,7 +78,7 @@ impl Received {
             if !seen.insert(*number) {
                 verdict.twice += u64::from(!is_exactly_once);
                 if is_exactly_once {
-                    tell(format!("{pair}: {number} twice"));
+                    add_fault(format!("{pair}: {number} twice"));
                 }
                 continue;
             }
@@ -86,12 +86,12 @@ impl Received {
                 continue;
             }
             if last.is_some_and(|last| *number < last) {
-                tell(format!("{pair}: {number} after {last:?}"));
+                add_fault(format!("{pair}: {number} after {last:?}"));
             }
             last = Some(*number);
         }
         for number in (0..sent.count).filter(|number| !seen.contains(number)) {
-            tell(format!("{pair}: {number} of {} is lost", sent.count));
+            add_fault(format!("{pair}: {number} of {} is lost", sent.count));
         }
         verdict
     }

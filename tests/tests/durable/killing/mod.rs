@@ -18,7 +18,7 @@ use primer_random::Random;
 
 use self::ledger::Received;
 use self::publisher::{Publisher, Sent};
-use self::subscriber::{Habit, Subscriber};
+use self::subscriber::{Subscriber, SubscriberBehavior};
 use crate::durable::fixture::{Stop, broker_with, end};
 
 /// State shared by the threads of a run.
@@ -65,14 +65,14 @@ struct KillPlan {
 const PUBLISHERS: [(&str, Version, u8); 4] =
     [("p1-311", Version::V311, 1), ("p1-5", Version::V5, 1), ("p2-311", Version::V311, 2), ("p2-5", Version::V5, 2)];
 
-const SUBSCRIBERS: [(&str, Version, u8, Habit); 7] = [
-    ("away-1", Version::V5, 1, Habit::Away),
-    ("away-2", Version::V5, 2, Habit::Away),
-    ("away-2-311", Version::V311, 2, Habit::Away),
-    ("here-1", Version::V311, 1, Habit::Here),
-    ("here-2", Version::V5, 2, Habit::Here),
-    ("now-1", Version::V5, 1, Habit::NowAndThen),
-    ("now-2", Version::V311, 2, Habit::NowAndThen),
+const SUBSCRIBERS: [(&str, Version, u8, SubscriberBehavior); 7] = [
+    ("away-1", Version::V5, 1, SubscriberBehavior::Away),
+    ("away-2", Version::V5, 2, SubscriberBehavior::Away),
+    ("away-2-311", Version::V311, 2, SubscriberBehavior::Away),
+    ("here-1", Version::V311, 1, SubscriberBehavior::Here),
+    ("here-2", Version::V5, 2, SubscriberBehavior::Here),
+    ("now-1", Version::V5, 1, SubscriberBehavior::NowAndThen),
+    ("now-2", Version::V311, 2, SubscriberBehavior::NowAndThen),
 ];
 
 #[test]
@@ -120,54 +120,54 @@ fn run(plan: &KillPlan) {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(1, |since| since.as_nanos() as u64);
     let seed = number("PRIMER_KILL_SEED").unwrap_or(now);
     println!("{}: PRIMER_KILL_SEED={seed}", plan.name);
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut random = Random::new(seed);
     let mut broker = broker_with(plan.args);
     let addr = broker.addr();
-    let course = KillRunState::default();
-    let broken = BreakOnPanic(&course);
+    let run_state = KillRunState::default();
+    let broken = BreakOnPanic(&run_state);
     let (sent, received) = std::thread::scope(|scope| {
         let _broken = BreakOnPanic(broken.0);
         let subscribers: Vec<_> = SUBSCRIBERS
-            .map(|(id, version, qos, habit)| Subscriber::new(id, version, qos, habit, random.fork()))
+            .map(|(id, version, qos, behavior)| Subscriber::new(id, version, qos, behavior, random.fork()))
             .into_iter()
             .map(|mut subscriber| {
                 subscriber.subscribe(addr);
-                let course = &course;
-                scope.spawn(move || subscriber.run(addr, course))
+                let run_state = &run_state;
+                scope.spawn(move || subscriber.run(addr, run_state))
             })
             .collect();
         let publishers: Vec<_> = PUBLISHERS
             .map(|(id, version, qos)| Publisher::new(id, version, qos))
             .into_iter()
             .map(|publisher| {
-                let course = &course;
-                scope.spawn(move || publisher.run(addr, course))
+                let run_state = &run_state;
+                scope.spawn(move || publisher.run(addr, run_state))
             })
             .collect();
-        kill_repeatedly(plan, &mut broker, &mut random, &course);
-        course.is_over.store(true, Ordering::Relaxed);
-        let sent: Vec<Sent> = publishers.into_iter().map(|thread| join(thread, &course)).collect();
-        course.published.store(sent.iter().map(|sent| sent.count).sum(), Ordering::Relaxed);
-        let received: Vec<Received> = subscribers.into_iter().map(|thread| join(thread, &course)).collect();
+        kill_repeatedly(plan, &mut broker, &mut random, &run_state);
+        run_state.is_over.store(true, Ordering::Relaxed);
+        let sent: Vec<Sent> = publishers.into_iter().map(|thread| join(thread, &run_state)).collect();
+        run_state.published.store(sent.iter().map(|sent| sent.count).sum(), Ordering::Relaxed);
+        let received: Vec<Received> = subscribers.into_iter().map(|thread| join(thread, &run_state)).collect();
         (sent, received)
     });
-    report(plan, &sent, &received, begun.elapsed());
+    report(plan, &sent, &received, started.elapsed());
 }
 
-fn join<T>(thread: ScopedJoinHandle<'_, T>, course: &KillRunState) -> T {
+fn join<T>(thread: ScopedJoinHandle<'_, T>, run_state: &KillRunState) -> T {
     match thread.join() {
         Ok(value) => value,
         Err(panic) => {
-            course.is_broken.store(true, Ordering::Relaxed);
+            run_state.is_broken.store(true, Ordering::Relaxed);
             std::panic::resume_unwind(panic);
         }
     }
 }
 
-fn kill_repeatedly(plan: &KillPlan, broker: &mut Broker, random: &mut Random, course: &KillRunState) {
+fn kill_repeatedly(plan: &KillPlan, broker: &mut Broker, random: &mut Random, run_state: &KillRunState) {
     for round in 1..=plan.rounds {
-        if course.is_broken() {
+        if run_state.is_broken() {
             return;
         }
         std::thread::sleep(random.duration_below(plan.incarnation));

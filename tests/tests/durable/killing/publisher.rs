@@ -21,7 +21,7 @@ const WINDOW: usize = 12;
 const REST: Duration = Duration::from_millis(35);
 
 /// How long to wait for acknowledgments before sending more messages.
-const BREATH: Duration = Duration::from_millis(4);
+const ACK_WAIT: Duration = Duration::from_millis(4);
 
 /// Time limit for receiving all acknowledgments after the last kill.
 const FINISH: Duration = Duration::from_secs(30);
@@ -79,14 +79,14 @@ impl Publisher {
     }
 
     /// Publishes until the run is over and everything has been acknowledged.
-    pub(super) fn run(mut self, addr: SocketAddr, course: &KillRunState) -> Sent {
-        let mut patience = None;
-        while !self.is_done(course) && !course.is_broken() {
-            if course.is_over.load(Ordering::Relaxed) {
-                patience.get_or_insert_with(|| WaitDeadline::new(FINISH)).check(|| format!("not done: {self:?}"));
+    pub(super) fn run(mut self, addr: SocketAddr, run_state: &KillRunState) -> Sent {
+        let mut deadline = None;
+        while !self.is_done(run_state) && !run_state.is_broken() {
+            if run_state.is_over.load(Ordering::Relaxed) {
+                deadline.get_or_insert_with(|| WaitDeadline::new(FINISH)).check(|| format!("not done: {self:?}"));
             }
             match FallibleConnection::open(addr, &persistent_connect(self.version, self.id)) {
-                Some(mut link) => self.serve(&mut link, course),
+                Some(mut link) => self.serve(&mut link, run_state),
                 None => std::thread::sleep(Duration::from_millis(5)),
             }
         }
@@ -95,29 +95,29 @@ impl Publisher {
         Sent { id, qos, count, connections, again, late }
     }
 
-    fn is_done(&self, course: &KillRunState) -> bool {
-        course.is_over.load(Ordering::Relaxed)
+    fn is_done(&self, run_state: &KillRunState) -> bool {
+        run_state.is_over.load(Ordering::Relaxed)
             && self.under_way.is_empty()
             && self.released.is_empty()
             && self.refused.is_empty()
     }
 
     /// Drives one connection until it closes.
-    fn serve(&mut self, link: &mut FallibleConnection, course: &KillRunState) {
+    fn serve(&mut self, link: &mut FallibleConnection, run_state: &KillRunState) {
         assert!(link.session_present || !self.was_connected, "{} lost its session", self.id);
         self.was_connected = true;
         self.connections += 1;
         if !self.resend_unacked(link) {
             return;
         }
-        let patience = WaitDeadline::new(FINISH);
-        while !self.is_done(course) && !course.is_broken() {
-            if !self.send_new(link, course) || !self.process_acks(link) {
+        let deadline = WaitDeadline::new(FINISH);
+        while !self.is_done(run_state) && !run_state.is_broken() {
+            if !self.send_new(link, run_state) || !self.process_acks(link) {
                 return;
             }
             std::thread::sleep(REST);
             if self.under_way.len() >= WINDOW {
-                patience.check(|| format!("{} waits for its acknowledgements: {self:?}", self.id));
+                deadline.check(|| format!("{} waits for its acknowledgements: {self:?}", self.id));
             }
         }
     }
@@ -134,11 +134,11 @@ impl Publisher {
         wire::publish(self.version, &format!("kill/{}", self.id), &payload_of(number)).qos(self.qos, pid)
     }
 
-    fn send_new(&mut self, link: &mut FallibleConnection, course: &KillRunState) -> bool {
+    fn send_new(&mut self, link: &mut FallibleConnection, run_state: &KillRunState) -> bool {
         while self.under_way.len() < WINDOW {
             let number = match self.refused.pop_first() {
                 Some(number) => number,
-                None if course.is_over.load(Ordering::Relaxed) => return true,
+                None if run_state.is_over.load(Ordering::Relaxed) => return true,
                 None => {
                     self.next += 1;
                     self.next - 1
@@ -166,7 +166,7 @@ impl Publisher {
     /// Processes the available acknowledgments. Returns true if the connection is still open.
     fn process_acks(&mut self, link: &mut FallibleConnection) -> bool {
         loop {
-            match link.recv(BREATH) {
+            match link.recv(ACK_WAIT) {
                 RecvOutcome::Nothing => return true,
                 RecvOutcome::End | RecvOutcome::Packet(Packet::Disconnect { .. }) => return false,
                 RecvOutcome::Packet(Packet::Ack { kind, pid, reason, .. }) => {

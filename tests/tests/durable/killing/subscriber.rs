@@ -22,7 +22,7 @@ const QUIET: Duration = Duration::from_millis(400);
 
 /// When a subscriber is connected during the run. All subscribers connect at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Habit {
+pub(super) enum SubscriberBehavior {
     Here,
     Away,
     NowAndThen,
@@ -31,15 +31,21 @@ pub(super) enum Habit {
 #[derive(Debug)]
 pub(super) struct Subscriber {
     version: Version,
-    habit: Habit,
+    behavior: SubscriberBehavior,
     random: Random,
     unreleased: HashSet<u16>,
     received: Received,
 }
 
 impl Subscriber {
-    pub(super) fn new(id: &'static str, version: Version, qos: u8, habit: Habit, random: Random) -> Self {
-        Self { version, habit, random, unreleased: HashSet::new(), received: Received::new(id, qos) }
+    pub(super) fn new(
+        id: &'static str,
+        version: Version,
+        qos: u8,
+        behavior: SubscriberBehavior,
+        random: Random,
+    ) -> Self {
+        Self { version, behavior, random, unreleased: HashSet::new(), received: Received::new(id, qos) }
     }
 
     /// Creates the session while the broker is known to be running.
@@ -50,16 +56,16 @@ impl Subscriber {
     }
 
     /// Receives until all published messages have arrived, then waits a little longer.
-    pub(super) fn run(mut self, addr: SocketAddr, course: &KillRunState) -> Received {
-        let mut patience = None;
-        while !course.is_broken() {
-            let published = course.published.load(Ordering::Relaxed);
+    pub(super) fn run(mut self, addr: SocketAddr, run_state: &KillRunState) -> Received {
+        let mut deadline = None;
+        while !run_state.is_broken() {
+            let published = run_state.published.load(Ordering::Relaxed);
             if published > 0 {
-                let patience = patience.get_or_insert_with(|| WaitDeadline::new(FINISH));
-                patience.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
-            } else if self.habit != Habit::Here {
+                let deadline = deadline.get_or_insert_with(|| WaitDeadline::new(FINISH));
+                deadline.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
+            } else if self.behavior != SubscriberBehavior::Here {
                 std::thread::sleep(self.random.duration_below(Duration::from_millis(200)));
-                if self.habit == Habit::Away {
+                if self.behavior == SubscriberBehavior::Away {
                     continue;
                 }
             }
@@ -69,7 +75,7 @@ impl Subscriber {
                 continue;
             };
             assert!(link.session_present, "{} lost its session", self.received.id);
-            if self.serve(&mut link, course) {
+            if self.serve(&mut link, run_state) {
                 break;
             }
         }
@@ -77,16 +83,17 @@ impl Subscriber {
     }
 
     /// Drives one connection until it closes. Returns true if all messages have arrived or the run has failed.
-    fn serve(&mut self, link: &mut FallibleConnection, course: &KillRunState) -> bool {
+    fn serve(&mut self, link: &mut FallibleConnection, run_state: &KillRunState) -> bool {
         let stay = WaitDeadline::new(FINISH);
-        let mut packets_left = if self.habit == Habit::NowAndThen { 1 + self.random.below(300) } else { u64::MAX };
+        let mut packets_left =
+            if self.behavior == SubscriberBehavior::NowAndThen { 1 + self.random.below(300) } else { u64::MAX };
         loop {
-            let published = course.published.load(Ordering::Relaxed);
+            let published = run_state.published.load(Ordering::Relaxed);
             let packet = match link.recv(QUIET) {
                 RecvOutcome::Packet(packet) => packet,
                 RecvOutcome::End => return false,
                 RecvOutcome::Nothing if published > 0 && self.received.distinct() >= published => return true,
-                RecvOutcome::Nothing if course.is_broken() => return true,
+                RecvOutcome::Nothing if run_state.is_broken() => return true,
                 RecvOutcome::Nothing => {
                     // Nothing is arriving: either the publishers are idle or a message is stuck.
                     stay.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));

@@ -9,7 +9,7 @@ use primer_harness::wire::{self, Ack, Packet, ack_with};
 use primer_harness::{Raw, Version};
 use primer_random::Random;
 
-use super::Course;
+use super::RunState;
 use super::ledger::Ledger;
 use super::publisher::connect;
 
@@ -29,7 +29,7 @@ pub(super) struct Consumer {
     version: Version,
     qos: u8,
     group: &'static str,
-    habit: ConsumerBehavior,
+    behavior: ConsumerBehavior,
     random: Random,
     /// When the current connection was opened.
     connected_at: Instant,
@@ -41,28 +41,28 @@ impl Consumer {
         version: Version,
         qos: u8,
         group: &'static str,
-        habit: ConsumerBehavior,
+        behavior: ConsumerBehavior,
         random: Random,
     ) -> Self {
-        Self { id, version, qos, group, habit, random, connected_at: Instant::now() }
+        Self { id, version, qos, group, behavior, random, connected_at: Instant::now() }
     }
 
-    pub(super) fn run(mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) {
-        while !course.is_drained.load(Ordering::Relaxed) {
-            if self.serve(addr, course, ledger).is_none() {
+    pub(super) fn run(mut self, addr: SocketAddr, run_state: &RunState, ledger: &Ledger) {
+        while !run_state.is_drained.load(Ordering::Relaxed) {
+            if self.serve(addr, run_state, ledger).is_none() {
                 std::thread::sleep(Duration::from_millis(10));
             }
         }
     }
 
     /// Drives one connection until it closes.
-    fn serve(&mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) -> Option<()> {
+    fn serve(&mut self, addr: SocketAddr, run_state: &RunState, ledger: &Ledger) -> Option<()> {
         let mut raw = connect(addr, self.version, &wire::connect(self.version, self.id))?;
         self.connected_at = Instant::now();
         let filter = format!("$share/{}/$queue/jobs", self.group);
         raw.try_send(&wire::subscribe(self.version, 1, &[(&filter, self.qos)])).ok()?;
         let mut left = 20 + self.random.below(200);
-        while !course.is_drained.load(Ordering::Relaxed) {
+        while !run_state.is_drained.load(Ordering::Relaxed) {
             let message = match raw.recv_within(Duration::from_millis(100)) {
                 Received::Packet(bytes) => match wire::parse(&bytes, self.version.is_v5()) {
                     Packet::Publish(message) => message,
@@ -76,10 +76,10 @@ impl Consumer {
                 Received::Closed => return None,
             };
             let text = message.text();
-            ledger.came(self.group, &text);
+            ledger.record_delivery(self.group, &text);
             left -= 1;
             if left == 0 {
-                if self.habit == ConsumerBehavior::Dies {
+                if self.behavior == ConsumerBehavior::Dies {
                     ledger.record_interruption(Some(self.id)); // first, because another consumer gets the messages at once
                     raw.abort();
                     return Some(());
@@ -97,7 +97,7 @@ impl Consumer {
             1 => Ack::Puback,
             _ => Ack::Pubrec,
         };
-        if self.habit == ConsumerBehavior::Fails && self.random.below(12) == 0 {
+        if self.behavior == ConsumerBehavior::Fails && self.random.below(12) == 0 {
             // 0x99 dead-letters the message immediately.
             let reason = if self.random.below(6) == 0 { 0x99 } else { 0x83 };
             return raw.try_send(&ack_with(kind, pid, reason, None)).ok();

@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 use super::{GROUPS, PUBLISHERS};
 
 /// How long until an acknowledgment is durable: 50 ms in the broker, plus delivery delay on a busy machine.
-const SURE: Duration = Duration::from_millis(600);
+const DURABLE_AFTER: Duration = Duration::from_millis(600);
 
 /// Maximum number of faults reported per kind.
-const TOLD_MAX: usize = 5;
+const REPORTED_MAX: usize = 5;
 
 /// A message's publisher and number.
 type Key = (String, u64);
@@ -18,7 +18,7 @@ type Key = (String, u64);
 #[derive(Debug, Default)]
 struct Of {
     /// Delivered messages, in arrival order.
-    came: Vec<Key>,
+    delivered: Vec<Key>,
     /// When each message was last acknowledged, and by which consumer.
     acked: BTreeMap<Key, (Instant, &'static str)>,
     dead: BTreeSet<Key>,
@@ -66,21 +66,21 @@ impl Ledger {
     }
 
     /// Records that a consumer has received a message.
-    pub(super) fn came(&self, group: &str, text: &str) {
+    pub(super) fn record_delivery(&self, group: &str, text: &str) {
         let key = key(text);
         self.with(|inner| {
             let of = inner.groups.entry(group.to_owned()).or_default();
             if let Some((acked, consumer)) = of.acked.get(&key) {
                 // An acknowledgment is guaranteed only if no interruption followed shortly after it.
                 let may_be_lost = inner.breaks.iter().any(|(at, of)| {
-                    of.is_none_or(|of| of == *consumer) && *at >= *acked && at.duration_since(*acked) < SURE
+                    of.is_none_or(|of| of == *consumer) && *at >= *acked && at.duration_since(*acked) < DURABLE_AFTER
                 });
                 if !may_be_lost {
                     of.faults.push(format!("{group}: {key:?} again, {:?} after its acknowledgement", acked.elapsed()));
                 }
                 of.twice += 1;
             }
-            of.came.push(key);
+            of.delivered.push(key);
         });
     }
 
@@ -108,14 +108,14 @@ impl Ledger {
     pub(super) fn judge(&self, rounds: u64, took: Duration) {
         self.with(|inner| {
             let mut faults = Vec::new();
-            let mut figures = Vec::new();
+            let mut stats = Vec::new();
             for group in GROUPS {
                 let of = inner.groups.entry(group.to_owned()).or_default();
-                faults.extend(of.faults.iter().take(TOLD_MAX).cloned());
-                let distinct: BTreeSet<&Key> = of.came.iter().collect();
-                figures.push(format!(
+                faults.extend(of.faults.iter().take(REPORTED_MAX).cloned());
+                let distinct: BTreeSet<&Key> = of.delivered.iter().collect();
+                stats.push(format!(
                     "{group}: {} deliveries of {}, {} after an acknowledgement, {} dead",
-                    of.came.len(),
+                    of.delivered.len(),
                     distinct.len(),
                     of.twice,
                     of.dead.len()
@@ -125,8 +125,8 @@ impl Ledger {
                 if group == "once" {
                     // Messages delivered to a connection that died are lost, and so are messages not yet written at a
                     // kill.
-                    figures.push(format!("once: {} given to nobody", lost.len()));
-                    let twice = of.came.len() - distinct.len();
+                    stats.push(format!("once: {} given to nobody", lost.len()));
+                    let twice = of.delivered.len() - distinct.len();
                     if twice > 0 {
                         faults.push(format!("once: {twice} came twice"));
                     }
@@ -134,14 +134,14 @@ impl Ledger {
                     faults.push(format!(
                         "{group}: {} lost: {}",
                         lost.len(),
-                        tell(&lost, &inner.acknowledged, &inner.breaks)
+                        describe_losses(&lost, &inner.acknowledged, &inner.breaks)
                     ));
                 }
             }
             // In a cluster, an unacknowledged publish can arrive late, from its copy on the other node.
-            let mut came = inner.groups["keys"].came.clone();
-            came.retain(|key| !primer_harness::has_twins() || inner.acknowledged.contains_key(key));
-            faults.extend(order(&came));
+            let mut delivered = inner.groups["keys"].delivered.clone();
+            delivered.retain(|key| !primer_harness::has_twins() || inner.acknowledged.contains_key(key));
+            faults.extend(order(&delivered));
             let plain: Vec<&Key> = inner
                 .acknowledged
                 .keys()
@@ -154,14 +154,14 @@ impl Ledger {
                 faults.push(format!(
                     "plain: {} lost: {}",
                     plain.len(),
-                    tell(&plain, &inner.acknowledged, &inner.breaks)
+                    describe_losses(&plain, &inner.acknowledged, &inner.breaks)
                 ));
             }
             println!(
                 "{rounds} kills, {} published, {} of them acknowledged\n{}\n{} faults, {:.1} s",
                 inner.sent,
                 inner.acknowledged.len(),
-                figures.join("\n"),
+                stats.join("\n"),
                 faults.len(),
                 took.as_secs_f64()
             );
@@ -172,27 +172,31 @@ impl Ledger {
 }
 
 /// Describes some of the lost messages, and how long before a kill each was acknowledged.
-fn tell(lost: &[&Key], acknowledged: &BTreeMap<Key, Instant>, breaks: &[(Instant, Option<&'static str>)]) -> String {
+fn describe_losses(
+    lost: &[&Key],
+    acknowledged: &BTreeMap<Key, Instant>,
+    breaks: &[(Instant, Option<&'static str>)],
+) -> String {
     let kills: Vec<Instant> = breaks.iter().filter(|(_, of)| of.is_none()).map(|(at, _)| *at).collect();
-    let one = |key: &&Key| {
+    let describe = |key: &&Key| {
         let at = acknowledged[*key];
         let next = kills.iter().position(|kill| *kill > at);
         let before = next.map(|kill| kills[kill].duration_since(at));
         format!("{key:?} ({before:?} before kill {next:?})")
     };
-    lost.iter().take(4 * TOLD_MAX).map(one).collect::<Vec<_>>().join(", ")
+    lost.iter().take(4 * REPORTED_MAX).map(describe).collect::<Vec<_>>().join(", ")
 }
 
 /// Checks that no message overtakes an earlier one of the same key on its first delivery. Returns the faults.
-fn order(came: &[Key]) -> Vec<String> {
+fn order(delivered: &[Key]) -> Vec<String> {
     let mut faults = Vec::new();
     let mut last: BTreeMap<&str, u64> = BTreeMap::new();
     let mut seen = BTreeSet::new();
-    for key in came.iter().filter(|key| seen.insert(*key)) {
+    for key in delivered.iter().filter(|key| seen.insert(*key)) {
         if let Some(before) = last.insert(&key.0, key.1).filter(|before| *before > key.1) {
             faults.push(format!("keys: {key:?} after {before}"));
         }
     }
-    faults.truncate(TOLD_MAX);
+    faults.truncate(REPORTED_MAX);
     faults
 }

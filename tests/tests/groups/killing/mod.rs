@@ -23,7 +23,7 @@ use self::publisher::Publisher;
 
 /// State shared by the threads of a run.
 #[derive(Debug, Default)]
-struct Course {
+struct RunState {
     /// Set when publishers should stop starting new windows.
     is_over: AtomicBool,
     /// Set when consumers should stop.
@@ -64,26 +64,26 @@ fn queue_guarantees_hold_across_repeated_kills() {
     let seed = variable("PRIMER_KILL_SEED").unwrap_or(now);
     let rounds = variable("PRIMER_KILL_ROUNDS").unwrap_or(25);
     println!("PRIMER_KILL_SEED={seed}");
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut random = Random::new(seed);
     let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=0"]);
     prepare(&broker);
     let addr = broker.addr();
-    let course = Course::default();
+    let run_state = RunState::default();
     let ledger = Ledger::default();
     std::thread::scope(|scope| {
-        let course = &course;
+        let run_state = &run_state;
         let ledger = &ledger;
-        let _broken = EndOnPanic(course);
+        let _broken = EndOnPanic(run_state);
         let consumers: Vec<_> = CONSUMERS
             .into_iter()
-            .map(|(id, version, qos, group, habit)| Consumer::new(id, version, qos, group, habit, random.fork()))
-            .map(|consumer| scope.spawn(move || consumer.run(addr, course, ledger)))
+            .map(|(id, version, qos, group, behavior)| Consumer::new(id, version, qos, group, behavior, random.fork()))
+            .map(|consumer| scope.spawn(move || consumer.run(addr, run_state, ledger)))
             .collect();
         let publishers: Vec<_> = PUBLISHERS
             .into_iter()
             .map(|(id, version, qos, topic)| Publisher::new(id, version, qos, topic))
-            .map(|publisher| scope.spawn(move || publisher.run(addr, course, ledger)))
+            .map(|publisher| scope.spawn(move || publisher.run(addr, run_state, ledger)))
             .collect();
         for _ in 0..rounds {
             std::thread::sleep(Duration::from_millis(150) + random.duration_below(Duration::from_millis(700)));
@@ -91,20 +91,20 @@ fn queue_guarantees_hold_across_repeated_kills() {
             ledger.record_interruption(None);
             broker.start_again();
         }
-        course.is_over.store(true, Ordering::Relaxed);
+        run_state.is_over.store(true, Ordering::Relaxed);
         publishers.into_iter().for_each(|thread| thread.join().expect("a publisher"));
         await_drain(&broker);
         std::thread::sleep(Duration::from_millis(300));
-        course.is_drained.store(true, Ordering::Relaxed);
+        run_state.is_drained.store(true, Ordering::Relaxed);
         consumers.into_iter().for_each(|thread| thread.join().expect("a consumer"));
     });
     fetch_plain(&broker, &ledger);
     fetch_dead_letters(&broker, &ledger);
-    ledger.judge(rounds, begun.elapsed());
+    ledger.judge(rounds, started.elapsed());
 }
 
 /// Stops the scoped threads if the test panics, because the scope would otherwise wait for them forever.
-struct EndOnPanic<'c>(&'c Course);
+struct EndOnPanic<'c>(&'c RunState);
 
 impl Drop for EndOnPanic<'_> {
     fn drop(&mut self) {

@@ -9,7 +9,7 @@ use primer_harness::raw::Received;
 use primer_harness::wire::{self, Ack, Packet};
 use primer_harness::{Raw, TIMEOUT, Version};
 
-use super::Course;
+use super::RunState;
 use super::ledger::Ledger;
 
 /// Number of messages in flight.
@@ -43,13 +43,13 @@ impl Publisher {
         Self { id, version, qos, topic, next: 0 }
     }
 
-    pub(super) fn run(mut self, addr: SocketAddr, course: &Course, ledger: &Ledger) {
-        while !course.is_over.load(Ordering::Relaxed) {
+    pub(super) fn run(mut self, addr: SocketAddr, run_state: &RunState, ledger: &Ledger) {
+        while !run_state.is_over.load(Ordering::Relaxed) {
             let Some(mut raw) = connect(addr, self.version, &wire::connect(self.version, self.id)) else {
                 std::thread::sleep(Duration::from_millis(5));
                 continue;
             };
-            while !course.is_over.load(Ordering::Relaxed) && self.window(&mut raw, ledger) {
+            while !run_state.is_over.load(Ordering::Relaxed) && self.window(&mut raw, ledger) {
                 std::thread::sleep(Duration::from_millis(15));
             }
         }

@@ -35,12 +35,12 @@ fn excess_connections_are_shed_without_affecting_others() {
 #[test]
 fn connection_rate_limit_throttles_without_rejecting() {
     let broker = Broker::with_args(&["--set", "mqtt.max_connection_rate=40"]);
-    let begun = Instant::now();
+    let started = Instant::now();
     let (clients, stall) = longest_stall_during(&broker, "early", || {
         // One second's allowance is served immediately, then 40 connections per second.
         (0..120).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect::<Vec<_>>()
     });
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert!(took >= Duration::from_millis(1_800), "120 connections took {took:?} at 40 per second");
     assert!(took < Duration::from_secs(8), "120 connections took {took:?} at 40 per second");
     assert!(stall < Duration::from_secs(1), "a connected client waited for {stall:?}");
@@ -55,10 +55,10 @@ fn incomplete_connect_times_out() {
     let mut silent = Raw::connect(broker.addr());
     let mut halting = Raw::connect(broker.addr());
     let connect = wire::connect(Version::V5, "halting").build();
-    let begun = Instant::now();
+    let started = Instant::now();
     // Trickling single bytes doesn't extend the timeout.
     let mut bytes = connect[..connect.len() - 1].iter();
-    while begun.elapsed() < Duration::from_millis(900) {
+    while started.elapsed() < Duration::from_millis(900) {
         if let Some(byte) = bytes.next() {
             halting.send(&[*byte]);
         }
@@ -67,7 +67,7 @@ fn incomplete_connect_times_out() {
     assert_eq!(silent.recv_within(Duration::ZERO), Received::Silence, "the connection was closed too early");
     silent.expect_closed();
     assert_eq!(halting.expect_refused(true).unwrap_or(0x87) & 0x80, 0x80);
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert!((1_000..3_000).contains(&took.as_millis()), "closed after {took:?} with a limit of 1 s");
     let mut client = Client::v5(broker.addr(), "quick");
     std::thread::sleep(Duration::from_millis(1_100));
@@ -104,7 +104,7 @@ fn broker_holds_two_thousand_idle_connections() {
     await_sys(&broker, "clients/connected", |connected| connected >= count as u64);
     let megabytes = resident_megabytes(&broker);
     assert!(megabytes < 50, "{count} idle connections use {megabytes} MB");
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("all", "to each", 0);
     for client in &mut clients {
@@ -112,7 +112,7 @@ fn broker_holds_two_thousand_idle_connections() {
     }
     publisher.publish(&format!("one/{}", count - 1), "to one", 1);
     assert_eq!(clients.last_mut().expect("a client").recv().text(), "to one");
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert!(took < Duration::from_secs(5), "delivery to {count} clients took {took:?}");
 }
 

@@ -61,10 +61,10 @@ fn many_retained_messages_arrive_once_without_stalling_others() {
     assert!(stall < STALL_MAX, "another client waited for {stall:?} during publishing");
     for qos in [0, 1] {
         let what = format!("QoS {qos}");
-        let mut taker = Client::v5(broker.addr(), "taker");
+        let mut subscriber = Client::v5(broker.addr(), "taker");
         let ((), stall) = longest_stall_during(&broker, "meanwhile", || {
-            assert_eq!(taker.subscribe("#", qos), qos);
-            receive_each_once(&mut taker, &what);
+            assert_eq!(subscriber.subscribe("#", qos), qos);
+            receive_each_once(&mut subscriber, &what);
         });
         assert!(stall < STALL_MAX, "{what}: another client waited for {stall:?}");
     }
@@ -83,7 +83,7 @@ fn unread_retained_messages_do_not_stall_other_clients() {
             client
         })
         .collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     let ((), stall) = longest_stall_during(&broker, "meanwhile", || {
         for number in 0..200 {
             publisher.publish_retained(&format!("kept/{number}/{number}"), "newer", 1);
@@ -91,7 +91,7 @@ fn unread_retained_messages_do_not_stall_other_clients() {
         std::thread::sleep(Duration::from_millis(500));
     });
     assert!(stall < STALL_MAX, "another client waited for {stall:?}");
-    assert!(begun.elapsed() < Duration::from_secs(10), "200 publishes took {:?}", begun.elapsed());
+    assert!(started.elapsed() < Duration::from_secs(10), "200 publishes took {:?}", started.elapsed());
     // If a message is replaced in the meantime, its old version may arrive first, but the new version must arrive last.
     let reader = deaf.last_mut().expect("eight clients");
     let mut last = None;

@@ -140,8 +140,8 @@ fn non_reading_consumers_respect_memory_limit() {
 fn incomplete_packets_respect_memory_limit() {
     let broker = Broker::with_args(&["--memory-limit", "32M"]);
     let mut senders: Vec<Client> = (0..30).map(|n| Client::v5(broker.addr(), &format!("half-{n}"))).collect();
-    let whole = wire::publish(Version::V5, "large", &vec![b'.'; 12 * 1024 * 1024]).build();
-    let half = &whole[..4 * 1024 * 1024];
+    let packet = wire::publish(Version::V5, "large", &vec![b'.'; 12 * 1024 * 1024]).build();
+    let half = &packet[..4 * 1024 * 1024];
     let ((), stall) = longest_stall_during(&broker, "other", || {
         for sender in &mut senders {
             // The broker may reject the bytes beyond the limit, or simply not read them.

@@ -13,7 +13,7 @@ fn sigterm_notifies_clients_and_exits_cleanly() {
     let mut broker = Broker::start();
     let mut newer = Client::v5(broker.addr(), "newer");
     let mut older = Client::v311(broker.addr(), "older");
-    let begun = Instant::now();
+    let started = Instant::now();
     broker.terminate();
     assert_eq!(newer.expect_closed(), Some(0x8b), "the reason must be Server shutting down");
     assert_eq!(older.expect_closed(), None);
@@ -23,17 +23,17 @@ fn sigterm_notifies_clients_and_exits_cleanly() {
     let status = broker.wait(Duration::from_secs(5) + GRACE).expect("it ends");
     assert_eq!(status.code(), Some(0), "{}", broker.stderr());
     assert!(
-        begun.elapsed() < Duration::from_millis(1_500),
+        started.elapsed() < Duration::from_millis(1_500),
         "shutdown took {:?} with nothing to drain",
-        begun.elapsed()
+        started.elapsed()
     );
 }
 
 #[test]
 fn sigterm_flushes_outboxes() {
     let mut broker = Broker::start();
-    let mut taker = Client::v5(broker.addr(), "taker");
-    taker.subscribe("flood", 0);
+    let mut subscriber = Client::v5(broker.addr(), "taker");
+    subscriber.subscribe("flood", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
     // More than the kernel buffers, and less than `sessions.max_outbox`.
     for _ in 0..1024 {
@@ -42,17 +42,17 @@ fn sigterm_flushes_outboxes() {
     sender.ping();
     broker.terminate();
     std::thread::sleep(Duration::from_millis(300));
-    assert_eq!(taker.recv_publishes(1024).len(), 1024);
-    assert_eq!(taker.expect_closed(), Some(0x8b));
-    drop((taker, sender));
+    assert_eq!(subscriber.recv_publishes(1024).len(), 1024);
+    assert_eq!(subscriber.expect_closed(), Some(0x8b));
+    drop((subscriber, sender));
     assert_eq!(broker.wait(Duration::from_secs(5) + GRACE).and_then(|status| status.code()), Some(0));
 }
 
 #[test]
 fn sigterm_drains_backlog_of_connected_clients() {
     let mut broker = Broker::start();
-    let mut taker = Client::v5_with(broker.addr(), "taker", |connect| connect.session_expiry(3600));
-    taker.subscribe("queue", 1);
+    let mut subscriber = Client::v5_with(broker.addr(), "taker", |connect| connect.session_expiry(3600));
+    subscriber.subscribe("queue", 1);
     let mut sender = Client::v5(broker.addr(), "sender");
     // The subscriber hasn't acknowledged anything, so `mqtt.max_inflight` messages are in flight and the rest are
     // queued.
@@ -60,10 +60,10 @@ fn sigterm_drains_backlog_of_connected_clients() {
         assert_eq!(sender.publish("queue", number.to_string(), 1), 0);
     }
     broker.terminate();
-    let texts: Vec<String> = std::iter::from_fn(|| taker.recv_publish(GRACE)).map(|m| m.text()).collect();
-    assert_eq!(texts.len(), 2000, "shutdown lost accepted messages although the client was reading");
-    assert_eq!(taker.expect_closed(), Some(0x8b));
-    drop((taker, sender));
+    let payloads: Vec<String> = std::iter::from_fn(|| subscriber.recv_publish(GRACE)).map(|m| m.text()).collect();
+    assert_eq!(payloads.len(), 2000, "shutdown lost accepted messages although the client was reading");
+    assert_eq!(subscriber.expect_closed(), Some(0x8b));
+    drop((subscriber, sender));
     assert_eq!(broker.wait(Duration::from_secs(5) + GRACE).and_then(|status| status.code()), Some(0));
 }
 
@@ -77,11 +77,15 @@ fn non_reading_client_cannot_block_shutdown() {
         sender.publish("flood", [b'.'; 16 * 1024], 0);
     }
     sender.ping();
-    let begun = Instant::now();
+    let started = Instant::now();
     broker.terminate();
     let status = broker.wait(Duration::from_secs(1) + GRACE);
     assert_eq!(status.and_then(|status| status.code()), Some(0));
-    assert!(begun.elapsed() < Duration::from_millis(1_900), "shutdown took {:?} with a limit of 1 s", begun.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_millis(1_900),
+        "shutdown took {:?} with a limit of 1 s",
+        started.elapsed()
+    );
 }
 
 #[test]
@@ -95,17 +99,21 @@ fn non_acking_client_cannot_block_shutdown() {
     for number in 0..1000 {
         sender.publish("queue", number.to_string(), 1);
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     broker.terminate();
     assert_eq!(idle.expect_closed(), Some(0x8b));
     assert!(
-        begun.elapsed() < Duration::from_millis(900),
+        started.elapsed() < Duration::from_millis(900),
         "an idle client was notified only after {:?}",
-        begun.elapsed()
+        started.elapsed()
     );
     assert_eq!(silent.expect_closed(), Some(0x8b));
     assert_eq!(broker.wait(GRACE).and_then(|status| status.code()), Some(0));
-    assert!(begun.elapsed() < Duration::from_millis(1_900), "shutdown took {:?} with a limit of 1 s", begun.elapsed());
+    assert!(
+        started.elapsed() < Duration::from_millis(1_900),
+        "shutdown took {:?} with a limit of 1 s",
+        started.elapsed()
+    );
 }
 
 #[test]
@@ -115,9 +123,9 @@ fn killed_broker_rebinds_port_immediately() {
         let will = Will::new("wills", b"gone");
         let mut client = Client::v5_with(broker.addr(), "client", |connect| connect.will(will));
         client.ping();
-        let begun = Instant::now();
+        let started = Instant::now();
         broker.restart();
-        assert!(begun.elapsed() < Duration::from_secs(2), "restart {round} took {:?}", begun.elapsed());
+        assert!(started.elapsed() < Duration::from_secs(2), "restart {round} took {:?}", started.elapsed());
         client.expect_closed();
         let again = Client::v5_with(broker.addr(), "client", |connect| connect.clean(false));
         assert!(!again.session_present(), "an in-memory session must not survive a restart");

@@ -11,11 +11,11 @@ use super::longest_stall_during;
 /// Publishes a QoS 1 load to a subscriber, which must receive each message once. Returns how long publishing took.
 fn time_publishing(options: &[&str], load: &Load) -> Duration {
     let broker = Broker::with_args(options);
-    let mut taker = LoadClient::connect(broker.addr(), Version::V5, "taker", true);
-    taker.subscribe(&load.topic, 1);
+    let mut subscriber = LoadClient::connect(broker.addr(), Version::V5, "taker", true);
+    subscriber.subscribe(&load.topic, 1);
     let mut sender = LoadClient::connect(broker.addr(), Version::V311, "sender", true);
     let (took, stall) = longest_stall_during(&broker, "other", || sender.publish_many(load));
-    taker.receive_many(load.count, Duration::from_secs(5)).assert_exact(0, 0..load.count);
+    subscriber.receive_many(load.count, Duration::from_secs(5)).assert_exact(0, 0..load.count);
     assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     took
 }
@@ -38,36 +38,36 @@ fn byte_rate_limit_throttles_without_loss() {
 #[test]
 fn burst_is_throttled_without_loss() {
     let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=1000"]);
-    let mut taker = Client::v5(broker.addr(), "taker");
-    taker.subscribe("burst", 0);
+    let mut subscriber = Client::v5(broker.addr(), "taker");
+    subscriber.subscribe("burst", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
     let burst: Vec<u8> =
         (0..3000).flat_map(|n: u32| wire::publish(Version::V5, "burst", n.to_string().as_bytes()).build()).collect();
-    let begun = Instant::now();
+    let started = Instant::now();
     sender.send(&burst);
-    let texts: Vec<String> = taker.recv_publishes(3000).iter().map(wire::Publish::text).collect();
+    let payloads: Vec<String> = subscriber.recv_publishes(3000).iter().map(wire::Publish::text).collect();
     assert!(
-        texts.iter().enumerate().all(|(n, text)| *text == n.to_string()),
+        payloads.iter().enumerate().all(|(n, text)| *text == n.to_string()),
         "each message must arrive once and in order"
     );
     sender.ping();
     assert!(
-        begun.elapsed() >= Duration::from_millis(1_500),
+        started.elapsed() >= Duration::from_millis(1_500),
         "3,000 messages at 1,000 per second took {:?}",
-        begun.elapsed()
+        started.elapsed()
     );
 }
 
 #[test]
 fn oversized_packet_closes_only_its_connection() {
     let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1K"]);
-    let mut taker = Client::v5(broker.addr(), "taker");
-    taker.subscribe("#", 0);
+    let mut subscriber = Client::v5(broker.addr(), "taker");
+    subscriber.subscribe("#", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
     assert_eq!(prop::number(sender.connack_props(), prop::MAXIMUM_PACKET_SIZE), Some(1024));
     // 1024 bytes: a fixed header of 3, a topic of 2 + 1, a property length of 1, and the payload.
     sender.publish("x", [b'.'; 1017], 0);
-    assert_eq!(taker.recv().payload.len(), 1017);
+    assert_eq!(subscriber.recv().payload.len(), 1017);
     sender.send(&wire::publish(Version::V5, "x", &[b'.'; 1018]).build());
     assert_eq!(sender.expect_closed(), Some(0x95));
     let mut sender = Client::v311(broker.addr(), "sender");
@@ -77,19 +77,19 @@ fn oversized_packet_closes_only_its_connection() {
     let mut sender = Client::v5(broker.addr(), "sender");
     sender.send(&[0x30, 0xff, 0xff, 0xff, 0x7f]);
     assert_eq!(sender.expect_closed(), Some(0x95));
-    taker.expect_no_publish_before_ping();
+    subscriber.expect_no_publish_before_ping();
 }
 
 #[test]
 fn messages_above_client_maximum_packet_size_are_skipped() {
     let broker = Broker::start();
     let small = [prop::maximum_packet_size(200)];
-    let mut taker = Client::v5_with(broker.addr(), "small", |connect| connect.props(&small));
-    taker.subscribe("x", 2);
+    let mut subscriber = Client::v5_with(broker.addr(), "small", |connect| connect.props(&small));
+    subscriber.subscribe("x", 2);
     let mut sender = Client::v5(broker.addr(), "sender");
     for qos in 0..3 {
         sender.publish("x", [b'.'; 300], qos);
         sender.publish("x", format!("small {qos}"), qos);
-        assert_eq!(taker.recv().text(), format!("small {qos}"));
+        assert_eq!(subscriber.recv().text(), format!("small {qos}"));
     }
 }

@@ -17,12 +17,12 @@ const OPTIONS: [&str; 4] = ["--set", "sessions.max_outbox=64K", "--set", "sys.in
 fn publish_all(broker: &Broker) -> Duration {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let packet = wire::publish(Version::V5, "flood", &vec![b'.'; PAYLOAD_BYTES]).build();
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..MESSAGES {
         publisher.send(&packet);
     }
     publisher.ping();
-    begun.elapsed()
+    started.elapsed()
 }
 
 /// Floods a consumer that doesn't read until the flood is over. Returns how many messages it then received.
@@ -66,12 +66,12 @@ fn slow_consumer_does_not_slow_others() {
     quick.subscribe("flood", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let payload = vec![b'.'; PAYLOAD_BYTES];
-    let begun = Instant::now();
+    let started = Instant::now();
     for _ in 0..MESSAGES / 2 {
         assert_eq!(publisher.publish("flood", &payload, 1), 0);
         assert_eq!(quick.recv().payload.len(), PAYLOAD_BYTES);
     }
-    let took = begun.elapsed();
+    let took = started.elapsed();
     assert!(took < Duration::from_secs(15), "delivering 2,048 messages to a fast consumer took {took:?}");
 }
 
