@@ -129,21 +129,21 @@ impl BridgeReader<'_> {
             let fields = mapping.get_ref().as_table().ok_or_else(wrong)?;
             let place = self.origin(mapping.span().start);
             let faults = self.problems.faults.len();
-            let mut one = Map::new();
+            let mut entry = Map::new();
             for (key, value) in fields {
                 let place = self.origin(key.span().start);
                 let key = key.get_ref().as_ref();
                 match toml_to_json(value).and_then(|value| check_mapping_key(key, &value).map(|()| value)) {
-                    Ok(value) => one.extend([(key.to_owned(), value)]),
+                    Ok(value) => entry.extend([(key.to_owned(), value)]),
                     Err(why) => self.problems.fault(&place, format!("{table}.{key}"), why),
                 }
             }
-            if !one.contains_key("topic") && self.problems.faults.len() == faults {
-                let says = hinted("missing required setting", "add a topic filter, such as `topic = \"sensors/#\"`");
-                self.problems.fault(&place, format!("{table}.topic"), says);
+            if !entry.contains_key("topic") && self.problems.faults.len() == faults {
+                let message = hinted("missing required setting", "add a topic filter, such as `topic = \"sensors/#\"`");
+                self.problems.fault(&place, format!("{table}.topic"), message);
             }
             self.places.insert(format!("{direction}[{index}]"), place);
-            all.push(Value::Object(one));
+            all.push(Value::Object(entry));
         }
         Ok(all.into())
     }
@@ -159,8 +159,8 @@ impl BridgeReader<'_> {
 /// The error lists the allowed keys or values, and never includes a secret.
 pub fn check_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
     check_name(key, &BridgeDefinition::default()).map_err(|why| {
-        let is_of_mapping = blank_mapping().is_some_and(|blank| check_name(key, &blank).is_ok());
-        if is_of_mapping {
+        let is_mapping_key = blank_mapping().is_some_and(|blank| check_name(key, &blank).is_ok());
+        if is_mapping_key {
             hinted("only valid in a mapping", "move the setting into an `out` or `in` mapping")
         } else {
             why
@@ -182,9 +182,9 @@ fn check_mapping_key(key: &str, value: &Value) -> Result<(), Diagnostic> {
         Ok(()) => hinted("not valid in a mapping", "this is a bridge setting; move it above the first mapping"),
         Err(_) => why,
     })?;
-    let mut one = json!({"topic": ""});
-    one[key] = value.clone();
-    Mapping::deserialize(one).map(drop).map_err(|error| humanize_serde_error(&error))
+    let mut mapping = json!({"topic": ""});
+    mapping[key] = value.clone();
+    Mapping::deserialize(mapping).map(drop).map_err(|error| humanize_serde_error(&error))
 }
 
 fn blank_mapping() -> Option<Mapping> {

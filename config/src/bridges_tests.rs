@@ -99,9 +99,11 @@ fn errors_report_line_key_and_allowed_values() {
 #[test]
 fn secrets_are_redacted_in_all_output() {
     let settings = load(CLOUD).unwrap();
-    let of_key = |name: &str| explain::key(&settings, name).unwrap();
+    let explain_key = |name: &str| explain::key(&settings, name).unwrap();
     let shown = explain::show(&settings);
-    for text in [&shown, &explain::overview(&settings, true), &of_key("bridges"), &of_key("bridges.cloud.password")] {
+    for text in
+        [&shown, &explain::overview(&settings, true), &explain_key("bridges"), &explain_key("bridges.cloud.password")]
+    {
         assert!(text.contains("password = \"***\"") && !text.contains("secret\""), "{text}");
         assert!(!text.contains("secret@"), "{text}");
     }
@@ -112,11 +114,11 @@ fn secrets_are_redacted_in_all_output() {
 #[test]
 fn explain_shows_line_or_default() {
     let settings = load(CLOUD).unwrap();
-    let of_key = |name: &str| explain::key(&settings, name);
-    assert_eq!(of_key("bridges.cloud.rate").unwrap(), "bridges.cloud.rate = 90.0  # primer.toml:6\n");
-    assert_eq!(of_key("bridges.cloud.keep_alive").unwrap(), "bridges.cloud.keep_alive = \"1m\"  # default\n");
-    assert_eq!(of_key("bridges.cloud.ttl").unwrap(), "bridges.cloud.ttl = -  # default\n");
+    let explain_key = |name: &str| explain::key(&settings, name);
+    assert_eq!(explain_key("bridges.cloud.rate").unwrap(), "bridges.cloud.rate = 90.0  # primer.toml:6\n");
+    assert_eq!(explain_key("bridges.cloud.keep_alive").unwrap(), "bridges.cloud.keep_alive = \"1m\"  # default\n");
+    assert_eq!(explain_key("bridges.cloud.ttl").unwrap(), "bridges.cloud.ttl = -  # default\n");
     assert!(!explain::overview(&settings, false).contains("keep_alive"));
-    assert!(of_key("bridges.other").is_none());
+    assert!(explain_key("bridges.other").is_none());
     assert!(explain::unknown(&settings, "bridges.other").hint.unwrap().contains("docs/reference/bridges.md"));
 }

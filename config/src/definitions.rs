@@ -28,15 +28,15 @@ pub(crate) struct DefinitionTable<'t> {
 impl DefinitionTable<'_> {
     /// Builds the definition from the valid settings, and reports each invalid one.
     pub(crate) fn read<D: DefinitionSettings>(&self, problems: &mut Problems) -> D {
-        let mut sound = Map::new();
+        let mut valid = Map::new();
         for (name, value) in self.settings {
             let name = name.get_ref().as_ref();
             match toml_to_json(value).and_then(|value| D::check_setting(name, &value).map(|()| value)) {
-                Ok(value) => drop(sound.insert(name.to_owned(), value)),
+                Ok(value) => drop(valid.insert(name.to_owned(), value)),
                 Err(why) => self.report(name, why, problems),
             }
         }
-        D::deserialize(Value::Object(sound)).unwrap_or_default()
+        D::deserialize(Value::Object(valid)).unwrap_or_default()
     }
 
     /// Reports an error at the setting's line, or at the table's line if the setting is absent.

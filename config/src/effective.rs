@@ -40,9 +40,9 @@ impl EffectiveEntry {
 
     /// Returns true if both values are equivalent, however they are spelled.
     pub(crate) fn has_value(&self, other: Option<&CheckedValue>) -> bool {
-        let [one, other] = [self.value.as_ref(), other]
+        let [own, other] = [self.value.as_ref(), other]
             .map(|value| value.map(|value| if self.key.is_secret() { &value.exact } else { &value.shown }));
-        one == other
+        own == other
     }
 }
 
@@ -107,8 +107,8 @@ impl EffectiveConfig {
             effective.entries.insert(setting.name, entry);
         }
         if effective.listeners.len() > LISTENERS_MAX {
-            let says = format!("at most {LISTENERS_MAX} listeners are allowed, got {}", effective.listeners.len());
-            problems.fault(&ValueOrigin::Default, "listeners", says);
+            let message = format!("at most {LISTENERS_MAX} listeners are allowed, got {}", effective.listeners.len());
+            problems.fault(&ValueOrigin::Default, "listeners", message);
         }
         effective.default_listener(&layers.shortcuts);
         effective.queues.extend(layers.queues.into_iter().map(|rule| (rule.pattern.clone(), rule)));
@@ -123,9 +123,9 @@ impl EffectiveConfig {
 
     /// Returns all entries with their full names, in table order and followed by the listeners' keys.
     pub fn entries(&self) -> impl Iterator<Item = (String, &EffectiveEntry)> {
-        let of_listeners = self.listeners().flat_map(|(transport, name)| listener_keys(transport, name));
+        let per_listener_keys = self.listeners().flat_map(|(transport, name)| listener_keys(transport, name));
         let named = named_keys().map(|(name, _)| name);
-        named.chain(of_listeners).filter_map(|name| self.entries.get(&name).map(|entry| (name, entry)))
+        named.chain(per_listener_keys).filter_map(|name| self.entries.get(&name).map(|entry| (name, entry)))
     }
 
     /// Returns all listeners, including disabled ones.
@@ -194,12 +194,12 @@ impl EffectiveConfig {
     /// Adds `tcp.default` if there is no other listener or if `-p` or `--bind` was passed, and applies those options.
     fn default_listener(&mut self, shortcuts: &Shortcuts) {
         let (transport, name) = DEFAULT_LISTENER;
-        let told = shortcuts.bind.as_ref().map(|(_, origin)| origin);
-        let told = told.or(shortcuts.port.as_ref().map(|(_, origin)| origin));
-        if told.is_some() || self.listeners.is_empty() {
-            self.add_listener(transport, name, told.unwrap_or(&ValueOrigin::Default));
+        let flag_origin = shortcuts.bind.as_ref().map(|(_, origin)| origin);
+        let flag_origin = flag_origin.or(shortcuts.port.as_ref().map(|(_, origin)| origin));
+        if flag_origin.is_some() || self.listeners.is_empty() {
+            self.add_listener(transport, name, flag_origin.unwrap_or(&ValueOrigin::Default));
         }
-        let Some(origin) = told else { return };
+        let Some(origin) = flag_origin else { return };
         let listener = self.listener(transport, name);
         let before = listener.addresses();
         let port = shortcuts.port.as_ref().map(|(port, _)| *port);

@@ -42,12 +42,12 @@ pub fn key(settings: &Settings, name: &str) -> Option<String> {
         return Some(entries.fold(head, |text, about| text + &about));
     }
     let end = format!(".{name}");
-    let ending: Vec<_> = settings.effective.entries().filter(|(whole, _)| whole.ends_with(&end)).collect();
+    let ending: Vec<_> = settings.effective.entries().filter(|(full_name, _)| full_name.ends_with(&end)).collect();
     match ending.as_slice() {
         [] => None,
         // A bare `certfile` refers to a listener's.
         [_] if ["certfile", "keyfile"].contains(&name) => None,
-        [(whole, entry)] => Some(about(settings, whole, entry)),
+        [(full_name, entry)] => Some(about(settings, full_name, entry)),
         _ => Some(lines(settings, |key, _| key.ends_with(&end))),
     }
 }
@@ -159,8 +159,8 @@ fn about(settings: &Settings, name: &str, entry: &EffectiveEntry) -> String {
         Some(value) => writeln!(text, "{name} = {value}"),
         None => writeln!(text, "{name} is not set{}", effective_value_note(settings, name)),
     };
-    let mut line = |what: &str, says: &str| {
-        let _ = writeln!(text, "  {what:<9} {says}");
+    let mut line = |what: &str, message: &str| {
+        let _ = writeln!(text, "  {what:<9} {message}");
     };
     line("from", &entry.origin.to_string());
     line(

@@ -66,7 +66,7 @@ pub trait Machine {
     fn list(&self, folder: &Path) -> io::Result<Vec<PathBuf>>;
 
     /// Returns the kind of file at a path, or `None` if it doesn't exist.
-    fn look(&self, path: &Path) -> Option<FileKind>;
+    fn file_kind(&self, path: &Path) -> Option<FileKind>;
 
     /// Returns the machine's total memory in bytes.
     fn memory_bytes(&self) -> u64;

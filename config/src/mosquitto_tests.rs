@@ -288,11 +288,11 @@ fn report_lists_behavior_differences_first() {
                 allow_zero_length_clientid false";
     let machine = FakeMachine::default().file("m.conf", text);
     let imported = import(Path::new("m.conf"), &machine).unwrap();
-    let told = imported.told();
-    let begun: Vec<&str> =
-        problem_lines(&told).into_iter().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
+    let report = imported.report_text();
+    let headings: Vec<&str> =
+        problem_lines(&report).into_iter().map(|line| line.split(": ").nth(1).unwrap_or(line)).collect();
     assert_eq!(
-        begun,
+        headings,
         [
             "Differences from mosquitto:",
             "bridge_psk",
@@ -304,7 +304,7 @@ fn report_lists_behavior_differences_first() {
             "log_dest"
         ]
     );
-    for line in told.lines() {
+    for line in report.lines() {
         assert!(imported.toml.contains(&format!("# {line}\n")), "{line}");
     }
 }
@@ -363,12 +363,12 @@ fn service_import_copies_mosquitto_owned_files() {
     let body: String =
         imported.toml.lines().filter(|line| !line.starts_with('#')).map(|line| line.to_owned() + "\n").collect();
     assert!(!body.contains("mosquitto") && !body.contains("/srv"), "{body}");
-    for says in [
+    for expected in [
         "directory = \"/var/lib/primer\"",
         "bind = \"/run/primer/m.sock\"",
         "[listeners.unix.operators]\nbind = \"/run/primer/primer.sock\"\nmode = \"0600\"\noperators = true",
     ] {
-        assert!(body.contains(says), "{says}: {body}");
+        assert!(body.contains(expected), "{expected}: {body}");
     }
 }
 

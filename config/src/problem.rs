@@ -53,23 +53,23 @@ pub struct Problem {
     /// The affected key, or empty if the problem is not about a single key.
     pub key: String,
     /// Describes the problem and the allowed values.
-    pub says: String,
+    pub message: String,
     /// What the user can do about the problem.
     pub hint: Option<String>,
 }
 
 impl Problem {
     /// Creates a problem from a message, or from a [`Diagnostic`] with a hint.
-    pub fn new(origin: ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) -> Self {
-        let Diagnostic { message, hint } = says.into();
-        Self { origin, key: key.into(), says: message, hint }
+    pub fn new(origin: ValueOrigin, key: impl Into<String>, description: impl Into<Diagnostic>) -> Self {
+        let Diagnostic { message, hint } = description.into();
+        Self { origin, key: key.into(), message, hint }
     }
 }
 
 /// Prefixes the message with the origin and the key, and keeps the hint separate.
 impl From<&Problem> for Diagnostic {
     fn from(problem: &Problem) -> Self {
-        let mut diagnostic = Self { message: problem.says.clone(), hint: problem.hint.clone() };
+        let mut diagnostic = Self { message: problem.message.clone(), hint: problem.hint.clone() };
         if !problem.key.is_empty() {
             diagnostic = diagnostic.context(&problem.key);
         }
@@ -117,12 +117,12 @@ pub(crate) struct Problems {
 }
 
 impl Problems {
-    pub(crate) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
-        self.faults.push(Problem::new(origin.clone(), key, says));
+    pub(crate) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, message: impl Into<Diagnostic>) {
+        self.faults.push(Problem::new(origin.clone(), key, message));
     }
 
-    pub(crate) fn warn(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
-        self.warnings.push(Problem::new(origin.clone(), key, says));
+    pub(crate) fn warn(&mut self, origin: &ValueOrigin, key: impl Into<String>, message: impl Into<Diagnostic>) {
+        self.warnings.push(Problem::new(origin.clone(), key, message));
     }
 
     /// Returns true if the key, or one nested under it, has an error. Cross-key checks skip such keys.
@@ -138,8 +138,8 @@ pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> Dia
 }
 
 /// Creates a diagnostic for an unknown name, with a hint that suggests the likely intended one.
-pub(crate) fn did_you_mean(message: &str, meant: impl fmt::Display) -> Diagnostic {
-    hinted(message, format!("did you mean `{meant}`?"))
+pub(crate) fn did_you_mean(message: &str, suggestion: impl fmt::Display) -> Diagnostic {
+    hinted(message, format!("did you mean `{suggestion}`?"))
 }
 
 /// Returns the 1-based line number of a byte offset in `text`.

@@ -67,7 +67,7 @@ fn text() -> String {
         }
     }
     text.push_str(LISTENERS);
-    let mut said = BTreeSet::new();
+    let mut documented = BTreeSet::new();
     for transport in ListenerTransport::ALL {
         let what = match transport {
             ListenerTransport::Tcp => "MQTT over TCP.",
@@ -81,8 +81,9 @@ fn text() -> String {
         for key in transport.keys() {
             // Each key is described once for all listener types, except `bind`, which has a different meaning for Unix
             // sockets.
-            let is_said = !said.insert((key.name, *transport == ListenerTransport::Unix && key.name == "bind"));
-            if is_said { write_line(&mut text, key) } else { write_key(&mut text, key) }
+            let is_documented =
+                !documented.insert((key.name, *transport == ListenerTransport::Unix && key.name == "bind"));
+            if is_documented { write_line(&mut text, key) } else { write_key(&mut text, key) }
         }
     }
     text.push_str(QUEUES);

@@ -319,7 +319,7 @@ fn env_vars_set_any_key_and_typos_are_rejected() {
     assert_eq!(settings.access.files.password_file.as_deref(), Some(Path::new("pw")));
     assert_eq!(settings.access.users, [("ann".to_owned(), "1".to_owned()), ("bob".to_owned(), "2,3".to_owned())]);
     assert_eq!(settings.broker.node_name, "long");
-    for (name, value, says) in [
+    for (name, value, expected) in [
         (
             "PRIMER_MQTT__MAX_QOSS",
             "1",
@@ -354,10 +354,10 @@ fn env_vars_set_any_key_and_typos_are_rejected() {
     ] {
         let loaded = FakeMachine::default().file("pw", "").variable(name, value).load(&Flags::default());
         match loaded {
-            Ok(_) => assert!(says.is_empty(), "{name}={value} was unexpectedly accepted"),
+            Ok(_) => assert!(expected.is_empty(), "{name}={value} was unexpectedly accepted"),
             Err(faults) => {
                 let text = faults.to_string();
-                assert!(!says.is_empty() && text.contains(says), "{name}: {text}");
+                assert!(!expected.is_empty() && text.contains(expected), "{name}: {text}");
                 assert_eq!(problem_lines(&text).len(), 1, "{text}");
             }
         }
@@ -367,11 +367,11 @@ fn env_vars_set_any_key_and_typos_are_rejected() {
 /// Asserts that each configuration produces exactly one error, containing the expected text.
 #[track_caller]
 fn assert_faults(table: &[(&str, &str)]) {
-    for (text, says) in table {
-        let said = faults(&with(text).file("k", "").folder("dir"));
-        assert!(said.contains(says), "{text}\n{said}");
-        assert_eq!(problem_lines(&said).len(), 1, "{text}\n{said}");
-        assert!(!said.contains("secret"), "{said}");
+    for (text, expected) in table {
+        let errors = faults(&with(text).file("k", "").folder("dir"));
+        assert!(errors.contains(expected), "{text}\n{errors}");
+        assert_eq!(problem_lines(&errors).len(), 1, "{text}\n{errors}");
+        assert!(!errors.contains("secret"), "{errors}");
     }
 }
 
@@ -520,7 +520,7 @@ fn all_errors_are_reported_together() {
         .file("conf.d/a.toml", "include = 'x'\n[log]\nlevel = 'loud'\n")
         .file("conf.d/b.toml", "a = \nb = \n")
         .variable("PRIMER_SYS__INTERVAL", "often");
-    let said = faults(&machine);
+    let errors = faults(&machine);
     for word in [
         "primer.toml:3:",
         "primer.toml:4:",
@@ -532,7 +532,7 @@ fn all_errors_are_reported_together() {
         "listeners.ssl.a.certfile",
         "listeners.ssl.a.keyfile",
     ] {
-        assert!(said.contains(word), "{word} not found in {said}");
+        assert!(errors.contains(word), "{word} not found in {errors}");
     }
     let many: String = (0..50).map(|number| format!("no_{number} = 1\n")).collect();
     assert!(faults(&with(&many)).ends_with("and 30 more"));
@@ -540,7 +540,7 @@ fn all_errors_are_reported_together() {
 
 #[test]
 fn suspicious_settings_produce_warnings() {
-    for (text, key, says) in [
+    for (text, key, expected) in [
         ("[listeners.tcp.a]\nbind = ':5'", "listeners.tcp.a.bind", "can connect without a password"),
         ("[listeners.tcp.a]\nbind = ':5'\n[access]\nusers = ['a:b']", "", ""),
         ("[listeners.tcp.a]\nbind = '127.0.0.9:5'", "", ""),
@@ -550,7 +550,7 @@ fn suspicious_settings_produce_warnings() {
         let warnings = load_text(text).warnings;
         match warnings.as_slice() {
             [] => assert!(key.is_empty(), "{text}"),
-            [warning] => assert!(warning.key == key && warning.says.contains(says), "{text}: {warning}"),
+            [warning] => assert!(warning.key == key && warning.message.contains(expected), "{text}: {warning}"),
             several => panic!("{text}: {several:?}"),
         }
     }
@@ -572,8 +572,8 @@ fn last_queue_definition_wins_across_files() {
     assert!(shown.contains("[queues.\"x/+\"]\n") && shown.contains("priority = 2\n"), "{shown}");
     assert!(explain::overview(&settings, false).contains("# conf.d/q.toml:1"));
     let faults = with("").file("q.toml", "[mqtt]\nmax_qos = 1\n");
-    let said = faults.load(&Flags { queues: Some("q.toml".into()), ..Flags::default() }).map(|_| ()).unwrap_err();
-    assert!(said.to_string().starts_with("q.toml:1: mqtt: a queues file may only contain"), "{said}");
+    let errors = faults.load(&Flags { queues: Some("q.toml".into()), ..Flags::default() }).map(|_| ()).unwrap_err();
+    assert!(errors.to_string().starts_with("q.toml:1: mqtt: a queues file may only contain"), "{errors}");
 }
 
 #[test]
@@ -611,9 +611,10 @@ fn explain_shows_value_origin_and_default() {
     assert!(text.contains(&format!("node.memory_limit is not set (effective value: {limit})")), "{text}");
     assert!(explain::key(&settings, "listeners.tcp.default.bind").unwrap().contains("\"localhost:1883\""));
     assert!(explain::key(&settings, "mqtt.no").is_none() && explain::key(&settings, "mq").is_none());
-    for (name, says) in [("mqtt.maxqos", "`mqtt.max_qos`"), ("max_qos", "`mqtt.max_qos`"), ("bridge", "explain --all")]
+    for (name, expected) in
+        [("mqtt.maxqos", "`mqtt.max_qos`"), ("max_qos", "`mqtt.max_qos`"), ("bridge", "explain --all")]
     {
-        assert!(explain::unknown(&settings, name).hint.unwrap().contains(says), "{name}");
+        assert!(explain::unknown(&settings, name).hint.unwrap().contains(expected), "{name}");
     }
 }
 
@@ -624,7 +625,7 @@ fn reload_reports_defaults_derived_from_memory_limit() {
     let keys: Vec<_> = differences.iter().map(|difference| (&*difference.name, difference.is_live)).collect();
     assert_eq!(keys, [("node.memory_limit", true), ("mqtt.max_packet_size", true), ("rules.memory_limit", false)]);
     let wanted = "default changed from 16M to 8M with the memory limit; applies to new connections only";
-    assert_eq!(differences[1].says, wanted);
+    assert_eq!(differences[1].description, wanted);
 }
 
 /// A new key must be marked `Needs a restart.` or `On reload:` in the schema, or be listed here once it is known to
@@ -661,7 +662,8 @@ fn differences_mark_reloadable_settings() {
         "[log]\nlevel = 'debug'\n[mqtt]\nmax_qos = 1\n[access]\nusers = ['a:secret']\n\
          [node]\nname = 'n'\n[listeners.ws.b]",
     );
-    let differences: Vec<_> = old.differences(&new).into_iter().map(|it| (it.name, it.is_live, it.says)).collect();
+    let differences: Vec<_> =
+        old.differences(&new).into_iter().map(|it| (it.name, it.is_live, it.description)).collect();
     let wanted = [
         ("node.name", false, "changed from \"primer\" to \"n\""),
         ("log.level", true, "changed from \"info\" to \"debug\""),
@@ -670,7 +672,8 @@ fn differences_mark_reloadable_settings() {
         ("listeners.tcp.a", true, "removed"),
         ("listeners.ws.b", true, "added"),
     ];
-    let wanted: Vec<_> = wanted.map(|(name, is_live, says)| (name.to_owned(), is_live, says.to_owned())).to_vec();
+    let wanted: Vec<_> =
+        wanted.map(|(name, is_live, expected)| (name.to_owned(), is_live, expected.to_owned())).to_vec();
     assert_eq!(differences, wanted);
     assert_eq!(old.differences(&old), []);
 }
@@ -679,7 +682,7 @@ fn differences_mark_reloadable_settings() {
 fn explain_accepts_mosquitto_options_and_short_keys() {
     let machine = FakeMachine::default();
     let settings = machine.load(&Flags::default()).unwrap();
-    for (word, texts) in [
+    for (word, expected) in [
         (
             "max_inflight_messages",
             &[
@@ -699,15 +702,15 @@ fn explain_accepts_mosquitto_options_and_short_keys() {
         ("enabled", &["listeners.tcp.default.enabled = true", "http.enabled = true"]),
     ] {
         let text = explain::key(&settings, word).unwrap_or_else(|| panic!("{word} not found"));
-        assert!(texts.iter().all(|wanted| text.contains(wanted)), "{word}: {text}");
+        assert!(expected.iter().all(|wanted| text.contains(wanted)), "{word}: {text}");
     }
-    for (word, says) in [
+    for (word, message) in [
         ("autosave_interval", "has no equivalent setting\nhint: Primer writes each message"),
         ("certfile", "listener has this setting\nhint: it is available as listeners.ssl.NAME.certfile, "),
     ] {
         assert!(explain::key(&settings, word).is_none(), "{word}");
         let text = Problem::new(ValueOrigin::Default, "", explain::unknown(&settings, word)).to_string();
-        assert!(text.contains(says), "{word}: {text}");
+        assert!(text.contains(message), "{word}: {text}");
     }
 }
 
@@ -715,13 +718,13 @@ fn explain_accepts_mosquitto_options_and_short_keys() {
 fn mosquitto_syntax_is_detected() {
     for (text, line) in [("listener 1883\nallow_anonymous true\n", 1), ("# mine\n\nport 1883\n", 3)] {
         let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
-        let says = format!(
+        let expected = format!(
             "primer.toml:{line}: this looks like a mosquitto.conf, not a TOML file\n\
              hint: convert it with `primer import primer.toml`"
         );
-        assert_eq!(faults, says);
+        assert_eq!(faults, expected);
     }
-    for (text, says) in [
+    for (text, expected) in [
         ("port = 1\n", "primer.toml:1: port: unknown setting\nhint: did you mean `listeners.tcp.default.bind`?"),
         ("max_inflight_messages = 1\n", "did you mean `mqtt.max_inflight`?"),
         ("port 1 = 2 = 3\n", "this looks like"),
@@ -729,7 +732,7 @@ fn mosquitto_syntax_is_detected() {
         ("port = = 1\n", "primer.toml:1: column "),
     ] {
         let faults = FakeMachine::default().file("primer.toml", text).load(&Flags::default()).unwrap_err().to_string();
-        assert!(faults.contains(says), "{text}: {faults}");
+        assert!(faults.contains(expected), "{text}: {faults}");
     }
 }
 

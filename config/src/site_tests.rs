@@ -88,6 +88,6 @@ fn invalid_definition_is_reported_with_location() {
 #[test]
 fn plaintext_password_is_masked_and_warned_about() {
     let settings = with("[users.a]\npassword = 'hunter2'").load(&Flags::default()).unwrap();
-    assert!(settings.warnings.iter().any(|warning| warning.says.contains("plaintext secret")));
+    assert!(settings.warnings.iter().any(|warning| warning.message.contains("plaintext secret")));
     assert!(!format!("{settings:?}{}", crate::explain::show(&settings)).contains("hunter2"));
 }

@@ -19,7 +19,7 @@ mod tests {
     #[test]
     fn nearest_matches_typos_but_not_unrelated_words() {
         let known = ["bind", "certfile", "keyfile", "max_connections"];
-        for (word, meant) in [
+        for (word, suggestion) in [
             ("bnid", Some("bind")),
             ("certfiel", Some("certfile")),
             ("cert_file", Some("certfile")),
@@ -28,7 +28,7 @@ mod tests {
             ("bridge", None),
             ("", None),
         ] {
-            assert_eq!(nearest(word, known), meant, "{word}");
+            assert_eq!(nearest(word, known), suggestion, "{word}");
         }
     }
 }

@@ -74,7 +74,7 @@ impl Machine for FakeMachine {
         Ok(self.files.keys().filter(|file| file.parent() == Some(folder)).rev().cloned().collect())
     }
 
-    fn look(&self, path: &Path) -> Option<FileKind> {
+    fn file_kind(&self, path: &Path) -> Option<FileKind> {
         let is_file = self.files.contains_key(path);
         is_file.then_some(FileKind::File).or_else(|| self.folders.contains(path).then_some(FileKind::Folder))
     }

@@ -226,11 +226,11 @@ impl<const MIN: u64, const MAX: u64, const STEP: u64> Syntax for TimeSyntax<MIN,
     }
 
     fn parse(given: &Value) -> Result<Duration, ValueRejection> {
-        let of_text = |text: &str| i128::try_from(time(text).ok()?.as_millis()).ok();
+        let parse_millis = |text: &str| i128::try_from(time(text).ok()?.as_millis()).ok();
         let ms = match given {
             Value::Integer(seconds) => Some(i128::from(*seconds) * 1000),
-            Value::Float(seconds) => of_text(&seconds.to_string()),
-            _ => of_text(text(given)?),
+            Value::Float(seconds) => parse_millis(&seconds.to_string()),
+            _ => parse_millis(text(given)?),
         };
         within(ms.filter(|ms| ms % i128::from(STEP) == 0), MIN, MAX).map(Duration::from_millis)
     }

@@ -84,7 +84,7 @@ fn untyped_strings_parse_as_key_type() {
 
 #[test]
 fn invalid_values_report_requirement() {
-    for (key, toml, says) in [
+    for (key, toml, expected) in [
         ("mqtt.retain_available", "'yes'", "must be true or false, got \"yes\""),
         (ANY, "0", "must be an integer from 1 to 65,535, got 0"),
         (ANY, "65536", "to 65,535, got 65536"),
@@ -128,8 +128,8 @@ fn invalid_values_report_requirement() {
         ("listeners.unix.a.mode", "'7777'", "must be an octal file mode"),
     ] {
         match read(key, toml) {
-            Ok(value) => assert!(says.is_empty(), "{toml} was unexpectedly parsed as {value:?}"),
-            Err(why) => assert!(!says.is_empty() && why.message.contains(says), "{toml}: {why}"),
+            Ok(value) => assert!(expected.is_empty(), "{toml} was unexpectedly parsed as {value:?}"),
+            Err(why) => assert!(!expected.is_empty() && why.message.contains(expected), "{toml}: {why}"),
         }
     }
     assert!(

@@ -42,18 +42,18 @@ fn port(line: &str) -> u16 {
 
 #[test]
 fn jobs_example_retries_dead_letters_and_replies() {
-    let says = output(env!("CARGO_BIN_EXE_jobs"));
-    assert!(says.contains("19 + 23 = 42"), "{says}");
-    assert!(says.contains("dead letter: divide by zero (max_deliveries)"), "{says}");
-    assert!((1..=6).all(|page| says.matches(&format!("print page {page}\n")).count() == 1), "{says}");
-    assert_eq!(says.matches("failed on attempt").count(), 3, "{says}");
+    let stdout = output(env!("CARGO_BIN_EXE_jobs"));
+    assert!(stdout.contains("19 + 23 = 42"), "{stdout}");
+    assert!(stdout.contains("dead letter: divide by zero (max_deliveries)"), "{stdout}");
+    assert!((1..=6).all(|page| stdout.matches(&format!("print page {page}\n")).count() == 1), "{stdout}");
+    assert_eq!(stdout.matches("failed on attempt").count(), 3, "{stdout}");
 }
 
 #[test]
 fn pubsub_example_records_every_reading() {
-    let says = output(env!("CARGO_BIN_EXE_pubsub"));
-    assert!(says.contains("recorder: 3 readings, 18.5 C on average"), "{says}");
-    assert!(says.contains("display: house/door = open") && says.contains("display: missed 0"), "{says}");
+    let stdout = output(env!("CARGO_BIN_EXE_pubsub"));
+    assert!(stdout.contains("recorder: 3 readings, 18.5 C on average"), "{stdout}");
+    assert!(stdout.contains("display: house/door = open") && stdout.contains("display: missed 0"), "{stdout}");
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn iot_example_processes_device_readings() {
 #[test]
 #[ignore = "slow"]
 fn cluster_example_finishes_jobs_after_worker_is_killed() {
-    let says = output(env!("CARGO_BIN_EXE_cluster"));
-    assert_eq!(says, "killed a worker after 50 jobs\nall 100 jobs are done\n");
+    let stdout = output(env!("CARGO_BIN_EXE_cluster"));
+    assert_eq!(stdout, "killed a worker after 50 jobs\nall 100 jobs are done\n");
 }
 
 #[test]

@@ -30,9 +30,9 @@ const STEPS: &[Step] = &[
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
     for step in STEPS {
         println!("== {} ==", step.name);
-        let begun = Instant::now();
+        let started = Instant::now();
         let outcome = (step.run)(workspace);
-        let seconds = begun.elapsed().as_secs_f32();
+        let seconds = started.elapsed().as_secs_f32();
         if let Err(error) = outcome {
             println!("== {}: failed after {seconds:.1} s ==", step.name);
             return Err(error).with_context(|| format!("{} failed; to repeat it: {}", step.name, step.repeat));

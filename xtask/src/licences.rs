@@ -39,29 +39,29 @@ pub(crate) fn list(workspace: &Workspace, target: &str) -> Result<String> {
     let Metadata { packages } = serde_json::from_str(&build::output(&mut metadata)?).context("cargo metadata")?;
 
     let mut list = "Primer is built of these crates.\n\n".to_owned();
-    let mut users_of_texts: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+    let mut crates_by_notice: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for foreign in packages.iter().filter(|package| package.source.is_some() && is_in_tree(&tree, package)) {
         let licence = foreign.license.as_deref().unwrap_or("see its text below");
         writeln!(list, "{} {}: {licence}", foreign.name, foreign.version)?;
         for text in read_notices(foreign)? {
-            users_of_texts.entry(text).or_default().push(&foreign.name);
+            crates_by_notice.entry(text).or_default().push(&foreign.name);
         }
     }
-    for (text, users) in users_of_texts {
+    for (text, users) in crates_by_notice {
         writeln!(list, "\n{:=<80}\n{}\n\n{text}", "", users.join(", "))?;
     }
     Ok(list)
 }
 
 /// Returns true if a line of the tree, such as `bytes v1.12.0 (*)`, names the crate.
-fn is_in_tree(tree: &str, one: &Crate) -> bool {
-    let version = format!("v{}", one.version);
-    tree.lines().any(|line| line.split(' ').take(2).eq([one.name.as_str(), version.as_str()]))
+fn is_in_tree(tree: &str, package: &Crate) -> bool {
+    let version = format!("v{}", package.version);
+    tree.lines().any(|line| line.split(' ').take(2).eq([package.name.as_str(), version.as_str()]))
 }
 
-fn read_notices(one: &Crate) -> Result<Vec<String>> {
-    let folder = one.manifest_path.parent().context("the manifest path has no parent directory")?;
-    let mut texts = Vec::new();
+fn read_notices(package: &Crate) -> Result<Vec<String>> {
+    let folder = package.manifest_path.parent().context("the manifest path has no parent directory")?;
+    let mut notices = Vec::new();
     // The C library bundled with `tikv-jemalloc-sys` has its own license.
     let bundled = fs::read_dir(folder.join("jemalloc")).into_iter().flatten();
     for entry in fs::read_dir(folder).with_context(|| folder.display().to_string())?.chain(bundled) {
@@ -69,10 +69,10 @@ fn read_notices(one: &Crate) -> Result<Vec<String>> {
         let name = path.file_name().unwrap_or_default().to_string_lossy().to_uppercase();
         if path.is_file() && NOTICE_FILES.iter().any(|beginning| name.starts_with(beginning)) {
             let bytes = fs::read(&path).with_context(|| path.display().to_string())?;
-            texts.push(String::from_utf8_lossy(&bytes).trim().to_owned());
+            notices.push(String::from_utf8_lossy(&bytes).trim().to_owned());
         }
     }
-    Ok(texts)
+    Ok(notices)
 }
 
 #[cfg(test)]

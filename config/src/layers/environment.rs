@@ -39,8 +39,8 @@ pub(super) fn read(
             _ => {
                 if name.contains("__") {
                     problems.fault(&origin, "", unknown_names::variable(name));
-                } else if let Some(meant) = suggest_variable(name) {
-                    problems.fault(&origin, "", did_you_mean("unknown environment variable", meant));
+                } else if let Some(suggestion) = suggest_variable(name) {
+                    problems.fault(&origin, "", did_you_mean("unknown environment variable", suggestion));
                 }
                 continue;
             }
@@ -88,8 +88,8 @@ fn find(name: &str) -> Option<(String, &'static ConfigKey)> {
         return Some(found);
     }
     let key_name = name.strip_prefix(VARIABLE_PREFIX)?.replace("__", ".").to_lowercase();
-    let is_written_so = env_var_name(&key_name) == name;
-    schema::find(&key_name).filter(|_| is_written_so).map(|key| (key_name, key))
+    let is_canonical = env_var_name(&key_name) == name;
+    schema::find(&key_name).filter(|_| is_canonical).map(|key| (key_name, key))
 }
 
 /// Reads a shortcut variable, which doesn't correspond to a schema key. Returns true if `name` is one.
@@ -125,11 +125,11 @@ fn suggest_variable(name: &str) -> Option<String> {
     let bare = |name: &str| name.replace("__", "_");
     let is_secret_file =
         |key: &ConfigKey, variable: &str| key.is_secret() && bare(&format!("{variable}{FILE_SUFFIX}")) == name;
-    let of_named = named_keys().find_map(|(key_name, key)| {
+    let named_match = named_keys().find_map(|(key_name, key)| {
         let variable = env_var_name(&key_name);
         // Scripts use names such as PRIMER_URL and PRIMER_TIMEOUT for their own purposes.
-        let is_of_jwt = key_name.starts_with("jwt.") && !key.name.contains("jwks");
-        let is_common = is_of_jwt || key_name.starts_with("hook.") || key.name == "timeout";
+        let is_jwt_key = key_name.starts_with("jwt.") && !key.name.contains("jwks");
+        let is_common = is_jwt_key || key_name.starts_with("hook.") || key.name == "timeout";
         let is_last_part = |name: &str| {
             !is_common && name.strip_prefix(VARIABLE_PREFIX).is_some_and(|rest| rest.eq_ignore_ascii_case(key.name))
         };
@@ -146,7 +146,7 @@ fn suggest_variable(name: &str) -> Option<String> {
         }
         is_secret_file(key, &variable).then(|| format!("{variable}{FILE_SUFFIX}"))
     });
-    let of_listener = || {
+    let listener_match = || {
         let rest = name.strip_prefix("PRIMER_LISTENERS_")?;
         let (transport, rest) = rest.split_once('_')?;
         let transport = schema::ListenerTransport::named(&transport.to_lowercase())?;
@@ -154,5 +154,5 @@ fn suggest_variable(name: &str) -> Option<String> {
         let listener = rest.get(..rest.len() - key.name.len() - 1)?.to_lowercase();
         Some(env_var_name(&format!("listeners.{}.{listener}.{}", transport.name(), key.name)))
     };
-    of_named.or_else(of_listener)
+    named_match.or_else(listener_match)
 }

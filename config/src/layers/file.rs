@@ -71,11 +71,11 @@ pub(super) fn queues_of(file: &Path, text: &str, scope: VariableScope<'_>, probl
         if key.get_ref() == "queues" {
             reader.queues(value);
         } else {
-            let says = hinted(
+            let message = hinted(
                 "a queues file may only contain [queues.NAME] tables",
                 "move other settings to the `--config` file",
             );
-            reader.fault(key.span(), key.get_ref(), says);
+            reader.fault(key.span(), key.get_ref(), message);
         }
     }
     reader.layer.queues
@@ -106,11 +106,11 @@ impl<'a> FileReader<'a> {
         }
         if let Some(line) = mosquitto::detect_mosquitto_syntax(self.text) {
             let file = self.file.display();
-            let says = hinted(
+            let description = hinted(
                 "this looks like a mosquitto.conf, not a TOML file",
                 format!("convert it with `primer import {file}`"),
             );
-            self.problems.fault(&ValueOrigin::file(self.file, line), "", says);
+            self.problems.fault(&ValueOrigin::file(self.file, line), "", description);
             return None;
         }
         for error in errors {
@@ -231,16 +231,17 @@ impl<'a> FileReader<'a> {
         let listener = at.get_ref().as_ref();
         let table = format!("listeners.{kind}.{listener}");
         let Some(values) = value.get_ref().as_table() else {
-            let says = if transport.keys().any(|key| key.name == listener) {
+            let message = if transport.keys().any(|key| key.name == listener) {
                 hinted("missing listener name", format!("move the setting under [listeners.{kind}.default]"))
             } else {
                 format!("must be a table, such as [{table}]").into()
             };
-            return self.fault(at.span(), &table, says);
+            return self.fault(at.span(), &table, message);
         };
         if !schema::is_listener_name(listener) {
-            let says = "listener name must be 1 to 64 lowercase letters, digits, `-` or `_`, and must not contain `__`";
-            return self.fault(at.span(), &table, says);
+            let message =
+                "listener name must be 1 to 64 lowercase letters, digits, `-` or `_`, and must not contain `__`";
+            return self.fault(at.span(), &table, message);
         }
         // An empty table is enough to define a listener.
         let origin = self.origin(at.span().start);
@@ -250,8 +251,8 @@ impl<'a> FileReader<'a> {
             match schema::find(&format!("{table}.{name}")) {
                 Some(found) => self.value(&format!("{table}.{name}"), found, key.span(), value),
                 None => {
-                    let says = unknown_names::listener_key(transport, listener, name);
-                    self.fault(key.span(), &format!("{table}.{name}"), says);
+                    let message = unknown_names::listener_key(transport, listener, name);
+                    self.fault(key.span(), &format!("{table}.{name}"), message);
                 }
             }
         }
@@ -289,9 +290,9 @@ impl<'a> FileReader<'a> {
         self.layer.queues.extend(queues::read(self.file, self.text, value, self.problems));
     }
 
-    fn fault(&mut self, at: Range<usize>, key: &str, says: impl Into<Diagnostic>) {
+    fn fault(&mut self, at: Range<usize>, key: &str, message: impl Into<Diagnostic>) {
         let origin = self.origin(at.start);
-        self.problems.fault(&origin, key, says);
+        self.problems.fault(&origin, key, message);
     }
 
     fn origin(&self, at: usize) -> ValueOrigin {

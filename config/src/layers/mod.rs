@@ -81,22 +81,22 @@ pub(crate) struct Layers {
 /// Reads all layers. Invalid values are skipped.
 pub(crate) fn read(flags: &Flags, scope: VariableScope<'_>, problems: &mut Problems) -> Layers {
     let mut layers = Layers::default();
-    let (of_environment, mut shortcuts) = environment::read(scope.variables, scope.machine, problems);
+    let (from_environment, mut shortcuts) = environment::read(scope.variables, scope.machine, problems);
     let flag = |name: &str| ValueOrigin::Flag(format!("--{name}"));
-    let of_flags = Shortcuts {
+    let flag_shortcuts = Shortcuts {
         port: flags.port.map(|port| (port, flag("port"))),
         bind: (!flags.bind.is_empty()).then(|| (flags.bind.clone(), flag("bind"))),
         queues: flags.queues.clone().map(|file| (file, flag("queues"))),
         config: flags.config.clone().map(|file| (file, flag("config"))),
     };
-    shortcuts.port = of_flags.port.or(shortcuts.port);
-    shortcuts.bind = of_flags.bind.or(shortcuts.bind);
-    shortcuts.queues = of_flags.queues.or(shortcuts.queues);
-    shortcuts.config = of_flags.config.or(shortcuts.config);
+    shortcuts.port = flag_shortcuts.port.or(shortcuts.port);
+    shortcuts.bind = flag_shortcuts.bind.or(shortcuts.bind);
+    shortcuts.queues = flag_shortcuts.queues.or(shortcuts.queues);
+    shortcuts.config = flag_shortcuts.config.or(shortcuts.config);
     if let Some((file, origin)) = &shortcuts.config {
         read_file(file, origin, scope, problems, &mut layers);
     }
-    layers.settings.extend(of_environment);
+    layers.settings.extend(from_environment);
     layers.settings.extend(settings_from_flags(flags, problems));
     if let Some((file, origin)) = &shortcuts.queues {
         let text = text_of(file, origin, scope.machine, problems);
@@ -141,7 +141,7 @@ fn included(pattern: &Path, origin: &ValueOrigin, machine: &dyn Machine, problem
         problems.fault(origin, "include", format!("must have the form DIRECTORY/*.toml, got {}", pattern.display()));
         return Vec::new();
     };
-    if machine.look(folder).is_none() {
+    if machine.file_kind(folder).is_none() {
         problems.warn(origin, "include", format!("directory {} not found; no files included", folder.display()));
         return Vec::new();
     }
@@ -159,8 +159,8 @@ fn included(pattern: &Path, origin: &ValueOrigin, machine: &dyn Machine, problem
     });
     files.sort();
     if files.len() > INCLUDED_FILES_MAX {
-        let says = format!("too many files in {} ({}, limit {INCLUDED_FILES_MAX})", folder.display(), files.len());
-        problems.fault(origin, "include", says);
+        let message = format!("too many files in {} ({}, limit {INCLUDED_FILES_MAX})", folder.display(), files.len());
+        problems.fault(origin, "include", message);
         files.clear();
     }
     files
@@ -183,13 +183,13 @@ pub(crate) fn read_text(file: &Path, machine: &dyn Machine) -> Result<String, Di
 /// Reads the command-line options that map to keys.
 fn settings_from_flags(flags: &Flags, problems: &mut Problems) -> Vec<LayerSetting> {
     let mut settings = Vec::new();
-    for (name, texts) in &flags.keys {
+    for (name, values) in &flags.keys {
         let Some(key) = crate::schema::find(name) else { continue };
         let Some(flag) = key.flag else { continue };
         let origin = ValueOrigin::Flag(format!("--{}", flag.long));
         let text = match flag.argument {
             FlagArgument::Nothing { value, .. } => value.to_owned(),
-            FlagArgument::Value(_) => texts.join("\n"),
+            FlagArgument::Value(_) => values.join("\n"),
         };
         settings.extend(setting(name, key, RawKeyValue::Word(&text), Path::new(""), origin, problems));
     }
@@ -214,8 +214,8 @@ fn setting(
 ) -> Option<LayerSetting> {
     match key.read(given, folder) {
         Ok(value) => Some(LayerSetting { name: name.to_owned(), key, value, origin }),
-        Err(says) => {
-            problems.fault(&origin, name, says);
+        Err(message) => {
+            problems.fault(&origin, name, message);
             None
         }
     }

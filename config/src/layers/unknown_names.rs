@@ -22,10 +22,10 @@ pub(super) fn table(name: &str) -> Diagnostic {
         "require",
         "include",
     ]);
-    let of_another = named_keys().find(|(whole, _)| whole.ends_with(&format!(".{name}")));
-    match (nearest(name, known), of_another) {
-        (Some(meant), _) => did_you_mean("unknown table", meant),
-        (None, Some((whole, _))) => did_you_mean("unknown setting", whole),
+    let in_other_table = named_keys().find(|(full_name, _)| full_name.ends_with(&format!(".{name}")));
+    match (nearest(name, known), in_other_table) {
+        (Some(suggestion), _) => did_you_mean("unknown table", suggestion),
+        (None, Some((full_name, _))) => did_you_mean("unknown setting", full_name),
         (None, None) => {
             // mosquitto options, such as `port`, may correspond to a listener key.
             if let Some([first, ..]) = mosquitto::keys_of(name) {
@@ -49,14 +49,14 @@ pub(super) fn key(table: &str, name: &str) -> Diagnostic {
         return hinted("only valid at the top level", "move this line above the first table");
     }
     let own = section(table).map_or(&[][..], |section| &section.keys);
-    if let Some(meant) = nearest(name, own.iter().map(|key| key.name)) {
-        return did_you_mean("unknown setting", format!("{table}.{meant}"));
+    if let Some(suggestion) = nearest(name, own.iter().map(|key| key.name)) {
+        return did_you_mean("unknown setting", format!("{table}.{suggestion}"));
     }
-    let named: Vec<_> = named_keys().map(|(whole, key)| (whole, key.name)).collect();
-    let meant = nearest(name, named.iter().map(|(_, last)| *last));
-    let whole = meant.and_then(|meant| named.iter().find(|(_, last)| *last == meant));
-    match whole {
-        Some((whole, _)) => did_you_mean("unknown setting", whole),
+    let named: Vec<_> = named_keys().map(|(full_name, key)| (full_name, key.name)).collect();
+    let suggestion = nearest(name, named.iter().map(|(_, last)| *last));
+    let full_name = suggestion.and_then(|suggestion| named.iter().find(|(_, last)| *last == suggestion));
+    match full_name {
+        Some((full_name, _)) => did_you_mean("unknown setting", full_name),
         None => {
             let names: Vec<&str> = own.iter().map(|key| key.name).collect();
             hinted("unknown setting", format!("valid settings in [{table}] are {}", names.join(", ")))
@@ -82,7 +82,7 @@ pub(super) fn full_name(name: &str) -> Diagnostic {
 /// Returns the error for an unknown listener type.
 pub(super) fn transport(name: &str) -> Diagnostic {
     match nearest(name, ListenerTransport::ALL.iter().map(|transport| transport.name())) {
-        Some(meant) => did_you_mean("unknown listener type", format!("listeners.{meant}")),
+        Some(suggestion) => did_you_mean("unknown listener type", format!("listeners.{suggestion}")),
         None => hinted("unknown listener type", "use tcp, ssl (TLS), ws, wss or unix, as in [listeners.tcp.NAME]"),
     }
 }
@@ -90,8 +90,8 @@ pub(super) fn transport(name: &str) -> Diagnostic {
 /// Returns the error for an unknown listener key.
 pub(super) fn listener_key(transport: ListenerTransport, listener: &str, name: &str) -> Diagnostic {
     let place = |transport: ListenerTransport| format!("listeners.{}.{listener}", transport.name());
-    if let Some(meant) = nearest(name, transport.keys().map(|key| key.name)) {
-        return did_you_mean("unknown setting", format!("{}.{meant}", place(transport)));
+    if let Some(suggestion) = nearest(name, transport.keys().map(|key| key.name)) {
+        return did_you_mean("unknown setting", format!("{}.{suggestion}", place(transport)));
     }
     let encrypted = if transport == ListenerTransport::Ws { ListenerTransport::Wss } else { ListenerTransport::Ssl };
     for (other, what) in
@@ -109,7 +109,7 @@ pub(super) fn listener_key(transport: ListenerTransport, listener: &str, name: &
 
 /// Returns the error for an unknown environment variable.
 pub(super) fn variable(name: &str) -> Diagnostic {
-    let known: Vec<String> = named_keys().map(|(whole, _)| env_var_name(&whole)).collect();
+    let known: Vec<String> = named_keys().map(|(full_name, _)| env_var_name(&full_name)).collect();
     let listeners = ListenerTransport::ALL.iter().flat_map(|transport| {
         let between = name.strip_prefix("PRIMER_LISTENERS__").and_then(|rest| rest.split("__").nth(1));
         let of = env_var_name(&format!("listeners.{}.{}", transport.name(), between.unwrap_or("default")));
@@ -117,7 +117,7 @@ pub(super) fn variable(name: &str) -> Diagnostic {
     });
     let known: Vec<String> = known.into_iter().chain(listeners).collect();
     match nearest_variable(name, &known) {
-        Some(meant) => did_you_mean("unknown environment variable", meant),
+        Some(suggestion) => did_you_mean("unknown environment variable", suggestion),
         None => hinted("unknown environment variable", "run `primer config explain --all` to list all settings"),
     }
 }
@@ -125,6 +125,6 @@ pub(super) fn variable(name: &str) -> Diagnostic {
 /// Returns the closest known variable. [`nearest`] expects the known words to be lowercase.
 fn nearest_variable<'a>(name: &str, known: &'a [String]) -> Option<&'a String> {
     let lower: Vec<String> = known.iter().map(|name| name.to_lowercase()).collect();
-    let meant = nearest(name, lower.iter().map(String::as_str))?;
-    known.iter().find(|name| name.eq_ignore_ascii_case(meant))
+    let suggestion = nearest(name, lower.iter().map(String::as_str))?;
+    known.iter().find(|name| name.eq_ignore_ascii_case(suggestion))
 }

@@ -56,15 +56,15 @@ pub(super) struct AccessSources<'s> {
 impl ListenerSecurity {
     pub(super) fn add_file(&mut self, key: &'static str, line: &OptionLine, report: &mut ImportReport) {
         if let Some(first) = self.files.insert(key, line.clone()).filter(|first| first.value != line.value) {
-            let says =
+            let message =
                 format!("listener disabled: only one `{key}` is supported, but {} is also configured", first.value);
-            self.block(line, hinted(says, "merge the two files"), report);
+            self.block(line, hinted(message, "merge the two files"), report);
         }
     }
 
     /// Disables the listener because of a line.
-    pub(super) fn block(&mut self, line: &OptionLine, says: impl Into<Diagnostic>, report: &mut ImportReport) {
-        report.different(&line.origin, line.key(), says);
+    pub(super) fn block(&mut self, line: &OptionLine, message: impl Into<Diagnostic>, report: &mut ImportReport) {
+        report.different(&line.origin, line.key(), message);
         self.is_off = true;
     }
 
@@ -85,8 +85,9 @@ impl ListenerSecurity {
             plugin.apply(&mut security, from.machine, written, report);
         }
         // Only mosquitto's implicit localhost listener accepts anonymous clients by default.
-        let said = last("listener_allow_anonymous").or(last("allow_anonymous")).and_then(|line| boolean(line, report));
-        security.allows_anonymous = said.map_or(!listener.is_explicit(), |said| said == "true");
+        let configured =
+            last("listener_allow_anonymous").or(last("allow_anonymous")).and_then(|line| boolean(line, report));
+        security.allows_anonymous = configured.map_or(!listener.is_explicit(), |configured| configured == "true");
         let checks_names = security.has_users() || listener.uses_certificate_username();
         if !security.is_off && !security.allows_anonymous && !checks_names {
             report.different(&listener.origin(), "listener", NOBODY);
@@ -149,9 +150,9 @@ pub(super) fn convert(
     }
     let is_anonymous_common =
         is_common && all.iter().all(|security| security.allows_anonymous == first.allows_anonymous);
-    let is_usual =
+    let is_default =
         first.allows_anonymous && !first.has_users() && listeners.iter().all(|(_, listener)| !listener.is_explicit());
-    if is_anonymous_common && !is_usual {
+    if is_anonymous_common && !is_default {
         written.set("access.allow_anonymous", first.allows_anonymous.to_string());
     }
     let is_general: Vec<bool> =
@@ -162,9 +163,9 @@ pub(super) fn convert(
             security.own_keys.push(("separate_access", "true".to_owned()));
         }
         if !is_general && !security.hook.is_empty() {
-            let says =
+            let message =
                 "listener disabled: Primer supports only one hook, and an earlier listener configures it differently";
-            report.different(&listener.origin(), "listener", says);
+            report.different(&listener.origin(), "listener", message);
             security.is_off = true;
         }
         if !is_anonymous_common {
@@ -190,10 +191,10 @@ fn check_file(key: &str, line: &OptionLine, checks_names: bool, machine: &dyn Ma
         let fault = with_inline_hint(&fault);
         report.different(&line.origin, line.key(), format!("Primer will not start with this file: {fault}"));
     }
-    let is_of_2_1 = text.contains("\"changeIndex\"");
-    if key == "dynamic_security_file" && !is_of_2_1 && (text.contains("%u") || text.contains("%c")) {
-        let says = "Primer expands %u and %c in these rules, which mosquitto does only since version 2.1";
-        report.different(&line.origin, line.key(), says);
+    let is_version_2_1 = text.contains("\"changeIndex\"");
+    if key == "dynamic_security_file" && !is_version_2_1 && (text.contains("%u") || text.contains("%c")) {
+        let message = "Primer expands %u and %c in these rules, which mosquitto does only since version 2.1";
+        report.different(&line.origin, line.key(), message);
     }
     let mut rules = text.lines().map(str::trim_start).filter(|rule| key == "acl_file" && !rule.starts_with('#'));
     if !checks_names && rules.any(|rule| rule.starts_with("user ") || rule.contains("%u")) {

@@ -29,7 +29,7 @@ const NO_LOGIN: &str = "bridges do not log in to the local broker";
 const TLS_SWITCHES: [&str; 4] = ["bridge_cafile", "bridge_capath", "bridge_psk", "bridge_identity"];
 
 /// Options that have an effect only with TLS.
-const OF_TLS: [&str; 7] = [
+const TLS_OPTIONS: [&str; 7] = [
     "bridge_certfile",
     "bridge_keyfile",
     "bridge_alpn",
@@ -53,7 +53,7 @@ const NOTED: [(&str, ReportSection, &str); 8] = [
 
 /// One bridge's lines and the definition being built from them.
 struct BridgeSection<'c> {
-    begun: &'c OptionLine,
+    header: &'c OptionLine,
     lines: &'c [&'c OptionLine],
     name: String,
     definition: BridgeDefinition,
@@ -109,18 +109,18 @@ pub(super) fn convert(global: &[OptionLine], report: &mut ImportReport) -> Vec<(
     let lines: Vec<&OptionLine> = global.iter().filter(|line| options::is_bridge_option(&line.word)).collect();
     let mut all: Vec<(String, BridgeDefinition)> = Vec::new();
     for section in lines.chunk_by(|_, next| next.word != "connection") {
-        let [begun, lines @ ..] = section else { continue };
-        if begun.word != "connection" {
-            report.fault(&begun.origin, begun.key(), "bridge option must follow a `connection` line");
+        let [header, lines @ ..] = section else { continue };
+        if header.word != "connection" {
+            report.fault(&header.origin, header.key(), "bridge option must follow a `connection` line");
             continue;
         }
-        let name = unique_bridge_name(&begun.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
-        if name != begun.value {
-            let says =
+        let name = unique_bridge_name(&header.value, &Vec::from_iter(all.iter().map(|(name, _)| name.as_str())));
+        if name != header.value {
+            let message =
                 format!("bridge renamed to {name:?}; its client ID also changes unless `remote_clientid` is set");
-            begun.note(Other, report, says);
+            header.note(Other, report, message);
         }
-        all.push(BridgeSection { begun, lines, name, definition: BridgeDefinition::default(), report }.convert());
+        all.push(BridgeSection { header, lines, name, definition: BridgeDefinition::default(), report }.convert());
     }
     all
 }
@@ -142,7 +142,7 @@ impl<'c> BridgeSection<'c> {
         for line in self.lines {
             let done = match line.word.as_str() {
                 "topic" => self.topic(line).map(|()| topics.push(*line)),
-                word if !has_tls && OF_TLS.contains(&word) => {
+                word if !has_tls && TLS_OPTIONS.contains(&word) => {
                     line.note(Needless, self.report, "ignored because TLS requires `bridge_cafile` or `bridge_capath`");
                     Ok(())
                 }
@@ -159,17 +159,17 @@ impl<'c> BridgeSection<'c> {
         self.definition.version.get_or_insert(MqttVersion(Version::V311));
         if let Some(line) = topics.iter().find(|line| mappings(&line.value).is_ok_and(|(out, _)| is_qos0_mapping(out)))
         {
-            let says = Advice(
+            let message = Advice(
                 "at QoS 0, only retained messages are queued while the bridge is disconnected",
                 "set `qos = 1` to queue all messages",
             );
-            line.note(Other, self.report, says);
+            line.note(Other, self.report, message);
         }
         if self.switch("cleansession") == Some(true) {
             self.definition.session_expiry = TimeSpan(Duration::ZERO);
         }
         if let Some(error) = self.definition.check(&self.name).err().filter(|_| self.report.faults.len() == faults) {
-            self.report.fault(&self.begun.origin, self.begun.key(), Diagnostic::from(error).context(&self.name));
+            self.report.fault(&self.header.origin, self.header.key(), Diagnostic::from(error).context(&self.name));
         }
         (self.name, self.definition)
     }
@@ -197,11 +197,11 @@ impl<'c> BridgeSection<'c> {
             "remote_username" | "username" => definition.username = Some(value.to_owned()),
             "remote_password" | "password" => {
                 definition.password = Some(value.to_owned());
-                let says = Advice(
+                let message = Advice(
                     "the password is stored in plain text in primer.toml",
                     "restrict read access to the file, or use `password_file`",
                 );
-                line.note(Other, self.report, says);
+                line.note(Other, self.report, message);
             }
             "cleansession" | "notifications" | "notifications_local_only" => drop(boolean(value)?),
             "bridge_session_expiry_interval" => {
@@ -274,22 +274,22 @@ impl<'c> BridgeSection<'c> {
                     value.split([':', ',', ' ']).partition(|cipher| is_cipher(cipher));
                 definition.ciphers = (!known.is_empty()).then(|| known.join(":"));
                 if !others.is_empty() {
-                    let says = Diagnostic::new(format!("skipped unsupported ciphers: {}", others.join(":")));
-                    line.note(Other, self.report, says.with_hint("for TLS 1.2, use ECDHE with AES-GCM or ChaCha20"));
+                    let message = Diagnostic::new(format!("skipped unsupported ciphers: {}", others.join(":")));
+                    line.note(Other, self.report, message.with_hint("for TLS 1.2, use ECDHE with AES-GCM or ChaCha20"));
                 }
             }
             "bridge_identity" | "bridge_psk" => {
                 definition.enabled = false;
-                let says = Advice("bridge disabled: TLS-PSK is not supported", "use certificates instead");
-                line.note(Different, self.report, says);
+                let message = Advice("bridge disabled: TLS-PSK is not supported", "use certificates instead");
+                line.note(Different, self.report, message);
             }
             "bridge_require_ocsp" if boolean(value)? => {
                 definition.enabled = false;
-                let says = Advice(
+                let message = Advice(
                     "bridge disabled: OCSP is not supported",
                     "remove `enabled = false` to connect without OCSP checks",
                 );
-                line.note(Different, self.report, says);
+                line.note(Different, self.report, message);
             }
             _ => {}
         }

@@ -11,7 +11,7 @@ use crate::{
 const HEAD: &str = "connection b\naddress h\n";
 
 /// Keys emitted because mosquitto's defaults differ from Primer's.
-const USUAL: &str = "notify = \"$SYS/broker/connection/%c/state\"\nversion = \"3.1.1\"";
+const DEFAULTS: &str = "notify = \"$SYS/broker/connection/%c/state\"\nversion = \"3.1.1\"";
 
 /// Imports a file, and checks that the result is a valid configuration.
 #[track_caller]
@@ -33,22 +33,22 @@ fn body(text: &str) -> String {
 /// Asserts which keys each set of options adds to the bridge defined by `head`.
 #[track_caller]
 fn assert_keys(head: &str, table: &[(&str, &str)]) {
-    let usual = body(head);
+    let defaults = body(head);
     for (text, keys) in table {
         let body = body(&format!("{head}{text}"));
-        let added: Vec<_> = body.lines().filter(|line| !usual.lines().any(|other| other == *line)).collect();
+        let added: Vec<_> = body.lines().filter(|line| !defaults.lines().any(|other| other == *line)).collect();
         assert_eq!(added.join("; "), *keys, "{text}");
     }
 }
 
 #[test]
 fn connections_convert_to_bridge_tables() {
-    assert_eq!(body(HEAD), format!("[bridges.b]\naddress = \"mqtt://h:1883\"\n{USUAL}"));
+    assert_eq!(body(HEAD), format!("[bridges.b]\naddress = \"mqtt://h:1883\"\n{DEFAULTS}"));
     assert_eq!(
         body("connection a b\naddresses h:1 ::1:2 [::2]:3 # stand-ins\nconnection a/b\naddress i\nbridge_capath /c"),
         format!(
-            "[bridges.a-b]\naddress = [\"mqtt://h:1\", \"mqtt://[::1]:2\", \"mqtt://[::2]:3\"]\n{USUAL}\n\
-             [bridges.a-b-2]\naddress = \"mqtts://i:1883\"\ncapath = \"/c\"\n{USUAL}"
+            "[bridges.a-b]\naddress = [\"mqtt://h:1\", \"mqtt://[::1]:2\", \"mqtt://[::2]:3\"]\n{DEFAULTS}\n\
+             [bridges.a-b-2]\naddress = \"mqtts://i:1883\"\ncapath = \"/c\"\n{DEFAULTS}"
         )
     );
 }
@@ -118,7 +118,7 @@ fn session_options_convert_to_keys() {
 #[test]
 fn tls_options_convert_to_keys() {
     let head = format!("{HEAD}bridge_cafile /ca\n");
-    assert_eq!(body(&head), format!("[bridges.b]\naddress = \"mqtts://h:1883\"\ncafile = \"/ca\"\n{USUAL}"));
+    assert_eq!(body(&head), format!("[bridges.b]\naddress = \"mqtts://h:1883\"\ncafile = \"/ca\"\n{DEFAULTS}"));
     assert_keys(
         &head,
         &[
@@ -136,7 +136,7 @@ fn tls_options_convert_to_keys() {
 #[test]
 fn unmapped_options_are_reported_in_correct_section() {
     use ReportSection::{Different, Needless, Other};
-    for (line, group, says) in [
+    for (line, group, expected) in [
         ("local_clientid secret", Needless, "do not log in"),
         ("local_username secret", Needless, "do not log in"),
         ("local_password secret", Needless, "do not log in"),
@@ -159,8 +159,11 @@ fn unmapped_options_are_reported_in_correct_section() {
     ] {
         let imported = imported(&format!("{HEAD}bridge_capath /c\ntopic a/# both 1 l/ r/\n{line}"));
         let note = imported.notes.iter().find(|note| note.to_string().starts_with("m.conf:5: "));
-        assert!(note.is_some_and(|note| note.group == group && note.to_string().contains(says)), "{line}: {note:?}");
-        assert!(!imported.told().contains("secret"), "{line}");
+        assert!(
+            note.is_some_and(|note| note.group == group && note.to_string().contains(expected)),
+            "{line}: {note:?}"
+        );
+        assert!(!imported.report_text().contains("secret"), "{line}");
     }
     assert!(body(&format!("acl_file /acl\n{HEAD}topic a/# both 1")).contains("restrict_bridges = false"));
 }

@@ -18,10 +18,10 @@ use super::{
 use crate::{Machine, problem::hinted, values::quoted};
 
 /// Allowance for packet contents other than the payload; `message_size_limit` bounds only the payload.
-const BESIDE_PAYLOAD_BYTES: u64 = 64 << 10;
+const PACKET_OVERHEAD_BYTES: u64 = 64 << 10;
 
 /// Listener options. Before the first `listener` line, they apply to the default (`port`) listener.
-const OF_LISTENERS: &[&str] = &[
+const LISTENER_OPTIONS: &[&str] = &[
     "port",
     "bind_address",
     "protocol",
@@ -62,7 +62,7 @@ const OF_LISTENERS: &[&str] = &[
 ];
 
 /// Access control options. With `per_listener_settings`, they apply to the preceding listener.
-const OF_ACCESS: &[&str] = &["allow_anonymous", "password_file", "acl_file", "psk_file"];
+const ACCESS_OPTIONS: &[&str] = &["allow_anonymous", "password_file", "acl_file", "psk_file"];
 
 /// Options whose value is copied unchanged, with their keys.
 const PLAIN: &[(&str, &str)] = &[("max_keepalive", "mqtt.max_keep_alive"), ("sys_interval", "sys.interval")];
@@ -88,7 +88,7 @@ pub(super) fn convert(
     listener::merge_address_families(&mut listeners);
     let plugins = plugins::read(lines, is_own, report);
     for line in global.iter().filter(|line| !options::is_bridge_option(&line.word) && options::is_known(&line.word)) {
-        whole(line, &mut written, report);
+        convert_global(line, &mut written, report);
     }
     storage(file, &global, &plugins, &mut written, report);
     log_level(&global, &mut written, report);
@@ -113,7 +113,7 @@ pub(super) fn convert(
     for line in listeners.iter().filter(|listener| !listener.is_explicit()).flat_map(|listener| &listener.lines) {
         match line.word.as_str() {
             "max_qos" | "max_topic_alias" => {}
-            word if is_only && (OF_ACCESS.contains(&word) || word == "listener_allow_anonymous") => {}
+            word if is_only && (ACCESS_OPTIONS.contains(&word) || word == "listener_allow_anonymous") => {}
             "max_connections" if line.value == "-1" => {}
             "max_connections" => written.key("mqtt.max_connections", &line.value, line, report),
             word => match options::reason(word) {
@@ -137,15 +137,15 @@ fn split_by_listener(
     let mut listeners = vec![ListenerSection::default()];
     for line in lines {
         // A listener option after a bridge applies to the listener before the bridge.
-        let is_listener_s =
-            OF_LISTENERS.contains(&line.word.as_str()) || is_own && OF_ACCESS.contains(&line.word.as_str());
+        let is_listener_option =
+            LISTENER_OPTIONS.contains(&line.word.as_str()) || is_own && ACCESS_OPTIONS.contains(&line.word.as_str());
         let mut line = line.clone();
         if line.word == "maximum_qos" {
             "max_qos".clone_into(&mut line.word);
         }
         if line.word == "listener" {
-            listeners.push(ListenerSection { begun: Some(line), ..ListenerSection::default() });
-        } else if is_listener_s {
+            listeners.push(ListenerSection { header: Some(line), ..ListenerSection::default() });
+        } else if is_listener_option {
             let owner = owning_listener(&line, &listeners, report);
             listeners[owner].lines.push(line);
         } else {
@@ -165,22 +165,22 @@ fn owning_listener(line: &OptionLine, listeners: &[ListenerSection], report: &mu
         return 0;
     }
     let is_in_file =
-        |listener: &ListenerSection| listener.begun.as_ref().is_some_and(|begun| begun.file() == line.file());
+        |listener: &ListenerSection| listener.header.as_ref().is_some_and(|header| header.file() == line.file());
     let owner = listeners.iter().rposition(is_in_file).unwrap_or(0);
     let follows_port =
         owner == 0 && listeners[0].lines.iter().any(|other| other.word == "port" && other.file() == line.file());
     if owner + 1 < listeners.len() && !follows_port {
-        let says = Advice(
+        let message = Advice(
             "mosquitto 2.0 does not apply this option to the preceding listener, which is in a different file",
             "move the line below its listener",
         );
-        report.different(&line.origin, line.key(), says);
+        report.different(&line.origin, line.key(), message);
     }
     owner
 }
 
 /// Converts a global option.
-fn whole(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportReport) {
+fn convert_global(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportReport) {
     if let Some((_, key)) = PLAIN.iter().find(|(word, _)| *word == line.word) {
         return written.key(key, &line.value, line, report);
     }
@@ -231,8 +231,8 @@ fn whole(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportRepor
         "persistent_client_expiration" => match expiry(&line.value) {
             Some(value) => written.key("mqtt.max_session_expiry", &quoted(&value), line, report),
             None => {
-                let says = format!("must be a number followed by h, d, w, m or y, got {:?}", line.value);
-                report.fault(&line.origin, line.key(), says);
+                let message = format!("must be a number followed by h, d, w, m or y, got {:?}", line.value);
+                report.fault(&line.origin, line.key(), message);
             }
         },
         "allow_zero_length_clientid" if boolean(line, report).as_deref() == Some("false") => {
@@ -240,12 +240,12 @@ fn whole(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportRepor
         }
         // Dropping this option would admit clients that mosquitto rejects.
         "clientid_prefixes" => {
-            let says = Advice(
+            let message = Advice(
                 "not supported, and ignoring it would admit clients that mosquitto rejects",
                 "import a copy of the file without this line, and restrict client IDs with an ACL (%c in a `pattern`) \
                  or a rule",
             );
-            report.fault(&line.origin, line.key(), says);
+            report.fault(&line.origin, line.key(), message);
         }
         word => {
             if let Some((group, why)) = options::reason(word) {
@@ -262,7 +262,7 @@ fn payloads(line: &OptionLine, written: &mut ConfigWriter, report: &mut ImportRe
     };
     if bytes > 0 && written.get("mqtt.max_packet_size").is_none() {
         line.note(Other, report, "converted to `mqtt.max_packet_size`, with 64 KiB added for packet headers");
-        let bytes = bytes.saturating_add(BESIDE_PAYLOAD_BYTES).min(268_435_460);
+        let bytes = bytes.saturating_add(PACKET_OVERHEAD_BYTES).min(268_435_460);
         written.key("mqtt.max_packet_size", &bytes.to_string(), line, report);
     }
 }
@@ -285,16 +285,16 @@ fn storage(
     };
     let location = Path::new(last(&["persistence_location"]).map_or("", |line| line.value.as_str()));
     // Only the mosquitto user can access mosquitto's own directory.
-    let is_its_own = location.starts_with("/var/lib/mosquitto");
-    let directory = if is_its_own { "/var/lib/primer".into() } else { location.join("primer") };
+    let is_mosquitto_directory = location.starts_with("/var/lib/mosquitto");
+    let directory = if is_mosquitto_directory { "/var/lib/primer".into() } else { location.join("primer") };
     written.key("storage.directory", &quoted(&directory.to_string_lossy()), line, report);
     if !switch.is_some_and(|switch| std::ptr::eq(switch, line)) {
-        let says = Advice(
+        let message = Advice(
             "Primer cannot read this plugin's database",
             "to get a mosquitto.db to import, add `persistence true` while mosquitto is running, send it SIGHUP, and \
              then stop it",
         );
-        return report.different(&line.origin, line.key(), says);
+        return report.different(&line.origin, line.key(), message);
     }
     let database = location.join(last(&["persistence_file"]).map_or("mosquitto.db", |line| line.value.as_str()));
     let has_bridges = global.iter().any(|line| line.word == "connection");
@@ -342,12 +342,12 @@ fn log_level(global: &[OptionLine], written: &mut ConfigWriter, report: &mut Imp
 /// Adds a note about the permissions needed for management commands, which a mosquitto ACL file does not grant.
 pub(super) fn note_command_permissions(lines: &[OptionLine], report: &mut ImportReport) {
     if let Some(line) = lines.iter().find(|line| line.word.ends_with("acl_file")) {
-        let says = Advice(
+        let message = Advice(
             "the ACL file must also grant access to Primer's management commands",
             "add `user NAME` and `topic write $CONTROL/#` to the ACL file, or add a [listeners.unix.NAME] with \
              `operators = true`",
         );
-        line.note(Other, report, says);
+        line.note(Other, report, message);
     }
 }
 

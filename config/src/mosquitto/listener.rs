@@ -16,7 +16,7 @@ use super::{
 use crate::{ValueOrigin, problem::hinted, schema::ListenerTransport, values::quoted};
 
 /// Options that make the default (`port`) listener explicit even if neither `port` nor `bind_address` is set.
-const OF_SAFETY: &[&str] = &[
+const SECURITY_OPTIONS: &[&str] = &[
     "certfile",
     "keyfile",
     "psk_hint",
@@ -34,7 +34,7 @@ const OF_SAFETY: &[&str] = &[
 #[derive(Debug, Default)]
 pub(super) struct ListenerSection {
     /// The `listener` line, or `None` for the default (`port`) listener.
-    pub(super) begun: Option<OptionLine>,
+    pub(super) header: Option<OptionLine>,
     pub(super) lines: Vec<OptionLine>,
     /// True if another listener with the same port and options has taken over this one's address family.
     pub(super) is_merged: bool,
@@ -54,13 +54,13 @@ pub(super) fn merge_address_families(listeners: &mut [ListenerSection]) {
     };
     for six in 0..listeners.len() {
         let Some(port) = listeners[six].wildcard_port("::", "ipv6").map(str::to_owned) else { continue };
-        let is_twin = |one: &ListenerSection| {
-            one.wildcard_port("0.0.0.0", "ipv4") == Some(&port) && options(one) == options(&listeners[six])
+        let is_twin = |candidate: &ListenerSection| {
+            candidate.wildcard_port("0.0.0.0", "ipv4") == Some(&port) && options(candidate) == options(&listeners[six])
         };
         let Some(four) = listeners.iter().position(is_twin) else { continue };
         listeners[six].is_merged = true;
         listeners[four].lines.retain(|line| line.word != "socket_domain");
-        listeners[four].begun.iter_mut().for_each(|line| line.value.clone_from(&port));
+        listeners[four].header.iter_mut().for_each(|line| line.value.clone_from(&port));
     }
 }
 
@@ -72,7 +72,8 @@ impl ListenerSection {
 
     /// Returns true if the file configures the listener explicitly.
     pub(super) fn is_explicit(&self) -> bool {
-        self.begun.is_some() || ["port", "bind_address"].iter().chain(OF_SAFETY).any(|word| self.get(word).is_some())
+        self.header.is_some()
+            || ["port", "bind_address"].iter().chain(SECURITY_OPTIONS).any(|word| self.get(word).is_some())
     }
 
     /// Returns true if usernames are taken from client certificates.
@@ -86,13 +87,13 @@ impl ListenerSection {
 
     /// Returns the location of the line that starts the listener.
     pub(super) fn origin(&self) -> ValueOrigin {
-        self.begun.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default()
+        self.header.as_ref().or(self.get("port")).map(|line| line.origin.clone()).unwrap_or_default()
     }
 
     /// Returns the port if the listener binds all addresses of one family, through either the given address or the
     /// given `socket_domain`.
     pub(super) fn wildcard_port(&self, address: &str, domain: &str) -> Option<&str> {
-        let mut words = self.begun.as_ref()?.value.split_whitespace();
+        let mut words = self.header.as_ref()?.value.split_whitespace();
         let port = words.next()?;
         let has_domain = self.get("socket_domain").is_some_and(|line| line.value == domain);
         words.next().map_or(has_domain, |host| host == address).then_some(port)
@@ -110,9 +111,9 @@ impl ListenerSection {
             (BindTarget::Socket(_), Some("websockets"), false) => ListenerTransport::Ws,
             (BindTarget::Socket(_), Some("websockets"), true) => ListenerTransport::Wss,
             (_, Some(other), _) => {
-                let says = format!("listener skipped: protocol {other:?} is not supported");
+                let message = format!("listener skipped: protocol {other:?} is not supported");
                 let origin = protocol.map(|line| line.origin.clone()).unwrap_or_default();
-                return report.different(&origin, "protocol", says);
+                return report.different(&origin, "protocol", message);
             }
         };
         let (bind, base) = match place {
@@ -122,7 +123,7 @@ impl ListenerSection {
             }
             BindTarget::Path(path) => (quoted(&path), "socket".to_owned()),
         };
-        let name = written.listener(transport, if self.begun.is_some() { &base } else { "default" });
+        let name = written.listener(transport, if self.header.is_some() { &base } else { "default" });
         let origin = self.origin();
         let unsafe_lines = self.unsupported_restrictions(transport, report);
         if security.is_off || !unsafe_lines.is_empty() {
@@ -222,7 +223,7 @@ impl ListenerSection {
 
     /// Returns the listen address from `listener PORT [ADDRESS]`, `listener 0 PATH`, or `port` and `bind_address`.
     fn place(&self, report: &mut ImportReport) -> Option<BindTarget> {
-        let (port, host, line) = match &self.begun {
+        let (port, host, line) = match &self.header {
             Some(line) => {
                 let (port, host) = line.value.split_once(char::is_whitespace).unwrap_or((&line.value, ""));
                 (port.to_owned(), host.split_whitespace().next().unwrap_or_default().to_owned(), Some(line))
@@ -255,11 +256,11 @@ impl ListenerSection {
             Ok(IpAddr::V6(host)) => Some(BindTarget::Socket(format!("[{host}]:{number}"))),
             Ok(host) => Some(BindTarget::Socket(format!("{host}:{number}"))),
             Err(_) => {
-                let says = hinted(
+                let message = hinted(
                     format!("listener skipped: {host:?} is not an IP address"),
                     "replace the hostname with its IP address",
                 );
-                report.different(&origin, word, says);
+                report.different(&origin, word, message);
                 None
             }
         }

@@ -47,8 +47,8 @@ impl ImportedConfig {
 
     /// Returns the notes as text.
     #[must_use]
-    pub fn told(&self) -> String {
-        told(&self.notes)
+    pub fn report_text(&self) -> String {
+        format_notes(&self.notes)
     }
 }
 
@@ -90,7 +90,7 @@ pub fn import_for(
     if !notes.is_empty() {
         toml.push_str("#\n");
     }
-    for line in told(&notes).lines() {
+    for line in format_notes(&notes).lines() {
         let _ = writeln!(toml, "# {line}");
     }
     toml.push_str(&body);
@@ -121,22 +121,22 @@ pub(crate) fn unsupported_reason(word: &str) -> Option<&'static str> {
 /// Returns the 1-based number of the first non-blank, non-comment line if it looks like mosquitto.conf syntax: a known
 /// option followed by a value, without `=`.
 pub(crate) fn detect_mosquitto_syntax(text: &str) -> Option<usize> {
-    let said = |line: &str| !line.is_empty() && !line.starts_with('#');
-    let (index, line) = text.lines().map(str::trim).enumerate().find(|(_, line)| said(line))?;
+    let is_directive = |line: &str| !line.is_empty() && !line.starts_with('#');
+    let (index, line) = text.lines().map(str::trim).enumerate().find(|(_, line)| is_directive(line))?;
     let (word, value) = line.split_once(char::is_whitespace)?;
     (options::is_known(word) && !value.trim_start().starts_with('=')).then_some(index + 1)
 }
 
 /// Formats the notes as lines, with a heading for each group.
 #[must_use]
-pub fn told(notes: &[ImportNote]) -> String {
+pub fn format_notes(notes: &[ImportNote]) -> String {
     let mut text = String::new();
     for group in ReportSection::ALL {
-        let mut of_group = notes.iter().filter(|note| note.group == group).peekable();
-        if of_group.peek().is_some() {
+        let mut group_notes = notes.iter().filter(|note| note.group == group).peekable();
+        if group_notes.peek().is_some() {
             let _ = writeln!(text, "{}", group.head());
         }
-        for note in of_group {
+        for note in group_notes {
             let _ = writeln!(text, "{note}");
         }
     }

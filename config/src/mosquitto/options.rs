@@ -96,7 +96,7 @@ const WORDS: &[(&str, Reason)] = &[
 ];
 
 /// Bridge options, as common prefixes with their possible suffixes.
-const OF_BRIDGES: &[(&str, &[&str])] = &[
+const BRIDGE_OPTIONS: &[(&str, &[&str])] = &[
     (
         "bridge_",
         &[
@@ -131,7 +131,7 @@ const OF_BRIDGES: &[(&str, &[&str])] = &[
 ];
 
 /// Prefixes of options that plugins define.
-const OF_PLUGINS: &[&str] = &["auth_opt_", "plugin_opt_"];
+const PLUGIN_PREFIXES: &[&str] = &["auth_opt_", "plugin_opt_"];
 
 /// Options that have an equivalent, and the keys that replace them. The list is empty if no fixed key applies.
 const TAKEN: &[(&str, &[&str])] = &[
@@ -181,13 +181,14 @@ const TAKEN: &[(&str, &[&str])] = &[
 
 /// Explains why an option has no equivalent. Returns `None` if it has one or is unknown.
 pub(super) fn reason(word: &str) -> Option<Reason> {
-    let whole = WORDS.iter().find(|(known, _)| *known == word).map(|(_, why)| *why);
-    let of_bridge = || {
-        let is_one = |(begin, ends): &(&str, &[&str])| word.strip_prefix(begin).is_some_and(|end| ends.contains(&end));
-        OF_BRIDGES.iter().any(is_one).then_some(BRIDGE)
+    let exact = WORDS.iter().find(|(known, _)| *known == word).map(|(_, why)| *why);
+    let bridge_reason = || {
+        let is_match =
+            |(begin, ends): &(&str, &[&str])| word.strip_prefix(begin).is_some_and(|end| ends.contains(&end));
+        BRIDGE_OPTIONS.iter().any(is_match).then_some(BRIDGE)
     };
-    let of_plugin = || plugin_option_name(word).map(|_| PLUGIN);
-    whole.or_else(of_bridge).or_else(of_plugin)
+    let plugin_reason = || plugin_option_name(word).map(|_| PLUGIN);
+    exact.or_else(bridge_reason).or_else(plugin_reason)
 }
 
 /// Returns the keys that replace an option, or `None` if it has no equivalent. The list is empty if no fixed key
@@ -211,15 +212,16 @@ pub(super) fn is_plugin_option(word: &str) -> bool {
 
 /// Returns a plugin option's name without its prefix, or `None` if it is not a plugin option.
 pub(super) fn plugin_option_name(word: &str) -> Option<&str> {
-    OF_PLUGINS.iter().find_map(|begin| word.strip_prefix(begin))
+    PLUGIN_PREFIXES.iter().find_map(|begin| word.strip_prefix(begin))
 }
 
 /// Returns the diagnostic for an option that no version of mosquitto supports.
 pub(super) fn unknown(word: &str) -> Diagnostic {
-    let of_bridges = OF_BRIDGES.iter().flat_map(|(begin, ends)| ends.iter().map(move |end| format!("{begin}{end}")));
+    let bridge_words =
+        BRIDGE_OPTIONS.iter().flat_map(|(begin, ends)| ends.iter().map(move |end| format!("{begin}{end}")));
     let known: Vec<String> =
         TAKEN.iter().map(|(word, _)| *word).chain(WORDS.iter().map(|(word, _)| *word)).map(str::to_owned).collect();
-    let known: Vec<String> = known.into_iter().chain(of_bridges).collect();
+    let known: Vec<String> = known.into_iter().chain(bridge_words).collect();
     match nearest(word, known.iter().map(String::as_str)) {
         Some(meant) => did_you_mean("unknown mosquitto option", meant),
         None => hinted("unknown mosquitto option", "remove the line"),

@@ -77,9 +77,9 @@ impl Plugin<'_> {
         match self.library().as_str() {
             "mosquitto_dynamic_security" => {
                 take("config_file", "dynamic_security_file");
-                let says = "Primer reads the plugin's file and reloads it on SIGHUP, but does not support \
+                let message = "Primer reads the plugin's file and reloads it on SIGHUP, but does not support \
                             mosquitto_ctrl; shared subscriptions only need permission for their topic filter";
-                report.other(&self.line.origin, self.line.key(), says);
+                report.other(&self.line.origin, self.line.key(), message);
             }
             "mosquitto_password_file" => take("password_file", "password_file"),
             "mosquitto_acl_file" => take("acl_file", "acl_file"),
@@ -118,16 +118,16 @@ impl Plugin<'_> {
     fn apply_go_auth(&self, security: &mut ListenerSecurity, machine: &dyn Machine, report: &mut ImportReport) {
         let backends: Vec<&str> = self.value("backends").unwrap_or_default().split(',').map(str::trim).collect();
         if let Some(other) = backends.iter().find(|backend| !["files", "http"].contains(backend)) {
-            let says =
+            let message =
                 hinted(format!("listeners disabled: go-auth backend {other:?} is not supported"), REPLACE_PLUGIN);
-            return security.block(self.option("backends").unwrap_or(self.line), says, report);
+            return security.block(self.option("backends").unwrap_or(self.line), message, report);
         }
-        let usual = [("check_prefix", "false"), ("hasher_salt_encoding", "base64"), ("http_params_mode", "json")];
-        for (name, usual) in
-            usual.into_iter().chain([("files_hasher_salt_encoding", "base64"), ("http_method", "POST")])
+        let defaults = [("check_prefix", "false"), ("hasher_salt_encoding", "base64"), ("http_params_mode", "json")];
+        for (name, defaults) in
+            defaults.into_iter().chain([("files_hasher_salt_encoding", "base64"), ("http_method", "POST")])
         {
-            if let Some(line) = self.option(name).filter(|line| line.value != usual) {
-                security.block(line, format!("listeners disabled: only {usual:?} is supported"), report);
+            if let Some(line) = self.option(name).filter(|line| line.value != defaults) {
+                security.block(line, format!("listeners disabled: only {defaults:?} is supported"), report);
             }
         }
         // A backend without `register` handles every kind of check.

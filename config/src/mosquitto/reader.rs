@@ -31,8 +31,8 @@ impl OptionLine {
     }
 
     /// Adds a note about the line.
-    pub(super) fn note(&self, group: ReportSection, report: &mut ImportReport, says: impl Into<Diagnostic>) {
-        report.note(group, &self.origin, self.key(), says);
+    pub(super) fn note(&self, group: ReportSection, report: &mut ImportReport, message: impl Into<Diagnostic>) {
+        report.note(group, &self.origin, self.key(), message);
     }
 }
 
@@ -84,9 +84,9 @@ fn read_file_lines(file: &Path, machine: &dyn Machine, report: &mut ImportReport
 /// Strips a trailing comment from a value. mosquitto ignores the rest of the line after a number, boolean or address,
 /// but treats it as part of a name, password, path or topic.
 fn strip_trailing_comment<'v>(word: &str, value: &'v str) -> &'v str {
-    const OF_TEXTS: [&str; 10] =
+    const STRING_OPTIONS: [&str; 10] =
         ["clientid", "password", "username", "topic", "connection", "file", "path", "mount_point", "_dir", "location"];
-    let is_text = word.contains("_opt_") || OF_TEXTS.iter().any(|end| word.ends_with(end));
+    let is_text = word.contains("_opt_") || STRING_OPTIONS.iter().any(|end| word.ends_with(end));
     // `use_identity_as_username` and similar options are booleans.
     if is_text && !word.starts_with("use_") && !word.starts_with("allow_") {
         return value;
@@ -103,8 +103,8 @@ fn included(line: &OptionLine, machine: &dyn Machine, report: &mut ImportReport)
             files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
             files.sort_by_cached_key(|file| (file.to_string_lossy().to_ascii_uppercase(), file.clone()));
             if files.len() > INCLUDED_FILES_MAX {
-                let says = format!("too many files ({}, limit {INCLUDED_FILES_MAX})", files.len());
-                report.fault(&line.origin, line.key(), says);
+                let message = format!("too many files ({}, limit {INCLUDED_FILES_MAX})", files.len());
+                report.fault(&line.origin, line.key(), message);
                 files.clear();
             }
             files

@@ -65,8 +65,8 @@ pub(super) struct ImportReport {
 }
 
 impl ImportReport {
-    pub(super) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
-        self.faults.push(Problem::new(origin.clone(), key, says));
+    pub(super) fn fault(&mut self, origin: &ValueOrigin, key: impl Into<String>, message: impl Into<Diagnostic>) {
+        self.faults.push(Problem::new(origin.clone(), key, message));
     }
 
     pub(super) fn note(
@@ -74,18 +74,18 @@ impl ImportReport {
         group: ReportSection,
         origin: &ValueOrigin,
         key: impl Into<String>,
-        says: impl Into<Diagnostic>,
+        message: impl Into<Diagnostic>,
     ) {
-        let problem = Problem::new(origin.clone(), key, says);
+        let problem = Problem::new(origin.clone(), key, message);
         self.notes.push(ImportNote { group, problem });
     }
 
-    pub(super) fn different(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
-        self.note(ReportSection::Different, origin, key, says);
+    pub(super) fn different(&mut self, origin: &ValueOrigin, key: impl Into<String>, message: impl Into<Diagnostic>) {
+        self.note(ReportSection::Different, origin, key, message);
     }
 
-    pub(super) fn other(&mut self, origin: &ValueOrigin, key: impl Into<String>, says: impl Into<Diagnostic>) {
-        self.note(ReportSection::Other, origin, key, says);
+    pub(super) fn other(&mut self, origin: &ValueOrigin, key: impl Into<String>, message: impl Into<Diagnostic>) {
+        self.note(ReportSection::Other, origin, key, message);
     }
 
     /// Returns the notes, sorted by group and line.

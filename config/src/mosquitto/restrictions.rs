@@ -37,7 +37,8 @@ const VERSIONS: Advice =
     Advice("listener disabled: MQTT versions cannot be restricted", "remove `enabled = false` to accept all versions");
 
 /// Options that require TLS.
-const OF_CLIENTS: [&str; 3] = ["require_certificate", "use_identity_as_username", "use_subject_as_username"];
+const CLIENT_CERTIFICATE_OPTIONS: [&str; 3] =
+    ["require_certificate", "use_identity_as_username", "use_subject_as_username"];
 
 impl ListenerSection {
     /// Returns true if the listener uses TLS with pre-shared keys.
@@ -54,15 +55,16 @@ impl ListenerSection {
     ) -> Vec<&'static str> {
         let is = |word: &str, value: &str| self.get(word).is_some_and(|line| line.value == value);
         let is_on = |word: &str| self.is_on(word);
-        let has_address = self.begun.as_ref().is_some_and(|line| line.value.contains(char::is_whitespace))
+        let has_address = self.header.as_ref().is_some_and(|line| line.value.contains(char::is_whitespace))
             || self.get("bind_address").is_some();
         let is_halved = (self.get("certfile").is_none() || self.get("keyfile").is_none()) && !self.uses_psk();
-        let needs_authorities = self.get("cafile").is_none() && OF_CLIENTS.iter().any(|word| is_on(word));
+        let needs_authorities =
+            self.get("cafile").is_none() && CLIENT_CERTIFICATE_OPTIONS.iter().any(|word| is_on(word));
         let is_only_ipv6 = self.wildcard_port("::", "ipv6").is_some() || !has_address && is("socket_domain", "ipv6");
         let lacks_version =
             |line: &super::reader::OptionLine| !['3', '4', '5'].iter().all(|level| line.value.contains(*level));
         let is_clear = !transport.is_encrypted();
-        let of_clients = OF_CLIENTS.map(|word| (word, is_clear && is_on(word), NO_TLS));
+        let certificate_options = CLIENT_CERTIFICATE_OPTIONS.map(|word| (word, is_clear && is_on(word), NO_TLS));
         let others = [
             ("psk_hint", self.uses_psk(), KEYS),
             ("psk_file", self.uses_psk(), KEYS),
@@ -76,13 +78,13 @@ impl ListenerSection {
             ("accept_protocol_versions", self.get("accept_protocol_versions").is_some_and(lacks_version), VERSIONS),
         ];
         let mut found = Vec::new();
-        if let Some(line) = self.get("socket_domain").or(self.begun.as_ref()).filter(|_| is_only_ipv6) {
+        if let Some(line) = self.get("socket_domain").or(self.header.as_ref()).filter(|_| is_only_ipv6) {
             report.different(&line.origin, line.key(), IPV6);
             found.push("socket_domain");
         }
-        for (word, is_lost, says) in others.into_iter().chain(of_clients) {
+        for (word, is_lost, message) in others.into_iter().chain(certificate_options) {
             if let Some(line) = self.get(word).filter(|_| is_lost) {
-                report.different(&line.origin, line.key(), says);
+                report.different(&line.origin, line.key(), message);
                 found.push(word);
             }
         }

@@ -9,15 +9,15 @@ use super::{
 use crate::{problem::hinted, schema::ListenerTransport, values::quoted};
 
 /// Listener keys that name a file.
-const OF_LISTENERS: [&str; 7] =
+const LISTENER_FILE_KEYS: [&str; 7] =
     ["certfile", "keyfile", "cafile", "crlfile", "password_file", "acl_file", "dynamic_security_file"];
 
 /// Access control keys that name a file.
-const OF_ACCESS: [&str; 3] = ["access.password_file", "access.acl_file", "access.dynamic_security_file"];
+const ACCESS_FILE_KEYS: [&str; 3] = ["access.password_file", "access.acl_file", "access.dynamic_security_file"];
 
 /// Locations of the system CA certificates. These are not copied: they are world-readable, and the broker must see
 /// updates to them.
-const OF_SYSTEM: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/usr/share"];
+const SYSTEM_PATHS: [&str; 4] = ["/etc/ssl/certs", "/etc/ssl/cert.pem", "/etc/pki/tls/certs", "/usr/share"];
 
 /// The service's directories, as defined in `packaging/primer.service`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl ServicePaths {
     /// Rewrites all paths to point into the service's directories. Returns the files to copy there.
     pub(super) fn take_over(&self, written: &mut ConfigWriter, report: &mut ImportReport) -> Vec<FileCopy> {
         let mut copies = Vec::new();
-        for key in OF_ACCESS {
+        for key in ACCESS_FILE_KEYS {
             if let Some(value) = written.get_mut(key) {
                 self.copied(value, &mut copies);
             }
@@ -62,31 +62,31 @@ impl ServicePaths {
             if keys.iter().any(|(key, value)| key == "enabled" && value == "false") {
                 continue;
             }
-            for (_, value) in keys.iter_mut().filter(|(key, _)| OF_LISTENERS.contains(&key.as_str())) {
+            for (_, value) in keys.iter_mut().filter(|(key, _)| LISTENER_FILE_KEYS.contains(&key.as_str())) {
                 self.copied(value, &mut copies);
             }
             let socket = keys.iter_mut().find(|(key, _)| transport == ListenerTransport::Unix && key == "bind");
             if let Some((_, value)) = socket {
                 let old = unquoted(value);
                 let new = self.runtime.join(old.file_name().unwrap_or_default());
-                let says = format!(
+                let message = format!(
                     "socket moved from {} to {}, in the service's runtime directory",
                     old.display(),
                     new.display()
                 );
-                report.different(&crate::ValueOrigin::Default, "listener", says);
+                report.different(&crate::ValueOrigin::Default, "listener", message);
                 *value = quoted(&new.to_string_lossy());
             }
         }
         for (name, definition) in written.bridges.iter_mut().filter(|(_, definition)| definition.enabled) {
             let files = definition.files_mut();
-            for (key, file) in files.filter(|(_, file)| !OF_SYSTEM.iter().any(|folder| file.starts_with(folder))) {
+            for (key, file) in files.filter(|(_, file)| !SYSTEM_PATHS.iter().any(|folder| file.starts_with(folder))) {
                 if key == "capath" {
-                    let says = hinted(
+                    let message = hinted(
                         format!("{} was not copied for bridge {name:?}", file.display()),
                         "make sure that the Primer service can read it",
                     );
-                    report.note(Other, &crate::ValueOrigin::Default, "bridge_capath", says);
+                    report.note(Other, &crate::ValueOrigin::Default, "bridge_capath", message);
                 } else {
                     let mut value = quoted(&file.to_string_lossy());
                     self.copied(&mut value, &mut copies);

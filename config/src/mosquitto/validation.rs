@@ -27,11 +27,15 @@ struct OverlayMachine<'w> {
 pub(super) fn report_load_errors(text: &str, machine: &dyn Machine, report: &mut ImportReport) {
     let flags = Flags { config: Some(NAME.into()), ..Flags::default() };
     let Err(faults) = crate::load(&flags, &BTreeMap::new(), &OverlayMachine { text, machine }) else { return };
-    let is_of_file =
+    let is_path_key =
         |key: &str| schema::find(key).is_some_and(|key| matches!(key.form, Form::File | Form::Folder | Form::NewPath));
-    for fault in faults.0.into_iter().filter(|fault| !is_of_file(&fault.key)) {
-        let says = Diagnostic { message: fault.says, hint: fault.hint };
-        report.different(&ValueOrigin::Default, fault.key, says.context("Primer will not start until this is fixed"));
+    for fault in faults.0.into_iter().filter(|fault| !is_path_key(&fault.key)) {
+        let message = Diagnostic { message: fault.message, hint: fault.hint };
+        report.different(
+            &ValueOrigin::Default,
+            fault.key,
+            message.context("Primer will not start until this is fixed"),
+        );
     }
 }
 
@@ -44,8 +48,8 @@ impl Machine for OverlayMachine<'_> {
         self.machine.list(folder)
     }
 
-    fn look(&self, path: &Path) -> Option<FileKind> {
-        if path == NAME { Some(FileKind::File) } else { self.machine.look(path) }
+    fn file_kind(&self, path: &Path) -> Option<FileKind> {
+        if path == NAME { Some(FileKind::File) } else { self.machine.file_kind(path) }
     }
 
     fn memory_bytes(&self) -> u64 {

@@ -62,8 +62,8 @@ impl ConfigWriter {
         origin: &ValueOrigin,
         report: &mut ImportReport,
     ) {
-        let whole = format!("listeners.{}.{name}.{key}", transport.name());
-        if !is_allowed(&whole, value, key, origin, report) {
+        let full_name = format!("listeners.{}.{name}.{key}", transport.name());
+        if !is_allowed(&full_name, value, key, origin, report) {
             return;
         }
         let keys = self.listeners.iter_mut().find(|(other, taken, _)| *other == transport && taken == name);
@@ -141,5 +141,5 @@ fn is_allowed(name: &str, value: &str, word: &str, origin: &ValueOrigin, report:
         Ok(value) => key.read(RawKeyValue::Toml(value.get_ref()), Path::new("")).map(drop),
         Err(_) => Err(key.malformed(&quoted(value))),
     };
-    read.map_err(|says| report.fault(origin, word, says)).is_ok()
+    read.map_err(|message| report.fault(origin, word, message)).is_ok()
 }

@@ -29,7 +29,7 @@ const DAY: u64 = 24 * HOUR;
 const U32_MAX: u64 = u32::MAX as u64;
 
 /// Smallest size that leaves room for a small message.
-const ROOM_BYTES_MIN: u64 = 1 << 10;
+const CAPACITY_BYTES_MIN: u64 = 1 << 10;
 
 /// All tables except those of listeners, queues, logs and bridges, in the order in which they are shown.
 #[derive(Config)]
@@ -277,7 +277,7 @@ pub(crate) struct Sessions {
     ///
     /// - Not set: no limit (2G on 32-bit systems)
     /// - Example: `"256M"`
-    pub(crate) max_queued_bytes: Option<SizeValue<ROOM_BYTES_MIN>>,
+    pub(crate) max_queued_bytes: Option<SizeValue<CAPACITY_BYTES_MIN>>,
     /// What to do when a session queue is full: drop the oldest message, move new messages to the `$dead/sessions`
     /// queue, or reject them (MQTT 5.0 publishers receive 0x97; older ones are disconnected).
     #[config(default = "drop_oldest")]
@@ -287,7 +287,7 @@ pub(crate) struct Sessions {
     pub(crate) queue_qos0: bool,
     /// Maximum size of each connection's output buffer.
     #[config(default = "16M")]
-    pub(crate) max_outbox: SizeValue<ROOM_BYTES_MIN>,
+    pub(crate) max_outbox: SizeValue<CAPACITY_BYTES_MIN>,
     /// Disconnect slow consumers instead of dropping their QoS 0 messages.
     #[config(default = false)]
     pub(crate) disconnect_slow_consumers: bool,

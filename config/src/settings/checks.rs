@@ -16,11 +16,12 @@ use crate::{
 
 /// Runs the checks that only depend on a single setting or listener.
 pub(super) fn run_local(loaded: MergedConfig<'_>, machine: &dyn Machine, problems: &mut Problems) {
-    let of_listeners = loaded.listeners.iter().flat_map(|listener| listener_keys(listener.transport, &listener.name));
-    for name in named_keys().map(|(name, _)| name).chain(of_listeners) {
+    let per_listener_keys =
+        loaded.listeners.iter().flat_map(|listener| listener_keys(listener.transport, &listener.name));
+    for name in named_keys().map(|(name, _)| name).chain(per_listener_keys) {
         let faults = loaded.effective.get(&name).map(|entry| missing_files(entry, machine));
-        for says in faults.into_iter().flatten() {
-            loaded.fault(problems, &name, says);
+        for message in faults.into_iter().flatten() {
+            loaded.fault(problems, &name, message);
         }
     }
     for listener in loaded.listeners {
@@ -31,8 +32,8 @@ pub(super) fn run_local(loaded: MergedConfig<'_>, machine: &dyn Machine, problem
 /// Runs the checks that depend on the configuration as a whole.
 pub(super) fn run_global(loaded: MergedConfig<'_>, problems: &mut Problems) {
     if loaded.listeners.is_empty() && !problems.has("listeners") {
-        let says = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
-        problems.fault(&ValueOrigin::Default, "listeners", says);
+        let message = hinted("all listeners are disabled", "remove `enabled = false` from at least one listener");
+        problems.fault(&ValueOrigin::Default, "listeners", message);
     }
     check_addresses(loaded, problems);
     check_access(loaded, problems);
@@ -40,8 +41,8 @@ pub(super) fn run_global(loaded: MergedConfig<'_>, problems: &mut Problems) {
     check_cluster(loaded, problems);
     let storage = &loaded.tables.storage;
     if storage.disk_limit.is_some() && storage.directory.is_none() && !problems.has("storage") {
-        let says = hinted("requires a data directory", "set `storage.directory` or pass `--data DIR`");
-        loaded.fault(problems, "storage.disk_limit", says);
+        let message = hinted("requires a data directory", "set `storage.directory` or pass `--data DIR`");
+        loaded.fault(problems, "storage.disk_limit", message);
     }
 }
 
@@ -52,7 +53,7 @@ fn missing_files(entry: &EffectiveEntry, machine: &dyn Machine) -> Vec<String> {
         Form::Folder => FileKind::Folder,
         _ => return Vec::new(),
     };
-    let fault = |path: &str| match (wanted, machine.look(Path::new(path))) {
+    let fault = |path: &str| match (wanted, machine.file_kind(Path::new(path))) {
         (FileKind::File, None) => Some(format!("file {path} not found")),
         (FileKind::File, Some(FileKind::Folder)) => Some(format!("{path} is a directory, not a file")),
         (FileKind::Folder, None) => Some(format!("directory {path} not found")),
@@ -75,12 +76,12 @@ fn check_cluster(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let cluster = &loaded.tables.cluster;
     let has_seeds = !cluster.seeds.is_empty();
     if cluster.join.is_some() && (cluster.secret.is_some() || has_seeds) {
-        let says = "overrides `cluster.secret` and `cluster.seeds`, which are ignored";
-        loaded.warn(problems, "cluster.join", says);
+        let message = "overrides `cluster.secret` and `cluster.seeds`, which are ignored";
+        loaded.warn(problems, "cluster.join", message);
     }
     if has_seeds && cluster.secret.is_none() && cluster.join.is_none() && !problems.has("cluster") {
-        let says = hinted("requires `cluster.secret`", "run `primer cluster create --offline` to generate a secret");
-        loaded.fault(problems, "cluster.seeds", says);
+        let message = hinted("requires `cluster.secret`", "run `primer cluster create --offline` to generate a secret");
+        loaded.fault(problems, "cluster.seeds", message);
     }
 }
 
@@ -107,13 +108,13 @@ fn check_listener(loaded: MergedConfig<'_>, listener: &EffectiveListener, proble
             ("crlfile", tls.crlfile.is_some(), "revocation list"),
         ];
         for (key, _, which) in needing.into_iter().filter(|(_, is_set, _)| *is_set) {
-            let says = hinted("requires `cafile`", format!("set `cafile` to the CA that issued the {which}"));
-            loaded.fault(problems, &listener.key(key), says);
+            let message = hinted("requires `cafile`", format!("set `cafile` to the CA that issued the {which}"));
+            loaded.fault(problems, &listener.key(key), message);
         }
     }
     if tls.use_identity_as_username && tls.use_subject_as_username {
-        let says = hinted("conflicts with `use_identity_as_username`", "enable only one of the two settings");
-        loaded.fault(problems, &listener.key("use_subject_as_username"), says);
+        let message = hinted("conflicts with `use_identity_as_username`", "enable only one of the two settings");
+        loaded.fault(problems, &listener.key("use_subject_as_username"), message);
     }
 }
 
@@ -143,18 +144,18 @@ fn check_addresses(loaded: MergedConfig<'_>, problems: &mut Problems) {
             paths.push((path, key.clone()));
         }
         // Report only the first conflict, because `localhost` would produce two.
-        if let Some(says) = clashes.into_iter().next() {
-            loaded.fault(problems, &key, says);
+        if let Some(message) = clashes.into_iter().next() {
+            loaded.fault(problems, &key, message);
         }
     }
 }
 
 /// Returns true if the two sockets cannot be bound at the same time. `[::]` also covers IPv4.
-fn is_same(one: SocketAddr, other: SocketAddr) -> bool {
-    let covers = |all: SocketAddr, one: SocketAddr| {
-        all.ip().is_unspecified() && (all.is_ipv6() || one.is_ipv4()) || all.ip() == one.ip()
+fn is_same(first: SocketAddr, second: SocketAddr) -> bool {
+    let covers = |outer: SocketAddr, inner: SocketAddr| {
+        outer.ip().is_unspecified() && (outer.is_ipv6() || inner.is_ipv4()) || outer.ip() == inner.ip()
     };
-    one.port() == other.port() && one.port() != 0 && (covers(one, other) || covers(other, one))
+    first.port() == second.port() && first.port() != 0 && (covers(first, second) || covers(second, first))
 }
 
 /// Reports listeners that would reject every client, and warns about reachable listeners that require no password.
@@ -189,8 +190,8 @@ fn check_access_sources(MergedConfig { tables, effective, .. }: MergedConfig<'_>
     let listed = access.users.iter().map(|(name, _)| all.get_key_value(&DefinitionKind::User.key(name)));
     conflicts.extend(listed.map(|user| ("users", user.filter(|(_, defined)| defined.has_secret()))));
     for (setting, (key, defined)) in conflicts.into_iter().filter_map(|(setting, found)| Some((setting, found?))) {
-        let says = hinted(format!("conflicts with `access.{setting}`"), "use only one of the two");
-        problems.fault(&defined.origin, key.to_string(), says);
+        let message = hinted(format!("conflicts with `access.{setting}`"), "use only one of the two");
+        problems.fault(&defined.origin, key.to_string(), message);
     }
 }
 
@@ -220,9 +221,9 @@ fn report_inaccessible_listener(loaded: MergedConfig<'_>, listener: &EffectiveLi
         Some(_) => "this listener has separate access settings, so it needs its own `password_file`",
         None => "set `access.password_file` or `access.users`",
     };
-    let says = hinted("no client can connect because anonymous access is disabled and there are no users", hint);
+    let message = hinted("no client can connect because anonymous access is disabled and there are no users", hint);
     if !problems.has(&key) {
-        loaded.fault(problems, &key, says);
+        loaded.fault(problems, &key, message);
     }
 }
 
@@ -234,10 +235,10 @@ fn warn_if_open(loaded: MergedConfig<'_>, listener: &EffectiveListener, problems
         } else {
             "`access.password_file`"
         };
-        let says = hinted(
+        let message = hinted(
             "anyone who can reach this listener can connect without a password",
             format!("set {file}, or set `allow_anonymous = false`"),
         );
-        loaded.warn(problems, &listener.key("bind"), says);
+        loaded.warn(problems, &listener.key("bind"), message);
     }
 }

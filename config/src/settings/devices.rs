@@ -44,8 +44,8 @@ pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {
         _ => {}
     }
     for (name, rule) in loaded.effective.bridges.iter().filter(|_| devices.twin) {
-        if let Some(says) = rule.definition.conflict_with_twins() {
-            problems.fault(&loaded.effective.bridge_origin(name, "out"), format!("bridges.{name}.out"), says);
+        if let Some(message) = rule.definition.conflict_with_twins() {
+            problems.fault(&loaded.effective.bridge_origin(name, "out"), format!("bridges.{name}.out"), message);
         }
     }
 }

@@ -59,11 +59,11 @@ pub(super) fn check(loaded: MergedConfig<'_>, problems: &mut Problems) {
         loaded.fault(problems, given, "HTTPS requires both `http.certfile` and `http.keyfile`");
     }
     if !bind.ip().is_loopback() && http.tls.is_none() {
-        let says = hinted(
+        let message = hinted(
             "passwords and API keys will be sent over the network unencrypted",
             "set `http.certfile` and `http.keyfile` to enable HTTPS",
         );
-        loaded.warn(problems, "http.bind", says);
+        loaded.warn(problems, "http.bind", message);
     }
     // Users added with `primer user` are stored in the data directory.
     let may_have_users =

@@ -48,7 +48,7 @@ pub(super) fn options(listener: &EffectiveListener) -> Vec<ListenerOptions> {
         (_, true) => CertificateName::Subject,
         _ => CertificateName::Unused,
     };
-    let one = |bind: Bind| ListenerOptions {
+    let options_for = |bind: Bind| ListenerOptions {
         tls: tls.clone(),
         websocket: websocket.clone(),
         proxies: keys.network.proxies.clone(),
@@ -60,7 +60,7 @@ pub(super) fn options(listener: &EffectiveListener) -> Vec<ListenerOptions> {
         ..ListenerOptions::on(name_of(listener), bind)
     };
     let socket = optional(&keys.unix.bind).map(|path| Bind::Unix { path, mode: *keys.unix.mode });
-    listener.addresses().iter().flat_map(|address| binds(*address)).chain(socket).map(one).collect()
+    listener.addresses().iter().flat_map(|address| binds(*address)).chain(socket).map(options_for).collect()
 }
 
 fn name_of(listener: &EffectiveListener) -> String {

@@ -59,7 +59,7 @@ fn check_hook(loaded: MergedConfig<'_>, problems: &mut Problems) {
     if hook.style == HookStyle::Emqx && tables.hook.response != HookResponse::Status {
         loaded.fault(problems, "hook.response", "requires `hook.style = \"go_auth\"`");
     }
-    let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
+    let mut warn = |key, message, hint| loaded.warn(problems, key, hinted(message, hint));
     if hook.url.is_exposed() {
         warn("hook.url", "passwords will be sent over the network unencrypted", "use an https URL");
     }
@@ -81,10 +81,10 @@ fn check_hook(loaded: MergedConfig<'_>, problems: &mut Problems) {
 
 fn check_jwt(loaded: MergedConfig<'_>, problems: &mut Problems) {
     let Some(jwt) = jwt(&loaded.tables.jwt) else {
-        let says = "requires one of `jwt.secret`, `jwt.public_key`, `jwt.jwks_file` or `jwt.jwks_url`";
-        return reject_unused_setting(loaded, "jwt", says, problems);
+        let message = "requires one of `jwt.secret`, `jwt.public_key`, `jwt.jwks_file` or `jwt.jwks_url`";
+        return reject_unused_setting(loaded, "jwt", message, problems);
     };
-    let mut warn = |key, says, hint| loaded.warn(problems, key, hinted(says, hint));
+    let mut warn = |key, message, hint| loaded.warn(problems, key, hinted(message, hint));
     let bytes = |SecretString(text): &SecretString| if jwt.is_secret_base64 { text.len() * 3 / 4 } else { text.len() };
     if jwt.secret.as_ref().is_some_and(|secret| bytes(secret) < SECRET_BYTES_MIN) {
         warn(
@@ -106,10 +106,10 @@ fn check_jwt(loaded: MergedConfig<'_>, problems: &mut Problems) {
 }
 
 /// Reports a setting in a table whose feature is not enabled. Ignoring it could leave the broker unprotected.
-fn reject_unused_setting(loaded: MergedConfig<'_>, table: &str, says: &str, problems: &mut Problems) {
+fn reject_unused_setting(loaded: MergedConfig<'_>, table: &str, message: &str, problems: &mut Problems) {
     let mut entries = loaded.effective.entries().filter(|(name, _)| name.split('.').next() == Some(table));
     let changed = entries.find(|(_, entry)| !entry.has_value(entry.key.default_value().as_ref()));
     if let Some((name, _)) = changed.filter(|_| !problems.has(table)) {
-        loaded.fault(problems, &name, says);
+        loaded.fault(problems, &name, message);
     }
 }

@@ -135,7 +135,7 @@ pub struct SettingChange {
     /// True if a running broker applies the new value.
     pub is_live: bool,
     /// Describes the old and new values as TOML, with secrets hidden.
-    pub says: String,
+    pub description: String,
 }
 
 /// The merged values from all layers, before cross-key validation.
@@ -148,12 +148,12 @@ struct MergedConfig<'a> {
 }
 
 impl MergedConfig<'_> {
-    fn fault(self, problems: &mut Problems, key: &str, says: impl Into<Diagnostic>) {
-        problems.fault(&self.effective.origin(key), key, says);
+    fn fault(self, problems: &mut Problems, key: &str, message: impl Into<Diagnostic>) {
+        problems.fault(&self.effective.origin(key), key, message);
     }
 
-    fn warn(self, problems: &mut Problems, key: &str, says: impl Into<Diagnostic>) {
-        problems.warn(&self.effective.origin(key), key, says);
+    fn warn(self, problems: &mut Problems, key: &str, message: impl Into<Diagnostic>) {
+        problems.warn(&self.effective.origin(key), key, message);
     }
 }
 
@@ -266,7 +266,7 @@ impl Settings {
             format!("changed from {} to {}", shown(before), shown(entry))
         };
         let note = entry.key.reload_note.map(|note| format!("; {note}")).unwrap_or_default();
-        Some(SettingChange { name, is_live: entry.key.is_live, says: change + &note })
+        Some(SettingChange { name, is_live: entry.key.is_live, description: change + &note })
     }
 
     /// Returns the differences between this configuration and `new`. Definitions are not compared, and neither are
@@ -278,10 +278,10 @@ impl Settings {
         let old = &self.effective;
         let new = &new.effective;
         let listeners = [(old, new, "removed"), (new, old, "added")];
-        for (those, others, says) in listeners {
+        for (those, others, message) in listeners {
             for (transport, name) in those.listeners().filter(|it| !others.listeners().any(|other| other == *it)) {
                 let name = table_of(transport, name);
-                differences.push(SettingChange { name, is_live: true, says: says.to_owned() });
+                differences.push(SettingChange { name, is_live: true, description: message.to_owned() });
             }
         }
         differences
@@ -406,13 +406,13 @@ fn cluster(ConfigTables { cluster, node, .. }: &ConfigTables) -> BrokerClusterOp
             copy_sync: cluster.copy_sync,
         },
     };
-    let usual = BrokerClusterOptions::default();
-    let usual_take_over = if node.is_wan { WAN_TAKE_OVER } else { usual.failover_timeout };
+    let defaults = BrokerClusterOptions::default();
+    let default_take_over = if node.is_wan { WAN_TAKE_OVER } else { defaults.failover_timeout };
     BrokerClusterOptions {
-        failover_timeout: optional(&cluster.failover_timeout).unwrap_or(usual_take_over),
+        failover_timeout: optional(&cluster.failover_timeout).unwrap_or(default_take_over),
         secret,
         is_remembered: cluster.join.is_some(),
-        bind: cluster.bind.iter().flat_map(|address| address.sockets()).next().unwrap_or(usual.bind),
+        bind: cluster.bind.iter().flat_map(|address| address.sockets()).next().unwrap_or(defaults.bind),
         node,
         under_replicated_by_topic: by_topic([
             (&cluster.topics_accept, UnderReplicated::Accept),

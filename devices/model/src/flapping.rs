@@ -25,7 +25,7 @@ pub struct TakeoverConflict {
 #[derive(Debug, Default)]
 pub struct FlappingDetector {
     contests: BTreeMap<Box<str>, TakeoverConflict>,
-    tidied_ms: u64,
+    last_cleanup_ms: u64,
 }
 
 impl FlappingDetector {
@@ -34,8 +34,8 @@ impl FlappingDetector {
         if holder == newcomer {
             return true;
         }
-        if now_ms >= self.tidied_ms + FLAPPING_WINDOW_MS {
-            self.tidied_ms = now_ms;
+        if now_ms >= self.last_cleanup_ms + FLAPPING_WINDOW_MS {
+            self.last_cleanup_ms = now_ms;
             self.contests.retain(|_, contest| !contest.is_over(now_ms));
         }
         if self.contests.len() >= CONTESTS_MAX && !self.contests.contains_key(id) {

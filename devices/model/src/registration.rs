@@ -95,8 +95,8 @@ impl Registration {
                 format!("device must have at most {DEVICE_LABELS_MAX} groups and {DEVICE_LABELS_MAX} tags").into()
             );
         }
-        let mut texts = self.user.iter().chain(&self.groups).chain(self.tags.keys()).chain(self.tags.values());
-        match texts.find(|text| !is_text(text, DEVICE_TEXT_BYTES_MAX)) {
+        let mut strings = self.user.iter().chain(&self.groups).chain(self.tags.keys()).chain(self.tags.values());
+        match strings.find(|text| !is_text(text, DEVICE_TEXT_BYTES_MAX)) {
             Some(text) => Err(format!(
                 "user names, groups and tags must be 1 to {DEVICE_TEXT_BYTES_MAX} bytes long with no control \
                  characters, got {:?}",

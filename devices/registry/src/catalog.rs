@@ -135,7 +135,7 @@ impl Catalog for DeviceCatalog {
         }
         let stored = self.list();
         if changes.iter().any(|(key, value)| value.is_some() && !stored.contains_key(key)) {
-            self.0.registry.check_room()?;
+            self.0.registry.check_capacity()?;
         }
         let unchanged = stored.iter().filter(|(key, _)| !changes.contains_key(key));
         let changed = changes.iter().filter_map(|(key, value)| Some((key, value.as_ref()?)));
@@ -171,7 +171,7 @@ impl Catalog for DeviceCatalog {
                 Ok::<_, Diagnostic>(Some(after))
             })?;
         }
-        self.0.saver.hurry();
+        self.0.saver.save_now();
         Ok(())
     }
 

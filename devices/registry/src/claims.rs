@@ -37,8 +37,8 @@ pub(crate) struct ClaimStore {
 impl ClaimStore {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>, authority: Option<CertificateAuthority>) -> Self {
         let table = host.node().backend().keyed_table("devices/claims");
-        let hurries = Arc::clone(saver);
-        table.share(move |_, _, _| hurries.hurry());
+        let save_queue = Arc::clone(saver);
+        table.share(move |_, _, _| save_queue.save_now());
         Self { host: host.clone(), saver: Arc::clone(saver), table, authority, turn: Mutex::default() }
     }
 
@@ -89,7 +89,7 @@ impl ClaimStore {
         if stage == ProvisioningStage::Pending && known.is_some() {
             return Err(ClaimError::Pending);
         }
-        registry.check_room().map_err(ClaimError::Failed)?;
+        registry.check_capacity().map_err(ClaimError::Failed)?;
         let created_s = unix_ms / 1_000;
         let fresh = Registration { created_s, groups: claim.groups, claim: Some(key.clone()), ..Default::default() };
         let mut new = Registration { stage, secret: None, ..known.clone().unwrap_or(fresh) };
@@ -102,7 +102,7 @@ impl ClaimStore {
         }
         registry.update(&name, |present| if present == known { Ok(Some(new)) } else { Err(ClaimError::Taken) })?;
         if stage == ProvisioningStage::Pending {
-            self.saver.hurry();
+            self.saver.save_now();
             return Err(ClaimError::Pending);
         }
         Ok((name, secret.or(certificate).unwrap_or_default()))

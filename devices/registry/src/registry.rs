@@ -19,7 +19,7 @@ const WRONG_SECRET: Denial = (ReasonCode::BAD_USER_NAME_OR_PASSWORD, "invalid de
 
 /// Revision bits that stay fixed until the device is removed. They distinguish it from a later device with the same
 /// identifier.
-const LASTING_BITS: u32 = 0xffff_0000;
+const INCARNATION_BITS: u32 = 0xffff_0000;
 
 /// Indexes derived from the rows. Lock this after the table.
 #[derive(Debug, Default)]
@@ -82,7 +82,7 @@ impl RegisteredDevices {
             if before.map(|row| row.revision) != after.as_ref().map(|row| row.revision) {
                 index.changed.iter_mut().for_each(|changed| changed.push((id.into(), after.is_none())));
             }
-            saver.hurry();
+            saver.save_now();
         });
         index.lock().changed = Some(Vec::new());
         Self { host: host.clone(), table, index }
@@ -115,7 +115,7 @@ impl RegisteredDevices {
     }
 
     /// Checks that there is enough memory and disk space for another device.
-    pub(crate) fn check_room(&self) -> Result<(), Diagnostic> {
+    pub(crate) fn check_capacity(&self) -> Result<(), Diagnostic> {
         if self.table.bytes() >= share(&self.host.options(), 4) {
             return Err(Diagnostic::new("device registry is full (limited to 25% of the memory or disk limit)")
                 .with_hint("increase `--memory-limit` or `--disk-limit`, whichever is lower"));
@@ -172,8 +172,8 @@ impl RegisteredDevices {
         let Some((known, id)) = self.owner(secret) else {
             // A password from the password file may look like a device secret. Otherwise, don't fall through, because
             // no other authenticator should see a device's secret.
-            let is_of_user = token.is_none() && attempt.username.is_some_and(|name| self.host.knows_user(name));
-            return (!is_of_user).then_some(Err(WRONG_SECRET));
+            let is_known_user = token.is_none() && attempt.username.is_some_and(|name| self.host.knows_user(name));
+            return (!is_known_user).then_some(Err(WRONG_SECRET));
         };
         // A secret copied to a device with a different name must not disconnect its owner.
         if token.is_none() && attempt.client_id != &*id && attempt.username != Some(&id) {
@@ -221,7 +221,7 @@ impl RegisteredDevices {
         let known = self.get(&identity.client_id).filter(|known| is_authenticated_as_device_user(known, identity))?;
         let grant =
             identity.grant.as_ref().filter(|grant| matches!(grant.issuer, Issuer::Registry | Issuer::Groups))?;
-        if grant.revision? & LASTING_BITS != known.revision & LASTING_BITS {
+        if grant.revision? & INCARNATION_BITS != known.revision & INCARNATION_BITS {
             return None;
         }
         let mut grant = Grant::clone(grant);
@@ -279,8 +279,8 @@ pub(crate) fn renew(registration: &mut Registration, has_secret: bool) -> Result
     let [a, b, c, d, ..] = random()?;
     let random_bits = u32::from_le_bytes([a, b, c, d]);
     let before = if registration.revision == 0 { random_bits } else { registration.revision };
-    let step = 1 + random_bits % !LASTING_BITS; // never a whole turn, which would change nothing
-    registration.revision = before & LASTING_BITS | before.wrapping_add(step) & !LASTING_BITS;
+    let step = 1 + random_bits % !INCARNATION_BITS; // never a full wraparound, which would change nothing
+    registration.revision = before & INCARNATION_BITS | before.wrapping_add(step) & !INCARNATION_BITS;
     let secret = has_secret.then(random).transpose()?.map(|bytes| format_secret(&bytes));
     secret.iter().for_each(|secret| registration.secret = Some(SecretHash::of(secret.as_bytes())));
     Ok(secret)

@@ -63,9 +63,14 @@ impl RegistryService {
 
     /// Returns the topic prefixes that the service handles.
     pub(crate) fn prefixes(&self) -> Vec<&'static str> {
-        let of_sparkplug = self.sparkplug.iter().flat_map(|_| [sparkplug::TOPIC_PREFIX, sparkplug::CERTIFICATE_PREFIX]);
-        let of_twins = self.twins.iter().map(|_| SHADOW);
-        [DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE].into_iter().chain(of_twins).chain(of_sparkplug).collect()
+        let sparkplug_prefixes =
+            self.sparkplug.iter().flat_map(|_| [sparkplug::TOPIC_PREFIX, sparkplug::CERTIFICATE_PREFIX]);
+        let twin_prefixes = self.twins.iter().map(|_| SHADOW);
+        [DEVICE, PROVISION_REQUEST, PROVISION_RESPONSE]
+            .into_iter()
+            .chain(twin_prefixes)
+            .chain(sparkplug_prefixes)
+            .collect()
     }
 
     /// Handles a request for credentials, responding once the registration is durable.
@@ -125,8 +130,8 @@ fn link(identity: &Identity, level: u8) -> DeviceConnection {
 
 impl DeviceService for RegistryService {
     fn log_in(&self, attempt: &AuthRequest<'_>) -> Option<Result<DeviceLogin, Denial>> {
-        let is_stranger = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
-        if is_stranger && self.claims.has_unexpired_claim() {
+        let is_claim_login = attempt.username == Some(claim::USER) && attempt.password.is_none_or(<[u8]>::is_empty);
+        if is_claim_login && self.claims.has_unexpired_claim() {
             let grant = Grant::to_provision(self.host.node().backend().clock().unix_ms() / 1_000 + PROVISION_S);
             return Some(Ok(DeviceLogin { names: None, grant }));
         }
@@ -173,7 +178,7 @@ impl DeviceService for RegistryService {
 
     fn handle_connect(&self, identity: &Identity, protocol_level: u8, totals: TrafficTotals) {
         if self.registry.record_credential_use(identity) {
-            self.saver.hurry();
+            self.saver.save_now();
         }
         if self.remembers(&identity.client_id) {
             self.presences.connect(&identity.client_id, link(identity, protocol_level), totals);
@@ -196,9 +201,9 @@ impl DeviceService for RegistryService {
     }
 
     fn handle_publish(&self, by: Option<&Identity>, topic: &str, payload: &[u8]) -> PublishDecision {
-        let stranger = by.filter(|by| by.is_provisioning());
-        match (stranger, &self.twins, &self.sparkplug) {
-            (Some(stranger), ..) if topic == PROVISION_REQUEST => self.provision(stranger, payload),
+        let provisioning = by.filter(|by| by.is_provisioning());
+        match (provisioning, &self.twins, &self.sparkplug) {
+            (Some(provisioning), ..) if topic == PROVISION_REQUEST => self.provision(provisioning, payload),
             (Some(_), ..) => PublishDecision::Refused(Refused::NotAuthorized),
             (_, Some(twins), _) if topic.starts_with(SHADOW) => {
                 twins.handle_publish(by.map_or(TenantId::NOBODY, Identity::tenant), topic, payload)

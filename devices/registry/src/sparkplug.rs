@@ -30,7 +30,7 @@ pub(crate) struct Sparkplug {
     host: DeviceHost,
     saver: Arc<SaveQueue>,
     /// The `bdSeq` of each birth whose certificate has not been retained yet.
-    born: Arc<Mutex<HashMap<String, Option<u64>>>>,
+    pending_births: Arc<Mutex<HashMap<String, Option<u64>>>>,
     /// Edge nodes and devices, keyed by the connection that published their births.
     by_connection: Mutex<HashMap<ConnectionKey, BTreeSet<String>>>,
 }
@@ -50,7 +50,12 @@ impl ConnectionKey {
 
 impl Sparkplug {
     pub(crate) fn new(host: &DeviceHost, saver: &Arc<SaveQueue>) -> Self {
-        Self { host: host.clone(), saver: Arc::clone(saver), born: Arc::default(), by_connection: Mutex::default() }
+        Self {
+            host: host.clone(),
+            saver: Arc::clone(saver),
+            pending_births: Arc::default(),
+            by_connection: Mutex::default(),
+        }
     }
 
     /// Handles a publish under `spBv1.0/`. `link` is the publisher's connection.
@@ -85,9 +90,9 @@ impl Sparkplug {
             return PublishDecision::Pass(None);
         }
         // An earlier connection's will may arrive after the next birth.
-        let pending = self.born.lock().get(&id).copied();
-        let born = pending.unwrap_or_else(|| self.facts(&id)?.bd_seq);
-        if born.zip(bd_seq).is_none_or(|(born, dead)| born == dead) {
+        let pending = self.pending_births.lock().get(&id).copied();
+        let birth_seq = pending.unwrap_or_else(|| self.facts(&id)?.bd_seq);
+        if birth_seq.zip(bd_seq).is_none_or(|(birth, death)| birth == death) {
             edge_node_devices(presences, &id).iter().chain([&id]).for_each(|id| presences.end(id, "NDEATH"));
         }
         PublishDecision::Pass(sparkplug::with_timestamp(payload, self.host.node().backend().clock().unix_ms()))
@@ -101,8 +106,8 @@ impl Sparkplug {
         identity: &Identity,
         departure: &ClosedConnection<'_>,
     ) {
-        let born = self.by_connection.lock().remove(&ConnectionKey::of(identity));
-        for id in born.into_iter().flatten() {
+        let ids = self.by_connection.lock().remove(&ConnectionKey::of(identity));
+        for id in ids.into_iter().flatten() {
             // A later birth may have arrived on another connection.
             if presences.get(&id).is_some_and(|presence| presence.link.address == Some(identity.peer)) {
                 presences.disconnect(&id, ClosedConnection { totals: TrafficTotals::default(), ..*departure });
@@ -126,16 +131,16 @@ impl Sparkplug {
     }
 
     fn retain(&self, tenant: TenantId, id: String, bd_seq: Option<u64>, certificate: Message) {
-        self.born.lock().insert(id.clone(), bd_seq);
-        let born = Arc::clone(&self.born);
+        self.pending_births.lock().insert(id.clone(), bd_seq);
+        let pending_births = Arc::clone(&self.pending_births);
         let saver = Arc::clone(&self.saver);
         let bytes = certificate.len();
         let next = Box::new(move |_| {
             // By the end of the next save, the certificate is retained.
             saver.then(0, move |_| {
-                let mut born = born.lock();
-                if born.get(&id) == Some(&bd_seq) {
-                    born.remove(&id);
+                let mut pending_births = pending_births.lock();
+                if pending_births.get(&id) == Some(&bd_seq) {
+                    pending_births.remove(&id);
                 }
                 Vec::new()
             });

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Interval between scans for expired twins, in milliseconds.
-const TIDY_MS: u64 = 3_600_000;
+const CLEANUP_INTERVAL_MS: u64 = 3_600_000;
 
 /// Rate-limits background saves.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub(crate) async fn run(service: Arc<RegistryService>) {
     let mut ticks = interval(Duration::from_millis(TICK_MS));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut limiter = SaveLimiter { credit: SAVE_BURST, credited_ms: 0, saved_ms: node.backend().clock().now_ms() };
-    let mut tidied_ms = 0;
+    let mut last_cleanup_ms = 0;
     let mut has_suspicions_due = false;
     loop {
         let is_tick = tokio::select! {
@@ -73,7 +73,7 @@ pub(crate) async fn run(service: Arc<RegistryService>) {
         if is_tick {
             presences.handle_node_changes();
             presences.forget(&service.registry);
-            tidy(&service, now_ms, &mut tidied_ms);
+            clean_up(&service, now_ms, &mut last_cleanup_ms);
             let is_used = presences.has_readers() || !service.registry.table.is_empty();
             let interval_ms = if is_used { SAVE_INTERVAL_MS.0 } else { SAVE_INTERVAL_MS.1 };
             let has_changes = presences.table.has_unsaved() || tables(&service).any(KeyedTable::has_unsaved);
@@ -104,9 +104,9 @@ fn apply_cluster_changes(service: &RegistryService) {
     service.twins.iter().for_each(|twins| twins.apply_cluster_changes());
 }
 
-fn tidy(service: &RegistryService, now_ms: u64, tidied_ms: &mut u64) {
-    if now_ms >= *tidied_ms + TIDY_MS {
-        *tidied_ms = now_ms;
+fn clean_up(service: &RegistryService, now_ms: u64, last_cleanup_ms: &mut u64) {
+    if now_ms >= *last_cleanup_ms + CLEANUP_INTERVAL_MS {
+        *last_cleanup_ms = now_ms;
         service.twins.iter().for_each(|twins| twins.expire());
     }
 }

@@ -77,10 +77,10 @@ impl Twins {
         let table = host.node().backend().keyed_table("devices/twins");
         let replaced = Arc::<Mutex<Vec<_>>>::default();
         let observed = Arc::clone(&replaced);
-        let hurries = Arc::clone(saver);
+        let save_queue = Arc::clone(saver);
         table.share(move |key, before, after| {
             observed.lock().extend(before.filter(|_| after.is_some()).map(|before| (key.into(), before.to_vec())));
-            hurries.hurry();
+            save_queue.save_now();
         });
         Self { host: host.clone(), saver: Arc::clone(saver), bytes_max, table, replaced, turn: Mutex::default() }
     }
@@ -145,8 +145,8 @@ impl Twins {
         };
         let failure = ShadowOutcome::rejected(operation, payload, ShadowRejection::Internal, now.unix_ms);
         let key = id.check().map_or_else(|_| String::new(), |()| key(id));
-        let free = self.room();
-        let room = if writers.shares.is_exceeded(tenant, free) { 0 } else { free };
+        let free = self.free_bytes();
+        let allowed_bytes = if writers.shares.is_exceeded(tenant, free) { 0 } else { free };
         let is_new = operation == ShadowOperation::Update && self.table.get(&key, |_| Some(())).is_none();
         let may_change = check_disk(&self.host).is_ok() && !(is_new && self.keys_of(id.thing).len() >= SHADOWS_MAX);
         let mut outcome = failure.clone();
@@ -155,7 +155,7 @@ impl Twins {
             let stored = row.map(ShadowDocument::decode).transpose().ok()?;
             let applied = twin::apply(id, stored.as_ref(), operation, payload, now, self.bytes_max);
             let new = applied.document.as_ref().map(ShadowDocument::encode);
-            if new.as_ref().is_some_and(|new| !may_change || new.len() > row.map_or(0, <[u8]>::len) + room) {
+            if new.as_ref().is_some_and(|new| !may_change || new.len() > row.map_or(0, <[u8]>::len) + allowed_bytes) {
                 return None;
             }
             outcome = applied;
@@ -168,14 +168,14 @@ impl Twins {
         let is_change = outcome.document.is_some();
         let bytes = outcome.messages().map(|event| base.len() + 2 * event.payload.len()).sum();
         let next = move |is_durable| {
-            let is_fine = is_durable || !is_change;
+            let is_success = is_durable || !is_change;
             // The change has taken effect and will be saved once the disk recovers, so the device must be notified.
-            let outcome = if is_fine {
+            let outcome = if is_success {
                 outcome
             } else {
                 ShadowOutcome { rejection: failure.rejection, reply: failure.reply, ..outcome }
             };
-            let messages = answer(outcome, is_fine);
+            let messages = answer(outcome, is_success);
             messages
                 .into_iter()
                 .map(|event| Message::new(event.payload).topic([&base, event.suffix].concat()).qos(1))
@@ -185,7 +185,7 @@ impl Twins {
     }
 
     /// Returns how many more bytes the twins may use.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn free_bytes(&self) -> usize {
         share(&self.host.options(), 4).saturating_sub(self.table.bytes())
     }
 
@@ -288,9 +288,9 @@ impl Twins {
         let mut keys = Vec::from_iter(self.table.get(thing, |_| Some(thing.to_owned())));
         let prefix = format!("{thing}/");
         self.table.scan(Bound::Included(&prefix), |key, _| {
-            let is_its = key.starts_with(&prefix);
-            keys.extend(is_its.then(|| key.to_owned()));
-            is_its
+            let is_match = key.starts_with(&prefix);
+            keys.extend(is_match.then(|| key.to_owned()));
+            is_match
         });
         keys
     }

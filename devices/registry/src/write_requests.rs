@@ -44,7 +44,7 @@ impl std::fmt::Debug for SaveQueue {
 
 impl SaveQueue {
     /// Requests an immediate save.
-    pub(crate) fn hurry(&self) {
+    pub(crate) fn save_now(&self) {
         self.requests.lock().is_urgent = true;
         self.work.notify_one();
     }
@@ -70,7 +70,7 @@ impl SaveQueue {
         requests.bytes += bytes + OVERHEAD_BYTES;
         requests.shares.add(tenant, bytes + OVERHEAD_BYTES);
         drop(requests);
-        self.hurry();
+        self.save_now();
     }
 
     /// Waits until all changes so far are durable. Returns false if they could not be written to disk.

@@ -22,8 +22,8 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn add(labels: &Queue, texts: Vec<String>) -> Result<()> {
-    for text in texts {
+async fn add(labels: &Queue, contents: Vec<String>) -> Result<()> {
+    for text in contents {
         labels.push(text.clone()).await?;
         println!("queued {text}");
     }

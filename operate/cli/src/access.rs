@@ -264,9 +264,9 @@ impl UserPasswordArgs {
 
 impl DeviceTopicArgs {
     /// Returns a line with the topic that a firmware's set assumes, or an empty string if nothing was assumed.
-    fn hint(&self, user: &str, rights: Preset) -> String {
-        let assumed = rights.default_topic(user).filter(|_| self.topic.is_none() && rights != Preset::Sensor);
-        let set = format!("{rights:?}").to_lowercase();
+    fn hint(&self, user: &str, preset: Preset) -> String {
+        let assumed = preset.default_topic(user).filter(|_| self.topic.is_none() && preset != Preset::Sensor);
+        let set = format!("{preset:?}").to_lowercase();
         assumed.map_or_else(String::new, |topic| {
             format!(
                 "\nhint: the device must use the topic {topic:?}; to use another one, run \

@@ -249,7 +249,7 @@ fn download(
 
 /// Progress bar on a terminal. Prints nothing elsewhere.
 struct ProgressBar {
-    begun: Instant,
+    started: Instant,
     shown_at: Option<Instant>,
 }
 
@@ -258,7 +258,7 @@ impl ProgressBar {
     const PAUSE: Duration = Duration::from_millis(100);
 
     fn new() -> Self {
-        Self { begun: Instant::now(), shown_at: None }
+        Self { started: Instant::now(), shown_at: None }
     }
 
     fn show(&mut self, share: f64, bytes: u64) {
@@ -269,7 +269,7 @@ impl ProgressBar {
         self.shown_at = Some(Instant::now());
         let filled = "#".repeat((share * Self::WIDTH as f64) as usize);
         let percent = (share * 100.0) as u8;
-        let rate = units::bytes((bytes as f64 / self.begun.elapsed().as_secs_f64().max(0.001)) as u64);
+        let rate = units::bytes((bytes as f64 / self.started.elapsed().as_secs_f64().max(0.001)) as u64);
         eprint!("\r[{filled:-<width$}] {percent:3}%  {}  {rate}/s\x1b[K", units::bytes(bytes), width = Self::WIDTH);
     }
 }

@@ -140,7 +140,7 @@ pub(crate) struct ReadyArgs {
 }
 
 pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
-    let mut is_in_trouble = false;
+    let mut is_degraded = false;
     match cluster {
         ClusterCommand::Create(CreateClusterArgs { offline: true, target, .. }) => print_new_secret(&target),
         ClusterCommand::Create(CreateClusterArgs { ttl, target, .. }) => {
@@ -151,7 +151,7 @@ pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
         }
         ClusterCommand::Status(ClusterTargetArgs { target }) => {
             let members = control::call(&target, &GetStatus {})?;
-            is_in_trouble =
+            is_degraded =
                 members.nodes.iter().any(|node| matches!(&*node.state, "silent" | "lost") || node.is_unwritable);
             control::print(&target, &members, status)
         }
@@ -204,7 +204,7 @@ pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
             })
         }
     }?;
-    Ok(control::exit_code(is_in_trouble))
+    Ok(control::exit_code(is_degraded))
 }
 
 fn print_new_secret(target: &TargetArgs) -> anyhow::Result<()> {
@@ -217,9 +217,9 @@ fn print_new_secret(target: &TargetArgs) -> anyhow::Result<()> {
 }
 
 fn created(IssuedInvitation { join, ttl_ms, is_kept }: &IssuedInvitation) -> String {
-    const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. To \
-                          rejoin after a restart, pass the output of `primer cluster secret` to --join.\n";
-    let kept = if *is_kept { "" } else { UNKEPT };
+    const NOT_PERSISTENT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it \
+        stops. To rejoin after a restart, pass the output of `primer cluster secret` to --join.\n";
+    let kept = if *is_kept { "" } else { NOT_PERSISTENT };
     format!(
         "Run this command on the new node. The invitation works once and expires in {}:\n\n  primer init \
          --join {join}\n{kept}",

@@ -43,7 +43,7 @@ pub(crate) fn restore_file_ownership(directory: &Path) {
 }
 
 /// Logs the result and duration of recovery.
-pub(crate) fn tell(data: &DataOptions, report: &RecoveryReport, took: Duration) {
+pub(crate) fn log_recovery(data: &DataOptions, report: &RecoveryReport, took: Duration) {
     let DataOptions { directory, store, .. } = data;
     tracing::info!(
         path = %directory.display(),

@@ -58,23 +58,23 @@ pub(crate) fn summary(DumpProgress { sessions, queues, tables, rows, messages, .
 pub(crate) struct ProgressLine {
     verb: &'static str,
     is_terminal: bool,
-    begun: Instant,
+    started: Instant,
     last: Instant,
 }
 
 impl ProgressLine {
     pub(crate) fn new(verb: &'static str) -> Self {
-        Self { verb, is_terminal: io::stderr().is_terminal(), begun: Instant::now(), last: Instant::now() }
+        Self { verb, is_terminal: io::stderr().is_terminal(), started: Instant::now(), last: Instant::now() }
     }
 
     pub(crate) fn show(&mut self, done: &DumpProgress) {
         const PAUSE: Duration = Duration::from_millis(200);
         /// Number of messages between clock checks.
-        const LOOK: u64 = 64;
-        if self.is_terminal && done.messages.is_multiple_of(LOOK) && self.last.elapsed() >= PAUSE {
+        const MESSAGES_PER_CHECK: u64 = 64;
+        if self.is_terminal && done.messages.is_multiple_of(MESSAGES_PER_CHECK) && self.last.elapsed() >= PAUSE {
             self.last = Instant::now();
             let mib = done.bytes as f64 / f64::from(1 << 20);
-            let rate = mib / self.begun.elapsed().as_secs_f64();
+            let rate = mib / self.started.elapsed().as_secs_f64();
             eprint!("\r{} {}: {mib:.1} MiB, {rate:.1} MiB/s\x1b[K", self.verb, summary(done));
         }
     }

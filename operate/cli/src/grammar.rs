@@ -88,10 +88,10 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic
             let replaced = |(guess, right): (&str, &str)| {
                 Some(format!("{} {right}", given.strip_suffix(guess)?.strip_suffix(' ')?))
             };
-            let meant = GUESSED_COMMANDS.iter().copied().find_map(replaced)?;
+            let suggestion = GUESSED_COMMANDS.iter().copied().find_map(replaced)?;
             // Not every noun has every verb.
-            command.find_subcommand(meant.trim_end_matches(" FILE").rsplit(' ').next()?)?;
-            Some(Diagnostic::new(format!("unknown command `{given}`")).with_hint(format!("use `{meant}`")))
+            command.find_subcommand(suggestion.trim_end_matches(" FILE").rsplit(' ').next()?)?;
+            Some(Diagnostic::new(format!("unknown command `{given}`")).with_hint(format!("use `{suggestion}`")))
         }
         ErrorKind::UnknownArgument => {
             let unknown = error.get(ContextKind::InvalidArg)?.to_string();
@@ -101,7 +101,7 @@ pub(crate) fn advice(words: &[String], error: &clap::Error) -> Option<Diagnostic
             let hint =
                 if let Some((.., hint)) = GUESSED_OPTIONS.iter().find(|(of, guess, _)| *of == noun && *guess == name) {
                     (*hint).to_owned()
-                } else if noun == "bridge" && crate::bridge::OF_REMOTE.contains(&&*name) {
+                } else if noun == "bridge" && crate::bridge::REMOTE_SETTINGS.contains(&&*name) {
                     format!("use `--remote-{}`", name.replace('_', "-"))
                 } else if has_count && GUESSES_FOR_COUNT.contains(&&*name) {
                     "use `--count`".to_owned()
@@ -187,7 +187,7 @@ mod tests {
 
     #[test]
     fn likely_guess_gets_suggestion() {
-        for (line, meant) in [
+        for (line, intended) in [
             ("queue info jobs", "`primer queue show`"),
             ("log put t x", "`primer log append`"),
             ("log create t --ttl 7d", "`--max-age`"),
@@ -197,7 +197,7 @@ mod tests {
             ("log read t --max 5", "`--count`"),
             ("serve --sys-interval 1", "`--set sys.interval=VALUE`"),
         ] {
-            assert_eq!(suggestion(line), Some(format!("use {meant}")), "{line}");
+            assert_eq!(suggestion(line), Some(format!("use {intended}")), "{line}");
         }
     }
 }

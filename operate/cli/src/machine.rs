@@ -71,7 +71,7 @@ impl Machine for ThisMachine {
         fs::read_dir(folder)?.map(|entry| entry.map(|entry| entry.path())).collect()
     }
 
-    fn look(&self, path: &Path) -> Option<FileKind> {
+    fn file_kind(&self, path: &Path) -> Option<FileKind> {
         let is_folder = fs::metadata(path).ok()?.is_dir();
         Some(if is_folder { FileKind::Folder } else { FileKind::File })
     }

@@ -66,8 +66,8 @@ pub(crate) fn candidates(port: Option<u16>) -> Vec<PathBuf> {
     let entries = fs::read_dir(&directory).into_iter().flatten().flatten();
     let port = port.unwrap_or(MQTT_PORT);
     let prefix = prefix(port);
-    let of_port = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
-    let mut paths: Vec<PathBuf> = of_port.map(|entry| entry.path()).filter(|_| is_private(&directory)).collect();
+    let port_entries = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix));
+    let mut paths: Vec<PathBuf> = port_entries.map(|entry| entry.path()).filter(|_| is_private(&directory)).collect();
     // The broker on the loopback address has the shortest name.
     paths.sort_by_key(|path| path.as_os_str().len());
     paths.extend((port == MQTT_PORT).then(|| SERVICE_SOCKET.into()));

@@ -23,6 +23,6 @@ fn describe(reloaded: &Reloaded) -> String {
         ("Warnings", reloaded.warnings.clone()),
     ];
     let filled = sections.iter().filter(|(_, lines)| !lines.is_empty());
-    let texts: Vec<String> = filled.map(|(title, lines)| format!("{title}:\n  {}\n", lines.join("\n  "))).collect();
-    if texts.is_empty() { "reloaded configuration; no settings changed\n".to_owned() } else { texts.concat() }
+    let blocks: Vec<String> = filled.map(|(title, lines)| format!("{title}:\n  {}\n", lines.join("\n  "))).collect();
+    if blocks.is_empty() { "reloaded configuration; no settings changed\n".to_owned() } else { blocks.concat() }
 }

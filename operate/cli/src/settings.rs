@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::table::plain;
 
 /// Settings that can also be set per consumer group.
-const OF_GROUPS: [&str; 4] = ["prefetch", "explicit_ack", "at_most_once", "by_key"];
+const GROUP_SETTINGS: [&str; 4] = ["prefetch", "explicit_ack", "at_most_once", "by_key"];
 
 const SYNTAX: &str = "Durations look like 500ms, 30s, 5m, 2h or 7d, and sizes like 64K, 256M or 1G. Use the value \
                       `default` to reset a setting.";
@@ -45,7 +45,7 @@ impl<D: DefinitionSettings> FromArgMatches for SettingOverrides<D> {
         };
         let mut changes = BTreeMap::from_iter(D::describe().into_iter().filter_map(given));
         if let Some(group) = matches.get_one::<String>("group") {
-            let own = BTreeMap::from_iter(OF_GROUPS.iter().filter_map(|name| changes.remove_entry(*name)));
+            let own = BTreeMap::from_iter(GROUP_SETTINGS.iter().filter_map(|name| changes.remove_entry(*name)));
             if own.is_empty() {
                 let kind = clap::error::ErrorKind::MissingRequiredArgument;
                 let message = "`--group` requires `--prefetch`, `--explicit-ack`, `--at-most-once` or `--by-key`\n";

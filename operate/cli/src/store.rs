@@ -80,16 +80,16 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     // A record that passes the store's checks may still be invalid for the broker.
     let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();
-    let is_sound = checked.is_sound() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
+    let is_intact = checked.is_sound() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
     if *json {
-        println!("{}", check_json(&checked, survey.as_ref(), is_sound));
+        println!("{}", check_json(&checked, survey.as_ref(), is_intact));
     } else {
-        print_check(&checked, survey.as_ref(), is_sound);
+        print_check(&checked, survey.as_ref(), is_intact);
     }
-    Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+    Ok(if is_intact { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: bool) -> Value {
+fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bool) -> Value {
     let file = |file: &FileCheck| {
         json!({
             "name": file.name, "bytes": file.bytes, "rows": file.rows, "messages": file.messages,
@@ -97,7 +97,7 @@ fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: boo
         })
     };
     json!({
-        "sound": is_sound,
+        "sound": is_intact,
         "files": checked.files.iter().map(file).collect::<Vec<_>>(),
         "records_damaged": survey.map(|survey| survey.records_damaged),
         "sessions": survey.map(|survey| survey.sessions),
@@ -109,12 +109,13 @@ fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: boo
     })
 }
 
-fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: bool) {
+fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bool) {
     for file in &checked.files {
         let FileCheck { name, bytes, rows, messages, problems, told } = file;
-        let says = if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };
+        let message =
+            if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };
         println!(
-            "{name}  {}, {}, {}: {says}",
+            "{name}  {}, {}, {}: {message}",
             count_of(bytes, "byte"),
             count_of(rows, "row"),
             count_of(messages, "message")
@@ -134,7 +135,7 @@ fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_sound: bo
         println!("{}, {}", count_of(survey.sessions, "session"), count_of(survey.messages, "live message"));
     }
     let damaged = survey.map_or(0, |survey| survey.records_damaged);
-    match (is_sound, damaged) {
+    match (is_intact, damaged) {
         (true, _) => println!("ok"),
         (false, 0) => println!("CORRUPT"),
         (false, records) => println!("CORRUPT: {}", count_of(records, "unreadable record")),

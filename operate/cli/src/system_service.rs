@@ -30,8 +30,9 @@ pub(crate) fn explain_port_in_use(error: anyhow::Error) -> anyhow::Error {
     let mut causes = error.chain().filter_map(|cause| cause.downcast_ref::<io::Error>());
     let is_taken = causes.any(|cause| cause.kind() == ErrorKind::AddrInUse);
     // systemd creates this directory while the service is running, and sets the variable for the service itself.
-    let runs_beside = ServicePaths::default().runtime.is_dir() && std::env::var_os("RUNTIME_DIRECTORY").is_none();
-    if is_taken && runs_beside && is_installed() {
+    let is_service_running =
+        ServicePaths::default().runtime.is_dir() && std::env::var_os("RUNTIME_DIRECTORY").is_none();
+    if is_taken && is_service_running && is_installed() {
         return report::diagnose(&error)
             .with_hint("the primer service is already running; stop it with `sudo systemctl stop primer`")
             .into();

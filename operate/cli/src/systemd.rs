@@ -80,13 +80,13 @@ fn address_of(bind: &Bind) -> anyhow::Result<Option<SocketAddr>> {
 
 /// Notifies the service manager that the broker is ready.
 pub(crate) fn notify_ready(status: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(status)]);
+    notify(&[NotifyState::Ready, NotifyState::Status(status)]);
 }
 
 /// Notifies the service manager that a reload has started. Call [`notify_ready`] when it finishes.
 pub(crate) fn notify_reloading() {
     match NotifyState::monotonic_usec_now() {
-        Ok(now) => tell(&[NotifyState::Reloading, now]),
+        Ok(now) => notify(&[NotifyState::Reloading, now]),
         Err(error) => tracing::debug!(%error, "failed to read monotonic clock; skipping reload notification"),
     }
 }
@@ -94,7 +94,7 @@ pub(crate) fn notify_reloading() {
 /// Notifies the service manager that the broker is stopping, and how long that may take.
 pub(crate) fn notify_stopping(at_most: Duration) {
     let micros = u32::try_from(at_most.as_micros()).unwrap_or(u32::MAX);
-    tell(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(micros)]);
+    notify(&[NotifyState::Stopping, NotifyState::ExtendTimeoutUsec(micros)]);
 }
 
 /// Reports readiness as the service status, and pings the watchdog if one is configured.
@@ -114,17 +114,17 @@ pub(crate) async fn feed_watchdog(console: Console) {
         let fault = console.readiness().into_iter().find_map(|(_, fault)| fault);
         if fault != shown {
             let status = fault.as_ref().map_or_else(|| "Ready".to_owned(), |why| format!("Not ready: {why}"));
-            tell(&[NotifyState::Status(&status)]);
+            notify(&[NotifyState::Status(&status)]);
             shown = fault;
         }
         let is_disk_hung = console.node().backend().storage().is_some_and(|storage| storage.is_hung());
         if watchdog.is_some() && console.is_live() && !is_disk_hung {
-            tell(&[NotifyState::Watchdog]);
+            notify(&[NotifyState::Watchdog]);
         }
     }
 }
 
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::debug!(%error, "failed to notify systemd");
     }

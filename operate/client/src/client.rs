@@ -27,7 +27,7 @@ use tokio::{
 
 use crate::{
     failure::{ClientError, ENABLE_TLS, refused},
-    limits::{FAREWELL_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
+    limits::{DISCONNECT_TIMEOUT, READ_BYTES, RECONNECT_DELAY},
     options::ClientOptions,
     print_warning, printer,
 };
@@ -42,10 +42,10 @@ pub(crate) struct MqttClient<'a> {
     /// How many bytes of the session's output have been written.
     written: usize,
     is_flushed: bool,
-    heard: Instant,
+    last_received: Instant,
     sent: Instant,
     /// True while waiting for a response to PINGREQ.
-    is_asked: bool,
+    is_ping_pending: bool,
     /// The earliest time for the next connection attempt.
     retry_at: Instant,
 }
@@ -84,9 +84,9 @@ impl<'a> MqttClient<'a> {
             buffer: vec![0; READ_BYTES],
             written: 0,
             is_flushed: true,
-            heard: now,
+            last_received: now,
             sent: now,
-            is_asked: false,
+            is_ping_pending: false,
             retry_at: now,
         })
     }
@@ -159,8 +159,8 @@ impl<'a> MqttClient<'a> {
             tokio::select! {
                 moved = self.step() => match moved {
                     Ok(IoProgress::Read(len)) => {
-                        self.heard = Instant::now();
-                        self.is_asked = false;
+                        self.last_received = Instant::now();
+                        self.is_ping_pending = false;
                         self.session.received(self.buffer.get(..len).unwrap_or_default());
                     }
                     Ok(IoProgress::Wrote) => self.sent = Instant::now(),
@@ -170,24 +170,28 @@ impl<'a> MqttClient<'a> {
                     }
                 },
                 () = until(deadline) => {
-                    if self.is_asked || !self.session.is_connected() {
+                    if self.is_ping_pending || !self.session.is_connected() {
                         return Ok(self.lose("the broker is not responding".into()));
                     }
                     self.session.ping();
-                    self.is_asked = true;
-                    self.heard = Instant::now();
+                    self.is_ping_pending = true;
+                    self.last_received = Instant::now();
                     self.sent = Instant::now();
                 }
             }
         }
     }
 
-    /// Sends DISCONNECT and waits for the broker to read it. If `patience` is `None`, all pending output is sent,
+    /// Sends DISCONNECT and waits for the broker to read it. If `grace_period` is `None`, all pending output is sent,
     /// however long the broker takes.
     ///
     /// # Errors
-    /// If `patience` is `None`, returns an error when the connection is lost before all output is sent.
-    pub(crate) async fn goodbye(mut self, reason: ReasonCode, patience: Option<Duration>) -> Result<(), ClientError> {
+    /// If `grace_period` is `None`, returns an error when the connection is lost before all output is sent.
+    pub(crate) async fn goodbye(
+        mut self,
+        reason: ReasonCode,
+        grace_period: Option<Duration>,
+    ) -> Result<(), ClientError> {
         if self.link.is_none() {
             return Ok(());
         }
@@ -200,10 +204,10 @@ impl<'a> MqttClient<'a> {
             }
             io::Result::Ok(())
         };
-        match patience {
-            Some(patience) => {
+        match grace_period {
+            Some(grace_period) => {
                 // Ignore the result: the user asked to stop, and the broker has had its grace period.
-                let _ = timeout(patience, sending).await;
+                let _ = timeout(grace_period, sending).await;
             }
             None => {
                 sending.await.map_err(|error| ClientError::Lost { place, why: primer_dial::reason(&error) })?;
@@ -219,7 +223,7 @@ impl<'a> MqttClient<'a> {
             }
             while self.step().await.is_ok() {}
         };
-        let _ = timeout(FAREWELL_TIMEOUT, ending).await;
+        let _ = timeout(DISCONNECT_TIMEOUT, ending).await;
         Ok(())
     }
 
@@ -285,8 +289,8 @@ impl<'a> MqttClient<'a> {
         self.link = Some(link);
         self.written = 0;
         self.is_flushed = true;
-        self.is_asked = false;
-        self.heard = Instant::now();
+        self.is_ping_pending = false;
+        self.last_received = Instant::now();
         self.sent = Instant::now();
         Ok(())
     }
@@ -294,7 +298,7 @@ impl<'a> MqttClient<'a> {
     /// Returns the time when the next PINGREQ is due, or when the response to the last one is overdue.
     fn deadline(&self) -> Option<Instant> {
         let seconds = self.options.session.keep_alive;
-        (seconds > 0).then(|| self.heard.min(self.sent) + Duration::from_secs(seconds.into()))
+        (seconds > 0).then(|| self.last_received.min(self.sent) + Duration::from_secs(seconds.into()))
     }
 
     /// Explains why the connection was lost. OpenSSL closes the connection without an alert if the client does not

@@ -32,8 +32,8 @@ pub enum ClientError {
     #[error(transparent)]
     Link(#[from] LinkError),
     /// The broker rejected the connection in its CONNACK.
-    #[error("{says}")]
-    Refused { code: u8, says: Diagnostic },
+    #[error("{reason}")]
+    Refused { code: u8, reason: Diagnostic },
     /// Writing to standard output failed.
     #[error("failed to write to standard output: {0}")]
     Output(io::Error),
@@ -41,8 +41,8 @@ pub enum ClientError {
     #[error("lost connection to {place}: {why}")]
     Lost { place: String, why: Diagnostic },
     /// The broker disconnected the client, and would do so again after a reconnect.
-    #[error("disconnected by {place}: {says}")]
-    Ended { place: String, says: String },
+    #[error("disconnected by {place}: {reason}")]
+    Ended { place: String, reason: String },
     /// The broker violated the protocol.
     #[error("protocol error from {place}: {} [{}]", violation.detail, violation.clause)]
     Protocol { place: String, violation: Violation },
@@ -84,7 +84,7 @@ impl Hint for ClientError {
         match self {
             Self::Options(error)
             | Self::Denied(error)
-            | Self::Refused { says: error, .. }
+            | Self::Refused { reason: error, .. }
             | Self::Lost { why: error, .. } => error.hint.clone(),
             Self::Link(error) => error.hint(),
             Self::TlsPort { .. } => Some(ENABLE_TLS.to_owned()),
@@ -159,7 +159,7 @@ pub(crate) fn refused(options: &ClientOptions, code: u8, why: Option<&str>) -> C
         }
         _ => "",
     };
-    let says = format!("{} refused the connection: {}", options.server.place(), describe_reason(name, why));
+    let message = format!("{} refused the connection: {}", options.server.place(), describe_reason(name, why));
     let hint = (!hint.is_empty()).then(|| hint.to_owned());
-    ClientError::Refused { code, says: Diagnostic { message: says, hint } }
+    ClientError::Refused { code, reason: Diagnostic { message, hint } }
 }

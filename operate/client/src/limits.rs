@@ -19,7 +19,7 @@ pub(crate) const PAYLOAD_BYTES_MAX: usize = 268_435_455;
 pub(crate) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// How long to wait for the broker to close the connection after DISCONNECT.
-pub(crate) const FAREWELL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum number of in-flight publishes.
 pub(crate) const INFLIGHT_MAX: u16 = 20;

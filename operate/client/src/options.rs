@@ -126,8 +126,8 @@ fn session(
 ) -> Result<client::SessionOptions, Diagnostic> {
     let common = tool.common();
     let needs_v5 = !common.property.is_empty() || common.session_expiry_interval.is_some();
-    let usual = if needs_v5 || !matches!(tool, Tool::Subscribe(_)) { Version::V5 } else { Version::V311 };
-    let version = common.protocol_version.unwrap_or(usual);
+    let default_version = if needs_v5 || !matches!(tool, Tool::Subscribe(_)) { Version::V5 } else { Version::V311 };
+    let version = common.protocol_version.unwrap_or(default_version);
     if needs_v5 && !version.is_v5() {
         return Err(Diagnostic::new("`-D` and `-x` require MQTT 5.0").with_hint("omit `-V`, or use `-V 5`"));
     }

@@ -46,7 +46,7 @@ impl PacketProperties {
                     return Err(error.with_hint(KNOWN));
                 }
             };
-            let of_packet = match &*packet {
+            let packet_properties = match &*packet {
                 "connect" => &mut all.connect,
                 "publish" => &mut all.publish,
                 "subscribe" => &mut all.subscribe,
@@ -57,7 +57,7 @@ impl PacketProperties {
                     );
                 }
             };
-            if !of_packet.push(&property) {
+            if !packet_properties.push(&property) {
                 return Err(format!("value of `-D {packet} {name}` is too large").into());
             }
         }

@@ -150,7 +150,7 @@ pub(crate) fn fail_on_disconnect(options: &ClientOptions, event: SessionEvent) -
         SessionEvent::Refused { code, why } => Err(refused(options, code, why.as_deref())),
         SessionEvent::Ended { reason, why } => Err(ClientError::Ended {
             place: options.server.place(),
-            says: describe_reason(reason.name(), why.as_deref()),
+            reason: describe_reason(reason.name(), why.as_deref()),
         }),
         _ => Ok(()),
     }

@@ -8,7 +8,7 @@ use crate::{
     arguments::RequestArgs,
     client::{ClientEvent, MqttClient, until},
     failure::{ClientError, check_suback},
-    limits::FAREWELL_TIMEOUT,
+    limits::DISCONNECT_TIMEOUT,
     options::ClientOptions,
     printer,
     publish::{PublishRejections, fail_on_disconnect},
@@ -37,12 +37,12 @@ pub(crate) async fn run(options: &ClientOptions, arguments: &RequestArgs) -> Res
                     client.publish(topic, payload.clone(), false)?;
                 }
                 ClientEvent::Event(SessionEvent::Message(message)) => {
-                    let is_it = is_response(options, &message);
-                    if is_it {
+                    let is_match = is_response(options, &message);
+                    if is_match {
                         printer::print(&options.output, &message)?;
                     }
                     client.session().acknowledge(&message);
-                    if is_it {
+                    if is_match {
                         break (Ok(()), ReasonCode::SUCCESS);
                     }
                 }
@@ -56,7 +56,7 @@ pub(crate) async fn run(options: &ClientOptions, arguments: &RequestArgs) -> Res
             () = until(end) => break (Err(ClientError::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
-    client.goodbye(reason, Some(FAREWELL_TIMEOUT)).await?;
+    client.goodbye(reason, Some(DISCONNECT_TIMEOUT)).await?;
     result
 }
 

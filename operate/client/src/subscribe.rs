@@ -18,7 +18,7 @@ use crate::{
     arguments::SubArgs,
     client::{ClientEvent, MqttClient, until},
     failure::{ClientError, check_suback},
-    limits::FAREWELL_TIMEOUT,
+    limits::DISCONNECT_TIMEOUT,
     options::ClientOptions,
     print_warning, printer,
     publish::{PublishRejections, fail_on_disconnect, warn_connection_lost},
@@ -57,7 +57,7 @@ pub(crate) async fn run(options: &ClientOptions, arguments: &SubArgs) -> Result<
             () = until(end) => break (Err(ClientError::TimedOut), ReasonCode::DISCONNECT_WITH_WILL),
         }
     };
-    client.goodbye(reason, Some(FAREWELL_TIMEOUT)).await?;
+    client.goodbye(reason, Some(DISCONNECT_TIMEOUT)).await?;
     result
 }
 

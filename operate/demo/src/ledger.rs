@@ -7,7 +7,7 @@ use std::{
 
 /// A message is considered lost once another that was acknowledged this much later has been delivered. It may still
 /// arrive.
-const OVERTAKEN: Duration = Duration::from_secs(30);
+const LOSS_THRESHOLD: Duration = Duration::from_secs(30);
 
 /// Path that a message takes through the brokers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -99,7 +99,8 @@ impl DemoLedger {
             if !self.is_checked(*route) {
                 return format!("{name:21} {:>13} {delivered:10}  not checked (custom rule)", "");
             }
-            let lost = account.missing().filter(|at| self.is_closed || account.reached > Some(*at + OVERTAKEN)).count();
+            let lost =
+                account.missing().filter(|at| self.is_closed || account.reached > Some(*at + LOSS_THRESHOLD)).count();
             let waiting = account.missing().count() - lost;
             format!("{name:21} {acknowledged:13} {delivered:10} {repeated:11} {waiting:8} {lost:5}")
         };
@@ -134,9 +135,9 @@ mod tests {
         let now = Instant::now();
         ledger.acknowledge(lost, true, now);
         ledger.deliver(DemoRoute::Cloud, twice);
-        ledger.acknowledge(twice, true, now + 2 * OVERTAKEN);
+        ledger.acknowledge(twice, true, now + 2 * LOSS_THRESHOLD);
         ledger.deliver(DemoRoute::Cloud, twice);
-        let figures = |row: usize| ledger.table()[row][21..].split_whitespace().collect::<Vec<_>>().join(" ");
-        assert_eq!([figures(2), figures(3)], ["2 0 0 2 0", "2 1 1 0 1"]);
+        let counts = |row: usize| ledger.table()[row][21..].split_whitespace().collect::<Vec<_>>().join(" ");
+        assert_eq!([counts(2), counts(3)], ["2 0 0 2 0", "2 1 1 0 1"]);
     }
 }

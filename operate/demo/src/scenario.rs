@@ -87,13 +87,13 @@ impl DemoScenario {
     }
 
     pub(crate) async fn run(mut self) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         // Even a short run includes one outage of each kind. The first node stays up because it serves the dashboard.
         let outage = self.duration.map_or(OUTAGE, |duration| (duration / 5).clamp(Duration::from_secs(1), OUTAGE));
         let mut victims = [SECOND, CLOUD];
-        let mut next_outage = begun + outage;
+        let mut next_outage = started + outage;
         let breaks_by_itself = !self.is_manual && (self.duration.is_some() || !self.screen.has_keys());
-        while self.duration.is_none_or(|duration| begun.elapsed() < duration) {
+        while self.duration.is_none_or(|duration| started.elapsed() < duration) {
             if breaks_by_itself && Instant::now() >= next_outage {
                 self.kill(victims[0])?;
                 victims.rotate_left(1);
@@ -221,7 +221,7 @@ impl DemoScenario {
         // An error that names the file is a script error, in which case the nodes keep their current rule.
         let is_rejected = reloaded.as_ref().is_err_and(|error| error.to_string().contains(".rhai:"));
         self.ledger.lock().has_own_rule |= !is_rejected;
-        let news = match reloaded {
+        let status = match reloaded {
             Ok(_) if self.rule.trim().is_empty() => {
                 self.edit = None;
                 "Your rule was removed".to_owned()
@@ -238,7 +238,7 @@ impl DemoScenario {
             }
             Err(error) => format!("Your rule was not loaded:\n{error}"),
         };
-        Ok(self.screen.say(&news)?)
+        Ok(self.screen.say(&status)?)
     }
 
     /// Reports, at most once each, that the edited rule is handling messages and that it is failing.

@@ -24,8 +24,8 @@ pub(crate) struct DemoScreen {
 impl DemoScreen {
     pub(crate) fn open() -> io::Result<Self> {
         // A background job would be suspended if it read from the terminal.
-        let is_in_front = termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
-        let terminal = termios::tcgetattr(io::stdin()).ok().filter(|_| is_in_front && io::stdout().is_terminal());
+        let is_foreground = termios::tcgetpgrp(io::stdin()).is_ok_and(|group| group == rustix::process::getpgrp());
+        let terminal = termios::tcgetattr(io::stdin()).ok().filter(|_| is_foreground && io::stdout().is_terminal());
         let (sender, keys) = mpsc::channel(16);
         if let Some(mut settings) = terminal.clone() {
             settings.local_modes.remove(LocalModes::ICANON | LocalModes::ECHO);

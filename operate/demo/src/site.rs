@@ -60,25 +60,25 @@ impl DemoSite {
             site.add(name, &format!(include_str!("gate.toml"), address = address))?;
         }
         site.add("cloud", "")?;
-        let invitation = site.insist(FIRST, "cluster invite").await?;
+        let invitation = site.run_with_retries(FIRST, "cluster invite").await?;
         let line = invitation
             .split_whitespace()
             .find(|word| word.contains('@'))
             .context("`primer cluster invite` did not print an invitation")?;
-        site.insist(SECOND, &format!("cluster join {line}")).await?;
-        site.insist(FIRST, "cluster ready").await?;
-        site.insist(CLOUD, "queue ls").await?;
+        site.run_with_retries(SECOND, &format!("cluster join {line}")).await?;
+        site.run_with_retries(FIRST, "cluster ready").await?;
+        site.run_with_retries(CLOUD, "queue ls").await?;
         let each = |option| plant.filters.iter().flat_map(|filter| [option, *filter]).collect::<Vec<_>>().join(" ");
         let cloud = site.brokers[CLOUD].port;
-        site.insist(FIRST, &format!("queue create {} --prefetch 10", plant.queue)).await?;
-        site.insist(FIRST, &format!("log create {LOG} {}", each("--bind"))).await?;
-        site.insist(
+        site.run_with_retries(FIRST, &format!("queue create {} --prefetch 10", plant.queue)).await?;
+        site.run_with_retries(FIRST, &format!("log create {LOG} {}", each("--bind"))).await?;
+        site.run_with_retries(
             FIRST,
             &format!("bridge create cloud mqtt://127.0.0.1:{cloud} --retry ['1s','2s','1s'] {}", each("--out")),
         )
         .await?;
-        site.insist(SECOND, &format!("log show {LOG}")).await?;
-        site.insist(SECOND, "cluster ready").await?;
+        site.run_with_retries(SECOND, &format!("log show {LOG}")).await?;
+        site.run_with_retries(SECOND, "cluster ready").await?;
         Ok(site)
     }
 
@@ -125,13 +125,13 @@ impl DemoSite {
         let mut command = self.command();
         command.args(words.split(' ')).args(["-p", &self.brokers[index].port.to_string()]);
         let output = spawn_blocking(move || command.output()).await??;
-        let said = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
-        ensure!(output.status.success(), "{}{}", said(&output.stdout), said(&output.stderr));
-        Ok(said(&output.stdout))
+        let to_text = |bytes| String::from_utf8_lossy(bytes).trim().to_owned();
+        ensure!(output.status.success(), "{}{}", to_text(&output.stdout), to_text(&output.stderr));
+        Ok(to_text(&output.stdout))
     }
 
     /// Retries a command until it succeeds.
-    async fn insist(&mut self, index: usize, words: &str) -> anyhow::Result<String> {
+    async fn run_with_retries(&mut self, index: usize, words: &str) -> anyhow::Result<String> {
         let end = Instant::now() + START_TIMEOUT;
         loop {
             let outcome = self.run(index, words).await;

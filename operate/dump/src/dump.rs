@@ -59,9 +59,9 @@ pub enum Secrets {
 /// # Errors
 /// Returns [`DumpError::NoStore`] otherwise.
 pub fn check_store_exists(directory: &Path) -> Result<(), DumpError> {
-    let is_of_a_store = |name: &str| name.contains(".redb") || name.starts_with("next");
+    let is_store_file = |name: &str| name.contains(".redb") || name.starts_with("next");
     let has_store = std::fs::read_dir(directory).is_ok_and(|mut entries| {
-        entries.any(|entry| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_of_a_store)))
+        entries.any(|entry| entry.is_ok_and(|entry| entry.file_name().to_str().is_some_and(is_store_file)))
     });
     if has_store { Ok(()) } else { Err(DumpError::NoStore { directory: directory.to_owned() }) }
 }
@@ -188,9 +188,9 @@ pub(super) fn write<C: DumpableStore>(
     visited.map_err(DumpError::Store)?;
     left_out += collector.left_out + store.report().messages_lost();
     left_out += keyed::visit(&collector.rows, store.state(), &mut |row| writer.row(row));
-    let logs = collector.of_logs.into_logs(store.state(), &store.disk());
-    let of_logs = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
-    left_out += of_logs.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
+    let logs = collector.log_batches.into_logs(store.state(), &store.disk());
+    let logs_left_out = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
+    left_out += logs_left_out.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
     let progress = writer.end(left_out)?;
     Ok(DumpSummary { progress, left_out, files_damaged: store.report().files_damaged() })
 }

@@ -25,9 +25,10 @@ use super::{
 /// Converts a stored session and counts its invalid entries. Returns `None` if the queue is not a session.
 pub(super) fn session(queue: &StoredQueueState, deadlines: DeadlineConverter) -> Option<(DumpedSession<'static>, u64)> {
     // A connection whose session ended with it may still have a will to publish, like an expired session.
-    let of_connection = queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
-    let expiry_s = if of_connection.is_some() { 0 } else { SESSION_NEVER_EXPIRES };
-    let client_id = of_connection.or_else(|| client_id(queue))?.to_owned();
+    let connection_client_id =
+        queue.name.strip_prefix(&[schema::CONNECTION]).and_then(|id| std::str::from_utf8(id).ok());
+    let expiry_s = if connection_client_id.is_some() { 0 } else { SESSION_NEVER_EXPIRES };
+    let client_id = connection_client_id.or_else(|| client_id(queue))?.to_owned();
     let number = |key: &[u8]| queue.entries.get(key).map(schema::ValueReader);
     let expiry_s = number(schema::EXPIRY).and_then(|mut value| value.u32()).unwrap_or(expiry_s);
     let gone_at = number(schema::GONE_AT).and_then(|mut value| value.u64()).map(SteadyTime::from_ms);
@@ -220,7 +221,7 @@ pub(super) fn properties(bytes: &[u8]) -> Option<DumpedProperties<'_>> {
 /// Groups each record's destinations, which the store yields one at a time.
 #[derive(Default)]
 pub(super) struct MessageCollector {
-    pub(super) of_logs: FoundBatches,
+    pub(super) log_batches: FoundBatches,
     pub(super) rows: FoundRows,
     deadlines: DeadlineConverter,
     /// Part number, in a cluster backup.
@@ -239,18 +240,18 @@ impl MessageCollector {
         Self { deadlines, part, superseded, ..Self::default() }
     }
 
-    /// Adds a destination. If it starts a new record, passes the previous record to `whole`.
+    /// Adds a destination. If it starts a new record, passes the previous record to `emit`.
     pub(super) fn take(
         &mut self,
         state: &StoreState,
         stored: &StoredMessageView<'_>,
-        whole: &mut dyn FnMut(DumpedMessage<'_>),
+        emit: &mut dyn FnMut(DumpedMessage<'_>),
     ) {
-        if self.of_logs.take(state, stored) || self.rows.take(state, stored) {
+        if self.log_batches.take(state, stored) || self.rows.take(state, stored) {
             return;
         }
         if stored.sequence != self.sequence {
-            self.end(whole);
+            self.end(emit);
             self.sequence = stored.sequence;
             let expires_at = stored.expires_steady_ms.map(SteadyTime::from_ms);
             self.expires_unix_ms = expires_at.map(|at| self.deadlines.unix_ms(at));
@@ -270,14 +271,14 @@ impl MessageCollector {
         self.to.push(to);
     }
 
-    /// Passes the last record to `whole`.
-    pub(super) fn end(&mut self, whole: &mut dyn FnMut(DumpedMessage<'_>)) {
+    /// Passes the last record to `emit`.
+    pub(super) fn end(&mut self, emit: &mut dyn FnMut(DumpedMessage<'_>)) {
         let to = std::mem::take(&mut self.to);
         if to.is_empty() {
             return;
         }
         match message(self.sequence, self.expires_unix_ms, &self.content, to) {
-            Some(message) => whole(message),
+            Some(message) => emit(message),
             None => self.left_out += 1,
         }
     }

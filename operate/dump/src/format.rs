@@ -319,10 +319,10 @@ impl<'de> Deserialize<'de> for Base64<'_> {
 
 #[derive(Debug)]
 pub(super) struct DumpLineError {
-    pub(super) says: String,
+    pub(super) reason: String,
     pub(super) expected: &'static str,
 }
 
-pub(super) fn line_error(says: impl Into<String>, expected: &'static str) -> DumpLineError {
-    DumpLineError { says: says.into(), expected }
+pub(super) fn line_error(reason: impl Into<String>, expected: &'static str) -> DumpLineError {
+    DumpLineError { reason: reason.into(), expected }
 }

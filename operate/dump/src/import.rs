@@ -62,7 +62,7 @@ pub(super) struct Importer {
     store: Store,
     draft: Draft,
     changes: usize,
-    on_the_way: VecDeque<CommitId>,
+    pending_commits: VecDeque<CommitId>,
     sessions: HashMap<Box<str>, SessionTarget>,
     /// Named queues.
     queues: HashMap<Box<str>, QueueTarget>,
@@ -100,7 +100,7 @@ impl Importer {
             store,
             draft,
             changes: 1,
-            on_the_way: VecDeque::new(),
+            pending_commits: VecDeque::new(),
             sessions: HashMap::new(),
             queues: HashMap::new(),
             tables: HashSet::new(),
@@ -149,8 +149,8 @@ impl Importer {
             check_subscription(filter, record)?;
             entries.push((schema::filter_key(filter), record.to_bytes()));
         }
-        if let Some(one) = &session.will {
-            entries.push((schema::WILL.into(), will(one)?));
+        if let Some(dumped_will) = &session.will {
+            entries.push((schema::WILL.into(), will(dumped_will)?));
         }
         for id in &session.received {
             entries.push((schema::by_packet_id(schema::INBOUND, packet_id(*id)?), [].into()));
@@ -199,10 +199,10 @@ impl Importer {
     /// Returns a destination's queue, position and note, and appends any additional changes to `changes`.
     fn destination(
         &mut self,
-        one: &DumpDestination,
+        destination: &DumpDestination,
         changes: &mut Vec<StoreChange>,
     ) -> Result<(QueueId, u64, Vec<u8>), DumpLineError> {
-        match one {
+        match destination {
             DumpDestination::Session { client_id, position, qos, retain, ids, share, .. } => {
                 const KNOWN: &str = "the session to be defined before its messages";
                 let target = self.sessions.get_mut(&**client_id);
@@ -261,32 +261,32 @@ impl Importer {
             return Ok(());
         }
         self.submit()?;
-        while self.on_the_way.len() > DRAFTS_MAX {
+        while self.pending_commits.len() > DRAFTS_MAX {
             self.wait()?;
         }
         Ok(())
     }
 
     fn submit(&mut self) -> Result<(), DumpError> {
-        self.store.admits().map_err(|refusal| DumpError::Refused { says: refusal.to_string() })?;
-        self.on_the_way.push_back(self.store.submit(std::mem::take(&mut self.draft)));
+        self.store.admits().map_err(|refusal| DumpError::Refused { reason: refusal.to_string() })?;
+        self.pending_commits.push_back(self.store.submit(std::mem::take(&mut self.draft)));
         self.changes = 0;
         Ok(())
     }
 
     fn wait(&mut self) -> Result<(), DumpError> {
-        let Some(commit) = self.on_the_way.pop_front() else { return Ok(()) };
+        let Some(commit) = self.pending_commits.pop_front() else { return Ok(()) };
         if is_durable(&self.store, commit) {
             return Ok(());
         }
         let refusal = self.store.admits().err();
-        let says = refusal.map_or_else(|| "disk is not writable".to_owned(), |refusal| refusal.to_string());
-        Err(DumpError::Refused { says })
+        let reason = refusal.map_or_else(|| "disk is not writable".to_owned(), |refusal| refusal.to_string());
+        Err(DumpError::Refused { reason })
     }
 
     /// Flushes the remaining data and closes the store.
     pub(super) fn finish(mut self, logs: &mut LogImport) -> Result<(), DumpError> {
-        self.on_the_way.extend(logs.drafts(&self.store).into_iter().map(|draft| self.store.submit(draft)));
+        self.pending_commits.extend(logs.drafts(&self.store).into_iter().map(|draft| self.store.submit(draft)));
         let sessions = std::mem::take(&mut self.sessions);
         for SessionTarget { queue, lowest } in
             sessions.into_values().filter(|target| (1..u64::MAX).contains(&target.lowest))
@@ -303,7 +303,7 @@ impl Importer {
             }
         }
         self.submit()?;
-        while !self.on_the_way.is_empty() {
+        while !self.pending_commits.is_empty() {
             self.wait()?;
         }
         self.store.close();
@@ -344,13 +344,13 @@ impl Importer {
             self.queues.insert((*queue.name).into(), target);
             return Ok(());
         };
-        let (united, offset) = merge_queues(there, queue);
-        let (id, groups) = self.write_queue(&united)?;
-        let next = united.next;
+        let (merged, offset) = merge_queues(there, queue);
+        let (id, groups) = self.write_queue(&merged)?;
+        let next = merged.next;
         let used = RangeSet::default();
         let wants_later = wants(there, &groups);
         let wants = wants(queue, &groups);
-        self.queues.insert(united.name.into(), QueueTarget { queue: id, offset, next, used, wants, wants_later });
+        self.queues.insert(merged.name.into(), QueueTarget { queue: id, offset, next, used, wants, wants_later });
         Ok(())
     }
 
@@ -406,14 +406,14 @@ impl Importer {
         for TableDumpEntry { key, value } in &table.entries {
             check_entry(name, key, &value.0)?;
             if !keys.insert(key) {
-                let says = format!("duplicate key {key:?} in table {name:?}");
-                return Err(line_error(says, "unique keys"));
+                let message = format!("duplicate key {key:?} in table {name:?}");
+                return Err(line_error(message, "unique keys"));
             }
         }
         let bytes = table.bytes();
         if bytes > TABLE_BYTES_MAX {
-            let says = format!("table {name:?} is too large ({bytes} bytes)");
-            return Err(line_error(says, "at most 8,388,608 bytes of keys and values"));
+            let message = format!("table {name:?} is too large ({bytes} bytes)");
+            return Err(line_error(message, "at most 8,388,608 bytes of keys and values"));
         }
         Ok(())
     }
@@ -438,8 +438,8 @@ impl Importer {
         row.check()?;
         let DumpedRow { table, key, value } = row;
         if self.has_row(row) {
-            let says = format!("duplicate row {key:?} in table {table:?}");
-            return Err(line_error(says, "unique keys"));
+            let message = format!("duplicate row {key:?} in table {table:?}");
+            return Err(line_error(message, "unique keys"));
         }
         let (name, mut target) = self.keyed_tables.remove_entry(&**table).unwrap_or_else(|| {
             ((**table).into(), KeyedTarget { queue: self.define(keyed_name(table)), keys: HashSet::new() })
@@ -492,8 +492,8 @@ impl QueueTarget {
         let position = place.position.saturating_add(self.offset);
         let note = note(place)?;
         if self.used.contains(position) {
-            let says = format!("duplicate message at position {} in queue {:?}", place.position, place.name);
-            return Err(line_error(says, ONCE));
+            let message = format!("duplicate message at position {} in queue {:?}", place.position, place.name);
+            return Err(line_error(message, ONCE));
         }
         self.used.insert(position, position);
         for GroupPending { group, from, done } in &self.wants {
@@ -560,9 +560,9 @@ fn check_subscription(filter: &str, record: &SubscriptionRecord) -> Result<(), D
         return Err(line_error("invalid subscription identifier", "1 to 268,435,455"));
     }
     if record.options().is_none() {
-        let says =
+        let message =
             format!("invalid subscription options (QoS {}, retain_handling {})", record.qos, record.retain_handling);
-        return Err(line_error(says, "0, 1 or 2 for each"));
+        return Err(line_error(message, "0, 1 or 2 for each"));
     }
     Ok(())
 }
@@ -633,7 +633,7 @@ fn merge_queues(there: &DumpedQueue, queue: &DumpedQueue) -> (DumpedQueue, u64) 
         until_unix_ms,
         position,
     };
-    let united = DumpedQueue {
+    let merged = DumpedQueue {
         name: there.name.clone(),
         definition: there.definition.as_ref().or(queue.definition.as_ref()).cloned(),
         paused: there.paused || queue.paused,
@@ -641,7 +641,7 @@ fn merge_queues(there: &DumpedQueue, queue: &DumpedQueue) -> (DumpedQueue, u64) 
         groups,
         ids: ids.into_iter().map(identifier).collect(),
     };
-    (united, offset)
+    (merged, offset)
 }
 
 /// Returns the positions that each group has yet to receive.
@@ -669,14 +669,14 @@ fn check_groups(queue: &DumpedQueue, there: Option<&DumpedQueue>) -> Result<(), 
         check_position(group.from)?;
         group.deliveries.iter().try_for_each(|(position, _)| check_position(*position))?;
         if group.done.iter().any(|(first, last)| first > last) {
-            let says = format!("group {:?} has an acknowledged range that ends before it starts", group.name);
-            return Err(line_error(says, "[first, last] in ascending order"));
+            let message = format!("group {:?} has an acknowledged range that ends before it starts", group.name);
+            return Err(line_error(message, "[first, last] in ascending order"));
         }
     }
     names.extend(there.iter().flat_map(|there| &there.groups).map(|group| &*group.name));
     if names.len() > GROUPS_MAX {
-        let says = format!("queue {:?} would have {} groups", queue.name, names.len());
-        return Err(line_error(says, "at most 64, including existing groups"));
+        let message = format!("queue {:?} would have {} groups", queue.name, names.len());
+        return Err(line_error(message, "at most 64, including existing groups"));
     }
     Ok(())
 }

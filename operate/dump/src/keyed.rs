@@ -27,8 +27,8 @@ impl DumpedRow<'_> {
             ));
         }
         if value.0.len() > VALUE_BYTES_MAX {
-            let says = format!("value of key {key:?} in table {table:?} is {} bytes long", value.0.len());
-            return Err(line_error(says, "at most 1,048,576 bytes"));
+            let message = format!("value of key {key:?} in table {table:?} is {} bytes long", value.0.len());
+            return Err(line_error(message, "at most 1,048,576 bytes"));
         }
         Ok(())
     }

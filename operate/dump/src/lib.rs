@@ -111,10 +111,10 @@ pub enum DumpError {
         source: io::Error,
     },
     /// The file is not a dump.
-    #[error("not a Primer backup: first line must be {{\"primer_dump\":{{...}}}}, got {says}")]
+    #[error("not a Primer backup: first line must be {{\"primer_dump\":{{...}}}}, got {found}")]
     NoDump {
         /// Description of the first line.
-        says: String,
+        found: String,
     },
     /// The dump was written by an incompatible version of Primer.
     #[error(
@@ -127,12 +127,12 @@ pub enum DumpError {
         found: u64,
     },
     /// A line is invalid.
-    #[error("invalid backup at line {line}: {says}; expected {expected}")]
+    #[error("invalid backup at line {line}: {reason}; expected {expected}")]
     Line {
         /// Line number, starting at 1.
         line: u64,
         /// Description of the error.
-        says: String,
+        reason: String,
         /// Description of a valid value.
         expected: String,
     },
@@ -143,22 +143,22 @@ pub enum DumpError {
         line: u64,
     },
     /// The checksum does not match.
-    #[error("backup is corrupt: checksum is {found}, expected {says}")]
+    #[error("backup is corrupt: checksum is {found}, expected {expected}")]
     Altered {
         /// Checksum computed from the file's lines.
         found: String,
         /// Checksum recorded in the end marker.
-        says: String,
+        expected: String,
     },
     /// A line count does not match the end marker.
-    #[error("backup is corrupt: number of {what} is {found}, expected {says}")]
+    #[error("backup is corrupt: number of {what} is {found}, expected {expected}")]
     Count {
         /// The type of line that was counted.
         what: &'static str,
         /// Number of such lines in the file.
         found: u64,
         /// Count recorded in the end marker.
-        says: u64,
+        expected: u64,
     },
     /// The data directory is not empty.
     #[error(
@@ -194,10 +194,10 @@ pub enum DumpError {
         directory: PathBuf,
     },
     /// The new store rejected a write.
-    #[error("failed to write to the new store: {says}")]
+    #[error("failed to write to the new store: {reason}")]
     Refused {
         /// Why the write was rejected.
-        says: String,
+        reason: String,
     },
     /// The new store cannot be created, or cannot replace the old one.
     #[error("failed to create the new store in {}", directory.display())]

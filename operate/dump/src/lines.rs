@@ -31,7 +31,7 @@ impl<R: BufRead> LineReader<R> {
 
     /// Reads the header of a single dump or a cluster backup.
     pub(super) fn begin_part(input: R) -> Result<(Self, Header), DumpError> {
-        let empty = || DumpError::NoDump { says: "an empty file".to_owned() };
+        let empty = || DumpError::NoDump { found: "an empty file".to_owned() };
         let (lines, header) = Self::begin_after(input, 0)?.ok_or_else(empty)?;
         if header.part.as_ref().is_some_and(|part| part.number != 1) {
             return Err(out_of_order(1, 1));
@@ -91,9 +91,9 @@ impl<R: BufRead> LineReader<R> {
         let line = serde_json::from_slice(&self.line).map_err(|error| json_line_error(number, &error))?;
         match &line {
             DumpLine::PrimerDump(_) | DumpLine::End(_) => {
-                let says = "unexpected second header".to_owned();
+                let reason = "unexpected second header".to_owned();
                 let expected = "a session, queue, table, message or end marker (backups cannot be concatenated)";
-                return Err(DumpError::Line { line: number, says, expected: expected.to_owned() });
+                return Err(DumpError::Line { line: number, reason, expected: expected.to_owned() });
             }
             line => progress.count(line),
         }
@@ -123,9 +123,9 @@ impl<R: BufRead> LineReader<R> {
             _ => DumpError::Read { line: number, source },
         })?;
         if read as u64 > LINE_BYTES_MAX {
-            let says = "line is too long".to_owned();
+            let reason = "line is too long".to_owned();
             let expected = format!("at most {LINE_BYTES_MAX} bytes");
-            return Err(DumpError::Line { line: number + 1, says, expected });
+            return Err(DumpError::Line { line: number + 1, reason, expected });
         }
         // Only the last line may omit its newline, and the line type identifies it.
         if read == 0 || (self.line.last() != Some(&b'\n') && number > 0 && !is_end(&self.line)) {
@@ -149,12 +149,12 @@ impl<R: BufRead> LineReader<R> {
         };
         let found = hexadecimal(self.crc);
         if found != end.crc32c {
-            return Err(DumpError::Altered { found, says: end.crc32c });
+            return Err(DumpError::Altered { found, expected: end.crc32c });
         }
         let has_next_part = self.part.as_ref().is_some_and(|part| part.number < part.of);
         if !has_next_part && self.read()? {
-            let says = "unexpected data after the end marker".to_owned();
-            return Err(DumpError::Line { line: self.number, says, expected: "end of file".to_owned() });
+            let reason = "unexpected data after the end marker".to_owned();
+            return Err(DumpError::Line { line: self.number, reason, expected: "end of file".to_owned() });
         }
         Ok(end)
     }
@@ -170,9 +170,9 @@ impl<R: BufRead> LineReader<R> {
             ("rows", rows, end.rows),
             ("messages", messages, end.messages),
         ];
-        for (what, found, says) in counts {
-            if found != says {
-                return Err(DumpError::Count { what, found, says });
+        for (what, found, expected) in counts {
+            if found != expected {
+                return Err(DumpError::Count { what, found, expected });
             }
         }
         Ok(())
@@ -193,8 +193,8 @@ impl DumpProgress {
 }
 
 fn out_of_order(line: u64, number: usize) -> DumpError {
-    let says = "unexpected header".to_owned();
-    DumpError::Line { line, says, expected: format!("part {number} of the backup") }
+    let reason = "unexpected header".to_owned();
+    DumpError::Line { line, reason, expected: format!("part {number} of the backup") }
 }
 
 pub(super) fn hexadecimal(crc: u32) -> String {
@@ -213,14 +213,14 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
     let format = value.ok().and_then(|value| value.get("primer_dump")?.get("format")?.as_u64());
     let Some(format) = format else {
         let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]);
-        return Err(DumpError::NoDump { says: format!("{:?}", text.trim_end()) });
+        return Err(DumpError::NoDump { found: format!("{:?}", text.trim_end()) });
     };
     if ![FORMAT, FORMAT_OF_PARTS].map(u64::from).contains(&format) {
         return Err(DumpError::UnknownFormat { found: format });
     }
     match serde_json::from_slice(line) {
         Ok(DumpLine::PrimerDump(header)) => Ok(header),
-        Ok(_) => Err(DumpError::NoDump { says: "a different record".to_owned() }),
+        Ok(_) => Err(DumpError::NoDump { found: "a different record".to_owned() }),
         Err(error) => Err(json_line_error(1, &error)),
     }
 }
@@ -230,10 +230,10 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
 fn json_line_error(line: u64, error: &serde_json::Error) -> DumpError {
     let text = error.to_string();
     let text = text.rsplit_once(" at line ").map_or(&*text, |(text, _)| text);
-    let (says, expected) = match text.split_once(", expected ") {
-        Some((says, expected)) => (says, expected.to_owned()),
+    let (reason, expected) = match text.split_once(", expected ") {
+        Some((reason, expected)) => (reason, expected.to_owned()),
         None if error.is_data() => (text, "a known field with a valid value".to_owned()),
         None => (text, "one JSON object per line".to_owned()),
     };
-    DumpError::Line { line, says: format!("column {}: {says}", error.column()), expected }
+    DumpError::Line { line, reason: format!("column {}: {reason}", error.column()), expected }
 }

@@ -75,14 +75,14 @@ pub(super) fn add(log_import: &mut LogImport, record: &DumpedRecord<'_>) -> Resu
 }
 
 pub(super) fn write(log_import: &mut LogImport, is_due: bool) -> Result<(), DumpError> {
-    log_import.write(is_due).map_err(|error| DumpError::Refused { says: error.to_string() })
+    log_import.write(is_due).map_err(|error| DumpError::Refused { reason: error.to_string() })
 }
 
 /// Carries over a log from the existing store during a merge. Returns the number of omitted records.
 pub(super) fn keep(log_import: &mut LogImport, log: &mut StoredLog) -> Result<u64, DumpError> {
     match log_import.begin(log.header.clone()) {
         Err(LogError::Exists(_)) if log.header.next_offset == 0 => return Ok(0),
-        begun => begun.map_err(|_| DumpError::LogTwice { name: log.header.name.clone() })?,
+        result => result.map_err(|_| DumpError::LogTwice { name: log.header.name.clone() })?,
     }
     let mut failed = None;
     let mut left_out = 0;
@@ -91,5 +91,5 @@ pub(super) fn keep(log_import: &mut LogImport, log: &mut StoredLog) -> Result<u6
         failed = failed.take().or(write(log_import, false).err());
     });
     failed.map_or_else(|| write(log_import, true), Err)?;
-    Ok(left_out + missing.map_err(|error| DumpError::Refused { says: error.to_string() })?)
+    Ok(left_out + missing.map_err(|error| DumpError::Refused { reason: error.to_string() })?)
 }

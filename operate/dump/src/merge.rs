@@ -110,8 +110,10 @@ pub(super) fn merge(
     restored.left_out += collector.left_out;
     match (failed, visited) {
         (Some(error), _) => Err(error),
-        (None, Err(error)) => Err(DumpError::Refused { says: error.to_string() }),
-        (None, Ok(())) => keep_rows(&collector.rows, existing.state(), importer, restored).map(|()| collector.of_logs),
+        (None, Err(error)) => Err(DumpError::Refused { reason: error.to_string() }),
+        (None, Ok(())) => {
+            keep_rows(&collector.rows, existing.state(), importer, restored).map(|()| collector.log_batches)
+        }
     }
 }
 

@@ -309,9 +309,9 @@ fn build(
     let merge = policy == ExistingData::Merge;
     let folder: Arc<dyn Disk> = Arc::new(Folder::take(&directory)?);
     let opened = |source: OpenError| DumpError::Open { directory: directory.clone(), source };
-    let look = || OfflineStore::open(Arc::clone(&folder)).map_err(opened);
+    let open_store = || OfflineStore::open(Arc::clone(&folder)).map_err(opened);
     let mut restored = RestoreSummary::default();
-    let mut existing = look()?;
+    let mut existing = open_store()?;
     check_existing_store(&directory, &mut existing, policy)?;
     let mut there = QueuesByName::new();
     let mut replaced = None;
@@ -319,11 +319,11 @@ fn build(
     if merge && queue_export::queues(existing.state()).next().is_some() {
         there = merge::queues_of(&mut existing, &mut restored).map_err(opened)?;
         drop(existing);
-        existing = look()?;
+        existing = open_store()?;
     } else if !merge && tables::tables_without_hold(existing.state()).next().is_some() {
         drop(existing);
-        replaced = Some(dump_to_memory(&mut look()?)?);
-        existing = look()?;
+        replaced = Some(dump_to_memory(&mut open_store()?)?);
+        existing = open_store()?;
     }
     let failed = |source| DumpError::Build { directory: directory.clone(), source };
     let building = StagedStore::begin(&directory).map_err(failed)?;
@@ -337,9 +337,9 @@ fn build(
                 table.merge_existing(existing.state(), redact);
             }
         }
-        take(line, &there, &mut importer, &mut log_import)?.map_err(|DumpLineError { says, expected }| {
+        take(line, &there, &mut importer, &mut log_import)?.map_err(|DumpLineError { reason, expected }| {
             let expected = expected.to_owned();
-            DumpError::Line { line: number, says, expected }
+            DumpError::Line { line: number, reason, expected }
         })?;
         importer.write()
     })?;
@@ -401,10 +401,10 @@ fn check_existing_store(directory: &Path, existing: &mut OfflineStore, policy: E
     }
     let sessions = existing.state().queues().filter(|(_, queue)| export::client_id(queue).is_some()).count() as u64;
     let mut queues = 0;
-    let mut says_something = false;
+    let mut has_metadata = false;
     for (queue, nonsense) in queue_export::queues(existing.state()) {
         queues += 1;
-        says_something |= queue.has_metadata() || nonsense > 0;
+        has_metadata |= queue.has_metadata() || nonsense > 0;
     }
     let tables = tables::tables_without_hold(existing.state()).count() as u64;
     let mut found = FoundRows::default();
@@ -420,7 +420,7 @@ fn check_existing_store(directory: &Path, existing: &mut OfflineStore, policy: E
     });
     let rows = rows + invalid;
     let messages = existing.report().messages.saturating_sub(records);
-    let is_used = sessions > 0 || says_something || device_rows > 0 || messages > 0;
+    let is_used = sessions > 0 || has_metadata || device_rows > 0 || messages > 0;
     if is_used || policy == ExistingData::Refuse && (tables > 0 || rows > 0) {
         return Err(DumpError::NotEmpty { directory: directory.to_owned(), sessions, queues, tables, rows, messages });
     }

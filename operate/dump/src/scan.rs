@@ -85,12 +85,10 @@ pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> boo
         if retained.is_none() && places.is_empty() {
             continue;
         }
-        let properties = encoded(&message.properties).map_err(|DumpLineError { says, expected }| DumpError::Line {
-            line: number,
-            says,
-            expected: expected.to_owned(),
+        let properties = encoded(&message.properties).map_err(|DumpLineError { reason, expected }| {
+            DumpError::Line { line: number, reason, expected: expected.to_owned() }
         })?;
-        let goes_on = each(ScannedMessage {
+        let should_continue = each(ScannedMessage {
             topic: &message.topic,
             payload: &message.payload.0,
             properties: &properties,
@@ -98,7 +96,7 @@ pub fn scan(input: impl BufRead, each: &mut dyn FnMut(ScannedMessage<'_>) -> boo
             retained,
             places,
         });
-        if !goes_on {
+        if !should_continue {
             return Ok(());
         }
     }
@@ -149,7 +147,7 @@ fn encoded(properties: &DumpedProperties<'_>) -> Result<Vec<u8>, DumpLineError> 
     if all.into_iter().all(|property| put(&mut out, property)) {
         return Ok(out);
     }
-    Err(DumpLineError { says: "property is too long".to_owned(), expected: "at most 65,535 bytes" })
+    Err(DumpLineError { reason: "property is too long".to_owned(), expected: "at most 65,535 bytes" })
 }
 
 #[cfg(test)]
@@ -180,7 +178,7 @@ mod tests {
             crc32c::crc32c(dump.as_bytes())
         );
         let mut count = 0;
-        let mut look = |message: ScannedMessage<'_>| {
+        let mut visit = |message: ScannedMessage<'_>| {
             count += 1;
             assert_eq!((message.topic, message.payload, message.retained), ("a/b", &b"42"[..], Some(1)));
             assert_eq!(PropertyIter::of(message.properties).user("unit"), Some("bar"));
@@ -191,8 +189,8 @@ mod tests {
             assert_eq!(place.dead, Some(("o".to_owned(), "rule".to_owned(), 2)));
             true
         };
-        scan(format!("{dump}{end}").as_bytes(), &mut look).unwrap();
-        assert!(matches!(scan(dump.as_bytes(), &mut look), Err(DumpError::CutOff { line: 4 })));
+        scan(format!("{dump}{end}").as_bytes(), &mut visit).unwrap();
+        assert!(matches!(scan(dump.as_bytes(), &mut visit), Err(DumpError::CutOff { line: 4 })));
         assert_eq!(count, 2);
     }
 }

@@ -157,10 +157,10 @@ pub fn survey(
             queues.entry(stored.queue).or_insert_with(|| QueueSurvey { name: name(), ..QueueSurvey::default() });
         queue.messages += 1;
         queue.bytes += u64::from(stored.len);
-        let least = |known: Option<u64>, one: u64| Some(known.map_or(one, |known| known.min(one)));
-        queue.oldest_sequence = least(queue.oldest_sequence, stored.sequence);
+        let min_of = |known: Option<u64>, value: u64| Some(known.map_or(value, |known| known.min(value)));
+        queue.oldest_sequence = min_of(queue.oldest_sequence, stored.sequence);
         if let DumpDestination::Queue(place) = to {
-            queue.oldest_unix_ms = least(queue.oldest_unix_ms, place.published_unix_ms);
+            queue.oldest_unix_ms = min_of(queue.oldest_unix_ms, place.published_unix_ms);
         }
         if survey.oldest.as_ref().is_none_or(|oldest| stored.sequence < oldest.sequence) {
             survey.oldest = Some(OldestMessage { sequence: stored.sequence, topic: topic.to_owned(), queue: name() });

@@ -86,9 +86,11 @@ impl DumpedTable<'_> {
             return;
         };
         for TableDumpEntry { key, value } in &mut self.entries {
-            let whole = existing.entries.get(key.as_bytes());
-            if let Some(whole) = whole.filter(|whole| redact(&self.name, key, whole).as_deref() == Some(&value.0)) {
-                value.0 = whole.to_vec().into();
+            let unredacted = existing.entries.get(key.as_bytes());
+            if let Some(unredacted) =
+                unredacted.filter(|unredacted| redact(&self.name, key, unredacted).as_deref() == Some(&value.0))
+            {
+                value.0 = unredacted.to_vec().into();
             }
         }
     }
@@ -149,8 +151,8 @@ pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), Du
         return Err(line_error(format!("key in table {table:?} is {} bytes long", key.len()), "1 to 1,024 bytes"));
     }
     if value.len() > TABLE_VALUE_BYTES_MAX {
-        let says = format!("value of key {key:?} in table {table:?} is {} bytes long", value.len());
-        return Err(line_error(says, "at most 524,288 bytes"));
+        let message = format!("value of key {key:?} in table {table:?} is {} bytes long", value.len());
+        return Err(line_error(message, "at most 524,288 bytes"));
     }
     Ok(())
 }

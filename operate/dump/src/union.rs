@@ -295,10 +295,10 @@ fn keep_best_replicas(chosen: &mut HashMap<String, Replica>, others: HashMap<Str
 
 /// Returns the first position that all of a queue's groups will treat as a new message.
 fn first_unused(queue: &DumpedQueue) -> u64 {
-    let of_groups = queue.groups.iter().flat_map(|group| {
+    let group_positions = queue.groups.iter().flat_map(|group| {
         let done = group.done.iter().map(|(_, last)| *last);
         let delivered = group.deliveries.iter().map(|(position, _)| *position);
         done.chain(delivered).map(|position| position.saturating_add(1)).chain([group.from])
     });
-    of_groups.fold(queue.next, u64::max)
+    group_positions.fold(queue.next, u64::max)
 }

@@ -37,7 +37,7 @@ pub(crate) type AppState = State<Arc<App>>;
 pub(crate) struct App {
     pub(crate) console: Console,
     pub(crate) inspector: Arc<Inspector>,
-    pub(crate) entrance: WebListener,
+    pub(crate) web_listener: WebListener,
     pub(crate) address: SocketAddr,
     pub(crate) host_name: String,
     pub(crate) start_unix_ms: u64,
@@ -63,7 +63,7 @@ impl App {
     pub(crate) fn new(
         console: Console,
         inspector: Arc<Inspector>,
-        entrance: WebListener,
+        web_listener: WebListener,
         address: SocketAddr,
         policy: Policy,
     ) -> Self {
@@ -73,7 +73,7 @@ impl App {
             start_unix_ms: console.node().backend().clock().unix_ms(),
             console,
             inspector,
-            entrance,
+            web_listener,
             address,
             host_name: primer_broker::cluster::host_name(),
             policy: RwLock::new(policy),
@@ -119,14 +119,14 @@ impl App {
         let user = maker.as_ref().and_then(|maker| maker.user());
         let name = user.unwrap_or("sign-in link").into();
         // Delayed messages published from the link's session depend on the same password.
-        let password = user.map(|user| self.entrance.password_credential(user)).unwrap_or_default();
+        let password = user.map(|user| self.web_listener.password_credential(user)).unwrap_or_default();
         let credential = password.and(Credential::new(move || maker.as_ref().is_none_or(|by| by.is_authorized())));
         format!("{}/login?token={}", self.url(), self.links.issue(TokenHolder { name, role, credential }))
     }
 
     pub(crate) fn url(&self) -> String {
         let ip = Some(self.address.ip()).filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let scheme = if self.entrance.tls().is_some() { "https" } else { "http" };
+        let scheme = if self.web_listener.tls().is_some() { "https" } else { "http" };
         format!("{scheme}://{}", SocketAddr::new(ip, self.address.port()))
     }
 

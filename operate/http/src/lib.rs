@@ -72,10 +72,10 @@ impl Admin {
         options: Options,
         policy: Policy,
     ) -> Result<Self, HttpStartError> {
-        let entrance = WebListener::new(&console, options.bind, options.tls)?;
-        let bound = entrance.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
+        let web_listener = WebListener::new(&console, options.bind, options.tls)?;
+        let bound = web_listener.bind().and_then(|socket| Ok((socket.local_addr()?, socket)));
         let (address, socket) = bound.map_err(|error| HttpStartError::Bind(options.bind, error))?;
-        let app = Arc::new(App::new(console, inspector, entrance, address, policy));
+        let app = Arc::new(App::new(console, inspector, web_listener, address, policy));
         let archive = HistoryArchive::open(&app.console, &app.monitor);
         let mut tasks = JoinSet::new();
         api::serve_other_nodes(&app);
@@ -84,7 +84,7 @@ impl Admin {
         let _ = app.console.node().backend().find_shared_table(auth::keys::TABLE);
         tasks.spawn(server::run(Arc::clone(&app), socket));
         let shared = Arc::clone(&app);
-        tasks.spawn(async move { shared.entrance.watch_certificates().await });
+        tasks.spawn(async move { shared.web_listener.watch_certificates().await });
         let shared = Arc::clone(&app);
         tasks.spawn(async move {
             loop {

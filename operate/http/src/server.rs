@@ -39,7 +39,7 @@ struct HttpConnections {
 }
 
 impl HttpConnections {
-    async fn make_room(&mut self) {
+    async fn wait_for_slot(&mut self) {
         loop {
             while self.tasks.try_join_next().is_some() {}
             self.open.retain(|(_, task)| !task.is_finished());
@@ -75,12 +75,12 @@ pub(crate) async fn run(app: Arc<App>, socket: TcpListener) {
     loop {
         let Ok((stream, address)) = socket.accept().await else {
             // The process is out of file descriptors.
-            if !app.entrance.close_spare_file() {
+            if !app.web_listener.close_spare_file() {
                 sleep(GRACE).await;
             }
             continue;
         };
-        all.make_room().await;
+        all.wait_for_slot().await;
         app.is_crowded.store(all.open.len() >= KEPT_ALIVE_MAX, Relaxed);
         // Build the router lazily, so that it uses no memory if nobody connects.
         let router = router.get_or_insert_with(|| api::router(&app)).clone();
@@ -95,7 +95,7 @@ async fn connect(app: Arc<App>, router: Router, stream: TcpStream, peer: Arc<Htt
     #[cfg(target_os = "linux")]
     // If this fails, a dead peer just takes longer to detect.
     let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(crate::limits::ANSWER_TIME));
-    let Some(tls) = app.entrance.tls() else { return serve(router, Box::new(stream), peer).await };
+    let Some(tls) = app.web_listener.tls() else { return serve(router, Box::new(stream), peer).await };
     let handshake = async {
         // An HTTP request starts with a letter, and a TLS record never does.
         let mut first = [0];

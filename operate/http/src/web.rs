@@ -150,7 +150,7 @@ pub(crate) async fn mqtt(app: AppState, caller: Extension<HttpCaller>, request: 
     primer::frontend::system::spawn(async move {
         let Ok(stream) = hyper::upgrade::on(request).await else { return };
         let (near, far) = duplex(HEAD_BYTES_MAX);
-        app.entrance.serve_websocket(far, caller.actor.peer);
+        app.web_listener.serve_websocket(far, caller.actor.peer);
         let signed_out = async {
             while caller.credential.holds() {
                 sleep(REVOCATION_INTERVAL).await;

@@ -45,8 +45,9 @@ pub(crate) async fn run(handle: WeakBridging) {
 /// Returns the queues that have messages or losses, excluding those that another broker leads and reports on.
 fn backlogs(node: &Node) -> Vec<QueueInfo> {
     let brokers = node.cluster().map(|cluster| cluster.brokers()).unwrap_or_default();
-    let is_anothers = |info: &QueueInfo| brokers.iter().any(|peer| peer.link.is_some() && info.leader == Some(peer.id));
-    node.infos().into_iter().filter(|info| (info.messages > 0 || info.has_trimmed) && !is_anothers(info)).collect()
+    let belongs_to_peer =
+        |info: &QueueInfo| brokers.iter().any(|peer| peer.link.is_some() && info.leader == Some(peer.id));
+    node.infos().into_iter().filter(|info| (info.messages > 0 || info.has_trimmed) && !belongs_to_peer(info)).collect()
 }
 
 /// Returns the messages that make the retained ones match the alarms. Existing ones may be from an earlier run or a
@@ -54,7 +55,7 @@ fn backlogs(node: &Node) -> Vec<QueueInfo> {
 fn changes(broker: &BrokerView, alarms: &[Finding]) -> Vec<StatusMessage> {
     let own = broker.node_name();
     let peers = broker.node().cluster().map(|cluster| cluster.peers()).unwrap_or_default();
-    let is_anothers = |node: &str| node != own && peers.iter().any(|peer| peer.member.name == node);
+    let belongs_to_peer = |node: &str| node != own && peers.iter().any(|peer| peer.member.name == node);
     // If several alarms share a topic, the most severe one wins.
     let mut raised: BTreeMap<_, _> = alarms.iter().rev().map(|alarm| (topic_of(&own, alarm), alarm)).collect();
     let count = raised.len().to_string();
@@ -65,7 +66,7 @@ fn changes(broker: &BrokerView, alarms: &[Finding]) -> Vec<StatusMessage> {
         match raised.get(topic) {
             // The numbers in the text change constantly, and nobody wants to be paged for each change.
             Some(alarm) if alarm.severity == published.severity => drop(raised.remove(topic)),
-            None if !topic.split('/').nth(2).is_some_and(is_anothers) => ended.push(topic.to_owned()),
+            None if !topic.split('/').nth(2).is_some_and(belongs_to_peer) => ended.push(topic.to_owned()),
             _ => {}
         }
     }
@@ -88,9 +89,9 @@ fn topic_of(node: &str, alarm: &Finding) -> String {
     let topic = format!("$SYS/brokers/{node}/alarms/{name}");
     let named =
         [&alarm.queue, &alarm.bridge, &alarm.log, &alarm.rule, &alarm.node, &alarm.client].into_iter().flatten().next();
-    let is_unfit = |letter: char| matches!(letter, '+' | '#') || letter.is_control();
+    let is_invalid = |letter: char| matches!(letter, '+' | '#') || letter.is_control();
     match about.and(named) {
-        Some(subject) => format!("{topic}/{}", subject.replace(is_unfit, "_")),
+        Some(subject) => format!("{topic}/{}", subject.replace(is_invalid, "_")),
         None => topic,
     }
 }

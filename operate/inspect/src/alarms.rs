@@ -303,9 +303,9 @@ fn bridge_loop_alarm(broker: &BrokerView) -> Option<Finding> {
 }
 
 pub(crate) fn of_queue(queue: &QueueRow) -> Option<Finding> {
-    let trouble = queue_problem(queue);
-    let trouble = if queue.is_trimming { trouble } else { blocked_key_alarm(queue).or(trouble) };
-    Some(Finding { queue: Some(queue.name.clone()), ..trouble? })
+    let problem = queue_problem(queue);
+    let problem = if queue.is_trimming { problem } else { blocked_key_alarm(queue).or(problem) };
+    Some(Finding { queue: Some(queue.name.clone()), ..problem? })
 }
 
 fn blocked_key_alarm(queue: &QueueRow) -> Option<Finding> {

@@ -48,8 +48,9 @@ struct FlowBucket<'l> {
 pub(crate) async fn all(broker: &BrokerView) -> Vec<Flow> {
     let now_ms = broker.clock().now_ms();
     let PublishSamples { samples, window_ms } = broker.samples(now_ms);
-    let is_loss = |one: &Incident| {
-        one.kind <= Kind::Refusal && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*one.reason)
+    let is_loss = |candidate: &Incident| {
+        candidate.kind <= Kind::Refusal
+            && ![CONNECT_REFUSED, MAY_NOT_SUBSCRIBE, CANNOT_SUBSCRIBE].contains(&&*candidate.reason)
     };
     let losses =
         broker.incidents(usize::MAX, |entry| entry.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&entry.incident));
@@ -119,9 +120,9 @@ fn by_reason(incidents: &[&Incident]) -> Vec<FlowLoss> {
     all.into_values().collect()
 }
 
-fn destinations_for(broker: &BrokerView, whole: &str, qos: QoS, retain: bool) -> TopicDestinations {
+fn destinations_for(broker: &BrokerView, full_topic: &str, qos: QoS, retain: bool) -> TopicDestinations {
     let node = broker.node();
-    let topic = strip_delay_prefix(whole);
+    let topic = strip_delay_prefix(full_topic);
     let mut queues = match Address::of(topic) {
         Address::Queue(name) => node.find_queue(name).into_iter().collect(),
         _ => node.backend().queues_of(topic).unwrap_or_default(),
@@ -131,7 +132,7 @@ fn destinations_for(broker: &BrokerView, whole: &str, qos: QoS, retain: bool) ->
         rules: node.backend().ingress_for_topic(topic).into_iter().flat_map(|ingress| ingress.rules(topic)).collect(),
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
-        is_stored: node.backend().storage().is_some() && (retain || topic != whole)
+        is_stored: node.backend().storage().is_some() && (retain || topic != full_topic)
             || queues.iter().any(|queue| queue.info().is_kept),
     };
     for appender in node.backend().appenders_for_topic(topic).unwrap_or_default() {

@@ -103,7 +103,7 @@ impl OverviewCache {
 
 impl OverviewScan {
     async fn after(before: &Self, broker: &BrokerView) -> Self {
-        let begun = Instant::now();
+        let started = Instant::now();
         let at_ms = broker.clock().now_ms();
         let seconds = (at_ms - before.at_ms).max(1) as f64 / 1_000.0;
         let messages = broker.message_counts();
@@ -169,7 +169,7 @@ impl OverviewScan {
         all.flows = flows::all(broker).await;
         all.alarms = alarms::all(broker, &at_leader).await;
         all.flow_count = all.flows.len() as u64;
-        walk.took = begun.elapsed().saturating_sub(idle);
+        walk.took = started.elapsed().saturating_sub(idle);
         // A single scan can be slow because the thread was preempted.
         let pause = (walk.took.min(before.took) * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX);
         Self { next_ms: at_ms + pause.as_millis() as u64, overview: Arc::new(all), ..walk }
@@ -180,8 +180,8 @@ impl OverviewScan {
 type ConsumersByQueue = HashMap<String, [BTreeSet<String>; 2]>;
 
 fn record_consumer(all: &mut ConsumersByQueue, session: &SessionView, has_unacknowledged: bool) {
-    for whole in session.consumed_filters() {
-        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&whole, FilterDialect::Standard) {
+    for full_filter in session.consumed_filters() {
+        if let Some(FilterAddress::Queue { name, .. }) = FilterAddress::of(&full_filter, FilterDialect::Standard) {
             let [clients, busy] = all.entry(name.to_owned()).or_default();
             let id = cut(session.client_id());
             clients.insert(id.to_owned());
@@ -191,9 +191,9 @@ fn record_consumer(all: &mut ConsumersByQueue, session: &SessionView, has_unackn
 }
 
 async fn timed_yield() -> Duration {
-    let begun = Instant::now();
+    let started = Instant::now();
     yield_now().await;
-    begun.elapsed()
+    started.elapsed()
 }
 
 fn node_share(all: &Overview) -> NodeStats {
@@ -221,9 +221,9 @@ fn client_row(id: &str, status: &SessionStatus, now_ms: u64, before: &SessionTra
 }
 
 pub(crate) fn queue_row(broker: &BrokerView, now: &QueueInfo, before: &QueueInfo, seconds: f64) -> QueueRow {
-    let of_messages = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
-    let of_bytes = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
-    let limits: Vec<_> = of_messages.into_iter().chain(of_bytes).collect();
+    let message_usage = now.definition.messages_limit().map(|max| (now.messages as u64, before.messages as u64, max));
+    let byte_usage = now.definition.bytes_limit().map(|max| (now.bytes, before.bytes, max));
+    let limits: Vec<_> = message_usage.into_iter().chain(byte_usage).collect();
     let fills_disk =
         now.bytes > before.bytes && now.messages >= BACKLOG_MIN && now.definition.sync != Durability::Memory;
     let disk_left = broker.node().backend().storage().filter(|_| fills_disk).and_then(|storage| storage.full_in_ms());
@@ -241,7 +241,7 @@ pub(crate) fn queue_row(broker: &BrokerView, now: &QueueInfo, before: &QueueInfo
     let owes_most = |group: &GroupInfo| {
         group.stats.consumers > 0 && 2 * group.stats.pending.saturating_sub(group.stats.waiting) > now.messages
     };
-    let is_lasting = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
+    let is_sustained = now.messages >= before.messages.max(BACKLOG_MIN) && oldest_ms >= Some(alarms::STALLED_MS);
     // A message with an unknown timestamp has waited long enough to be evicted from memory.
     let has_waited = now.messages > 0 && oldest_ms.is_none_or(|ms| ms >= UNATTENDED_MS);
     QueueRow {
@@ -249,7 +249,7 @@ pub(crate) fn queue_row(broker: &BrokerView, now: &QueueInfo, before: &QueueInfo
         last_trim: now.last_trim.clone().filter(|_| is_trimming),
         blocked_key: now.blocked_key.clone(),
         unattended: unattended_group(now).filter(|_| has_waited).map(str::to_owned),
-        is_behind: is_lasting && !now.is_paused && now.groups.iter().any(owes_most),
+        is_behind: is_sustained && !now.is_paused && now.groups.iter().any(owes_most),
         is_from_leader: now
             .leader
             .zip(broker.node().cluster())
@@ -299,7 +299,7 @@ impl Overview {
     /// Returns the overview limited to the top rows that match the selection.
     pub(crate) fn page(&self, selection: &OverviewSelection) -> Self {
         let OverviewSelection { sort, limit, .. } = *selection;
-        let figure = |row: &ClientRow| match sort {
+        let sort_key = |row: &ClientRow| match sort {
             ClientSort::In => row.in_rate,
             ClientSort::Out => row.out_rate,
             ClientSort::Bytes => row.byte_rate,
@@ -313,7 +313,7 @@ impl Overview {
         let flows = self.flows.iter().filter(|flow| flow.publishers.iter().chain([&flow.topic]).any(is_wanted));
         let queues = self.queues.iter().filter(|row| is_wanted(&row.name));
         Self {
-            clients: first(clients, limit, |a, b| figure(b).total_cmp(&figure(a)).then_with(|| a.id.cmp(&b.id))),
+            clients: first(clients, limit, |a, b| sort_key(b).total_cmp(&sort_key(a)).then_with(|| a.id.cmp(&b.id))),
             flows: flows.take(limit).cloned().collect(),
             queues: first(queues, limit, |a, b| (b.messages, &a.name).cmp(&(a.messages, &b.name))),
             node: self.node.clone(),

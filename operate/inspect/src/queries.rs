@@ -159,8 +159,8 @@ impl Call for ListAuditEntries {
         let AuditSelection { kind, user, node, skip, limit } = self.selection;
         let lists_changes = broker.node_name() == self.changes_from;
         let is_wanted = move |entry: &AuditEntry| {
-            let is_of_node = node.as_ref().is_none_or(|node| *node == entry.node);
-            let is_listed_here = entry.kind != AuditKind::Change || lists_changes && is_of_node;
+            let matches_node = node.as_ref().is_none_or(|node| *node == entry.node);
+            let is_listed_here = entry.kind != AuditKind::Change || lists_changes && matches_node;
             is_listed_here && kind.is_none_or(|kind| kind == entry.kind) && (user.is_none() || user == entry.user)
         };
         let mut entries = spawn_blocking(move || broker.audit_entries(is_wanted)).await.ok()?;

@@ -276,7 +276,7 @@ impl ClientDiagnosis<'_> {
         let mut filters = BTreeSet::new();
         for session in self.broker.sessions() {
             let all = session.filters(SHOWN_MAX * 20);
-            filters.extend(all.into_iter().filter(|whole| is_near(split_share_group(whole).0, topic)));
+            filters.extend(all.into_iter().filter(|full_filter| is_near(split_share_group(full_filter).0, topic)));
         }
         let bound = self.broker.node().infos().into_iter().flat_map(|queue| queue.definition.bind.clone());
         filters.extend(bound.filter(|filter| is_near(filter, topic)));
@@ -433,11 +433,11 @@ impl ClientDiagnosis<'_> {
                 let user =
                     identity.username.as_ref().map_or_else(String::new, |name| format!(" as user {:?}", cut(name)));
                 let user = user + &identity.grant.as_deref().map_or_else(String::new, |grant| self.admission(grant));
-                let heard = span(self.now_ms.saturating_sub(*heard_at_ms));
+                let silent_for = span(self.now_ms.saturating_sub(*heard_at_ms));
                 self.add(
                     Fine,
                     "connection",
-                    format!("connected from {}{user}, last active {heard} ago", identity.peer),
+                    format!("connected from {}{user}, last active {silent_for} ago", identity.peer),
                     "",
                 )
             }
@@ -472,14 +472,14 @@ impl ClientDiagnosis<'_> {
     fn queues(&mut self, session: &SessionView, identity: &Identity, topic: &str) -> Option<bool> {
         let node = self.broker.node();
         let dialect = self.broker.options().dialect;
-        for whole in session.consumed_filters() {
-            let address = FilterAddress::of(&whole, dialect);
+        for full_filter in session.consumed_filters() {
+            let address = FilterAddress::of(&full_filter, dialect);
             if let Some(FilterAddress::Log { name, form, .. }) = address
                 && node.backend().appenders_for_topic(topic).iter().flatten().any(|appender| appender.log() == name)
                 && form.suffix.is_none_or(|filter| primer_core::queue::name::matches(filter, topic))
             {
                 self.add(Fine, "subscription", format!("reading log {name:?}"), "")?;
-                self.right(self.broker.denial(identity, &whole, TopicAction::Read))?;
+                self.right(self.broker.denial(identity, &full_filter, TopicAction::Read))?;
                 if let Some(rule) = self.broker.delivery_denial(identity, topic) {
                     self.right(Some(rule))?;
                 }
@@ -493,7 +493,7 @@ impl ClientDiagnosis<'_> {
                 continue;
             }
             self.add(Fine, "subscription", format!("consuming queue {name:?} in group {:?}", cut(group)), "")?;
-            self.right(self.broker.denial(identity, &whole, TopicAction::Read))?;
+            self.right(self.broker.denial(identity, &full_filter, TopicAction::Read))?;
             let stats = info.groups.iter().find(|known| known.name == group).map(|known| known.stats);
             let ready = stats.map_or(0, |stats| stats.ready());
             match stats.map(|stats| stats.consumers) {
@@ -531,7 +531,7 @@ impl ClientDiagnosis<'_> {
         };
         let filter = filters
             .iter()
-            .find(|whole| topic::matches(split_share_group(whole).0, topic))
+            .find(|full_filter| topic::matches(split_share_group(full_filter).0, topic))
             .map_or("the topic", String::as_str);
         self.add(Fine, "subscription", format!("subscribed to {filter} at QoS {qos}"), "")?;
         let sharing = shared.filter(|_| direct.is_empty()).map(|shared| {
@@ -554,7 +554,8 @@ impl ClientDiagnosis<'_> {
     }
 
     fn report_missing_subscription(&mut self, filters: Vec<String>, topic: &str) -> Option<()> {
-        let is_for_topic = |whole: &str| whole == topic || topic::matches(split_share_group(whole).0, topic);
+        let is_for_topic =
+            |full_filter: &str| full_filter == topic || topic::matches(split_share_group(full_filter).0, topic);
         let denied =
             self.own().find(|entry| entry.incident.reason == MAY_NOT_SUBSCRIBE && is_for_topic(&entry.incident.topic));
         if let Some(Incident { topic, detail, .. }) = denied.map(|entry| explain_incident(self.broker, entry)) {
@@ -566,7 +567,10 @@ impl ClientDiagnosis<'_> {
             );
         }
         let hint = match list(
-            filters.iter().filter(|whole| is_near(split_share_group(whole).0, topic)).map(|whole| format!("{whole:?}")),
+            filters
+                .iter()
+                .filter(|full_filter| is_near(split_share_group(full_filter).0, topic))
+                .map(|full_filter| format!("{full_filter:?}")),
         ) {
             _ if filters.is_empty() => {
                 "the client has no subscriptions; if it should publish this topic instead, add `--publish`".to_owned()

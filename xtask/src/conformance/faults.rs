@@ -64,11 +64,11 @@ fn test_fault(
 /// Returns true if the file defines this function with a test attribute, such as `#[test]` or `#[tokio::test]`.
 fn has_test(source: &RustSource, function: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(|(_, line)| line.code.trim()).collect();
-    let is_it = |line: &str| {
+    let is_match = |line: &str| {
         line.split_once("fn ")
             .is_some_and(|(_, rest)| rest.strip_prefix(function).is_some_and(|rest| rest.starts_with(['(', '<', ' '])))
     };
-    lines.iter().enumerate().filter(|(_, line)| is_it(line)).any(|(index, _)| {
+    lines.iter().enumerate().filter(|(_, line)| is_match(line)).any(|(index, _)| {
         let above = lines.iter().take(index).rev().take(ATTRIBUTE_LINES_MAX);
         above.take_while(|line| !line.ends_with('}')).any(|line| is_test_attribute(line))
     })
@@ -121,14 +121,14 @@ mod tests {
 
     #[test]
     fn id_must_be_unique_per_version() {
-        let one = |version| {
+        let statement = |version| {
             format!(
                 "[[statement]]\nid = \"MQTT-1\"\nversion = \"{version}\"\nlevel = \"MAY\"\nconcerns = \"client\"\n\
                  says = \"x\"\n"
             )
         };
         let count = |text: &str| find(&toml::from_str::<Manifest>(text).expect("a manifest").statement, |_| None).len();
-        assert_eq!(count(&(one("5.0") + &one("3.1.1"))), 0);
-        assert_eq!(count(&(one("5.0") + &one("5.0"))), 1);
+        assert_eq!(count(&(statement("5.0") + &statement("3.1.1"))), 0);
+        assert_eq!(count(&(statement("5.0") + &statement("5.0"))), 1);
     }
 }

@@ -8,8 +8,8 @@ use super::manifest::{Concerns, Statement, Version};
 pub(super) fn table(statements: &[Statement]) -> String {
     let mut out = String::new();
     for version in [Version::V311, Version::V5] {
-        let of_version: Vec<_> = statements.iter().filter(|statement| statement.version == version).collect();
-        let count = |is_it: fn(&Statement) -> bool| of_version.iter().filter(|statement| is_it(statement)).count();
+        let matching: Vec<_> = statements.iter().filter(|statement| statement.version == version).collect();
+        let count = |is_it: fn(&Statement) -> bool| matching.iter().filter(|statement| is_it(statement)).count();
         let musts = count(Statement::is_server_requirement);
         let tested = count(|statement| statement.is_server_requirement() && !statement.tests.is_empty());
         let open = count(|statement| statement.open.is_some());
@@ -20,7 +20,7 @@ pub(super) fn table(statements: &[Statement]) -> String {
             "MQTT {:<5} {:>4} statements: {tested} of {musts} server MUSTs tested, {open} open with a reason, \
              {client_only} about clients alone",
             version.name(),
-            of_version.len(),
+            matching.len(),
         );
     }
     out

@@ -97,9 +97,11 @@ impl Tree {
     /// Adds the metadata that dpkg reads.
     pub(super) fn describe(&self, workspace: &Workspace, version: &str, program: &Program) -> Result<()> {
         let maker = MaintainerInfo::find(workspace);
-        let news = "See CHANGELOG.md.gz beside this file.";
-        let changelog =
-            format!("primer ({version}) stable; urgency=medium\n\n  * {news}\n\n -- {}  {}\n", maker.name, maker.time);
+        let changes = "See CHANGELOG.md.gz beside this file.";
+        let changelog = format!(
+            "primer ({version}) stable; urgency=medium\n\n  * {changes}\n\n -- {}  {}\n",
+            maker.name, maker.time
+        );
         self.write(CHANGELOG, changelog.as_bytes())?;
         self.gzip(CHANGELOG)?;
         let depends: Vec<&str> = program.depends.iter().map(String::as_str).chain(["adduser"]).collect();
@@ -184,10 +186,11 @@ impl MaintainerInfo {
 
 /// Runs a program and returns its stdout.
 fn output(program: &Path, args: &[&str]) -> Result<Vec<u8>> {
-    let says = || format!("{} {}: a program for this machine is named by --native", program.display(), args.join(" "));
-    let output = Command::new(program).args(args).stderr(Stdio::inherit()).output().with_context(says)?;
+    let context =
+        || format!("{} {}: a program for this machine is named by --native", program.display(), args.join(" "));
+    let output = Command::new(program).args(args).stderr(Stdio::inherit()).output().with_context(context)?;
     if !output.status.success() {
-        bail!("{}: {}", says(), output.status);
+        bail!("{}: {}", context(), output.status);
     }
     Ok(output.stdout)
 }

@@ -114,8 +114,8 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
     }
     for (name, _) in TABLE {
         if !packages.iter().any(|package| package.name == *name) {
-            let says = format!("the table of edges has {name}, which is no crate of the workspace");
-            findings.push(Finding::new("xtask/src/tidy/edges.rs", 0, says));
+            let message = format!("the table of edges has {name}, which is no crate of the workspace");
+            findings.push(Finding::new("xtask/src/tidy/edges.rs", 0, message));
         }
     }
     findings
@@ -137,8 +137,8 @@ fn check_edge(package: &Package, dependency: &Dependency, allowed: &Allowed) -> 
     }
 }
 
-fn finding(package: &Package, says: String) -> Finding {
-    Finding::new(&package.name, 0, says)
+fn finding(package: &Package, message: String) -> Finding {
+    Finding::new(&package.name, 0, message)
 }
 
 #[cfg(test)]
@@ -190,7 +190,7 @@ mod tests {
         let found = findings("primer-new", &[]);
         assert!(found[0].contains("primer-new: the crate is not in the table"), "{found:?}");
         let found: Vec<_> = check(&[package("primer-core", &[])]).iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|says| says.contains("xtask, which is no crate")), "{found:?}");
+        assert!(found.iter().any(|message| message.contains("xtask, which is no crate")), "{found:?}");
     }
 
     #[test]

@@ -16,9 +16,9 @@ use super::Finding;
 use crate::rust_source::RustSource;
 
 /// Maximum number of modules in an import cycle, for a crate without layers.
-const RING_MODULES_MAX: usize = 4;
+const CYCLE_MODULES_MAX: usize = 4;
 
-const REMEDY: &str = "have one take what it needs as an argument, or move what both need to an earlier module";
+const HINT: &str = "have one take what it needs as an argument, or move what both need to an earlier module";
 
 type Path = Vec<String>;
 
@@ -67,7 +67,7 @@ impl Imports {
             if !lists.is_some_and(|lists| lists.contains_key(&Path::new())) {
                 faults.extend(cycle_violation(files));
             }
-            findings.extend(faults.into_iter().map(|says| Finding::new(&format!("{name}/src"), 0, says)));
+            findings.extend(faults.into_iter().map(|message| Finding::new(&format!("{name}/src"), 0, message)));
         }
         findings
     }
@@ -98,14 +98,14 @@ fn layer_violations(files: &Files, parent: &Path, layers: &[String]) -> BTreeSet
         };
         let file = path.join("/");
         for named in paths_in(code) {
-            let whole = absolute(path, &named);
-            let Some(child) = child_of(parent, &whole) else { continue };
+            let full_path = absolute(path, &named);
+            let Some(child) = child_of(parent, &full_path) else { continue };
             if child.starts_with(char::is_uppercase) && !is_alias(child) {
                 faults
                     .insert(format!("{file} names {}: name the module too, so that its layer shows", named.join("::")));
             }
             if let Some(target) = resolve(files, path, &named).filter(|_| level(child) > Some(own)) {
-                faults.insert(format!("{file} imports {}, which is in a later layer: {REMEDY}", target.join("/")));
+                faults.insert(format!("{file} imports {}, which is in a later layer: {HINT}", target.join("/")));
             }
         }
     }
@@ -119,8 +119,8 @@ fn child_of<'p>(parent: &[String], path: &'p [String]) -> Option<&'p str> {
 
 fn cycle_violation(files: &Files) -> Option<String> {
     let ring = largest_cycle(files);
-    let says = format!("{} import each other in a ring, {RING_MODULES_MAX} at most: {REMEDY}", ring.join(", "));
-    (ring.len() > RING_MODULES_MAX).then_some(says)
+    let message = format!("{} import each other in a ring, {CYCLE_MODULES_MAX} at most: {HINT}", ring.join(", "));
+    (ring.len() > CYCLE_MODULES_MAX).then_some(message)
 }
 
 /// Returns the modules in the largest import cycle, sorted by name.
@@ -206,22 +206,22 @@ fn read_tree<'t>(mut text: &'t str, prefix: &mut Path, paths: &mut Vec<Path>) ->
 
 /// Returns the module that a path points into, which is the path's longest prefix that is a module.
 fn resolve<'m>(modules: &'m Files, from: &Path, path: &[String]) -> Option<&'m Path> {
-    let whole = absolute(from, path);
-    (0..=whole.len()).rev().find_map(|len| modules.get_key_value(&whole[..len])).map(|(known, _)| known)
+    let full_path = absolute(from, path);
+    (0..=full_path.len()).rev().find_map(|len| modules.get_key_value(&full_path[..len])).map(|(known, _)| known)
 }
 
 /// Rewrites a path in the module `from` so that it starts at the crate root.
 fn absolute(from: &Path, path: &[String]) -> Path {
-    let mut whole = from.clone();
+    let mut full_path = from.clone();
     for name in path {
         match name.as_str() {
-            "crate" => whole.clear(),
-            "super" => drop(whole.pop()),
+            "crate" => full_path.clear(),
+            "super" => drop(full_path.pop()),
             "self" => {}
-            _ => whole.push(name.clone()),
+            _ => full_path.push(name.clone()),
         }
     }
-    whole
+    full_path
 }
 
 #[cfg(test)]

@@ -22,20 +22,20 @@ pub(crate) struct Finding {
     file: String,
     /// The 1-based line number, or 0 for the whole file.
     line: usize,
-    says: String,
+    message: String,
 }
 
 impl Finding {
-    fn new(file: &str, line: usize, says: impl Into<String>) -> Self {
-        Self { file: file.to_owned(), line, says: says.into() }
+    fn new(file: &str, line: usize, message: impl Into<String>) -> Self {
+        Self { file: file.to_owned(), line, message: message.into() }
     }
 }
 
 impl fmt::Display for Finding {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.line {
-            0 => write!(out, "{}: {}", self.file, self.says),
-            line => write!(out, "{}:{line}: {}", self.file, self.says),
+            0 => write!(out, "{}: {}", self.file, self.message),
+            line => write!(out, "{}:{line}: {}", self.file, self.message),
         }
     }
 }
@@ -68,8 +68,8 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
 }
 
 fn check_size(file: &str, lines: usize) -> Option<Finding> {
-    let says = format!("has {lines} lines of code, {FILE_LINES_MAX} at most: split it by subject");
-    (lines > FILE_LINES_MAX).then(|| Finding::new(file, 0, says))
+    let message = format!("has {lines} lines of code, {FILE_LINES_MAX} at most: split it by subject");
+    (lines > FILE_LINES_MAX).then(|| Finding::new(file, 0, message))
 }
 
 /// Returns true if the file is part of the product or the workspace's tools, as opposed to tests, benches, examples or

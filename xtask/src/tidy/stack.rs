@@ -34,8 +34,8 @@ pub(super) fn check(root: &Path, packages: &[Package]) -> Vec<Finding> {
         let shipped = package.dependencies.iter().filter(|dependency| dependency.kind.as_deref() != Some("dev"));
         for dependency in shipped {
             if dependency.path.as_deref().and_then(level) > Some(own) {
-                let says = format!("depends on {}, whose folder may use {}/", dependency.name, STACK[own]);
-                findings.push(Finding::new(&package.name, 0, says));
+                let message = format!("depends on {}, whose folder may use {}/", dependency.name, STACK[own]);
+                findings.push(Finding::new(&package.name, 0, message));
             }
         }
     }

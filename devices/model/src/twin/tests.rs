@@ -207,8 +207,8 @@ fn invalid_updates_return_aws_errors() {
 #[test]
 fn size_limit_covers_whole_state_and_allows_shrinking() {
     let mut lamp = Lamp::default();
-    let room = SHADOW_BYTES_DEFAULT - r#"{"desired":{"a":""}}"#.len();
-    assert_eq!(lamp.desire(&json!({ "a": "x".repeat(room) }))["a"].as_str().unwrap().len(), room);
+    let max_length = SHADOW_BYTES_DEFAULT - r#"{"desired":{"a":""}}"#.len();
+    assert_eq!(lamp.desire(&json!({ "a": "x".repeat(max_length) }))["a"].as_str().unwrap().len(), max_length);
     assert_eq!(lamp.ask(Update, br#"{"state":{"reported":{"b":1}}}"#).status(), 413);
     let now = ShadowStamp { time: ClusterTime::from_ms(0), node: 1, unix_ms: 0 };
     let shrunk = apply(LAMP, lamp.stored.as_ref(), Update, br#"{"state":{"desired":{"a":"x"}}}"#, now, 5);

@@ -91,7 +91,7 @@ pub(super) async fn add(service: Arc<RegistryService>, request: AddDevices) -> R
             return Err(exists(id));
         }
     }
-    service.registry.check_room()?;
+    service.registry.check_capacity()?;
     let fresh =
         Registration { created_s: service.host.node().backend().clock().unix_ms() / 1_000, ..Registration::default() };
     let add_one = |id: &String| -> Result<_, CommandError> {
@@ -150,9 +150,9 @@ pub(super) async fn remove(
     files(&service).check_unmanaged(&DefinitionKind::Device.key(id))?;
     let attached =
         service.sparkplug.as_ref().map(|_| sparkplug::edge_node_devices(&service.presences, id)).unwrap_or_default();
-    let born = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));
+    let sparkplug_products = attached.iter().filter_map(|id| service.sparkplug.as_ref()?.product(id));
     let topics: Vec<String> =
-        products(&service, id).into_iter().chain(born).flat_map(|product| product.topics).collect();
+        products(&service, id).into_iter().chain(sparkplug_products).flat_map(|product| product.topics).collect();
     let is_known = service.registry.get(id).is_some() || service.presences.get(id).is_some();
     let has_twins = service.twins.as_ref().is_some_and(|twins| twins.remove(id));
     if !is_known && !has_twins && topics.is_empty() {

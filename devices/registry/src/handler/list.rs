@@ -195,8 +195,8 @@ pub(super) async fn details(service: Arc<RegistryService>, request: GetDevice) -
 }
 
 pub(super) fn products(service: &RegistryService, id: &str) -> Vec<Product> {
-    let born = service.sparkplug.as_ref().and_then(|aware| aware.product(id));
-    born.into_iter().chain(home_assistant::products(&service.host, id)).collect()
+    let product = service.sparkplug.as_ref().and_then(|aware| aware.product(id));
+    product.into_iter().chain(home_assistant::products(&service.host, id)).collect()
 }
 
 fn peers(service: &RegistryService) -> Vec<Peer> {

@@ -174,7 +174,7 @@ async fn alarms(service: Arc<RegistryService>, _: ListAlarms) -> Result<Vec<Find
             ..Finding::default()
         }
     });
-    let full = service.twins.as_ref().filter(|twins| twins.room() < twins.table.bytes() / 10).map(|_| Finding {
+    let full = service.twins.as_ref().filter(|twins| twins.free_bytes() < twins.table.bytes() / 10).map(|_| Finding {
         severity: Severity::Warning,
         name: "twins_full".to_owned(),
         text: "twin storage is over 90% full; updates that exceed the limit will be rejected".to_owned(),

@@ -177,11 +177,11 @@ impl PresenceTracker {
     pub(crate) fn holder(&self, id: &str) -> Option<(IpAddr, Option<String>)> {
         let state = self.state.lock();
         let presence = self.get(id).filter(|presence| presence.is_online)?;
-        let is_there = match state.owns(&presence) {
+        let is_reachable = match state.owns(&presence) {
             true => state.is_connected(id),
             false => state.reachable.contains(&presence.link.node),
         };
-        Some((presence.link.address.filter(|_| is_there)?.ip(), presence.link.user))
+        Some((presence.link.address.filter(|_| is_reachable)?.ip(), presence.link.user))
     }
 
     pub(crate) fn connect(&self, id: &str, link: DeviceConnection, totals: TrafficTotals) {
@@ -258,7 +258,7 @@ impl PresenceTracker {
         let mut last = after.unwrap_or_default().to_owned();
         let start = only.as_deref().map_or(Bound::Excluded(after.unwrap_or_default()), Bound::Included);
         let mut is_paused = false;
-        let mut has_told = false;
+        let mut has_reported = false;
         self.table.scan(start, |id, row| {
             if only.as_ref().is_some_and(|only| only != id) {
                 return false;
@@ -268,7 +268,7 @@ impl PresenceTracker {
                 .then(|| Presence::decode(row))
                 .flatten()
                 .map(|decoded| decoded.payload());
-            has_told |= payload.is_some();
+            has_reported |= payload.is_some();
             is_paused = *steps == 0 || payload.is_some_and(|payload| !take(message(&topic, &payload)));
             if !is_paused {
                 *steps -= 1;
@@ -276,8 +276,8 @@ impl PresenceTracker {
             }
             !is_paused
         });
-        if has_told && self.table.has_unsaved() {
-            self.saver.hurry(); // a number that a client knows is not to be used again
+        if has_reported && self.table.has_unsaved() {
+            self.saver.save_now(); // never reuse a number that a client has seen
         }
         if is_paused { RetainedPage::More(last) } else { RetainedPage::End }
     }
@@ -358,7 +358,7 @@ impl PresenceTracker {
         if let Some(row) = event.filter(|_| has_audience()) {
             state.outbox.push(self.host.node(), id, row.as_deref());
             self.has_readers.store(true, Ordering::Relaxed);
-            self.saver.hurry();
+            self.saver.save_now();
         }
     }
 
@@ -504,9 +504,9 @@ impl PresenceTracker {
             // The owner decides or, if it is lost, the live broker with the lowest ID, so nodes with the same view emit
             // only one event. During a partition that broker can be wrong, and the owner then reclaims the row when it
             // learns of the change.
-            let deputy =
+            let fallback_node =
                 membership.live_brokers(now_ms).map(|broker| broker.0).filter(|broker_id| *broker_id != node).min();
-            if node == 0 || node == state.node || deputy == Some(state.node) {
+            if node == 0 || node == state.node || fallback_node == Some(state.node) {
                 self.go_offline(&mut state, id, node, unix_ms, &reason);
             } else if self.get(id).is_some_and(|row| row.is_online && row.link.node == node) {
                 self.suspect(&mut state, id, Suspicion::Gone { node, unix_ms, reason }); // in case the first node dies too
@@ -558,19 +558,19 @@ impl PresenceTracker {
     /// that user's devices come first. Also records which user has that share of the whole table.
     fn eviction_order(&self, registry: &RegisteredDevices) -> Vec<String> {
         let mut offline = Vec::new();
-        let mut of_table = Shares::new();
+        let mut table_shares = Shares::new();
         self.table.for_each(|id, row| {
             let Presence { link, is_online, last_seen_unix_ms, .. } = Presence::decode(row).unwrap_or_default();
             let tenant = tenant_of(&link);
-            of_table.add(tenant, 1);
+            table_shares.add(tenant, 1);
             offline.extend((!is_online).then(|| OfflineDevice { id: id.to_owned(), tenant, last_seen_unix_ms }));
         });
-        let greedy_in_table = of_table.greedy(self.table.len() as u64).map(|(tenant, _)| tenant);
+        let greedy_in_table = table_shares.greedy(self.table.len() as u64).map(|(tenant, _)| tenant);
         self.state.lock().greedy = greedy_in_table;
         offline.retain(|device| registry.get(&device.id).is_none());
-        let mut of_offline = Shares::new();
-        offline.iter().for_each(|device| of_offline.add(device.tenant, 1));
-        let greedy = of_offline.greedy(offline.len() as u64).map(|(tenant, _)| tenant);
+        let mut offline_shares = Shares::new();
+        offline.iter().for_each(|device| offline_shares.add(device.tenant, 1));
+        let greedy = offline_shares.greedy(offline.len() as u64).map(|(tenant, _)| tenant);
         offline
             .sort_by_cached_key(|device| (Some(device.tenant) != greedy, device.last_seen_unix_ms, device.id.clone()));
         offline.into_iter().map(|device| device.id).collect()

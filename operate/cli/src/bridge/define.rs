@@ -28,8 +28,8 @@ connection start with --remote-. Lists and tables use TOML syntax. To reset a se
 /// Settings whose arguments are written by hand below.
 const SPECIAL: [&str; 2] = ["address", "out"];
 
-/// Settings about the login and the connection. Without a prefix, they would seem to be about those of the command.
-pub(crate) const OF_REMOTE: [&str; 17] = [
+/// Login and connection settings. Their flags have a prefix to distinguish them from the command's own options.
+pub(crate) const REMOTE_SETTINGS: [&str; 17] = [
     "client_id",
     "username",
     "password",
@@ -79,7 +79,7 @@ pub(crate) struct DefineBridgeArgs {
     pub(super) target: TargetArgs,
 }
 
-/// Names and texts of the given settings. They are checked later, because an error of clap would show a secret.
+/// Names and raw values of the given settings. They are validated later, because a clap error could show a secret.
 #[derive(Debug)]
 struct RawSettings(Vec<(&'static str, String)>);
 
@@ -127,10 +127,10 @@ impl DefineBridgeArgs {
         let addresses = Vec::from_iter(self.urls.iter().chain(&self.address));
         addresses.iter().try_for_each(|text| check_url(text))?;
         given.extend(addresses.first().map(|_| ("address".to_owned(), json!(addresses))));
-        for (key, texts) in [("out", &self.out), ("in", &self.inward)] {
-            let lists: Result<Vec<_>, _> = texts.iter().map(|text| mappings(text)).collect();
+        for (key, arguments) in [("out", &self.out), ("in", &self.inward)] {
+            let lists: Result<Vec<_>, _> = arguments.iter().map(|text| mappings(text)).collect();
             let all = lists.with_context(|| format!("--{key}"))?.concat();
-            given.extend(texts.first().map(|_| (key.to_owned(), all.into())));
+            given.extend(arguments.first().map(|_| (key.to_owned(), all.into())));
         }
         self.resolve_files(&mut given, Path::new(""))?;
         let Some(file) = &self.file else { return Ok(given) };
@@ -145,8 +145,8 @@ impl DefineBridgeArgs {
         let (connection, _) = self.target.connection()?;
         let is_here = connection.host.is_none() || connection.prefers_socket();
         for (key, value) in keys.iter_mut().filter(|_| is_here) {
-            let mut one = BridgeDefinition::deserialize(json!({key: value})).unwrap_or_default();
-            if let Some((_, file)) = one.files_mut().next() {
+            let mut definition = BridgeDefinition::deserialize(json!({key: value})).unwrap_or_default();
+            if let Some((_, file)) = definition.files_mut().next() {
                 *value = path::absolute(folder.join(file))?.to_string_lossy().into();
             }
         }
@@ -161,7 +161,7 @@ fn settings() -> impl Iterator<Item = SettingInfo> {
 
 /// Returns the option of a setting, without its dashes.
 fn option_name_for(key: &str) -> String {
-    let prefix = if OF_REMOTE.contains(&key) { "remote-" } else { "" };
+    let prefix = if REMOTE_SETTINGS.contains(&key) { "remote-" } else { "" };
     format!("{prefix}{}", key.replace('_', "-"))
 }
 
@@ -183,7 +183,7 @@ fn mappings(text: &str) -> Result<Vec<Value>, toml::de::Error> {
         _ if text.is_empty() => Vec::new(),
         _ if is_toml => match json!(text.parse::<toml::Value>()?) {
             Value::Array(all) => all,
-            one => vec![one],
+            mapping => vec![mapping],
         },
         Some((topic, to)) => vec![json!({"topic": topic, "to": to})],
         None => vec![json!({"topic": text})],

@@ -28,10 +28,10 @@ pub(crate) fn faults(settings: &Settings) -> Vec<String> {
             });
             Some(("password_file", Diagnostic::new(format!("failed to read {}: {}", file.display(), read.err()?))))
         });
-        for (key, says) in password.into_iter().chain(find_tls_error(definition)) {
+        for (key, message) in password.into_iter().chain(find_tls_error(definition)) {
             let origin = settings.effective.bridge_origin(name, key);
             let key = format!("bridges.{name}.{key}");
-            faults.push(Problem::new(origin, key, says).to_string());
+            faults.push(Problem::new(origin, key, message).to_string());
         }
     }
     faults
@@ -55,6 +55,6 @@ fn find_tls_error(definition: &BridgeDefinition) -> Option<(&'static str, Diagno
     let Diagnostic { message, hint } = primer_dial::tls::config(&Server { tls, ..Server::default() }).err()?.into();
     let named = KEYS.iter().filter_map(|(option, key)| Some((message.find(option)?, *key))).min();
     let in_keys = |text: String| KEYS.iter().fold(text, |text, (option, key)| text.replace(option, key));
-    let says = Diagnostic { message: in_keys(message), hint: hint.map(in_keys) };
-    Some((named.map_or("address", |(_, key)| key), says))
+    let description = Diagnostic { message: in_keys(message), hint: hint.map(in_keys) };
+    Some((named.map_or("address", |(_, key)| key), description))
 }

@@ -20,7 +20,7 @@ use primer_diagnostic::Diagnostic;
 use serde_json::{Map, Value};
 
 use self::define::DefineBridgeArgs;
-pub(crate) use self::define::OF_REMOTE;
+pub(crate) use self::define::REMOTE_SETTINGS;
 use crate::control::{self, TargetArgs, missing_nodes};
 
 /// Manage bridges.
@@ -95,11 +95,11 @@ pub(crate) struct Retry {
 }
 
 pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
-    let mut is_in_trouble = false;
+    let mut is_degraded = false;
     match command {
         BridgeCommand::Ls(ListBridgesArgs { check, node, target }) => {
             let list = control::call(&target, &ListBridges { node })?;
-            is_in_trouble = check && list.bridges.iter().any(is_unhealthy);
+            is_degraded = check && list.bridges.iter().any(is_unhealthy);
             control::print(&target, &list, |list| {
                 format!("{}{}", show::list(&list.bridges), missing_nodes(&list.missing))
             })
@@ -107,41 +107,42 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
         BridgeCommand::Show(ShowBridgeArgs { check, node, bridge: BridgeNameArgs { name, target } }) => {
             let bridge = control::call(&target, &GetBridge { name, node })?;
             let definition = control::read(bridge.definition.clone().into())?;
-            is_in_trouble = check && is_unhealthy(&bridge.status);
+            is_degraded = check && is_unhealthy(&bridge.status);
             control::print(&target, &bridge, |bridge| {
                 format!("{}{}", show::bridge(&bridge.status, &definition), missing_nodes(&bridge.missing))
             })
         }
         BridgeCommand::Create(define) => define.send(|name, definition| CreateBridge { name, definition }, "created"),
         BridgeCommand::Update(define) => define.send(|name, definition| UpdateBridge { name, definition }, "updated"),
-        BridgeCommand::Rm(bridge) => bridge.tell(|name| DeleteBridge { name }, removed),
-        BridgeCommand::Pause(bridge) => {
-            bridge.tell(|name| PauseBridge { name }, |_| "paused; messages will be queued in its outbox".to_owned())
-        }
-        BridgeCommand::Resume(bridge) => bridge.tell(|name| ResumeBridge { name }, |_| "resumed".to_owned()),
-        BridgeCommand::Retry(Retry { dead_letters, bridge }) => bridge.tell(
+        BridgeCommand::Rm(bridge) => bridge.send_and_print(|name| DeleteBridge { name }, removed),
+        BridgeCommand::Pause(bridge) => bridge.send_and_print(
+            |name| PauseBridge { name },
+            |_| "paused; messages will be queued in its outbox".to_owned(),
+        ),
+        BridgeCommand::Resume(bridge) => bridge.send_and_print(|name| ResumeBridge { name }, |_| "resumed".to_owned()),
+        BridgeCommand::Retry(Retry { dead_letters, bridge }) => bridge.send_and_print(
             |name| RetryBridge { name, dead_letters: Some(dead_letters) },
             |answer| match dead_letters {
                 true => format!("is retrying; dead letters requeued: {}", answer.outcome.moved),
                 false => "is retrying".to_owned(),
             },
         ),
-        BridgeCommand::Sync(bridge) => bridge.tell(
+        BridgeCommand::Sync(bridge) => bridge.send_and_print(
             |name| SyncBridge { name },
             |answer| format!("is syncing; retained messages queued: {}", answer.outcome.queued),
         ),
         BridgeCommand::Test(BridgeNameArgs { name, target }) => {
             let trial = control::call(&target, &TestBridge { name })?;
-            is_in_trouble = trial.steps.iter().any(|step| !step.is_fine);
+            is_degraded = trial.steps.iter().any(|step| !step.is_fine);
             control::print(&target, &trial, |trial| show::steps(&trial.steps))
         }
     }?;
-    Ok(control::exit_code(is_in_trouble))
+    Ok(control::exit_code(is_degraded))
 }
 
 impl BridgeNameArgs {
     /// Sends a command, and prints the answer or a sentence about the bridge.
-    fn tell<C: Command>(
+    fn send_and_print<C: Command>(
         &self,
         request: impl FnOnce(String) -> C,
         predicate: impl FnOnce(&C::Answer) -> String,
@@ -189,9 +190,9 @@ fn removed(bridge: &BridgeDetails) -> String {
 }
 
 fn is_unhealthy(status: &BridgeStatus) -> bool {
-    let rests = matches!(status.state, Phase::Idle | Phase::Paused | Phase::Disabled);
-    let works = status.state == Phase::Connected || status.state == Phase::Standby && status.is_connected;
+    let is_inactive = matches!(status.state, Phase::Idle | Phase::Paused | Phase::Disabled);
+    let is_working = status.state == Phase::Connected || status.state == Phase::Standby && status.is_connected;
     let has_dead_letters = status.lanes.iter().any(|lane| lane.dead_letters > 0);
     let is_full = status.full_ms == Some(0);
-    !rests && (!works || has_dead_letters || is_full || !status.problems.is_empty())
+    !is_inactive && (!is_working || has_dead_letters || is_full || !status.problems.is_empty())
 }

@@ -34,9 +34,9 @@ impl Machine for PathRecorder {
         ThisMachine.list(folder)
     }
 
-    fn look(&self, path: &Path) -> Option<FileKind> {
+    fn file_kind(&self, path: &Path) -> Option<FileKind> {
         self.0.borrow_mut().insert(path.to_owned());
-        ThisMachine.look(path)
+        ThisMachine.file_kind(path)
     }
 
     fn memory_bytes(&self) -> u64 {

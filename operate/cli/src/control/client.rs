@@ -90,7 +90,7 @@ impl ControlClient {
         client.session.begin()?;
         client.flush()?;
         while !client.session.is_connected() {
-            client.hear(None)?;
+            client.wait_for_event(None)?;
         }
         Ok(client)
     }
@@ -111,7 +111,7 @@ impl ControlClient {
         self.session.publish(OutgoingMessage { topic, payload, qos, retain: false, properties })?;
         self.flush()?;
         while self.session.is_window_full() {
-            self.hear(None)?;
+            self.wait_for_event(None)?;
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ impl ControlClient {
     /// Waits until all publishes are acknowledged.
     pub(crate) fn await_acks(&mut self) -> anyhow::Result<()> {
         while self.session.underway() > 0 {
-            self.hear(None)?;
+            self.wait_for_event(None)?;
         }
         Ok(())
     }
@@ -133,7 +133,7 @@ impl ControlClient {
     pub(crate) fn subscribe(&mut self, filter: &str, options: SubscribeOptions) -> anyhow::Result<()> {
         self.session.subscribe(&[filter], options, Properties::EMPTY)?;
         self.flush()?;
-        while !matches!(self.hear(None)?, Some(SessionEvent::Subscribed { .. })) {}
+        while !matches!(self.wait_for_event(None)?, Some(SessionEvent::Subscribed { .. })) {}
         Ok(())
     }
 
@@ -141,14 +141,14 @@ impl ControlClient {
     pub(crate) fn unsubscribe(&mut self, filter: &str) -> anyhow::Result<()> {
         self.session.unsubscribe(filter, Properties::EMPTY)?;
         self.flush()?;
-        while !matches!(self.hear(None)?, Some(SessionEvent::Unsubscribed)) {}
+        while !matches!(self.wait_for_event(None)?, Some(SessionEvent::Unsubscribed)) {}
         Ok(())
     }
 
     /// Returns the next message, or `None` if none arrives by `end`.
     pub(crate) fn next(&mut self, end: Instant) -> anyhow::Result<Option<ReceivedMessage>> {
         while self.arrived.is_empty() {
-            if self.hear(Some(end))?.is_none() && self.arrived.is_empty() && Instant::now() >= end {
+            if self.wait_for_event(Some(end))?.is_none() && self.arrived.is_empty() && Instant::now() >= end {
                 return Ok(None);
             }
         }
@@ -177,8 +177,8 @@ impl ControlClient {
 
     /// Waits for the next event. Returns `None` if a message arrives or `end` is reached. Without a deadline, the
     /// client sends PINGREQ when nothing arrives for a while.
-    fn hear(&mut self, end: Option<Instant>) -> anyhow::Result<Option<SessionEvent>> {
-        let mut is_asked = false;
+    fn wait_for_event(&mut self, end: Option<Instant>) -> anyhow::Result<Option<SessionEvent>> {
+        let mut is_ping_pending = false;
         loop {
             if let Some(event) = self.next_event()? {
                 return Ok(match event {
@@ -194,14 +194,14 @@ impl ControlClient {
                 return Ok(None);
             }
             if self.read(left)? {
-                is_asked = false;
+                is_ping_pending = false;
             } else if left >= SILENCE {
-                if is_asked {
+                if is_ping_pending {
                     bail!("broker at {} stopped responding", self.address);
                 }
                 self.session.ping();
                 self.flush()?;
-                is_asked = true;
+                is_ping_pending = true;
             }
         }
     }
@@ -241,10 +241,10 @@ impl ControlClient {
     }
 
     /// Reads available data. Returns false if nothing arrives before the timeout.
-    fn read(&mut self, patience: Duration) -> anyhow::Result<bool> {
+    fn read(&mut self, timeout: Duration) -> anyhow::Result<bool> {
         let address = &self.address;
         let mut bytes = [0; READ_BYTES];
-        match self.stream.read(&mut bytes, patience) {
+        match self.stream.read(&mut bytes, timeout) {
             Ok(0) => bail!("broker at {address} closed the connection"),
             Ok(n) => {
                 self.session.received(bytes.get(..n).unwrap_or_default());

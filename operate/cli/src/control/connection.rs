@@ -68,10 +68,10 @@ impl ConnectionArgs {
 
     /// Leaves out an address from the environment. A context that the user names is more specific than that.
     pub(crate) fn without_env_address(self) -> Self {
-        let is_of = |variable, text: &str| env::var(variable).is_ok_and(|value| value == text);
+        let env_equals = |variable, text: &str| env::var(variable).is_ok_and(|value| value == text);
         Self {
-            host: self.host.filter(|host| !is_of("PRIMER_HOST", host)),
-            port: self.port.filter(|port| !is_of("PRIMER_PORT", &port.to_string())),
+            host: self.host.filter(|host| !env_equals("PRIMER_HOST", host)),
+            port: self.port.filter(|port| !env_equals("PRIMER_PORT", &port.to_string())),
             ..self
         }
     }

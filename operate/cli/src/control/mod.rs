@@ -62,14 +62,12 @@ impl TargetArgs {
         Ok((given.merged_with_saved(contexts.get(name)?), Some(name.to_owned())))
     }
 
-    /// Refuses a password without a user, in a command that has a password of its own subject. `remedy` says how to
-    /// give that one.
-    pub(crate) fn check_login(&self, remedy: &str) -> anyhow::Result<()> {
+    /// Rejects `--password` without `--username`, for commands that also set a user's or bridge's password. `hint`
+    /// explains how to provide that password.
+    pub(crate) fn check_login(&self, hint: &str) -> anyhow::Result<()> {
         let is_typed = self.given.password.is_some() && std::env::var_os("PRIMER_PASSWORD").is_none();
         if is_typed && self.given.username.is_none() {
-            bail!(
-                Diagnostic::new("`--password` authenticates this command and requires `--username`").with_hint(remedy)
-            );
+            bail!(Diagnostic::new("`--password` authenticates this command and requires `--username`").with_hint(hint));
         }
         Ok(())
     }
@@ -186,15 +184,15 @@ fn subject(handler: &'static str) -> &'static str {
 
 /// Adds the usual cause, and its remedy, to the error of a refused command.
 fn explain(error: anyhow::Error, about: &str) -> anyhow::Error {
-    let said = error.to_string();
-    if said.contains(ReasonCode::NOT_AUTHORIZED.name()) {
+    let message = error.to_string();
+    if message.contains(ReasonCode::NOT_AUTHORIZED.name()) {
         return error.context(Diagnostic::new(format!("permission denied to manage {about}")).with_hint(
             "run this command on the broker's machine without `-h` or `-u`, as the broker's user or with sudo, or log \
              in as a user who can publish to $CONTROL/# (create one with `primer user create NAME --permissions \
              admin`)",
         ));
     }
-    if said.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {
+    if message.contains(ReasonCode::TOPIC_NAME_INVALID.name()) {
         return error.context(format!("this broker is running without support for managing {about}"));
     }
     error
@@ -235,8 +233,8 @@ pub(crate) fn read<T: DeserializeOwned>(data: Value) -> anyhow::Result<T> {
 }
 
 /// Returns the exit code of a command that has worked: 3 if it has found the broker in trouble.
-pub(crate) fn exit_code(is_in_trouble: bool) -> ExitCode {
-    if is_in_trouble { ExitCode::from(3) } else { ExitCode::SUCCESS }
+pub(crate) fn exit_code(is_degraded: bool) -> ExitCode {
+    if is_degraded { ExitCode::from(3) } else { ExitCode::SUCCESS }
 }
 
 /// Prints the data as JSON with `--json`, and otherwise as the text that `people` returns.

@@ -53,9 +53,9 @@ impl BlockingStream {
     }
 
     /// Reads into `bytes`. Fails with [`ErrorKind::TimedOut`] if nothing arrives in time.
-    pub(super) fn read(&mut self, bytes: &mut [u8], patience: Duration) -> io::Result<usize> {
+    pub(super) fn read(&mut self, bytes: &mut [u8], max_wait: Duration) -> io::Result<usize> {
         let stream = &mut self.stream;
-        let read = async { timeout(patience, stream.read(bytes)).await };
+        let read = async { timeout(max_wait, stream.read(bytes)).await };
         self.runtime.block_on(read).unwrap_or_else(|_| Err(ErrorKind::TimedOut.into()))
     }
 

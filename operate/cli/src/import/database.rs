@@ -34,14 +34,14 @@ pub(super) fn run(file: &Path, config: Option<&Path>, directory: &Path, merge: b
     let ConvertedDatabase { dump, sessions, subscriptions, waiting, retained, outboxes, possible_bridges, omissions } =
         converted.with_context(nothing_imported)?;
     // The configuration may be the wrong one, or may have changed.
-    let doubts = possible_bridges.iter().map(|client_id| {
+    let bridge_warnings = possible_bridges.iter().map(|client_id| {
         Diagnostic::new(format!(
             "imported {client_id:?} as a client session; if it belongs to a mosquitto bridge, its messages will not \
              be forwarded"
         ))
         .with_hint("import again into an empty directory with the correct `--mosquitto-config`")
     });
-    let warnings: Vec<_> = omissions.into_iter().map(Diagnostic::new).chain(doubts).collect();
+    let warnings: Vec<_> = omissions.into_iter().map(Diagnostic::new).chain(bridge_warnings).collect();
 
     let store = StoreOptions { budget_bytes: budget_bytes(directory), ..StoreOptions::default() };
     let existing = if merge { ExistingData::Merge } else { ExistingData::Refuse };

@@ -41,7 +41,7 @@ pub(super) fn run(file: &Path, directory: &Path) -> anyhow::Result<ExitCode> {
     for (path, bytes) in &files {
         place(path, bytes, SERVICE_MODE, Some(group)).with_context(|| format!("failed to write {}", path.display()))?;
     }
-    eprint!("{}", mosquitto::told(&imported.notes));
+    eprint!("{}", mosquitto::format_notes(&imported.notes));
     println!("created {} from {}", configuration.display(), file.display());
     for FileCopy { from, to } in &imported.copies {
         println!("copied {1} to {0}; the broker reads only the copy", to.display(), from.display());

@@ -66,7 +66,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> anyhow::Result<ExitCode> {
         return install::run(file, directory);
     }
     let imported = mosquitto::import(file, &ThisMachine)?;
-    eprint!("{}", imported.told());
+    eprint!("{}", imported.report_text());
     match &arguments.output {
         None => print!("{}", imported.toml),
         Some(output) => {

@@ -223,7 +223,8 @@ mod tests {
     fn is_believed(authority: &SiteCa, host: &str) -> bool {
         use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 
-        let der = |one: &CertifiedKeyPem| CertificateDer::from_pem_slice(one.certificate.as_bytes()).unwrap();
+        let der =
+            |certified: &CertifiedKeyPem| CertificateDer::from_pem_slice(certified.certificate.as_bytes()).unwrap();
         let mut roots = rustls::RootCertStore::empty();
         roots.add(der(&authority.own)).unwrap();
         let server = der(&authority.sign("box", &[host.to_owned()], None).unwrap());

@@ -137,14 +137,14 @@ impl<'i> NodeSetup<'i> {
         let names =
             ["server.key", "server.crt", "ca.crt"].into_iter().chain((!self.init.install).then_some(config::FILE));
         if let Some(taken) = names.map(|name| self.directory.join(name)).find(|path| path.exists()) {
-            let remedy = if self.init.install {
+            let hint = if self.init.install {
                 "the service is already set up; start it with `sudo systemctl start primer`"
             } else {
                 "choose another directory, use `--install` to set up the system service"
             };
             bail!(
                 Diagnostic::new(format!("{} already exists; nothing was changed", taken.display()))
-                    .with_hint(format!("{remedy}, or use `--renew` to reissue the certificate"))
+                    .with_hint(format!("{hint}, or use `--renew` to reissue the certificate"))
             );
         }
         check_target(self.init.install, self.init.directory.as_deref())?;

@@ -20,9 +20,9 @@ pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     let all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
     let bridges = control.call(&ListBridges { node: None })?.bridges;
     control.end()?;
-    let is_well = all.alarms.is_empty() && all.missing.is_empty();
+    let is_healthy = all.alarms.is_empty() && all.missing.is_empty();
     let status = json!({
-        "is_well": is_well,
+        "is_well": is_healthy,
         "alarms": all.alarms,
         "nodes": all.nodes,
         "missing": all.missing,
@@ -30,13 +30,16 @@ pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
         "bridges": bridges,
     });
     control::print(target, &status, |_| {
-        let verdict =
-            if is_well { "No active alarms.\n".to_owned() } else { all.alarms.iter().map(top_pages::alarm).collect() };
+        let verdict = if is_healthy {
+            "No active alarms.\n".to_owned()
+        } else {
+            all.alarms.iter().map(top_pages::alarm).collect()
+        };
         let mut parts = vec![verdict, top_pages::summary(&all)];
         parts.extend(Some(top_pages::disks(&all)).filter(|lines| !lines.is_empty()));
         parts.extend((!all.queues.is_empty()).then(|| top_pages::queues(&all)));
         parts.extend((!bridges.is_empty()).then(|| bridge::show::list(&bridges)));
         parts.join("\n")
     })?;
-    Ok(control::exit_code(!is_well))
+    Ok(control::exit_code(!is_healthy))
 }

@@ -146,12 +146,12 @@ pub(super) fn disks(all: &Overview) -> String {
         let store = node.store.as_ref()?;
         let full_in_ms = store.full_in_ms?;
         let used = format!("{} of {}", bytes(store.file_bytes), bytes(store.limit_bytes));
-        let outlook = if full_in_ms < 1_000 {
+        let forecast = if full_in_ms < 1_000 {
             "full (the remaining space is reserved for the store's own use)".to_owned()
         } else {
             format!("full in {} at the current rate", time(Some(full_in_ms)))
         };
-        Some(format!("Disk on {}: {used} used, {outlook}\n", plain(&node.name)))
+        Some(format!("Disk on {}: {used} used, {forecast}\n", plain(&node.name)))
     };
     all.nodes.iter().filter_map(line).collect()
 }

@@ -72,15 +72,15 @@ impl TraceReader {
     pub(super) fn poll(&mut self, control: &mut ControlConnection) -> anyhow::Result<Vec<(u64, String)>> {
         let request = commands::Trace { client: self.client.clone(), topic: self.topic.clone(), trace: self.number };
         let TraceOutput { trace, mut lines, left_out, similar } = control.call(&request)?;
-        let mut remark = |text| lines.push((units::now_unix_ms(), text));
+        let mut add_note = |text| lines.push((units::now_unix_ms(), text));
         if self.number.replace(trace).is_none() {
-            remark(format!("     tracing {}", self.client));
+            add_note(format!("     tracing {}", self.client));
         }
         if left_out > 0 {
-            remark(format!("     {} skipped", units::count_of(left_out, "line")));
+            add_note(format!("     {} skipped", units::count_of(left_out, "line")));
         }
         if !similar.is_empty() && similar != self.similar {
-            remark(format!("     no messages on this topic yet; similar topics: {similar:?}"));
+            add_note(format!("     no messages on this topic yet; similar topics: {similar:?}"));
             self.similar = similar;
         }
         Ok(lines)
@@ -92,12 +92,12 @@ impl TraceReader {
         target: &TargetArgs,
         duration: Duration,
     ) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             for entry in self.poll(control)? {
                 print(target, &json!({"unix_ms": entry.0, "text": entry.1}), |_| line(&entry))?;
             }
-            let Some(left) = duration.checked_sub(begun.elapsed()) else { return Ok(()) };
+            let Some(left) = duration.checked_sub(started.elapsed()) else { return Ok(()) };
             #[expect(clippy::disallowed_methods, reason = "this command has no async runtime")]
             std::thread::sleep(left.min(PAUSE));
         }

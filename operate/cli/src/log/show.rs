@@ -29,8 +29,8 @@ pub(super) fn time(unix_ms: u64) -> String {
 
 /// Formats a list of replicas or voters, marking those that are down or lagging.
 pub(crate) fn nodes(list: &[ReplicaInfo]) -> String {
-    let node = |one: &ReplicaInfo| match (plain(&one.node), one.missing) {
-        (name, _) if !one.is_up => format!("{name} (down)"),
+    let node = |replica: &ReplicaInfo| match (plain(&replica.node), replica.missing) {
+        (name, _) if !replica.is_up => format!("{name} (down)"),
         (name, Some(count @ 1..)) => format!("{name} ({} behind)", units::count(count)),
         (name, _) => name,
     };
@@ -119,11 +119,11 @@ pub(super) fn groups(log: &LogInfo) -> String {
 
 fn state(log: &LogInfo) -> String {
     let mut parts = vec![if log.is_blocked || !log.is_current { "unreachable" } else { "open" }.to_owned()];
-    let whole = log.replicas.iter().filter(|replica| replica.is_up && replica.missing == Some(0)).count();
+    let in_sync = log.replicas.iter().filter(|replica| replica.is_up && replica.missing == Some(0)).count();
     // A standalone broker cannot have a second replica.
     let is_alone = log.replicas.first().is_some_and(|head| head.node == "this node");
-    if whole < log.definition.copies as usize && !is_alone {
-        parts.push(format!("{whole} of {} replicas", log.definition.copies));
+    if in_sync < log.definition.copies as usize && !is_alone {
+        parts.push(format!("{in_sync} of {} replicas", log.definition.copies));
     }
     if log.outbox_bytes > 0 {
         parts.push(format!("{} in the outbox", units::bytes(log.outbox_bytes)));

@@ -68,27 +68,27 @@ fn from(text: &str) -> Result<BrowseFrom, &'static str> {
     }
 }
 
-pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
+pub(super) fn run(args: &BrowseArgs) -> anyhow::Result<ExitCode> {
     let ago = |time| units::now_unix_ms().saturating_sub(units::millis(time));
-    let header = look.header.as_ref().map(|text| match text.split_once('=') {
+    let header = args.header.as_ref().map(|text| match text.split_once('=') {
         Some((name, value)) => HeaderFilter { name: name.to_owned(), value: Some(value.to_owned()) },
         None => HeaderFilter { name: text.clone(), value: None },
     });
     let mut request = BrowseQueue {
-        name: look.named.name(),
-        from: Some(look.from),
-        max: Some(PAGE.min(look.count)),
-        topic: look.topic.clone(),
-        since_unix_ms: look.since.map(ago),
-        until_unix_ms: look.until.map(ago),
+        name: args.named.name(),
+        from: Some(args.from),
+        max: Some(PAGE.min(args.count)),
+        topic: args.topic.clone(),
+        since_unix_ms: args.since.map(ago),
+        until_unix_ms: args.until.map(ago),
         header,
-        payload_max: (!look.full && !look.target.json).then_some(PAYLOAD_SHOWN),
+        payload_max: (!args.full && !args.target.json).then_some(PAYLOAD_SHOWN),
     };
-    let mut control = ControlConnection::open(&look.target)?;
+    let mut control = ControlConnection::open(&args.target)?;
     let mut all = control.call(&request)?;
-    while all.next.is_some() && all.messages.len() < look.count {
+    while all.next.is_some() && all.messages.len() < args.count {
         request.from = all.next;
-        request.max = Some(PAGE.min(look.count - all.messages.len()));
+        request.max = Some(PAGE.min(args.count - all.messages.len()));
         let BrowsedMessages { messages, next, unreadable, is_partial, .. } = control.call(&request)?;
         all.messages.extend(messages);
         all.next = next;
@@ -102,8 +102,8 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
     if all.messages.is_empty() {
         report::note(format!("no matching messages in queue {:?}", all.name));
     }
-    print(&look.target, &all, |all| format_messages(&all.messages, look.full))?;
-    if all.unreadable > 0 && !look.target.json {
+    print(&args.target, &all, |all| format_messages(&all.messages, args.full))?;
+    if all.unreadable > 0 && !args.target.json {
         let unreadable = units::count_of(all.unreadable, "message");
         report::warning(format!("failed to read {unreadable} due to corrupt records or a disk error"));
     }
@@ -112,7 +112,7 @@ pub(super) fn run(look: &BrowseArgs) -> anyhow::Result<ExitCode> {
 
 fn format_messages(messages: &[QueuedMessage], full: bool) -> String {
     if full {
-        return messages.iter().map(whole).collect();
+        return messages.iter().map(message_details).collect();
     }
     if messages.is_empty() {
         return String::new();
@@ -170,7 +170,7 @@ fn payload(message: &QueuedMessage) -> String {
 }
 
 /// Returns all details of a message.
-fn whole(message: &QueuedMessage) -> String {
+fn message_details(message: &QueuedMessage) -> String {
     let mut shown = String::new();
     let mut line = |name: &str, value: String| shown.push_str(&format!("{name}: {value}\n"));
     line("position", message.position.to_string());

@@ -214,7 +214,7 @@ pub(crate) fn run(queue: QueueCommand) -> anyhow::Result<ExitCode> {
         }
         QueueCommand::Put(put) => put::run(&put)?,
         QueueCommand::Get(get) => return get::run(&get),
-        QueueCommand::Browse(look) => return browse::run(&look),
+        QueueCommand::Browse(arguments) => return browse::run(&arguments),
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -148,8 +148,8 @@ impl QueuePublisher {
 
 fn properties(put: &PutArgs) -> anyhow::Result<PropertiesBuf> {
     let mut all = PropertiesBuf::new();
-    let mut is_whole = true;
-    let mut add = |property: Property<'_>| is_whole &= all.push(&property);
+    let mut all_added = true;
+    let mut add = |property: Property<'_>| all_added &= all.push(&property);
     if let Some(ttl) = put.ttl {
         let seconds = u32::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(u32::MAX);
         if seconds == 0 {
@@ -179,7 +179,7 @@ fn properties(put: &PutArgs) -> anyhow::Result<PropertiesBuf> {
         }
     }
     put.headers.iter().for_each(|(name, value)| add(Property::UserProperty(name, value)));
-    if !is_whole {
+    if !all_added {
         bail!("headers, key, ID and content type must each be at most 65,535 bytes");
     }
     Ok(all)

@@ -78,14 +78,14 @@ fn members(message: &Value, line: &mut dyn FnMut(&str)) {
     for (name, value) in message["headers"].as_object().into_iter().flatten() {
         line(&format!("header {} = {}", plain(name), diff::shown(value)));
     }
-    let said: Vec<String> = MEMBERS
+    let members: Vec<String> = MEMBERS
         .iter()
         .filter_map(|name| Some((name, message.get(*name)?)))
         .filter(|(_, value)| !value.is_null() && **value != Value::Bool(false))
         .map(|(name, value)| format!("{name} {}", diff::shown(value)))
         .collect();
-    if !said.is_empty() {
-        line(&said.join(", "));
+    if !members.is_empty() {
+        line(&members.join(", "));
     }
 }
 

@@ -89,7 +89,7 @@ pub(super) fn read(paths: &[PathBuf]) -> anyhow::Result<Vec<(String, String)>> {
     }
     files.sort_unstable();
     files.dedup();
-    files.iter().map(|file| one(file).with_context(|| format!("failed to read {}", file.display()))).collect()
+    files.iter().map(|file| read_script(file).with_context(|| format!("failed to read {}", file.display()))).collect()
 }
 
 pub(super) fn script_too_large() -> Diagnostic {
@@ -97,7 +97,7 @@ pub(super) fn script_too_large() -> Diagnostic {
         .with_hint("split it into several scripts")
 }
 
-fn one(path: &Path) -> anyhow::Result<(String, String)> {
+fn read_script(path: &Path) -> anyhow::Result<(String, String)> {
     let mut text = Vec::new();
     File::open(path)?.take(SCRIPT_BYTES_MAX as u64 + 1).read_to_end(&mut text)?;
     if text.len() > SCRIPT_BYTES_MAX {
@@ -112,15 +112,15 @@ fn one(path: &Path) -> anyhow::Result<(String, String)> {
 }
 
 fn json(checked: &Result<Ruleset, LoadErrors>) -> Value {
-    let told = |errors: &[LoadError]| -> Vec<Value> {
-        let one = |error: &LoadError| {
+    let errors_json = |errors: &[LoadError]| -> Vec<Value> {
+        let error_json = |error: &LoadError| {
             let LoadError { file, line, column, message, hint, text } = error;
             json!({"file": file, "line": line, "column": column, "message": message, "hint": hint, "text": text})
         };
-        errors.iter().map(one).collect()
+        errors.iter().map(error_json).collect()
     };
     match checked {
-        Err(LoadErrors(wrong)) => json!({"rules": [], "errors": told(wrong), "warnings": []}),
+        Err(LoadErrors(wrong)) => json!({"rules": [], "errors": errors_json(wrong), "warnings": []}),
         Ok(set) => {
             let rules = set.rules().iter().map(|rule| {
                 let limits = rule.limits();
@@ -134,7 +134,7 @@ fn json(checked: &Result<Ruleset, LoadErrors>) -> Value {
                     "timeout_ms": units::millis(limits.timeout),
                 })
             });
-            json!({"rules": rules.collect::<Vec<Value>>(), "errors": [], "warnings": told(set.warnings())})
+            json!({"rules": rules.collect::<Vec<Value>>(), "errors": [], "warnings": errors_json(set.warnings())})
         }
     }
 }

@@ -27,19 +27,21 @@ pub(super) fn messages(old: &Value, new: &Value) -> Vec<FieldDifference> {
         return changes;
     };
     for name in names(before, after) {
-        let one = before.get(name);
-        let other = after.get(name);
-        if one == other {
+        let old_value = before.get(name);
+        let new_value = after.get(name);
+        if old_value == new_value {
             continue;
         }
-        match (name, one.and_then(parsed), other.and_then(parsed)) {
-            ("payload", Some(one), Some(other)) if one == other => changes.push(FieldDifference {
+        match (name, old_value.and_then(parsed), new_value.and_then(parsed)) {
+            ("payload", Some(old_value), Some(new_value)) if old_value == new_value => changes.push(FieldDifference {
                 at: "payload (same JSON, different formatting)".to_owned(),
                 old: before.get(name).cloned(),
                 new: after.get(name).cloned(),
             }),
-            ("payload", Some(one), Some(other)) => values("payload", Some(&one), Some(&other), &mut changes),
-            _ => values(name, one, other, &mut changes),
+            ("payload", Some(old_value), Some(new_value)) => {
+                values("payload", Some(&old_value), Some(&new_value), &mut changes)
+            }
+            _ => values(name, old_value, new_value, &mut changes),
         }
     }
     changes
@@ -51,8 +53,8 @@ fn parsed(payload: &Value) -> Option<Value> {
     (value.is_object() || value.is_array()).then_some(value)
 }
 
-fn names<'v>(one: &'v Map<String, Value>, other: &'v Map<String, Value>) -> Vec<&'v str> {
-    let mut names: Vec<&str> = one.keys().chain(other.keys()).map(String::as_str).collect();
+fn names<'v>(left: &'v Map<String, Value>, right: &'v Map<String, Value>) -> Vec<&'v str> {
+    let mut names: Vec<&str> = left.keys().chain(right.keys()).map(String::as_str).collect();
     names.sort_unstable();
     names.dedup();
     names

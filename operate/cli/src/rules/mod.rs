@@ -62,7 +62,7 @@ pub(crate) fn run(rules: RuleCommand) -> anyhow::Result<ExitCode> {
         RuleCommand::Reload(RuleTargetArgs { target }) => return script::reload(&target),
         RuleCommand::Stats(stats) => show::stats(&stats)?,
         RuleCommand::Trace(watch) => return trace::run(&watch),
-        RuleCommand::State(look) => state::run(look)?,
+        RuleCommand::State(arguments) => state::run(arguments)?,
     }
     Ok(ExitCode::SUCCESS)
 }

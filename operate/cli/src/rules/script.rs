@@ -128,8 +128,8 @@ pub(super) fn rollback(rollback: &Rollback) -> anyhow::Result<()> {
     })
 }
 
-pub(super) fn rm(asking: DestructiveArgs<RemoveRuleArgs>) -> anyhow::Result<()> {
-    let rm = asking.confirm(|args| format!("Delete script {:?} and its rules?", args.name))?;
+pub(super) fn rm(destructive: DestructiveArgs<RemoveRuleArgs>) -> anyhow::Result<()> {
+    let rm = destructive.confirm(|args| format!("Delete script {:?} and its rules?", args.name))?;
     control::show(&rm.target, &RemoveScript { name: rm.name.clone() }, |_| {
         format!("deleted script {:?} and its rules\n", rm.name)
     })

@@ -141,7 +141,7 @@ pub(super) fn stats(RuleStatsArgs { rule, scope }: &RuleStatsArgs) -> anyhow::Re
     control::print(&scope.target, &FlatStats { rules: flat.collect(), missing: &all.missing }, |_| {
         let text = match rule {
             None => status(&all.rules),
-            Some(_) => all.rules.iter().map(|(id, status)| one(id, status)).collect(),
+            Some(_) => all.rules.iter().map(|(id, status)| rule_details(id, status)).collect(),
         };
         format!("{text}{}", missing_nodes(&all.missing))
     })
@@ -186,7 +186,7 @@ fn status(rules: &BTreeMap<String, RuleStatus>) -> String {
 }
 
 /// Returns all statistics of one rule.
-fn one(rule: &str, status: &RuleStatus) -> String {
+fn rule_details(rule: &str, status: &RuleStatus) -> String {
     let stats = &status.stats;
     let mut shown = format!("rule {}\n", plain(rule));
     let mut line = |name: &str, value: String| {
@@ -298,7 +298,7 @@ mod tests {
         let lines: Vec<String> =
             all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
         assert_eq!(lines[1..], ["new 0 0 0 0 0 - - - -", "units 4 1 0 1 3 100 30 µs 1.5 ms 1,200"]);
-        let shown = one("units", &busy());
+        let shown = rule_details("units", &busy());
         assert!(shown.contains("failed: error     1\n") && !shown.contains("fan out"), "{shown}");
         assert!(shown.contains("last failure      3:5: error: no\n"), "{shown}");
     }

@@ -26,21 +26,21 @@ pub(crate) struct StateArgs {
     target: TargetArgs,
 }
 
-pub(super) fn run(asking: DestructiveArgs<StateArgs>) -> anyhow::Result<()> {
-    let question = |look: &StateArgs| format!("Delete all state of rule {:?}?", look.rule);
-    let look = if asking.options.reset { asking.confirm(question)? } else { asking.options };
-    let rule = look.rule.clone();
-    let node = look.node.clone();
-    if look.reset {
-        return show(&look.target, &ResetState { rule, node }, |cleared| {
+pub(super) fn run(destructive: DestructiveArgs<StateArgs>) -> anyhow::Result<()> {
+    let question = |args: &StateArgs| format!("Delete all state of rule {:?}?", args.rule);
+    let args = if destructive.options.reset { destructive.confirm(question)? } else { destructive.options };
+    let rule = args.rule.clone();
+    let node = args.node.clone();
+    if args.reset {
+        return show(&args.target, &ResetState { rule, node }, |cleared| {
             let entries = match cleared.entries {
                 1 => "1 entry".to_owned(),
                 count => format!("{} entries", units::count(count as u64)),
             };
-            format!("reset state of rule {:?} ({entries} deleted)\n{}", look.rule, missing_nodes(&cleared.missing))
+            format!("reset state of rule {:?} ({entries} deleted)\n{}", args.rule, missing_nodes(&cleared.missing))
         });
     }
-    show(&look.target, &GetState { rule, node }, |state| {
+    show(&args.target, &GetState { rule, node }, |state| {
         format!("{}{}{}", entries(state), left_out(state), missing_nodes(&state.missing))
     })
 }

@@ -24,7 +24,7 @@ const VARIABLE: &str = "PRIMER_LOG";
 const LINES_MAX: usize = 10_000;
 
 /// Interval between reports of dropped lines.
-const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A handle to the running logger. Dropping it flushes the buffered lines.
 pub(super) struct LogOutput {
@@ -82,16 +82,16 @@ impl LogOutput {
 
     /// Reports dropped lines periodically. Never returns.
     pub(super) async fn report_dropped_lines(&self) {
-        let mut told = 0;
+        let mut reported = 0;
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
             let lost = self.lost.dropped_lines();
-            if lost > told {
+            if lost > reported {
                 tracing::warn!(
-                    count = lost - told,
+                    count = lost - reported,
                     "dropped log lines because standard error is not being read fast enough"
                 );
-                told = lost;
+                reported = lost;
             }
         }
     }

@@ -54,8 +54,8 @@ use crate::{
     systemd,
 };
 
-/// Time for a stop beyond the drain timeout, to close the store and write the last messages.
-const STOP_ROOM: Duration = Duration::from_secs(10);
+/// Extra shutdown time after the drain timeout, to close the store and write the last messages.
+const STOP_MARGIN: Duration = Duration::from_secs(10);
 
 /// Range for the maximum number of blocking threads, of which there is one for each MiB of the memory budget. Tokio's
 /// default of 512 could take the whole memory of a small gateway.
@@ -187,7 +187,7 @@ pub(crate) fn run(arguments: ServeArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::Result<()> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let process = ProcessResources::prepare(settings)?;
     let mut terminate = signal(SignalKind::terminate()).context("failed to install SIGTERM handler")?;
     let mut interrupt = signal(SignalKind::interrupt()).context("failed to install SIGINT handler")?;
@@ -217,7 +217,7 @@ async fn serve(settings: &Settings, flags: &Flags, log: &LogOutput) -> anyhow::R
     let (inspector, services) = parts.context("failed to start broker")?;
     inspector.start_publishing_alarms();
     let _backups = start_backups(&broker, flags.clone());
-    startup_log::tell(settings, &guard, &broker, begun);
+    startup_log::log_startup(settings, &guard, &broker, started);
     #[cfg(feature = "http")]
     let services = match http::start(&broker, inspector, &guard, settings) {
         Ok(admin) => RunningServices { admin, ..services },
@@ -261,7 +261,7 @@ fn start_backups(broker: &Broker, flags: Flags) -> Backups {
 
 /// Stops the broker. Returns the number of connections that were cut.
 async fn stop(broker: Broker, services: RunningServices, drain: Duration) -> u64 {
-    systemd::notify_stopping(2 * drain + STOP_ROOM); // first the clients, then the bridges
+    systemd::notify_stopping(2 * drain + STOP_MARGIN); // first the clients, then the bridges
     tracing::info!(timeout = ?drain, "shutting down; delivering pending messages to clients");
     let last = async {
         if let Some(registry) = &services.registry {

@@ -121,7 +121,7 @@ fn failure(what: &str, error: impl Into<anyhow::Error>) -> String {
 }
 
 fn key_change(difference: SettingChange) -> KeyChange {
-    KeyChange { key: difference.name, change: difference.says }
+    KeyChange { key: difference.name, change: difference.description }
 }
 
 /// The components of the running broker that a reload updates.
@@ -151,7 +151,7 @@ impl ReloadContext<'_> {
         };
         match &mut outcome {
             Ok(reloaded) => {
-                self.tell(reloaded, cause);
+                self.log_outcome(reloaded, cause);
                 // The rules log their own result.
                 #[cfg(feature = "rules")]
                 for (name, why) in &self.services.mapping.reload().await.failed {
@@ -252,12 +252,12 @@ impl ReloadContext<'_> {
         }
         change.commit();
         let after = self.broker.entrances();
-        for closed in before.iter().filter(|entrance| !after.contains(entrance)) {
+        for closed in before.iter().filter(|endpoint| !after.contains(endpoint)) {
             tracing::info!(listener = %closed.name, address = %closed.place, "closed listener");
         }
         after
             .iter()
-            .filter(|entrance| !before.contains(entrance))
+            .filter(|endpoint| !before.contains(endpoint))
             .for_each(|opened| startup_log::log_listener(new, self.guard, opened));
         true
     }
@@ -288,7 +288,7 @@ impl ReloadContext<'_> {
     }
 
     /// Logs the outcome and records the changed keys in the audit log.
-    fn tell(&self, reloaded: &Reloaded, cause: &str) {
+    fn log_outcome(&self, reloaded: &Reloaded, cause: &str) {
         let mut what = format!("configuration reload ({cause})");
         for KeyChange { key, change } in &reloaded.applied {
             tracing::info!(setting = %key, %change, "applied new setting");

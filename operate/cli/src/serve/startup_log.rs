@@ -13,8 +13,8 @@ use primer_config::{AccessSettings, Settings};
 use crate::operator_socket;
 
 /// Logs the listeners and the storage setup.
-pub(super) fn tell(settings: &Settings, guard: &AccessGuard, broker: &Broker, begun: Instant) {
-    broker.entrances().iter().for_each(|entrance| log_listener(settings, guard, entrance));
+pub(super) fn log_startup(settings: &Settings, guard: &AccessGuard, broker: &Broker, started: Instant) {
+    broker.entrances().iter().for_each(|endpoint| log_listener(settings, guard, endpoint));
     if !broker.addresses().is_empty() && broker.addresses().iter().all(|address| address.ip().is_loopback()) {
         let users = if settings.has_authentication() || guard.requires_login() {
             ""
@@ -38,7 +38,7 @@ pub(super) fn tell(settings: &Settings, guard: &AccessGuard, broker: &Broker, be
         "memory limits"
     );
     match (&settings.broker.data, broker.report()) {
-        (Some(data), Some(report)) => crate::data_dir::tell(data, report, begun.elapsed()),
+        (Some(data), Some(report)) => crate::data_dir::log_recovery(data, report, started.elapsed()),
         _ => tracing::info!(
             hint = "use `--data DIR` to store messages on disk",
             "persistence is disabled; messages will be lost on exit"
@@ -52,15 +52,15 @@ pub(super) fn notify_ready(broker: &Broker) {
 }
 
 /// Logs a listener's address and which clients it accepts.
-pub(super) fn log_listener(settings: &Settings, guard: &AccessGuard, entrance: &ListenerEndpoint) {
-    if entrance.name == operator_socket::LISTENER {
-        return tracing::info!(path = %entrance.place, "listening on operator socket");
+pub(super) fn log_listener(settings: &Settings, guard: &AccessGuard, endpoint: &ListenerEndpoint) {
+    if endpoint.name == operator_socket::LISTENER {
+        return tracing::info!(path = %endpoint.place, "listening on operator socket");
     }
     tracing::info!(
-        listener = %entrance.name,
-        address = %entrance.place,
-        transport = (!entrance.over.is_empty()).then_some(entrance.over),
-        allows = who(settings, guard, &entrance.name),
+        listener = %endpoint.name,
+        address = %endpoint.place,
+        transport = (!endpoint.over.is_empty()).then_some(endpoint.over),
+        allows = who(settings, guard, &endpoint.name),
         "listening for MQTT connections"
     );
 }

@@ -78,7 +78,7 @@ impl SitePlan {
         node: &Node,
         catalogs: &[Arc<dyn Catalog>],
         definitions: &SiteDefinitions,
-        occasion: ApplyTrigger,
+        trigger: ApplyTrigger,
     ) -> Result<Self, Diagnostic> {
         const SOURCE: FileSource = FileSource::Configuration;
         let mut plan = Self::resolve(node, catalogs, &inputs(definitions), DefinitionAuthor::Configuration)?;
@@ -114,7 +114,7 @@ impl SitePlan {
             }
         }
         plan.files = Some(own_files);
-        if occasion == ApplyTrigger::Startup {
+        if trigger == ApplyTrigger::Startup {
             plan.conflicts = plan.batches.iter_mut().flat_map(CatalogPlan::skip_rejected).collect();
         }
         plan.finish()

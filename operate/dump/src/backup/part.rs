@@ -70,7 +70,7 @@ pub(super) enum PartReply {
     },
     /// The node has no store, or was not selected.
     NoImage,
-    /// The store resumed committing before it was told to.
+    /// The store resumed committing prematurely.
     Late,
     Chunk(Chunk),
     Done,
@@ -198,10 +198,10 @@ impl BackupPart {
         self.handle.check().map_err(|error| error.to_string())?;
         let outcome = outcome.transpose().map_err(|error| error.to_string())?;
         let left_out = outcome.transpose().map_err(Diagnostic::from)?.unwrap_or(0);
-        let has_news = is_last || !data.is_empty();
+        let has_progress = is_last || !data.is_empty();
         let (read_bytes, total_bytes) = self.handle.progress();
         let chunk = Chunk { data: Base64(data.into()), is_last, read_bytes, total_bytes, left_out };
-        if has_news {
+        if has_progress {
             dumping.last = Some((offset, chunk.clone()));
         }
         Ok(chunk)

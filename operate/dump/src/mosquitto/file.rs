@@ -62,7 +62,7 @@ pub enum DatabaseError {
 #[derive(Debug, Default)]
 pub(super) struct MosquittoDatabase<'f> {
     /// False if mosquitto wrote the file while running, rather than at shutdown.
-    pub(super) is_of_clean_stop: bool,
+    pub(super) is_clean_shutdown: bool,
     pub(super) messages: BTreeMap<u64, MosquittoMessage<'f>>,
     /// Numbers of the retained messages.
     pub(super) retained: Vec<u64>,
@@ -212,8 +212,8 @@ impl<'f> ChunkReader<'f> {
 
     /// Reads the chunk's trailing properties, if any.
     fn properties(mut self) -> ChunkResult<&'f [u8]> {
-        let is_whole = self.0.is_empty() || self.varint()? as usize == self.0.len();
-        if is_whole { Ok(self.0) } else { Err("inconsistent lengths") }
+        let is_consistent = self.0.is_empty() || self.varint()? as usize == self.0.len();
+        if is_consistent { Ok(self.0) } else { Err("inconsistent lengths") }
     }
 
     /// Reads one encoded message property (MQTT 5.0, 2.2.2.2).
@@ -283,7 +283,7 @@ impl<'f> MosquittoDatabase<'f> {
     // mosquitto, the reader ignores a reference to a missing message, and creates a missing session.
     fn read_chunk(&mut self, kind: u32, mut body: ChunkReader<'f>, format: u32) -> ChunkResult<()> {
         match kind {
-            1 => self.is_of_clean_stop = body.array::<9>()?[8] != 0,
+            1 => self.is_clean_shutdown = body.array::<9>()?[8] != 0,
             2 => self.read_message(body)?,
             3 => self.read_delivery(body)?,
             4 => self.retained.extend(Some(body.u64()?).filter(|number| self.messages.contains_key(number))),

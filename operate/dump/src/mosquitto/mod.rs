@@ -137,7 +137,7 @@ pub fn convert_mosquitto<'b>(
 /// Returns a warning for each thing in the database that cannot be imported.
 fn omissions(database: &MosquittoDatabase<'_>) -> Vec<String> {
     let mut all = Vec::new();
-    if !database.is_of_clean_stop {
+    if !database.is_clean_shutdown {
         let text = "mosquitto was still running when it wrote this file, so later changes are missing\n\
                     hint: stop mosquitto, and import the file again";
         all.push(text.to_owned());
@@ -213,9 +213,9 @@ fn ordered_deliveries<'s>(
     let mut youngest = 0;
     (0..).zip(wanted).map(move |(position, delivery)| {
         let message = delivery.message;
-        let is_in_turn = message > youngest;
+        let is_in_order = message > youngest;
         youngest = youngest.max(message);
-        (MessageOrder { behind: youngest, position: if is_in_turn { 0 } else { position }, message }, delivery)
+        (MessageOrder { behind: youngest, position: if is_in_order { 0 } else { position }, message }, delivery)
     })
 }
 

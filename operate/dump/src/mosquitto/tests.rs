@@ -31,8 +31,8 @@ fn subscription(id: &[u8], filter: &[u8]) -> Vec<u8> {
 /// Converts and restores a database that contains one ordinary session plus the chunks in `more`.
 fn import(more: &[Vec<u8>]) -> ConvertedDatabase {
     let setup = chunk(1, &[&[0; 8], &[1, 8]]);
-    let usual = [setup, message(1, b"a", b""), session(b"c"), delivery(1, b"c", 1, 3), subscription(b"c", b"a")];
-    let file = [&b"\x00\xB5\x00mosquitto db\0\0\0\0\0\0\0\x06"[..], &usual.concat(), &more.concat()].concat();
+    let defaults = [setup, message(1, b"a", b""), session(b"c"), delivery(1, b"c", 1, 3), subscription(b"c", b"a")];
+    let file = [&b"\x00\xB5\x00mosquitto db\0\0\0\0\0\0\0\x06"[..], &defaults.concat(), &more.concat()].concat();
     let converted = convert_mosquitto(&file, |_, _| None, "test", SystemTime::now()).unwrap();
     let directory = primer_scratch::ScratchDir::new("mosquitto");
     let store = primer::StoreOptions::default();

@@ -58,8 +58,8 @@ async fn download_backup(
     app.console.record_change(&caller.actor, &format!("GET /backup {kind} secrets"));
     app.console.save_audit().await;
     let time = jiff::Timestamp::now().strftime("%Y-%m-%d-%H%M%S");
-    let lack = if started.missing.is_empty() && started.configuration_error.is_none() { "" } else { "-incomplete" };
-    let disposition = format!("attachment; filename=\"primer-{time}-{kind}-secrets{lack}.jsonl.gz\"");
+    let suffix = if started.missing.is_empty() && started.configuration_error.is_none() { "" } else { "-incomplete" };
+    let disposition = format!("attachment; filename=\"primer-{time}-{kind}-secrets{suffix}.jsonl.gz\"");
     let headers = [(CONTENT_TYPE, "application/gzip".to_owned()), (CONTENT_DISPOSITION, disposition)];
     let chunks = futures_util::stream::try_unfold(Some(download), BackupResponse::next_chunk);
     Ok((headers, missing_header(&started.missing), Body::from_stream(chunks)))

@@ -83,7 +83,7 @@ struct RetryParams {
 }
 
 /// Returns the name of a bridge. Tools for EMQX write it as `TYPE:NAME`.
-fn bare(id: &str) -> String {
+fn bridge_name(id: &str) -> String {
     id.strip_prefix("mqtt:").or_else(|| id.strip_prefix("http:")).unwrap_or(id).to_owned()
 }
 
@@ -109,7 +109,7 @@ async fn get_bridge(
     name: Path<String>,
     query: Query<ScopeParam>,
 ) -> ClusterAnswer<BridgeDetails> {
-    let Json(mut bridge) = app.call(GetBridge { name: bare(&name), node: query.0.node }).await?;
+    let Json(mut bridge) = app.call(GetBridge { name: bridge_name(&name), node: query.0.node }).await?;
     if caller.require(Role::Administrator).is_err() {
         bridge.definition.retain(|key, _| key == "out" || key == "in");
     }
@@ -121,7 +121,7 @@ async fn get_bridge(
     get, path = "/api/v5/bridges/{name}/metrics", responses((status = 200, body = BridgeMetrics))
 )]
 async fn get_bridge_metrics(app: AppState, name: Path<String>) -> ApiResult<BridgeMetrics> {
-    let request = GetBridge { name: bare(&name), node: this_node(app.console.node()) };
+    let request = GetBridge { name: bridge_name(&name), node: this_node(app.console.node()) };
     let BridgeStatus { backlog, in_flight, out_rate, lanes, counters, .. } = app.call(request).await?.0.status;
     let metrics = BTreeMap::from([
         ("queuing", backlog as u64),
@@ -153,25 +153,25 @@ async fn create_bridge(app: AppState, Json(new): Json<CreateBridge>) -> Result<i
     responses((status = 200, body = BridgeDetails))
 )]
 async fn update_bridge(app: AppState, name: Path<String>, keys: Json<Map<String, Value>>) -> ApiResult<BridgeDetails> {
-    app.call(UpdateBridge { name: bare(&name), definition: keys.0 }).await
+    app.call(UpdateBridge { name: bridge_name(&name), definition: keys.0 }).await
 }
 
 /// Deletes a bridge. Lanes that still contain messages are kept as queues.
 #[utoipa::path(delete, path = "/api/v5/bridges/{name}", responses((status = 204)))]
 async fn delete_bridge(app: AppState, name: Path<String>) -> EmptyResult {
-    app.run(DeleteBridge { name: bare(&name) }).await
+    app.run(DeleteBridge { name: bridge_name(&name) }).await
 }
 
 /// Pauses a bridge and closes its connection. Messages continue to accumulate in the outbox.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/pause", responses((status = 204)))]
 async fn pause_bridge(app: AppState, name: Path<String>) -> EmptyResult {
-    app.run(PauseBridge { name: bare(&name) }).await
+    app.run(PauseBridge { name: bridge_name(&name) }).await
 }
 
 /// Resumes a paused bridge.
 #[utoipa::path(post, path = "/api/v5/bridges/{name}/resume", responses((status = 204)))]
 async fn resume_bridge(app: AppState, name: Path<String>) -> EmptyResult {
-    app.run(ResumeBridge { name: bare(&name) }).await
+    app.run(ResumeBridge { name: bridge_name(&name) }).await
 }
 
 /// Retries the connection immediately, skipping the backoff delay.
@@ -180,7 +180,7 @@ async fn resume_bridge(app: AppState, name: Path<String>) -> EmptyResult {
     responses((status = 200, body = BridgeRetried))
 )]
 async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParams>) -> ApiResult<BridgeRetried> {
-    let Json(answer) = app.call(RetryBridge { name: bare(&name), dead_letters: query.dead_letters }).await?;
+    let Json(answer) = app.call(RetryBridge { name: bridge_name(&name), dead_letters: query.dead_letters }).await?;
     Ok(Json(answer.outcome))
 }
 
@@ -189,7 +189,7 @@ async fn retry_bridge(app: AppState, name: Path<String>, query: Query<RetryParam
     post, path = "/api/v5/bridges/{name}/sync", responses((status = 200, body = BridgeSynced))
 )]
 async fn sync_bridge(app: AppState, name: Path<String>) -> ApiResult<BridgeSynced> {
-    Ok(Json(app.call(SyncBridge { name: bare(&name) }).await?.0.outcome))
+    Ok(Json(app.call(SyncBridge { name: bridge_name(&name) }).await?.0.outcome))
 }
 
 /// Tests each remote address without affecting the current connection. Returns 200 even if a check fails.
@@ -197,5 +197,5 @@ async fn sync_bridge(app: AppState, name: Path<String>) -> ApiResult<BridgeSynce
     post, path = "/api/v5/bridges/{name}/test", responses((status = 200, body = BridgeTrial))
 )]
 async fn test_bridge(app: AppState, name: Path<String>) -> ApiResult<BridgeTrial> {
-    app.call(TestBridge { name: bare(&name) }).await
+    app.call(TestBridge { name: bridge_name(&name) }).await
 }

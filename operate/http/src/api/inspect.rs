@@ -133,9 +133,9 @@ async fn why(app: AppState, caller: Extension<HttpCaller>, question: Query<WhyPa
 
 /// Removes the end of a step's text, where the step quotes a rule's output. The output can contain a payload.
 fn hide_rule_output(text: &mut String) {
-    const LAST_WORDS: &str = "the most recent message";
+    const LAST_MESSAGE: &str = "the most recent message";
     // The colon is a fallback, so that rewording the step does not expose a rule's error message.
-    let end = text.find(LAST_WORDS).map(|at| at + LAST_WORDS.len()).or_else(|| text.find(": "));
+    let end = text.find(LAST_MESSAGE).map(|at| at + LAST_MESSAGE.len()).or_else(|| text.find(": "));
     text.truncate(end.unwrap_or(text.len()));
 }
 
@@ -297,7 +297,8 @@ fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {
         file_bytes,
         ..
     } = all;
-    let of_cause = |(cause, written_bytes): (Cause, u64)| WriteCause { cause: cause.name().to_owned(), written_bytes };
+    let to_write_cause =
+        |(cause, written_bytes): (Cause, u64)| WriteCause { cause: cause.name().to_owned(), written_bytes };
     Some(Store {
         directory: data.directory.display().to_string(),
         written_bytes,
@@ -312,7 +313,7 @@ fn own_store(app: &App, flash_wear_percent: Option<u32>) -> Option<Store> {
         limit_bytes: all.budget_bytes,
         gather_ms: data.store.gather.as_millis() as u64,
         is_gathering: all.wear >= Wear::Gathering,
-        causes: Cause::ALL.into_iter().zip(all.written_by_cause).map(of_cause).collect(),
+        causes: Cause::ALL.into_iter().zip(all.written_by_cause).map(to_write_cause).collect(),
         flash_wear_percent,
     })
 }

@@ -60,7 +60,7 @@ struct LastFrame {
 struct LiveFrame {
     uptime_ms: u64,
     made: Option<Instant>,
-    figures: String,
+    stats: String,
     flows: Vec<Flow>,
     /// Flows without and with payloads.
     encoded: [OnceLock<String>; 2],
@@ -108,10 +108,10 @@ impl LiveFrame {
     fn of(mut page: Overview) -> Self {
         let uptime_ms = page.uptime_ms;
         let flows = std::mem::take(&mut page.flows);
-        let figures = fitted(page, |page| {
+        let stats = fitted(page, |page| {
             page.clients.pop().is_some() || page.queues.pop().is_some() || page.alarms.pop().is_some()
         });
-        Self { uptime_ms, made: Some(Instant::now()), figures, flows, ..Self::default() }
+        Self { uptime_ms, made: Some(Instant::now()), stats, flows, ..Self::default() }
     }
 
     fn flows(&self, has_payloads: bool) -> &str {
@@ -148,7 +148,7 @@ struct LiveView {
     app: Arc<App>,
     last: Arc<LastFrame>,
     caller: HttpCaller,
-    wants_figures: bool,
+    wants_stats: bool,
     wants_flows: bool,
     /// Client, and number of the trace.
     trace: Option<(String, u64)>,
@@ -163,11 +163,11 @@ impl LiveView {
         sleep(std::mem::replace(&mut self.pause, Duration::from_secs(1))).await;
         let mut events = Vec::new();
         let event = |name, data: &str| Event::default().event(name).data(data);
-        if (self.wants_figures || self.wants_flows)
+        if (self.wants_stats || self.wants_flows)
             && let frame = self.last.latest(&self.app).await
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms
         {
-            events.extend(self.wants_figures.then(|| event("figures", &frame.figures)));
+            events.extend(self.wants_stats.then(|| event("figures", &frame.stats)));
             events.extend(self.wants_flows.then(|| event("flows", frame.flows(self.caller.can_view_payloads()))));
         }
         if let Some((client, number)) = &self.trace {
@@ -223,7 +223,7 @@ async fn live(
         app: app.0,
         last: frames.of(scope.0.node),
         caller: caller.0,
-        wants_figures: names.contains("figures"),
+        wants_stats: names.contains("figures"),
         wants_flows: names.contains("flows"),
         trace: None,
         sent_ms: 0,

@@ -62,8 +62,9 @@ fn role_name(access: RouteAccess) -> String {
 fn complete(path: &str, operation: &mut Value) {
     let names = path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
     let schema = json!({"type": "string", "minLength": 1});
-    let of_path = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": schema}));
-    operation["parameters"] = of_path.chain(operation["parameters"].as_array().cloned().unwrap_or_default()).collect();
+    let path_parameters = names.map(|name| json!({"name": name, "in": "path", "required": true, "schema": schema}));
+    operation["parameters"] =
+        path_parameters.chain(operation["parameters"].as_array().cloned().unwrap_or_default()).collect();
     operation["tags"] = json!([path.split('/').nth(3).unwrap_or("health")]);
     operation["security"] = match operation["x-role"].as_str() {
         Some("none") => json!([]),

@@ -198,8 +198,8 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
 
 fn decode_all(bytes: &[u8]) -> Result<Vec<ConsoleMessage>, ApiError> {
     check_bulk(&parse::<Vec<IgnoredAny>>(bytes)?)?; // before the items take memory
-    let decode = |(at, one): (usize, Publish)| {
-        one.decode().map_err(|error| ApiError::bad(format!("invalid message at index {at}: {}", error.message)))
+    let decode = |(at, item): (usize, Publish)| {
+        item.decode().map_err(|error| ApiError::bad(format!("invalid message at index {at}: {}", error.message)))
     };
     parse::<Vec<Publish>>(bytes)?.into_iter().enumerate().map(decode).collect()
 }
@@ -222,8 +222,8 @@ async fn send(
         let publish = |message: &ConsoleMessage| console.publish(&actor, &credential, message);
         decode(&bytes).map(|all| (all.iter().map(publish).collect::<Vec<_>>(), permits))
     };
-    let (begun, _permits) = primer::frontend::system::spawn_blocking(begin).await??;
-    Ok(join_all(begun.into_iter().map(|pending| async { pending?.await })).await)
+    let (in_flight, _permits) = primer::frontend::system::spawn_blocking(begin).await??;
+    Ok(join_all(in_flight.into_iter().map(|pending| async { pending?.await })).await)
 }
 
 /// Publishes a message.

@@ -212,7 +212,7 @@ async fn get_script(app: AppState, name: Path<String>, query: Query<WhichVersion
 /// Lists the versions of a script.
 #[utoipa::path(get, path = "/api/v5/scripts/{name}/versions", responses((status = 200, body = Script)))]
 async fn list_versions(app: AppState, name: Path<String>) -> ApiResult<Script> {
-    let is_named = |one: &Script| one.name == *name || one.name.strip_suffix(".rhai") == Some(&name);
+    let is_named = |candidate: &Script| candidate.name == *name || candidate.name.strip_suffix(".rhai") == Some(&name);
     let script = scripts(&app).await?.into_iter().find(is_named);
     script.map(Json).ok_or_else(|| ApiError::missing(format!("script {:?} not found", name.0)))
 }

@@ -55,7 +55,7 @@ fn signed_in(actor: &Actor, role: Role, token: Option<String>) -> Json<SignedIn>
 /// Returns the role of a user. Whoever may make sign-in links needs none to be an administrator.
 fn role_of(app: &App, user: &Actor) -> Option<Role> {
     let configured = app.policy.read().users.get(&*user.name).copied();
-    configured.or_else(|| app.entrance.may_issue_commands(user, commands::HANDLER).then_some(Role::Administrator))
+    configured.or_else(|| app.web_listener.may_issue_commands(user, commands::HANDLER).then_some(Role::Administrator))
 }
 
 /// Signs in with a user name and password. The user must have `admin` permissions or a role in `[http]`.
@@ -69,12 +69,12 @@ async fn login(
     Json(login): Json<Login>,
 ) -> Result<Response, ApiError> {
     let actor = Actor { name: login.username.into(), peer: peer.address };
-    let check = timeout(HEAD_TIME, app.entrance.check_password(&actor, &login.password));
+    let check = timeout(HEAD_TIME, app.web_listener.check_password(&actor, &login.password));
     let password = check.await.map_err(|_| {
         ApiError::busy("too many failed sign-in attempts from this address").with_hint("try again later")
     })?;
     let (password, role) =
-        password.filter(|_| app.entrance.admits(&actor)).zip(role_of(&app, &actor)).ok_or_else(|| {
+        password.filter(|_| app.web_listener.admits(&actor)).zip(role_of(&app, &actor)).ok_or_else(|| {
             app.console.note_refusal(&actor, "HTTP sign-in failed");
             ApiError::new(
                 StatusCode::UNAUTHORIZED,

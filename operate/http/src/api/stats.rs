@@ -291,18 +291,22 @@ async fn list_listeners(app: AppState, scope: Query<ScopeParam>) -> ClusterAnswe
 }
 
 fn own_listeners(app: &App) -> Vec<Listener> {
-    let row = |one: ListenerRow| {
-        let (kind, name) = one.name.split_once(':').unwrap_or(("tcp", &one.name));
-        let max_connections = one.connections_max.min(app.console.options().connections_max as u64);
+    let row = |listener: ListenerRow| {
+        let (kind, name) = listener.name.split_once(':').unwrap_or(("tcp", &listener.name));
+        let max_connections = listener.connections_max.min(app.console.options().connections_max as u64);
         Listener {
             node: app.console.node_name(),
             r#type: kind.to_owned(),
             name: name.to_owned(),
-            id: one.name,
-            bind: one.bind,
+            id: listener.name,
+            bind: listener.bind,
             enable: true,
-            status: ListenerStatus { running: one.is_open, current_connections: one.connections, max_connections },
-            certificate_expires_at: one.certificate_ends_unix_s.map(|at| time(at.max(0).cast_unsigned() * 1_000)),
+            status: ListenerStatus {
+                running: listener.is_open,
+                current_connections: listener.connections,
+                max_connections,
+            },
+            certificate_expires_at: listener.certificate_ends_unix_s.map(|at| time(at.max(0).cast_unsigned() * 1_000)),
         }
     };
     app.console.listeners().into_iter().map(row).collect()

@@ -95,7 +95,7 @@ impl HttpCaller {
         let holder = actor.clone();
         let session = token.to_owned();
         let credential = credential
-            .and(app.credential(move |app| app.sessions.touch(&session).is_some() && app.entrance.admits(&holder)));
+            .and(app.credential(move |app| app.sessions.touch(&session).is_some() && app.web_listener.admits(&holder)));
         credential.holds().then(|| Self { actor, role, proof: proof(token.to_owned()), credential })
     }
 
@@ -117,14 +117,14 @@ impl HttpCaller {
             app.console.note_refusal(&actor, "invalid API key secret");
         }
         if key.is_from_file {
-            app.entrance.throttle(&actor, secret, is_right).await;
+            app.web_listener.throttle(&actor, secret, is_right).await;
         }
         let role = key.role;
         let holder = actor.clone();
         let stored = Credential::with_secret(key.secret_ref(name), || true);
         let is_current = app.credential(move |app| {
             let present = keys::find(app.console.node(), &app.policy.read().keys, &holder.name);
-            present.as_ref() == Some(&key) && app.entrance.admits(&holder)
+            present.as_ref() == Some(&key) && app.web_listener.admits(&holder)
         });
         let credential = stored.and(is_current);
         (is_right && credential.holds()).then_some(Self { actor, role, proof: AuthMethod::Key, credential })
@@ -153,6 +153,6 @@ fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &str> {
 }
 
 pub(crate) fn set_cookie(app: &App, headers: &HeaderMap, token: &str) -> [(HeaderName, String); 1] {
-    let secure = if app.entrance.tls().is_some() { "; Secure" } else { "" };
+    let secure = if app.web_listener.tls().is_some() { "; Secure" } else { "" };
     [(SET_COOKIE, format!("{}{token}; Path=/; HttpOnly; SameSite=Strict{secure}", cookie_name(headers)))]
 }

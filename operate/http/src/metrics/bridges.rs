@@ -46,8 +46,8 @@ const TIMES: [BridgeColumn<Option<f64>>; 5] = [
 ];
 
 pub(super) fn add(all: &mut Scrape, BridgeList { bridges, repeats, .. }: &BridgeList) {
-    for (name, help, figure) in COUNTS {
-        all.family(name, help).by("bridge", bridges.iter().map(|bridge| (&bridge.name, figure(bridge))));
+    for (name, help, counter) in COUNTS {
+        all.family(name, help).by("bridge", bridges.iter().map(|bridge| (&bridge.name, counter(bridge))));
     }
     for (name, help, ms) in TIMES {
         let known = bridges.iter().filter_map(|bridge| Some((&bridge.name, Sample::Real(ms(bridge)? / 1e3))));
@@ -111,6 +111,6 @@ fn is_down(bridge: &BridgeStatus) -> bool {
     !bridge.is_connected && matches!(bridge.state, Phase::Connecting | Phase::Disconnected | Phase::Standby)
 }
 
-fn sum(bridge: &BridgeStatus, figure: fn(&LaneStatus) -> u64) -> u64 {
-    bridge.lanes.iter().map(figure).sum()
+fn sum(bridge: &BridgeStatus, counter: fn(&LaneStatus) -> u64) -> u64 {
+    bridge.lanes.iter().map(counter).sum()
 }

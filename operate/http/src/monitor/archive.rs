@@ -104,20 +104,20 @@ impl MonitorArchive {
         let mut rest = RowReader(bytes.strip_prefix(HEAD).ok_or_else(|| io::Error::other("unrecognized file format"))?);
         let mut incidents = Vec::new();
         let mut base_bytes = None;
-        let mut sound_bytes = HEAD.len();
+        let mut valid_bytes = HEAD.len();
         while let Some(record) = MonitorRecord::decode(&mut rest) {
             record.frames.into_iter().for_each(|frame| self.monitor.charts.lock().push(frame));
             self.monitor.history.lock().restore(record.alarms);
             incidents.push(record.incidents);
-            sound_bytes = bytes.len() - rest.0.len();
-            base_bytes.get_or_insert(sound_bytes as u64);
+            valid_bytes = bytes.len() - rest.0.len();
+            base_bytes.get_or_insert(valid_bytes as u64);
         }
         self.console.restore_incidents(incidents.into_iter().rev().flatten());
-        if sound_bytes < bytes.len() {
+        if valid_bytes < bytes.len() {
             return Err(io::Error::other("file is truncated or corrupt, possibly due to a power failure"));
         }
         self.base_bytes = base_bytes;
-        self.appended_bytes = sound_bytes as u64 - base_bytes.unwrap_or(0);
+        self.appended_bytes = valid_bytes as u64 - base_bytes.unwrap_or(0);
         Ok(())
     }
 
@@ -127,9 +127,9 @@ impl MonitorArchive {
         let now_ms = clock.now_ms();
         let unsaved = Some(self.unsaved_since_ms)..Some(now_ms);
         let incidents = self.console.incidents_during(&unsaved, INCIDENTS_APPENDED_MAX);
-        let has_figures = self.monitor.charts.lock().has_news();
-        let has_news = has_figures || !incidents.is_empty() || self.monitor.history.lock().has_news();
-        if !has_news || !self.may_write() {
+        let has_chart_changes = self.monitor.charts.lock().has_changes();
+        let has_changes = has_chart_changes || !incidents.is_empty() || self.monitor.history.lock().has_changes();
+        if !has_changes || !self.may_write() {
             return 0;
         }
         // Each append prepays half its size toward the next rewrite, which happens once appends total twice the size of

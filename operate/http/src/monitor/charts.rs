@@ -34,7 +34,7 @@ pub(crate) struct Charts {
     /// Number of frames since the last save.
     unsaved: usize,
     /// True if any unsaved frame recorded an event.
-    has_news: bool,
+    has_changes: bool,
 }
 
 /// The last `seconds` before the current time on the node that received the request.
@@ -66,7 +66,7 @@ impl Charts {
             let counts = std::array::from_fn(|at| totals[at].saturating_sub(known[at]));
             self.totals.insert(key, (epoch, totals));
             if is_reported {
-                self.has_news |= counts != [0; 3];
+                self.has_changes |= counts != [0; 3];
                 rows.insert(key, ChartValues { counts, levels });
             }
         }
@@ -104,8 +104,8 @@ impl Charts {
         self.old.iter().chain(&self.recent).cloned().collect()
     }
 
-    pub(super) const fn has_news(&self) -> bool {
-        self.has_news
+    pub(super) const fn has_changes(&self) -> bool {
+        self.has_changes
     }
 
     /// Returns one chart, omitting slots that have no data. `own_unix_ms` is the current time on this node.
@@ -147,7 +147,7 @@ impl Charts {
 
     const fn mark_saved(&mut self) {
         self.unsaved = 0;
-        self.has_news = false;
+        self.has_changes = false;
     }
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct RaisedAlarm {
     pub(crate) until_unix_ms: Option<u64>,
     /// True if the alarm was raised or cleared since the last save.
     #[serde(skip)]
-    is_news: bool,
+    is_unsaved: bool,
 }
 
 /// A rule's calls per second.
@@ -47,7 +47,7 @@ impl RaisedAlarm {
     /// Returns true if both alarms have the same subject and overlap in time.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         let is_same = self.finding.subject() == other.finding.subject() && self.finding.client == other.finding.client;
-        let end = |one: &Self| one.until_unix_ms.unwrap_or(u64::MAX);
+        let end = |alarm: &Self| alarm.until_unix_ms.unwrap_or(u64::MAX);
         is_same && self.since_unix_ms.max(other.since_unix_ms) <= end(self).min(end(other))
     }
 }
@@ -76,12 +76,13 @@ impl MonitorHistory {
         let mut over = std::mem::take(&mut self.alarms);
         for finding in findings {
             let known = over.iter().position(|alarm| alarm.finding.subject() == finding.subject());
-            let (since_unix_ms, is_news) =
-                known.map(|at| over.remove(at)).map_or((unix_ms, true), |known| (known.since_unix_ms, known.is_news));
-            self.alarms.push(RaisedAlarm { finding, since_unix_ms, until_unix_ms: None, is_news });
+            let (since_unix_ms, is_unsaved) = known
+                .map(|at| over.remove(at))
+                .map_or((unix_ms, true), |known| (known.since_unix_ms, known.is_unsaved));
+            self.alarms.push(RaisedAlarm { finding, since_unix_ms, until_unix_ms: None, is_unsaved });
         }
         for alarm in over {
-            self.ended.push_front(RaisedAlarm { until_unix_ms: Some(unix_ms), is_news: true, ..alarm });
+            self.ended.push_front(RaisedAlarm { until_unix_ms: Some(unix_ms), is_unsaved: true, ..alarm });
         }
         self.ended.truncate(ENDED_MAX);
     }
@@ -100,15 +101,15 @@ impl MonitorHistory {
 
     /// Returns the active alarms, and those cleared since the last save.
     pub(super) fn take_unsaved(&mut self, unix_ms: u64) -> Vec<RaisedAlarm> {
-        self.take(unix_ms, |alarm| alarm.is_news || alarm.until_unix_ms.is_none())
+        self.take(unix_ms, |alarm| alarm.is_unsaved || alarm.until_unix_ms.is_none())
     }
 
     pub(super) fn take_all(&mut self, unix_ms: u64) -> Vec<RaisedAlarm> {
         self.take(unix_ms, |_| true)
     }
 
-    pub(super) fn has_news(&self) -> bool {
-        self.alarms.iter().chain(&self.ended).any(|alarm| alarm.is_news)
+    pub(super) fn has_changes(&self) -> bool {
+        self.alarms.iter().chain(&self.ended).any(|alarm| alarm.is_unsaved)
     }
 
     /// Returns the messages received, sent and dropped per second, over the last 10 to 20 seconds.
@@ -121,9 +122,9 @@ impl MonitorHistory {
     /// Returns alarms to save, oldest first. After a restart, active alarms are treated as cleared at the last save.
     fn take(&mut self, unix_ms: u64, is_wanted: impl Fn(&RaisedAlarm) -> bool) -> Vec<RaisedAlarm> {
         let mut taken = Vec::new();
-        for one in self.ended.iter_mut().rev().chain(&mut self.alarms).filter(|alarm| is_wanted(alarm)) {
-            one.is_news = false;
-            taken.push(RaisedAlarm { until_unix_ms: one.until_unix_ms.or(Some(unix_ms)), ..one.clone() });
+        for raised in self.ended.iter_mut().rev().chain(&mut self.alarms).filter(|alarm| is_wanted(alarm)) {
+            raised.is_unsaved = false;
+            taken.push(RaisedAlarm { until_unix_ms: raised.until_unix_ms.or(Some(unix_ms)), ..raised.clone() });
         }
         taken
     }

@@ -88,7 +88,7 @@ impl Monitor {
         let mut due = Instant::now();
         let mut next = Instant::now().checked_sub(INTERVAL).unwrap_or_else(Instant::now);
         loop {
-            let begun = Instant::now();
+            let started = Instant::now();
             let last = Arc::clone(&self.census.borrow());
             let walker = console.clone();
             let node = console.node();
@@ -112,8 +112,8 @@ impl Monitor {
             let alarms = inspector.alarms(&now, &older).await;
             let sums = console.recount(&now);
             self.history.lock().set_alarms(now.unix_ms, alarms);
-            if begun >= due {
-                due = begun + INTERVAL;
+            if started >= due {
+                due = started + INTERVAL;
                 let readings = [ChartReading::of_node(&sums.clone().without_copies())]
                     .into_iter()
                     .chain(now.queues.iter().map(|queue| ChartReading::of_queue(console, now.unix_ms, queue)))
@@ -127,7 +127,8 @@ impl Monitor {
                 older = std::mem::replace(&mut newer, now);
             }
             // Idle time builds up credit for a short burst of scrapes.
-            next = (next.max(begun.checked_sub(INTERVAL).unwrap_or(begun)) + begun.elapsed() * PAUSE_FACTOR).min(due);
+            next = (next.max(started.checked_sub(INTERVAL).unwrap_or(started)) + started.elapsed() * PAUSE_FACTOR)
+                .min(due);
             self.census.send_replace(Arc::new(Census {
                 sums,
                 queues,

@@ -15,7 +15,7 @@ pub(crate) struct Process {
 }
 
 /// Unit for times in `/proc`, fixed by the kernel ABI.
-const TICKS_A_SECOND: f64 = 100.0;
+const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Process {
     pub(super) fn read() -> Self {
@@ -32,7 +32,7 @@ impl Process {
         Self {
             cpu_seconds: after(&stat, ")", 11)
                 .zip(after(&stat, ")", 12))
-                .map(|(user, system)| (user + system) / TICKS_A_SECOND),
+                .map(|(user, system)| (user + system) / TICKS_PER_SECOND),
             resident_bytes: after(&status, "VmRSS:", 0).map(|kib| kib * 1024.0),
             virtual_bytes: after(&stat, ")", 20),
             open_files: open_files.map(|count| count as f64),

@@ -61,13 +61,13 @@ impl Subject {
     }
 
     /// Combines two nodes' values for the same interval.
-    pub(crate) fn join(self, one: ChartValues, other: ChartValues) -> ChartValues {
+    pub(crate) fn join(self, first: ChartValues, second: ChartValues) -> ChartValues {
         // Each replica of a log reports the whole log.
         let add = if self == Self::Log { u64::max } else { u64::saturating_add };
-        let counts = std::array::from_fn(|at| add(one.counts[at], other.counts[at]));
-        let mut levels = std::array::from_fn(|at| add(one.levels[at], other.levels[at]));
+        let counts = std::array::from_fn(|at| add(first.counts[at], second.counts[at]));
+        let mut levels = std::array::from_fn(|at| add(first.levels[at], second.levels[at]));
         if matches!(self, Self::Queue | Self::Bridge) {
-            levels[2] = one.levels[2].max(other.levels[2]); // an age
+            levels[2] = first.levels[2].max(second.levels[2]); // an age
         }
         ChartValues { counts, levels }
     }

@@ -40,8 +40,8 @@ impl<const N: usize> Series<N> {
                     name
                 }
             };
-            for (all, figure) in next.entry(label).or_insert([0; N]).iter_mut().zip(row) {
-                *all = match figure {
+            for (all, value) in next.entry(label).or_insert([0; N]).iter_mut().zip(row) {
+                *all = match value {
                     Measurement::Sum(more) => *all + more,
                     Measurement::Max(other) => other.max(*all),
                 };
@@ -89,12 +89,12 @@ pub(super) fn rule_row(stats: &RuleStats) -> [Measurement; 9] {
 
 /// Returns a log's metrics in the order of `metrics::primer::LOGS`.
 pub(super) fn log_row(log: &LogInfo) -> [Measurement; 8] {
-    let of_replica = |figure| if log.is_current { figure } else { 0 };
+    let if_current = |value| if log.is_current { value } else { 0 };
     [
-        Measurement::Sum(of_replica(log.messages)),
+        Measurement::Sum(if_current(log.messages)),
         Measurement::Sum(log.bytes),
-        Measurement::Max(of_replica(log.next_offset)),
-        Measurement::Max(of_replica(log.groups.iter().map(|group| group.lag).max().unwrap_or(0))),
+        Measurement::Max(if_current(log.next_offset)),
+        Measurement::Max(if_current(log.groups.iter().map(|group| group.lag).max().unwrap_or(0))),
         Measurement::Max(log.replicas.iter().filter(|replica| replica.is_up).count() as u64),
         Measurement::Sum(log.replicas.iter().filter_map(|replica| replica.missing).sum()),
         Measurement::Sum(log.outbox_bytes),

@@ -147,12 +147,12 @@ fn feed(test: &Test, set: &Ruleset, take: &mut dyn FnMut(DryRunInput<'_>) -> any
 
 /// Reads the lookup tables.
 fn tables(test: &Test) -> anyhow::Result<LookupTables> {
-    let of_file = || {
+    let script_directory = || {
         let first = test.files.first().map(PathBuf::as_path).unwrap_or(Path::new("."));
         let directory = if first.is_dir() { Some(first) } else { first.parent() };
         directory.filter(|directory| !directory.as_os_str().is_empty()).unwrap_or(Path::new(".")).to_path_buf()
     };
-    let lookups = LookupTables::in_directory(test.tables.clone().unwrap_or_else(of_file));
+    let lookups = LookupTables::in_directory(test.tables.clone().unwrap_or_else(script_directory));
     let mut wrong = Vec::new();
     for reload in lookups.reload_if_changed() {
         if let Err(error) = reload.result {
