@@ -1,4 +1,4 @@
-# Runs the gate and both tiers of tests, with the script that a contributor can run too.
+# Runs all checks and tests with .ci/run, which contributors can also run locally.
 name: ci
 
 on:
@@ -16,7 +16,7 @@ jobs:
     timeout-minutes: 90
     container:
       image: rust:1.100-bookworm
-      # Tests mount file systems on loop devices, and make network namespaces. Tests of `kill -9` need an init that
+      # Tests mount file systems on loop devices and create network namespaces. Tests of `kill -9` need an init that
       # reaps orphans.
       options: --privileged --init --volume /dev:/dev
     steps:
@@ -30,7 +30,7 @@ jobs:
           rustup component add clippy rustfmt
           .ci/run
 
-  # The quick tier, as in the README. Tests that need Linux are ignored here.
+  # Runs the quick tests, as described in the README. Tests that need Linux are ignored here.
   macos:
     runs-on: macos-15
     timeout-minutes: 60

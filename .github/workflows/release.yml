@@ -1,5 +1,5 @@
-# Makes a release from a tag v*: runs all tests, builds the files, and publishes them and the crates.
-# Started by hand, it only builds the files. docs/guides/packages.md says what has been tried.
+# Creates a release from a v* tag: runs all tests, builds the artifacts, and publishes them along with the crates.
+# A manual run does not publish anything. See docs/guides/packages.md for what has been tested.
 name: release
 
 on:
@@ -17,7 +17,7 @@ jobs:
   build:
     runs-on: ubuntu-24.04
     container:
-      # The oldest Debian that is looked after: a program that is built with its glibc runs on later ones.
+      # The oldest supported Debian release. A binary built against its glibc also runs on later releases.
       image: rust:1.100-bookworm
       # Buildah mounts the layers of an image.
       options: --privileged
