@@ -143,9 +143,7 @@ pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
     let mut is_in_trouble = false;
     match cluster {
         ClusterCommand::Create(CreateClusterArgs { offline: true, target, .. }) => print_new_secret(&target),
-        ClusterCommand::Create(CreateClusterArgs { ttl, target, .. }) => {
-            show(&target, &cluster::Create { ttl_ms: ttl.map(units::millis) }, created)
-        }
+        ClusterCommand::Create(CreateClusterArgs { ttl, target, .. }) => invite(&target, ttl),
         ClusterCommand::Secret(ClusterTargetArgs { target }) => {
             show(&target, &cluster::GetSecret {}, |secret| format!("{}\n", secret.join))
         }
@@ -216,19 +214,30 @@ fn print_new_secret(target: &TargetArgs) -> anyhow::Result<()> {
     })
 }
 
-fn created(IssuedInvitation { join, ttl_ms, is_kept }: &IssuedInvitation) -> String {
-    const UNKEPT: &str = "\nThis broker has no data directory, so its cluster membership is lost when it stops. To \
-                          rejoin after a restart, pass the output of `primer cluster secret` to --join.\n";
-    let kept = if *is_kept { "" } else { UNKEPT };
-    format!(
-        "Run this command on the new node. The invitation works once and expires in {}:\n\n  primer init \
-         --join {join}\n{kept}",
-        if ttl_ms % 60_000 == 0 {
-            units::count_of(ttl_ms / 60_000, "minute")
-        } else {
-            units::count_of(ttl_ms.div_ceil(1_000), "second")
-        }
-    )
+/// Prints only the invitation to standard output, so that a script can pass it to `--join`.
+fn invite(target: &TargetArgs, ttl: Option<Duration>) -> anyhow::Result<()> {
+    let invitation = control::call(target, &cluster::Create { ttl_ms: ttl.map(units::millis) })?;
+    control::print(target, &invitation, |invitation| format!("{}\n", invitation.join))?;
+    if target.json {
+        return Ok(());
+    }
+    let IssuedInvitation { ttl_ms, is_kept, .. } = invitation;
+    let lifetime = if ttl_ms % 60_000 == 0 {
+        units::count_of(ttl_ms / 60_000, "minute")
+    } else {
+        units::count_of(ttl_ms.div_ceil(1_000), "second")
+    };
+    report::note(
+        Diagnostic::new(format!("the invitation works once and expires in {lifetime}"))
+            .with_hint("pass it to `primer init --join` on the new node"),
+    );
+    if !is_kept {
+        report::warning(
+            Diagnostic::new("this broker has no data directory, so its cluster membership is lost when it stops")
+                .with_hint("to rejoin after a restart, pass the output of `primer cluster secret` to `--join`"),
+        );
+    }
+    Ok(())
 }
 
 fn left(cluster::LeftCluster { id, was_alone }: &cluster::LeftCluster) -> String {

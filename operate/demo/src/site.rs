@@ -61,11 +61,7 @@ impl DemoSite {
         }
         site.add("cloud", "")?;
         let invitation = site.insist(FIRST, "cluster invite").await?;
-        let line = invitation
-            .split_whitespace()
-            .find(|word| word.contains('@'))
-            .context("`primer cluster invite` did not print an invitation")?;
-        site.insist(SECOND, &format!("cluster join {line}")).await?;
+        site.insist(SECOND, &format!("cluster join {invitation}")).await?;
         site.insist(FIRST, "cluster ready").await?;
         site.insist(CLOUD, "queue ls").await?;
         let each = |option| plant.filters.iter().flat_map(|filter| [option, *filter]).collect::<Vec<_>>().join(" ");

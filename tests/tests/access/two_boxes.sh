@@ -68,7 +68,7 @@ serve 1
 on 1 "cat $files/ca.crt" >ca.crt
 on 1 "echo stolen | $operator $(printed 'user create' said.1)"
 on 1 "$operator $(printed 'cluster invite' said.1)" >invitation
-on 2 "$operator $(printed 'init --join' invitation) $install" >said.2
+on 2 "$operator primer init --join $(cat invitation) $install" >said.2
 serve 2
 eventually says connected on 1 "$operator primer cluster status"
 

@@ -3,6 +3,7 @@
 use primer_harness::{
     Broker, Client, TIMEOUT,
     port::free_port,
+    ran::against,
     wire::{self, Version},
 };
 use serde_json::Value;
@@ -134,4 +135,14 @@ fn wrong_secret_is_logged_and_joins_are_audited() {
         let [entry] = &entries.as_array().expect("a list")[..] else { panic!("expected exactly one entry: {entries}") };
         assert!(entry["what"].to_string().contains(what) && entry["from"] == "127.0.0.1", "{entry}");
     }
+}
+
+#[test]
+fn invite_prints_only_invitation_to_stdout() {
+    let (one, _) = alone("one");
+    let (two, _) = alone("two");
+    let invited = against(&one, "cluster invite");
+    invited.said(0, &["expires in 15 minutes", "primer init --join"]);
+    json(&two, &["cluster", "join", invited.stdout.trim_end()]);
+    eventually("both nodes are connected", || states(&one) == ["one here", "two connected"]);
 }

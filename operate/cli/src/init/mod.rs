@@ -281,7 +281,7 @@ impl<'i> NodeSetup<'i> {
         println!("  {sudo}primer user create boiler --permissions sensor    # devices/boiler/#");
         println!("  {sudo}primer user create plug --permissions tasmota --topic tasmota_A1B2C3");
         println!("Presets are also available for shelly, esphome and zigbee2mqtt.\n");
-        println!("To add a node, run this command here, then run the command it prints on the new machine:");
+        println!("To add a node, print an invitation here and pass it to `primer init --join` on the new machine:");
         println!("  {sudo}primer cluster invite");
         Ok(())
     }
