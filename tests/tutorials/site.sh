@@ -4,7 +4,7 @@ primer init . >init.log
 printf '\n[devices]\ntwin = true\n' >>primer.toml
 primer serve >broker.log 2>&1 &
 BROKER=$!
-for _ in {1..100}; do primer health && break; sleep 0.1; done
+primer health --wait 1m
 ADMIN=(-u admin -P "$(sed -n 's/.*(user admin, password \(.*\))$/\1/p' init.log)")
 # The guides to logs and queues create these before their first example with a client.
 primer log create telemetry --bind 'plant/#'

@@ -1,9 +1,15 @@
 //! `primer cluster`: manage a running broker's cluster. This module only defines the arguments and output; the broker
 //! does the actual work.
 
-use std::{collections::BTreeMap, process::ExitCode, time::Duration};
+use std::{
+    collections::BTreeMap,
+    process::ExitCode,
+    thread,
+    time::{Duration, Instant},
+};
 
 use clap::{Args, Subcommand};
+use primer::frontend::command::Command;
 use primer_broker::{
     cluster::Secret,
     commands::cluster::{self, GetStatus, Heals, IssuedInvitation, Member, Members, Readiness, RotationResult},
@@ -19,6 +25,9 @@ use crate::{
     table::{Align, TextTable, plain},
     units,
 };
+
+/// Pause between two checks with `--wait`.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Commands of `primer cluster`.
 #[derive(Debug, Subcommand)]
@@ -136,7 +145,34 @@ pub(crate) struct ReadyArgs {
     /// Node name or ID [default: the node that this command connects to].
     node: Option<String>,
     #[command(flatten)]
+    check: CheckArgs,
+}
+
+/// Options of `primer health` and `primer cluster ready`.
+#[derive(Debug, Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct CheckArgs {
+    /// Wait up to this long for the check to pass, such as 30s or 5m. Also waits for the broker to start.
+    #[arg(short, long, value_name = "TIME", value_parser = units::time)]
+    wait: Option<Duration>,
+    #[command(flatten)]
     target: TargetArgs,
+}
+
+impl CheckArgs {
+    /// Repeats a request until its response passes the check or `--wait` expires. Returns the last result.
+    fn poll<C: Command>(&self, request: &C, passes: impl Fn(&C::Answer) -> bool) -> anyhow::Result<C::Answer> {
+        let deadline = Instant::now() + self.wait.unwrap_or_default();
+        loop {
+            // Errors are retried too, because a broker that is starting refuses connections or rejects logins.
+            let result = control::call(&self.target, request);
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if result.as_ref().is_ok_and(&passes) || remaining.is_zero() {
+                return result;
+            }
+            thread::sleep(POLL_INTERVAL.min(remaining));
+        }
+    }
 }
 
 pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
@@ -153,7 +189,7 @@ pub(crate) fn run(cluster: ClusterCommand) -> anyhow::Result<ExitCode> {
                 members.nodes.iter().any(|node| matches!(&*node.state, "silent" | "lost") || node.is_unwritable);
             control::print(&target, &members, status)
         }
-        ClusterCommand::Ready(ReadyArgs { node, target }) => ready(&target, node),
+        ClusterCommand::Ready(ReadyArgs { node, check }) => ready(&check, node),
         ClusterCommand::Drain(ClusterTargetArgs { target }) => show(&target, &cluster::Drain {}, |left| {
             format!(
                 "node drained; stop the broker, or run `primer cluster resume` to accept clients again\n{}",
@@ -252,9 +288,9 @@ fn left(cluster::LeftCluster { id, was_alone }: &cluster::LeftCluster) -> String
 }
 
 /// Runs `primer health`.
-pub(crate) fn health(ClusterTargetArgs { target }: &ClusterTargetArgs) -> anyhow::Result<ExitCode> {
-    let health = control::call(target, &CheckHealth {})?;
-    control::print(target, &health, |health| if health.faults.is_empty() { "ready\n" } else { "" }.to_owned())?;
+pub(crate) fn health(check: &CheckArgs) -> anyhow::Result<ExitCode> {
+    let health = check.poll(&CheckHealth {}, |health| health.faults.is_empty())?;
+    control::print(&check.target, &health, |health| if health.faults.is_empty() { "ready\n" } else { "" }.to_owned())?;
     anyhow::ensure!(health.faults.is_empty(), "not ready: {}", plain(&health.faults.join("; ")));
     Ok(ExitCode::SUCCESS)
 }
@@ -353,9 +389,9 @@ fn zones(members: &Members) -> String {
     table.print(None)
 }
 
-fn ready(target: &TargetArgs, node: Option<String>) -> anyhow::Result<()> {
-    let readiness = control::call(target, &cluster::Ready { node })?;
-    control::print(target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
+fn ready(check: &CheckArgs, node: Option<String>) -> anyhow::Result<()> {
+    let readiness = check.poll(&cluster::Ready { node }, |readiness| readiness.is_ready)?;
+    control::print(&check.target, &readiness, |Readiness { is_ready, only_here: count, .. }| match is_ready {
         true => format!("safe to stop the broker\n{}", only_here(count.unwrap_or(0))),
         false => String::new(),
     })?;

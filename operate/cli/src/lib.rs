@@ -169,7 +169,7 @@ enum CliCommand {
     /// Show the audit log of changes, sign-ins and denied requests.
     Audit(Box<inspect::audit::AuditArgs>),
     /// Check whether the broker is ready, like `/readyz` (exit status 0 or 1).
-    Health(Box<cluster::ClusterTargetArgs>),
+    Health(Box<cluster::CheckArgs>),
     /// Show or temporarily change the broker's log level.
     LogLevel(Box<log_level::LogLevelArgs>),
     /// Back up a running cluster or a stopped broker to a file.

@@ -1,9 +1,11 @@
 //! Tests `primer cluster`: brokers joining and leaving at runtime.
 
+use std::net::TcpListener;
+
 use primer_harness::{
-    Broker, Client, TIMEOUT,
+    Broker, Client, Launch, TIMEOUT,
     port::free_port,
-    ran::against,
+    ran::{self, against},
     wire::{self, Version},
 };
 use serde_json::Value;
@@ -145,4 +147,30 @@ fn invite_prints_only_invitation_to_stdout() {
     invited.said(0, &["expires in 15 minutes", "primer init --join"]);
     json(&two, &["cluster", "join", invited.stdout.trim_end()]);
     eventually("both nodes are connected", || states(&one) == ["one here", "two connected"]);
+}
+
+#[test]
+fn health_waits_for_broker_to_start() {
+    let port = free_port();
+    // Drop the first connection, so that the command can only succeed by retrying.
+    let listener = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
+    listener.set_nonblocking(true).expect("a nonblocking listener");
+    let waiting = ran::start(&["health", "--wait", "1m", "-p", &port.to_string()]);
+    eventually("the command connects", || listener.accept().is_ok());
+    drop(listener);
+
+    let _broker = Launch::new().port(port).start();
+    assert_eq!(ran::end(waiting).text(), "ready\n");
+}
+
+#[test]
+fn ready_waits_for_second_node_until_timeout() {
+    let (one, _) = alone("one");
+    let invitation = against(&one, "cluster invite").stdout;
+    let waiting = ran::start(&["cluster", "ready", "--wait", "1m", "-p", &one.port().to_string()]);
+    against(&one, "cluster ready --wait 500ms").failed(1, &["not safe to stop the broker"]);
+
+    let (two, _) = alone("two");
+    json(&two, &["cluster", "join", invitation.trim_end()]);
+    assert_eq!(ran::end(waiting).text(), "safe to stop the broker\n");
 }
