@@ -45,7 +45,7 @@ impl Processor {
 
     pub(crate) fn for_host() -> Result<&'static Self> {
         let found = PROCESSORS.iter().find(|processor| processor.is_native());
-        found.context("Primer is not released for this architecture; use `cargo build --profile dist`")
+        found.context("Primer is not released for this architecture; use `cargo build --profile dist -p primer-daemon`")
     }
 
     /// Returns a cargo command that builds for this architecture.
