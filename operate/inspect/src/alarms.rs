@@ -109,6 +109,7 @@ pub(crate) async fn all(broker: &BrokerView, queues: &[QueueRow]) -> Vec<Finding
             .chain(rule_alarms(&rule_problems).unwrap_or_default()),
     );
     all.extend(broker.node().cluster().and_then(placement_alarm));
+    all.extend(broker.node().cluster().and_then(duplicate_name_alarm));
     all.extend(broker.access_file_alarms());
     all.extend(queues.iter().filter_map(of_queue));
     all.extend(
@@ -135,6 +136,17 @@ fn placement_alarm(cluster: &Cluster) -> Option<Finding> {
     let hint =
         "this is normal after a cluster change; if it persists, check `primer cluster status` for unhealthy nodes";
     (!names.is_empty()).then(|| Finding::new(Warning, "placement", text, hint))
+}
+
+/// Returns an alarm if another running broker has this node's name, so that commands cannot tell them apart.
+fn duplicate_name_alarm(cluster: &Cluster) -> Option<Finding> {
+    let peers = cluster.peers();
+    let (own, others) = peers.split_first()?;
+    let name = &own.member.name;
+    let is_namesake = |peer: &Peer| peer.is_steady() && !peer.member.is_program && peer.member.name == *name;
+    let text = format!("more than one running node is named {name:?}");
+    let hint = "restart one of them with a different `--node` or `node.name`";
+    others.iter().any(is_namesake).then(|| Finding::new(Warning, "node_name", text, hint))
 }
 
 fn node_alarm(broker: &BrokerView, peer: &Peer) -> Option<Finding> {

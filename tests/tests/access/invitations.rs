@@ -25,8 +25,12 @@ fn join_string(node: &Broker, command: &str) -> String {
 }
 
 fn spawn_init(place: &Place, join: &str) -> Child {
+    spawn_init_with(place, join, &[])
+}
+
+fn spawn_init_with(place: &Place, join: &str, options: &[&str]) -> Child {
     let mut command = program::command();
-    command.args(["init", &place.path("."), "--join", join]);
+    command.args(["init", &place.path("."), "--join", join]).args(options);
     command.env("PRIMER_CLUSTER__BIND", format!("127.0.0.1:{}", free_port()));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start the binary")
 }
@@ -125,4 +129,21 @@ fn new_node_rejects_impostor_that_knows_invitation() {
     join_string(&impostor, "invite");
     assert_rejected(&format!("{token}@{address}"), &["key does not match the invitation"]);
     ran::end(spawn_init(&Place::new(), &join)).said(0, &[]);
+}
+
+/// Regression: a node could join under the name of a running node without any error.
+#[test]
+#[ignore = "slow"]
+fn init_rejects_name_of_running_node() {
+    let (place, new) = (Place::new(), Place::new());
+    let (first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    let status = against(&first, "cluster status --json").json();
+    let taken = status["nodes"][0]["name"].as_str().expect("a name");
+    let init = |name: &str| ran::end(spawn_init_with(&new, &join, &["--node", name]));
+
+    init(taken).failed(1, &["already used by a running node", "--node"]);
+    // The second attempt finds the cluster in its data directory, and starts out disconnected.
+    init(taken).failed(1, &["already used by a running node"]);
+    init("second").printed(0, &["Initialized node \"second\""]);
 }

@@ -174,3 +174,14 @@ fn ready_waits_for_second_node_until_timeout() {
     json(&two, &["cluster", "join", invitation.trim_end()]);
     assert_eq!(ran::end(waiting).text(), "safe to stop the broker\n");
 }
+
+/// Regression: nothing reported that two running nodes had the same name.
+#[test]
+fn duplicate_node_name_raises_alarm() {
+    let (one, _) = alone("gate");
+    let (two, _) = alone("gate");
+    json(&two, &["cluster", "join", against(&one, "cluster invite").stdout.trim_end()]);
+    eventually("the alarm is raised", || {
+        against(&one, "status").stdout.contains("more than one running node is named \"gate\"")
+    });
+}

@@ -169,6 +169,7 @@ impl<'i> NodeSetup<'i> {
     async fn carry_out(&self, site: &NewSite, settings: &Settings) -> anyhow::Result<()> {
         if let Some(line) = &self.init.join {
             site.join(line).await?;
+            site.check_name_is_free(&self.name).await?;
         }
         let authority = self.authority(site).await?;
         let hosts = certificate_hosts(&authority, &self.init.host);

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use primer::frontend::{
-    cluster::tls,
+    cluster::{LOST_MS, Peer, tls},
     command::{self, Command},
 };
 use primer_broker::{
@@ -76,6 +76,31 @@ impl NewSite {
             sleep(Duration::from_millis(50)).await;
         }
         Ok(())
+    }
+
+    /// Fails if a running node already has this name. A lost node's name is allowed, because that is how a node is
+    /// replaced.
+    pub(super) async fn check_name_is_free(&self, name: &str) -> anyhow::Result<()> {
+        let node = self.0.node();
+        let Some(cluster) = node.cluster() else { return Ok(()) };
+        let id = cluster.node();
+        // Every node counts as lost until this one has connected to it, so allow time for that.
+        let end = Instant::now() + Duration::from_millis(LOST_MS);
+        loop {
+            let mut namesakes = cluster.peers();
+            namesakes.retain(|peer| peer.id != id && peer.member.name == name);
+            ensure!(
+                !namesakes.iter().any(Peer::is_steady),
+                Diagnostic::new(format!("node name {name:?} is already used by a running node")).with_hint(format!(
+                    "run the same command with a different `--node` name; to cancel the join instead, run \
+                     `primer cluster forget {id}` on the running node"
+                ))
+            );
+            if namesakes.is_empty() || Instant::now() >= end {
+                return Ok(());
+            }
+            sleep(Duration::from_millis(50)).await;
+        }
     }
 
     /// Returns true if the cluster enforces both authentication and ACLs.

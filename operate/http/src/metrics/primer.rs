@@ -58,7 +58,7 @@ const RULES: [MetricColumn; 9] = [
 ];
 
 /// Alarms that always have a series, even if never raised. Message loss alarms are named after their drop reason.
-const ALARMS: [&str; 32] = [
+const ALARMS: [&str; 33] = [
     "bridge_down",
     "bridge_full",
     "bridge_refused",
@@ -76,6 +76,7 @@ const ALARMS: [&str; 32] = [
     "node_disk",
     "node_draining",
     "node_link",
+    "node_name",
     "placement",
     "stalled",
     "certificate",
