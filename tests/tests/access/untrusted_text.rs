@@ -62,7 +62,6 @@ fn hints_quote_device_chosen_names() {
     assert_eq!(device.publish("$queue/b';id;'", "job", 1), 0);
     against(&broker, "queue get b';id;' --reject").text();
     against(&broker, "queue pause b';id;'").printed(0, &[r"`primer queue resume 'b'\'';id;'\'''`"]);
-    eventually("the alarm quotes the queue name", || {
-        against(&broker, "status").stdout.contains(r"`primer queue browse '$dead/b'\'';id;'\'''`")
-    });
+    let browse = format!(r"`primer queue browse -p {} '$dead/b'\'';id;'\'''`", broker.port());
+    eventually("the alarm quotes the queue name", || against(&broker, "status").stdout.contains(&browse));
 }

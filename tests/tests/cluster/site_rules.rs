@@ -6,7 +6,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use primer_harness::{Client, SILENCE, ran::against};
+use primer_harness::{
+    Client, SILENCE,
+    ran::{self, against},
+};
 use serde_json::Value;
 
 use super::{
@@ -125,7 +128,8 @@ fn rule_on_log_continues_after_first_node_dies() {
     subscriber.expect_no_publish(SILENCE);
 }
 
-/// Regression: at-most-once queues stalled when their leader died, and no alarm mentioned them.
+/// Regression: at-most-once queues stalled when their leader died, and no alarm mentioned them. Later, the commands in
+/// the hint lacked `-p`, so they went to the wrong node if both nodes shared a machine.
 #[test]
 #[ignore = "slow"]
 fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
@@ -161,7 +165,7 @@ fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
     let commands: Vec<&str> = hint.split('`').filter_map(|part| part.strip_prefix("primer ")).collect();
     assert_eq!(commands.len(), 2, "{hint}");
     for command in commands {
-        against(&site.nodes[1], command).text();
+        ran::run(&command.split(' ').collect::<Vec<_>>(), b"").text();
     }
     assert_eq!(worker.recv().text(), "job");
     eventually("the alarms clear", || site.alarm(1, "stalled").is_none() && site.alarm(1, "log_blocked").is_none());

@@ -62,6 +62,21 @@ impl TargetArgs {
         Ok((given.merged_with_saved(contexts.get(name)?), Some(name.to_owned())))
     }
 
+    /// Returns the options that select the broker, quoted for a shell. Credentials are not included.
+    #[cfg(feature = "tools")]
+    pub(crate) fn address_options(&self) -> String {
+        let options = [
+            ("--context", self.context.clone()),
+            ("-h", self.given.host.clone()),
+            ("-p", self.given.port.map(|port| port.to_string())),
+            ("--unix", self.given.unix.as_ref().map(|path| path.display().to_string())),
+        ];
+        let given = options
+            .into_iter()
+            .filter_map(|(name, value)| Some(format!("{name} {}", primer_diagnostic::escape::shell_word(&value?))));
+        given.collect::<Vec<_>>().join(" ")
+    }
+
     /// Refuses a password without a user, in a command that has a password of its own subject. `remedy` says how to
     /// give that one.
     pub(crate) fn check_login(&self, remedy: &str) -> anyhow::Result<()> {

@@ -3,6 +3,8 @@
 
 pub(crate) mod audit;
 #[cfg(feature = "tools")]
+mod hints;
+#[cfg(feature = "tools")]
 pub(crate) mod status;
 #[cfg(feature = "tools")]
 pub(crate) mod top;

@@ -6,7 +6,7 @@ use primer_bridge::commands::ListBridges;
 use primer_inspect::commands::GetOverview;
 use serde_json::json;
 
-use super::top_pages;
+use super::{hints, top_pages};
 use crate::{
     bridge,
     control::{self, ControlConnection, TargetArgs},
@@ -17,9 +17,10 @@ const QUEUES_MAX: usize = 8;
 
 pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     let mut control = ControlConnection::open(target)?;
-    let all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
+    let mut all = control.call(&GetOverview { sort: None, filter: None, limit: Some(QUEUES_MAX), node: None })?;
     let bridges = control.call(&ListBridges { node: None })?.bridges;
     control.end()?;
+    hints::add_address(&mut all.alarms, target);
     let is_well = all.alarms.is_empty() && all.missing.is_empty();
     let status = json!({
         "is_well": is_well,

@@ -22,6 +22,7 @@ use ratatui::{
 };
 
 use super::{
+    hints,
     top_pages::{self, TopPage},
     trace::{self, TraceReader},
     why,
@@ -141,12 +142,13 @@ impl TopScreen<'_> {
 
     fn refresh(&mut self) -> anyhow::Result<()> {
         // Poll even while paused, to keep the connection alive.
-        let overview = self.control.call(&GetOverview {
+        let mut overview = self.control.call(&GetOverview {
             sort: Some(serde_json::from_value(self.sort.into())?),
             filter: Some(self.filter.clone()),
             limit: Some(self.top.limit.into()),
             node: self.top.node.clone(),
         })?;
+        hints::add_address(&mut overview.alarms, &self.top.target);
         if self.page == TopPage::Rules && (!self.is_paused || self.stats.rules.is_empty()) {
             self.stats = self.control.call(&GetStats { rule: None, node: self.top.node.clone() })?;
         }
