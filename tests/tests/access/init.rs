@@ -225,3 +225,15 @@ fn user_rm_discards_offline_session() {
     assert_eq!(["ann", "bob"].map(|name| resumes(&broker, name)), [true, false]);
     removed.printed(0, &["discarded", "queued messages"]);
 }
+
+/// Regression: the last administrator was deleted without a warning.
+#[test]
+fn user_rm_warns_about_last_administrator() {
+    let place = Place::new();
+    let broker = site(&place);
+    add_user(&broker, &["ann", "--permissions", "admin"]).said(0, &[]);
+    against(&broker, "user rm admin").text();
+    against(&broker, "user rm ann").said(0, &["warning: user \"ann\" was the last administrator"]);
+    against(&broker, "user rm device").text();
+    add_user(&broker, &["bob", "--permissions", "admin"]).said(0, &[]);
+}

@@ -158,6 +158,14 @@ impl AccountsContext {
         self.guard.accounts().rules().filter(is_of_user).filter(|rule| rule.access != Access::Deny).cloned().collect()
     }
 
+    fn is_last_administrator(&self, name: &str) -> bool {
+        let access = &self.hub.access;
+        let is_administrator =
+            |user: &str| effective_rights::is_administrator(access, &effective_rights::identity(access, Some(user)));
+        is_administrator(name)
+            && !self.guard.in_force().user_names().iter().any(|other| other != name && is_administrator(other))
+    }
+
     fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {
         let accounts = self.guard.accounts();
         catalog::check_limits(accounts.users.users().len() + new_users, accounts.acl.rules() + new_rules)
@@ -364,7 +372,13 @@ async fn delete_user(context: AccountsContext, DeleteUser { name }: DeleteUser) 
     // Write the discard requests last, because nodes ignore them while the user exists.
     let discards = user_removal::keys(&context.hub, &name).into_iter().map(present);
     let entries = keys.map(|key| (key, None)).chain(discards).collect();
-    context.change(entries, None).await
+    let warning = context.is_last_administrator(&name).then(|| {
+        format!(
+            "user {name:?} was the last administrator (hint: to create a new one, run \
+             `primer user create NAME --permissions admin` on the broker's machine)"
+        )
+    });
+    context.change(entries, warning).await
 }
 
 async fn add_rule(context: AccountsContext, AddAclRule(rule): AddAclRule) -> Result<AccessChanged, CommandError> {

@@ -42,7 +42,7 @@ pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<
     } else if may_do_nothing {
         summary.push(format!("{who} has no ACL rules and cannot access any topic."));
     }
-    if hub.access.decider.may_publish(&identity, crate::commands::access::TOPIC, QoS::AtLeastOnce, false) {
+    if is_administrator(&hub.access, &identity) {
         summary.push(format!("{who} can manage users and ACL rules, and can therefore gain any permission."));
     }
     summary.extend(exceptions(&hub.settings, guard));
@@ -56,6 +56,11 @@ pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<
         }
     }
     Ok(EffectiveRights { summary, rules, may_do_nothing, decisions })
+}
+
+/// Returns true if the client can manage users and ACL rules.
+pub(super) fn is_administrator(access: &AccessControl, identity: &Identity) -> bool {
+    access.decider.may_publish(identity, crate::commands::access::TOPIC, QoS::AtLeastOnce, false)
 }
 
 /// Describes each setting on this node that grants access beyond the users and rules.
