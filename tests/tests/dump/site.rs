@@ -247,3 +247,14 @@ fn init_join_persists_cluster_bind_address() {
     assert!(second.wait_for_line("listening for cluster connections").contains(&address));
     eventually("both nodes are connected", || against(&first, "cluster ready").code == Some(0));
 }
+
+/// Regression: the error was "failed to read backup after line 0".
+#[test]
+fn restore_explains_swapped_arguments() {
+    let place = ScratchDir::new("site");
+    init(&place, "");
+    let backup = back_up_stopped(&place);
+    let hint = format!("hint: {backup} is a file; try swapping");
+    run(&["restore", &place.arg("new"), &backup]).failed(1, &["backup file not found", &hint]);
+    run(&["restore", &place.arg("old"), &backup]).failed(1, &["but found a directory", &hint]);
+}

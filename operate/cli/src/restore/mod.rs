@@ -8,11 +8,11 @@ mod layout;
 mod site;
 
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
 };
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use primer::StoreOptions;
 use primer_broker::DataOptions;
@@ -68,6 +68,7 @@ pub(crate) fn run(options: &RestoreArgs) -> anyhow::Result<()> {
 
 impl RestoreArgs {
     fn restore(&self) -> anyhow::Result<()> {
+        self.check_file()?;
         if let Some(data) = &self.data {
             return self.restore_data(data, None);
         }
@@ -85,6 +86,25 @@ impl RestoreArgs {
                 .with_hint("specify the directory that contains primer.toml, or pass `--data DIR`")
         })?;
         self.restore_data(&data, Some(store.budget_bytes))
+    }
+
+    /// Checks that the backup exists and is not a directory. Either can mean that the arguments are swapped.
+    fn check_file(&self) -> anyhow::Result<()> {
+        if self.is_stdin() {
+            return Ok(());
+        }
+        let message = match fs::metadata(&self.file) {
+            Ok(metadata) if metadata.is_dir() => "expected a backup file, but found a directory",
+            Err(error) if error.kind() == io::ErrorKind::NotFound => "backup file not found",
+            _ => return Ok(()),
+        };
+        let misplaced = self.directory.as_ref().or(self.data.as_ref()).filter(|path| path.is_file());
+        let hint = misplaced.map(|path| format!("{} is a file; try swapping the two paths", path.display()));
+        bail!(Diagnostic { message: message.to_owned(), hint })
+    }
+
+    fn is_stdin(&self) -> bool {
+        self.file == Path::new("-")
     }
 
     fn restore_data(&self, data: &Path, configured_limit: Option<u64>) -> anyhow::Result<()> {
@@ -148,9 +168,11 @@ impl RestoreArgs {
     }
 
     fn open(&self) -> anyhow::Result<BackupReader> {
-        let is_stdin = self.file == Path::new("-");
-        let source =
-            if is_stdin { DumpSource::Stream(Box::new(io::stdin())) } else { DumpSource::File(self.file.clone()) };
+        let source = if self.is_stdin() {
+            DumpSource::Stream(Box::new(io::stdin()))
+        } else {
+            DumpSource::File(self.file.clone())
+        };
         Ok(BackupReader::open(source)?)
     }
 
