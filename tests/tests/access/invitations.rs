@@ -147,3 +147,17 @@ fn init_rejects_name_of_running_node() {
     init(taken).failed(1, &["already used by a running node"]);
     init("second").printed(0, &["Initialized node \"second\""]);
 }
+
+/// Regression: the errors blamed the length of the secret, or the key of the inviting node.
+#[test]
+fn init_explains_truncated_invitation() {
+    let place = Place::new();
+    let (first, _) = site(&place);
+    let join = join_string(&first, "invite");
+    let (token, address) = join.split_once('@').expect("TOKEN@HOST");
+    let truncated = &token[..token.len() - 1];
+    for join in [truncated.to_owned(), format!("{truncated}@{address}")] {
+        ran::end(spawn_init(&Place::new(), &join))
+            .failed(1, &["invitation is incomplete", "hint: copy the whole line"]);
+    }
+}

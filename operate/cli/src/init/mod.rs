@@ -83,7 +83,10 @@ struct NodeSetup<'i> {
 }
 
 pub(crate) fn run(init: &InitArgs) -> anyhow::Result<()> {
-    init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
+    init.join.as_deref().map(str::parse::<Invitation>).transpose().with_context(|| {
+        Diagnostic::new("invalid value for `--join`")
+            .with_hint("copy the whole line that `primer cluster invite` prints, including the address after the `@`")
+    })?;
     let mut setup = NodeSetup::of(init);
     setup.check_directory()?;
     let mut settings = setup.settings()?;

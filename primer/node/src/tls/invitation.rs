@@ -11,6 +11,7 @@ use ipnet::Ipv4Net;
 
 use super::{
     keys::{SECRET_CHARS_MIN, Secret},
+    token::is_truncated_token,
     transport::CLUSTER_PORT,
 };
 
@@ -25,7 +26,10 @@ pub struct Invitation {
 
 /// An error returned when a string is not a valid invitation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("invitation must be SECRET@HOST[,HOST...], with a secret of at least {SECRET_CHARS_MIN} characters")]
+#[error(
+    "invitation is incomplete or malformed (expected SECRET@HOST[,HOST...], with a secret of at least \
+     {SECRET_CHARS_MIN} characters)"
+)]
 pub struct InvalidInvitation;
 
 impl FromStr for Invitation {
@@ -35,7 +39,8 @@ impl FromStr for Invitation {
         let (secret, hosts) = text.rsplit_once('@').ok_or(InvalidInvitation)?;
         let seeds: Vec<String> = hosts.split(',').map(|host| host.trim().to_owned()).collect();
         let secret = Secret::new(secret).map_err(|_| InvalidInvitation)?;
-        if seeds.iter().all(|seed| is_host(seed)) { Ok(Self { secret, seeds }) } else { Err(InvalidInvitation) }
+        let is_valid = !is_truncated_token(&secret) && seeds.iter().all(|seed| is_host(seed));
+        if is_valid { Ok(Self { secret, seeds }) } else { Err(InvalidInvitation) }
     }
 }
 

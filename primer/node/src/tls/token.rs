@@ -19,6 +19,9 @@ use crate::{cluster::OWN_TABLE, node::Node};
 
 const PREFIX: &str = "invite.";
 
+/// Length of a [`fingerprint`] in hexadecimal digits.
+const FINGERPRINT_CHARS: usize = 32;
+
 /// First byte of a reply that contains the secret. Any other value is a [`TokenRejection`].
 pub(super) const ACCEPTED: u8 = 0;
 
@@ -110,6 +113,11 @@ impl Tokens {
 /// Returns the inviting node's fingerprint if `secret` is a token.
 fn pinned_fingerprint(secret: &Secret) -> Option<&str> {
     secret.reveal().strip_prefix(PREFIX)?.rsplit('.').next()
+}
+
+/// Returns true if `secret` starts like a token, but does not end with a complete fingerprint.
+pub(super) fn is_truncated_token(secret: &Secret) -> bool {
+    pinned_fingerprint(secret).is_some_and(|pinned| pinned.len() < FINGERPRINT_CHARS)
 }
 
 /// Returns the key in [`OWN_TABLE`] under which a node saves the secret that it received for a token.
