@@ -101,7 +101,7 @@ pub enum RuleError {
     Access(String),
     /// The topic is not a valid filter.
     #[error("invalid topic filter: {0}")]
-    Topic(#[from] TopicError),
+    Topic(TopicError),
     /// The topic has too many levels.
     #[error("topic filter must have at most {RULE_LEVELS_MAX} levels")]
     TooDeep,
@@ -564,7 +564,7 @@ fn rule(text: &str) -> Result<(Access, &str), RuleError> {
 
 /// Checks the topic of a rule.
 pub(crate) fn check_topic(filter: &str) -> Result<(), RuleError> {
-    topic::check_filter(filter)?;
+    topic::check_filter(filter).map_err(RuleError::Topic)?;
     if filter.split('/').count() > RULE_LEVELS_MAX {
         return Err(RuleError::TooDeep);
     }

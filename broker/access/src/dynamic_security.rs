@@ -41,7 +41,7 @@ pub enum DynamicSecurityError {
     #[error("dynamic security file exceeds {FILE_BYTES_MAX} bytes")]
     TooLong,
     /// The file is not valid JSON in the plugin's format.
-    #[error("invalid mosquitto dynamic security file: {0}")]
+    #[error(transparent)]
     Json(#[from] serde_json::Error),
     /// A client's password hash is unusable.
     #[error("client {0:?}: {1}")]
@@ -388,5 +388,13 @@ mod tests {
         let logins = [("pump", "p1"), ("pump", "p2"), ("old", "p1")];
         assert_eq!(logins.map(|(user, id)| file.admits(user, id)), [true, false, false]);
         assert!(DynamicSecurity::parse(b"{}").unwrap_err().to_string().contains("clients"));
+    }
+
+    /// Regression: the cause was both in the message and the source, so the CLI printed it twice.
+    #[test]
+    fn json_error_reports_cause_once() {
+        let error = DynamicSecurity::parse(b"{}").unwrap_err();
+        assert!(error.to_string().contains("missing field"), "{error}");
+        assert!(std::error::Error::source(&error).is_none());
     }
 }

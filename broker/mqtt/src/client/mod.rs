@@ -188,7 +188,7 @@ pub enum ClientPublishError {
     },
     /// The message cannot be encoded as an MQTT packet.
     #[error("failed to encode message: {0}")]
-    Encode(#[from] EncodeError),
+    Encode(EncodeError),
 }
 
 /// A client's session, without its connection.
@@ -495,7 +495,7 @@ impl ClientSession {
         let topic = if publish.topic_alias.is_some_and(is_known) { "" } else { publish.topic };
         let start = self.output.len();
         let packet = Packet::Publish(Publish { topic, ..*publish });
-        codec::encode(&packet, self.options.version, &mut self.output)?;
+        codec::encode(&packet, self.options.version, &mut self.output).map_err(ClientPublishError::Encode)?;
         let bytes = self.output.len() - start;
         let max = self.server.packet_bytes_max;
         if bytes > usize::try_from(max).unwrap_or(usize::MAX) {

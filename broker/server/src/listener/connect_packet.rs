@@ -33,7 +33,7 @@ pub(super) const NO_IDENTIFIER: &str = "failed to generate a client ID";
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectFailure {
     #[error("connection lost: {0}")]
-    Lost(#[from] std::io::Error),
+    Lost(std::io::Error),
     #[error("connection closed before CONNECT was complete")]
     Closed,
     #[error("{0}")]
@@ -48,6 +48,12 @@ pub(crate) enum ConnectFailure {
     Abandoned,
     #[error("session taken over by a newer connection")]
     Overtaken,
+}
+
+impl From<std::io::Error> for ConnectFailure {
+    fn from(error: std::io::Error) -> Self {
+        Self::Lost(error)
+    }
 }
 
 impl Hint for ConnectFailure {

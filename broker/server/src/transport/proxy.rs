@@ -30,11 +30,17 @@ pub(crate) struct ProxyHeader {
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyError {
     #[error("failed to read PROXY protocol header: {0}")]
-    Lost(#[from] io::Error),
+    Lost(io::Error),
     #[error("missing PROXY protocol header")]
     Missing,
     #[error("invalid PROXY protocol header: {0}")]
     Damaged(String),
+}
+
+impl From<io::Error> for ProxyError {
+    fn from(error: io::Error) -> Self {
+        Self::Lost(error)
+    }
 }
 
 impl Hint for ProxyError {

@@ -46,7 +46,7 @@ const SHOWN_CHARS_MAX: usize = 100;
 pub enum WebSocketError {
     /// The connection was lost.
     #[error("connection lost during WebSocket handshake: {0}")]
-    Lost(#[from] io::Error),
+    Lost(io::Error),
     /// The client closed the connection before its request was complete.
     #[error("connection closed by client during WebSocket handshake")]
     Closed,
@@ -73,6 +73,12 @@ pub enum WebSocketError {
     /// The web page's origin is not allowed.
     #[error("WebSocket origin {0:?} is not allowed")]
     WrongOrigin(String),
+}
+
+impl From<io::Error> for WebSocketError {
+    fn from(error: io::Error) -> Self {
+        Self::Lost(error)
+    }
 }
 
 impl Hint for WebSocketError {
