@@ -61,11 +61,7 @@ impl DemoSite {
         }
         site.add("cloud", "")?;
         let invitation = site.run_with_retries(FIRST, "cluster invite").await?;
-        let line = invitation
-            .split_whitespace()
-            .find(|word| word.contains('@'))
-            .context("`primer cluster invite` did not print an invitation")?;
-        site.run_with_retries(SECOND, &format!("cluster join {line}")).await?;
+        site.run_with_retries(SECOND, &format!("cluster join {invitation}")).await?;
         site.run_with_retries(FIRST, "cluster ready").await?;
         site.run_with_retries(CLOUD, "queue ls").await?;
         let each = |option| plant.filters.iter().flat_map(|filter| [option, *filter]).collect::<Vec<_>>().join(" ");

@@ -83,7 +83,10 @@ struct NodeSetup<'i> {
 }
 
 pub(crate) fn run(init: &InitArgs) -> anyhow::Result<()> {
-    init.join.as_deref().map(str::parse::<Invitation>).transpose().context("invalid value for `--join`")?;
+    init.join.as_deref().map(str::parse::<Invitation>).transpose().with_context(|| {
+        Diagnostic::new("invalid value for `--join`")
+            .with_hint("copy the whole line that `primer cluster invite` prints, including the address after the `@`")
+    })?;
     let mut setup = NodeSetup::of(init);
     setup.check_directory()?;
     let mut settings = setup.settings()?;
@@ -169,6 +172,7 @@ impl<'i> NodeSetup<'i> {
     async fn carry_out(&self, site: &NewSite, settings: &Settings) -> anyhow::Result<()> {
         if let Some(line) = &self.init.join {
             site.join(line).await?;
+            site.check_name_is_free(&self.name).await?;
         }
         let authority = self.authority(site).await?;
         let hosts = certificate_hosts(&authority, &self.init.host);
@@ -281,7 +285,7 @@ impl<'i> NodeSetup<'i> {
         println!("  {sudo}primer user create boiler --permissions sensor    # devices/boiler/#");
         println!("  {sudo}primer user create plug --permissions tasmota --topic tasmota_A1B2C3");
         println!("Presets are also available for shelly, esphome and zigbee2mqtt.\n");
-        println!("To add a node, run this command here, then run the command it prints on the new machine:");
+        println!("To add a node, print an invitation here and pass it to `primer init --join` on the new machine:");
         println!("  {sudo}primer cluster invite");
         Ok(())
     }
