@@ -175,32 +175,24 @@ pub(crate) struct Reachability {
 /// Pauses the timers of topics on unreachable nodes, and resumes them once those nodes are back or have been removed.
 ///
 /// Returns the state changes, or `None` if the state is too full to record them. No topic may be reported in that case.
-pub(crate) fn track_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions) -> Option<Vec<StateChange>> {
+pub(crate) fn track_outages(state: &mut RuleState, nodes: &Reachability, running_ms: u64) -> Option<Vec<StateChange>> {
     state.begin();
-    if update_outages(state, nodes, now).is_none() {
+    if update_outages(state, nodes, running_ms).is_none() {
         state.rollback();
         return None;
     }
     Some(state.changes())
 }
 
-fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions) -> Option<()> {
-    let CallOptions { running_ms, now_unix_ms, .. } = now;
+fn update_outages(state: &mut RuleState, nodes: &Reachability, running_ms: u64) -> Option<()> {
     let is_over = |outage: &Outage| !nodes.is_merging && !nodes.unreachable.contains(&outage.node);
     for outage in Outage::all(state).into_iter().filter(is_over) {
         state.remove(&Outage::key(outage.node));
         let paused_ms = running_ms.saturating_sub(outage.since_running_ms).saturating_add(OUTAGE_GRACE_MS);
-        let paused = heard(state).filter(|heard| heard.node.is_none_or(|node| node == outage.node));
-        for key in paused.map(|heard| format!("{HEARD}{}", heard.topic)).collect::<Vec<_>>() {
-            let mut last: StoredLastMessage<'_> = minicbor::decode(state.get(&key)?).ok()?;
-            let (heard_ms, _, published_unix_ms, ..) = &mut last;
-            // The other side of a partition has its own running time, which may be behind, making its entries look too
-            // old.
-            let by_wall_clock_ms = running_ms.saturating_sub(now_unix_ms.saturating_sub(*published_unix_ms));
-            *heard_ms = heard_ms.saturating_add(paused_ms).max(by_wall_clock_ms).min(running_ms);
-            let value = minicbor::to_vec(last).ok()?;
-            state.replace(&key, &value);
-        }
+        let is_paused = |heard: &LastHeard<'_>| heard.node.is_none_or(|node| node == outage.node);
+        restart_timers(state, |heard| {
+            is_paused(heard).then(|| heard.running_ms.saturating_add(paused_ms).min(running_ms))
+        });
         let reported = state.entries_with_prefix(REPORTED).filter_map(|(key, _)| key.strip_prefix(REPORTED));
         let still_silent = reported.filter(|topic| state.get(&format!("{HEARD}{topic}")).is_none());
         for key in still_silent.map(|topic| format!("{REPORTED}{topic}")).collect::<Vec<_>>() {
@@ -213,6 +205,36 @@ fn update_outages(state: &mut RuleState, nodes: &Reachability, now: CallOptions)
         }
     }
     Some(())
+}
+
+/// Corrects the timers in a state that contains another node's changes, so that no topic has been silent for longer
+/// than the wall clock says.
+///
+/// Each side of a partition has its own running time, and the merged state continues from the later one. The other
+/// side's entries would then look too old by the difference. The corrections are not stored, because they are repeated
+/// whenever the state is reloaded.
+pub(crate) fn align_timers(state: &mut RuleState, now_unix_ms: u64) {
+    let running_ms = state.running_ms();
+    state.begin();
+    restart_timers(state, |heard| {
+        let by_wall_clock_ms = running_ms.saturating_sub(now_unix_ms.saturating_sub(heard.published_unix_ms));
+        (by_wall_clock_ms > heard.running_ms).then_some(by_wall_clock_ms)
+    });
+    state.changes();
+}
+
+/// Moves the start of each timer for which `new_start_ms` returns a running time.
+fn restart_timers(state: &mut RuleState, new_start_ms: impl Fn(&LastHeard<'_>) -> Option<u64>) {
+    let restarted = |heard: LastHeard<'_>| {
+        let start_ms = new_start_ms(&heard)?;
+        let key = format!("{HEARD}{}", heard.topic);
+        let mut last: StoredLastMessage<'_> = minicbor::decode(state.get(&key)?).ok()?;
+        last.0 = start_ms;
+        Some((key, minicbor::to_vec(last).ok()?))
+    };
+    for (key, value) in heard(state).filter_map(restarted).collect::<Vec<_>>() {
+        state.replace(&key, &value);
+    }
 }
 
 pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {

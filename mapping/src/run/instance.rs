@@ -91,7 +91,8 @@ impl RuleInstance {
         let changes = self.table.foreign_changes();
         let has_changed = self.read_at.swap(changes, Ordering::Relaxed) != changes;
         if has_changed {
-            let state = read_state(&self.table, &self.rule());
+            let mut state = read_state(&self.table, &self.rule());
+            silence::align_timers(&mut state, node.backend().clock().unix_ms());
             *self.earlier_ms.lock() = offset_ms(node, &state);
             *self.state.lock() = state;
         }

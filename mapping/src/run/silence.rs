@@ -21,7 +21,7 @@ use super::{
     stats::Stats,
 };
 use crate::{
-    executor::{CallOptions, CallResult},
+    executor::CallResult,
     output::RuleVerdict,
     silence::{Reachability, track_outages},
     state::StateChange,
@@ -266,8 +266,7 @@ fn call_due_topics(
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
     let mut state = instance.state.lock();
-    let now = CallOptions { now_unix_ms: clock.unix_ms(), running_ms, is_traced: false };
-    let outages = track_outages(&mut state, nodes, now);
+    let outages = track_outages(&mut state, nodes, running_ms);
     let mut due = if outages.is_some() { rule.silent(&state, running_ms, BATCH_MAX) } else { Vec::new() };
     // Messages have only been processed up to the time at which the check became due.
     let late_ms = instance.running_ms(clock.now_ms()).saturating_sub(running_ms);

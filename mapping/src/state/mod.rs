@@ -314,6 +314,7 @@ pub(crate) struct LastHeard<'s> {
     pub(crate) running_ms: u64,
     /// See [`MessageOrigin::node`](crate::MessageOrigin::node).
     pub(crate) node: Option<u64>,
+    pub(crate) published_unix_ms: u64,
 }
 
 /// Returns the topics that have not been reported as silent.
@@ -325,6 +326,7 @@ pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = LastHeard<'_>> {
             topic: key.strip_prefix(HEARD)?,
             running_ms: decoder.u64().ok()?,
             node: decoder.decode().ok()?,
+            published_unix_ms: decoder.u64().ok()?,
         })
     })
 }

@@ -3,7 +3,7 @@
 use super::{load, load_errors, message, text};
 use crate::{
     CallOptions, CallResult, FailureReason, Msg, Rule, RuleState, RuleVerdict,
-    silence::{Reachability, has_paused_topics, track_outages},
+    silence::{Reachability, align_timers, has_paused_topics, track_outages},
 };
 
 const MINUTE: u64 = 60_000;
@@ -134,7 +134,7 @@ fn receive_on_node(rule: &Rule, state: &mut RuleState, minute: u64, topic: &str,
 
 fn track(state: &mut RuleState, minute: u64, unreachable: &[u64], is_merging: bool) {
     let nodes = Reachability { unreachable: unreachable.to_vec(), is_merging };
-    track_outages(state, &nodes, CallOptions { now_unix_ms: minute * MINUTE, ..at(minute) }).expect("enough space");
+    track_outages(state, &nodes, minute * MINUTE).expect("enough space");
 }
 
 #[test]
@@ -170,11 +170,13 @@ fn device_that_moved_during_partition_returns_after_merge() {
 fn merge_corrects_timers_from_side_with_lagging_running_time() {
     let rules = load(r#"silence("s", "t/+", "10m", |msg| { publish("x", msg.topic); ok });"#);
     let (rule, state) = (&rules.rules()[0], &mut RuleState::new(100, 10_000));
-    track(state, 5, &[2], false);
-    assert_eq!(rule.call(&message_on(Some(2), 6, "t/a"), state, at(1)).result, Ok(RuleVerdict::Ok));
-    track(state, 7, &[], false);
-    assert_eq!(report_silent_topics(rule, state, 15), Vec::<String>::new());
-    assert_eq!(report_silent_topics(rule, state, 16), ["x t/a"]);
+    // The side that received `t/lagging` at minute 6 had only been running for one minute.
+    assert_eq!(rule.call(&message_on(Some(1), 6, "t/lagging"), state, at(1)).result, Ok(RuleVerdict::Ok));
+    receive_on_node(rule, state, 2, "t/old", Some(2));
+    receive_on_node(rule, state, 7, "t/new", Some(2));
+    align_timers(state, 7 * MINUTE);
+    assert_eq!(report_silent_topics(rule, state, 15), ["x t/old"]);
+    assert_eq!(report_silent_topics(rule, state, 16), ["x t/lagging"]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The last command that a valve receives from a remote is the newest one, and the valve can recognize commands that
 //! arrive late. A valve with a persistent session receives every command.
 
-use std::collections::BTreeSet;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use super::{Evidence, Verdict};
 use crate::{
@@ -17,8 +17,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         commands.valves.iter().filter(|valve| valve.kind == Kind::Clean || !valve.nodes.iter().any(lost_correction))
     {
         for (topic, received) in &valve.received {
-            let numbers: Vec<u16> = received.iter().map(|command| command.number).collect();
-            if is_ordered && numbers.last() != numbers.iter().max() {
+            let newest = received.iter().max_by_key(|command| (command.number, Reverse(command.step)));
+            let Some((newest, last)) = newest.zip(received.last()) else { continue };
+            // The surviving disks have no record of a command that only the lost one stored.
+            let is_on_lost_disk =
+                |node: &usize| evidence.exemptions.covers(ExemptionReason::DiskLost, *node, newest.step);
+            let is_forgotten = valve.kind != Kind::Clean && valve.nodes.iter().any(is_on_lost_disk);
+            if is_ordered && !is_forgotten && last.number != newest.number {
                 return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
             }
         }

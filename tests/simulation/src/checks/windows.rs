@@ -12,8 +12,11 @@ pub(super) fn check_once(Evidence { load, exemptions, .. }: &Evidence<'_>) -> Ve
             closed_at.entry(*start_unix_ms).or_default().push(*step);
         }
     }
-    let is_exempt =
-        |steps: &[u64]| steps.iter().any(|step| exemptions.covers(ExemptionReason::RuleRunsTwice, 0, *step));
+    let may_repeat = |step: &u64| {
+        let reasons = [ExemptionReason::RuleRunsTwice, ExemptionReason::Unwritten];
+        reasons.into_iter().any(|reason| exemptions.covers(reason, 0, *step))
+    };
+    let is_exempt = |steps: &[u64]| steps.iter().any(may_repeat);
     let Some((start, steps)) = closed_at.iter().find(|(_, steps)| steps.len() > 1 && !is_exempt(steps)) else {
         return Ok(());
     };

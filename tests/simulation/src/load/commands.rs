@@ -35,6 +35,7 @@ pub(crate) struct Received {
     pub(crate) number: u16,
     /// Value of the `primer-order` property.
     pub(crate) order: Option<String>,
+    pub(crate) step: u64,
 }
 
 pub(crate) struct Valve {
@@ -90,7 +91,7 @@ impl Valve {
                     let order = properties.iter().find(|(name, _)| *name == "primer-order");
                     let order = order.map(|(_, value)| (*value).to_owned());
                     let number = message.text().parse().unwrap();
-                    self.received.entry(message.topic).or_default().push(Received { number, order });
+                    self.received.entry(message.topic).or_default().push(Received { number, order, step: now });
                 }
                 Event::Closed if self.kind == Kind::Clean => self.received.clear(),
                 Event::Connected { session_present: false } if self.kind != Kind::Clean => self.has_lost_session = true,

@@ -513,11 +513,24 @@ fn silence_rule_waits_for_readings_after_slow_merge() {
     replay_seed(1_900_091);
 }
 
+/// A suspended node's running time fell behind, and the merge made its own meter's timer look overdue.
+#[test]
+#[ignore = "slow"]
+fn silence_rule_ignores_running_time_jump_at_merge() {
+    let faults = [
+        (Fault::Sleep, 0, 1348..2037),
+        (Fault::LargePacketsLost, 0, 1842..3109),
+        (Fault::BootsWith(WrongTime::HourLate), 1, 850..3771),
+    ];
+    replay(1_700_012, 2, &[Workload::StatefulRules], &faults);
+    replay_seed(1_700_012);
+}
+
 /// Each of these seeds reaches a documented limit that the checkers must tolerate.
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
-    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189] {
+    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017] {
         replay_seed(seed);
     }
 }
