@@ -18,7 +18,7 @@ pub(crate) fn process_finished(hub: &Hub, batch: &mut PublishBatch<'_>) {
         let Some((is_durable, moved)) = moves.take(id) else { continue };
         match moved {
             PendingSessionMove::Retained(replaced) if is_durable => {
-                replaced.finish_replacement(storage, &mut batch.draft)
+                replaced.finish_replacement(storage, &mut batch.draft);
             }
             PendingSessionMove::Retained(replaced) => {
                 if let Some(replaced) = moves.inherit(replaced) {

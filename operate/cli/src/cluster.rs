@@ -170,6 +170,7 @@ impl CheckArgs {
             if result.as_ref().is_ok_and(&passes) || remaining.is_zero() {
                 return result;
             }
+            #[expect(clippy::disallowed_methods, reason = "this command has no async runtime")]
             thread::sleep(POLL_INTERVAL.min(remaining));
         }
     }

@@ -53,7 +53,7 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
         match page {
             RetainedPage::More(after) => replay.after = Some(after),
             RetainedPage::End if !replay.is_at_device_service && replay.filter.starts_with('$') => {
-                replay.is_at_device_service = true
+                replay.is_at_device_service = true;
             }
             RetainedPage::End => continue,
         }

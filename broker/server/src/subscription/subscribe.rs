@@ -287,7 +287,7 @@ fn reject_new_filters_if_unwritable(
         let is_stored = |whole: &str| are_filters_safe && state.subscriptions.filters().contains(whole);
         let is_new = |requested: &&mut RequestedFilter<'_>| !requested.is_browse() && !is_stored(requested.whole);
         let refuse = |requested: &mut RequestedFilter<'_>| {
-            requested.refused = requested.refused.or(Some(ReasonCode::QUOTA_EXCEEDED))
+            requested.refused = requested.refused.or(Some(ReasonCode::QUOTA_EXCEEDED));
         };
         wanted.iter_mut().filter(is_new).for_each(refuse);
     }

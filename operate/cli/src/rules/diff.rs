@@ -39,7 +39,7 @@ pub(super) fn messages(old: &Value, new: &Value) -> Vec<FieldDifference> {
                 new: after.get(name).cloned(),
             }),
             ("payload", Some(old_value), Some(new_value)) => {
-                values("payload", Some(&old_value), Some(&new_value), &mut changes)
+                values("payload", Some(&old_value), Some(&new_value), &mut changes);
             }
             _ => values(name, old_value, new_value, &mut changes),
         }
