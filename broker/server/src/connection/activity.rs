@@ -29,6 +29,8 @@ use crate::{
 pub(super) struct ConnectionActivity {
     /// Received bytes that have not been processed yet, usually the start of an incomplete packet.
     pub(super) pending: Vec<u8>,
+    /// The task's [`read_waker`](super::input::read_waker), created by the first read.
+    pub(super) read_waker: Option<Waker>,
     /// Output taken from the session, partly written.
     pub(super) writing: Vec<u8>,
     pub(super) written: usize,
@@ -125,6 +127,7 @@ impl ConnectionActivity {
         // Destructure exhaustively so a new field cannot be overlooked.
         let Self {
             pending,
+            read_waker: _,
             writing,
             written: _,
             last_packet_len: _,

@@ -1,14 +1,18 @@
 //! Reads from a connection's stream, and decides which input should yield to other connections.
 
 use std::{
+    cell::Cell,
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll},
+    task::{Context, Poll, Wake, Waker},
 };
 
 use primer::frontend::memory::Charge;
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::{
+    io::{AsyncRead, ReadBuf},
+    runtime::{Handle, RuntimeFlavor},
+};
 
 use crate::{
     limits::YIELD_BYTES_MAX,
@@ -29,9 +33,38 @@ pub(super) struct InputCharges {
     pub(super) recent: Option<Arc<usize>>,
 }
 
-/// Returns true for short input that starts with a publish. When several connections become readable together, the
-/// runtime polls the last one first, so without this check a publish could overtake another client's earlier SUBSCRIBE
-/// (docs/design/broker.md#scheduling). High-volume publishers are not delayed.
+thread_local! {
+    /// Number of connections whose input has woken them on this worker since it last ran a connection.
+    static READABLE: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Wakes a connection's task when input arrives, and counts it in [`READABLE`].
+struct CountingWaker(Waker);
+
+impl Wake for CountingWaker {
+    fn wake(self: Arc<Self>) {
+        READABLE.set(READABLE.get().saturating_add(1));
+        self.0.wake_by_ref();
+    }
+}
+
+/// Returns the waker that a connection's task must use for reading.
+pub(super) fn read_waker(task: &Waker) -> Waker {
+    match Handle::current().runtime_flavor() {
+        // This runtime runs tasks in the order in which they were woken.
+        RuntimeFlavor::CurrentThread => task.clone(),
+        _ => Arc::new(CountingWaker(task.clone())).into(),
+    }
+}
+
+/// Returns true if other connections became readable before the caller, and have not run yet. Tokio's workers run the
+/// most recently woken task first (docs/design/broker.md#scheduling). Call this once, at the start of each turn.
+pub(super) fn is_overtaking() -> bool {
+    READABLE.take() > 1
+}
+
+/// Returns true for short input that starts with a publish, which must not overtake another client's SUBSCRIBE.
+/// High-volume publishers are not delayed.
 pub(super) fn should_yield_to_others(bytes: &[u8]) -> bool {
     bytes.len() <= YIELD_BYTES_MAX && bytes.first().is_some_and(|first| first >> 4 == PUBLISH)
 }
@@ -39,17 +72,17 @@ pub(super) fn should_yield_to_others(bytes: &[u8]) -> bool {
 /// Reads once. Both EOF and an error close the connection.
 pub(super) fn poll_read<S: AsyncRead + Unpin>(
     stream: &mut S,
-    cx: &mut Context<'_>,
+    waker: &Waker,
     buffer: &mut ReadBuf<'_>,
 ) -> Poll<Result<usize, ConnectionEnd>> {
-    match Pin::new(stream).poll_read(cx, buffer) {
+    match Pin::new(stream).poll_read(&mut Context::from_waker(waker), buffer) {
         Poll::Pending => Poll::Pending,
         Poll::Ready(Ok(())) if buffer.filled().is_empty() => {
             Poll::Ready(Err(ConnectionEnd::lost("connection closed by client")))
         }
         Poll::Ready(Ok(())) => Poll::Ready(Ok(buffer.filled().len())),
         Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::Interrupted => {
-            cx.waker().wake_by_ref();
+            waker.wake_by_ref();
             Poll::Pending
         }
         Poll::Ready(Err(error)) => Poll::Ready(Err(ConnectionEnd::lost(error.to_string()))),

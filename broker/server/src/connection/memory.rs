@@ -18,7 +18,10 @@ use tokio::{
     time::{Instant, Sleep, sleep},
 };
 
-use super::{Connection, input::poll_read};
+use super::{
+    Connection,
+    input::{poll_read, read_waker},
+};
 use crate::{
     limits::{BACKED_UP_READ_BYTES, MEMORY_RETRY, MEMORY_WAIT, READ_BUFFER_BYTES},
     session::disconnect_reason::ConnectionEnd,
@@ -55,7 +58,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         // Only the part for this read is zeroed, so that the rest does not become resident yet.
         self.activity.pending.resize(capacity.min(carried + READ_BUFFER_BYTES), 0);
-        let read = poll_read(&mut self.stream, cx, &mut ReadBuf::new(&mut self.activity.pending[carried..]));
+        let activity = &mut *self.activity;
+        let waker = activity.read_waker.get_or_insert_with(|| read_waker(cx.waker()));
+        let read = poll_read(&mut self.stream, waker, &mut ReadBuf::new(&mut activity.pending[carried..]));
         let Poll::Ready(Ok(n)) = read else {
             self.activity.pending.truncate(carried);
             return read;

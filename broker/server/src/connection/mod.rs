@@ -43,7 +43,7 @@ use tokio::{
 use self::{
     activity::ActivitySlot,
     admitted::AdmittedClient,
-    input::{poll_read, should_yield_to_others},
+    input::{is_overtaking, poll_read, read_waker, should_yield_to_others},
     limiter::ConnectionLimiter,
     link_use::{LinkAdmission, LinkUsage},
     steps::{PacketTally, ParseResult, STEPS, arrival, awaits_answers, burst_len, recycle},
@@ -100,8 +100,8 @@ pub(crate) struct Connection<S> {
     queue: Option<QueueId>,
     /// Name of the remote broker, if the client set the bridge bit.
     bridge: Option<BrokerName>,
-    /// True if the connection went to sleep in its last turn.
-    was_asleep: bool,
+    /// True until the first read of a turn that runs ahead of connections whose input arrived earlier.
+    is_overtaking: bool,
     is_released: bool,
     /// The last value of [`BrokerSettings::reloads`](crate::settings::BrokerSettings::reloads) that this connection
     /// applied.
@@ -134,7 +134,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             identity,
             rules,
             activity: ActivitySlot::new(rest),
-            was_asleep: false,
+            is_overtaking: false,
             silence_ms_max,
             has_heard: false,
             limiter,
@@ -150,6 +150,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Runs one turn. Returns an error when the connection must close.
     fn drive(&mut self, cx: &mut Context<'_>) -> Result<(), ConnectionEnd> {
+        let was_overtaking = is_overtaking();
+        self.is_overtaking = was_overtaking;
         if self.activity.is_vacant() {
             self.leave_idle();
         }
@@ -165,7 +167,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !self.drain_before_close(cx)? {
             return Ok(());
         }
-        let is_first_turn = self.was_asleep;
         let wants_more = self.read_some(cx)?;
         self.release_acknowledged();
         self.check_keep_alive(cx)?;
@@ -183,12 +184,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
         let is_lost = self.activity.lost_because.is_some();
         let is_done = self.prepare_to_sleep(cx);
-        self.was_asleep = !wants_more && is_done && !is_lost;
         // A publish that `should_yield_to_others` must be scheduled behind the tasks that are already ready. Only a
         // plain wake guarantees that.
-        if wants_more && !is_first_turn {
+        if wants_more && !was_overtaking {
             wake_after_others(cx);
-        } else if !self.was_asleep {
+        } else if wants_more || !is_done || is_lost {
             cx.waker().wake_by_ref();
         }
         Ok(())
@@ -368,14 +368,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             head.copy_from_slice(&self.activity.pending);
             let len = free.len().min(bytes_max);
             let mut free = ReadBuf::new(&mut free[..len]);
-            let n = match poll_read(&mut self.stream, cx, &mut free) {
+            let waker = self.activity.read_waker.get_or_insert_with(|| read_waker(cx.waker()));
+            let n = match poll_read(&mut self.stream, waker, &mut free) {
                 Poll::Pending => return Poll::Pending,
                 Poll::Ready(Err(ending)) => return Poll::Ready(Err(ending)),
                 Poll::Ready(Ok(n)) => n,
             };
             self.hub.stats.counters.totals.received_bytes.add(n as u64);
             let bytes = scratch.get(..carried + n).unwrap_or_default();
-            if std::mem::take(&mut self.was_asleep) && carried == 0 && should_yield_to_others(bytes) {
+            if std::mem::take(&mut self.is_overtaking) && carried == 0 && should_yield_to_others(bytes) {
                 self.session.set_last_heard(self.hub.plane.clock.now_ms());
                 self.has_heard = true;
                 self.carry(bytes);
