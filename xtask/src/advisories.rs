@@ -19,7 +19,7 @@ pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     if fetch_database(workspace)? {
         return cargo(workspace, &["deny", "check", "advisories"]);
     }
-    println!("advisories skipped: the database cannot be reached from this machine");
+    println!("skipping advisories: the advisory database is unreachable");
     Ok(())
 }
 

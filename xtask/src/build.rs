@@ -40,7 +40,7 @@ pub(crate) const PROCESSORS: [Processor; 3] = [
 impl Processor {
     pub(crate) fn named(name: &str) -> Result<&'static Self> {
         let found = PROCESSORS.iter().find(|processor| processor.debian == name);
-        found.with_context(|| format!("there is no processor {name:?}: it is amd64, arm64 or armhf"))
+        found.with_context(|| format!("unknown architecture {name:?}; expected amd64, arm64 or armhf"))
     }
 
     pub(crate) fn for_host() -> Result<&'static Self> {
@@ -64,7 +64,7 @@ impl Processor {
         let Self { target, gnu, .. } = self;
         let mut cargo = self.cargo(workspace, "rustc");
         run(cargo.args(["--package", "primer-daemon", "--profile", profile, "--"]).args(flags))
-            .with_context(|| format!("the build needs `rustup target add {target}`, and the compiler {gnu}-gcc"))?;
+            .with_context(|| format!("build failed; it requires `rustup target add {target}` and {gnu}-gcc"))?;
         let builds = workspace.target_directory()?;
         Ok(program_in(&if self.is_native() { builds } else { builds.join(target) }, profile))
     }
@@ -76,7 +76,7 @@ impl Processor {
         }
         let architecture = self.gnu.split('-').next().unwrap_or_default();
         run(Command::new(format!("qemu-{architecture}")).arg(program).arg("--version"))
-            .with_context(|| format!("cannot run {} with qemu-user", program.display()))
+            .with_context(|| format!("failed to run {} with qemu-user", program.display()))
     }
 
     /// Returns true for this machine's architecture, which can reuse the regular builds.
@@ -98,7 +98,7 @@ fn program_in(directory: &Path, profile: &str) -> PathBuf {
 /// Runs a command to completion. Returns an error if it fails.
 pub(crate) fn run(command: &mut Command) -> Result<()> {
     let program = command.get_program().display().to_string();
-    let status = command.status().with_context(|| format!("{program} does not start"))?;
+    let status = command.status().with_context(|| format!("failed to start {program}"))?;
     ensure!(status.success(), "{program} failed: {status}");
     Ok(())
 }
@@ -106,7 +106,7 @@ pub(crate) fn run(command: &mut Command) -> Result<()> {
 /// Runs a command to completion and returns its stdout. Returns an error if it fails.
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let program = command.get_program().display().to_string();
-    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("{program} does not start"))?;
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("failed to start {program}"))?;
     ensure!(output.status.success(), "{program} failed: {}", output.status);
     String::from_utf8(output.stdout).with_context(|| format!("the output of {program} is not UTF-8"))
 }

@@ -10,21 +10,21 @@ use crate::{advisories, api, conformance, embeddable, records, tidy};
 /// A step, and the command that reruns just that step.
 struct Step {
     name: &'static str,
-    repeat: &'static str,
+    command: &'static str,
     run: fn(&Workspace) -> Result<()>,
 }
 
 const STEPS: &[Step] = &[
-    Step { name: "format", repeat: "cargo fmt --all", run: |w| cargo(w, &["fmt", "--all", "--check"]) },
-    Step { name: "tidy", repeat: "cargo xtask tidy", run: tidy::run },
-    Step { name: "records", repeat: "cargo xtask records", run: records::check },
-    Step { name: "conformance", repeat: "cargo xtask conformance", run: conformance::run },
-    Step { name: "embeddable", repeat: "cargo xtask embeddable", run: embeddable::check },
-    Step { name: "deny", repeat: "cargo xtask deny", run: deny },
-    Step { name: "clippy", repeat: "cargo clippy --workspace --all-targets", run: clippy },
-    Step { name: "test", repeat: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
+    Step { name: "format", command: "cargo fmt --all", run: |w| cargo(w, &["fmt", "--all", "--check"]) },
+    Step { name: "tidy", command: "cargo xtask tidy", run: tidy::run },
+    Step { name: "records", command: "cargo xtask records", run: records::check },
+    Step { name: "conformance", command: "cargo xtask conformance", run: conformance::run },
+    Step { name: "embeddable", command: "cargo xtask embeddable", run: embeddable::check },
+    Step { name: "deny", command: "cargo xtask deny", run: deny },
+    Step { name: "clippy", command: "cargo clippy --workspace --all-targets", run: clippy },
+    Step { name: "test", command: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
     // This runs last, because it reads the library that the tests built.
-    Step { name: "api", repeat: "cargo xtask api", run: api::check },
+    Step { name: "api", command: "cargo xtask api", run: api::check },
 ];
 
 pub(crate) fn run(workspace: &Workspace) -> Result<()> {
@@ -35,7 +35,7 @@ pub(crate) fn run(workspace: &Workspace) -> Result<()> {
         let seconds = started.elapsed().as_secs_f32();
         if let Err(error) = outcome {
             println!("== {}: failed after {seconds:.1} s ==", step.name);
-            return Err(error).with_context(|| format!("{} failed; to repeat it: {}", step.name, step.repeat));
+            return Err(error).with_context(|| format!("{} failed; rerun it with `{}`", step.name, step.command));
         }
         println!("== {}: passed in {seconds:.1} s ==\n", step.name);
     }
@@ -50,7 +50,7 @@ fn clippy(workspace: &Workspace) -> Result<()> {
 pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
     let is_installed = workspace.cargo(&["deny", "--version"]).output().is_ok_and(|output| output.status.success());
     if !is_installed {
-        bail!("cargo-deny is not installed: cargo install --locked cargo-deny");
+        bail!("cargo-deny is not installed; install it with `cargo install --locked cargo-deny`");
     }
     cargo(workspace, &["deny", "check", "bans", "licenses", "sources"])?;
     advisories::check(workspace)

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// The front-page example's dependencies, besides the crate itself.
-const EXAMPLE_NEEDS: &str = r#"
+const EXAMPLE_DEPS: &str = r#"
 serde = { version = "1", features = ["derive"] }
 tokio = { version = "1", features = ["macros", "rt-multi-thread"] }
 "#;
@@ -65,7 +65,7 @@ fn write_example(workspace: &Workspace, library: &Package, folder: &Path) -> Res
     let code = page.split("```").find_map(|block| block.strip_prefix("rust\n")).context("the README has no example")?;
     let Package { name, version, .. } = library;
     let manifest = format!(
-        "[package]\nname = \"example\"\nedition = \"2024\"\n\n[dependencies]\n{name} = \"{version}\"{EXAMPLE_NEEDS}"
+        "[package]\nname = \"example\"\nedition = \"2024\"\n\n[dependencies]\n{name} = \"{version}\"{EXAMPLE_DEPS}"
     );
     fs::create_dir_all(folder.join("src"))?;
     fs::write(folder.join("src/main.rs"), code)?;

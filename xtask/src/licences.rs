@@ -38,7 +38,7 @@ pub(crate) fn list(workspace: &Workspace, target: &str) -> Result<String> {
     let mut metadata = workspace.cargo(&["metadata", "--locked", "--format-version", "1", "--filter-platform", target]);
     let Metadata { packages } = serde_json::from_str(&build::output(&mut metadata)?).context("cargo metadata")?;
 
-    let mut list = "Primer is built of these crates.\n\n".to_owned();
+    let mut list = "Primer includes the following crates.\n\n".to_owned();
     let mut crates_by_notice: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for foreign in packages.iter().filter(|package| package.source.is_some() && is_in_tree(&tree, package)) {
         let licence = foreign.license.as_deref().unwrap_or("see its text below");

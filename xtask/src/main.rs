@@ -30,23 +30,23 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check                the gate: formatting, tidy, records, conformance, deny, clippy, the quick tests, the API
-cargo xtask tidy                 edges between crates, layers of modules, sizes of files, replay of seeds, links
-cargo xtask deny                 licences, sources and banned crates of the dependencies, and known faults
-cargo xtask embeddable           the crate primer needs no C compiler and has no MQTT in its tree
-cargo xtask api [--record]       the public and unstable APIs of primer match their listings; --record writes them
-cargo xtask records [--record]   the records of the store and the wire are as listed; --record writes the listing
-cargo xtask conformance          each normative statement of MQTT has a test, or a reason why not
-cargo xtask slow [NAME...]       the tests that `cargo test` ignores; needs root, and the tools of .ci/install
+cargo xtask check                run rustfmt, tidy, records, conformance, deny, clippy, the quick tests and api
+cargo xtask tidy                 check crate dependencies, module layers, file sizes, determinism and links
+cargo xtask deny                 check dependencies for licences, sources, banned crates and advisories
+cargo xtask embeddable           check that the primer crate needs no C compiler and has no MQTT dependency
+cargo xtask api [--record]       compare the public and unstable APIs with their listings; --record updates them
+cargo xtask records [--record]   compare the storage and wire records with their listing; --record updates it
+cargo xtask conformance          check that each normative MQTT statement has a test or a reason for having none
+cargo xtask slow [NAME...]       run the tests that `cargo test` ignores; needs root and the tools from .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
-                                 whole brokers with faults, in the simulator; --record updates the known failures
-cargo xtask sim --seed N         the story of one seed, and the smallest schedule for each of its failures
-cargo xtask perf [--record]      instructions a message on the main paths, beside the recorded ones (needs valgrind)
+                                 simulate brokers under faults; --record updates the known failures
+cargo xtask sim --seed N         print the log of one seed, and the smallest schedule for each of its failures
+cargo xtask perf [--record]      compare instructions per message with the recorded counts (needs valgrind)
 cargo xtask package [--bin FILE] [--native FILE] [--out DIR]
-                                 a package for Debian: of FILE, or of a program that it builds as it is shipped
-cargo xtask crates               the packages of the crates, and programs that are built from them alone
+                                 build a Debian package from FILE, or from a fresh release build
+cargo xtask crates               package the crates, and build programs from those packages alone
 cargo xtask release [--profile NAME] [--native FILE] [amd64] [arm64] [armhf]
-                                 a Debian package, static binary, image, wheel and SBOM for each architecture";
+                                 build a Debian package, static binary, image, wheel and SBOM for each architecture";
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -84,6 +84,6 @@ fn run(args: &[String]) -> Result<()> {
             println!("{HELP}");
             Ok(())
         }
-        _ => bail!("no such task: {args:?}\n{HELP}"),
+        _ => bail!("unknown task: {args:?}\n{HELP}"),
     }
 }

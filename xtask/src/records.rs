@@ -19,7 +19,7 @@ Records in the encoding of Protocol Buffers, as stored and as sent between nodes
 /// Fails if the records differ from the listing.
 pub(crate) fn check(workspace: &Workspace) -> Result<()> {
     workspace.compare(LISTING, &list(workspace)?).context(
-        "a record has changed; if it still reads the data and frames of earlier releases, \
+        "a record has changed; if it is still compatible with the data and frames of earlier releases, \
          run `cargo xtask records --record`",
     )
 }

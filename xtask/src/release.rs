@@ -180,6 +180,6 @@ impl Release<'_> {
 
 fn copy_into(file: &Path, folder: &Path) -> Result<()> {
     let copy = folder.join(file.file_name().unwrap_or_default());
-    fs::copy(file, &copy).with_context(|| format!("cannot copy {} to {}", file.display(), copy.display()))?;
+    fs::copy(file, &copy).with_context(|| format!("failed to copy {} to {}", file.display(), copy.display()))?;
     Ok(())
 }

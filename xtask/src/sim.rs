@@ -68,7 +68,7 @@ impl Options {
         while let Some(option) = words.next() {
             let mut number = || {
                 let number = words.next().and_then(|text| text.parse::<u64>().ok());
-                number.with_context(|| format!("{option} takes a number"))
+                number.with_context(|| format!("{option} requires a number"))
             };
             match *option {
                 "--seed" => options.seed = Some(number()?),

@@ -39,7 +39,8 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
 
     let mut has_run = false;
     let mut failed = Vec::new();
-    for (name, mut nextest) in [("unit tests", unit), ("clients over two nodes", twin), ("other tests", integration)] {
+    for (name, mut nextest) in [("unit tests", unit), ("client tests on two nodes", twin), ("other tests", integration)]
+    {
         println!("== {name} ==");
         let status = nextest.args(filters).status()?;
         if status.code() == Some(NO_TESTS) && !filters.is_empty() {
@@ -50,7 +51,7 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
             failed.push(name);
         }
     }
-    ensure!(has_run, "no slow test has {filters:?} in its name");
+    ensure!(has_run, "no slow test matches {filters:?}");
     ensure!(failed.is_empty(), "failures in: {}; rerun a test with `cargo xtask slow NAME`", failed.join(", "));
     Ok(())
 }

@@ -320,7 +320,7 @@ impl Broker {
     /// # Panics
     /// Panics if the signal cannot be sent.
     #[track_caller]
-    pub fn hang_up(&mut self) {
+    pub fn sighup(&mut self) {
         self.signal(Signal::HUP);
     }
 

@@ -8,7 +8,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use serde_json::Value;
 
-use crate::{Broker, TIMEOUT, eventually, ran};
+use crate::{Broker, TIMEOUT, cli, eventually};
 
 /// An HTTP client for one broker.
 #[derive(Debug, Clone)]
@@ -37,7 +37,7 @@ pub fn link(broker: &Broker) -> String {
     let mut link = String::new();
     // The MQTT listener opens slightly before the HTTP one.
     eventually("HTTP runs", || {
-        link = ran::against(broker, "dashboard").stdout;
+        link = cli::against(broker, "dashboard").stdout;
         !link.is_empty()
     });
     link.trim_end().to_owned()
@@ -58,7 +58,7 @@ impl Http {
     #[must_use]
     #[track_caller]
     pub fn as_role(broker: &Broker, role: &str) -> Self {
-        Self::of(broker).with_key(ran::against(broker, &format!("key create {role} --role {role}")).stdout.trim_end())
+        Self::of(broker).with_key(cli::against(broker, &format!("key create {role} --role {role}")).stdout.trim_end())
     }
 
     /// Returns a client with the same credentials for another broker, or for the same broker after a restart.

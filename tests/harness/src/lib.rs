@@ -21,13 +21,13 @@ use std::time::Duration;
 
 pub mod broker;
 pub mod certificates;
+pub mod cli;
 pub mod client;
 pub mod http;
 pub mod mqttbytes_client;
 pub mod peers;
 pub mod port;
 pub mod program;
-pub mod ran;
 pub mod raw;
 pub mod scram;
 pub mod sys;
@@ -51,9 +51,9 @@ pub const SILENCE: Duration = Duration::from_millis(200);
 
 /// Repeats a check until it succeeds.
 #[track_caller]
-pub fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
+pub fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = std::time::Instant::now() + TIMEOUT;
-    while !is_so() {
+    while !condition() {
         assert!(std::time::Instant::now() < deadline, "timed out waiting until {what} (after {TIMEOUT:?})");
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -10,14 +10,14 @@ use crate::{Broker, Client, TIMEOUT};
 /// # Panics
 /// Panics if no value satisfies the condition within [`TIMEOUT`].
 #[track_caller]
-pub fn await_sys(broker: &Broker, name: &str, is_it: impl Fn(u64) -> bool) -> u64 {
+pub fn await_sys(broker: &Broker, name: &str, predicate: impl Fn(u64) -> bool) -> u64 {
     let mut client = Client::v5(broker.addr(), &format!("sys-{}", name.replace('/', "-")));
     client.subscribe(&format!("$SYS/broker/{name}"), 0);
     let deadline = Instant::now() + TIMEOUT;
     let mut last = None;
     while let Some(message) = client.recv_publish(deadline.saturating_duration_since(Instant::now())) {
         let value = message.text().parse().expect("a number");
-        if is_it(value) {
+        if predicate(value) {
             client.disconnect();
             return value;
         }

@@ -14,6 +14,11 @@ pub fn follow(page: &str, tested: impl AsRef<OsStr>) {
     let mut python = peers::python_with("paho.mqtt.enums");
     let root = program::workspace();
     python.arg(root.join("tests/tutorials/run.py")).arg(root.join(page)).arg(tested);
-    let ran = python.output().expect("Python starts");
-    assert!(ran.status.success(), "{}{}", String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let output = python.output().expect("Python starts");
+    assert!(
+        output.status.success(),
+        "{}{}",
+        String::from_utf8_lossy(&output.stdout),
+        String::from_utf8_lossy(&output.stderr)
+    );
 }

@@ -49,9 +49,9 @@ pub(crate) fn note(first: u16, second: u16) {
 pub(crate) fn node_for(addr: SocketAddr, id: &str) -> SocketAddr {
     let mut twins = twins();
     let Some(twin) = twins.as_mut().and_then(|twins| twins.get_mut(&addr.port())) else { return addr };
-    let place = twin.clients.iter().position(|known| known == id && !id.is_empty()).unwrap_or_else(|| {
+    let index = twin.clients.iter().position(|known| known == id && !id.is_empty()).unwrap_or_else(|| {
         twin.clients.push(id.to_owned());
         twin.clients.len() - 1
     });
-    if place % 2 == 0 { addr } else { SocketAddr::new(addr.ip(), twin.port) }
+    if index % 2 == 0 { addr } else { SocketAddr::new(addr.ip(), twin.port) }
 }

@@ -103,65 +103,65 @@ pub(crate) struct Exemptions(Vec<Exemption>);
 impl Exemptions {
     pub(crate) fn of(schedule: &Schedule) -> Self {
         let mut all = Self::default();
-        for spell in &schedule.spells {
-            let node = spell.node;
-            all.add_for_rules(schedule, spell);
-            all.add_for_interrupted_merge(schedule, spell);
-            match spell.fault {
-                Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, spell),
+        for entry in &schedule.faults {
+            let node = entry.node;
+            all.add_for_rules(schedule, entry);
+            all.add_for_interrupted_merge(schedule, entry);
+            match entry.fault {
+                Fault::NeverReturns | Fault::OldImage => all.add_loss(schedule, entry),
                 Fault::BootsWith(_) | Fault::JumpsTo(_) => {
-                    for steps in unknown_time_periods(schedule, spell) {
+                    for steps in unknown_time_periods(schedule, entry) {
                         if never_learns_time(schedule, node, &steps) {
                             all.add(ExemptionReason::TimeNeverLearnt, node, steps);
                         }
                     }
                 }
                 Fault::Joins => all.add(ExemptionReason::NoMember, node, 0..schedule.end()),
-                Fault::Drains => all.add(ExemptionReason::ConnectionsEnded, node, spell.steps.start..u64::MAX),
+                Fault::Drains => all.add(ExemptionReason::ConnectionsEnded, node, entry.steps.start..u64::MAX),
                 Fault::Leaves => {
-                    all.add(ExemptionReason::ConnectionsEnded, node, spell.steps.start..u64::MAX);
-                    all.add(ExemptionReason::NoMember, node, spell.steps.start..u64::MAX);
+                    all.add(ExemptionReason::ConnectionsEnded, node, entry.steps.start..u64::MAX);
+                    all.add(ExemptionReason::NoMember, node, entry.steps.start..u64::MAX);
                 }
-                Fault::Forgotten => all.add(ExemptionReason::NoMember, node, spell.steps.start..u64::MAX),
-                Fault::Readmitted => all.add_readmission(schedule, spell),
+                Fault::Forgotten => all.add(ExemptionReason::NoMember, node, entry.steps.start..u64::MAX),
+                Fault::Readmitted => all.add_readmission(schedule, entry),
                 fault if fault.is_split() => {
-                    (0..schedule.nodes).for_each(|node| all.add(ExemptionReason::CutOff, node, spell.steps.clone()));
+                    (0..schedule.nodes).for_each(|node| all.add(ExemptionReason::CutOff, node, entry.steps.clone()));
                 }
                 fault if fault.rejects_writes() => {
-                    all.add(ExemptionReason::WillInMemory, node, will_in_memory(schedule, spell));
+                    all.add(ExemptionReason::WillInMemory, node, will_in_memory(schedule, entry));
                 }
                 _ => {}
             }
-            if stops_writing(spell.fault) {
+            if stops_writing(entry.fault) {
                 let others = (0..schedule.nodes).filter(|other| *other != node);
                 let ends = others.flat_map(|other| restarts(schedule, other)).map(|off| off.start);
-                for end in ends.filter(|end| spell.steps.contains(end)) {
+                for end in ends.filter(|end| entry.steps.contains(end)) {
                     all.add(ExemptionReason::ConnectUnwritten, node, end.saturating_sub(FOLLOWER_LAG)..end);
                 }
             }
             let is_during =
-                |other: &ScheduledFault| other != spell && other.steps.contains(&spell.downtime_steps().end);
-            if matches!(spell.fault, Fault::BootsWith(_)) && schedule.spells.iter().any(is_during) {
-                all.add(ExemptionReason::StampedWithWrongTime, node, spell.steps.clone());
+                |other: &ScheduledFault| other != entry && other.steps.contains(&entry.downtime_steps().end);
+            if matches!(entry.fault, Fault::BootsWith(_)) && schedule.faults.iter().any(is_during) {
+                all.add(ExemptionReason::StampedWithWrongTime, node, entry.steps.clone());
             }
-            if spell.fault == Fault::NeverReturns {
-                all.add(ExemptionReason::MayHaveClients, node, spell.downtime_steps());
+            if entry.fault == Fault::NeverReturns {
+                all.add(ExemptionReason::MayHaveClients, node, entry.downtime_steps());
                 if schedule.has_join() {
                     all.add(ExemptionReason::NoMember, node, schedule.end() - SECOND..u64::MAX);
                 }
             }
-            let Some(steps) = replication_outage(spell) else { continue };
+            let Some(steps) = replication_outage(entry) else { continue };
             // The only copy of a message can be on any other node, so every partition matters.
             let is_split =
-                |step| schedule.spells.iter().any(|other| other.fault.is_split() && other.steps.contains(&step));
+                |step| schedule.faults.iter().any(|other| other.fault.is_split() && other.steps.contains(&step));
             let is_running = |step| !restarts(schedule, node).any(|off| off.contains(&step));
             let runs_cut_off = |step| (is_alone(schedule, node, step) || is_split(step)) && is_running(step);
-            if stops_writing(spell.fault) && steps.clone().any(runs_cut_off) {
-                all.add(ExemptionReason::OwnMessagesElsewhere, node, spell.steps.clone());
+            if stops_writing(entry.fault) && steps.clone().any(runs_cut_off) {
+                all.add(ExemptionReason::OwnMessagesElsewhere, node, entry.steps.clone());
             }
             for node in 0..schedule.nodes {
                 all.add(ExemptionReason::Behind, node, steps.clone());
-                if spell.hits(node) && (spell.fault.rejects_writes() || !spell.downtime_steps().is_empty()) {
+                if entry.affects(node) && (entry.fault.rejects_writes() || !entry.downtime_steps().is_empty()) {
                     all.add(ExemptionReason::ConnectionsEnded, node, steps.clone());
                 }
             }
@@ -169,40 +169,40 @@ impl Exemptions {
         all
     }
 
-    fn add_for_interrupted_merge(&mut self, schedule: &Schedule, spell: &ScheduledFault) {
+    fn add_for_interrupted_merge(&mut self, schedule: &Schedule, entry: &ScheduledFault) {
         let is_recovering = |other: &&ScheduledFault| {
-            *other != spell && replication_outage(other).is_some_and(|steps| steps.contains(&spell.steps.start))
+            *other != entry && replication_outage(other).is_some_and(|steps| steps.contains(&entry.steps.start))
         };
-        let mut earlier = schedule.spells.iter().filter(is_recovering);
-        match spell.fault {
+        let mut earlier = schedule.faults.iter().filter(is_recovering);
+        match entry.fault {
             Fault::Leaves | Fault::NeverReturns if earlier.next().is_some() => {
-                self.add(ExemptionReason::CorrectionLost, spell.node, spell.steps.clone());
+                self.add(ExemptionReason::CorrectionLost, entry.node, entry.steps.clone());
             }
             Fault::ThinLinks(_) if earlier.any(|other| other.fault.is_split()) => {
                 for node in 0..schedule.nodes {
-                    self.add(ExemptionReason::ExpiredBeforeMerge, node, spell.steps.start..spell.steps.end + SECOND);
+                    self.add(ExemptionReason::ExpiredBeforeMerge, node, entry.steps.start..entry.steps.end + SECOND);
                 }
             }
             _ => {}
         }
     }
 
-    fn add_for_rules(&mut self, schedule: &Schedule, spell: &ScheduledFault) {
-        let steps = spell.steps.start..spell.steps.end + RECOVERY;
-        if !matches!(spell.fault, Fault::Stalls | Fault::Rotates | Fault::Forgotten | Fault::Readmitted) {
+    fn add_for_rules(&mut self, schedule: &Schedule, entry: &ScheduledFault) {
+        let steps = entry.steps.start..entry.steps.end + RECOVERY;
+        if !matches!(entry.fault, Fault::Stalls | Fault::Rotates | Fault::Forgotten | Fault::Readmitted) {
             self.add(ExemptionReason::RuleRunsTwice, 0, steps.clone());
         }
-        if spell.fault.loses_disk() {
+        if entry.fault.loses_disk() {
             self.add(ExemptionReason::RuleStateRestored, 0, steps.clone());
         }
-        if matches!(spell.fault, Fault::ThinLinks(_)) {
-            let detected_at = spell.steps.end.min(spell.steps.start + SLOW_LINK_DETECTION);
-            self.add(ExemptionReason::SlowLinkUndetected, 0, spell.steps.start..detected_at + 1);
+        if matches!(entry.fault, Fault::ThinLinks(_)) {
+            let detected_at = entry.steps.end.min(entry.steps.start + SLOW_LINK_DETECTION);
+            self.add(ExemptionReason::SlowLinkUndetected, 0, entry.steps.start..detected_at + 1);
         }
-        let is_link_fault = matches!(spell.fault, Fault::OneWayCut | Fault::LargePacketsLost | Fault::ThinLinks(_));
+        let is_link_fault = matches!(entry.fault, Fault::OneWayCut | Fault::LargePacketsLost | Fault::ThinLinks(_));
         // After a second fault, a node may take over before it has caught up from the first.
-        let is_interrupted = schedule.spells.iter().any(|other| other != spell && steps.contains(&other.steps.start));
-        if schedule.nodes > 1 && (spell.fault.is_split() || is_link_fault || is_interrupted) || spell.fault.loses_disk()
+        let is_interrupted = schedule.faults.iter().any(|other| other != entry && steps.contains(&other.steps.start));
+        if schedule.nodes > 1 && (entry.fault.is_split() || is_link_fault || is_interrupted) || entry.fault.loses_disk()
         {
             self.add(ExemptionReason::RuleStateOverwritten, 0, steps);
         }
@@ -231,14 +231,14 @@ impl Exemptions {
                 );
             }
         }
-        for sick in schedule.spells.iter().filter(|spell| stops_writing(spell.fault)) {
-            let both = steps.start.max(sick.steps.start)..steps.end.min(sick.steps.end + RECOVERY);
-            let reason = if sick.fault == Fault::DiskHangs {
+        for disk_fault in schedule.faults.iter().filter(|entry| stops_writing(entry.fault)) {
+            let both = steps.start.max(disk_fault.steps.start)..steps.end.min(disk_fault.steps.end + RECOVERY);
+            let reason = if disk_fault.fault == Fault::DiskHangs {
                 ExemptionReason::OnlyCopyDuringHang
             } else {
                 ExemptionReason::OnlyCopy
             };
-            self.add(reason, sick.node, both);
+            self.add(reason, disk_fault.node, both);
         }
         if loss.fault == Fault::OldImage && has_no_witness(schedule, loss) {
             // The load is slower between its faults than around them.
@@ -246,15 +246,15 @@ impl Exemptions {
             (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::ImageUnnoticed, node, catching_up.clone()));
         }
         let lost_at = loss.downtime_steps().start;
-        for other in schedule.spells.iter().filter(|spell| *spell != loss) {
+        for other in schedule.faults.iter().filter(|entry| *entry != loss) {
             let stops_at = match other.downtime_steps() {
                 _ if stops_writing(other.fault) => other.steps.start,
                 off if off.is_empty() => continue,
                 off => off.start,
             };
             if steps.contains(&stops_at) || stops_at >= lost_at {
-                let last_moments = stops_at.saturating_sub(FOLLOWER_LAG)..stops_at.min(lost_at) + 1;
-                (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::Unwritten, node, last_moments.clone()));
+                let unreplicated = stops_at.saturating_sub(FOLLOWER_LAG)..stops_at.min(lost_at) + 1;
+                (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::Unwritten, node, unreplicated.clone()));
             }
         }
     }
@@ -292,17 +292,17 @@ fn stops_writing(fault: Fault) -> bool {
     fault.rejects_writes() || fault == Fault::DiskHangs
 }
 
-/// Returns the period in which a spell can block replication, including recovery, or `None` if it cannot.
-fn replication_outage(spell: &ScheduledFault) -> Option<Range<u64>> {
-    let hindered = match spell.fault {
+/// Returns the period in which a fault can block replication, including recovery, or `None` if it cannot.
+fn replication_outage(entry: &ScheduledFault) -> Option<Range<u64>> {
+    let blocked = match entry.fault {
         Fault::JumpsTo(_) | Fault::Forgotten | Fault::Readmitted | Fault::Rotates | Fault::Stalls => return None,
         Fault::Reset | Fault::NeverReturns | Fault::Joins | Fault::Drains | Fault::Leaves | Fault::Resumes => {
-            spell.steps.start..spell.steps.start
+            entry.steps.start..entry.steps.start
         }
-        Fault::BootsWith(_) | Fault::OldImage => spell.downtime_steps(),
-        _ => spell.steps.clone(),
+        Fault::BootsWith(_) | Fault::OldImage => entry.downtime_steps(),
+        _ => entry.steps.clone(),
     };
-    Some(hindered.start..hindered.end + RECOVERY)
+    Some(blocked.start..blocked.end + RECOVERY)
 }
 
 /// Returns the period before a disk loss in which other faults kept the cluster from replicating.
@@ -311,11 +311,11 @@ fn under_replicated_period(schedule: &Schedule, loss: &ScheduledFault) -> Range<
     if schedule.nodes == 1 {
         return loss.steps.start..lost_at + 1;
     }
-    let others = schedule.spells.iter().filter(|spell| *spell != loss);
-    let mut hindrances: Vec<Range<u64>> = others.filter_map(replication_outage).collect();
-    hindrances.sort_by_key(|steps| std::cmp::Reverse(steps.end));
+    let others = schedule.faults.iter().filter(|entry| *entry != loss);
+    let mut outages: Vec<Range<u64>> = others.filter_map(replication_outage).collect();
+    outages.sort_by_key(|steps| std::cmp::Reverse(steps.end));
     let mut since = lost_at;
-    for steps in hindrances {
+    for steps in outages {
         if steps.contains(&since) {
             since = steps.start;
         }
@@ -326,29 +326,30 @@ fn under_replicated_period(schedule: &Schedule, loss: &ScheduledFault) -> Range<
 
 /// Returns true if the only other node started on a disk that rejects writes until the old image is restored.
 fn has_no_witness(schedule: &Schedule, image: &ScheduledFault) -> bool {
-    let is_sick = |spell: &&ScheduledFault| spell.node != image.node && stops_writing(spell.fault);
-    let mut sick = schedule.spells.iter().filter(is_sick).filter(|spell| spell.steps.contains(&image.steps.end));
+    let cannot_write = |entry: &&ScheduledFault| entry.node != image.node && stops_writing(entry.fault);
+    let mut disk_faults =
+        schedule.faults.iter().filter(cannot_write).filter(|entry| entry.steps.contains(&image.steps.end));
     let has_started_in =
-        |spell: &ScheduledFault| restarts(schedule, spell.node).any(|off| spell.steps.contains(&off.end));
-    schedule.nodes == 2 && sick.any(has_started_in)
+        |entry: &ScheduledFault| restarts(schedule, entry.node).any(|off| entry.steps.contains(&off.end));
+    schedule.nodes == 2 && disk_faults.any(has_started_in)
 }
 
 /// Returns the period of a disk failure, if its node restarts before recovering.
 fn will_in_memory(schedule: &Schedule, failing: &ScheduledFault) -> Range<u64> {
     // A node that is asleep when its disk fails has not yet noticed that connections have closed.
-    let is_asleep = |spell: &&ScheduledFault| spell.fault == Fault::Sleep && spell.steps.contains(&failing.steps.start);
-    let sleeps = schedule.spells.iter().filter(|spell| spell.hits(failing.node)).filter(is_asleep);
+    let is_asleep = |entry: &&ScheduledFault| entry.fault == Fault::Sleep && entry.steps.contains(&failing.steps.start);
+    let sleeps = schedule.faults.iter().filter(|entry| entry.affects(failing.node)).filter(is_asleep);
     let since = sleeps.map(|sleep| sleep.steps.start).fold(failing.steps.start, u64::min);
     // The disk may fail again before the store has recovered, or the node may sleep through that time.
-    let delays = |spell: &&ScheduledFault| spell.fault.rejects_writes() || spell.fault == Fault::Sleep;
+    let delays = |entry: &&ScheduledFault| entry.fault.rejects_writes() || entry.fault == Fault::Sleep;
     let mut steps = since..failing.steps.end + RECOVERY;
-    for next in schedule.spells.iter().filter(|spell| spell.node == failing.node).filter(delays) {
+    for next in schedule.faults.iter().filter(|entry| entry.node == failing.node).filter(delays) {
         if steps.contains(&next.steps.start) {
             steps.end = steps.end.max(next.steps.end + RECOVERY);
         }
     }
     // A node that is rolled back to an image restarts from the moment the image was taken.
-    let images = schedule.spells.iter().filter(|spell| spell.node == failing.node && spell.fault == Fault::OldImage);
+    let images = schedule.faults.iter().filter(|entry| entry.node == failing.node && entry.fault == Fault::OldImage);
     let mut ends = restarts(schedule, failing.node).map(|off| off.start).chain(images.map(|image| image.steps.start));
     if ends.any(|end| steps.contains(&end)) { steps } else { 0..0 }
 }
@@ -358,14 +359,15 @@ fn unknown_time_periods(schedule: &Schedule, wrong: &ScheduledFault) -> Vec<Rang
     let boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
     let until_met = |boot: u64| {
         let has_met = |step: &u64| {
-            let is_held_up = schedule.spells.iter().any(|spell| delays_hellos(spell) && spell.steps.contains(step));
+            let is_held_up = schedule.faults.iter().any(|entry| delays_hellos(entry) && entry.steps.contains(step));
             !is_held_up && !is_alone(schedule, wrong.node, *step)
         };
         let met_at = (boot..wrong.steps.end).find(has_met);
         // A node that starts on a hung disk, or is frozen immediately, meets no peers and never reads its clock.
-        let is_hung =
-            |spell: &&ScheduledFault| matches!(spell.fault, Fault::DiskHangs | Fault::Sleep) && spell.hits(wrong.node);
-        let hangs = schedule.spells.iter().filter(is_hung).filter(|hang| hang.steps.contains(&boot));
+        let is_hung = |entry: &&ScheduledFault| {
+            matches!(entry.fault, Fault::DiskHangs | Fault::Sleep) && entry.affects(wrong.node)
+        };
+        let hangs = schedule.faults.iter().filter(is_hung).filter(|hang| hang.steps.contains(&boot));
         let known_at = hangs.map(|hang| hang.steps.end).fold(met_at.unwrap_or(wrong.steps.end), u64::max);
         // A node dials once a second.
         (known_at > boot).then_some(boot..known_at + SECOND)
@@ -375,35 +377,35 @@ fn unknown_time_periods(schedule: &Schedule, wrong: &ScheduledFault) -> Vec<Rang
 
 /// Returns true if the node may still have the wrong time after the `unknown` period ends.
 fn never_learns_time(schedule: &Schedule, node: usize, unknown: &Range<u64>) -> bool {
-    let misleads = |spell: &ScheduledFault| match spell.fault {
-        Fault::BootsWith(_) | Fault::JumpsTo(_) => spell.node != node,
-        _ => delays_hellos(spell) && spell.steps.end > unknown.start,
+    let misleads = |entry: &ScheduledFault| match entry.fault {
+        Fault::BootsWith(_) | Fault::JumpsTo(_) => entry.node != node,
+        _ => delays_hellos(entry) && entry.steps.end > unknown.start,
     };
     restarts(schedule, node).any(|off| unknown.contains(&off.start))
-        || schedule.spells.iter().any(|spell| spell.steps.start < unknown.end && misleads(spell))
+        || schedule.faults.iter().any(|entry| entry.steps.start < unknown.end && misleads(entry))
 }
 
-fn delays_hellos(spell: &ScheduledFault) -> bool {
-    spell.fault == Fault::LargePacketsLost
+fn delays_hellos(entry: &ScheduledFault) -> bool {
+    entry.fault == Fault::LargePacketsLost
 }
 
 fn is_alone(schedule: &Schedule, node: usize, step: u64) -> bool {
     let cut = schedule.links(step).cut;
-    let is_away = |other: usize| {
-        let is_asleep = |spell: &ScheduledFault| spell.fault == Fault::Sleep && spell.steps.contains(&step);
-        let mut spells = schedule.spells.iter().filter(|spell| spell.hits(other));
-        spells.any(|spell| spell.downtime_steps().contains(&step) || is_asleep(spell))
+    let is_down = |other: usize| {
+        let is_asleep = |entry: &ScheduledFault| entry.fault == Fault::Sleep && entry.steps.contains(&step);
+        let mut faults = schedule.faults.iter().filter(|entry| entry.affects(other));
+        faults.any(|entry| entry.downtime_steps().contains(&step) || is_asleep(entry))
     };
     let is_cut_off = |other| cut.contains(&(node, other)) || cut.contains(&(other, node));
-    (0..schedule.nodes).filter(|other| *other != node).all(|other| is_away(other) || is_cut_off(other))
+    (0..schedule.nodes).filter(|other| *other != node).all(|other| is_down(other) || is_cut_off(other))
 }
 
 /// Returns the periods during which a node is down.
 fn restarts(schedule: &Schedule, node: usize) -> impl Iterator<Item = Range<u64>> {
     schedule
-        .spells
+        .faults
         .iter()
-        .filter(move |spell| spell.hits(node))
+        .filter(move |entry| entry.affects(node))
         .map(ScheduledFault::downtime_steps)
         .filter(|off| !off.is_empty())
 }

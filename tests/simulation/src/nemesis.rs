@@ -1,4 +1,4 @@
-//! Injects a schedule's faults. Each machine's state is derived from the active spells, so spells may overlap
+//! Injects a schedule's faults. Each machine's state is derived from the active faults, so faults may overlap
 //! arbitrarily.
 
 use primer::frontend::cluster::Peer;
@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// Steps before a power cut during which the disk completes nothing, so that commits are in flight.
-const LAST_GASP: u64 = 8;
+const STALL_BEFORE_POWER_CUT: u64 = 8;
 
 /// Steps between stalls. Not a multiple of the heartbeat interval, so the stalls hit every phase of it.
 const STALL_PERIOD: u64 = 137;
@@ -49,11 +49,11 @@ impl<'s> Nemesis<'s> {
     /// Applies the faults for the world's current step.
     pub(crate) fn act(&mut self, world: &mut World) {
         let now = world.steps;
-        for spell in &self.schedule.spells {
-            if now == spell.steps.start {
-                self.begin(world, spell);
-            } else if now == spell.steps.end && spell.fault != Fault::NeverReturns {
-                world.note(format!("{:?} at node{} ends", spell.fault, spell.node));
+        for entry in &self.schedule.faults {
+            if now == entry.steps.start {
+                self.begin(world, entry);
+            } else if now == entry.steps.end && entry.fault != Fault::NeverReturns {
+                world.note(format!("{:?} at node{} ends", entry.fault, entry.node));
             } else {
                 continue;
             }
@@ -71,27 +71,27 @@ impl<'s> Nemesis<'s> {
         }
     }
 
-    fn begin(&mut self, world: &mut World, spell: &ScheduledFault) {
-        world.note(format!("{:?} at node{} begins", spell.fault, spell.node));
-        match spell.fault {
-            Fault::Reset => world.network.lock().reset(spell.node),
-            Fault::OldImage => self.image = Some(world.machines[spell.node].disk.snapshot()),
+    fn begin(&mut self, world: &mut World, entry: &ScheduledFault) {
+        world.note(format!("{:?} at node{} begins", entry.fault, entry.node));
+        match entry.fault {
+            Fault::Reset => world.network.lock().reset(entry.node),
+            Fault::OldImage => self.image = Some(world.machines[entry.node].disk.snapshot()),
             Fault::Joins => {
-                assert_eq!(world.add_machine(), spell.node);
-                world.machines[spell.node].is_in_service = false;
+                assert_eq!(world.add_machine(), entry.node);
+                world.machines[entry.node].is_in_service = false;
             }
-            Fault::Drains => self.command(world, spell.node, json!({"command": "drain"})),
-            Fault::Resumes => self.command(world, spell.node, json!({"command": "resume"})),
-            Fault::Leaves => self.command(world, spell.node, json!({"command": "leave"})),
-            Fault::Rotates => self.command(world, spell.node, json!({"command": "rotate"})),
-            Fault::Restarts => drop(world.terminate(spell.node)),
+            Fault::Drains => self.command(world, entry.node, json!({"command": "drain"})),
+            Fault::Resumes => self.command(world, entry.node, json!({"command": "resume"})),
+            Fault::Leaves => self.command(world, entry.node, json!({"command": "leave"})),
+            Fault::Rotates => self.command(world, entry.node, json!({"command": "rotate"})),
+            Fault::Restarts => drop(world.terminate(entry.node)),
             Fault::Readmitted => {
-                let readmit = json!({"command": "readmit", "node": world.machines[spell.node].id.to_string()});
-                self.command(world, (spell.node + 1) % world.machines.len(), readmit);
+                let readmit = json!({"command": "readmit", "node": world.machines[entry.node].id.to_string()});
+                self.command(world, (entry.node + 1) % world.machines.len(), readmit);
             }
             Fault::Forgotten => {
-                let forget = json!({"command": "forget", "node": format!("node{}", spell.node)});
-                self.command(world, (spell.node + 1) % world.machines.len(), forget);
+                let forget = json!({"command": "forget", "node": format!("node{}", entry.node)});
+                self.command(world, (entry.node + 1) % world.machines.len(), forget);
             }
             _ => {}
         }
@@ -106,16 +106,17 @@ impl<'s> Nemesis<'s> {
 
     fn condition(&self, at: usize, now: u64) -> MachineCondition {
         let mut condition = MachineCondition::default();
-        for spell in self.schedule.spells.iter().filter(|spell| spell.hits(at)) {
-            let off = spell.downtime_steps();
+        for entry in self.schedule.faults.iter().filter(|entry| entry.affects(at)) {
+            let off = entry.downtime_steps();
             if off.contains(&now) && condition.off != Some(Fault::OldImage) {
-                condition.off = Some(spell.fault);
+                condition.off = Some(entry.fault);
             }
-            condition.does_disk_hang |= !off.is_empty() && (off.start - LAST_GASP..off.start).contains(&now);
-            match spell.fault {
-                _ if !spell.steps.contains(&now) => {}
+            condition.does_disk_hang |=
+                !off.is_empty() && (off.start - STALL_BEFORE_POWER_CUT..off.start).contains(&now);
+            match entry.fault {
+                _ if !entry.steps.contains(&now) => {}
                 Fault::Sleep => condition.is_asleep = true,
-                Fault::Stalls => condition.is_asleep |= (now - spell.steps.start) % STALL_PERIOD < SECOND / 2,
+                Fault::Stalls => condition.is_asleep |= (now - entry.steps.start) % STALL_PERIOD < SECOND / 2,
                 Fault::DiskHangs => condition.does_disk_hang = true,
                 Fault::BootsWith(time) | Fault::JumpsTo(time) => condition.clock = Some(time),
                 fault if fault.rejects_writes() => condition.disk = Some(fault),

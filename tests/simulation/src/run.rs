@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Longest retry delay, in steps, of a bridge that lost its connection across a partition.
-const BRIDGE_TURN: u64 = 60 * SECOND;
+const BRIDGE_BACKOFF_MAX: u64 = 60 * SECOND;
 
 /// Violation descriptions, by checker name.
 pub(crate) type Violations = BTreeMap<&'static str, String>;
@@ -35,7 +35,7 @@ thread_local! {
 pub(crate) fn run(schedule: &Schedule, observers: Observers) -> Violations {
     record_panics();
     PANICS.set(Some(Vec::new()));
-    let mut violations = panic::catch_unwind(AssertUnwindSafe(|| play(schedule, observers))).unwrap_or_default();
+    let mut violations = panic::catch_unwind(AssertUnwindSafe(|| execute(schedule, observers))).unwrap_or_default();
     if let Some(first) = PANICS.take().into_iter().flatten().next() {
         violations.insert("panic", first);
     }
@@ -55,7 +55,7 @@ fn record_panics() {
     });
 }
 
-fn play(schedule: &Schedule, observers: Observers) -> Violations {
+fn execute(schedule: &Schedule, observers: Observers) -> Violations {
     let nodes = schedule.nodes - usize::from(schedule.has_join());
     let world = &mut World::start_with(schedule.seed, nodes, schedule.workloads.clone(), observers);
     let mut load = Load::begin(world);
@@ -63,13 +63,13 @@ fn play(schedule: &Schedule, observers: Observers) -> Violations {
     let mut nemesis = Nemesis::new(schedule);
     while world.steps < schedule.end() {
         nemesis.act(world);
-        provoke(schedule, world, &mut load);
+        trigger_load_around_faults(schedule, world, &mut load);
         let is_soon = |step: u64| (world.steps..world.steps + BUSY).contains(&step);
-        let is_busy = schedule.spells.iter().any(|spell| is_soon(spell.steps.start) || is_soon(spell.steps.end));
+        let is_busy = schedule.faults.iter().any(|entry| is_soon(entry.steps.start) || is_soon(entry.steps.end));
         load.step(world, is_busy);
     }
     world.note("the load ends");
-    let is_dead = |at| schedule.spells.iter().any(|spell| spell.fault == Fault::NeverReturns && spell.node == at);
+    let is_dead = |at| schedule.faults.iter().any(|entry| entry.fault == Fault::NeverReturns && entry.node == at);
     if let Some(at) = world.all().find(|at| world.machines[*at].process.is_none() && !is_dead(*at)) {
         return [("answers", format!("node{at} does not start"))].into();
     }
@@ -96,7 +96,7 @@ fn promote_without_majority(world: &mut World) {
 fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
     world.await_fully_connected();
     world.machines.iter_mut().for_each(|machine| machine.is_in_service = true);
-    let Some(loss) = schedule.spells.iter().find(|spell| spell.fault.loses_disk()) else { return };
+    let Some(loss) = schedule.faults.iter().find(|entry| entry.fault.loses_disk()) else { return };
     let at = world.all().find(|at| *at != loss.node).expect("a cluster has at least two nodes");
     load.rest(world, 5 * SECOND);
     if loss.fault == Fault::NeverReturns {
@@ -111,24 +111,24 @@ fn finish_replacing(schedule: &Schedule, world: &mut World, load: &mut Load) {
 }
 
 /// Performs the riskiest operations around the start of each fault.
-fn provoke(schedule: &Schedule, world: &World, load: &mut Load) {
-    for spell in schedule.spells.iter().filter(|spell| spell.fault != Fault::Joins) {
-        let start = spell.steps.start;
+fn trigger_load_around_faults(schedule: &Schedule, world: &World, load: &mut Load) {
+    for entry in schedule.faults.iter().filter(|entry| entry.fault != Fault::Joins) {
+        let start = entry.steps.start;
         if world.has(Workload::Wills) && world.steps + SECOND / 4 == start {
-            load.wills.connect_will_clients(world, &mut load.numbers, spell.node);
+            load.wills.connect_will_clients(world, &mut load.numbers, entry.node);
         }
         if world.steps == start + 1 {
             load.wills.drop_will_clients(world, &mut load.numbers);
         }
-        if world.has(Workload::Bulk) && spell.fault.is_split() && world.steps == start + SECOND / 4 {
-            load.publish_bulk(world, spell.node);
+        if world.has(Workload::Bulk) && entry.fault.is_split() && world.steps == start + SECOND / 4 {
+            load.publish_bulk(world, entry.node);
         }
     }
 }
 
 /// Gives the now fault-free cluster time to merge and deliver. Returns the violations that remain.
 pub(crate) fn settle(world: &mut World, load: &mut Load, exemptions: &Exemptions) -> Violations {
-    let timeout = if world.has_bridge() { BRIDGE_TURN + 10 * SECOND } else { TIMEOUT };
+    let timeout = if world.has_bridge() { BRIDGE_BACKOFF_MAX + 10 * SECOND } else { TIMEOUT };
     let end = world.steps + timeout;
     // Delay the first check until all aftereffects of the last fault, such as wills, have happened.
     let mut pause = LOST_MS * SECOND / 1000 + SECOND / 2;

@@ -19,10 +19,10 @@ const RESTART: u64 = SECOND / 4;
 const CROWDED_FROM: u64 = 1_000_000;
 
 /// First seed of the schedules in which a node joins, departs, or both.
-pub(crate) const CHANGING_FROM: u64 = 2_000_000;
+pub(crate) const MEMBERSHIP_CHANGES_FROM: u64 = 2_000_000;
 
 /// First seed of the routine-operations schedules: two zones, stalls, and the commands from the maintenance guide.
-pub(crate) const EVERYDAY_FROM: u64 = 3_000_000;
+pub(crate) const ROUTINE_FROM: u64 = 3_000_000;
 
 /// Bytes per step at 1 Mbit/s.
 const MEGABIT: usize = 1250;
@@ -119,7 +119,7 @@ pub(crate) enum Fault {
     OneWayCut,
     /// Large packets from this node to the next one are dropped.
     LargePacketsLost,
-    /// The node's connections are reset at the start of the spell.
+    /// The node's connections are reset at the start of the fault.
     Reset,
     /// All links are limited to this many bytes per step.
     ThinLinks(usize),
@@ -131,13 +131,13 @@ pub(crate) enum Fault {
     DiskSmall(usize),
     /// One sync fails.
     SyncFails,
-    /// The disk is rolled back to its state at the start of the spell, and the node restarts at the end.
+    /// The disk is rolled back to its state at the start of the fault, and the node restarts at the end.
     OldImage,
-    /// The node boots with a wrong clock, which is corrected at the end of the spell.
+    /// The node boots with a wrong clock, which is corrected at the end of the fault.
     BootsWith(WrongTime),
-    /// The running node's clock jumps, and is corrected at the end of the spell.
+    /// The running node's clock jumps, and is corrected at the end of the fault.
     JumpsTo(WrongTime),
-    /// The node, which must be the last one, is created at the start of the spell.
+    /// The node, which must be the last one, is created at the start of the fault.
     Joins,
     /// An operator drains the node.
     Drains,
@@ -151,7 +151,7 @@ pub(crate) enum Fault {
     Leaves,
     /// An operator rotates the secret.
     Rotates,
-    /// The node begins a graceful shutdown, as on SIGTERM, and restarts at the end of the spell.
+    /// The node begins a graceful shutdown, as on SIGTERM, and restarts at the end of the fault.
     Restarts,
 }
 
@@ -222,10 +222,10 @@ pub(crate) struct ScheduledFault {
 }
 
 impl ScheduledFault {
-    /// Minimum length of a spell.
+    /// Minimum length of a fault.
     const STEPS_MIN: u64 = SECOND / 2;
 
-    /// Returns a spell that begins during the previous one, just before its end, during recovery, or well after it.
+    /// Returns a fault that begins during the previous one, just before its end, during recovery, or well after it.
     fn after(last: Option<&Self>, rng: &mut Rng, nodes: usize) -> Self {
         let start = last.map_or(BEGIN + SECOND, |last| match rng.below(4) {
             0 => rng.within(last.steps.clone()),
@@ -262,32 +262,32 @@ impl ScheduledFault {
     fn departure(rng: &mut Rng, node: usize, start: u64) -> [Self; 3] {
         let off = start + rng.within(SECOND..8 * SECOND);
         let forgotten = off + rng.within(4 * SECOND..8 * SECOND);
-        let spell = |fault, start| Self { fault, node, steps: start..start + SECOND };
-        [spell(Fault::Drains, start), spell(Fault::NeverReturns, off), spell(Fault::Forgotten, forgotten)]
+        let entry = |fault, start| Self { fault, node, steps: start..start + SECOND };
+        [entry(Fault::Drains, start), entry(Fault::NeverReturns, off), entry(Fault::Forgotten, forgotten)]
     }
 
-    /// Returns the spells for one routine operation or routine fault.
-    fn everyday(rng: &mut Rng, node: usize, start: u64) -> Vec<Self> {
-        let spell = |fault, seconds: Range<u64>| Self {
+    /// Returns the faults for one routine operation or routine fault.
+    fn routine(rng: &mut Rng, node: usize, start: u64) -> Vec<Self> {
+        let entry = |fault, seconds: Range<u64>| Self {
             fault,
             node,
             steps: start + seconds.start * SECOND..start + seconds.end * SECOND,
         };
         match rng.below(8) {
-            0 | 1 => vec![spell(Fault::ZoneCut, 0..5)],
-            2 | 3 => vec![spell(Fault::Restarts, 0..rng.within(3..7))],
-            4 => vec![spell(Fault::Drains, 0..1), spell(Fault::Resumes, 3..4)],
-            5 => vec![spell(Fault::Drains, 0..1), spell(Fault::Restarts, 3..6)],
-            6 => vec![spell(Fault::Rotates, 0..1), spell(Fault::Stalls, 0..4)],
-            _ => vec![spell(Fault::PowerCut, 0..8), spell(Fault::Forgotten, 4..5), spell(Fault::Readmitted, 6..7)],
+            0 | 1 => vec![entry(Fault::ZoneCut, 0..5)],
+            2 | 3 => vec![entry(Fault::Restarts, 0..rng.within(3..7))],
+            4 => vec![entry(Fault::Drains, 0..1), entry(Fault::Resumes, 3..4)],
+            5 => vec![entry(Fault::Drains, 0..1), entry(Fault::Restarts, 3..6)],
+            6 => vec![entry(Fault::Rotates, 0..1), entry(Fault::Stalls, 0..4)],
+            _ => vec![entry(Fault::PowerCut, 0..8), entry(Fault::Forgotten, 4..5), entry(Fault::Readmitted, 6..7)],
         }
     }
 
-    pub(crate) fn hits(&self, node: usize) -> bool {
+    pub(crate) fn affects(&self, node: usize) -> bool {
         self.node == node || self.fault == Fault::Blackout
     }
 
-    /// Returns the steps during which the spell keeps its node down.
+    /// Returns the steps during which the fault keeps its node down.
     pub(crate) const fn downtime_steps(&self) -> Range<u64> {
         let Range { start, end } = self.steps;
         match self.fault {
@@ -305,7 +305,7 @@ pub(crate) struct Schedule {
     pub(crate) seed: u64,
     pub(crate) nodes: usize,
     pub(crate) workloads: Workloads,
-    pub(crate) spells: Vec<ScheduledFault>,
+    pub(crate) faults: Vec<ScheduledFault>,
 }
 
 impl Schedule {
@@ -322,10 +322,10 @@ impl Schedule {
 
     fn draw(seed: u64) -> Self {
         let mut rng = Rng::new(seed, "schedule");
-        if seed >= EVERYDAY_FROM {
-            return Self::everyday(seed, &mut rng);
+        if seed >= ROUTINE_FROM {
+            return Self::routine(seed, &mut rng);
         }
-        let (node_counts, fault_counts): (&[usize], &[usize]) = if seed >= CHANGING_FROM {
+        let (node_counts, fault_counts): (&[usize], &[usize]) = if seed >= MEMBERSHIP_CHANGES_FROM {
             (&[2, 2, 3, 3, 3, 4, 4, 5], &[0, 1, 1, 2, 2, 2, 3, 3])
         } else if seed < CROWDED_FROM {
             (
@@ -338,55 +338,55 @@ impl Schedule {
         let nodes = rng.pick(node_counts);
         let has_all = rng.one_in(8);
         let workloads = Workload::ALL.into_iter().filter(|_| rng.one_in(2) || has_all).collect();
-        let mut spells: Vec<ScheduledFault> = Vec::new();
+        let mut faults: Vec<ScheduledFault> = Vec::new();
         for _ in 0..rng.pick(fault_counts) {
-            let spell = ScheduledFault::after(spells.last(), &mut rng, nodes);
+            let entry = ScheduledFault::after(faults.last(), &mut rng, nodes);
             // Two copies of a message cannot survive the loss of two disks.
-            if spell.fault.loses_disk() && spells.iter().any(|earlier| earlier.fault.loses_disk()) {
+            if entry.fault.loses_disk() && faults.iter().any(|earlier| earlier.fault.loses_disk()) {
                 continue;
             }
-            let merge = spell.steps.end..spell.steps.end + 5 * SECOND;
-            let is_merge_slow = spell.fault.is_split() && rng.one_in(3);
-            let node = spell.node;
-            spells.push(spell);
+            let merge = entry.steps.end..entry.steps.end + 5 * SECOND;
+            let is_merge_slow = entry.fault.is_split() && rng.one_in(3);
+            let node = entry.node;
+            faults.push(entry);
             if is_merge_slow {
-                spells.push(ScheduledFault { fault: Fault::thin_links(&mut rng), node, steps: merge });
+                faults.push(ScheduledFault { fault: Fault::thin_links(&mut rng), node, steps: merge });
             }
         }
-        let mut schedule = Self { seed, nodes, workloads, spells };
-        if let Some(first) = schedule.spells.first().filter(|_| nodes > 1 && rng.one_in(4)) {
+        let mut schedule = Self { seed, nodes, workloads, faults };
+        if let Some(first) = schedule.faults.first().filter(|_| nodes > 1 && rng.one_in(4)) {
             let chronic = ScheduledFault::chronic(&mut rng, first.node, schedule.end() + 4 * SECOND);
-            schedule.spells.extend(chronic);
+            schedule.faults.extend(chronic);
         }
-        if seed >= CHANGING_FROM {
+        if seed >= MEMBERSHIP_CHANGES_FROM {
             schedule.change_members(&mut rng);
         }
         schedule
     }
 
     /// Returns a schedule whose events do not overlap.
-    fn everyday(seed: u64, rng: &mut Rng) -> Self {
+    fn routine(seed: u64, rng: &mut Rng) -> Self {
         let nodes = rng.pick(&[2, 3, 3, 3, 4, 5, 6]);
         let workloads = Workload::ALL.into_iter().filter(|_| rng.one_in(2)).collect();
-        let mut schedule = Self { seed, nodes, workloads, spells: Vec::new() };
+        let mut schedule = Self { seed, nodes, workloads, faults: Vec::new() };
         schedule.workloads.extend(seed.is_multiple_of(5).then_some(Workload::Wan));
         let mut start = BEGIN + SECOND;
         if rng.one_in(6) {
             schedule.workloads.insert(Workload::Stream);
             let steps = start..start + 8 * SECOND;
-            schedule.spells.push(ScheduledFault { fault: Fault::Stalls, node: rng.index(nodes), steps });
+            schedule.faults.push(ScheduledFault { fault: Fault::Stalls, node: rng.index(nodes), steps });
             return schedule;
         }
         for _ in 0..rng.within(1..3) {
             let node = rng.index(nodes);
-            schedule.spells.extend(ScheduledFault::everyday(rng, node, start));
+            schedule.faults.extend(ScheduledFault::routine(rng, node, start));
             start = schedule.end() + rng.within(SECOND..4 * SECOND);
         }
         if rng.one_in(3) {
             // The node keeps running for a while, and its clients keep trying to connect to it.
             let node = rng.index(nodes);
-            let spell = |fault, start| ScheduledFault { fault, node, steps: start..start + SECOND };
-            schedule.spells.extend([spell(Fault::Leaves, start), spell(Fault::NeverReturns, start + 7 * SECOND)]);
+            let entry = |fault, start| ScheduledFault { fault, node, steps: start..start + SECOND };
+            schedule.faults.extend([entry(Fault::Leaves, start), entry(Fault::NeverReturns, start + 7 * SECOND)]);
         }
         schedule
     }
@@ -394,15 +394,15 @@ impl Schedule {
     /// Adds a join, a departure or both, at any point during the other faults.
     fn change_members(&mut self, rng: &mut Rng) {
         let during_faults = BEGIN + SECOND..self.end();
-        let departs = rng.one_in(2) && !self.spells.iter().any(|spell| spell.fault.loses_disk());
+        let departs = rng.one_in(2) && !self.faults.iter().any(|entry| entry.fault.loses_disk());
         if departs {
             let node = rng.index(self.nodes);
             let start = rng.within(during_faults.clone());
-            self.spells.extend(ScheduledFault::departure(rng, node, start));
+            self.faults.extend(ScheduledFault::departure(rng, node, start));
         }
         if !departs || rng.one_in(2) {
             let start = rng.within(during_faults);
-            self.spells.push(ScheduledFault {
+            self.faults.push(ScheduledFault {
                 fault: Fault::Joins,
                 node: self.nodes,
                 steps: start..start + 3 * SECOND,
@@ -413,12 +413,12 @@ impl Schedule {
 
     /// Returns true if the last node joins during the run.
     pub(crate) fn has_join(&self) -> bool {
-        self.spells.iter().any(|spell| spell.fault == Fault::Joins)
+        self.faults.iter().any(|entry| entry.fault == Fault::Joins)
     }
 
     /// Returns the step at which the load ends.
     pub(crate) fn end(&self) -> u64 {
-        self.spells.iter().map(|spell| spell.steps.end).max().unwrap_or(BEGIN + 4 * SECOND) + SECOND
+        self.faults.iter().map(|entry| entry.steps.end).max().unwrap_or(BEGIN + 4 * SECOND) + SECOND
     }
 
     /// Returns the network faults in effect at a step.
@@ -426,7 +426,7 @@ impl Schedule {
         let nodes = self.nodes;
         let pairs = || (0..nodes).flat_map(|from| (0..nodes).map(move |to| (from, to)));
         let mut links = LinkFaults::default();
-        for &ScheduledFault { fault, node, .. } in self.spells.iter().filter(|spell| spell.steps.contains(&now)) {
+        for &ScheduledFault { fault, node, .. } in self.faults.iter().filter(|entry| entry.steps.contains(&now)) {
             let next = (node + 1) % nodes;
             match fault {
                 Fault::Isolation => links.cut.extend(pairs().filter(|(from, to)| (*from == node) != (*to == node))),
@@ -436,7 +436,7 @@ impl Schedule {
                 }
                 Fault::ZoneCut => links.cut.extend(pairs().filter(|(from, to)| from % 2 != to % 2)),
                 Fault::OneWayCut => links.cut.extend([(node, next)]),
-                Fault::LargePacketsLost => links.narrow.extend([(node, next)]),
+                Fault::LargePacketsLost => links.drops_large_packets.extend([(node, next)]),
                 Fault::ThinLinks(bytes) => links.bandwidth = Some(bytes),
                 _ => {}
             }
@@ -455,19 +455,19 @@ impl Schedule {
         for workload in &self.workloads {
             add(&|schedule| schedule.workloads.retain(|other| other != workload));
         }
-        for index in 0..self.spells.len() {
+        for index in 0..self.faults.len() {
             add(&|schedule| {
-                schedule.spells.remove(index);
+                schedule.faults.remove(index);
             });
         }
         // Never shrink a cluster to a single node, which has different guarantees.
         if self.nodes > 2 && !self.has_join() {
             add(&Self::remove_last_node);
         }
-        for (index, ScheduledFault { steps, .. }) in self.spells.iter().enumerate() {
+        for (index, ScheduledFault { steps, .. }) in self.faults.iter().enumerate() {
             let half = (steps.end - steps.start) / 2;
             if half >= ScheduledFault::STEPS_MIN {
-                add(&|schedule| schedule.spells[index].steps.end -= half);
+                add(&|schedule| schedule.faults[index].steps.end -= half);
             }
         }
         smaller
@@ -475,8 +475,8 @@ impl Schedule {
 
     fn remove_last_node(&mut self) {
         self.nodes -= 1;
-        for spell in &mut self.spells {
-            spell.node = spell.node.min(self.nodes - 1);
+        for entry in &mut self.faults {
+            entry.node = entry.node.min(self.nodes - 1);
         }
     }
 }
@@ -484,7 +484,7 @@ impl Schedule {
 impl fmt::Display for Schedule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "seed {}: {} nodes, workloads {:?}", self.seed, self.nodes, self.workloads)?;
-        for ScheduledFault { fault, node, steps } in &self.spells {
+        for ScheduledFault { fault, node, steps } in &self.faults {
             write!(f, "\n  {} to {}: {fault:?} at node{node}", seconds(steps.start), seconds(steps.end))?;
         }
         Ok(())

@@ -42,11 +42,11 @@ pub(crate) fn shrink(schedule: Schedule, fails: impl Fn(&Schedule) -> bool) -> S
 /// Shrinks a schedule for one of its violations. Returns the result along with the faults and the brokers' logs.
 pub(crate) fn explain_failure(schedule: &Schedule, checker: &str) -> String {
     let smallest = shrink(schedule.clone(), |smaller| run(smaller, Observers::default()).contains_key(checker));
-    format!("The smallest schedule that violates `{checker}`: {}", tell(&smallest))
+    format!("The smallest schedule that violates `{checker}`: {}", run_with_logs(&smallest))
 }
 
 /// Runs a schedule and returns its story. `PRIMER_LOG` filters the log lines, like `RUST_LOG`.
-pub(crate) fn tell(schedule: &Schedule) -> String {
+pub(crate) fn run_with_logs(schedule: &Schedule) -> String {
     let observers = Observers::default();
     let lines = Lines::default();
     let writer = lines.clone();
@@ -93,17 +93,17 @@ impl std::io::Write for Lines {
 #[test]
 fn shrink_keeps_only_parts_needed_to_fail() {
     use crate::schedule::Workload;
-    let is_large = |schedule: &Schedule| schedule.nodes > 3 && schedule.spells.len() > 2;
+    let is_large = |schedule: &Schedule| schedule.nodes > 3 && schedule.faults.len() > 2;
     let large = (0..)
         .map(Schedule::of)
         .find(|schedule| is_large(schedule) && schedule.workloads.contains(&Workload::Log))
         .unwrap();
-    let needed = large.spells[1].fault;
+    let needed = large.faults[1].fault;
     let fails = |schedule: &Schedule| {
-        schedule.workloads.contains(&Workload::Log) && schedule.spells.iter().any(|spell| spell.fault == needed)
+        schedule.workloads.contains(&Workload::Log) && schedule.faults.iter().any(|entry| entry.fault == needed)
     };
     let smallest = shrink(large, fails);
     assert_eq!(smallest.nodes, 2);
     assert_eq!(smallest.workloads, [Workload::Log].into());
-    assert_eq!(smallest.spells.iter().map(|spell| spell.fault).collect::<Vec<_>>(), [needed]);
+    assert_eq!(smallest.faults.iter().map(|entry| entry.fault).collect::<Vec<_>>(), [needed]);
 }

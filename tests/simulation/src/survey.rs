@@ -13,12 +13,12 @@ use crate::{
         expiry::{FRESH, LATECOMER, PERISHABLE, VISITORS},
         numbers::{Number, parse_message_number},
         persistent,
-        registers::{FICKLE, KEYS, Kind, PRESENT, Register},
+        registers::{CHURN_CLIENT_ID, KEYS, Kind, PRESENT, Register},
     },
     schedule::Workload,
     world::{
         Connection, SECOND, World, request, responses,
-        software::{LOG, NUMBERED, QUEUES, RULED},
+        software::{LOG, NUMBERED, QUEUES, RULE_OUTPUT},
     },
 };
 
@@ -104,7 +104,7 @@ impl NodeState {
                 state.read_registers(world, at, kind, matching)?;
             }
         }
-        for name in QUEUES.into_iter().chain([RULED]) {
+        for name in QUEUES.into_iter().chain([RULE_OUTPUT]) {
             let waiting = world.with(at, |node| node.find_queue(name).map_or(0, |queue| queue.info().messages));
             state.queued.insert(name, waiting);
             let is_holder = world.with(at, |node| node.find_queue(name).is_some_and(|queue| queue.info().is_holder));
@@ -187,7 +187,7 @@ pub(crate) async fn read_log(node: Node) -> (Vec<(u64, Number)>, Option<String>)
 
 /// Returns the subset of `topics` that reach the session whose subscriptions change.
 fn subscriptions(world: &mut World, at: usize, topics: &[String]) -> QueryResult<Vec<String>> {
-    let mut fickle = connect(world, at, persistent(FICKLE))?;
+    let mut fickle = connect(world, at, persistent(CHURN_CLIENT_ID))?;
     let probe = format!("probe at step {}", world.steps);
     publish(world, at, topics, &probe)?;
     let probes = messages(world, &mut fickle).into_iter().filter(|message| message.text() == probe);

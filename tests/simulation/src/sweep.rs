@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 
 use crate::{
     run::run,
-    schedule::{CHANGING_FROM, EVERYDAY_FROM, Fault, Schedule},
+    schedule::{Fault, MEMBERSHIP_CHANGES_FROM, ROUTINE_FROM, Schedule},
     story,
     world::{
         DEFAULT_WORKLOADS, Observers,
-        trace::{Place, Trace},
+        trace::{Source, Trace},
     },
 };
 
@@ -61,14 +61,14 @@ fn record(failures: &BTreeSet<(u64, String)>) {
 
 fn replay(seed: u64) {
     let schedule = Schedule::of(seed);
-    println!("{}\n", story::tell(&schedule));
+    println!("{}\n", story::run_with_logs(&schedule));
     let violations = run(&schedule, Observers::default());
     for checker in violations.keys() {
         println!("{}\n", story::explain_failure(&schedule, checker));
     }
     let known = known_failures();
     let is_known = violations.keys().all(|checker| known.contains(&(seed, (*checker).to_owned())));
-    let note = if is_known { "as known-failures.txt says" } else { "which known-failures.txt does not list" };
+    let note = if is_known { "as listed in known-failures.txt" } else { "which known-failures.txt does not list" };
     assert!(violations.is_empty(), "seed {seed} violates {:?}, {note}", violations.keys());
     println!("The seed {seed} keeps all invariants.");
 }
@@ -125,7 +125,7 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
         let mut schedule = Schedule::of(seed);
         schedule.workloads = DEFAULT_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
-        schedule.spells.retain(|spell| !is_clock(spell.fault) && !spell.fault.loses_disk());
+        schedule.faults.retain(|entry| !is_clock(entry.fault) && !entry.fault.loses_disk());
         let violations = run(&schedule, Observers::default());
         (!violations.is_empty()).then(|| format!("{schedule}\n{violations:?}"))
     });
@@ -136,13 +136,13 @@ fn power_cuts_splits_and_failing_disks_lose_nothing() {
 #[test]
 #[ignore = "slow"]
 fn nodes_join_and_depart_under_faults() {
-    assert_pass_from(CHANGING_FROM);
+    assert_pass_from(MEMBERSHIP_CHANGES_FROM);
 }
 
 #[test]
 #[ignore = "slow"]
 fn routine_operations_lose_nothing() {
-    assert_pass_from(EVERYDAY_FROM);
+    assert_pass_from(ROUTINE_FROM);
 }
 
 fn assert_pass_from(first: u64) {
@@ -177,7 +177,7 @@ fn assert_replay(seeds: impl Iterator<Item = u64> + Send) {
             trace.events()
         });
         assert!(
-            first.iter().any(|event| matches!(event.place, Place::Disk { .. })),
+            first.iter().any(|event| matches!(event.source, Source::Disk { .. })),
             "the trace must include disk events"
         );
         println!("seed {seed} has the digest {:016x}", BuildHasherDefault::<DefaultHasher>::new().hash_one(&first));

@@ -2,9 +2,9 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use primer_harness::{Launch, peers, ran};
+use primer_harness::{Launch, cli, peers};
 
-use crate::access::place::Place;
+use crate::access::test_dir::TestDir;
 
 const RULES: &str = "# nobody's
 topic read public/#
@@ -55,16 +55,16 @@ const READERS: [Reader; 3] = [
 const STRICTER: Reader = ("c1/x", Some("bob"), &["mine/bob", "all"]);
 
 /// Writes the password file and the ACL file, and returns their paths.
-fn files(place: &Place) -> (String, String) {
-    let passwords = place.path("users");
-    let rules = place.path("acl");
+fn files(dir: &TestDir) -> (String, String) {
+    let passwords = dir.path("users");
+    let rules = dir.path("acl");
     for user in ["alice", "bob", "writer"] {
         let arguments =
             ["user", "create", user, "--file", &passwords, "--hash-function", "sha512-pbkdf2", "--iterations", "101"];
-        ran::run(&arguments, user.as_bytes()).text();
+        cli::run(&arguments, user.as_bytes()).text();
     }
     fs::write(&rules, RULES).expect("a file");
-    fs::set_permissions(&place.0, PermissionsExt::from_mode(0o755)).expect("its mode");
+    fs::set_permissions(&dir.0, PermissionsExt::from_mode(0o755)).expect("its mode");
     fs::set_permissions(&passwords, PermissionsExt::from_mode(0o644))
         .expect("failed to make the file readable for mosquitto");
     (passwords, rules)
@@ -84,7 +84,7 @@ fn client(program: &str, port: u16, user: Option<&str>, arguments: &[&str]) -> (
 
 /// Subscribes each reader to everything and disconnects it, publishes to all topics as the writer, and checks what the
 /// readers receive when they reconnect.
-fn hold(port: u16, readers: &[Reader]) {
+fn assert_offline_delivery(port: u16, readers: &[Reader]) {
     for (id, user, _) in readers.iter().copied() {
         let subscribed = client("mosquitto_sub", port, user, &["-c", "-i", id, "-t", "#", "-E"]);
         assert!(subscribed.0, "{id} must be able to subscribe to a partly readable filter");
@@ -108,24 +108,24 @@ fn hold(port: u16, readers: &[Reader]) {
 #[ignore = "needs mosquitto"]
 fn mosquitto_matches_expected_acl_results() {
     let mosquitto = Launch::mosquitto();
-    let place = Place::new();
-    let (passwords, rules) = files(&place);
-    let config = place.path("conf");
+    let dir = TestDir::new();
+    let (passwords, rules) = files(&dir);
+    let config = dir.path("conf");
     let text = format!("password_file {passwords}\nacl_file {rules}\nallow_anonymous true\n");
     fs::write(&config, text).expect("a file");
     let broker = mosquitto.args(&["-c", &config]).start();
-    hold(broker.port(), &READERS);
+    assert_offline_delivery(broker.port(), &READERS);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn primer_matches_expected_acl_results() {
-    let place = Place::new();
-    let (passwords, rules) = files(&place);
+    let dir = TestDir::new();
+    let (passwords, rules) = files(&dir);
     let broker = Launch::new()
         .env("PRIMER_ACCESS__PASSWORD_FILE", &passwords)
         .env("PRIMER_ACCESS__ACL_FILE", &rules)
         .env("PRIMER_ACCESS__ALLOW_ANONYMOUS", "true")
         .start();
-    hold(broker.port(), &[&READERS[..], &[STRICTER]].concat());
+    assert_offline_delivery(broker.port(), &[&READERS[..], &[STRICTER]].concat());
 }

@@ -4,16 +4,17 @@
 use std::{collections::BTreeSet, ops::Range};
 
 use primer_harness::{
-    Broker, Client, SILENCE, eventually,
+    Broker, Client, SILENCE,
+    cli::{self, against},
+    eventually,
     port::free_port,
-    ran::{self, against},
     wire::{self, Ack, Prop, Version, prop},
 };
 
 use super::{
     init::{add_user, site_with},
     login::{login, stop, write},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const QUOTA_EXCEEDED: u8 = 0x97;
@@ -24,8 +25,8 @@ const SMALL_DISK: &[&str] = &["--disk-limit", "64M"];
 pub(super) const WINDOW: u32 = 100;
 
 /// Starts a site with the queue `jobs` and the offline session `office`, which both collect `plant/#`.
-pub(super) fn site(place: &Place, args: &[&str], tables: &str, queue_options: &str) -> Broker {
-    let mut broker = site_with(place, tables);
+pub(super) fn site(dir: &TestDir, args: &[&str], tables: &str, queue_options: &str) -> Broker {
+    let mut broker = site_with(dir, tables);
     broker.add_args(args);
     broker.restart();
     for user in ["flood", "sensor", "office"] {
@@ -100,8 +101,8 @@ fn await_alarm(broker: &Broker, text: &str) {
 #[test]
 #[ignore = "slow"]
 fn disk_limit_evicts_largest_user_and_names_it() {
-    let place = Place::new();
-    let broker = site(&place, SMALL_DISK, &bridge(""), "");
+    let dir = TestDir::new();
+    let broker = site(&dir, SMALL_DISK, &bridge(""), "");
     publish(&broker, "sensor", 0..100, 86, &[]);
     publish(&broker, "flood", 0..10_000, 10_000, &[]);
     await_alarm(&broker, "disk limit (64M) reached; evicted the oldest messages of user \"flood\"");
@@ -112,9 +113,9 @@ fn disk_limit_evicts_largest_user_and_names_it() {
 #[test]
 #[ignore = "slow"]
 fn configured_limits_trim_largest_user_and_name_it() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let session_limit = ["--set", "sessions.max_queued_messages=1000"];
-    let mut broker = site(&place, &session_limit, &bridge("max_messages = 1000"), "--max-bytes 500K");
+    let mut broker = site(&dir, &session_limit, &bridge("max_messages = 1000"), "--max-bytes 500K");
     publish(&broker, "sensor", 0..100, 86, &[]);
     publish(&broker, "flood", 0..2_000, 86, &[]);
     broker.restart();
@@ -129,8 +130,8 @@ fn configured_limits_trim_largest_user_and_name_it() {
 #[test]
 #[ignore = "slow"]
 fn failing_key_blocks_no_other_key_and_raises_alarm() {
-    let place = Place::new();
-    let broker = site(&place, &[], "", "--by-key --key topic");
+    let dir = TestDir::new();
+    let broker = site(&dir, &[], "", "--by-key --key topic");
     publish(&broker, "flood", 0..11_000, 86, &[]);
     publish(&broker, "sensor", 0..100, 86, &[]);
     let mut worker = worker(&broker, "$queue/jobs/#");
@@ -154,8 +155,8 @@ fn failing_key_blocks_no_other_key_and_raises_alarm() {
 #[test]
 #[ignore = "slow"]
 fn backlog_survives_when_retained_and_delayed_storage_is_full() {
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "32M"], &bridge(""), "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "32M"], &bridge(""), "");
     let mut hoarder = connect(&broker, "sensor");
     for (prefix, count) in [("kept", 70_000), ("$delayed/3600/later", 10_000)] {
         let mut refused = 0;
@@ -180,12 +181,12 @@ fn backlog_survives_when_retained_and_delayed_storage_is_full() {
 #[ignore = "slow"]
 fn messages_of_missing_segment_are_counted_at_startup() {
     const COUNT: u32 = 2_000;
-    let place = Place::new();
-    let mut broker = site(&place, SMALL_DISK, "", "");
+    let dir = TestDir::new();
+    let mut broker = site(&dir, SMALL_DISK, "", "");
     publish(&broker, "flood", 0..COUNT, 10_000, &[]);
     broker.kill9();
-    std::fs::remove_file(place.path("data/0000000002.redb")).expect("failed to remove the second segment");
-    let backup = ran::run(&["backup", &place.path("backup"), "--data", &place.path("data")], b"");
+    std::fs::remove_file(dir.path("data/0000000002.redb")).expect("failed to remove the second segment");
+    let backup = cli::run(&["backup", &dir.path("backup"), "--data", &dir.path("data")], b"");
     broker.start_again();
     let status = against(&broker, "status").stdout;
     let lost = COUNT as usize - drain(office(&broker), COUNT - 1).1.len();
@@ -204,11 +205,11 @@ fn messages_of_missing_segment_are_counted_at_startup() {
 #[test]
 #[ignore = "slow"]
 fn messages_of_missing_newest_segment_are_counted_after_clean_stop() {
-    let place = Place::new();
-    let mut broker = site(&place, SMALL_DISK, "", "");
+    let dir = TestDir::new();
+    let mut broker = site(&dir, SMALL_DISK, "", "");
     publish(&broker, "flood", 0..400, 10_000, &[]);
     stop(&mut broker);
-    std::fs::remove_file(place.path("data/0000000002.redb")).expect("failed to remove the second segment");
+    std::fs::remove_file(dir.path("data/0000000002.redb")).expect("failed to remove the second segment");
     broker.start_again();
     let lost = 400 - against(&broker, "queue show jobs --json").json()["messages"].as_u64().expect("a number");
     await_alarm(&broker, &format!("messages lost: {lost} from queue \"jobs\", {lost} from sessions"));
@@ -218,8 +219,8 @@ fn messages_of_missing_newest_segment_are_counted_after_clean_stop() {
 #[test]
 #[ignore = "slow"]
 fn many_bound_queues_do_not_fill_memory() {
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "32M"], "", "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "32M"], "", "");
     (0..80).for_each(|number| _ = against(&broker, &format!("queue create q{number} --bind plant/#")).text());
     publish(&broker, "flood", 0..3_000, 86, &[]);
     assert!(drain(worker(&broker, "$queue/q79/#"), 2_999).1.into_iter().eq(0..3_000));
@@ -229,8 +230,8 @@ fn many_bound_queues_do_not_fill_memory() {
 #[test]
 #[ignore = "slow"]
 fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "32M"], "", "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "32M"], "", "");
     let display = |number: u32| {
         let connect = login(&format!("display{number}"), "office", "secret").clean(false).session_expiry(3600);
         Client::open(broker.addr(), &connect)
@@ -260,8 +261,8 @@ fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
 #[test]
 #[ignore = "slow"]
 fn queue_that_cannot_be_evicted_leaves_space_to_others() {
-    let place = Place::new();
-    let broker = site(&place, SMALL_DISK, "", "");
+    let dir = TestDir::new();
+    let broker = site(&dir, SMALL_DISK, "", "");
     publish(&broker, "sensor", 0..100, 86, &[]);
     let mut hoarder = connect(&broker, "flood");
     assert!((0..30_000).any(|_| hoarder.publish("$queue/hoard", [b'x'; 2_048], 1) == QUOTA_EXCEEDED));
@@ -273,10 +274,10 @@ fn queue_that_cannot_be_evicted_leaves_space_to_others() {
 #[test]
 #[ignore = "slow"]
 fn rule_drains_backlog_of_large_messages() {
-    let place = Place::new();
-    let broker = site(&place, SMALL_DISK, "", "");
-    write(&place, "copy.rhai", r#"rule("copy", "plant/#", |msg| { for n in 0..3 { enqueue(`copy${n}`, msg); } ok });"#);
-    against(&broker, &format!("rule apply {}", place.path("copy.rhai"))).text();
+    let dir = TestDir::new();
+    let broker = site(&dir, SMALL_DISK, "", "");
+    write(&dir, "copy.rhai", r#"rule("copy", "plant/#", |msg| { for n in 0..3 { enqueue(`copy${n}`, msg); } ok });"#);
+    against(&broker, &format!("rule apply {}", dir.path("copy.rhai"))).text();
     against(&broker, "queue pause rules/copy").text();
     publish(&broker, "flood", 0..300, 4_000, &[]);
     against(&broker, "queue resume rules/copy").text();

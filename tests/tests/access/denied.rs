@@ -59,12 +59,12 @@ fn denials_are_logged_with_rate_limit() {
 /// accepts the client without its will.
 #[test]
 fn denied_will_rejects_client_or_is_dropped() {
-    for (config, is_let_in) in [("", false), ("denied_publish = 'drop'\n", true)] {
+    for (config, is_accepted) in [("", false), ("denied_publish = 'drop'\n", true)] {
         let broker = serve(config);
         for version in [Version::V311, Version::V5] {
             let will = Will::new("b", b"gone").qos(1).retain();
             let opened = Client::try_open(broker.addr(), &connect(version, "boiler").will(will));
-            assert_eq!(opened.is_ok(), is_let_in, "{version:?}");
+            assert_eq!(opened.is_ok(), is_accepted, "{version:?}");
         }
         let line = broker.wait_for_line(r#"client="boiler"}: not authorized to publish to will topic"#);
         assert!(line.contains(r#"topic="b" qos=1 retain=true"#), "{line}");

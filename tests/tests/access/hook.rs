@@ -2,14 +2,14 @@
 
 use std::{fs, thread};
 
-use primer_harness::{Broker, Client, eventually, ran};
+use primer_harness::{Broker, Client, cli, eventually};
 use serde_json::{Value, json};
 
 use crate::access::{
     login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
-    place::Place,
     service::{Reply, Service},
     signer::{SECRET, Signer, now_s},
+    test_dir::TestDir,
 };
 
 const PASSWORD: &str = "correct-horse-battery";
@@ -32,11 +32,11 @@ fn pump(broker: &Broker) -> u8 {
 
 #[test]
 fn hook_receives_login_and_decides_access() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(allow("a"));
-    write(&place, "acl", "group pumps\ntopic g\n");
+    write(&dir, "acl", "group pumps\ntopic g\n");
     let rest = "authorization = 'Bearer key-of-the-broker'\n[access]\nacl_file = 'acl'\n[log]\nlevel = 'trace'";
-    let broker = start(&place, &config(&service, rest));
+    let broker = start(&dir, &config(&service, rest));
     let acl = json!({"pub": ["s/${client_attrs.site}/${username}"]});
     for (body, wanted) in [
         (json!({"result": "allow"}), [false, false, false]),
@@ -80,10 +80,10 @@ fn hook_receives_login_and_decides_access() {
 #[test]
 #[ignore = "needs openssl"]
 fn hook_is_consulted_last() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(allow("a"));
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &config(&service, &format!("[jwt]\nsecret = '{SECRET}'\n[access]\nusers = ['root:r']")));
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &config(&service, &format!("[jwt]\nsecret = '{SECRET}'\n[access]\nusers = ['root:r']")));
     let valid = signer.token(&json!({}));
     let expired = signer.token(&json!({"exp": 1}));
     let logins = [("root", "r"), ("root", "wrong"), ("pump", &valid), ("pump", &expired)];
@@ -92,15 +92,15 @@ fn hook_is_consulted_last() {
         [0, WRONG, 0, NOT_AUTHORIZED]
     );
     assert_eq!(service.requests(), []);
-    let foreign = Signer::with_secret(&place, "another issuer").token(&json!({}));
+    let foreign = Signer::with_secret(&dir, "another issuer").token(&json!({}));
     assert_eq!((code(&broker, &login("c", "pump", &foreign)), service.requests().len()), (0, 1));
 }
 
 #[test]
 fn cached_login_and_permissions_survive_service_outage() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(allow("wide"));
-    let mut broker = start(&place, &config(&service, "timeout = '1s'"));
+    let mut broker = start(&dir, &config(&service, "timeout = '1s'"));
     assert_eq!(pump(&broker), 0);
     service.set(allow("narrow"));
     assert_eq!(pump(&broker), 0);
@@ -126,7 +126,7 @@ fn cached_login_and_permissions_survive_service_outage() {
     );
 
     stop(&mut broker);
-    let files = fs::read_dir(place.path("data")).expect("a folder").flatten();
+    let files = fs::read_dir(dir.path("data")).expect("a folder").flatten();
     let stored: Vec<u8> = files.flat_map(|file| fs::read(file.path()).unwrap_or_default()).collect();
     let has = |text: &str| stored.windows(text.len()).any(|bytes| bytes == text.as_bytes());
     assert!(has("$argon2id$") && !has(PASSWORD));
@@ -134,9 +134,9 @@ fn cached_login_and_permissions_survive_service_outage() {
 
 #[test]
 fn cached_login_is_dropped_on_denial_new_password_or_expiry() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(allow("a"));
-    let mut broker = start(&place, &config(&service, ""));
+    let mut broker = start(&dir, &config(&service, ""));
     let steps = |broker: &Broker, steps: &[(&Reply, &str, u8)]| {
         for (index, (reply, password, wanted)) in steps.iter().enumerate() {
             service.set((*reply).clone());
@@ -150,20 +150,20 @@ fn cached_login_is_dropped_on_denial_new_password_or_expiry() {
     steps(&broker, &[(yes, "new", 0), (away, "old", WRONG), (away, "new", 0)]);
     steps(&broker, &[(no, "new", WRONG), (away, "new", UNAVAILABLE), (yes, "new", 0)]);
     let _line = broker.wait_for_line("authentication hook recovered");
-    reload(&place, &mut broker, &config(&service, "").replace("/auth", "/other"));
+    reload(&dir, &mut broker, &config(&service, "").replace("/auth", "/other"));
     steps(&broker, &[(away, "new", UNAVAILABLE)]);
-    reload(&place, &mut broker, &config(&service, ""));
+    reload(&dir, &mut broker, &config(&service, ""));
     steps(&broker, &[(away, "new", 0)]);
-    reload(&place, &mut broker, &config(&service, "cache_ttl = '1s'"));
+    reload(&dir, &mut broker, &config(&service, "cache_ttl = '1s'"));
     assert!(!broker.stderr().contains("in-the-query"));
     eventually("the cached login expires", || code(&broker, &login("c", "pump", "new")) == UNAVAILABLE);
 }
 
 #[test]
 fn hung_service_gets_bounded_requests_and_spares_local_users() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(Reply::Silence);
-    let mut broker = start(&place, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
+    let mut broker = start(&dir, &config(&service, "timeout = '1m'\nmax_requests = 2\n[access]\nusers = ['root:r']"));
     let address = broker.addr();
     let try_login = move |number: u8| Client::try_open(address, &login("", &number.to_string(), PASSWORD)).is_ok();
     let waiting: Vec<_> = (0..6).map(|number| thread::spawn(move || try_login(number))).collect();
@@ -176,9 +176,9 @@ fn hung_service_gets_bounded_requests_and_spares_local_users() {
 
 #[test]
 fn go_auth_style_service_is_supported() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(Reply::With(200, String::new()));
-    let mut broker = start(&place, &config(&service, "style = 'go-auth'"));
+    let mut broker = start(&dir, &config(&service, "style = 'go-auth'"));
     assert_eq!(pump(&broker), 0);
     let body: Value = serde_json::from_str(&service.requests()[0].1).expect("JSON");
     assert_eq!(body, json!({"clientid": "c", "username": "pump", "password": PASSWORD}));
@@ -187,7 +187,7 @@ fn go_auth_style_service_is_supported() {
         ("json", answer(&json!({"ok": true})), answer(&json!({"ok": false, "error": "no"}))),
         ("text", Reply::With(200, "ok".to_owned()), Reply::With(200, "welcome".to_owned())),
     ] {
-        reload(&place, &mut broker, &config(&service, &format!("style = 'go-auth'\nresponse = '{response}'")));
+        reload(&dir, &mut broker, &config(&service, &format!("style = 'go-auth'\nresponse = '{response}'")));
         let codes = [yes, no].map(|reply| {
             service.set(reply);
             pump(&broker)
@@ -198,14 +198,14 @@ fn go_auth_style_service_is_supported() {
 
 #[test]
 fn config_check_reports_errors_and_warnings() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let check = |config: &str| {
-        write(&place, "primer.toml", &format!("[hook]\n{config}"));
-        ran::run(&["config", "check", "-c", &place.path("primer.toml")], b"")
+        write(&dir, "primer.toml", &format!("[hook]\n{config}"));
+        cli::run(&["config", "check", "-c", &dir.path("primer.toml")], b"")
     };
-    check("cache_ttl = '1d'").said(1, &["primer.toml:2: hook.cache_ttl: requires `hook.url`"]);
-    check("url = 'http://a.example'\nresponse = 'json'").said(1, &["hook.response", "go_auth"]);
-    check("url = 'https://a.example'\nservice_cafile = 'primer.toml'").said(1, &["hook.service_cafile"]);
+    check("cache_ttl = '1d'").assert_stderr(1, &["primer.toml:2: hook.cache_ttl: requires `hook.url`"]);
+    check("url = 'http://a.example'\nresponse = 'json'").assert_stderr(1, &["hook.response", "go_auth"]);
+    check("url = 'https://a.example'\nservice_cafile = 'primer.toml'").assert_stderr(1, &["hook.service_cafile"]);
     let risks = ["passwords will be sent over the network", "access.acl_file", "mqtt.connect_timeout", "ok"];
     check("url = 'http://a.example'\nstyle = 'go-auth'\ntimeout = '8s'").printed(0, &risks);
 }
@@ -213,9 +213,9 @@ fn config_check_reports_errors_and_warnings() {
 /// Regression: the request used up its whole timeout on the dead connection, and the client was rejected.
 #[test]
 fn dead_idle_connection_does_not_reject_login() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let service = Service::start(allow("a"));
-    let broker = start(&place, &config(&service, "cache_ttl = 0"));
+    let broker = start(&dir, &config(&service, "cache_ttl = 0"));
     assert_eq!(pump(&broker), 0);
     service.blackhole_open_connections();
     assert_eq!(code(&broker, &login("other", "valve", PASSWORD)), 0);

@@ -1,25 +1,26 @@
 //! Tests sites created by `primer init`.
 
 use primer_harness::{
-    Broker, Client, peers, program,
-    ran::{self, against},
+    Broker, Client,
+    cli::{self, against},
+    peers, program,
     wire::{Connect, Will},
 };
 
 use super::{
     login::{NOT_AUTHORIZED, login, may_write, start, write},
-    place::Place,
+    test_dir::TestDir,
 };
 
 /// Runs `two_boxes.sh` for one kind of installation.
 fn two_boxes(kind: &str) {
-    let place = Place::new();
-    write(&place, "two_boxes.sh", include_str!("two_boxes.sh"));
+    let dir = TestDir::new();
+    write(&dir, "two_boxes.sh", include_str!("two_boxes.sh"));
     let mut command = peers::command("unshare");
     // All processes are killed along with their namespace.
     command.args(["--mount-proc", "--pid", "--net", "--kill-child", "timeout", "300", "bash", "two_boxes.sh", kind]);
     command.arg(program::command().get_program()).arg(concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging"));
-    let output = command.current_dir(&place.0).output().expect("failed to run the script");
+    let output = command.current_dir(&dir.0).output().expect("failed to run the script");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -42,75 +43,75 @@ fn image_install_pair_withstands_stolen_sensor() {
 }
 
 /// Starts a new site's broker, without its fixed ports.
-fn site(place: &Place) -> Broker {
-    site_with(place, "")
+fn site(dir: &TestDir) -> Broker {
+    site_with(dir, "")
 }
 
 /// Like [`site`], with extra tables in the configuration.
-pub(super) fn site_with(place: &Place, tables: &str) -> Broker {
-    ran::run(&["init", &place.path(".")], b"").said(0, &[]);
-    let config = place.read("primer.toml");
-    start(place, &format!("{}{tables}", config.split_once("[listeners").expect("listeners").0))
+pub(super) fn site_with(dir: &TestDir, tables: &str) -> Broker {
+    cli::run(&["init", &dir.path(".")], b"").assert_stderr(0, &[]);
+    let config = dir.read("primer.toml");
+    start(dir, &format!("{}{tables}", config.split_once("[listeners").expect("listeners").0))
 }
 
-pub(super) fn add_user(broker: &Broker, words: &[&str]) -> ran::Ran {
-    ran::run(&[&["user", "create", "-p", &broker.port().to_string()], words].concat(), b"secret")
+pub(super) fn add_user(broker: &Broker, words: &[&str]) -> cli::CommandOutput {
+    cli::run(&[&["user", "create", "-p", &broker.port().to_string()], words].concat(), b"secret")
 }
 
 /// Regression: a load balancer sent devices to such a node, which rejected them all.
 #[test]
 fn node_that_lost_data_directory_is_not_ready() {
-    let place = Place::new();
-    let mut broker = site(&place);
+    let dir = TestDir::new();
+    let mut broker = site(&dir);
     against(&broker, "health").printed(0, &["ready"]);
     broker.kill9();
-    std::fs::remove_dir_all(place.path("data")).expect("failed to remove the data directory");
+    std::fs::remove_dir_all(dir.path("data")).expect("failed to remove the data directory");
     broker.start_again();
     against(&broker, "health").failed(1, &["primer cluster join"]);
 }
 
 #[test]
 fn init_does_not_overwrite_existing_files() {
-    let place = Place::new();
-    write(&place, "server.key", "mine");
-    ran::run(&["init", &place.path(".")], b"").failed(1, &["server.key already exists"]);
-    assert_eq!(place.names(), ["server.key"]);
+    let dir = TestDir::new();
+    write(&dir, "server.key", "mine");
+    cli::run(&["init", &dir.path(".")], b"").failed(1, &["server.key already exists"]);
+    assert_eq!(dir.names(), ["server.key"]);
 }
 
 #[test]
 fn certificate_renewal_keeps_ca() {
-    let place = Place::new();
-    let init = |more: &[&str]| ran::run(&[&["init", &place.path(".")], more].concat(), b"");
-    init(&[]).said(0, &[]);
-    let authority = place.read("ca.crt");
+    let dir = TestDir::new();
+    let init = |more: &[&str]| cli::run(&[&["init", &dir.path(".")], more].concat(), b"");
+    init(&[]).assert_stderr(0, &[]);
+    let authority = dir.read("ca.crt");
     init(&["--renew", "--host", "gate.local"]).printed(0, &["gate.local"]);
-    init(&["--renew", "--host", "gate.example"]).said(0, &["not valid for gate.example"]);
-    assert_eq!(place.read("ca.crt"), authority);
+    init(&["--renew", "--host", "gate.example"]).assert_stderr(0, &["not valid for gate.example"]);
+    assert_eq!(dir.read("ca.crt"), authority);
     init(&["--renew", "--new-ca", "--host", "gate.example"]).printed(0, &["gate.example"]);
-    assert_ne!(place.read("ca.crt"), authority);
+    assert_ne!(dir.read("ca.crt"), authority);
 }
 
 /// Regression: the ACL file written by `init` allowed every user to do everything, regardless of `primer acl`.
 #[test]
 fn new_user_is_limited_to_its_acl_rules() {
-    let place = Place::new();
-    let broker = site(&place);
+    let dir = TestDir::new();
+    let broker = site(&dir);
     let created = add_user(&broker, &["bob"]);
     let mut bob = Client::open(broker.addr(), &login("bob", "bob", "secret"));
     assert_eq!(bob.subscribe("#", 1), NOT_AUTHORIZED);
-    created.said(0, &["has no permissions yet"]);
+    created.assert_stderr(0, &["has no permissions yet"]);
     against(&broker, "acl create --user bob read plant/#").text();
     assert_eq!(["plant/#", "$queue/jobs"].map(|filter| bob.subscribe(filter, 1)), [1, NOT_AUTHORIZED]);
     assert_eq!(may_write(&mut bob, ["door/open", "plant/1"]), [false; 2]);
     against(&broker, "acl check bob plant/1").printed(0, &["read allowed", "bob read 'plant/#'", "write denied"]);
-    against(&broker, "acl create --user bob read plant/1").said(0, &["rule has no effect"]);
-    against(&broker, "acl rm --user bob read plant/1").said(0, &["rule has no effect"]);
-    against(&broker, "acl create --user bbo read plant/1").said(0, &["user or device \"bbo\" does not exist"]);
-    against(&broker, "acl require on").said(0, &["nothing changed"]);
+    against(&broker, "acl create --user bob read plant/1").assert_stderr(0, &["rule has no effect"]);
+    against(&broker, "acl rm --user bob read plant/1").assert_stderr(0, &["rule has no effect"]);
+    against(&broker, "acl create --user bbo read plant/1").assert_stderr(0, &["user or device \"bbo\" does not exist"]);
+    against(&broker, "acl require on").assert_stderr(0, &["nothing changed"]);
     against(&broker, "user rm bob").text();
-    add_user(&broker, &["bob"]).said(0, &["has no permissions yet"]);
+    add_user(&broker, &["bob"]).assert_stderr(0, &["has no permissions yet"]);
 
-    against(&broker, "device create pump --group pumps").said(0, &["has no permissions yet"]);
+    against(&broker, "device create pump --group pumps").assert_stderr(0, &["has no permissions yet"]);
     against(&broker, "acl create --group pumps write pumps/%u").text();
     against(&broker, "acl check pump pumps/pump").printed(0, &["write allowed", "--group pumps"]);
     against(&broker, "acl require off").text();
@@ -119,8 +120,8 @@ fn new_user_is_limited_to_its_acl_rules() {
 
 #[test]
 fn permission_sets_grant_expected_topics() {
-    let place = Place::new();
-    let broker = site(&place);
+    let dir = TestDir::new();
+    let broker = site(&dir);
     for (allowed, set) in ["viewer", "sensor", "device", "app", "admin"].into_iter().enumerate() {
         let name = format!("a-{set}");
         add_user(&broker, &[&name, "--permissions", set]).text();
@@ -134,8 +135,8 @@ fn permission_sets_grant_expected_topics() {
 /// Regression: `init` recommended the `sensor` set, which locked out every Tasmota plug because of its will.
 #[test]
 fn firmware_sets_admit_default_topics_only() {
-    let place = Place::new();
-    let broker = site(&place);
+    let dir = TestDir::new();
+    let broker = site(&dir);
     // The permission set and its options, the topics that the device publishes to (will topic first), and its
     // subscriptions.
     let devices = [
@@ -177,14 +178,15 @@ fn firmware_sets_admit_default_topics_only() {
 
 #[test]
 fn user_update_replaces_grants_and_keeps_denials() {
-    let place = Place::new();
-    let mut broker = site(&place);
+    let dir = TestDir::new();
+    let mut broker = site(&dir);
     add_user(&broker, &["plug", "--permissions", "sensor"]).text();
     against(&broker, "acl create --user plug deny tele/plug/secret").text();
     let mut plug = Client::open(broker.addr(), &login("plug", "plug", "secret"));
     let topics = ["devices/plug/t", "tele/plug/STATE", "tele/plug/secret"];
     assert_eq!(may_write(&mut plug, topics), [true, false, false]);
-    against(&broker, "user update plug --permissions tasmota").said(0, &["removed ACL rules for user \"plug\""]);
+    against(&broker, "user update plug --permissions tasmota")
+        .assert_stderr(0, &["removed ACL rules for user \"plug\""]);
     assert_eq!(may_write(&mut plug, topics), [false, true, false]);
     against(&broker, "user update plgu --permissions tasmota").failed(1, &["user \"plgu\" not found"]);
     against(&broker, "user update plug --permissions app --topic x").failed(1, &["a topic can only be specified"]);
@@ -196,18 +198,18 @@ fn user_update_replaces_grants_and_keeps_denials() {
 /// Regression: `config check` printed `ok` even though the file in the working directory was invalid.
 #[test]
 fn config_check_reads_file_in_working_directory() {
-    let place = Place::new();
-    let check = || program::command().args(["config", "check"]).current_dir(&place.0).output().expect("it runs");
-    write(&place, "primer.toml", "[mqtt]\nmax_qso = 1");
+    let dir = TestDir::new();
+    let check = || program::command().args(["config", "check"]).current_dir(&dir.0).output().expect("it runs");
+    write(&dir, "primer.toml", "[mqtt]\nmax_qso = 1");
     assert!(String::from_utf8_lossy(&check().stderr).contains("primer.toml:2"));
-    write(&place, "primer.toml", "");
+    write(&dir, "primer.toml", "");
     assert_eq!(check().stdout, b"checked ./primer.toml\nok\n");
 }
 
 #[test]
 fn user_rm_discards_offline_session() {
-    let place = Place::new();
-    let mut broker = site(&place);
+    let dir = TestDir::new();
+    let mut broker = site(&dir);
     let resumes = |broker: &Broker, name: &str| {
         let client = Client::open(broker.addr(), &login(name, name, "secret").clean(false).session_expiry(600));
         let is_present = client.session_present();
@@ -215,12 +217,12 @@ fn user_rm_discards_offline_session() {
         is_present
     };
     for name in ["ann", "bob"] {
-        add_user(&broker, &[name]).said(0, &[]);
+        add_user(&broker, &[name]).assert_stderr(0, &[]);
         assert!(!resumes(&broker, name));
     }
-    ran::run(&["user", "passwd", "ann", "-p", &broker.port().to_string()], b"secret").said(0, &[]);
+    cli::run(&["user", "passwd", "ann", "-p", &broker.port().to_string()], b"secret").assert_stderr(0, &[]);
     let removed = against(&broker, "user rm bob");
-    add_user(&broker, &["bob"]).said(0, &[]);
+    add_user(&broker, &["bob"]).assert_stderr(0, &[]);
     broker.restart();
     assert_eq!(["ann", "bob"].map(|name| resumes(&broker, name)), [true, false]);
     removed.printed(0, &["discarded", "queued messages"]);
@@ -229,11 +231,11 @@ fn user_rm_discards_offline_session() {
 /// Regression: the last administrator was deleted without a warning.
 #[test]
 fn user_rm_warns_about_last_administrator() {
-    let place = Place::new();
-    let broker = site(&place);
-    add_user(&broker, &["ann", "--permissions", "admin"]).said(0, &[]);
+    let dir = TestDir::new();
+    let broker = site(&dir);
+    add_user(&broker, &["ann", "--permissions", "admin"]).assert_stderr(0, &[]);
     against(&broker, "user rm admin").text();
-    against(&broker, "user rm ann").said(0, &["warning: user \"ann\" was the last administrator"]);
+    against(&broker, "user rm ann").assert_stderr(0, &["warning: user \"ann\" was the last administrator"]);
     against(&broker, "user rm device").text();
-    add_user(&broker, &["bob", "--permissions", "admin"]).said(0, &[]);
+    add_user(&broker, &["bob", "--permissions", "admin"]).assert_stderr(0, &[]);
 }

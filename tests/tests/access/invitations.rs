@@ -6,31 +6,32 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Launch, eventually,
+    Broker, Launch,
+    cli::{self, against},
+    eventually,
     port::free_port,
     program,
-    ran::{self, against},
 };
 
-use super::{init::site_with, place::Place};
+use super::{init::site_with, test_dir::TestDir};
 
 /// Starts a site created by `primer init`. Returns the broker and its cluster address.
-fn site(place: &Place) -> (Broker, String) {
+fn site(dir: &TestDir) -> (Broker, String) {
     let address = format!("127.0.0.1:{}", free_port());
-    (site_with(place, &format!("[cluster]\nbind = {address:?}\n")), address)
+    (site_with(dir, &format!("[cluster]\nbind = {address:?}\n")), address)
 }
 
 fn join_string(node: &Broker, command: &str) -> String {
     against(node, &format!("cluster {command} --json")).json()["join"].as_str().expect("a join string").to_owned()
 }
 
-fn spawn_init(place: &Place, join: &str) -> Child {
-    spawn_init_with(place, join, &[])
+fn spawn_init(dir: &TestDir, join: &str) -> Child {
+    spawn_init_with(dir, join, &[])
 }
 
-fn spawn_init_with(place: &Place, join: &str, options: &[&str]) -> Child {
+fn spawn_init_with(dir: &TestDir, join: &str, options: &[&str]) -> Child {
     let mut command = program::command();
-    command.args(["init", &place.path("."), "--join", join]).args(options);
+    command.args(["init", &dir.path("."), "--join", join]).args(options);
     command.env("PRIMER_CLUSTER__BIND", format!("127.0.0.1:{}", free_port()));
     command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start the binary")
 }
@@ -49,13 +50,13 @@ fn assert_rejected(join: &str, words: &[&str]) {
 #[test]
 #[ignore = "slow"]
 fn invitation_admits_one_of_two_racing_nodes() {
-    let place = Place::new();
-    let (first, _) = site(&place);
+    let dir = TestDir::new();
+    let (first, _) = site(&dir);
     let join = join_string(&first, "invite");
-    let places = [Place::new(), Place::new()];
-    let mut results = places.each_ref().map(|place| spawn_init(place, &join)).map(ran::end);
+    let places = [TestDir::new(), TestDir::new()];
+    let mut results = places.each_ref().map(|dir| spawn_init(dir, &join)).map(cli::end);
     results.sort_by_key(|result| result.code);
-    results[0].said(0, &[]);
+    results[0].assert_stderr(0, &[]);
     results[1].failed(1, &["already used by another node", "hint: run `primer cluster invite`"]);
 
     let secret = join_string(&first, "secret");
@@ -67,8 +68,8 @@ fn invitation_admits_one_of_two_racing_nodes() {
 #[test]
 #[ignore = "slow"]
 fn node_restarts_with_used_invitation() {
-    let place = Place::new();
-    let (mut first, _) = site(&place);
+    let dir = TestDir::new();
+    let (mut first, _) = site(&dir);
     let join = join_string(&first, "invite");
     let mut second = launch(&join).start();
     let _line = second.wait_for_line("user accounts are in sync with the cluster");
@@ -87,8 +88,8 @@ fn node_restarts_with_used_invitation() {
 #[test]
 #[ignore = "slow"]
 fn interrupted_init_resumes_with_same_invitation() {
-    let (place, new) = (Place::new(), Place::new());
-    let (first, _) = site(&place);
+    let (dir, new) = (TestDir::new(), TestDir::new());
+    let (first, _) = site(&dir);
     let join = join_string(&first, "invite");
     // The cluster port is opened after the invitation has been redeemed.
     let taken = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -98,15 +99,15 @@ fn interrupted_init_resumes_with_same_invitation() {
     assert!(!command.output().expect("failed to run the binary").status.success());
 
     assert_rejected(&join, &["already used"]);
-    ran::end(spawn_init(&new, &join)).said(0, &[]);
-    assert_eq!(new.read("ca.crt"), place.read("ca.crt"));
+    cli::end(spawn_init(&new, &join)).assert_stderr(0, &[]);
+    assert_eq!(new.read("ca.crt"), dir.read("ca.crt"));
 }
 
 #[test]
 #[ignore = "slow"]
 fn invitation_is_rejected_after_expiry_or_rotation() {
-    let place = Place::new();
-    let (first, _) = site(&place);
+    let dir = TestDir::new();
+    let (first, _) = site(&dir);
     let before_rotation = join_string(&first, "invite");
     against(&first, "cluster rotate").printed(0, &["primer cluster secret"]);
     assert_rejected(&before_rotation, &["invalid or was revoked"]);
@@ -121,26 +122,26 @@ fn invitation_is_rejected_after_expiry_or_rotation() {
 #[test]
 #[ignore = "slow"]
 fn new_node_rejects_impostor_that_knows_invitation() {
-    let (place, other) = (Place::new(), Place::new());
-    let (first, _) = site(&place);
+    let (dir, other) = (TestDir::new(), TestDir::new());
+    let (first, _) = site(&dir);
     let join = join_string(&first, "invite");
     let token = join.split_once('@').expect("TOKEN@HOST").0;
     let (impostor, address) = site(&other);
     join_string(&impostor, "invite");
     assert_rejected(&format!("{token}@{address}"), &["key does not match the invitation"]);
-    ran::end(spawn_init(&Place::new(), &join)).said(0, &[]);
+    cli::end(spawn_init(&TestDir::new(), &join)).assert_stderr(0, &[]);
 }
 
 /// Regression: a node could join under the name of a running node without any error.
 #[test]
 #[ignore = "slow"]
 fn init_rejects_name_of_running_node() {
-    let (place, new) = (Place::new(), Place::new());
-    let (first, _) = site(&place);
+    let (dir, new) = (TestDir::new(), TestDir::new());
+    let (first, _) = site(&dir);
     let join = join_string(&first, "invite");
     let status = against(&first, "cluster status --json").json();
     let taken = status["nodes"][0]["name"].as_str().expect("a name");
-    let init = |name: &str| ran::end(spawn_init_with(&new, &join, &["--node", name]));
+    let init = |name: &str| cli::end(spawn_init_with(&new, &join, &["--node", name]));
 
     init(taken).failed(1, &["already used by a running node", "--node"]);
     // The second attempt finds the cluster in its data directory, and starts out disconnected.
@@ -151,13 +152,13 @@ fn init_rejects_name_of_running_node() {
 /// Regression: the errors blamed the length of the secret, or the key of the inviting node.
 #[test]
 fn init_explains_truncated_invitation() {
-    let place = Place::new();
-    let (first, _) = site(&place);
+    let dir = TestDir::new();
+    let (first, _) = site(&dir);
     let join = join_string(&first, "invite");
     let (token, address) = join.split_once('@').expect("TOKEN@HOST");
     let truncated = &token[..token.len() - 1];
     for join in [truncated.to_owned(), format!("{truncated}@{address}")] {
-        ran::end(spawn_init(&Place::new(), &join))
+        cli::end(spawn_init(&TestDir::new(), &join))
             .failed(1, &["invitation is incomplete", "hint: copy the whole line"]);
     }
 }

@@ -6,14 +6,15 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, Raw, TIMEOUT, eventually,
-    ran::against,
+    Broker, Client, Raw, TIMEOUT,
+    cli::against,
+    eventually,
     wire::{self, Version, prop},
 };
 
 use super::{
     login::{NOT_AUTHORIZED, login, may_write, start, write},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const USERS: &str = "[access]\nusers = ['eve:secret', 'ann:secret']\n";
@@ -35,8 +36,8 @@ fn peak_mb(broker: &Broker) -> u64 {
 /// limit.
 #[test]
 fn compression_is_declined_beyond_memory_share() {
-    let place = Place::new();
-    let broker = start(&place, "[node]\nmemory_limit = '32M'\n");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[node]\nmemory_limit = '32M'\n");
     // The broker accepts the offer by sending a zero byte before the CONNACK.
     let offer = || {
         let connect = wire::connect(Version::V5, "").props(&[prop::user_property("primer-compress", "deflate")]);
@@ -56,23 +57,23 @@ fn compression_is_declined_beyond_memory_share() {
 
 #[test]
 fn loopback_is_not_trusted_with_users_or_operator_socket() {
-    let place = Place::new();
-    let broker = start(&place, &format!("{USERS}allow_anonymous = true"));
+    let dir = TestDir::new();
+    let broker = start(&dir, &format!("{USERS}allow_anonymous = true"));
     for who in ["-u eve -P secret", "-h 127.0.0.1"] {
         against(&broker, &format!("queue ls {who}")).failed(1, &["permission denied to manage"]);
     }
     against(&broker, "queue ls").text();
     drop(broker);
-    let broker = start(&place, "[listeners.unix.operators]\nbind = 'sock'\noperators = true");
+    let broker = start(&dir, "[listeners.unix.operators]\nbind = 'sock'\noperators = true");
     against(&broker, "queue ls -h 127.0.0.1").failed(1, &["permission denied to manage"]);
 }
 
 /// Regression: a device consumed another device's acknowledged messages from an outbox.
 #[test]
 fn bridge_and_rule_queues_are_inaccessible_to_clients() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let broker =
-        start(&place, &format!("{USERS}[bridges.up]\naddress = 'mqtt://127.0.0.1:1'\nout = [{{ topic = 'a' }}]"));
+        start(&dir, &format!("{USERS}[bridges.up]\naddress = 'mqtt://127.0.0.1:1'\nout = [{{ topic = 'a' }}]"));
     assert_eq!(connect(&broker, "ann").publish("a", "reading", 1), 0);
     let mut eve = connect(&broker, "eve");
     for filter in [
@@ -103,17 +104,17 @@ fn bridge_and_rule_queues_are_inaccessible_to_clients() {
         "--will-topic",
         "$queue/bridge/up",
     ];
-    assert_eq!(primer_harness::ran::run(&will, b"").code, Some(NOT_AUTHORIZED.into()));
+    assert_eq!(primer_harness::cli::run(&will, b"").code, Some(NOT_AUTHORIZED.into()));
     against(&broker, "queue browse bridge/up").printed(0, &["reading"]);
 }
 
 /// Regression: five large messages suspended the rule for everyone, so other users' PINs passed through.
 #[test]
 fn ingress_rule_is_suspended_only_for_offending_client() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let body = r#"let all = msg.json; for one in all.list { one += 1; } all.remove("pin"); msg.json = all; ok"#;
-    write(&place, "pin.rhai", &format!(r#"rule("pin", "door", #{{ stage: "ingress" }}, |msg| {{ {body} }});"#));
-    let broker = start(&place, &format!("{USERS}[rules]\ndirectory = '.'"));
+    write(&dir, "pin.rhai", &format!(r#"rule("pin", "door", #{{ stage: "ingress" }}, |msg| {{ {body} }});"#));
+    let broker = start(&dir, &format!("{USERS}[rules]\ndirectory = '.'"));
     let [mut eve, mut same_login, mut ann] = ["eve", "eve", "ann"].map(|user| connect(&broker, user));
     let large = format!(r#"{{"pin":1,"list":[{}0]}}"#, "0,".repeat(77_000));
     let codes = [(); 6].map(|()| eve.publish("door", &large, 1));
@@ -126,8 +127,8 @@ fn ingress_rule_is_suspended_only_for_offending_client() {
 #[test]
 #[ignore = "slow"]
 fn one_user_cannot_exhaust_twin_capacity() {
-    let place = Place::new();
-    let broker = start(&place, &format!("{USERS}[node]\nmemory_limit = '16M'\n[devices]\ntwin = true"));
+    let dir = TestDir::new();
+    let broker = start(&dir, &format!("{USERS}[node]\nmemory_limit = '16M'\n[devices]\ntwin = true"));
     let is_accepted = |user, thing: u32| {
         let mut client = connect(&broker, user);
         let topic = format!("$aws/things/{user}{thing}/shadow/update");
@@ -143,8 +144,8 @@ fn one_user_cannot_exhaust_twin_capacity() {
 #[ignore = "slow"]
 fn one_user_cannot_exhaust_group_capacity() {
     for (source, acknowledges) in [("$log/a", false), ("$log/a", true), ("$queue/a", true)] {
-        let place = Place::new();
-        let broker = start(&place, &format!("{USERS}[logs.a]\n"));
+        let dir = TestDir::new();
+        let broker = start(&dir, &format!("{USERS}[logs.a]\n"));
         let mut ann = connect(&broker, "ann");
         for group in 0..70 {
             let mut eve = connect(&broker, "eve");
@@ -166,8 +167,8 @@ fn one_user_cannot_exhaust_group_capacity() {
 #[test]
 #[ignore = "slow"]
 fn topic_alias_does_not_amplify_memory_use() {
-    let place = Place::new();
-    let broker = start(&place, SMALL);
+    let dir = TestDir::new();
+    let broker = start(&dir, SMALL);
     let publish = |topic: &str| wire::publish(Version::V5, topic, b"x").retain().props(&[prop::topic_alias(1)]).build();
     let mut eve = Client::v5(broker.addr(), "eve");
     eve.send(&publish(&"a".repeat(65_000)));
@@ -181,8 +182,8 @@ fn topic_alias_does_not_amplify_memory_use() {
 #[test]
 #[ignore = "slow"]
 fn browsing_does_not_amplify_memory_use() {
-    let place = Place::new();
-    let broker = start(&place, SMALL);
+    let dir = TestDir::new();
+    let broker = start(&dir, SMALL);
     let mut eve = Client::v5(broker.addr(), "eve");
     (0..100).for_each(|_| assert_eq!(eve.publish("$queue/q", [7; 100_000], 1), 0));
     let before = peak_mb(&broker);
@@ -199,8 +200,8 @@ fn browsing_does_not_amplify_memory_use() {
 fn fake_database_does_not_receive_cleartext_password() {
     let server = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = format!("postgres://primer:hunter2@{}/plant", server.local_addr().expect("an address"));
-    let place = Place::new();
-    let broker = start(&place, &format!("[bridges.up]\naddress = '{address}'\nout = [{{ topic = 'a' }}]"));
+    let dir = TestDir::new();
+    let broker = start(&dir, &format!("[bridges.up]\naddress = '{address}'\nout = [{{ topic = 'a' }}]"));
     let (mut stream, _) = server.accept().expect("the bridge");
     stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
     stream.write_all(b"NR\0\0\0\x08\0\0\0\x03").expect("failed to decline TLS and request a cleartext password");

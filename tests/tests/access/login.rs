@@ -5,20 +5,20 @@ use std::{fs, time::Duration};
 use primer_harness::wire::{Connect, Version, connect};
 use primer_harness::{Broker, Client, Launch};
 
-use crate::access::place::Place;
+use crate::access::test_dir::TestDir;
 
 pub(crate) const WRONG: u8 = 0x86;
 pub(crate) const NOT_AUTHORIZED: u8 = 0x87;
 pub(crate) const UNAVAILABLE: u8 = 0x88;
 
-pub(crate) fn write(place: &Place, name: &str, text: &str) {
-    fs::write(place.path(name), text).expect("a file");
+pub(crate) fn write(dir: &TestDir, name: &str, text: &str) {
+    fs::write(dir.path(name), text).expect("a file");
 }
 
 /// Starts a broker with a configuration and a data directory.
-pub(crate) fn start(place: &Place, config: &str) -> Broker {
-    write(place, "primer.toml", config);
-    Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &place.path("data")]).start()
+pub(crate) fn start(dir: &TestDir, config: &str) -> Broker {
+    write(dir, "primer.toml", config);
+    Launch::new().args(&["--config", &dir.path("primer.toml"), "--data", &dir.path("data")]).start()
 }
 
 pub(crate) fn stop(broker: &mut Broker) {
@@ -26,8 +26,8 @@ pub(crate) fn stop(broker: &mut Broker) {
     assert!(broker.wait(Duration::from_secs(30)).is_some_and(|status| status.success()));
 }
 
-pub(crate) fn reload(place: &Place, broker: &mut Broker, config: &str) {
-    write(place, "primer.toml", config);
+pub(crate) fn reload(dir: &TestDir, broker: &mut Broker, config: &str) {
+    write(dir, "primer.toml", config);
     broker.sighup_and_wait_for("reloaded configuration access=");
 }
 

@@ -18,7 +18,7 @@ use super::{
     backlogs::{WINDOW, bridge, connect, office, site, worker},
     init::add_user,
     login::{code, login},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const LIMIT_MIB: u64 = 64;
@@ -134,8 +134,8 @@ fn attack(broker: &Broker) {
 #[ignore = "slow"]
 fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
     const USERS: [&str; 3] = ["sensor", "meter", "camera"];
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "64M"], &bridge(""), "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "64M"], &bridge(""), "");
     USERS[1..].iter().for_each(|user| _ = add_user(&broker, &[user, "--permissions", "app"]).text());
     let cgroup = Cgroup::confine(&broker);
     println!("cgroup: {}", cgroup.is_some());
@@ -168,8 +168,8 @@ fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
 #[ignore = "slow"]
 fn concurrent_large_messages_stay_within_memory_limit() {
     const CAMERAS: usize = 40;
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "64M"], "", "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "64M"], "", "");
     let cameras = Vec::from_iter((0..CAMERAS).map(|_| connect(&broker, "sensor")));
     assert_within_limit(&broker, || {
         thread::scope(|scope| {
@@ -187,8 +187,8 @@ fn concurrent_large_messages_stay_within_memory_limit() {
 #[ignore = "slow"]
 fn prefetched_messages_stay_within_memory_limit() {
     const JOBS: usize = 250;
-    let place = Place::new();
-    let broker = site(&place, &["--memory-limit", "64M"], "", "");
+    let dir = TestDir::new();
+    let broker = site(&dir, &["--memory-limit", "64M"], "", "");
     let mut camera = connect(&broker, "sensor");
     (0..JOBS).for_each(|_| assert_eq!(camera.publish("plant/a", vec![7; 400_000], 1), 0));
     assert_within_limit(&broker, || {

@@ -3,18 +3,18 @@
 
 use std::{ops::Range, time::Duration};
 
-use primer_harness::{Broker, Client, eventually, ran::against};
+use primer_harness::{Broker, Client, cli::against, eventually};
 
 use super::{
     init::{add_user, site_with},
     login::{login, write},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const QUOTA_EXCEEDED: u8 = 0x97;
 
-fn site(place: &Place, tables: &str) -> Broker {
-    let broker = site_with(place, tables);
+fn site(dir: &TestDir, tables: &str) -> Broker {
+    let broker = site_with(dir, tables);
     for (user, permissions) in [("eve", "sensor"), ("door", "sensor"), ("fleet", "device")] {
         add_user(&broker, &[user, "--permissions", permissions]).text();
     }
@@ -39,8 +39,8 @@ fn share_group(number: usize) -> String {
 
 /// Returns the text of the alarm with this name, or an empty string.
 fn alarm(broker: &Broker, name: &str) -> String {
-    let ran = against(broker, "status --json");
-    let status = ran.json_with(ran.code.expect("an exit status"));
+    let output = against(broker, "status --json");
+    let status = output.json_with(output.code.expect("an exit status"));
     let alarms = status["alarms"].as_array().expect("a list of alarms");
     let found = alarms.iter().find(|alarm| alarm["name"] == name);
     found.and_then(|alarm| alarm["text"].as_str()).unwrap_or_default().to_owned()
@@ -50,8 +50,8 @@ fn alarm(broker: &Broker, name: &str) -> String {
 #[test]
 #[ignore = "slow"]
 fn share_groups_are_limited_per_user_across_restarts() {
-    let place = Place::new();
-    let mut broker = site(&place, "");
+    let dir = TestDir::new();
+    let mut broker = site(&dir, "");
     let mut first = connect(&broker, "first", "eve");
     assert_eq!(subscribe(&mut first, 0..1_100, share_group), 1_000);
     assert_eq!(subscribe(&mut first, 0..20, share_group), 20, "resubscribing must not use quota");
@@ -83,8 +83,8 @@ fn share_groups_are_limited_per_user_across_restarts() {
 #[test]
 #[ignore = "slow"]
 fn overlapping_and_long_filters_are_limited_per_user() {
-    let place = Place::new();
-    let broker = site(&place, "");
+    let dir = TestDir::new();
+    let broker = site(&dir, "");
     let overlapping = |bits: usize| {
         let levels: Vec<_> = (0..11).map(|level| if bits >> level & 1 == 0 { "a" } else { "+" }).collect();
         format!("+/+/+/+/{}", levels.join("/"))
@@ -98,8 +98,8 @@ fn overlapping_and_long_filters_are_limited_per_user() {
 #[test]
 #[ignore = "slow"]
 fn devices_sharing_login_subscribe_beyond_filter_quota() {
-    let place = Place::new();
-    let broker = site(&place, "[sessions]\nmax_complex_filters = 20\n");
+    let dir = TestDir::new();
+    let broker = site(&dir, "[sessions]\nmax_complex_filters = 20\n");
     for device in 0..3 {
         let mut client = connect(&broker, &format!("device-{device}"), "fleet");
         assert_eq!(subscribe(&mut client, 0..1, |_| format!("own/{device}/+/+/+/+")), 1);
@@ -118,8 +118,8 @@ fn devices_sharing_login_subscribe_beyond_filter_quota() {
 #[test]
 #[ignore = "slow"]
 fn offline_sessions_with_wildcards_raise_alarm() {
-    let place = Place::new();
-    let broker = site(&place, "");
+    let dir = TestDir::new();
+    let broker = site(&dir, "");
     let filters = ["#", "+/#", "+/+/#", "+/+/+", "+/+/+/#", "devices/#", "devices/+/#", "devices/+/+", "+/door/#"];
     for session in 0..56 {
         let mut client = connect(&broker, &format!("left-{session}"), "fleet");
@@ -138,15 +138,15 @@ fn offline_sessions_with_wildcards_raise_alarm() {
 #[test]
 #[ignore = "slow"]
 fn rule_delay_alarm_names_sender() {
-    let place = Place::new();
-    let broker = site(&place, "");
+    let dir = TestDir::new();
+    let broker = site(&dir, "");
     // Each call for the flood runs until it times out, so the backlog does not depend on the machine's speed.
     let script = r#"rule("watch", "devices/+/state", #{ timeout: "400ms" }, |msg| {
         while msg.json.busy {}
         publish("alarms", msg.topic);
     });"#;
-    write(&place, "watch.rhai", script);
-    against(&broker, &format!("rule apply {}", place.path("watch.rhai"))).text();
+    write(&dir, "watch.rhai", script);
+    against(&broker, &format!("rule apply {}", dir.path("watch.rhai"))).text();
     let [mut eve, mut door, mut office] =
         [("camera", "eve"), ("door", "door"), ("office", "fleet")].map(|(id, user)| connect(&broker, id, user));
     office.subscribe("alarms", 1);

@@ -2,12 +2,12 @@
 
 use std::net::TcpStream;
 
-use primer_harness::{Broker, Client, eventually, http::Http, ran::against};
+use primer_harness::{Broker, Client, cli::against, eventually, http::Http};
 
 use super::{
     init::{add_user, site_with},
     login::{code, login, stop},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const SERVER_BUSY: u8 = 0x89;
@@ -24,8 +24,8 @@ fn connect_persistent(broker: &Broker, client_id: &str, user: &str) -> Client {
 
 /// Starts a site on which the user `hog` uses about 11 MB. The queues `jobs` and `reports` and the share group `pool`
 /// each have a backlog.
-fn overloaded_site(place: &Place, memory_limit: &str) -> Broker {
-    let mut broker = site_with(place, "");
+fn overloaded_site(dir: &TestDir, memory_limit: &str) -> Broker {
+    let mut broker = site_with(dir, "");
     for (user, permissions) in
         [("hog", "app"), ("worker", "app"), ("boss", "admin"), ("sensor", "sensor"), ("member", "device")]
     {
@@ -61,8 +61,8 @@ fn connect_consumer(broker: &Broker, client_id: &str, user: &str) -> Client {
 #[test]
 #[ignore = "slow"]
 fn operators_and_consumers_connect_at_memory_limit() {
-    let place = Place::new();
-    let broker = overloaded_site(&place, "16M");
+    let dir = TestDir::new();
+    let broker = overloaded_site(&dir, "16M");
     assert_eq!(code(&broker, &login("sensor", "sensor", "secret")), SERVER_BUSY);
     against(&broker, "health").failed(1, &["memory limit reached; rejecting new sessions"]);
 
@@ -85,8 +85,8 @@ fn operators_and_consumers_connect_at_memory_limit() {
 #[test]
 #[ignore = "slow"]
 fn consumer_replaces_idle_sessions_beyond_fair_share() {
-    let place = Place::new();
-    let broker = overloaded_site(&place, "24M");
+    let dir = TestDir::new();
+    let broker = overloaded_site(&dir, "24M");
     assert_eq!(code(&broker, &login("sensor", "sensor", "secret")), 0);
     let mut first = connect_consumer(&broker, "first", "hog");
     for number in 0..20 {
@@ -114,8 +114,8 @@ fn consumer_replaces_idle_sessions_beyond_fair_share() {
 #[test]
 #[ignore = "slow"]
 fn share_group_member_connects_at_memory_limit() {
-    let place = Place::new();
-    let broker = overloaded_site(&place, "16M");
+    let dir = TestDir::new();
+    let broker = overloaded_site(&dir, "16M");
     let mut member = connect(&broker, "member", "member");
     assert_eq!(member.subscribe("$share/new/plant/#", 1), QUOTA_EXCEEDED);
     assert_eq!(member.subscribe("$share/pool/plant/#", 1), 1);
@@ -125,8 +125,8 @@ fn share_group_member_connects_at_memory_limit() {
 #[test]
 #[ignore = "slow"]
 fn remote_administrator_bans_login_at_connection_limit() {
-    let place = Place::new();
-    let broker = site_with(&place, "[mqtt]\nmax_connections = 3\nconnect_timeout = '60s'\n");
+    let dir = TestDir::new();
+    let broker = site_with(&dir, "[mqtt]\nmax_connections = 3\nconnect_timeout = '60s'\n");
     for (user, permissions) in [("hog", "app"), ("boss", "admin")] {
         add_user(&broker, &[user, "--permissions", permissions]).text();
     }
@@ -147,8 +147,8 @@ fn remote_administrator_bans_login_at_connection_limit() {
 #[test]
 #[ignore = "slow"]
 fn operator_bans_login_at_connection_limit() {
-    let place = Place::new();
-    let broker = site_with(&place, "[mqtt]\nmax_connections = 3\n");
+    let dir = TestDir::new();
+    let broker = site_with(&dir, "[mqtt]\nmax_connections = 3\n");
     add_user(&broker, &["hog", "--permissions", "app"]).text();
     let mut clients = Vec::new();
     eventually("one login holds every connection", || {
@@ -168,8 +168,8 @@ fn operator_bans_login_at_connection_limit() {
 fn operator_bans_login_without_free_file_descriptors() {
     use std::process::Command;
 
-    let place = Place::new();
-    let broker = site_with(&place, "[mqtt]\nconnect_timeout = '60s'\n");
+    let dir = TestDir::new();
+    let broker = site_with(&dir, "[mqtt]\nconnect_timeout = '60s'\n");
     let http = Http::as_role(&broker, "administrator");
     let lowered = Command::new("prlimit").args(["--nofile=100", "--pid", &broker.pid().to_string()]).status();
     assert!(lowered.expect("prlimit runs").success());

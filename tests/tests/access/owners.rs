@@ -5,20 +5,20 @@ use std::fs;
 use primer_harness::wire::{Connect, Version, Will, connect};
 use primer_harness::{Broker, Client, Launch};
 
-use crate::access::place::Place;
+use crate::access::test_dir::TestDir;
 
 const CLIENT_IDENTIFIER_NOT_VALID: u8 = 0x85;
 
 /// Starts a broker with a store and these users, whose passwords equal their names.
-fn start(place: &Place, users: &str, rest: &str) -> Broker {
-    write(place, users, rest);
-    Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &place.path("data")]).start()
+fn start(dir: &TestDir, users: &str, rest: &str) -> Broker {
+    write(dir, users, rest);
+    Launch::new().args(&["--config", &dir.path("primer.toml"), "--data", &dir.path("data")]).start()
 }
 
-fn write(place: &Place, users: &str, rest: &str) {
+fn write(dir: &TestDir, users: &str, rest: &str) {
     let users: Vec<String> = users.split(' ').map(|name| format!("'{name}:{name}'")).collect();
     let config = format!("[access]\nusers = [{}]\n{rest}", users.join(", "));
-    fs::write(place.path("primer.toml"), config).expect("a file");
+    fs::write(dir.path("primer.toml"), config).expect("a file");
 }
 
 /// Returns a CONNECT for `user` with a persistent session.
@@ -37,8 +37,8 @@ fn refused(broker: &Broker, connect: &Connect) -> Option<u8> {
 /// Regression: a user could take over any other user's session, along with its queued messages.
 #[test]
 fn other_user_cannot_take_over_session() {
-    let place = Place::new();
-    let mut broker = start(&place, "alice mallory", "");
+    let dir = TestDir::new();
+    let mut broker = start(&dir, "alice mallory", "");
     let mut alice = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "alice"));
     alice.subscribe("bills", 1);
     assert_eq!(
@@ -65,13 +65,13 @@ fn other_user_cannot_take_over_session() {
 /// A session whose user no longer exists passes to the next user who connects to it, so a site can rename its users.
 #[test]
 fn session_of_removed_user_passes_to_next_user() {
-    let place = Place::new();
-    let mut broker = start(&place, "shared own", "");
+    let dir = TestDir::new();
+    let mut broker = start(&dir, "shared own", "");
     let mut device = Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "shared"));
     device.subscribe("cmd", 1);
     device.disconnect();
     assert_eq!(refused(&broker, &connect_as_user(Version::V311, "pump-7", "own")), Some(2));
-    write(&place, "own next", "");
+    write(&dir, "own next", "");
     broker.sighup_and_wait_for("reloaded configuration");
     let device = Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "own"));
     assert!(device.session_present());
@@ -79,7 +79,7 @@ fn session_of_removed_user_passes_to_next_user() {
     // With `share_sessions`, any user may take over a session. Operators enable it while migrating devices to new
     // users.
     assert_eq!(refused(&broker, &connect_as_user(Version::V311, "pump-7", "next")), Some(2));
-    write(&place, "own next", "share_sessions = true\n");
+    write(&dir, "own next", "share_sessions = true\n");
     broker.sighup_and_wait_for("reloaded configuration");
     assert!(Client::open(broker.addr(), &connect_as_user(Version::V311, "pump-7", "next")).session_present());
 }
@@ -88,8 +88,8 @@ fn session_of_removed_user_passes_to_next_user() {
 /// owner out.
 #[test]
 fn client_id_matching_username_belongs_to_that_user() {
-    let place = Place::new();
-    let broker = start(&place, "meter-7 mallory", "");
+    let dir = TestDir::new();
+    let broker = start(&dir, "meter-7 mallory", "");
     let mut mallory = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "mallory"));
     let mut meter = Client::open(broker.addr(), &connect_as_user(Version::V5, "meter-7", "meter-7"));
     assert_eq!(mallory.expect_closed(), Some(0x8e));
@@ -103,9 +103,9 @@ fn client_id_matching_username_belongs_to_that_user() {
 /// As in mosquitto, the username replaces the client ID.
 #[test]
 fn listener_can_use_username_as_client_id() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let listener = "[listeners.tcp.default]\nbind = '127.0.0.1:0'\nuse_username_as_clientid = true\n";
-    let broker = start(&place, "alice bob", &format!("allow_anonymous = true\n{listener}"));
+    let broker = start(&dir, "alice bob", &format!("allow_anonymous = true\n{listener}"));
     let mut alice = Client::open(broker.addr(), &connect_as_user(Version::V5, "same", "alice"));
     let mut bob = Client::open(broker.addr(), &connect_as_user(Version::V5, "same", "bob"));
     alice.ping();
@@ -122,10 +122,10 @@ const RULES: &str = "user writer\ntopic write #\nuser reader\ntopic read #\n";
 /// check only once, on receipt.
 #[test]
 fn revoked_permissions_apply_to_wills_and_delayed_messages() {
-    let place = Place::new();
-    let rules = |text: &str| fs::write(place.path("acl"), text).expect("a file");
+    let dir = TestDir::new();
+    let rules = |text: &str| fs::write(dir.path("acl"), text).expect("a file");
     rules(RULES);
-    let mut broker = start(&place, "writer reader", "acl_file = 'acl'\n");
+    let mut broker = start(&dir, "writer reader", "acl_file = 'acl'\n");
     let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
     reader.subscribe("#", 1);
     reader.disconnect();

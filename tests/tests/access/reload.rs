@@ -5,7 +5,7 @@ use std::fs;
 use primer_access::passwords::{Hash, HashAlgorithm};
 use primer_harness::{Broker, Client, Launch};
 
-use crate::access::place::Place;
+use crate::access::test_dir::TestDir;
 
 fn line(user: &str, password: &str) -> String {
     let hash =
@@ -13,9 +13,9 @@ fn line(user: &str, password: &str) -> String {
     format!("{user}:{hash}\n")
 }
 
-fn write(place: &Place, config: &str, users: &[String]) {
-    fs::write(place.path("users"), users.concat()).expect("failed to write the password file");
-    fs::write(place.path("primer.toml"), format!("[access]\npassword_file = 'users'\n{config}")).expect("a file");
+fn write(dir: &TestDir, config: &str, users: &[String]) {
+    fs::write(dir.path("users"), users.concat()).expect("failed to write the password file");
+    fs::write(dir.path("primer.toml"), format!("[access]\npassword_file = 'users'\n{config}")).expect("a file");
 }
 
 fn connect(broker: &Broker, name: &str, password: &str) -> Client {
@@ -26,17 +26,17 @@ fn connect(broker: &Broker, name: &str, password: &str) -> Client {
 /// changed, since a script that rewrites the whole file gives every user a new salt.
 #[test]
 fn reload_disconnects_clients_no_longer_authorized() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let users = [line("kept", "1"), line("changed", "2"), line("removed", "3")];
-    write(&place, "users = ['listed:4', 'unlisted:5']\n", &users);
-    let mut broker = Launch::new().args(&["--config", &place.path("primer.toml")]).start();
+    write(&dir, "users = ['listed:4', 'unlisted:5']\n", &users);
+    let mut broker = Launch::new().args(&["--config", &dir.path("primer.toml")]).start();
     let names = [("kept", "1"), ("changed", "2"), ("removed", "3"), ("listed", "4"), ("unlisted", "5")];
     let [mut kept_client, mut changed_client, mut removed_client, mut listed_client, mut unlisted_client] =
         names.map(|(name, password)| connect(&broker, name, password));
     // A 3.1.1 client cannot receive a reason code, but is disconnected too.
     let mut old = Client::v311_with(broker.addr(), "old", |connect| connect.user("removed").password(b"3"));
 
-    write(&place, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
+    write(&dir, "users = ['listed:4']\n", &[line("changed", "other"), line("kept", "1")]);
     broker.sighup_and_wait_for("reloaded configuration access=\"2 users");
     for gone in [&mut removed_client, &mut unlisted_client, &mut changed_client] {
         assert_eq!(gone.expect_closed(), Some(0x87));
@@ -51,12 +51,12 @@ fn reload_disconnects_clients_no_longer_authorized() {
 
 #[test]
 fn disabling_anonymous_access_disconnects_guests() {
-    let place = Place::new();
-    write(&place, "allow_anonymous = true\n", &[line("alice", "1")]);
-    let mut broker = Launch::new().args(&["--config", &place.path("primer.toml")]).start();
+    let dir = TestDir::new();
+    write(&dir, "allow_anonymous = true\n", &[line("alice", "1")]);
+    let mut broker = Launch::new().args(&["--config", &dir.path("primer.toml")]).start();
     let mut guest = Client::v5(broker.addr(), "guest");
     let mut alice = connect(&broker, "alice", "1");
-    write(&place, "allow_anonymous = false\n", &[line("alice", "1")]);
+    write(&dir, "allow_anonymous = false\n", &[line("alice", "1")]);
     broker.sighup_and_wait_for("reloaded configuration access=\"1 user");
     assert_eq!(guest.expect_closed(), Some(0x87));
     alice.ping();
@@ -66,19 +66,19 @@ fn disabling_anonymous_access_disconnects_guests() {
 #[test]
 fn reload_updates_but_never_removes_listener_acl() {
     use crate::access::login::{NOT_AUTHORIZED, start, write};
-    let place = Place::new();
+    let dir = TestDir::new();
     let port = primer_harness::port::free_port();
     let config = |keys: &str| format!("[listeners.tcp.own]\nbind = '127.0.0.1:{port}'\n{keys}");
-    write(&place, "own.acl", "topic a\n");
-    let mut broker = start(&place, &config("acl_file = 'own.acl'"));
+    write(&dir, "own.acl", "topic a\n");
+    let mut broker = start(&dir, &config("acl_file = 'own.acl'"));
     primer_harness::eventually("the listener", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut client = Client::v5(([127, 0, 0, 1], port).into(), "c");
     let mut may_write = |topic| client.publish(topic, "", 1) != NOT_AUTHORIZED;
     assert!(may_write("a") && !may_write("b"));
-    write(&place, "own.acl", "topic b\n");
+    write(&dir, "own.acl", "topic b\n");
     broker.sighup_and_wait_for("reloaded configuration");
     assert!(!may_write("a") && may_write("b"));
-    write(&place, "primer.toml", &config(""));
+    write(&dir, "primer.toml", &config(""));
     broker.sighup_and_wait_for("requires a restart");
     assert!(!may_write("a"));
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use primer_harness::{Broker, Client, ran::against};
+use primer_harness::{Broker, Client, cli::against};
 
 use super::{
     init::{add_user, site_with},
     login::login,
-    place::Place,
+    test_dir::TestDir,
 };
 use crate::durable::fixture::wait_for_condition;
 
@@ -15,9 +15,9 @@ use crate::durable::fixture::wait_for_condition;
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Starts a site with enough memory for about 3,300 queues, and connects two different users.
-fn site(place: &Place) -> (Broker, Client, Client) {
+fn site(dir: &TestDir) -> (Broker, Client, Client) {
     let queues = "[queues.'reply/#']\nsync = 'memory'\n[queues.'keep/#']\nsync = 'memory'\ngroup_expiry = 'never'\n";
-    let mut broker = site_with(place, queues);
+    let mut broker = site_with(dir, queues);
     for user in ["app", "other"] {
         add_user(&broker, &[user, "--permissions", "app"]).text();
     }
@@ -45,8 +45,8 @@ fn use_queue(client: &mut Client, name: &str, group: Option<&str>) -> bool {
 #[test]
 #[ignore = "slow"]
 fn emptied_reply_queues_release_memory() {
-    let place = Place::new();
-    let (broker, mut app, mut other) = site(&place);
+    let dir = TestDir::new();
+    let (broker, mut app, mut other) = site(&dir);
     assert_eq!(app.publish("$queue/jobs", "job", 1), 0);
     assert!(use_queue(&mut other, "orders", Some("billing")));
     for number in 0..3_600 {
@@ -65,8 +65,8 @@ fn emptied_reply_queues_release_memory() {
 #[test]
 #[ignore = "slow"]
 fn eviction_respects_group_expiry_from_pattern() {
-    let place = Place::new();
-    let (broker, mut app, _) = site(&place);
+    let dir = TestDir::new();
+    let (broker, mut app, _) = site(&dir);
     assert!(use_queue(&mut app, "keep/0", None));
     assert!((0..600).all(|number| use_queue(&mut app, &format!("reply/{number}"), None)));
     wait_for_condition("a reply queue is evicted", WAIT_TIMEOUT, || {
@@ -78,8 +78,8 @@ fn eviction_respects_group_expiry_from_pattern() {
 #[test]
 #[ignore = "slow"]
 fn unevictable_queues_leave_memory_for_other_users() {
-    let place = Place::new();
-    let (_broker, mut app, mut other) = site(&place);
+    let dir = TestDir::new();
+    let (_broker, mut app, mut other) = site(&dir);
     assert!((0..5_000).any(|number| !use_queue(&mut app, &format!("keep/{number}"), Some("caller"))));
     assert!(other.publish_retained("state", vec![0; 500_000], 1) < 0x80);
     assert!(use_queue(&mut other, "jobs", None));

@@ -8,19 +8,19 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use primer_harness::{
     Broker, Client, TIMEOUT,
+    cli::{self, against},
     http::{self, Http},
-    ran::{self, against},
     wire::{Will, prop},
 };
 
 use super::{
     init::{add_user, site_with},
     login::login,
-    place::Place,
+    test_dir::TestDir,
 };
 
-fn site(place: &Place, users: &[&str]) -> Broker {
-    let broker = site_with(place, "[http]\nbind = '127.0.0.1:0'\n");
+fn site(dir: &TestDir, users: &[&str]) -> Broker {
+    let broker = site_with(dir, "[http]\nbind = '127.0.0.1:0'\n");
     for user in users {
         add_user(&broker, &[user, "--permissions", "app"]).text();
     }
@@ -28,15 +28,15 @@ fn site(place: &Place, users: &[&str]) -> Broker {
 }
 
 fn change_password(broker: &Broker, user: &str) {
-    ran::run(&["user", "passwd", user, "-p", &broker.port().to_string()], b"new").said(0, &[]);
+    cli::run(&["user", "passwd", user, "-p", &broker.port().to_string()], b"new").assert_stderr(0, &[]);
 }
 
 /// Regression: only the username was checked when a message became due, and API keys were not checked at all.
 #[test]
 #[ignore = "slow"]
 fn delayed_messages_are_dropped_with_their_credential() {
-    let place = Place::new();
-    let mut broker = site(&place, &["changed", "recreated", "kept"]);
+    let dir = TestDir::new();
+    let mut broker = site(&dir, &["changed", "recreated", "kept"]);
     let publishers = ["publisher", "operator"].map(|role| Http::as_role(&broker, role));
     let mut reader = Client::open(broker.addr(), &login("reader", "kept", "secret").clean(false).session_expiry(60));
     reader.subscribe("late/#", 1);
@@ -55,9 +55,9 @@ fn delayed_messages_are_dropped_with_their_credential() {
     }
 
     change_password(&broker, "changed");
-    against(&broker, "user rm recreated").said(0, &[]);
+    against(&broker, "user rm recreated").assert_stderr(0, &[]);
     add_user(&broker, &["recreated", "--permissions", "app"]).text();
-    against(&broker, "key rm publisher").said(0, &[]);
+    against(&broker, "key rm publisher").assert_stderr(0, &[]);
     broker.restart();
     against(&broker, "queue resume $delayed").text();
 
@@ -69,8 +69,8 @@ fn delayed_messages_are_dropped_with_their_credential() {
 #[test]
 #[ignore = "slow"]
 fn password_change_discards_will_after_restart() {
-    let place = Place::new();
-    let mut broker = site(&place, &["changed", "kept"]);
+    let dir = TestDir::new();
+    let mut broker = site(&dir, &["changed", "kept"]);
     for user in ["changed", "kept"] {
         let will = Will::new("gone/a", user.as_bytes()).qos(1).props(&[prop::will_delay_interval(600)]);
         Client::open(broker.addr(), &login(user, user, "secret").clean(false).session_expiry(600).will(will)).abort();
@@ -89,8 +89,8 @@ fn password_change_discards_will_after_restart() {
 /// Regression: the key was only checked when the headers arrived.
 #[test]
 fn http_publish_fails_if_key_is_removed_before_body() {
-    let place = Place::new();
-    let broker = site(&place, &[]);
+    let dir = TestDir::new();
+    let broker = site(&dir, &[]);
     let key = BASE64_STANDARD.encode(against(&broker, "key create stolen --role publisher").text().trim_end());
     let link = http::link(&broker);
     let mut stream =
@@ -107,7 +107,7 @@ fn http_publish_fails_if_key_is_removed_before_body() {
     stream.read_exact(&mut interim).expect("100 Continue");
     assert_eq!(&interim, b"HTTP/1.1 100 Continue\r\n\r\n");
 
-    against(&broker, "key rm stolen").said(0, &[]);
+    against(&broker, "key rm stolen").assert_stderr(0, &[]);
     stream.write_all(body.as_bytes()).expect("failed to send the body");
     let mut response = String::new();
     stream.read_to_string(&mut response).expect("a response");
@@ -116,8 +116,8 @@ fn http_publish_fails_if_key_is_removed_before_body() {
 
 #[test]
 fn audit_trail_records_query_parameters() {
-    let place = Place::new();
-    let broker = site(&place, &[]);
+    let dir = TestDir::new();
+    let broker = site(&dir, &[]);
     let http = Http::as_role(&broker, "administrator");
     let node = http.get("nodes")[0]["node"].as_str().expect("a node name").to_owned();
     http.expect(&format!("POST reload?node={node}"), 200, &[]);

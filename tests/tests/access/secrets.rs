@@ -2,22 +2,22 @@
 
 use primer_harness::{
     Broker, Client,
+    cli::{self, against},
     http::link,
     program,
-    ran::{self, against},
 };
 use serde_json::json;
 
 use super::{
     init::{add_user, site_with},
     login::login,
-    place::Place,
+    test_dir::TestDir,
 };
 
 #[test]
 fn log_contains_sign_in_link_only_on_open_site() {
-    let place = Place::new();
-    let closed = site_with(&place, "");
+    let dir = TestDir::new();
+    let closed = site_with(&dir, "");
     let line = closed.wait_for_line("dashboard started");
     assert!(line.contains("primer dashboard") && !closed.stderr().contains("token="), "{line}");
     assert!(link(&closed).contains("/login?token="));
@@ -26,7 +26,7 @@ fn log_contains_sign_in_link_only_on_open_site() {
 
 #[test]
 fn named_context_withholds_credentials_from_other_broker() {
-    let home = Place::new();
+    let home = TestDir::new();
     let [own, other] = [(); 2].map(|()| Broker::with_args(&["--user", "van:SEKRET"]));
     let run = |line: &str| {
         let mut command = program::command();
@@ -43,8 +43,8 @@ fn named_context_withholds_credentials_from_other_broker() {
 
 #[test]
 fn audit_records_arguments_and_verified_author() {
-    let place = Place::new();
-    let broker = site_with(&place, "");
+    let dir = TestDir::new();
+    let broker = site_with(&dir, "");
     against(&broker, "device create d --user admin").text();
     let line = broker.wait_for_line("addDevices d");
     assert!(line.contains("(operator)") && !line.contains("client="), "{line}");
@@ -60,7 +60,7 @@ fn audit_records_arguments_and_verified_author() {
     let url = "mqtt://127.0.0.1:1";
     let bridge =
         ["bridge", "create", "up", url, "--out", "a/#", "--remote-username", "u", "--remote-password", "hunter2"];
-    ran::run(&[&bridge[..], &["-p", &port]].concat(), b"").text();
+    cli::run(&[&bridge[..], &["-p", &port]].concat(), b"").text();
     let audit = against(&broker, "audit");
     audit.printed(0, &["addDevices d user=admin", "createUser bob password=***", "definition.password=***", url]);
     assert!(!audit.stdout.contains("hunter2") && !broker.stderr().contains("hunter2"));

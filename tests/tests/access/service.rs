@@ -25,7 +25,7 @@ struct Script {
     requests: Vec<(String, String)>,
     connections: usize,
     /// The first this many connections no longer get responses.
-    forgotten: usize,
+    blackholed: usize,
     is_stopped: bool,
 }
 
@@ -44,7 +44,7 @@ impl Service {
             reply,
             requests: Vec::new(),
             connections: 0,
-            forgotten: 0,
+            blackholed: 0,
             is_stopped: false,
         }));
         let shared = Arc::clone(&script);
@@ -70,7 +70,7 @@ impl Service {
     /// Silently kills the open connections, like a router that has dropped their state.
     pub(crate) fn blackhole_open_connections(&self) {
         let mut script = lock(&self.script);
-        script.forgotten = script.connections;
+        script.blackholed = script.connections;
     }
 
     pub(crate) fn requests(&self) -> Vec<(String, String)> {
@@ -106,7 +106,7 @@ fn serve(mut stream: &TcpStream, number: usize, script: &Mutex<Script>) -> Optio
         let length = head.iter().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
         let mut body = vec![0; length.unwrap_or(0)];
         reader.read_exact(&mut body).ok()?;
-        let is_forgotten = number < lock(script).forgotten;
+        let is_forgotten = number < lock(script).blackholed;
         let reply = if is_forgotten { Reply::Silence } else { lock(script).reply.clone() };
         lock(script).requests.push((head.join("\n"), String::from_utf8(body).ok()?));
         match reply {

@@ -9,7 +9,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use primer_harness::peers;
 use serde_json::{Value, json};
 
-use crate::access::place::Place;
+use crate::access::test_dir::TestDir;
 
 pub(crate) const SECRET: &str = "a-secret-of-more-than-thirty-two-bytes";
 
@@ -24,8 +24,8 @@ pub(crate) struct Signer {
 
 impl Signer {
     /// Returns a signer for HS256.
-    pub(crate) fn with_secret(place: &Place, secret: &str) -> Self {
-        Self { algorithm: "HS256", key: secret.to_owned(), input: place.path("signed") }
+    pub(crate) fn with_secret(dir: &TestDir, secret: &str) -> Self {
+        Self { algorithm: "HS256", key: secret.to_owned(), input: dir.path("signed") }
     }
 
     /// Returns a signer that uses the same key with another algorithm of the same family.
@@ -34,16 +34,16 @@ impl Signer {
     }
 
     /// Generates a key pair.
-    pub(crate) fn generate(place: &Place, name: &str, algorithm: &'static str) -> Self {
+    pub(crate) fn generate(dir: &TestDir, name: &str, algorithm: &'static str) -> Self {
         let kind: &[&str] = match algorithm {
             "ES256" => &["EC", "-pkeyopt", "ec_paramgen_curve:P-256"],
             "ES384" => &["EC", "-pkeyopt", "ec_paramgen_curve:P-384"],
             "EdDSA" => &["ED25519"],
             _ => &["RSA", "-pkeyopt", "rsa_keygen_bits:2048"],
         };
-        let key = place.path(name);
+        let key = dir.path(name);
         openssl(&[&["genpkey", "-out", &key, "-algorithm"], kind].concat());
-        Self { algorithm, key, input: place.path("signed") }
+        Self { algorithm, key, input: dir.path("signed") }
     }
 
     pub(crate) fn public_pem(&self) -> String {

@@ -2,7 +2,7 @@
 
 use primer_harness::{
     Broker, Client, Launch,
-    ran::{Ran, against},
+    cli::{CommandOutput, against},
     wire::Connect,
 };
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{
     init::{add_user, site_with},
     login::{WRONG, code, login, may_write, stop, write},
-    place::Place,
+    test_dir::TestDir,
 };
 use crate::cluster::fixture::{DATA, eventually, pair};
 
@@ -20,37 +20,37 @@ const SCRIPT: &str = r#"rule("copy", "raw/#", |msg| { publish(`copied/${msg.leve
 /// A site created by `primer init`, with extra tables in its configuration.
 pub(super) struct Site {
     pub(super) broker: Broker,
-    pub(super) place: Place,
+    pub(super) dir: TestDir,
     /// The configuration without the added tables.
     base: String,
 }
 
 impl Site {
     pub(super) fn start(tables: &str) -> Self {
-        let place = Place::new();
-        let broker = site_with(&place, tables);
-        let base = place.read("primer.toml").strip_suffix(tables).expect("added tables").to_owned();
-        Self { broker, place, base }
+        let dir = TestDir::new();
+        let broker = site_with(&dir, tables);
+        let base = dir.read("primer.toml").strip_suffix(tables).expect("added tables").to_owned();
+        Self { broker, dir, base }
     }
 
     #[track_caller]
-    pub(super) fn run(&self, words: &str) -> Ran {
+    pub(super) fn run(&self, words: &str) -> CommandOutput {
         against(&self.broker, words)
     }
 
     /// Runs `diff` or `apply`, with options, on a file with this content.
     #[track_caller]
-    pub(super) fn with_file(&self, command: &str, text: &str) -> Ran {
-        write(&self.place, "site.toml", text);
-        self.run(&format!("{command} {}", self.place.path("site.toml")))
+    pub(super) fn with_file(&self, command: &str, text: &str) -> CommandOutput {
+        write(&self.dir, "site.toml", text);
+        self.run(&format!("{command} {}", self.dir.path("site.toml")))
     }
 
     fn configure(&self, tables: &str) {
-        write(&self.place, "primer.toml", &format!("{}{tables}", self.base));
+        write(&self.dir, "primer.toml", &format!("{}{tables}", self.base));
     }
 
     #[track_caller]
-    fn reload(&self, tables: &str) -> Ran {
+    fn reload(&self, tables: &str) -> CommandOutput {
         self.configure(tables);
         self.run("reload")
     }
@@ -105,9 +105,9 @@ fn commands_that_conflict_with_configuration_are_rejected() {
     );
     let site = Site::start(&tables);
     site.run("queue put w/1 -m x").text();
-    write(&site.place, "r.rhai", "rule(\"other\", \"x\", |msg| ok);");
+    write(&site.dir, "r.rhai", "rule(\"other\", \"x\", |msg| ok);");
     let before = site.run("export").text().to_owned();
-    let file = site.place.path("primer.toml");
+    let file = site.dir.path("primer.toml");
     for command in [
         "user rm sensor",
         "user update sensor --permissions admin",
@@ -126,7 +126,7 @@ fn commands_that_conflict_with_configuration_are_rejected() {
         "bridge update b --rate 5",
         "bridge rm b",
         "rule rm r",
-        &format!("rule apply {}", site.place.path("r.rhai")),
+        &format!("rule apply {}", site.dir.path("r.rhai")),
     ] {
         site.run(command).failed(1, &["cannot change", &file]);
     }
@@ -140,11 +140,11 @@ fn commands_that_conflict_with_configuration_are_rejected() {
 
 #[test]
 fn script_in_rules_directory_cannot_be_changed_by_command() {
-    let place = Place::new();
-    write(&place, "copy.rhai", SCRIPT);
-    let broker = Launch::new().args(&["--rules", &place.path("")]).start();
+    let dir = TestDir::new();
+    write(&dir, "copy.rhai", SCRIPT);
+    let broker = Launch::new().args(&["--rules", &dir.path("")]).start();
     against(&broker, "rule rm copy").failed(1, &["cannot change rules.copy", "copy.rhai"]);
-    std::fs::remove_file(place.path("copy.rhai")).expect("the script");
+    std::fs::remove_file(dir.path("copy.rhai")).expect("the script");
     against(&broker, "reload").text();
     assert!(!against(&broker, "export").text().contains("[rules.copy]"));
 }
@@ -285,7 +285,7 @@ fn lower_limit_requires_confirmation_to_trim_backlog() {
 fn export_rebuilds_busy_site_on_empty_machine() {
     let old = Site::start("");
     add_user(&old.broker, &["sensor", "--permissions", "device"]).text();
-    write(&old.place, "copy.rhai", SCRIPT);
+    write(&old.dir, "copy.rhai", SCRIPT);
     let secret = old.run("device create pump --group pumps --json").json()["devices"][0]["secret"].clone();
     for command in [
         "acl create --group pumps write raw/%c",
@@ -293,18 +293,18 @@ fn export_rebuilds_busy_site_on_empty_machine() {
         "queue create volatile --sync memory",
         "log create history --bind raw/#",
         "bridge create cloud mqtt://127.0.0.1:1 --out raw/# --remote-username u --remote-password hunter2",
-        &format!("rule apply {}", old.place.path("copy.rhai")),
+        &format!("rule apply {}", old.dir.path("copy.rhai")),
     ] {
         old.run(command).text();
     }
     old.publish("raw/1", 20);
     let masked = old.run("export");
-    masked.said(0, &["BRIDGES_CLOUD_PASSWORD"]);
-    let file = old.run(&format!("export --secrets {}", old.place.path("secrets"))).text().to_owned();
+    masked.assert_stderr(0, &["BRIDGES_CLOUD_PASSWORD"]);
+    let file = old.run(&format!("export --secrets {}", old.dir.path("secrets"))).text().to_owned();
     assert!(!format!("{file}{masked:?}").contains("hunter2"));
 
-    let place = Place::new();
-    let mut new = Site { broker: super::login::start(&place, ""), place, base: String::new() };
+    let dir = TestDir::new();
+    let mut new = Site { broker: super::login::start(&dir, ""), dir, base: String::new() };
     let applied = new.with_file("apply", &file);
     applied.printed(0, &["+ users.sensor", "+ rules.copy"]);
     assert!(!format!("{applied:?}{:?}{}", new.run("audit"), new.broker.stderr()).contains("hunter2"));
@@ -355,12 +355,12 @@ fn sites_sharing_file_get_distinct_topics_and_client_ids() {
 
 #[test]
 fn config_file_on_one_node_applies_to_whole_cluster() {
-    let place = Place::new();
-    let file = place.path("primer.toml");
-    write(&place, "primer.toml", "");
+    let dir = TestDir::new();
+    let file = dir.path("primer.toml");
+    write(&dir, "primer.toml", "");
     let mut pair = pair(DATA);
     let tables = |limit: u32| format!("[queues.jobs]\nbind = ['t']\n[queues.'w/#']\nmax_messages = {limit}\n");
-    write(&place, "primer.toml", &tables(5));
+    write(&dir, "primer.toml", &tables(5));
     pair.nodes[0].add_args(&["--config", &file]);
     pair.nodes[0].restart();
     let [first, second] = &pair.nodes;
@@ -372,21 +372,21 @@ fn config_file_on_one_node_applies_to_whole_cluster() {
     against(second, "queue create jobs").failed(1, &["on node \"node0\""]);
     against(second, "queue rm jobs").failed(1, &[&file]);
     against(second, "queue put w/1 -m x").text();
-    write(&place, "primer.toml", &tables(7));
+    write(&dir, "primer.toml", &tables(7));
     against(first, "reload").text();
     let limit = || against(second, "queue show w/1 --json").json()["definition"]["max_messages"].clone();
     eventually("the pattern applies to the existing queue", || limit() == json!(7));
-    write(&place, "site.toml", "[logs.history]\nbind = ['t']\n[devices.pump]\n");
-    against(second, &format!("apply {}", place.path("site.toml"))).printed(0, &["2 created"]);
+    write(&dir, "site.toml", "[logs.history]\nbind = ['t']\n[devices.pump]\n");
+    against(second, &format!("apply {}", dir.path("site.toml"))).printed(0, &["2 created"]);
     eventually("both nodes' exports match", || against(first, "export").text() == against(second, "export").text());
 }
 
 /// Regression: the new node wrote the device without a secret, which locked it out of the whole cluster.
 #[test]
 fn joining_node_keeps_secret_that_file_does_not_set() {
-    let place = Place::new();
-    write(&place, "primer.toml", "[devices.pump]\ngroups = ['pumps']\n");
-    let config = ["--config", &place.path("primer.toml")];
+    let dir = TestDir::new();
+    write(&dir, "primer.toml", "[devices.pump]\ngroups = ['pumps']\n");
+    let config = ["--config", &dir.path("primer.toml")];
     let bind = || format!("127.0.0.1:{}", primer_harness::port::free_port());
     let address = bind();
     let join = format!("{}@{address}", crate::cluster::fixture::SECRET);
@@ -413,13 +413,13 @@ fn joining_node_keeps_secret_that_file_does_not_set() {
 
 #[test]
 fn removal_from_one_nodes_file_revokes_access_and_keeps_sessions() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let secret = format!("pd_{:043}", 0);
     let tables = format!("{SENSOR}[devices.pump]\nsecret = '${{UNSET:-{secret}}}'\n[acl.everybody]\nread = ['t']\n");
     let mut pair = pair(DATA);
     for (node, file) in pair.nodes.iter_mut().zip(["first.toml", "second.toml"]) {
-        write(&place, file, &tables);
-        node.add_args(&["--config", &place.path(file)]);
+        write(&dir, file, &tables);
+        node.add_args(&["--config", &dir.path(file)]);
         node.restart();
         crate::cluster::fixture::await_ready(node);
     }
@@ -429,7 +429,7 @@ fn removal_from_one_nodes_file_revokes_access_and_keeps_sessions() {
     client.subscribe("t", 1);
     client.disconnect();
     assert_eq!(Client::open(first.addr(), &sensor()).publish("t", "kept", 1), 0);
-    write(&place, "first.toml", "[acl.everybody]\nread = ['t']\n");
+    write(&dir, "first.toml", "[acl.everybody]\nread = ['t']\n");
     against(first, "reload").printed(0, &["users.sensor: removed", "`primer device rm pump`", "second.toml on node"]);
     eventually("both logins are revoked", || code(second, &sensor()) != 0 && code(second, &pump) != 0);
     against(second, "reload").printed(0, &["users.sensor: added"]);
@@ -450,7 +450,7 @@ fn removing_pattern_cannot_evict_backlog() {
 #[test]
 fn password_can_be_added_to_user_from_file() {
     let site = Site::start("[users.sensor]\npermissions = 'device'\n");
-    primer_harness::ran::run(&["user", "passwd", "sensor", "-p", &site.broker.port().to_string()], b"secret").text();
+    primer_harness::cli::run(&["user", "passwd", "sensor", "-p", &site.broker.port().to_string()], b"secret").text();
     site.run("reload").printed(0, &["no settings changed"]);
     site.publish("t", 1);
 }
@@ -467,6 +467,6 @@ fn backup_of_stopped_site_reports_unset_variable() {
     let mut site = Site::start("");
     stop(&mut site.broker);
     site.configure("[queues.q]\nbind = ['${NO_SUCH_VARIABLE}']");
-    let [data, file] = ["data", "site.jsonl"].map(|name| site.place.path(name));
-    primer_harness::ran::run(&["backup", "--data", &data, &file], b"").said(2, &["NO_SUCH_VARIABLE"]);
+    let [data, file] = ["data", "site.jsonl"].map(|name| site.dir.path(name));
+    primer_harness::cli::run(&["backup", "--data", &data, &file], b"").assert_stderr(2, &["NO_SUCH_VARIABLE"]);
 }

@@ -172,9 +172,9 @@ fn generate(seed: u64) -> (String, Vec<(String, Vec<&'static str>)>) {
 #[test]
 fn random_site_survives_export_and_apply() {
     let [original, copy] = [Site::start(""), Site::start("")];
-    super::login::write(&original.place, "script.rhai", "rule(\"b\", \"y\", |msg| ok);\n");
+    super::login::write(&original.dir, "script.rhai", "rule(\"b\", \"y\", |msg| ok);\n");
     let export =
-        |site: &Site| site.run(&format!("export --secrets {}", original.place.path("secrets"))).text().to_owned();
+        |site: &Site| site.run(&format!("export --secrets {}", original.dir.path("secrets"))).text().to_owned();
     // Both sites keep their state, so later seeds update and delete what earlier ones created.
     for seed in 0..SEEDS {
         let (file, tables) = generate(seed);
@@ -196,7 +196,7 @@ fn random_site_survives_export_and_apply() {
         copy.with_file("apply --prune --yes", &exported).text();
         copy.with_file("diff --prune", &exported).printed(0, &["No changes."]);
         // This also compares the secret values, which an export does not show.
-        let in_copy = format!("diff --prune {}", original.place.path("site.toml"));
+        let in_copy = format!("diff --prune {}", original.dir.path("site.toml"));
         copy.run(&in_copy).printed(0, &["No changes."]);
         assert_eq!(export(&copy), exported);
     }

@@ -1,18 +1,17 @@
 //! End-to-end tests with tokens signed by OpenSSL.
 
 use primer_harness::{
-    Broker, Client, Launch, eventually,
+    Broker, Client, Launch, cli, eventually,
     port::free_port,
-    ran,
     wire::{Version, Will, connect},
 };
 use serde_json::{Value, json};
 
 use crate::access::{
     login::{NOT_AUTHORIZED, UNAVAILABLE, WRONG, code, login, may_write, reload, start, stop, write},
-    place::Place,
     service::{Reply, Service},
     signer::{SECRET, Signer, now_s},
+    test_dir::TestDir,
 };
 
 const ROOT: &str = "[access]\nusers = ['root:root']\n";
@@ -37,15 +36,15 @@ fn key_set(keys: &[Value]) -> Reply {
 #[test]
 #[ignore = "needs openssl"]
 fn all_algorithms_verify_with_pem_and_jwks_keys() {
-    let place = Place::new();
-    let shared = Signer::with_secret(&place, SECRET);
-    let signers = ["RS256", "ES256", "ES384", "EdDSA"].map(|algorithm| Signer::generate(&place, algorithm, algorithm));
+    let dir = TestDir::new();
+    let shared = Signer::with_secret(&dir, SECRET);
+    let signers = ["RS256", "ES256", "ES384", "EdDSA"].map(|algorithm| Signer::generate(&dir, algorithm, algorithm));
     let with_rsa_key = ["RS384", "RS512", "PS256", "PS384", "PS512"].map(|algorithm| signers[0].using(algorithm));
-    write(&place, "keys.pem", &signers.each_ref().map(Signer::public_pem).concat());
-    write(&place, "certificates.pem", &signers.each_ref().map(Signer::certificate).concat());
-    write(&place, "keys.json", &json!({"keys": signers.each_ref().map(|signer| signer.jwk("k"))}).to_string());
+    write(&dir, "keys.pem", &signers.each_ref().map(Signer::public_pem).concat());
+    write(&dir, "certificates.pem", &signers.each_ref().map(Signer::certificate).concat());
+    write(&dir, "keys.json", &json!({"keys": signers.each_ref().map(|signer| signer.jwk("k"))}).to_string());
     let claims = json!({"sub": "pump"});
-    let mut broker = start(&place, &with_secret(""));
+    let mut broker = start(&dir, &with_secret(""));
     for algorithm in ["HS256", "HS384", "HS512"] {
         assert_eq!(code_of(&broker, &shared.using(algorithm).token(&claims)), 0, "{algorithm}");
     }
@@ -53,7 +52,7 @@ fn all_algorithms_verify_with_pem_and_jwks_keys() {
     assert_eq!(code(&broker, &connect(Version::V5, "c")), NOT_AUTHORIZED, "anonymous access must be off by default");
     assert_eq!(code(&broker, &login("c", "pump", "no token")), WRONG);
     for source in ["public_key = 'keys.pem'", "public_key = 'certificates.pem'", "jwks_file = 'keys.json'"] {
-        reload(&place, &mut broker, &format!("[jwt]\n{source}"));
+        reload(&dir, &mut broker, &format!("[jwt]\n{source}"));
         assert_eq!(code_of(&broker, &shared.token(&claims)), WRONG, "the removed secret must no longer work");
         for signer in signers.iter().chain(&with_rsa_key) {
             let token = signer.token(&claims);
@@ -68,17 +67,17 @@ fn all_algorithms_verify_with_pem_and_jwks_keys() {
 #[test]
 #[ignore = "needs openssl"]
 fn token_cannot_choose_algorithm_or_key() {
-    let place = Place::new();
-    let [issuer, mallory] = ["issuer", "mallory"].map(|name| Signer::generate(&place, name, "ES256"));
-    write(&place, "issuer.pem", &issuer.public_pem());
-    let broker = start(&place, "[jwt]\npublic_key = 'issuer.pem'");
+    let dir = TestDir::new();
+    let [issuer, mallory] = ["issuer", "mallory"].map(|name| Signer::generate(&dir, name, "ES256"));
+    write(&dir, "issuer.pem", &issuer.public_pem());
+    let broker = start(&dir, "[jwt]\npublic_key = 'issuer.pem'");
     let claims = json!({"sub": "pump"});
     assert_eq!(code_of(&broker, &issuer.token(&claims)), 0);
     let none = issuer.token_with(json!({"alg": "none"}), &claims);
     for token in [
         none[..=none.rfind('.').expect("a dot")].to_owned(),
         none,
-        Signer::with_secret(&place, &issuer.public_pem()).token(&claims),
+        Signer::with_secret(&dir, &issuer.public_pem()).token(&claims),
         mallory.token_with(json!({"jwk": mallory.jwk("k")}), &claims),
         issuer.token_with(json!({"crit": ["x"], "x": 1}), &claims),
         issuer.token_with(json!({"b64": false}), &claims),
@@ -90,11 +89,11 @@ fn token_cannot_choose_algorithm_or_key() {
 #[test]
 #[ignore = "needs openssl"]
 fn claims_determine_user_groups_and_topics() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    write(&place, "acl", "user admin\ntopic admin\ngroup pumps\npattern pumps/%u\ntopic deny site/7/vault\n");
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    write(&dir, "acl", "user admin\ntopic admin\ngroup pumps\npattern pumps/%u\ntopic deny site/7/vault\n");
     let config = with_secret(&format!("{ROOT}acl_file = 'acl'\n")) + "verify_claims = ['id=%c']";
-    let broker = start(&place, &format!("{config}\n[log]\nlevel = 'trace'"));
+    let broker = start(&dir, &format!("{config}\n[log]\nlevel = 'trace'"));
     let token = signer.token(&json!({
         "sub": "p1", "id": "c", "groups": ["pumps"], "client_attrs": {"site": "7"},
         "acl": [
@@ -138,9 +137,9 @@ fn claims_determine_user_groups_and_topics() {
 #[test]
 #[ignore = "needs openssl"]
 fn username_as_client_id_uses_only_verified_name() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &with_secret("[listeners.tcp.default]\nuse_username_as_clientid = true\n"));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &with_secret("[listeners.tcp.default]\nuse_username_as_clientid = true\n"));
     let token = signer.token(&json!({"sub": "pump", "acl": {"pub": ["of/${clientid}"]}}));
     let mut pump = Client::open(broker.addr(), &login("valve", "valve", &token));
     assert_eq!(may_write(&mut pump, ["of/pump", "of/valve"]), [true, false]);
@@ -150,23 +149,23 @@ fn username_as_client_id_uses_only_verified_name() {
 #[test]
 #[ignore = "needs openssl"]
 fn why_command_shows_token_rule() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &with_secret("[access]\nallow_anonymous = true\n"));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &with_secret("[access]\nallow_anonymous = true\n"));
     let acl = [("deny", "a/b"), ("allow", "#")].map(|(is, it)| json!({"permission": is, "action": "all", "topic": it}));
     let token = signer.token(&json!({"sub": "pump", "exp": now_s() + 7200, "acl": acl}));
     let mut pump = Client::open(broker.addr(), &login("c", "", &token));
     pump.subscribe("#", 1);
     let words = ["as user \"pump\", authenticated by the token for another", "rule from the token: deny all a/b"];
-    ran::against(&broker, "why c a/b").printed(1, &words);
+    cli::against(&broker, "why c a/b").printed(1, &words);
 }
 
 #[test]
 #[ignore = "needs openssl"]
 fn clock_skew_is_tolerated_within_leeway() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &format!("{}leeway = '10m'", with_secret("")));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &format!("{}leeway = '10m'", with_secret("")));
     let now_s = now_s();
     let is_accepted =
         |claim: &str, time_s: u64| code_of(&broker, &signer.token(&json!({"sub": "pump", claim: time_s}))) == 0;
@@ -177,9 +176,9 @@ fn clock_skew_is_tolerated_within_leeway() {
 #[test]
 #[ignore = "needs openssl"]
 fn token_expiry_closes_connection_but_keeps_session() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &format!("{}leeway = 0", with_secret(ROOT)));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &format!("{}leeway = 0", with_secret(ROOT)));
     let mut root = root(&broker);
     root.subscribe("state", 1);
     let connect_packet = |user: &str, lasts_s: u64| {
@@ -200,9 +199,9 @@ fn token_expiry_closes_connection_but_keeps_session() {
 #[test]
 #[ignore = "needs openssl"]
 fn token_acl_binds_offline_session_after_restart_and_restore() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let mut broker = start(&place, &with_secret(ROOT));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let mut broker = start(&dir, &with_secret(ROOT));
     let connect_packet = |topics: &[&str]| {
         login("c", "", &signer.token(&json!({"sub": "pump", "acl": {"sub": topics}}))).clean(false).session_expiry(600)
     };
@@ -218,11 +217,11 @@ fn token_acl_binds_offline_session_after_restart_and_restore() {
     broker.restart();
     publish(&broker, "restarted");
     stop(&mut broker);
-    let dump = place.path("dump");
-    let restored = place.path("restored");
-    ran::run(&["backup", "--data", &place.path("data"), &dump], b"").printed(0, &[]);
-    ran::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
-    let broker = Launch::new().args(&["--config", &place.path("primer.toml"), "--data", &restored]).start();
+    let dump = dir.path("dump");
+    let restored = dir.path("restored");
+    cli::run(&["backup", "--data", &dir.path("data"), &dump], b"").printed(0, &[]);
+    cli::run(&["restore", "--data", &restored, &dump], b"").printed(0, &[]);
+    let broker = Launch::new().args(&["--config", &dir.path("primer.toml"), "--data", &restored]).start();
     publish(&broker, "restored");
 
     // The broader token would receive the other messages if they had been queued.
@@ -240,11 +239,11 @@ fn token_acl_binds_offline_session_after_restart_and_restore() {
 #[test]
 #[ignore = "needs openssl"]
 fn token_acl_applies_to_replica_on_other_node() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    write(&place, "primer.toml", &with_secret(ROOT));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    write(&dir, "primer.toml", &with_secret(ROOT));
     let binds = [0; 2].map(|_| format!("127.0.0.1:{}", free_port()));
-    let config = place.path("primer.toml");
+    let config = dir.path("primer.toml");
     let join = format!("a secret for the tests@{}", binds.join(","));
     let [mut first, second] = [0, 1].map(|at| {
         Broker::with_args(&["-c", &config, "--join", &join, "--cluster-bind", &binds[at], "--node", &format!("n{at}")])
@@ -273,18 +272,18 @@ fn token_acl_applies_to_replica_on_other_node() {
 #[test]
 #[ignore = "needs openssl"]
 fn reload_disconnects_token_clients_only_if_key_is_removed() {
-    let place = Place::new();
-    let signer = Signer::with_secret(&place, SECRET);
-    let mut broker = start(&place, &with_secret(""));
+    let dir = TestDir::new();
+    let signer = Signer::with_secret(&dir, SECRET);
+    let mut broker = start(&dir, &with_secret(""));
     let mut pump = Client::open(broker.addr(), &login("c", "", &signer.token(&json!({"sub": "pump"}))));
-    write(&place, "primer.toml", "");
+    write(&dir, "primer.toml", "");
     broker.sighup_and_wait_for("would allow anonymous access");
-    write(&place, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
+    write(&dir, "primer.toml", "[jwt]\npublic_key = 'primer.toml'");
     broker.sighup_and_wait_for("reloaded configuration with errors");
     assert_eq!(code(&broker, &login("other", "", &signer.token(&json!({"sub": "pump"})))), 0);
-    reload(&place, &mut broker, &with_secret(""));
+    reload(&dir, &mut broker, &with_secret(""));
     pump.ping();
-    reload(&place, &mut broker, &with_secret("").replace(SECRET, "another-secret"));
+    reload(&dir, &mut broker, &with_secret("").replace(SECRET, "another-secret"));
     assert_eq!(pump.expect_closed(), Some(NOT_AUTHORIZED));
     assert!(!broker.stderr().contains("another-secret"));
 }
@@ -292,17 +291,17 @@ fn reload_disconnects_token_clients_only_if_key_is_removed() {
 #[test]
 #[ignore = "needs openssl"]
 fn jwks_url_keys_follow_rotation_and_survive_outage() {
-    let place = Place::new();
-    let [old, new] = ["old", "new"].map(|name| Signer::generate(&place, name, "EdDSA"));
+    let dir = TestDir::new();
+    let [old, new] = ["old", "new"].map(|name| Signer::generate(&dir, name, "EdDSA"));
     let token = |signer: &Signer, kid: &str| signer.token_with(json!({"kid": kid}), &json!({"sub": "pump"}));
     let old_token = token(&old, "old");
     let new_token = token(&new, "new");
     let service = Service::start(Reply::With(503, String::new()));
     let config = format!("[jwt]\njwks_url = '{}'\n", service.url());
-    let mut broker = start(&place, &config);
+    let mut broker = start(&dir, &config);
     assert_eq!(code_of(&broker, &old_token), UNAVAILABLE);
     service.set(key_set(&[old.jwk("old")]));
-    reload(&place, &mut broker, &config);
+    reload(&dir, &mut broker, &config);
     assert_eq!([0; 3].map(|_| code_of(&broker, &old_token)), [0; 3]);
     assert_eq!((service.requests().len(), service.connections()), (2, 2), "a known key must not trigger a request");
 
@@ -316,7 +315,7 @@ fn jwks_url_keys_follow_rotation_and_survive_outage() {
     assert_eq!(code_of(&broker, &old_token), WRONG);
 
     service.set(Reply::With(200, "<html>".to_owned()));
-    reload(&place, &mut broker, &format!("{config}jwks_refresh = '1s'"));
+    reload(&dir, &mut broker, &format!("{config}jwks_refresh = '1s'"));
     assert_eq!(code_of(&broker, &new_token), 0);
     service.set(key_set(&[old.jwk("old")]));
     eventually("a refresh removes the key", || code_of(&broker, &new_token) == WRONG);
@@ -332,17 +331,17 @@ fn jwks_url_keys_follow_rotation_and_survive_outage() {
 #[test]
 #[ignore = "needs openssl"]
 fn config_check_reports_errors_without_leaking_secrets() {
-    let place = Place::new();
-    Signer::generate(&place, "private.pem", "EdDSA");
+    let dir = TestDir::new();
+    Signer::generate(&dir, "private.pem", "EdDSA");
     let run = |command: &str, config: &str| {
-        write(&place, "primer.toml", &format!("[jwt]\n{config}"));
-        ran::run(&["config", command, "-c", &place.path("primer.toml")], b"")
+        write(&dir, "primer.toml", &format!("[jwt]\n{config}"));
+        cli::run(&["config", command, "-c", &dir.path("primer.toml")], b"")
     };
-    run("check", "public_key = 'private.pem'").said(1, &["jwt.public_key", "got a private key"]);
+    run("check", "public_key = 'private.pem'").assert_stderr(1, &["jwt.public_key", "got a private key"]);
     run("check", "verify_claims = ['aud=mqtt']")
-        .said(1, &["primer.toml:2: jwt.verify_claims: requires one of `jwt.secret`"]);
-    run("check", "secret = 'x'\nverify_claims = ['aud']").said(1, &["primer.toml:3", "CLAIM=VALUE"]);
-    run("check", "jwks_url = 'id.example'").said(1, &["jwt.jwks_url", "must start with http:// or https://"]);
+        .assert_stderr(1, &["primer.toml:2: jwt.verify_claims: requires one of `jwt.secret`"]);
+    run("check", "secret = 'x'\nverify_claims = ['aud']").assert_stderr(1, &["primer.toml:3", "CLAIM=VALUE"]);
+    run("check", "jwks_url = 'id.example'").assert_stderr(1, &["jwt.jwks_url", "must start with http:// or https://"]);
     run("check", "secret = 'hunter2'").printed(0, &["secret is shorter than 32 bytes", "ok"]);
     assert!(!run("show", "secret = 'hunter2'").text().contains("hunter2"));
 }

@@ -6,22 +6,23 @@
 use std::process::Stdio;
 
 use primer_harness::{
-    Broker, Client, eventually, peers, program,
-    ran::{self, against},
+    Broker, Client,
+    cli::{self, against},
+    eventually, peers, program,
 };
 
 use super::{
     init::{add_user, site_with},
     login::login,
-    place::Place,
+    test_dir::TestDir,
 };
 
 /// Overwrites the clipboard (OSC 52), returns to the start of the line and reverses the text that follows.
 const HOSTILE: &str = "\x1b]52;c;aWQ=\x07\r\u{9b}\u{202e}";
 const ESCAPED: &str = r"\u001b]52;c;aWQ=\u0007\r\u009b\u202e";
 
-fn site_with_device(place: &Place, client_id: &str) -> (Broker, Client) {
-    let broker = site_with(place, "");
+fn site_with_device(dir: &TestDir, client_id: &str) -> (Broker, Client) {
+    let broker = site_with(dir, "");
     add_user(&broker, &["app", "--permissions", "app"]).text();
     let device = Client::open(broker.addr(), &login(client_id, "app", "secret"));
     (broker, device)
@@ -33,17 +34,17 @@ fn on_terminal(broker: &Broker, words: &str) -> String {
     script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = script.spawn().expect("`script` must be installed");
     let _keyboard = child.stdin.take();
-    ran::end(child).stdout
+    cli::end(child).stdout
 }
 
 #[test]
 #[ignore = "slow"]
 fn payloads_are_escaped_on_terminal_only() {
-    let place = Place::new();
-    let (broker, mut device) = site_with_device(&place, "device");
+    let dir = TestDir::new();
+    let (broker, mut device) = site_with_device(&dir, "device");
     against(&broker, "queue create jobs --bind a").text();
     let port = broker.port().to_string();
-    ran::run(&["pub", "-p", &port, "-u", "app", "-P", "secret", "-t", "a", "-q1", "-r", "-m", HOSTILE], b"").text();
+    cli::run(&["pub", "-p", &port, "-u", "app", "-P", "secret", "-t", "a", "-q1", "-r", "-m", HOSTILE], b"").text();
     assert_eq!(device.publish("a", HOSTILE, 1), 0);
     for command in ["sub -u app -P secret -t a -C 1", "queue get jobs"] {
         assert_eq!(on_terminal(&broker, command).trim_end(), ESCAPED, "{command}");
@@ -55,8 +56,8 @@ fn payloads_are_escaped_on_terminal_only() {
 #[test]
 #[ignore = "slow"]
 fn hints_quote_device_chosen_names() {
-    let place = Place::new();
-    let (broker, mut device) = site_with_device(&place, "a;id");
+    let dir = TestDir::new();
+    let (broker, mut device) = site_with_device(&dir, "a;id");
     against(&broker, "device update a;id --new-secret").failed(1, &["`primer device create 'a;id'`"]);
 
     assert_eq!(device.publish("$queue/b';id;'", "job", 1), 0);

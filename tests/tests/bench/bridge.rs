@@ -7,9 +7,9 @@ use crate::bench::fixture::{bench, count, number};
 #[test]
 #[ignore = "slow"]
 fn every_row_counts_all_messages_from_correct_bridge() {
-    let ran = bench("bridge --quiet --json --broker primer -n 1500 --backlog 2500 -d 1", &[]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    let rows = &ran.json()["rows"];
+    let output = bench("bridge --quiet --json --broker primer -n 1500 --backlog 2500 -d 1", &[]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let rows = &output.json()["rows"];
     for (at, messages) in [Some(1500), Some(1500), Some(2500), Some(1500), None].into_iter().enumerate() {
         let broker_report = &rows[at]["brokers"][0];
         let messages = messages.unwrap_or_else(|| count(broker_report, "accepted").max(1));
@@ -47,8 +47,8 @@ fn lost_and_duplicated_messages_are_counted() {
 #[test]
 #[ignore = "needs mosquitto"]
 fn builtin_mosquitto_is_compared_with_ratio() {
-    let ran = bench("bridge --quiet --row live,drain -n 300 --backlog 300", &[]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let output = bench("bridge --quiet --row live,drain -n 300 --backlog 300", &[]);
+    assert_eq!(output.code, Some(0), "{output:?}");
     let is_compared = |line: &&str| line.contains("| mosquitto | 300 | 0 |") && line.contains(" x; ");
-    assert_eq!(ran.stdout.lines().filter(is_compared).count(), 2, "{ran:?}");
+    assert_eq!(output.stdout.lines().filter(is_compared).count(), 2, "{output:?}");
 }

@@ -37,11 +37,11 @@ fn flags_match_other_benchmark_tools() {
 #[test]
 fn progress_goes_to_stderr_and_result_to_stdout() {
     let broker = Broker::start();
-    let ran = bench("p2p -c 1 -d 1.3 --warm-up 0 --rate 100 -p", &[&broker.port().to_string()]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    assert!(ran.stderr.contains("sent/s") && !ran.stdout.contains("sent/s"), "{ran:?}");
-    assert!(ran.stdout.starts_with("p2p: 1 publishers, 1 subscribers, QoS 0"), "{ran:?}");
-    assert!(ran.stdout.contains("faults        0 lost"), "{ran:?}");
+    let output = bench("p2p -c 1 -d 1.3 --warm-up 0 --rate 100 -p", &[&broker.port().to_string()]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stderr.contains("sent/s") && !output.stdout.contains("sent/s"), "{output:?}");
+    assert!(output.stdout.starts_with("p2p: 1 publishers, 1 subscribers, QoS 0"), "{output:?}");
+    assert!(output.stdout.contains("faults        0 lost"), "{output:?}");
 }
 
 #[test]

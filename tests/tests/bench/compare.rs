@@ -3,14 +3,14 @@
 use primer_harness::{ScratchDir, program};
 use serde_json::Value;
 
-use crate::bench::fixture::{Ran, bench};
+use crate::bench::fixture::{CommandOutput, bench};
 
 fn primer(name: &str) -> String {
     let program = program::command().get_program().to_string_lossy().into_owned();
     format!("{name}=exec '{program}' serve --bind 127.0.0.1 -p {{port}}")
 }
 
-fn compare(words: &str, brokers: &[&str]) -> Ran {
+fn compare(words: &str, brokers: &[&str]) -> CommandOutput {
     let options: Vec<&str> = brokers.iter().flat_map(|broker| ["--broker", *broker]).collect();
     // A busy machine can deliver nothing for a fraction of a second, which would make the rate 0.
     bench(&format!("compare --repeats 1 -d 1 --quiet {words}"), &options)
@@ -29,9 +29,9 @@ fn assert_ran_cleanly(median: &Value, name: &str) {
 #[test]
 #[ignore = "slow"]
 fn two_custom_brokers_are_compared() {
-    let ran = compare("--row p2p-q1 --json", &[&primer("one"), &primer("two")]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    let rows = ran.json()["rows"].clone();
+    let output = compare("--row p2p-q1 --json", &[&primer("one"), &primer("two")]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let rows = output.json()["rows"].clone();
     assert_eq!((rows.as_array().map(Vec::len), rows[0]["row"].as_str()), (Some(1), Some("p2p-q1")), "{rows}");
     assert_ran_cleanly(&rows[0]["brokers"][0], "one");
     assert_ran_cleanly(&rows[0]["brokers"][1], "two");
@@ -40,13 +40,13 @@ fn two_custom_brokers_are_compared() {
 #[test]
 #[ignore = "needs mosquitto"]
 fn primer_and_mosquitto_are_built_in() {
-    let ran = compare("--row p2p-q0", &["primer", "mosquitto"]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
+    let output = compare("--row p2p-q0", &["primer", "mosquitto"]);
+    assert_eq!(output.code, Some(0), "{output:?}");
     assert!(
-        ran.stdout.contains("| rate per second; CPU s per million | primer | mosquitto | primer : mosquitto |"),
-        "{ran:?}"
+        output.stdout.contains("| rate per second; CPU s per million | primer | mosquitto | primer : mosquitto |"),
+        "{output:?}"
     );
-    assert!(ran.stdout.contains("| p2p QoS 0 | ") && !ran.stdout.contains("fail"), "{ran:?}");
+    assert!(output.stdout.contains("| p2p QoS 0 | ") && !output.stdout.contains("fail"), "{output:?}");
 }
 
 #[test]
@@ -56,9 +56,9 @@ fn broker_directory_is_provided_and_removed() {
     let config = scratch.file("dir");
     let keep = format!("printf '%s' {{dir}} > {}; ", config.display());
     let broker = primer("filed").replace("filed=", &format!("filed={keep}"));
-    let ran = compare("--row p2p-q0 --json", &[&broker]);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    assert_ran_cleanly(&ran.json()["rows"][0]["brokers"][0], "filed");
+    let output = compare("--row p2p-q0 --json", &[&broker]);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert_ran_cleanly(&output.json()["rows"][0]["brokers"][0], "filed");
     let folder = std::fs::read_to_string(&config).expect("the command must have written the file");
     assert!(!folder.is_empty() && !std::path::Path::new(&folder).exists(), "{folder} was left behind");
 }

@@ -3,20 +3,20 @@
 use primer_harness::program;
 use serde_json::Value;
 
-use crate::bench::fixture::{Ran, bench};
+use crate::bench::fixture::{CommandOutput, bench};
 
 fn primer(name: &str, options: &str) -> String {
     let program = program::command().get_program().to_string_lossy().into_owned();
     format!("{name}=exec '{program}' serve --bind 127.0.0.1 -p {{port}} {options}")
 }
 
-fn crash(words: &str, broker: &str) -> Ran {
+fn crash(words: &str, broker: &str) -> CommandOutput {
     bench(&format!("crash --quiet -c 3 --window 20 {words}"), &["--broker", broker])
 }
 
-fn survival(ran: &Ran) -> Value {
-    let brokers = ran.json()["brokers"].clone();
-    assert_eq!(brokers.as_array().map(Vec::len), Some(1), "{ran:?}");
+fn survival(output: &CommandOutput) -> Value {
+    let brokers = output.json()["brokers"].clone();
+    assert_eq!(brokers.as_array().map(Vec::len), Some(1), "{output:?}");
     brokers[0].clone()
 }
 
@@ -29,9 +29,9 @@ fn number(survival: &Value, name: &str) -> u64 {
 fn acked_messages_are_delivered_after_each_crash() {
     for qos in ["1", "2"] {
         let words = format!("-n 500 --rounds 2 -q {qos} --json");
-        let ran = crash(&words, &primer("durable", "--data {dir}/data"));
-        assert_eq!(ran.code, Some(0), "{ran:?}");
-        let survival = survival(&ran);
+        let output = crash(&words, &primer("durable", "--data {dir}/data"));
+        assert_eq!(output.code, Some(0), "{output:?}");
+        let survival = survival(&output);
         assert!(number(&survival, "acknowledged") >= 1000, "{survival}");
         let faults = ["lost", "doubled", "reordered", "refused"].map(|name| number(&survival, name));
         assert_eq!(faults, [0; 4], "{survival}");
@@ -44,9 +44,9 @@ fn acked_messages_are_delivered_after_each_crash() {
 /// Without a store, a crash loses the session and all messages that were acknowledged for it.
 #[test]
 fn in_memory_broker_loses_all_acked_messages() {
-    let ran = crash("-n 200 --rounds 1 --json", &primer("memory", ""));
-    assert_eq!(ran.code, Some(1), "{ran:?}");
-    let survival = survival(&ran);
+    let output = crash("-n 200 --rounds 1 --json", &primer("memory", ""));
+    assert_eq!(output.code, Some(1), "{output:?}");
+    let survival = survival(&output);
     assert!(number(&survival, "acknowledged") >= 200, "{survival}");
     assert_eq!(number(&survival, "lost"), number(&survival, "acknowledged"), "{survival}");
 }
@@ -54,29 +54,30 @@ fn in_memory_broker_loses_all_acked_messages() {
 #[test]
 fn failed_restart_is_reported() {
     let once = primer("once", "--data {dir}/data").replace("once=", "once=mkdir {dir}/data || exit 9; ");
-    let ran = crash("-n 100 --rounds 1", &once);
-    assert_eq!(ran.code, Some(1), "{ran:?}");
-    assert!(ran.stdout.contains("once failed: failed to start broker \"once\" with `mkdir"), "{ran:?}");
-    assert!(ran.stdout.contains("exit status: 9"), "{ran:?}");
+    let output = crash("-n 100 --rounds 1", &once);
+    assert_eq!(output.code, Some(1), "{output:?}");
+    assert!(output.stdout.contains("once failed: failed to start broker \"once\" with `mkdir"), "{output:?}");
+    assert!(output.stdout.contains("exit status: 9"), "{output:?}");
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn durable_primer_and_mosquitto_are_built_in() {
-    let ran = bench("crash --quiet -c 2 -n 300 --rounds 1", &[]);
+    let output = bench("crash --quiet -c 2 -n 300 --rounds 1", &[]);
     // This test does not check whether mosquitto loses messages.
-    assert!(matches!(ran.code, Some(0 | 1)), "{ran:?}");
-    let row = |name: &str| ran.stdout.lines().find(|line| line.starts_with(&format!("| {name} |"))).map(str::to_owned);
-    let primer = row("primer").unwrap_or_else(|| panic!("{ran:?}"));
+    assert!(matches!(output.code, Some(0 | 1)), "{output:?}");
+    let row =
+        |name: &str| output.stdout.lines().find(|line| line.starts_with(&format!("| {name} |"))).map(str::to_owned);
+    let primer = row("primer").unwrap_or_else(|| panic!("{output:?}"));
     assert_eq!(primer.split('|').nth(3).map(str::trim), Some("0"), "{primer}");
-    assert!(row("mosquitto").is_some() && !ran.stdout.contains("failed"), "{ran:?}");
+    assert!(row("mosquitto").is_some() && !output.stdout.contains("failed"), "{output:?}");
 }
 
 #[test]
 fn invalid_options_are_rejected_with_clear_messages() {
     for (words, expected) in [("-n 0", "must be at least 1"), ("-q 0", "0 is not in 1..=2"), ("-s 20", "at least 28")] {
-        let ran = crash(words, &primer("none", ""));
-        assert_ne!(ran.code, Some(0), "{ran:?}");
-        assert!(ran.stderr.contains(expected), "{ran:?}");
+        let output = crash(words, &primer("none", ""));
+        assert_ne!(output.code, Some(0), "{output:?}");
+        assert!(output.stderr.contains(expected), "{output:?}");
     }
 }

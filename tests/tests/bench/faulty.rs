@@ -2,17 +2,17 @@
 
 use primer_harness::{Broker, Launch};
 
-use crate::bench::fixture::{Ran, bench, count, number, start};
-use crate::bench::odd_broker::{BrokerFault, FaultyBroker};
+use crate::bench::faulty_broker::{BrokerFault, FaultyBroker};
+use crate::bench::fixture::{CommandOutput, bench, count, number, start};
 
 const QUICK: &str = "--patience 1 --warm-up 0 --json --quiet -s 28";
 
-fn against(fault: BrokerFault, words: &str) -> Ran {
+fn against(fault: BrokerFault, words: &str) -> CommandOutput {
     against_for("0.3", fault, words)
 }
 
 /// Runs the benchmark, measuring for `seconds`.
-fn against_for(seconds: &str, fault: BrokerFault, words: &str) -> Ran {
+fn against_for(seconds: &str, fault: BrokerFault, words: &str) -> CommandOutput {
     let broker = FaultyBroker::start(fault);
     bench(&format!("{words} -d {seconds} {QUICK}"), &["-p", &broker.port()])
 }
@@ -108,7 +108,7 @@ fn broker_hang_ends_run_with_report() {
 
 #[test]
 fn garbage_and_misrouted_messages_are_client_errors() {
-    let report = against(BrokerFault::Babbles, "p2p -c 1").faulty();
+    let report = against(BrokerFault::SendsInvalidPacket, "p2p -c 1").faulty();
     assert!(report["errors"].to_string().contains("protocol violation"), "{report}");
     let report = against(BrokerFault::Misroutes, "p2p -c 2").faulty();
     assert!(report["errors"].to_string().contains("did not subscribe to"), "{report}");

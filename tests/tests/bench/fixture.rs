@@ -22,7 +22,7 @@ pub(crate) struct Running {
 
 /// Exit code and output of a finished run.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: String,
     pub(crate) stderr: String,
@@ -31,7 +31,7 @@ pub(crate) struct Ran {
 
 /// Runs `primer-bench` with `words` split on whitespace, followed by `more`.
 #[track_caller]
-pub(crate) fn bench(words: &str, more: &[&str]) -> Ran {
+pub(crate) fn bench(words: &str, more: &[&str]) -> CommandOutput {
     start(words, more).end()
 }
 
@@ -63,7 +63,7 @@ impl Running {
 
     /// Waits until the process exits.
     #[track_caller]
-    pub(crate) fn end(mut self) -> Ran {
+    pub(crate) fn end(mut self) -> CommandOutput {
         let deadline = Instant::now() + RUN_MAX;
         let status = loop {
             if let Some(status) = self.child.try_wait().expect("failed to poll the child process") {
@@ -77,7 +77,7 @@ impl Running {
         };
         let stdout = text(|run| &mut run.stdout);
         let stderr = text(|run| &mut run.stderr);
-        Ran { code: status.code(), stdout, stderr, words: std::mem::take(&mut self.words) }
+        CommandOutput { code: status.code(), stdout, stderr, words: std::mem::take(&mut self.words) }
     }
 }
 
@@ -88,7 +88,7 @@ impl Drop for Running {
     }
 }
 
-impl Ran {
+impl CommandOutput {
     /// Parses the report of a `--json` run.
     #[track_caller]
     pub(crate) fn json(&self) -> Value {

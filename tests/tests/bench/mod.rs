@@ -9,7 +9,7 @@ mod command_line;
 mod compare;
 mod crash;
 mod faulty;
+mod faulty_broker;
 mod fixture;
 mod loads;
-mod odd_broker;
 mod performance;

@@ -1,6 +1,6 @@
 //! Sends realistic device payloads through the shipped rules and into typed columns.
 
-use primer_harness::{Broker, Client, SILENCE, ScratchDir, ran::against};
+use primer_harness::{Broker, Client, SILENCE, ScratchDir, cli::against};
 
 use crate::bridge::{
     database::Database,

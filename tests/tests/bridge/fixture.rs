@@ -3,8 +3,9 @@
 use std::{fs, net::SocketAddr, ops::Range};
 
 use primer_harness::{
-    Broker, Client, ScratchDir, eventually,
-    ran::against,
+    Broker, Client, ScratchDir,
+    cli::against,
+    eventually,
     wire::{self, Ack},
 };
 use serde_json::Value;

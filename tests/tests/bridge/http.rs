@@ -10,7 +10,7 @@ use std::{
 };
 
 use primer_harness::{
-    Client, SILENCE, ScratchDir, TIMEOUT, eventually, peers, port::free_port, ran::against, wire::prop,
+    Client, SILENCE, ScratchDir, TIMEOUT, cli::against, eventually, peers, port::free_port, wire::prop,
 };
 use serde_json::{Value, json};
 

@@ -10,8 +10,8 @@ use std::{
 use primer_harness::{
     Client, ScratchDir,
     certificates::Authority,
+    cli::against,
     peers,
-    ran::against,
     wire::{self, Version, prop},
 };
 
@@ -48,7 +48,7 @@ impl Kafka {
         (&mut self.lines).lines().next().expect("a line").expect("text")
     }
 
-    fn order(&mut self, line: &str) {
+    fn send_command(&mut self, line: &str) {
         writeln!(self.process.stdin.as_ref().expect("a pipe"), "{line}")
             .expect("failed to send the command to the cluster");
         assert_eq!(self.line(), "done");
@@ -130,7 +130,7 @@ fn per_key_order_survives_leader_changes_and_crashes() {
         for key in 0..4 {
             publish_numbers(edge.addr(), &format!("a/{key}"), round * 200..(round + 1) * 200, 1);
         }
-        kafka.order(fault);
+        kafka.send_command(fault);
         if round % 2 == 0 {
             edge.broker.restart();
         }

@@ -5,9 +5,9 @@ use std::{fs, path::Path};
 use primer_harness::{
     Broker, Client, Launch, ScratchDir,
     certificates::{self, Authority},
+    cli::{self, CommandOutput, against},
     eventually,
     port::free_port,
-    ran::{self, Ran, against},
 };
 use serde_json::{Value, json};
 
@@ -22,13 +22,13 @@ fn text_of(path: &Path) -> &str {
 }
 
 #[track_caller]
-fn shown(broker: &Broker, name: &str) -> Value {
+fn show_bridge(broker: &Broker, name: &str) -> Value {
     against(broker, &format!("bridge show {name} --json")).json()
 }
 
 #[track_caller]
 fn await_state(broker: &Broker, name: &str, state: &str) {
-    eventually(&format!("{name} is {state}"), || shown(broker, name)["state"] == state);
+    eventually(&format!("{name} is {state}"), || show_bridge(broker, name)["state"] == state);
 }
 
 fn subscriber(broker: &Broker, filter: &str) -> Client {
@@ -44,8 +44,8 @@ fn assert_next(client: &mut Client, topic: &str, payload: &str) {
 }
 
 /// Runs a command with `input` as its standard input.
-fn with_input(broker: &Broker, words: &str, input: &str) -> Ran {
-    ran::run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), input.as_bytes())
+fn with_input(broker: &Broker, words: &str, input: &str) -> CommandOutput {
+    cli::run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), input.as_bytes())
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn cli_creates_updates_and_removes_bridge() {
     });
     assert_eq!(changed["definition"], wanted);
     edge.restart();
-    assert_eq!(shown(&edge, "up")["definition"], wanted);
+    assert_eq!(show_bridge(&edge, "up")["definition"], wanted);
     against(&edge, "bridge rm up").printed(0, &["\"up\" deleted"]);
     against(&edge, "bridge show up").failed(1, &["bridge \"up\" not found"]);
 }
@@ -93,7 +93,7 @@ fn paused_bridge_queues_and_sync_resends_retained() {
     against(&edge, &format!("bridge create up {} --out a/#", url(&remote))).text();
     await_state(&edge, "up", "connected");
     against(&edge, "bridge pause up").printed(0, &["\"up\" paused"]);
-    eventually("the link is closed", || shown(&edge, "up")["is_connected"] == false);
+    eventually("the link is closed", || show_bridge(&edge, "up")["is_connected"] == false);
     sensor.publish_retained("a/1", "kept", 1);
     let listed = against(&edge, "bridge ls --check --json").json();
     assert_eq!((&listed["bridges"][0]["state"], &listed["bridges"][0]["backlog"]), (&json!("paused"), &json!(1)));
@@ -110,10 +110,10 @@ fn disconnected_bridge_shows_error_and_time_until_full() {
     against(&edge, &format!("bridge create up mqtt://127.0.0.1:{port} --out a/# --retry [3600]")).text();
     await_state(&edge, "up", "disconnected");
     let mut sensor = Client::v5(edge.addr(), "sensor");
-    eventually("a forecast", || sensor.publish("a/1", "x", 1) < 0x80 && shown(&edge, "up")["full_ms"].is_u64());
+    eventually("a forecast", || sensor.publish("a/1", "x", 1) < 0x80 && show_bridge(&edge, "up")["full_ms"].is_u64());
     let listed = against(&edge, "bridge ls --check");
     listed.printed(3, &["disconnected for", "up: failed to connect to"]);
-    let row = &ran::lines(&listed.stdout)[1];
+    let row = &cli::lines(&listed.stdout)[1];
     assert_eq!(row.matches(" - ").count(), 1, "only the time until empty must be unknown: {row}");
     against(&edge, "bridge test up").printed(3, &["FAILED  failed to connect to"]);
     assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_fine"], false);
@@ -190,7 +190,7 @@ fn config_check_reads_bridge_files() {
     let text = "[bridges.up]\naddress = \"mqtts://remote.example\"\ncafile = \"ca.crt\"\npassword_file = \"token\"";
     let file = certificates::write(&folder, "primer.toml", text);
     let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("failed to write the file");
-    let check = || ran::run(&["config", "check", "-c", text_of(&file)], b"");
+    let check = || cli::run(&["config", "check", "-c", text_of(&file)], b"");
     check()
         .failed(1, &["primer.toml:3: bridges.up.cafile: ", "primer.toml:4: bridges.up.password_file: failed to read"]);
     write("token", "secret");
@@ -215,9 +215,10 @@ fn imported_bridge_works_against_mosquitto() {
     );
     let conf = certificates::write(&folder, "mosquitto.conf", &conf);
     let toml = folder.join("primer.toml");
-    ran::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"").said(0, &["bridge renamed to \"head-office\""]);
+    cli::run(&["import", text_of(&conf), "-o", text_of(&toml)], b"")
+        .assert_stderr(0, &["bridge renamed to \"head-office\""]);
     assert!(fs::read_to_string(&toml).expect("failed to read the new file").contains("[[bridges.head-office.in]]"));
-    ran::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
+    cli::run(&["config", "check", "-c", text_of(&toml)], b"").printed(0, &["ok"]);
 
     let edge = Broker::with_args(&["-c", text_of(&toml)]);
     assert_next(&mut there, "site/online", "1");

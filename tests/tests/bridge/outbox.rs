@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, Launch, SILENCE, ScratchDir, TIMEOUT, port::free_port, ran::against, sys::await_sys,
+    Broker, Client, Launch, SILENCE, ScratchDir, TIMEOUT, cli::against, port::free_port, sys::await_sys,
 };
 
 use crate::bridge::fixture::{Edge, expect_numbers, number_of, publish_numbers, publish_padded, reader};

@@ -1,8 +1,9 @@
 //! Tests a real PostgreSQL server as a bridge remote.
 
 use primer_harness::{
-    Client, ScratchDir, eventually,
-    ran::against,
+    Client, ScratchDir,
+    cli::against,
+    eventually,
     wire::{self, Version, prop},
 };
 
@@ -179,8 +180,8 @@ fn invalid_address_is_rejected_without_leaking_password() {
     {
         let files = ScratchDir::new("address");
         files.write("primer.toml", format!("[bridges.up]\naddress = \"{address}\""));
-        let ran = primer_harness::ran::run(&["config", "check", "-c", &files.arg("primer.toml")], b"");
-        assert!(ran.code == Some(1) && !format!("{ran:?}").contains("SEK"), "{ran:?}");
+        let output = primer_harness::cli::run(&["config", "check", "-c", &files.arg("primer.toml")], b"");
+        assert!(output.code == Some(1) && !format!("{output:?}").contains("SEK"), "{output:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fs, net::SocketAddr};
 
-use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, eventually, port::free_port, ran::against};
+use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, cli::against, eventually, port::free_port};
 use serde_json::json;
 
 use crate::bridge::fixture::{Edge, expect_numbers, publish_numbers, reader};

@@ -3,16 +3,17 @@
 use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
 
 use primer_harness::{
-    Broker, Client, ScratchDir, program,
-    ran::{self, Ran, against},
+    Broker, Client, ScratchDir,
+    cli::{self, CommandOutput, against},
+    program,
 };
 use serde_json::{Value, json};
 
 /// Runs a command as a user whose configuration directory is `home`.
-fn run(home: &ScratchDir, line: &str) -> Ran {
+fn run(home: &ScratchDir, line: &str) -> CommandOutput {
     let mut command = program::command();
     command.args(line.split(' ')).env("XDG_CONFIG_HOME", home.path()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    ran::end(command.spawn().expect("failed to start the binary"))
+    cli::end(command.spawn().expect("failed to start the binary"))
 }
 
 #[test]
@@ -51,10 +52,10 @@ fn json_flag_formats_all_errors_as_json() {
         ("queue info jobs", 2, "USAGE"),
         ("rule apply /no/such.rhai", 1, "FAILED"),
     ] {
-        let ran = against(&broker, &format!("{line} --json"));
-        let error: Value = serde_json::from_str(&ran.stderr).unwrap_or_else(|_| panic!("{ran:?}"));
+        let output = against(&broker, &format!("{line} --json"));
+        let error: Value = serde_json::from_str(&output.stderr).unwrap_or_else(|_| panic!("{output:?}"));
         assert_eq!(
-            (ran.code, &error["code"], error["error"].is_string()),
+            (output.code, &error["code"], error["error"].is_string()),
             (Some(exit_code), &json!(code), true),
             "{line}"
         );

@@ -9,14 +9,14 @@ use primer_harness::{Broker, Client, TIMEOUT, program};
 
 /// A client's exit code and output. The output may be arbitrary bytes.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Left {
+pub(crate) struct ClientOutput {
     /// Exit code, or `None` if the client was killed by a signal.
     pub(crate) code: Option<i32>,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
 }
 
-impl Left {
+impl ClientOutput {
     /// Asserts that the run succeeded without error messages, and returns its output.
     #[track_caller]
     pub(crate) fn text(&self) -> &str {
@@ -41,7 +41,7 @@ impl Left {
 }
 
 /// Returns the command for a client.
-pub(crate) fn ours(port: u16, tool: &str, args: &[&str]) -> Command {
+pub(crate) fn client_command(port: u16, tool: &str, args: &[&str]) -> Command {
     let mut command = program::command();
     command.args([tool, "-h", "127.0.0.1", "-p", &port.to_string()]).args(args);
     command
@@ -56,7 +56,7 @@ pub(crate) fn start(command: &mut Command) -> Child {
 
 /// Writes the input to the client's standard input and waits until the client exits.
 #[track_caller]
-pub(crate) fn end(mut child: Child, input: &[u8]) -> Left {
+pub(crate) fn end(mut child: Child, input: &[u8]) -> ClientOutput {
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let input = input.to_vec();
     // Ignore write errors, since a client that does not read its input may have already exited.
@@ -65,13 +65,13 @@ pub(crate) fn end(mut child: Child, input: &[u8]) -> Left {
     writer.join().expect("the writer");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(!stderr.contains("panicked"), "{stderr}");
-    Left { code: output.status.code(), stdout: output.stdout, stderr }
+    ClientOutput { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
 /// Runs a Primer client against the broker.
 #[track_caller]
-pub(crate) fn run(broker: &Broker, tool: &str, args: &[&str], input: &[u8]) -> Left {
-    end(start(&mut ours(broker.port(), tool, args)), input)
+pub(crate) fn run(broker: &Broker, tool: &str, args: &[&str], input: &[u8]) -> ClientOutput {
+    end(start(&mut client_command(broker.port(), tool, args)), input)
 }
 
 /// Publishes with `primer pub`.
@@ -87,7 +87,7 @@ pub(crate) fn subscribe(broker: &Broker, args: &[&str]) -> Child {
     let ready = ready_topic();
     let mut args = args.to_vec();
     args.extend(["-t", &ready, "-T", &ready]);
-    let child = start(&mut ours(broker.port(), "sub", &args));
+    let child = start(&mut client_command(broker.port(), "sub", &args));
     await_subscription(broker, &ready);
     child
 }

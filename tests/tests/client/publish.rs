@@ -3,7 +3,7 @@
 use primer_harness::wire::prop;
 use primer_harness::{Broker, Client};
 
-use crate::client::fixture::{end, ours, publish, run, start};
+use crate::client::fixture::{client_command, end, publish, run, start};
 
 fn listener(broker: &Broker) -> Client {
     let mut client = Client::v5(broker.addr(), "listener");
@@ -57,7 +57,7 @@ fn each_line_is_published_immediately() {
     use std::io::Write;
     let broker = Broker::start();
     let mut listener = listener(&broker);
-    let mut child = start(&mut ours(broker.port(), "pub", &["-t", "l", "-l"]));
+    let mut child = start(&mut client_command(broker.port(), "pub", &["-t", "l", "-l"]));
     child.stdin.as_mut().expect("its input").write_all(b"first\n").expect("a line");
     assert_eq!(listener.recv().payload, b"first");
     assert_eq!(end(child, b"second\n").text(), "");
@@ -101,7 +101,7 @@ fn will_is_published_when_client_is_killed() {
     let broker = Broker::start();
     let mut listener = listener(&broker);
     let line = "-t w -l --will-topic gone --will-payload bye --will-qos 1 -i dying";
-    let mut child = start(&mut ours(broker.port(), "pub", &line.split(' ').collect::<Vec<_>>()));
+    let mut child = start(&mut client_command(broker.port(), "pub", &line.split(' ').collect::<Vec<_>>()));
     std::io::Write::write_all(child.stdin.as_mut().expect("its input"), b"here\n").expect("a line");
     assert_eq!(&*listener.recv().topic, "w");
     child.kill().expect("SIGKILL");
@@ -114,13 +114,13 @@ fn will_is_published_when_client_is_killed() {
 fn line_mode_resumes_after_broker_restart() {
     use std::io::Write;
     let mut broker = Broker::start();
-    let mut child = start(&mut ours(broker.port(), "pub", &["-t", "l", "-l", "-q", "1", "-r"]));
+    let mut child = start(&mut client_command(broker.port(), "pub", &["-t", "l", "-l", "-q", "1", "-r"]));
     child.stdin.as_mut().expect("its input").write_all(b"before\n").expect("a line");
     while run(&broker, "sub", &["-t", "l", "-W", "1"], b"").stdout != b"before\n" {}
     broker.restart();
-    let left = end(child, b"after\n");
-    assert_eq!((left.code, left.stdout()), (Some(0), ""), "{left:?}");
-    assert!(left.stderr.contains("lost connection to") && left.stderr.contains("; reconnecting"), "{left:?}");
+    let output = end(child, b"after\n");
+    assert_eq!((output.code, output.stdout()), (Some(0), ""), "{output:?}");
+    assert!(output.stderr.contains("lost connection to") && output.stderr.contains("; reconnecting"), "{output:?}");
     assert_eq!(run(&broker, "sub", &["-t", "l", "-C", "1"], b"").text(), "after\n");
 }
 

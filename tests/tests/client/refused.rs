@@ -3,7 +3,7 @@
 use primer_harness::port::free_port;
 
 use crate::client::fake::{self, CONNECT, SUBSCRIBE};
-use crate::client::fixture::{end, ours, start};
+use crate::client::fixture::{client_command, end, start};
 
 #[test]
 fn connack_error_shows_broker_reason_and_hint() {
@@ -33,9 +33,9 @@ fn connack_error_shows_broker_reason_and_hint() {
         let port = fake::broker(Vec::leak(vec![(CONNECT, answer)]));
         let mut args = vec!["-V", version, "-t", "a", "-m", "x"];
         args.extend(user.map(|user| ["-u", user]).into_iter().flatten());
-        let left = end(start(&mut ours(port, "pub", &args)), b"");
-        left.failed(code, words);
-        left.failed(code, &[&format!("error: 127.0.0.1:{port} refused the connection: ")]);
+        let output = end(start(&mut client_command(port, "pub", &args)), b"");
+        output.failed(code, words);
+        output.failed(code, &[&format!("error: 127.0.0.1:{port} refused the connection: ")]);
     }
 }
 
@@ -45,9 +45,9 @@ fn unreachable_broker_is_named_in_error() {
     for (tool, args) in
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
     {
-        let left = end(start(&mut ours(port, tool, args)), b"");
+        let output = end(start(&mut client_command(port, tool, args)), b"");
         let message = format!("failed to connect to 127.0.0.1:{port}: connection refused");
-        left.failed(1, &[&message, "hint: check that the broker is running", "`-h` and `-p`"]);
+        output.failed(1, &[&message, "hint: check that the broker is running", "`-h` and `-p`"]);
     }
 }
 
@@ -55,15 +55,15 @@ fn unreachable_broker_is_named_in_error() {
 fn connection_lost_before_ack_exits_with_error() {
     // The script expects a SUBSCRIBE, so the fake broker closes the connection on the PUBLISH.
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"")]);
-    let left = end(start(&mut ours(port, "pub", &["-V", "311", "-t", "a", "-m", "x", "-q", "1"])), b"");
-    left.failed(7, &["lost connection to ", "hint: the broker's ACL may deny this publish"]);
+    let output = end(start(&mut client_command(port, "pub", &["-V", "311", "-t", "a", "-m", "x", "-q", "1"])), b"");
+    output.failed(7, &["lost connection to ", "hint: the broker's ACL may deny this publish"]);
 }
 
 #[test]
 fn non_mqtt_server_reports_protocol_error() {
     let port = fake::broker(&[(CONNECT, b"HTTP/1.1 400 Bad Request\r\n\r\n")]);
-    let left = end(start(&mut ours(port, "sub", &["-t", "a"])), b"");
-    left.failed(2, &["protocol error from "]);
+    let output = end(start(&mut client_command(port, "sub", &["-t", "a"])), b"");
+    output.failed(2, &["protocol error from "]);
 }
 
 #[test]
@@ -72,16 +72,16 @@ fn tls_port_is_detected_with_hint() {
     for (tool, args) in
         [("pub", &["-t", "a", "-m", "x"][..]), ("sub", &["-t", "a"]), ("rr", &["-t", "a", "-e", "b", "-n"])]
     {
-        let left = end(start(&mut ours(port, tool, args)), b"");
-        left.failed(2, &["appears to require TLS\nhint: enable TLS with `--cafile` or `--tls-use-os-certs`\n"]);
+        let output = end(start(&mut client_command(port, tool, args)), b"");
+        output.failed(2, &["appears to require TLS\nhint: enable TLS with `--cafile` or `--tls-use-os-certs`\n"]);
     }
 }
 
 #[test]
 fn close_before_connack_hints_at_tls() {
     let port = fake::broker(&[(0, b"")]);
-    let left = end(start(&mut ours(port, "pub", &["-t", "a", "-m", "x"])), b"");
-    left.failed(
+    let output = end(start(&mut client_command(port, "pub", &["-t", "a", "-m", "x"])), b"");
+    output.failed(
         7,
         &["before CONNACK\nhint: if this is a TLS port, enable TLS with `--cafile` or `--tls-use-os-certs`"],
     );
@@ -89,8 +89,8 @@ fn close_before_connack_hints_at_tls() {
 
 #[test]
 fn invalid_arguments_are_reported_with_help_hint() {
-    let left = end(start(&mut ours(1, "sub", &["-t", "a", "--bogus"])), b"");
-    left.failed(2, &["'--bogus'", "--help"]);
-    let left = end(start(&mut ours(1, "pub", &["-t", "a", "-n", "--cafile", "/no/ca.pem"])), b"");
-    left.failed(1, &["`--cafile` /no/ca.pem: "]);
+    let output = end(start(&mut client_command(1, "sub", &["-t", "a", "--bogus"])), b"");
+    output.failed(2, &["'--bogus'", "--help"]);
+    let output = end(start(&mut client_command(1, "pub", &["-t", "a", "-n", "--cafile", "/no/ca.pem"])), b"");
+    output.failed(1, &["`--cafile` /no/ca.pem: "]);
 }

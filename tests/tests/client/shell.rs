@@ -1,6 +1,6 @@
 //! Tests help output, versions and shell completions.
 
-use primer_harness::ran;
+use primer_harness::cli;
 
 #[test]
 fn each_client_has_help_with_examples() {
@@ -9,12 +9,12 @@ fn each_client_has_help_with_examples() {
         ("sub", &["-F, --format <FORMAT>", "--retained-only", "status 27"]),
         ("rr", &["-e, --response-topic <TOPIC>", "primer rr -t"]),
     ] {
-        let help = ran::run(&[tool, "--help"], b"");
+        let help = cli::run(&[tool, "--help"], b"");
         for word in words {
             assert!(help.text().contains(word), "expected {word:?} in the help: {}", help.stdout);
         }
-        assert_eq!(ran::run(&["help", tool], b"").text().lines().next(), help.stdout.lines().next());
-        assert!(ran::run(&["--help"], b"").text().contains(&format!("  {tool} ")));
+        assert_eq!(cli::run(&["help", tool], b"").text().lines().next(), help.stdout.lines().next());
+        assert!(cli::run(&["--help"], b"").text().contains(&format!("  {tool} ")));
     }
 }
 
@@ -25,10 +25,10 @@ fn completions_cover_commands_and_client_options() {
         ("zsh", &["--retained-only", "--will-topic", "serve"]),
         ("fish", &["retained-only", "will-topic", "serve"]),
     ] {
-        let script = ran::run(&["completions", shell], b"");
+        let script = cli::run(&["completions", shell], b"");
         for word in words {
             assert!(script.text().contains(word), "{shell} completions are missing {word}");
         }
     }
-    ran::run(&["completions", "cmd"], b"").failed(2, &["'cmd'", "bash"]);
+    cli::run(&["completions", "cmd"], b"").failed(2, &["'cmd'", "bash"]);
 }

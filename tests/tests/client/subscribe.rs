@@ -4,7 +4,7 @@ use primer_harness::program::{Signal, signal};
 use primer_harness::{Broker, Client};
 
 use crate::client::fake::{self, CONNECT, SUBSCRIBE};
-use crate::client::fixture::{await_subscription, end, ours, publish, run, start, subscribe};
+use crate::client::fixture::{await_subscription, client_command, end, publish, run, start, subscribe};
 
 #[test]
 fn messages_are_printed_at_each_qos_and_version() {
@@ -68,8 +68,8 @@ fn sub_exits_quietly_on_closed_stdout() {
     let mut child = subscribe(&broker, &["-t", "a"]);
     drop(child.stdout.take());
     publish(&broker, &["-t", "a", "-m", "nobody reads this"]);
-    let left = end(child, b"");
-    assert_eq!((left.code, &*left.stderr), (Some(0), ""));
+    let output = end(child, b"");
+    assert_eq!((output.code, &*output.stderr), (Some(0), ""));
 }
 
 #[test]
@@ -93,8 +93,8 @@ fn retained_only_exits_on_first_live_message() {
     publish(&broker, &["-t", "r", "-m", "kept", "-r"]);
     let child = subscribe(&broker, &["-t", "r", "-t", "live", "--retained-only"]);
     // The probe message sent by `subscribe` is not retained either, and may make the client exit first.
-    let left = end(child, b"");
-    assert!(matches!(left.text(), "kept\n" | ""), "{left:?}");
+    let output = end(child, b"");
+    assert!(matches!(output.text(), "kept\n" | ""), "{output:?}");
 }
 
 #[test]
@@ -114,10 +114,10 @@ fn sub_resubscribes_after_broker_restart() {
     let child = subscribe(&broker, &["-t", "again", "-C", "1"]);
     broker.restart();
     await_subscription(&broker, "again");
-    let left = end(child, b"");
-    assert_eq!((left.code, left.stdout()), (Some(0), "\n"), "{left:?}");
-    let place = format!("lost connection to 127.0.0.1:{}", broker.port());
-    assert!(left.stderr.contains(&place), "{left:?}");
+    let output = end(child, b"");
+    assert_eq!((output.code, output.stdout()), (Some(0), "\n"), "{output:?}");
+    let dir = format!("lost connection to 127.0.0.1:{}", broker.port());
+    assert!(output.stderr.contains(&dir), "{output:?}");
 }
 
 #[test]
@@ -132,15 +132,15 @@ fn sub_exits_on_session_takeover() {
 #[ignore = "slow"]
 fn sub_reconnects_when_broker_stops_responding() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x03\x00\x01\x00"), (0xC0, b"")]);
-    let left = end(start(&mut ours(port, "sub", &["-t", "a", "-k", "5", "-W", "12"])), b"");
-    left.failed(27, &["lost connection to ", ": the broker is not responding; reconnecting"]);
+    let output = end(start(&mut client_command(port, "sub", &["-t", "a", "-k", "5", "-W", "12"])), b"");
+    output.failed(27, &["lost connection to ", ": the broker is not responding; reconnecting"]);
 }
 
 #[test]
 fn sub_fails_when_all_subscriptions_are_denied() {
     let port = fake::broker(&[(CONNECT, b"\x20\x02\x00\x00"), (SUBSCRIBE, b"\x90\x04\x00\x01\x80\x80")]);
-    let left = end(start(&mut ours(port, "sub", &["-t", "a", "-t", "b"])), b"");
-    left.failed(1, &["rejected the subscription to \"a\"", "\"b\""]);
+    let output = end(start(&mut client_command(port, "sub", &["-t", "a", "-t", "b"])), b"");
+    output.failed(1, &["rejected the subscription to \"a\"", "\"b\""]);
 }
 
 #[test]
@@ -155,8 +155,9 @@ fn sub_fails_when_any_subscription_is_denied() {
         ("5", b"\x20\x03\x00\x00\x00", b"\x90\x05\x00\x01\x00\x00\x87", " (not authorized)\n"),
     ] {
         let port = fake::broker(Vec::leak(vec![(CONNECT, connack), (SUBSCRIBE, suback)]));
-        let left = end(start(&mut ours(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
-        left.failed(1, &[&format!("error: the broker rejected the subscription to \"$SYS/#\"{expected}")]);
+        let output =
+            end(start(&mut client_command(port, "sub", &["-V", version, "-t", "a", "-t", "$SYS/#", "-E"])), b"");
+        output.failed(1, &[&format!("error: the broker rejected the subscription to \"$SYS/#\"{expected}")]);
     }
 }
 
@@ -167,7 +168,7 @@ fn sub_fails_when_output_disk_is_full() {
     let broker = Broker::start();
     publish(&broker, &["-t", "full", "-m", "x", "-r"]);
     let full = std::fs::File::options().write(true).open("/dev/full").expect("the device");
-    let mut command = ours(broker.port(), "sub", &["-t", "full", "-C", "1"]);
+    let mut command = client_command(broker.port(), "sub", &["-t", "full", "-C", "1"]);
     let output = command.stdout(full).stderr(std::process::Stdio::piped()).output().expect("the program");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(1), "{stderr}");

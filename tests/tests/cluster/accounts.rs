@@ -4,9 +4,9 @@ use std::{fs::Permissions, os::unix::fs::PermissionsExt, time::Duration};
 
 use primer_harness::{
     Broker, Client, ScratchDir,
+    cli::{self, CommandOutput, against},
     http::Http,
     program,
-    ran::{self, Ran, against},
     wire::{self, Version},
 };
 use serde_json::json;
@@ -22,8 +22,8 @@ const BAD_PASSWORD: u8 = 0x86;
 const NOT_AUTHORIZED: u8 = 0x87;
 
 /// Runs `primer user create` or `primer user passwd`.
-pub(super) fn with_password(node: &Broker, command: &str, name: &str, password: &str) -> Ran {
-    ran::run(&["user", command, name, "-p", &node.port().to_string()], password.as_bytes())
+pub(super) fn with_password(node: &Broker, command: &str, name: &str, password: &str) -> CommandOutput {
+    cli::run(&["user", command, name, "-p", &node.port().to_string()], password.as_bytes())
 }
 
 /// Connects with a persistent session named after the user. Returns the reason code if rejected.
@@ -44,7 +44,7 @@ fn open_cluster_can_be_locked_down_step_by_step() {
     let mut legacy = log_in(third, "legacy", "anything").expect("an open broker must accept any login");
     against(first, "user require on").failed(1, &["because no users exist"]);
 
-    with_password(first, "create", "ann", "secret").said(0, &["anonymous clients can still connect"]);
+    with_password(first, "create", "ann", "secret").assert_stderr(0, &["anonymous clients can still connect"]);
     legacy.ping();
     assert_eq!(log_in(second, "ann", "wrong").err(), Some(Some(BAD_PASSWORD)));
     let mut ann = log_in(third, "ann", "secret").expect("the user must exist on all nodes when the command returns");
@@ -56,10 +56,10 @@ fn open_cluster_can_be_locked_down_step_by_step() {
 
     let as_ann = |node, words: &str| against(node, &format!("{words} -u ann -P secret"));
     against(first, "acl require on").failed(1, &["add a rule first"]);
-    against(first, "acl create --user ann readwrite home/#").said(0, &["ACL rules are not enforced yet"]);
+    against(first, "acl create --user ann readwrite home/#").assert_stderr(0, &["ACL rules are not enforced yet"]);
     assert_eq!(ann.subscribe("shop/#", 1), 1);
     as_ann(first, "acl require on").failed(1, &["permission denied to manage"]);
-    against(first, "acl create --user ann write $CONTROL/#").said(0, &[]);
+    against(first, "acl create --user ann write $CONTROL/#").assert_stderr(0, &[]);
     as_ann(first, "acl require on").printed(0, &["enabled ACL enforcement"]);
     assert_eq!(ann.publish("shop/door", "open", 1), NOT_AUTHORIZED);
     assert_eq!(ann.subscribe("home/#", 1), 1);
@@ -80,11 +80,11 @@ fn open_cluster_can_be_locked_down_step_by_step() {
 fn user_deletion_reaches_node_that_was_down() {
     let mut cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "bob"] {
-        with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
+        with_password(&cluster.nodes[0], "create", name, "secret").assert_stderr(0, &[]);
     }
-    against(&cluster.nodes[0], "user require on").said(0, &[]);
+    against(&cluster.nodes[0], "user require on").assert_stderr(0, &[]);
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "user rm bob").said(0, &["(waiting for node1)"]);
+    against(&cluster.nodes[0], "user rm bob").assert_stderr(0, &["(waiting for node1)"]);
     cluster.nodes[0].kill9();
     cluster.nodes[1].start_again();
     let _line = cluster.nodes[1].wait_for_line("allows=\"authenticated users\"");
@@ -101,7 +101,7 @@ fn access_files_are_authoritative_until_acl_import() {
     let folder = ScratchDir::new("accounts");
     folder.write("acl", "user van\ntopic read orders\nuser office\ntopic write #\npattern deny %u/safe\n");
     folder.write("passwd", "van:secret\noffice:secret\n");
-    ran::run(&["user", "hash", "--file", &folder.arg("passwd")], b"").said(0, &[]);
+    cli::run(&["user", "hash", "--file", &folder.arg("passwd")], b"").assert_stderr(0, &[]);
     folder.write("primer.toml", format!("{WITH_ACL_FILE}password_file = 'passwd'\n"));
     let mut broker = Broker::with_args(&[DATA, &["--config", &folder.arg("primer.toml")]].concat());
     with_password(&broker, "create", "bob", "secret").failed(1, &["cannot change users", "primer acl import"]);
@@ -113,14 +113,14 @@ fn access_files_are_authoritative_until_acl_import() {
     let mut office = log_in(&broker, "office", "secret").expect("a user");
     assert_eq!(office.publish("orders", "seven", 1), 0);
 
-    against(&broker, "acl import").said(0, &[]);
-    against(&broker, "acl import").said(0, &["kept the passwords", "van"]);
+    against(&broker, "acl import").assert_stderr(0, &[]);
+    against(&broker, "acl import").assert_stderr(0, &["kept the passwords", "van"]);
     folder.write("acl", "pattern readwrite #\n");
     broker.sighup_and_wait_for("acl is ignored");
     assert_eq!(office.publish("office/safe", "open", 1), NOT_AUTHORIZED);
     assert_eq!(office.subscribe("orders", 1), NOT_AUTHORIZED);
     folder.write("primer.toml", "");
-    against(&broker, "reload").said(0, &[]);
+    against(&broker, "reload").assert_stderr(0, &[]);
     broker.restart();
     with_password(&broker, "passwd", "van", "new").printed(0, &["changed"]);
     assert_eq!(log_in(&broker, "van", "secret").err(), Some(Some(BAD_PASSWORD)));
@@ -134,8 +134,8 @@ fn revoking_password_ends_its_sessions_on_all_nodes() {
     let [here, there] = &cluster.nodes[..] else { unreachable!() };
     let stranger = Http::of(there);
     for (name, end) in [("removed", "user rm"), ("banned", "ban create --user"), ("changed", "user passwd")] {
-        with_password(here, "create", name, "secret").said(0, &[]);
-        against(here, &format!("acl create --user {name} write $CONTROL/#")).said(0, &[]);
+        with_password(here, "create", name, "secret").assert_stderr(0, &[]);
+        against(here, &format!("acl create --user {name} write $CONTROL/#")).assert_stderr(0, &[]);
         let [used, unused] = [(); 2].map(|()| against(there, &format!("dashboard -u {name} -P secret")).stdout);
         let open = |link: &str| stranger.send(&format!("GET /{}", link.trim().rsplit('/').next().expect("a path")));
         let signed_in = stranger.send(&format!(r#"POST login {{"username":"{name}","password":"secret"}}"#));
@@ -146,7 +146,7 @@ fn revoking_password_ends_its_sessions_on_all_nodes() {
         let mut client = log_in(there, name, "secret").expect("a user");
 
         let words = format!("{end} {name} -p {}", here.port());
-        ran::run(&words.split(' ').collect::<Vec<_>>(), b"new").said(0, &[]);
+        cli::run(&words.split(' ').collect::<Vec<_>>(), b"new").assert_stderr(0, &[]);
         assert!(client.expect_closed().is_some());
         assert_eq!(statuses(), [401; 2], "{name}");
         assert!(!open(&unused).head.contains("set-cookie"), "{name}");
@@ -203,11 +203,11 @@ fn differing_acl_files_raise_one_alarm() {
 #[test]
 fn login_requirement_survives_loss_of_store() {
     let mut broker = Broker::with_args(DATA);
-    with_password(&broker, "create", "ann", "secret").said(0, &[]);
-    against(&broker, "user require on").said(0, &[]);
-    against(&broker, "user require off").said(0, &[]);
+    with_password(&broker, "create", "ann", "secret").assert_stderr(0, &[]);
+    against(&broker, "user require on").assert_stderr(0, &[]);
+    against(&broker, "user require off").assert_stderr(0, &[]);
     broker.restart();
-    against(&broker, "user require on").said(0, &[]);
+    against(&broker, "user require on").assert_stderr(0, &[]);
     broker.kill9();
     for file in std::fs::read_dir(broker.dir().join("data")).expect("the directory").flatten() {
         if !file.file_name().to_string_lossy().starts_with("REQUIRE_") {
@@ -225,13 +225,13 @@ fn sign_in_token_is_revoked_with_user() {
     let folder = ScratchDir::new("accounts");
     folder.write("primer.toml", "[http]\noperators = ['bob']\n");
     let broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
-    with_password(&broker, "create", "bob", "old").said(0, &[]);
+    with_password(&broker, "create", "bob", "old").assert_stderr(0, &[]);
     let http = Http::of(&broker);
     let signed_in = http.expect(r#"POST login {"username":"bob","password":"old"}"#, 200, &["token"]).json();
     let bob = http.with(&format!("Authorization: Bearer {}", signed_in["token"].as_str().expect("a token")));
     bob.expect("GET clients", 200, &[]);
-    against(&broker, "user rm bob").said(0, &[]);
-    with_password(&broker, "create", "bob", "new").said(0, &[]);
+    against(&broker, "user rm bob").assert_stderr(0, &[]);
+    with_password(&broker, "create", "bob", "new").assert_stderr(0, &[]);
     bob.expect("GET clients", 401, &[]);
 }
 
@@ -243,8 +243,9 @@ fn sign_in_token_is_revoked_by_password_file_change() {
     folder.write("primer.toml", format!("{access}[http]\noperators = ['ann', 'bob']\n"));
     let file = folder.arg("passwd");
     folder.write("passwd", "ann:x\nbob:x\n");
-    let set =
-        |name, password: &str| ran::run(&["user", "passwd", name, "--file", &file], password.as_bytes()).said(0, &[]);
+    let set = |name, password: &str| {
+        cli::run(&["user", "passwd", name, "--file", &file], password.as_bytes()).assert_stderr(0, &[])
+    };
     set("ann", "old");
     set("bob", "old");
     let mut broker = Broker::with_args(&["--config", &folder.arg("primer.toml")]);
@@ -265,11 +266,11 @@ fn sign_in_token_is_revoked_by_password_file_change() {
 fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     let mut cluster = Cluster::start_with(2, DATA);
     let [first, second] = &mut cluster.nodes[..] else { unreachable!() };
-    with_password(first, "create", "ann", "secret").said(0, &[]);
+    with_password(first, "create", "ann", "secret").assert_stderr(0, &[]);
     second.kill9();
     // The node must learn of the change from the table alone, not from the command.
     eventually("the node is reported as lost", || status_of(first, 1)["state"] == "lost");
-    against(first, "user require on").said(0, &[]);
+    against(first, "user require on").assert_stderr(0, &[]);
 
     let marker = second.dir().join("data/REQUIRE_LOGIN");
     let hang = "strace -D -f -o /dev/null -e trace=fsync -e inject=fsync:delay_enter=15s";
@@ -294,9 +295,9 @@ fn hung_marker_file_sync_blocks_no_clients_or_timers() {
 #[test]
 fn removing_user_keeps_its_deny_rules() {
     let broker = Broker::with_args(DATA);
-    with_password(&broker, "create", "van", "secret").said(0, &[]);
-    against(&broker, "acl create --user van deny safe").said(0, &[]);
-    against(&broker, "user rm van").said(0, &[]);
+    with_password(&broker, "create", "van", "secret").assert_stderr(0, &[]);
+    against(&broker, "acl create --user van deny safe").assert_stderr(0, &[]);
+    against(&broker, "user rm van").assert_stderr(0, &[]);
     against(&broker, "acl ls").printed(0, &["deny", "safe"]);
 }
 
@@ -306,8 +307,8 @@ fn join_imports_local_users_only_on_request() {
     let cluster = Cluster::start_with(1, DATA);
     let line = json(&cluster.nodes[0], &["cluster", "invite"])["join"].as_str().expect("a line").to_owned();
     let other = Broker::with_args(&["--cluster-bind", "127.0.0.1:0"]);
-    with_password(&other, "create", "test", "test").said(0, &[]);
-    ran::run(&["cluster", "join", &line, "-p", &other.port().to_string()], b"").failed(1, &["--with-accounts"]);
+    with_password(&other, "create", "test", "test").assert_stderr(0, &[]);
+    cli::run(&["cluster", "join", &line, "-p", &other.port().to_string()], b"").failed(1, &["--with-accounts"]);
     json(&other, &["cluster", "join", &line, "--with-accounts"]);
 }
 
@@ -316,10 +317,10 @@ fn password_change_discards_will() {
     let broker = Broker::start();
     let mut door = Client::v5(broker.addr(), "door");
     door.subscribe("door", 1);
-    with_password(&broker, "create", "eve", "stolen").said(0, &[]);
+    with_password(&broker, "create", "eve", "stolen").assert_stderr(0, &[]);
     let connect = wire::connect(Version::V5, "eve").user("eve").password(b"stolen");
     let mut eve = Client::open(broker.addr(), &connect.will(wire::Will::new("door", b"open").qos(1)));
-    with_password(&broker, "passwd", "eve", "new").said(0, &[]);
+    with_password(&broker, "passwd", "eve", "new").assert_stderr(0, &[]);
     assert_eq!(eve.expect_closed(), Some(NOT_AUTHORIZED));
     log_in(&broker, "eve", "new").expect("a user").publish("door", "shut", 1);
     assert_eq!(door.recv().text(), "shut");
@@ -328,8 +329,8 @@ fn password_change_discards_will() {
 #[test]
 fn control_request_stops_after_deleting_own_login() {
     let broker = Broker::start();
-    with_password(&broker, "create", "eve", "secret").said(0, &[]);
-    against(&broker, "acl create --user eve write $CONTROL/#").said(0, &[]);
+    with_password(&broker, "create", "eve", "secret").assert_stderr(0, &[]);
+    against(&broker, "acl create --user eve write $CONTROL/#").assert_stderr(0, &[]);
     let remove = json!({"command": "deleteUser", "name": "eve"});
     let create = json!({"command": "createUser", "name": "heir", "password": "x"});
     let request = json!({"commands": [remove, create]}).to_string();
@@ -343,7 +344,7 @@ fn control_request_stops_after_deleting_own_login() {
 fn user_rm_discards_sessions_on_all_nodes() {
     let mut cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "bob", "eve"] {
-        with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
+        with_password(&cluster.nodes[0], "create", name, "secret").assert_stderr(0, &[]);
         let mut client = log_in(&cluster.nodes[1], name, "secret").expect("a user");
         assert_eq!(client.subscribe("news", 1), 1);
         client.disconnect();
@@ -351,11 +352,11 @@ fn user_rm_discards_sessions_on_all_nodes() {
     let has_session =
         |node: &Broker, name: &str| against(node, "client ls --json").stdout.contains(&format!("{name:?}"));
     assert!(has_session(&cluster.nodes[1], "bob") && has_session(&cluster.nodes[1], "eve"));
-    against(&cluster.nodes[0], "user rm bob").said(0, &[]);
+    against(&cluster.nodes[0], "user rm bob").assert_stderr(0, &[]);
     eventually("bob's session is discarded", || cluster.nodes.iter().all(|node| !has_session(node, "bob")));
 
     cluster.nodes[1].kill9();
-    against(&cluster.nodes[0], "user rm eve").said(0, &[]);
+    against(&cluster.nodes[0], "user rm eve").assert_stderr(0, &[]);
     cluster.nodes[1].start_again();
     wait_for_condition("eve's session is discarded", Duration::from_secs(30), || {
         cluster.nodes.iter().all(|node| has_session(node, "ann") && !has_session(node, "eve"))

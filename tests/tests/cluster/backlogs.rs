@@ -4,7 +4,7 @@ use std::{ops::Range, time::Duration};
 
 use primer_harness::{
     Broker, Client, ScratchDir,
-    ran::against,
+    cli::against,
     wire::{self, Ack, Version},
 };
 

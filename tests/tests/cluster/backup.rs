@@ -6,7 +6,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst},
 };
 
-use primer_harness::{Broker, ScratchDir, program, ran::against};
+use primer_harness::{Broker, ScratchDir, cli::against, program};
 
 use crate::cluster::fixture::{
     Cluster, DATA, await_ready, eventually, expect_numbers, json, publish_numbers, queue_info, resume, status_of,
@@ -28,16 +28,16 @@ fn start() -> Cluster {
     cluster
 }
 
-fn restore(place: &ScratchDir) -> Output {
-    let words = ["restore", "--data", &place.arg("restored"), &place.arg("backup")];
+fn restore(dir: &ScratchDir) -> Output {
+    let words = ["restore", "--data", &dir.arg("restored"), &dir.arg("backup")];
     program::command().args(words).output().expect("failed to run the binary")
 }
 
 /// Checks that the restored broker has all numbers below `count`, in order. A duplicate would appear among them or
 /// inflate a queue's count.
 #[track_caller]
-fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
-    let restored = Broker::with_args(&["--data", &place.arg("restored")]);
+fn expect_all(dir: &ScratchDir, count: u32, count_max: u32) -> Broker {
+    let restored = Broker::with_args(&["--data", &dir.arg("restored")]);
     for topic in (0..TOPICS).map(|at| format!("t{at}")) {
         let messages = queue_info(&restored, &topic)["messages"].as_u64().expect("a queue");
         assert!(messages <= u64::from(count_max), "too many messages ({messages}) in {topic}");
@@ -55,11 +55,11 @@ fn expect_all(place: &ScratchDir, count: u32, count_max: u32) -> Broker {
 #[test]
 #[ignore = "slow"]
 fn backup_contains_messages_from_all_nodes_once() {
-    let place = ScratchDir::new("backup");
+    let dir = ScratchDir::new("backup");
     let cluster = start();
     let rounds = AtomicU32::new(0);
     let is_over = AtomicBool::new(false);
-    let (before, ran) = std::thread::scope(|scope| {
+    let (before, output) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut publishers = [1, 2].map(|node| cluster.client(node, ""));
             for number in (0..900).take_while(|_| !is_over.load(SeqCst)) {
@@ -71,13 +71,13 @@ fn backup_contains_messages_from_all_nodes_once() {
         });
         eventually("the load has started", || rounds.load(SeqCst) > 10);
         let before = rounds.load(SeqCst);
-        let ran = against(&cluster.nodes[0], &format!("backup {}", place.arg("backup")));
+        let output = against(&cluster.nodes[0], &format!("backup {}", dir.arg("backup")));
         is_over.store(true, SeqCst);
-        (before, ran)
+        (before, output)
     });
-    assert!(ran.code == Some(0) && ran.stdout.contains("node0, node"), "{}{}", ran.stdout, ran.stderr);
-    assert!(restore(&place).status.success());
-    let restored = expect_all(&place, before, rounds.load(SeqCst));
+    assert!(output.code == Some(0) && output.stdout.contains("node0, node"), "{}{}", output.stdout, output.stderr);
+    assert!(restore(&dir).status.success());
+    let restored = expect_all(&dir, before, rounds.load(SeqCst));
     let retained: u32 = worker(&restored, "t0").recv().text().parse().expect("a number");
     assert!(retained + 1 >= before, "retained value {retained} lags behind {before}");
 }
@@ -85,21 +85,21 @@ fn backup_contains_messages_from_all_nodes_once() {
 #[test]
 #[ignore = "slow"]
 fn backup_reports_missing_node_and_restore_detects_truncation() {
-    let place = ScratchDir::new("backup");
-    let file = place.arg("backup");
+    let dir = ScratchDir::new("backup");
+    let file = dir.arg("backup");
     let mut cluster = start();
     (0..TOPICS).for_each(|at| publish_numbers(&cluster.nodes[at % 3], &format!("t{at}"), 0..20));
     await_ready(&cluster.nodes[2]);
     cluster.nodes[2].kill9();
     eventually("the node is reported as lost", || status_of(&cluster.nodes[0], 2)["state"] == "lost");
-    let ran = against(&cluster.nodes[0], &format!("backup --compress {file}"));
-    assert!(ran.code == Some(2) && ran.stderr.contains("missing data from node2"), "{}", ran.stderr);
+    let output = against(&cluster.nodes[0], &format!("backup --compress {file}"));
+    assert!(output.code == Some(2) && output.stderr.contains("missing data from node2"), "{}", output.stderr);
     let contents = Command::new("gzip").args(["-dc", &file]).output().expect("gzip runs").stdout;
     let contents = String::from_utf8(contents).expect("lines");
     fs::write(&file, &contents[..contents.rfind("{\"primer_dump\"").expect("a part")]).expect("a file");
-    assert!(String::from_utf8_lossy(&restore(&place).stderr).contains("is truncated"));
+    assert!(String::from_utf8_lossy(&restore(&dir).stderr).contains("is truncated"));
     fs::write(&file, contents).expect("a file");
-    let restored = restore(&place);
+    let restored = restore(&dir);
     assert!(restored.status.success() && String::from_utf8_lossy(&restored.stderr).contains("no data from node2"));
-    expect_all(&place, 20, 20);
+    expect_all(&dir, 20, 20);
 }

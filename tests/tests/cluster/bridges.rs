@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use primer_harness::{Broker, Client, http::Http, ran::against};
+use primer_harness::{Broker, Client, cli::against, http::Http};
 use serde_json::{Value, json};
 
 use crate::{

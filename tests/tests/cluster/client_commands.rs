@@ -1,6 +1,6 @@
 //! Tests the client, retained message and ban commands over MQTT, sent to a node that does not serve the client.
 
-use primer_harness::{Broker, Client, ScratchDir, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, cli::against};
 use serde_json::{Value, json};
 
 use crate::cluster::{
@@ -40,10 +40,10 @@ fn column(rows: &Value, field: &str) -> Value {
 fn start() -> (Cluster, Client, Client) {
     let cluster = Cluster::start_with(2, DATA);
     for name in ["ann", "van"] {
-        with_password(&cluster.nodes[0], "create", name, "secret").said(0, &[]);
+        with_password(&cluster.nodes[0], "create", name, "secret").assert_stderr(0, &[]);
     }
     for rule in ["ann write $CONTROL/#", "ann read open/#", "van readwrite #"] {
-        against(&cluster.nodes[0], &format!("acl create --user {rule}")).said(0, &[]);
+        against(&cluster.nodes[0], &format!("acl create --user {rule}")).assert_stderr(0, &[]);
     }
     against(&cluster.nodes[0], "acl require on").printed(0, &[]);
     let ann = log_in(&cluster.nodes[0], "ann", "secret").expect("a user");
@@ -137,8 +137,8 @@ fn retained_commands_apply_subscribe_rules() {
 #[test]
 fn client_messages_omit_queue_deliveries() {
     let (cluster, mut ann, mut van) = start();
-    against(&cluster.nodes[0], "acl create --user ann read $queue/#").said(0, &[]);
-    against(&cluster.nodes[1], "acl create --user van readwrite $queue/#").said(0, &[]);
+    against(&cluster.nodes[0], "acl create --user ann read $queue/#").assert_stderr(0, &[]);
+    against(&cluster.nodes[1], "acl create --user van readwrite $queue/#").assert_stderr(0, &[]);
     van.manual_ack();
     van.subscribe("$queue/jobs", 1);
     van.publish("$queue/jobs", "x", 1);
@@ -151,7 +151,7 @@ fn client_messages_omit_queue_deliveries() {
 fn commands_require_permission_for_their_own_handler() {
     let (cluster, mut ann, mut van) = start();
     for handler in ["broker", "device"] {
-        against(&cluster.nodes[0], &format!("acl create --user van write $CONTROL/{handler}/v1")).said(0, &[]);
+        against(&cluster.nodes[0], &format!("acl create --user van write $CONTROL/{handler}/v1")).assert_stderr(0, &[]);
     }
     for (handler, command) in [
         ("client", json!({"command": "disconnectClient", "client": "ann"})),

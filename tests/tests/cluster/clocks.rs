@@ -4,8 +4,9 @@
 use std::{path::Path, process::Command, thread, time::Duration};
 
 use primer_harness::{
-    Client, Launch, ScratchDir, peers,
-    ran::{self, against},
+    Client, Launch, ScratchDir,
+    cli::{self, against},
+    peers,
 };
 
 use crate::cluster::{
@@ -170,8 +171,8 @@ fn backup_on_node_with_clock_behind_keeps_expiring_messages() {
     json(late, &["queue", "create", "jobs", "--ttl", "1h", "--copies", "all"]);
     publish_numbers(late, "$queue/jobs", 0..5);
     let [backup, data] = ["backup", "restored"].map(|name| clocked.folder.arg(name));
-    against(late, &format!("backup {backup}")).said(0, &[]);
-    ran::run(&["restore", "--data", &data, &backup], b"").said(0, &[]);
+    against(late, &format!("backup {backup}")).assert_stderr(0, &[]);
+    cli::run(&["restore", "--data", &data, &backup], b"").assert_stderr(0, &[]);
     let restored = Launch::new().args(&["--data", &data]).start();
     expect_numbers(&mut worker(&restored, "$queue/jobs"), 0..5);
 }
@@ -200,8 +201,8 @@ fn time_range_returns_all_records_around_wrong_timestamp() {
             publish_numbers(&node, "t", numbers);
         }
         let read = |range: &str| {
-            let ran = against(&node, &format!("log read l --raw {range}"));
-            Vec::from_iter(ran.text().lines().map(|line| line.parse::<u32>().expect("a number")))
+            let output = against(&node, &format!("log read l --raw {range}"));
+            Vec::from_iter(output.text().lines().map(|line| line.parse::<u32>().expect("a number")))
         };
         let in_range = read("--from 2030-06-01T11:30:00Z --to 2030-06-01T13:00:00Z");
         assert_eq!(in_range, Vec::from_iter(1..102), "{wrong}");

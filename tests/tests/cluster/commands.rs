@@ -4,8 +4,8 @@ use std::net::TcpListener;
 
 use primer_harness::{
     Broker, Client, Launch, TIMEOUT,
+    cli::{self, against},
     port::free_port,
-    ran::{self, against},
     wire::{self, Version},
 };
 use serde_json::Value;
@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cluster::fixture::{SECRET, cluster_args, eventually, json, primer};
 
 /// Starts a standalone broker with a data directory. Returns the broker and its arguments.
-fn alone(name: &str) -> (Broker, Vec<String>) {
+fn start_standalone(name: &str) -> (Broker, Vec<String>) {
     let args = cluster_args(name, free_port());
     let args: Vec<String> = args.into_iter().chain(["--data".to_owned(), "data".to_owned()]).collect();
     (Broker::with_args(&args.iter().map(String::as_str).collect::<Vec<_>>()), args)
@@ -36,8 +36,8 @@ fn fails(node: &Broker, arguments: &[&str], word: &str) {
 #[test]
 #[ignore = "slow"]
 fn brokers_join_and_leave_at_runtime() {
-    let (mut first, _) = alone("one");
-    let (mut two, _) = alone("two");
+    let (mut first, _) = start_standalone("one");
+    let (mut two, _) = start_standalone("two");
     fails(&two, &["cluster", "status"], "not part of a cluster");
     let created = json(&first, &["cluster", "create"]);
     let invitation = created["join"].as_str().expect("a line").to_owned();
@@ -85,7 +85,7 @@ fn brokers_join_and_leave_at_runtime() {
 
 #[test]
 fn last_node_leaves_cluster_with_its_data() {
-    let (mut only, _) = alone("only");
+    let (mut only, _) = start_standalone("only");
     json(&only, &["cluster", "create"]);
     Client::v5(only.addr(), "").publish("$queue/jobs", "kept", 1);
     assert_eq!(json(&only, &["cluster", "leave"])["was_alone"], true);
@@ -104,7 +104,7 @@ fn broker_remembers_cluster_without_join_flag() {
     let seed = format!("{SECRET}@127.0.0.1:{port}");
     let args: Vec<&str> = first.iter().map(String::as_str).chain(["--join", &seed]).collect();
     let first = Broker::with_args(&args);
-    let (mut second, args) = alone("second");
+    let (mut second, args) = start_standalone("second");
     second.kill9();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     for with in [&["--join", &*seed][..], &[]] {
@@ -141,10 +141,10 @@ fn wrong_secret_is_logged_and_joins_are_audited() {
 
 #[test]
 fn invite_prints_only_invitation_to_stdout() {
-    let (one, _) = alone("one");
-    let (two, _) = alone("two");
+    let (one, _) = start_standalone("one");
+    let (two, _) = start_standalone("two");
     let invited = against(&one, "cluster invite");
-    invited.said(0, &["expires in 15 minutes", "primer init --join"]);
+    invited.assert_stderr(0, &["expires in 15 minutes", "primer init --join"]);
     json(&two, &["cluster", "join", invited.stdout.trim_end()]);
     eventually("both nodes are connected", || states(&one) == ["one here", "two connected"]);
 }
@@ -155,31 +155,31 @@ fn health_waits_for_broker_to_start() {
     // Drop the first connection, so that the command can only succeed by retrying.
     let listener = TcpListener::bind(("127.0.0.1", port)).expect("a free port");
     listener.set_nonblocking(true).expect("a nonblocking listener");
-    let waiting = ran::start(&["health", "--wait", "1m", "-p", &port.to_string()]);
+    let waiting = cli::start(&["health", "--wait", "1m", "-p", &port.to_string()]);
     eventually("the command connects", || listener.accept().is_ok());
     drop(listener);
 
     let _broker = Launch::new().port(port).start();
-    assert_eq!(ran::end(waiting).text(), "ready\n");
+    assert_eq!(cli::end(waiting).text(), "ready\n");
 }
 
 #[test]
 fn ready_waits_for_second_node_until_timeout() {
-    let (one, _) = alone("one");
+    let (one, _) = start_standalone("one");
     let invitation = against(&one, "cluster invite").stdout;
-    let waiting = ran::start(&["cluster", "ready", "--wait", "1m", "-p", &one.port().to_string()]);
+    let waiting = cli::start(&["cluster", "ready", "--wait", "1m", "-p", &one.port().to_string()]);
     against(&one, "cluster ready --wait 500ms").failed(1, &["not safe to stop the broker"]);
 
-    let (two, _) = alone("two");
+    let (two, _) = start_standalone("two");
     json(&two, &["cluster", "join", invitation.trim_end()]);
-    assert_eq!(ran::end(waiting).text(), "safe to stop the broker\n");
+    assert_eq!(cli::end(waiting).text(), "safe to stop the broker\n");
 }
 
 /// Regression: nothing reported that two running nodes had the same name.
 #[test]
 fn duplicate_node_name_raises_alarm() {
-    let (one, _) = alone("gate");
-    let (two, _) = alone("gate");
+    let (one, _) = start_standalone("gate");
+    let (two, _) = start_standalone("gate");
     json(&two, &["cluster", "join", against(&one, "cluster invite").stdout.trim_end()]);
     eventually("the alarm is raised", || {
         against(&one, "status").stdout.contains("more than one running node is named \"gate\"")

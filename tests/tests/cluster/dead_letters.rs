@@ -1,6 +1,6 @@
 //! Tests dead letters in a queue with several consumer groups, on one node and in clusters.
 
-use primer_harness::{Broker, ran::against};
+use primer_harness::{Broker, cli::against};
 use serde_json::Value;
 
 use crate::cluster::fixture::{Sites, await_messages, await_ready, json, publish_numbers};
@@ -17,8 +17,8 @@ fn start(nodes: usize, options: &[&str]) -> Sites {
 
 /// Consumes all of a group's messages and settles them with `verdict`.
 fn take(node: &Broker, group: &str, verdict: &str) -> Vec<u32> {
-    let ran = against(node, &format!("queue get orders --group {group} {verdict} -n 100 --wait 500ms"));
-    let mut numbers = Vec::from_iter(ran.stdout.lines().map(|line| line.parse().expect("a number")));
+    let output = against(node, &format!("queue get orders --group {group} {verdict} -n 100 --wait 500ms"));
+    let mut numbers = Vec::from_iter(output.stdout.lines().map(|line| line.parse().expect("a number")));
     numbers.sort_unstable();
     numbers
 }

@@ -101,7 +101,7 @@ pub(crate) use primer_harness::eventually;
 #[derive(Debug)]
 pub(crate) struct Relay {
     pub(crate) port: u16,
-    ways: Arc<RelayState>,
+    state: Arc<RelayState>,
 }
 
 #[derive(Debug, Default)]
@@ -119,20 +119,20 @@ impl Relay {
     /// Starts a relay to a port.
     pub(crate) fn to(port: u16) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("failed to bind the relay port");
-        let ways = Arc::<RelayState>::default();
-        let relay = Self { port: listener.local_addr().expect("an address").port(), ways: Arc::clone(&ways) };
+        let state = Arc::<RelayState>::default();
+        let relay = Self { port: listener.local_addr().expect("an address").port(), state: Arc::clone(&state) };
         thread::spawn(move || {
             for stream in listener.incoming() {
-                if ways.is_over.load(Ordering::Relaxed) {
+                if state.is_over.load(Ordering::Relaxed) {
                     return;
                 }
                 let Ok(from) = stream else { continue };
                 let Ok(to) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) else { continue };
-                for (way, (from, to)) in [(&from, &to), (&to, &from)].into_iter().enumerate() {
+                for (direction, (from, to)) in [(&from, &to), (&to, &from)].into_iter().enumerate() {
                     let from = from.try_clone().expect("a socket");
                     let to = to.try_clone().expect("a socket");
-                    let ways = Arc::clone(&ways);
-                    thread::spawn(move || pass(&ways, way, from, to));
+                    let state = Arc::clone(&state);
+                    thread::spawn(move || pass(&state, direction, from, to));
                 }
             }
         });
@@ -141,51 +141,51 @@ impl Relay {
 
     /// Blocks traffic in both directions. Connections stay open, and new ones get no response.
     pub(crate) fn cut(&self) {
-        self.ways.cut.iter().for_each(|cut| cut.store(true, Ordering::Relaxed));
+        self.state.cut.iter().for_each(|cut| cut.store(true, Ordering::Relaxed));
     }
 
     /// Blocks traffic either to or from the node behind the relay.
     pub(crate) fn cut_one_way(&self, is_to_node: bool) {
-        self.ways.cut[usize::from(!is_to_node)].store(true, Ordering::Relaxed);
+        self.state.cut[usize::from(!is_to_node)].store(true, Ordering::Relaxed);
     }
 
     /// Limits each direction to `speed` kilobytes per second, like a mobile network. 0 means no limit.
     pub(crate) fn slow_down(&self, speed: u32) {
-        self.ways.speed.store(speed, Ordering::Relaxed);
+        self.state.speed.store(speed, Ordering::Relaxed);
     }
 
     /// Returns the total bytes relayed in both directions.
     pub(crate) fn passed(&self) -> usize {
-        self.ways.passed.load(Ordering::Relaxed)
+        self.state.passed.load(Ordering::Relaxed)
     }
 
     /// Unblocks traffic in both directions.
     pub(crate) fn heal(&self) {
-        self.ways.cut.iter().for_each(|cut| cut.store(false, Ordering::Relaxed));
+        self.state.cut.iter().for_each(|cut| cut.store(false, Ordering::Relaxed));
     }
 }
 
 impl Drop for Relay {
     fn drop(&mut self) {
-        self.ways.is_over.store(true, Ordering::Relaxed);
+        self.state.is_over.store(true, Ordering::Relaxed);
         drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port))); // wakes the listener
     }
 }
 
-fn pass(ways: &RelayState, way: usize, mut from: TcpStream, mut to: TcpStream) {
+fn pass(state: &RelayState, direction: usize, mut from: TcpStream, mut to: TcpStream) {
     from.set_read_timeout(Some(Duration::from_millis(50))).expect("a timeout");
     let mut buffer = vec![0; 64 << 10];
-    while !ways.is_over.load(Ordering::Relaxed) {
-        if ways.cut[way].load(Ordering::Relaxed) {
+    while !state.is_over.load(Ordering::Relaxed) {
+        if state.cut[direction].load(Ordering::Relaxed) {
             thread::sleep(Duration::from_millis(10));
             continue;
         }
-        let speed = ways.speed.load(Ordering::Relaxed);
+        let speed = state.speed.load(Ordering::Relaxed);
         let chunk_size = if speed == 0 { buffer.len() } else { 4 << 10 };
         match from.read(&mut buffer[..chunk_size]) {
             Ok(0) => break,
             Ok(len) if to.write_all(&buffer[..len]).is_ok() => {
-                ways.passed.fetch_add(len, Ordering::Relaxed);
+                state.passed.fetch_add(len, Ordering::Relaxed);
                 thread::sleep(Duration::from_micros((len as u64 * 1_000).checked_div(speed.into()).unwrap_or(0)));
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {}

@@ -5,7 +5,7 @@ use primer_harness::{Client, SILENCE, ScratchDir, wire::prop};
 use crate::cluster::fixture::Cluster;
 
 /// The "No matching subscribers" reason code.
-const NOBODY: u8 = 0x10;
+const NO_SUBSCRIBERS: u8 = 0x10;
 
 /// When a member dies, its unacknowledged messages go to a member on another node.
 #[test]
@@ -99,7 +99,7 @@ fn message_unreadable_by_all_members_is_acked() {
         publisher.publish("jobs/secret", "x", 1);
     }
     assert_eq!(publisher.publish("jobs/open/1", "y", 1), 0);
-    assert_eq!(publisher.publish("others", "z", 1), NOBODY);
+    assert_eq!(publisher.publish("others", "z", 1), NO_SUBSCRIBERS);
     let arrived = members.iter_mut().filter_map(|member| member.recv_publish(SILENCE));
     assert_eq!(arrived.map(|message| message.topic).collect::<Vec<_>>(), ["jobs/open/1"]);
 }

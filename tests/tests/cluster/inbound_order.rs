@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use primer_harness::{
-    Broker, Client, eventually,
-    ran::against,
+    Broker, Client,
+    cli::against,
+    eventually,
     wire::{self, Publish, Version, prop},
 };
 

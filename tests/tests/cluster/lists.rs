@@ -1,7 +1,7 @@
 //! Tests lists and statistics across three nodes, queried on the node without clients, including after another node has
 //! stopped.
 
-use primer_harness::{Client, TIMEOUT, http::Http, ran::against};
+use primer_harness::{Client, TIMEOUT, cli::against, http::Http};
 use serde_json::{Value, json};
 
 use crate::{

@@ -66,11 +66,11 @@ fn prepare(nodes: &[Broker], extras: Extras) -> Option<Broker> {
         await_voters(first, (nodes.len() - 1) | 1);
         nodes.iter().for_each(|node| drop(await_chain(node, 2)));
     }
-    let far = extras.has_bridge.then(Broker::start)?;
-    resume(&far, BRIDGE).subscribe("n/+", 1);
-    json(first, &["bridge", "create", "up", &format!("mqtt://{}", far.addr()), "--out", "n/+"]);
+    let remote = extras.has_bridge.then(Broker::start)?;
+    resume(&remote, BRIDGE).subscribe("n/+", 1);
+    json(first, &["bridge", "create", "up", &format!("mqtt://{}", remote.addr()), "--out", "n/+"]);
     probes::await_one_bridge(nodes);
-    Some(far)
+    Some(remote)
 }
 
 /// Applies `fail` to each node in turn, passing the node index and the fault number.
@@ -81,13 +81,13 @@ fn run<C>(
     fail: impl Fn(&Run, &mut C, usize, usize),
 ) {
     let faults = std::env::var("PRIMER_FAULTS").map_or(faults, |text| text.parse().expect("a number"));
-    let far = prepare(nodes(cluster), extras);
+    let remote = prepare(nodes(cluster), extras);
     let addresses: Vec<SocketAddr> = nodes(cluster).iter().map(Broker::addr).collect();
-    let ids = SUBSCRIBERS.into_iter().map(|(id, ..)| id).chain(far.as_ref().map(|_| BRIDGE));
+    let ids = SUBSCRIBERS.into_iter().map(|(id, ..)| id).chain(remote.as_ref().map(|_| BRIDGE));
     let tallies = ids.clone().filter_map(|id| Some((id.split(' ').next()?, Tally::default())));
     let run = &Run {
         alive: Mutex::new(addresses.clone()),
-        far: far.as_ref().map(Broker::addr),
+        remote: remote.as_ref().map(Broker::addr),
         tallies: Mutex::new(tallies.collect()),
         ..Run::default()
     };
@@ -109,10 +109,10 @@ fn run<C>(
             lock(&run.alive).clone_from(&addresses);
             run.with_throttled_load(|| {
                 run.probe_routes(nodes(cluster), fault);
-                far.iter().for_each(|_| probes::await_one_bridge(nodes(cluster)));
+                remote.iter().for_each(|_| probes::await_one_bridge(nodes(cluster)));
             });
         }
-        run.has_enough.store(true, Relaxed);
+        run.stop_publishing.store(true, Relaxed);
         eventually("the last publishes are acknowledged", || {
             publishers.iter().all(|publisher| publisher.is_finished())
         });

@@ -5,7 +5,7 @@ use primer_harness::SILENCE;
 use crate::cluster::fixture::{Cluster, DATA, eventually, json};
 
 /// The NO_MATCHING_SUBSCRIBERS reason code.
-const NOBODY: u8 = 0x10;
+const NO_SUBSCRIBERS: u8 = 0x10;
 
 #[test]
 fn publish_reaches_subscribers_on_all_nodes_once() {
@@ -25,7 +25,7 @@ fn publish_reaches_subscribers_on_all_nodes_once() {
                 assert_eq!((message.payload, message.qos, message.retain), (text.clone().into_bytes(), qos, false));
             }
         }
-        assert_eq!(publisher.publish("$house/other", "x", 1), NOBODY);
+        assert_eq!(publisher.publish("$house/other", "x", 1), NO_SUBSCRIBERS);
         publisher.disconnect();
     }
     subscribers.iter_mut().for_each(|subscriber| subscriber.expect_no_publish(SILENCE / 4));

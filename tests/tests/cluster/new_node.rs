@@ -7,8 +7,8 @@ use std::{
 
 use primer_harness::{
     Broker, Client, Launch,
+    cli::against,
     port::free_port,
-    ran::against,
     wire::{self, Version},
 };
 
@@ -46,7 +46,7 @@ fn refusal(node: &Broker) -> Option<u8> {
 fn anonymous_client_is_rejected_until_accounts_sync() {
     let port = free_port();
     let first = node("first", port).args(DATA).env("PRIMER_CLUSTER__SECRET", SECRET).start();
-    with_password(&first, "create", "van", "secret").said(0, &[]);
+    with_password(&first, "create", "van", "secret").assert_stderr(0, &[]);
     let mut van = log_in(&first, "van", "secret").expect("a user");
     van.subscribe("orders", 1);
     van.disconnect();
@@ -55,7 +55,7 @@ fn anonymous_client_is_rejected_until_accounts_sync() {
     for number in 0..20 {
         office.publish_retained(&format!("ballast/{number}"), [0; 10_000], 1); // the accounts will arrive late
     }
-    against(&first, "user require on").said(0, &[]);
+    against(&first, "user require on").assert_stderr(0, &[]);
 
     let relay = Relay::to(port);
     relay.cut();
@@ -120,7 +120,7 @@ fn new_nodes_do_not_vouch_for_each_other() {
 fn restarted_node_accepts_clients_while_peer_is_down() {
     let mut cluster = Cluster::start_with(2, DATA);
     cluster.nodes.iter().for_each(await_ready);
-    against(&cluster.nodes[0], "queue create jobs").said(0, &[]);
+    against(&cluster.nodes[0], "queue create jobs").assert_stderr(0, &[]);
     cluster.nodes.iter_mut().for_each(Broker::kill9);
     cluster.nodes[0].start_again();
     assert_eq!(refusal(&cluster.nodes[0]), None);

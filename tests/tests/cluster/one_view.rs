@@ -1,6 +1,6 @@
 //! Any node can report queue counters, rule state, partition reports and log levels for the whole cluster.
 
-use primer_harness::{http::Http, ran::against};
+use primer_harness::{cli::against, http::Http};
 use serde_json::{Value, json};
 
 use crate::cluster::fixture::{
@@ -99,7 +99,7 @@ fn log_level_is_set_cluster_wide_or_per_node() {
 #[test]
 fn queue_ls_reports_unreachable_node() {
     let mut cluster = Cluster::start(2);
-    against(&cluster.nodes[0], "queue create jobs").said(0, &[]);
+    against(&cluster.nodes[0], "queue create jobs").assert_stderr(0, &[]);
     cluster.nodes[1].kill9();
     against(&cluster.nodes[0], "queue ls").printed(0, &["jobs", "node1"]);
 }

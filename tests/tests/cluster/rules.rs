@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use primer_harness::{
     Broker, Client, SILENCE,
+    cli::{self, against},
     http::Http,
-    ran::{self, against},
 };
 use serde_json::json;
 
@@ -147,10 +147,10 @@ fn trace_includes_calls_on_other_nodes() {
     let cluster =
         start(r#"rule("gate", "in", #{ stage: "ingress" }, |msg| { ok }); rule("r", "other", |msg| { ok });"#);
     let mut publisher = cluster.client(1, "publisher");
-    let mut trace = ran::start(&["rule", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
+    let mut trace = cli::start(&["rule", "trace", "gate", "-n", "2", "-p", &cluster.nodes[0].port().to_string()]);
     eventually("the trace has two calls", || {
         publisher.publish("in", "far away", 1);
         trace.try_wait().expect("a process").is_some()
     });
-    ran::end(trace).printed(0, &["far away"]);
+    cli::end(trace).printed(0, &["far away"]);
 }

@@ -1,10 +1,11 @@
 //! A pair set up with `primer init` and `primer init --join`, whose link can be cut.
 
 use primer_harness::{
-    Broker, Client, Launch, ScratchDir, peers,
+    Broker, Client, Launch, ScratchDir,
+    cli::{self, against},
+    peers,
     port::free_port,
     program,
-    ran::{self, against},
 };
 use serde_json::Value;
 
@@ -49,7 +50,7 @@ impl Site {
         };
         let first = start(0, &[]);
         let port = first.port().to_string();
-        ran::run(&["user", "create", "app", "--permissions", "app", "-p", &port], b"secret").text();
+        cli::run(&["user", "create", "app", "--permissions", "app", "-p", &port], b"secret").text();
         let invitation = against(&first, "cluster invite --json").json();
         let second = start(1, &["--join", invitation["join"].as_str().expect("an invitation")]);
         let site = Self { nodes: [first, second], relays, _directories: directories };

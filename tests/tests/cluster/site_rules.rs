@@ -8,7 +8,7 @@ use std::{
 
 use primer_harness::{
     Client, SILENCE,
-    ran::{self, against},
+    cli::{self, against},
 };
 use serde_json::Value;
 
@@ -173,7 +173,7 @@ fn stalled_alarm_lists_everything_and_its_command_resumes_it() {
     let commands: Vec<&str> = hint.split('`').filter_map(|part| part.strip_prefix("primer ")).collect();
     assert_eq!(commands.len(), 2, "{hint}");
     for command in commands {
-        ran::run(&command.split(' ').collect::<Vec<_>>(), b"").text();
+        cli::run(&command.split(' ').collect::<Vec<_>>(), b"").text();
     }
     assert_eq!(worker.recv().text(), "job");
     eventually("the alarms clear", || site.alarm(1, "stalled").is_none() && site.alarm(1, "log_blocked").is_none());

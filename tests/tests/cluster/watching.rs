@@ -1,17 +1,17 @@
 //! Cluster-wide queries, always sent to a node that hosts none of the clients.
 
-use primer_harness::ran::against;
+use primer_harness::cli::against;
 use serde_json::{Value, json};
 
 use crate::cluster::fixture::{Cluster, await_messages, eventually, json, publish_numbers, subscribe_and_leave};
 
 /// Polls the first node until its overview satisfies a condition.
 #[track_caller]
-fn overview(cluster: &Cluster, what: &str, mut is_so: impl FnMut(&Value) -> bool) -> Value {
+fn overview(cluster: &Cluster, what: &str, mut condition: impl FnMut(&Value) -> bool) -> Value {
     let mut all = Value::Null;
     eventually(what, || {
         all = json(&cluster.nodes[0], &["top"]);
-        is_so(&all)
+        condition(&all)
     });
     all
 }

@@ -9,10 +9,10 @@ fn valid_config_passes_with_warnings() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     for line in ["config check -c primer.toml", "serve --config primer.toml --test-config"] {
         let output = folder.run(line, &[]);
-        output.says(&["warning: primer.toml:4: listeners.tcp.lan.bind: anyone who can reach", "\nok\n"]);
+        output.assert_success(&["warning: primer.toml:4: listeners.tcp.lan.bind: anyone who can reach", "\nok\n"]);
     }
     let output = folder.run("config check", &[("PRIMER_CONFIG", "primer.toml"), ("PRIMER_USER", "a:b")]);
-    output.says(&["ok\n"]);
+    output.assert_success(&["ok\n"]);
     assert_eq!(output.stdout, "checked primer.toml\nok\n", "there must be no warning when users are configured");
 }
 
@@ -25,7 +25,7 @@ fn invalid_config_reports_all_errors_and_does_not_start() {
     {
         let output = folder.run(line, &[("PRIMER_MQTT__MAX_QOSS", "1")]);
         assert_eq!(output.code, Some(1), "{}", output.stderr);
-        output.refuses(&[
+        output.assert_failure(&[
             "PRIMER_MQTT__MAX_QOSS: unknown environment variable\nhint: did you mean `PRIMER_MQTT__MAX_QOS`?",
             "etc/primer.toml:2: mqtt.max_qos: must be an integer from 0 to 2, got 7",
             "etc/primer.toml:3: listeners.ssl.a.certfile: missing required setting",
@@ -40,38 +40,42 @@ fn invalid_config_reports_all_errors_and_does_not_start() {
 fn unreadable_config_file_is_named_in_error() {
     let folder = Folder::new(&[("folder/x", ""), ("bad.toml", "a = [1,\n")]);
     std::fs::write(folder.path("binary.toml"), [0xff, 0xfe, 0]).expect("a file");
-    folder.run("config check -c none.toml", &[]).refuses(&["--config: failed to read none.toml: No such file"]);
-    folder.run("config check -c folder", &[]).refuses(&["--config: failed to read folder: Is a directory"]);
-    folder.run("config check -c binary.toml", &[]).refuses(&["failed to read binary.toml: ", "UTF-8"]);
-    folder.run("config check -c bad.toml", &[]).refuses(&["bad.toml:", "column "]);
+    folder.run("config check -c none.toml", &[]).assert_failure(&["--config: failed to read none.toml: No such file"]);
+    folder.run("config check -c folder", &[]).assert_failure(&["--config: failed to read folder: Is a directory"]);
+    folder.run("config check -c binary.toml", &[]).assert_failure(&["failed to read binary.toml: ", "UTF-8"]);
+    folder.run("config check -c bad.toml", &[]).assert_failure(&["bad.toml:", "column "]);
     // Reading stops at the size limit, even if the file is endless.
-    folder.run("config check -c /dev/zero", &[]).refuses(&["failed to read /dev/zero: file is larger than 4 MiB"]);
+    folder
+        .run("config check -c /dev/zero", &[])
+        .assert_failure(&["failed to read /dev/zero: file is larger than 4 MiB"]);
 }
 
 #[test]
 fn explain_shows_value_and_source() {
     let folder = Folder::new(&[("primer.toml", GOOD)]);
     let explain = |line: &str, environment: &[(&str, &str)]| folder.run(&format!("config explain {line}"), environment);
-    explain("-c primer.toml mqtt.max_qos", &[]).says(&["mqtt.max_qos = 1\n", "from      primer.toml:2"]);
+    explain("-c primer.toml mqtt.max_qos", &[]).assert_success(&["mqtt.max_qos = 1\n", "from      primer.toml:2"]);
     let environment = [("PRIMER_CONFIG", "primer.toml"), ("PRIMER_MQTT__MAX_QOS", "0")];
-    explain("mqtt.max_qos", &environment).says(&["mqtt.max_qos = 0\n", "from      PRIMER_MQTT__MAX_QOS\n"]);
-    explain("mqtt.max_qos --set mqtt.max_qos=2", &environment).says(&["mqtt.max_qos = 2\n", "from      --set\n"]);
+    explain("mqtt.max_qos", &environment).assert_success(&["mqtt.max_qos = 0\n", "from      PRIMER_MQTT__MAX_QOS\n"]);
+    explain("mqtt.max_qos --set mqtt.max_qos=2", &environment)
+        .assert_success(&["mqtt.max_qos = 2\n", "from      --set\n"]);
     let output = explain("-c primer.toml --set storage.commit_delay=20ms", &[]);
-    output.says(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.commit_delay = \"20ms\"  # --set\n"]);
+    output.assert_success(&["mqtt.max_qos = 1  # primer.toml:2\n", "storage.commit_delay = \"20ms\"  # --set\n"]);
     assert!(!output.stdout.contains("default"), "{}", output.stdout);
     Folder::new(&[])
         .run("config explain --all", &[])
-        .says(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
+        .assert_success(&["listeners.tcp.default.bind = \"localhost:1883\"  # default\n"]);
     explain("max_inflight_messages", &[])
-        .says(&["mosquitto's max_inflight_messages corresponds to mqtt.max_inflight and "]);
-    explain("mqtt.max_qoss", &[]).refuses(&["mqtt.max_qoss: unknown setting\nhint: did you mean `mqtt.max_qos`?"]);
+        .assert_success(&["mosquitto's max_inflight_messages corresponds to mqtt.max_inflight and "]);
+    explain("mqtt.max_qoss", &[])
+        .assert_failure(&["mqtt.max_qoss: unknown setting\nhint: did you mean `mqtt.max_qos`?"]);
 }
 
 #[test]
 fn show_round_trips_and_redacts_passwords() {
     let folder = Folder::new(&[("primer.toml", GOOD), ("q.toml", "[queues.'a/+']\npriority = 7\n")]);
     let output = folder.run("config show -c primer.toml --queues q.toml --data d --set mqtt.max_inflight=9", &[]);
-    output.says(&[
+    output.assert_success(&[
         "max_qos = 1\n",
         "[listeners.tcp.lan]\n",
         "[queues.\"a/+\"]\n",
@@ -79,13 +83,13 @@ fn show_round_trips_and_redacts_passwords() {
         "max_inflight = 9\n",
     ]);
     folder.write("again.toml", &output.stdout);
-    folder.run("config check -c again.toml", &[]).says(&["ok\n"]);
+    folder.run("config check -c again.toml", &[]).assert_success(&["ok\n"]);
     assert_eq!(folder.run("config show -c again.toml", &[]).stdout, output.stdout);
     let output = folder.run("config show --user ann:swordfish", &[]);
-    output.says(&["users = [\"ann:***\"]"]);
+    output.assert_success(&["users = [\"ann:***\"]"]);
     assert!(!output.stdout.contains("swordfish"));
     let output = folder.run("config check --user :swordfish", &[]);
-    output.refuses(&["--user: access.users: must be a list of \"NAME:PASSWORD\" strings"]);
+    output.assert_failure(&["--user: access.users: must be a list of \"NAME:PASSWORD\" strings"]);
     assert!(!output.stderr.contains("swordfish"), "{}", output.stderr);
 }
 
@@ -115,6 +119,6 @@ fn invalid_option_is_named_in_error() {
         ("serve --queues none", "--queues: failed to read none"),
         ("serve --disk-limit 1G", "--data"),
     ] {
-        folder.run(line, &[]).refuses(&[text]);
+        folder.run(line, &[]).assert_failure(&[text]);
     }
 }

@@ -54,14 +54,14 @@ impl Folder {
 impl CommandOutput {
     /// Asserts that the command succeeded and that stdout contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn says(&self, expected: &[&str]) {
+    pub(crate) fn assert_success(&self, expected: &[&str]) {
         assert_eq!(self.code, Some(0), "{}{}", self.stdout, self.stderr);
-        self.prints(expected);
+        self.assert_stdout(expected);
     }
 
     /// Asserts that stdout contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn prints(&self, expected: &[&str]) {
+    pub(crate) fn assert_stdout(&self, expected: &[&str]) {
         for text in expected {
             assert!(self.stdout.contains(text), "{text:?} not found in {}", self.stdout);
         }
@@ -69,7 +69,7 @@ impl CommandOutput {
 
     /// Asserts that the command failed and that stderr contains every string in `expected`.
     #[track_caller]
-    pub(crate) fn refuses(&self, expected: &[&str]) {
+    pub(crate) fn assert_failure(&self, expected: &[&str]) {
         assert!(matches!(self.code, Some(1 | 2)), "{:?}: {}{}", self.code, self.stdout, self.stderr);
         for text in expected {
             assert!(self.stderr.contains(text), "{text:?} not found in {}", self.stderr);

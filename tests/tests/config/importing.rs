@@ -17,7 +17,7 @@ fn import_converts_mosquitto_conf_to_toml() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let output = folder.run("import mosquitto.conf", &[]);
     assert_eq!(output.code, Some(3), "the disabled bridge must count as a behavior change");
-    output.prints(&[
+    output.assert_stdout(&[
         "[listeners.tcp.1883]\nbind = \"127.0.0.1:1883\"",
         "max_inflight = 40",
         "[bridges.other]\nenabled = false\naddress = \"mqtts://192.0.2.1:1883\"",
@@ -28,10 +28,10 @@ fn import_converts_mosquitto_conf_to_toml() {
     assert!(needless.starts_with("mosquitto.conf:3: autosave_interval: "), "{}", output.stderr);
     assert_eq!(folder.run("import mosquitto.conf --output primer.toml", &[]).code, Some(3));
     assert_eq!(folder.read("primer.toml"), output.stdout);
-    folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
-    folder.run("import mosquitto.conf -o primer.toml", &[]).refuses(&["primer.toml already exists"]);
+    folder.run("config check -c primer.toml", &[]).assert_success(&["ok\n"]);
+    folder.run("import mosquitto.conf -o primer.toml", &[]).assert_failure(&["primer.toml already exists"]);
     // An existing output file is reported before the input file is read.
-    folder.run("import none.conf -o primer.toml", &[]).refuses(&["primer.toml already exists\nhint: "]);
+    folder.run("import none.conf -o primer.toml", &[]).assert_failure(&["primer.toml already exists\nhint: "]);
     assert_eq!(folder.read("primer.toml"), output.stdout);
 }
 
@@ -39,19 +39,20 @@ fn import_converts_mosquitto_conf_to_toml() {
 fn import_errors_include_line_numbers() {
     let folder = Folder::new(&[("mosquitto.conf", "\nlistener x\nmax_qos 9\n")]);
     let output = folder.run("import mosquitto.conf", &[]);
-    output.refuses(&[
+    output.assert_failure(&[
         "mosquitto.conf:2: listener: must be a port number",
         "mosquitto.conf:3: max_qos: must be an integer from 0 to 2, got 9",
     ]);
     assert!(output.stdout.is_empty(), "{}", output.stdout);
-    folder.run("import none.conf", &[]).refuses(&["none.conf: failed to read file"]);
+    folder.run("import none.conf", &[]).assert_failure(&["none.conf: failed to read file"]);
 }
 
 #[test]
 fn unknown_mosquitto_option_fails_import() {
     let folder = Folder::new(&[("m.conf", "listener 1883\nalow_anonymous true\n")]);
     let output = folder.run("import m.conf", &[]);
-    output.refuses(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
+    output
+        .assert_failure(&["m.conf:2: alow_anonymous: unknown mosquitto option\nhint: did you mean `allow_anonymous`?"]);
     assert_eq!((output.code, &*output.stdout), (Some(1), ""));
 }
 
@@ -59,9 +60,9 @@ fn unknown_mosquitto_option_fails_import() {
 fn serving_mosquitto_conf_suggests_import() {
     let folder = Folder::new(&[("mosquitto.conf", CONF)]);
     let output = folder.run("serve -c mosquitto.conf", &[]);
-    let says = "error: mosquitto.conf:1: this looks like a mosquitto.conf, not a TOML file\n\
+    let expected = "error: mosquitto.conf:1: this looks like a mosquitto.conf, not a TOML file\n\
                 hint: convert it with `primer import mosquitto.conf`\n";
-    assert_eq!((output.code, &*output.stderr), (Some(1), says));
+    assert_eq!((output.code, &*output.stderr), (Some(1), expected));
 }
 
 #[test]
@@ -93,11 +94,11 @@ fn plugin_files_become_listener_password_and_acl_files() {
          auth_opt_files_password_path users\nauth_opt_files_acl_path acl",
     ] {
         let folder = Folder::new(&[("m.conf", lines), ("users", ""), ("acl", "user admin\ntopic #\n")]);
-        folder.run("import m.conf -o primer.toml", &[]).says(&[]);
+        folder.run("import m.conf -o primer.toml", &[]).assert_success(&[]);
         let toml = folder.read("primer.toml");
         let is_named = |key: &str, file: &str| toml.lines().any(|line| line.starts_with(key) && line.contains(file));
         assert!(is_named("password_file", "users") && is_named("acl_file", "acl"), "{toml}");
         assert_eq!(toml.contains("separate_access = true"), lines.contains("plugin_use"), "{toml}");
-        folder.run("config check -c primer.toml", &[]).says(&["ok\n"]);
+        folder.run("config check -c primer.toml", &[]).assert_success(&["ok\n"]);
     }
 }

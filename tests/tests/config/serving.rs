@@ -24,7 +24,7 @@ fn configured_queues_exist_at_startup() {
     let folder = Folder::new(&[("primer.toml", "[queues.jobs]\npriority = 7\n")]);
     let broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
     let info = format!("queue show jobs --json -p {}", broker.port());
-    folder.run(&info, &[]).says(&["\"priority\":7"]);
+    folder.run(&info, &[]).assert_success(&["\"priority\":7"]);
 }
 
 #[test]
@@ -32,9 +32,9 @@ fn users_file_admits_only_listed_users() {
     let folder = Folder::new(&[("secret", "ann:pass:word\n")]);
     let broker = Launch::new().env("PRIMER_ACCESS__USERS_FILE", &folder.path("secret")).start();
     let list = |arguments: &str| folder.run(&format!("queue ls -p {} {arguments}", broker.port()), &[]);
-    list("-u ann -P pass:word").refuses(&["permission denied to manage"]);
-    list("-u ann -P other").refuses(&["bad user name or password"]);
-    list("-h 127.0.0.1").refuses(&["-u NAME -P PASSWORD"]);
+    list("-u ann -P pass:word").assert_failure(&["permission denied to manage"]);
+    list("-u ann -P other").assert_failure(&["bad user name or password"]);
+    list("-h 127.0.0.1").assert_failure(&["-u NAME -P PASSWORD"]);
     assert!(!broker.stderr().contains("pass:word"), "{}", broker.stderr());
 }
 
@@ -44,14 +44,14 @@ fn reload_applies_live_settings_and_rejects_invalid_config() {
     let folder = Folder::new(&[("primer.toml", file)]);
     let mut broker = Launch::new().args(&["-c", &folder.path("primer.toml")]).start();
     folder.write("primer.toml", "[mqtt]\nmax_qos = 9\n");
-    broker.hang_up();
+    broker.sighup();
     let _ = broker.wait_for_line("failed to reload configuration; keeping current settings");
     assert!(broker.wait_for_line("primer.toml:2: ").contains("mqtt.max_qos"));
     folder.write(
         "primer.toml",
         "[log]\nlevel = 'debug'\n[node]\nname = 'n'\n[queues.a]\npriority = 1\n[queues.b]\npriority = 8\n",
     );
-    broker.hang_up();
+    broker.sighup();
     let _ = broker.wait_for_line("setting=log.level change=changed from \"info\" to \"debug\"");
     assert!(
         broker
@@ -59,8 +59,8 @@ fn reload_applies_live_settings_and_rejects_invalid_config() {
             .contains("requires a restart")
     );
     let _ = broker.wait_for_line("setting=queues.b change=added");
-    folder.run(&format!("queue put b -m x -p {}", broker.port()), &[]).says(&[]);
-    folder.run(&format!("queue show b --json -p {}", broker.port()), &[]).says(&["\"priority\":8"]);
+    folder.run(&format!("queue put b -m x -p {}", broker.port()), &[]).assert_success(&[]);
+    folder.run(&format!("queue show b --json -p {}", broker.port()), &[]).assert_success(&["\"priority\":8"]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use primer_harness::{
     Broker, Client, ScratchDir, Version,
-    ran::against,
+    cli::against,
     wire::{self, Ack},
 };
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use primer_harness::{Broker, Client, ScratchDir, http::Http, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, cli::against, http::Http};
 
 use crate::cluster::fixture::{Cluster, DATA, eventually};
 

@@ -3,8 +3,9 @@
 use std::{io::Write, process::Stdio, time::Duration};
 
 use primer_harness::{
-    Broker, Client, peers, program,
-    ran::{self, against},
+    Broker, Client,
+    cli::{self, against},
+    peers, program,
 };
 
 fn with_jobs(count: usize) -> Broker {
@@ -57,7 +58,7 @@ fn purge_asks_for_confirmation_on_terminal() {
         script.args(["-qec", &line, "/dev/null"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut terminal = script.spawn().expect("it runs");
         terminal.stdin.as_mut().expect("a pipe").write_all(answer.as_bytes()).expect("it reads");
-        ran::end(terminal).printed(code, &["[y/N]"]);
+        cli::end(terminal).printed(code, &["[y/N]"]);
         assert_eq!(waiting(&broker), left);
     }
 }
@@ -100,7 +101,7 @@ fn subscription_that_can_never_deliver_is_rejected() {
     for filter in ["$queue/q/plant/#", "$queue/q/plant/7", "$dead/q/plant/#", "$browse/q/plant/#", "$delayed/5/a"] {
         assert_eq!(client.subscribe(filter, 1), 0x8F, "{filter}");
     }
-    against(&broker, "sub -V 5 -t $queue/q/plant/#").said(1, &["do not support topic filters"]);
+    against(&broker, "sub -V 5 -t $queue/q/plant/#").assert_stderr(1, &["do not support topic filters"]);
     assert_eq!(client.subscribe("$queue/q/urgent", 1), 1, "a worker may subscribe before its queue exists");
     against(&broker, "queue create q/plant").text();
     assert_eq!(client.subscribe("$queue/q/plant/#", 1), 1);

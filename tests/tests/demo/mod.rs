@@ -7,7 +7,7 @@ use std::{
     process::{Child, ChildStdout, Command, Stdio},
 };
 
-use primer_harness::{Client, ScratchDir, program, ran};
+use primer_harness::{Client, ScratchDir, cli, program};
 
 use crate::cluster::fixture::eventually;
 
@@ -51,7 +51,7 @@ impl Demo {
     }
 
     fn command(&self, words: &[&str]) -> serde_json::Value {
-        ran::run(&[words, &["--json", "-p", self.after("port ")[0]]].concat(), b"").json()
+        cli::run(&[words, &["--json", "-p", self.after("port ")[0]]].concat(), b"").json()
     }
 
     /// Waits for the demo to exit, asserts that it left nothing behind, and returns the exit code.

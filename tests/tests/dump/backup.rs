@@ -9,7 +9,7 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use primer_harness::{Broker, Client, ScratchDir, eventually, http::Http, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, cli::against, eventually, http::Http};
 use serde_json::{Value, json};
 
 use crate::dump::fixture::{durable, files, primer, serve, small_store};
@@ -32,9 +32,9 @@ fn large(number: u32) -> String {
     format!("{number:<50000}")
 }
 
-fn restore(place: &ScratchDir, file: &str) -> Broker {
-    primer(&["restore", "--data", &place.arg("restored"), file]).good();
-    serve(&place.arg("restored"))
+fn restore(dir: &ScratchDir, file: &str) -> Broker {
+    primer(&["restore", "--data", &dir.arg("restored"), file]).assert_success();
+    serve(&dir.arg("restored"))
 }
 
 #[track_caller]
@@ -71,15 +71,15 @@ fn read(client: &mut Client, started: &Value) -> Result<Vec<u8>, String> {
 #[test]
 #[ignore = "slow"]
 fn backup_under_load_includes_all_acked_messages() {
-    let place = ScratchDir::new("backup");
-    let file = place.arg("backup.jsonl.gz");
+    let dir = ScratchDir::new("backup");
+    let file = dir.arg("backup.jsonl.gz");
     let broker = start("64M");
     against(&broker, "queue create jobs --bind t --json").json();
     against(&broker, "log create l --bind t --json").json();
     subscribe_and_leave(&broker, "away", "t");
     let acknowledged = AtomicU32::new(0);
     let is_over = AtomicBool::new(false);
-    let (before, ran) = std::thread::scope(|scope| {
+    let (before, output) = std::thread::scope(|scope| {
         scope.spawn(|| {
             let mut publisher = Client::v5(broker.addr(), "publisher");
             for number in (0..900).take_while(|_| !is_over.load(SeqCst)) {
@@ -96,13 +96,13 @@ fn backup_under_load_includes_all_acked_messages() {
         eventually("the load has started", || acknowledged.load(SeqCst) > 100);
         eventually("the first segment is compacted", || !broker.dir().join(FIRST_SEGMENT).exists());
         let before = acknowledged.load(SeqCst);
-        let ran = against(&broker, &format!("backup {file}"));
+        let output = against(&broker, &format!("backup {file}"));
         is_over.store(true, SeqCst);
-        (before, ran)
+        (before, output)
     });
-    assert_eq!((ran.code, &*ran.stderr), (Some(0), ""));
+    assert_eq!((output.code, &*output.stderr), (Some(0), ""));
     assert_eq!(fs::metadata(&file).expect("the file").permissions().mode() & 0o777, 0o600);
-    let restored = restore(&place, &file);
+    let restored = restore(&dir, &file);
     expect_numbers(durable(&restored, "away"), before);
     expect_numbers(subscriber(&restored, "$queue/jobs"), before);
     expect_numbers(subscriber(&restored, "$log/l/from/earliest"), before);
@@ -113,7 +113,7 @@ fn backup_under_load_includes_all_acked_messages() {
 #[test]
 #[ignore = "slow"]
 fn slow_backup_keeps_snapshot_without_blocking_compaction() {
-    let place = ScratchDir::new("backup");
+    let dir = ScratchDir::new("backup");
     let broker = start("64M");
     against(&broker, "log create l --bind t --json").json();
     subscribe_and_leave(&broker, "away", "t");
@@ -128,8 +128,8 @@ fn slow_backup_keeps_snapshot_without_blocking_compaction() {
     expect_numbers(durable(&broker, "away"), 150);
     against(&broker, "log rm l --json").json();
     eventually("the first segment is compacted", || !broker.dir().join(FIRST_SEGMENT).exists());
-    fs::write(place.arg("backup"), read(&mut publisher, &started).expect("a backup")).expect("a file");
-    let restored = restore(&place, &place.arg("backup"));
+    fs::write(dir.arg("backup"), read(&mut publisher, &started).expect("a backup")).expect("a file");
+    let restored = restore(&dir, &dir.arg("backup"));
     expect_numbers(durable(&restored, "away"), 150);
     expect_numbers(subscriber(&restored, "$log/l/from/earliest"), 150);
     let mut stays = durable(&restored, "stays");
@@ -156,24 +156,24 @@ fn backup_is_aborted_to_free_disk_space() {
 
 #[test]
 fn rest_backup_is_restorable_and_audited() {
-    let place = ScratchDir::new("backup");
-    small_store(&place.arg("data"), "away", 3);
-    let broker = serve(&place.arg("data"));
+    let dir = ScratchDir::new("backup");
+    small_store(&dir.arg("data"), "away", 3);
+    let broker = serve(&dir.arg("data"));
     let http = Http::as_role(&broker, "administrator");
     let mut response = Vec::new();
     http.open("GET backup").read_to_end(&mut response).expect("a response");
     let body = response.windows(4).position(|bytes| bytes == b"\r\n\r\n").expect("a head") + 4;
     assert!(String::from_utf8_lossy(&response[..body]).contains("-with-secrets.jsonl.gz\""));
-    fs::write(place.arg("backup"), &response[body..]).expect("a file");
+    fs::write(dir.arg("backup"), &response[body..]).expect("a file");
     http.expect("GET audit", 200, &["GET /backup with secrets"]);
-    assert_eq!(durable(&restore(&place, &place.arg("backup")), "away").recv().text(), "message 0 for away");
+    assert_eq!(durable(&restore(&dir, &dir.arg("backup")), "away").recv().text(), "message 0 for away");
 }
 
 #[test]
 fn truncated_or_corrupt_backup_leaves_store_unchanged() {
-    let place = ScratchDir::new("backup");
-    let data = place.arg("data");
-    let file = place.arg("backup.gz");
+    let dir = ScratchDir::new("backup");
+    let data = dir.arg("data");
+    let file = dir.arg("backup.gz");
     small_store(&data, "away", 50);
     let mut broker = serve(&data);
     assert_eq!(against(&broker, &format!("backup {file}")).code, Some(0));
@@ -196,12 +196,12 @@ fn truncated_or_corrupt_backup_leaves_store_unchanged() {
 
 #[test]
 fn failed_backup_keeps_previous_file() {
-    let place = ScratchDir::new("backup");
-    let file = place.arg("backup");
+    let dir = ScratchDir::new("backup");
+    let file = dir.arg("backup");
     let earlier = r#"{"an earlier": "backup"}"#;
     fs::write(&file, earlier).expect("a file");
-    let ran = against(&Broker::start(), &format!("backup {file}"));
-    assert!(ran.code == Some(1) && ran.stderr.contains("--data DIR"), "{}", ran.stderr);
+    let output = against(&Broker::start(), &format!("backup {file}"));
+    assert!(output.code == Some(1) && output.stderr.contains("--data DIR"), "{}", output.stderr);
     assert_eq!(fs::read_to_string(&file).expect("the file"), earlier);
     assert!(!Path::new(&format!("{file}.part")).exists());
 }

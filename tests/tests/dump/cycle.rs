@@ -147,26 +147,26 @@ fn find(broker: &Broker, left: &FilledState) {
 #[test]
 #[ignore = "slow"]
 fn restored_broker_resumes_where_original_stopped() {
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
-    let third = place.arg("third");
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
+    let third = dir.arg("third");
     let broker = serve(&first);
     let left = fill(&broker);
     stop(broker);
-    let before = files(&place.file("first"));
-    let dump = primer(&["backup", "--data", &first]).good();
-    assert!(before == files(&place.file("first")), "a dump must not modify the store");
+    let before = files(&dir.file("first"));
+    let dump = primer(&["backup", "--data", &first]).assert_success();
+    assert!(before == files(&dir.file("first")), "a dump must not modify the store");
     assert!(dump.stderr.starts_with("note: the backup includes secrets"), "{}", dump.stderr);
-    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
+    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).assert_success();
     // Repeat with a compressed file.
-    let packed = place.arg("dump.gz");
-    primer(&["backup", "--data", &second, &packed]).good();
+    let packed = dir.arg("dump.gz");
+    primer(&["backup", "--data", &second, &packed]).assert_success();
     assert!(std::fs::read(&packed).expect("the dump").starts_with(&[0x1F, 0x8B]));
-    primer(&["restore", "--data", &third, &packed]).good();
+    primer(&["restore", "--data", &third, &packed]).assert_success();
     for data in [&second, &third] {
-        primer(&["store", "check", "--data", data]).good();
-        let again = primer(&["backup", "--data", data]).good();
+        primer(&["store", "check", "--data", data]).assert_success();
+        let again = primer(&["backup", "--data", data]).assert_success();
         assert_eq!(content(&dump.stdout), content(&again.stdout));
     }
     let lines = lines(&dump.stdout);
@@ -181,16 +181,16 @@ fn restored_broker_resumes_where_original_stopped() {
 /// Retained messages published after a restore don't overwrite the restored ones.
 #[test]
 fn new_retained_messages_coexist_with_restored_ones() {
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
     let broker = serve(&first);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("old/0", "old", 1);
     publisher.publish_retained("old/1", "old", 1);
     stop(broker);
-    let dump = primer(&["backup", "--data", &first]).good();
-    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
+    let dump = primer(&["backup", "--data", &first]).assert_success();
+    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).assert_success();
     let broker = serve(&second);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish_retained("new/0", "new", 1);
@@ -216,9 +216,9 @@ pub(super) fn guide_example_dump() -> String {
 
 #[test]
 fn guide_example_dump_round_trips() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let example = guide_example_dump();
-    let data = place.arg("data");
-    primer_with(&["restore", "--data", &data, "-"], example.as_bytes()).good();
-    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(example.as_bytes()));
+    let data = dir.arg("data");
+    primer_with(&["restore", "--data", &data, "-"], example.as_bytes()).assert_success();
+    assert_eq!(content(&primer(&["backup", "--data", &data]).assert_success().stdout), content(example.as_bytes()));
 }

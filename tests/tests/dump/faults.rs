@@ -8,22 +8,22 @@ use primer_harness::{Client, ScratchDir};
 use crate::dump::fixture::{content, files, primer, primer_with, rows, serve, small_store, stop};
 
 /// Creates a store and returns its dump.
-fn dumped(place: &ScratchDir) -> Vec<u8> {
-    let data = place.arg("data");
+fn dumped(dir: &ScratchDir) -> Vec<u8> {
+    let data = dir.arg("data");
     small_store(&data, "s", 20);
-    primer(&["backup", "--data", &data]).good().stdout
+    primer(&["backup", "--data", &data]).assert_success().stdout
 }
 
 /// Asserts that restoring into a new directory fails, both from a file and from stdin, and leaves no files behind.
 #[track_caller]
-pub(crate) fn refused(place: &ScratchDir, dump: &[u8], expected: &[&str]) {
-    let file = place.arg("bad");
-    let target = place.arg("target");
+pub(crate) fn refused(dir: &ScratchDir, dump: &[u8], expected: &[&str]) {
+    let file = dir.arg("bad");
+    let target = dir.arg("target");
     fs::write(&file, dump).expect("a file");
     primer(&["restore", "--data", &target, &file]).failed_with(expected);
-    assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore wrote files");
+    assert!(file_paths_in(&dir.file("target")).is_empty(), "the failed restore wrote files");
     primer_with(&["restore", "--data", &target, "-"], dump).failed_with(expected);
-    assert!(file_paths_in(&place.file("target")).is_empty(), "the failed restore left files behind");
+    assert!(file_paths_in(&dir.file("target")).is_empty(), "the failed restore left files behind");
 }
 
 fn file_paths_in(directory: &Path) -> Vec<std::path::PathBuf> {
@@ -36,46 +36,46 @@ fn file_paths_in(directory: &Path) -> Vec<std::path::PathBuf> {
 #[test]
 #[ignore = "slow"]
 fn truncated_dump_is_rejected_at_any_length() {
-    let place = ScratchDir::new("dump");
-    let dump = dumped(&place);
+    let dir = ScratchDir::new("dump");
+    let dump = dumped(&dir);
     let end = dump.len() - 1; // without the line end of the last line, which is optional
     for len in [end - 1, end - 20, end - 100, dump.len() / 2, 200] {
-        refused(&place, &dump[..len], &["is truncated", "copy the file again"]);
+        refused(&dir, &dump[..len], &["is truncated", "copy the file again"]);
     }
-    refused(&place, b"", &["not a Primer backup"]);
+    refused(&dir, b"", &["not a Primer backup"]);
     // Remove whole lines.
     let lines: Vec<&[u8]> = dump.split_inclusive(|byte| *byte == b'\n').collect();
-    refused(&place, &lines[..lines.len() - 1].concat(), &["is truncated", &format!("after line {}", 24 + rows(&dump))]);
-    refused(&place, &[&lines[..3], &lines[4..]].concat().concat(), &["is corrupt", "checksum"]);
-    primer_with(&["restore", "--data", &place.arg("target"), "-"], &dump[..end]).good();
+    refused(&dir, &lines[..lines.len() - 1].concat(), &["is truncated", &format!("after line {}", 24 + rows(&dump))]);
+    refused(&dir, &[&lines[..3], &lines[4..]].concat().concat(), &["is corrupt", "checksum"]);
+    primer_with(&["restore", "--data", &dir.arg("target"), "-"], &dump[..end]).assert_success();
 }
 
 #[test]
 #[ignore = "slow"]
 fn modified_dump_is_rejected() {
-    let place = ScratchDir::new("dump");
-    let dump = dumped(&place);
+    let dir = ScratchDir::new("dump");
+    let dump = dumped(&dir);
     let text = String::from_utf8(dump.clone()).expect("text");
-    refused(&place, text.replace("small/t", "small/u").as_bytes(), &["is corrupt", "checksum"]);
+    refused(&dir, text.replace("small/t", "small/u").as_bytes(), &["is corrupt", "checksum"]);
     refused(
-        &place,
+        &dir,
         text.replace("\"sessions\":1", "\"sessions\":2").as_bytes(),
         &["is corrupt", "sessions is 1", "expected 2"],
     );
-    refused(&place, &[&dump[..], &dump[..]].concat(), &["data after the end marker"]);
-    let packed = place.arg("packed.gz");
-    primer(&["backup", "--data", &place.arg("data"), "--compress", &packed]).good();
+    refused(&dir, &[&dump[..], &dump[..]].concat(), &["data after the end marker"]);
+    let packed = dir.arg("packed.gz");
+    primer(&["backup", "--data", &dir.arg("data"), "--compress", &packed]).assert_success();
     let mut packed = fs::read(packed).expect("failed to read the compressed dump");
-    refused(&place, &packed[..packed.len() - 9], &["is truncated"]);
+    refused(&dir, &packed[..packed.len() - 9], &["is truncated"]);
     let middle = packed.len() / 2;
     packed[middle] ^= 0x10;
-    primer_with(&["restore", "--data", &place.arg("target"), "-"], &packed).failed_with(&["nothing was restored"]);
+    primer_with(&["restore", "--data", &dir.arg("target"), "-"], &packed).failed_with(&["nothing was restored"]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn invalid_lines_report_line_number_and_expected_value() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let header = r#"{"primer_dump":{"format":8,"program":"0","time":"","incarnation":0}}"#;
     let session = |id: &str| {
         format!(r#"{{"session":{{"client_id":"{id}","expiry_s":null,"gone_unix_ms":1,"subscriptions":{{}}}}}}"#)
@@ -119,7 +119,7 @@ fn invalid_lines_report_line_number_and_expected_value() {
         let body = lines.join("\n") + "\n";
         let counts = r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#;
         let end = format!("{{\"end\":{{{counts},\"left_out\":0,\"crc32c\":\"{:08x}\"}}}}\n", crc32c(body.as_bytes()));
-        refused(&place, (body + &end).as_bytes(), &expected);
+        refused(&dir, (body + &end).as_bytes(), &expected);
     }
 }
 
@@ -138,20 +138,20 @@ pub(crate) fn crc32c(bytes: &[u8]) -> u32 {
 #[test]
 #[ignore = "slow"]
 fn restore_rejects_non_empty_or_locked_directory() {
-    let place = ScratchDir::new("dump");
-    let dump = dumped(&place);
-    let file = place.arg("dump");
+    let dir = ScratchDir::new("dump");
+    let dump = dumped(&dir);
+    let file = dir.arg("dump");
     fs::write(&file, &dump).expect("a file");
-    let other = place.arg("other");
+    let other = dir.arg("other");
     small_store(&other, "there", 1);
-    let before = files(&place.file("other"));
+    let before = files(&dir.file("other"));
     primer(&["restore", "--data", &other, &file]).failed_with(&[
         "not empty",
         "1 session, 0 queues, 0 tables",
         "3 messages",
         "--merge",
     ]);
-    assert!(before == files(&place.file("other")), "a rejected restore must not modify the directory");
+    assert!(before == files(&dir.file("other")), "a rejected restore must not modify the directory");
     let broker = serve(&other);
     for args in [
         vec!["backup", "--data", &other],
@@ -165,25 +165,25 @@ fn restore_rejects_non_empty_or_locked_directory() {
     Client::v5(broker.addr(), "alive").ping();
     stop(broker);
     for args in [vec!["backup"], vec!["store", "check"], vec!["store", "stats"]] {
-        let nowhere = place.arg("nowhere");
+        let nowhere = dir.arg("nowhere");
         primer(&[&args[..], &["--data", &nowhere]].concat()).failed_with(&["no store found in", &nowhere]);
-        assert!(!place.file("nowhere").exists(), "a read-only command created the directory");
+        assert!(!dir.file("nowhere").exists(), "a read-only command created the directory");
     }
     // A store that a broker has created but that holds no data counts as empty.
-    let empty = place.arg("empty");
+    let empty = dir.arg("empty");
     stop(serve(&empty));
-    primer(&["restore", "--data", &empty, &file]).good();
-    assert_eq!(content(&primer(&["backup", "--data", &empty]).good().stdout), content(&dump));
+    primer(&["restore", "--data", &empty, &file]).assert_success();
+    assert_eq!(content(&primer(&["backup", "--data", &empty]).assert_success().stdout), content(&dump));
 }
 
 #[test]
 fn unwritable_backup_path_and_tiny_disk_limit_are_rejected() {
-    let place = ScratchDir::new("dump");
-    let _dump = dumped(&place);
-    let file = place.arg("missing/dump");
-    primer(&["backup", "--data", &place.arg("data"), &file]).failed_with(&["failed to write", "missing/dump"]);
-    let target = place.arg("target");
-    let dump = primer(&["backup", "--data", &place.arg("data")]).good().stdout;
+    let dir = ScratchDir::new("dump");
+    let _dump = dumped(&dir);
+    let file = dir.arg("missing/dump");
+    primer(&["backup", "--data", &dir.arg("data"), &file]).failed_with(&["failed to write", "missing/dump"]);
+    let target = dir.arg("target");
+    let dump = primer(&["backup", "--data", &dir.arg("data")]).assert_success().stdout;
     let too_large = String::from_utf8(dump).expect("text");
     primer_with(&["restore", "--data", &target, "--disk-limit", "1M", "-"], too_large.as_bytes())
         .failed_with(&["must be a size of at least"]);

@@ -11,15 +11,15 @@ use serde_json::Value;
 
 /// Exit code and output of a `primer` run.
 #[derive(Debug)]
-pub(crate) struct Ran {
+pub(crate) struct CommandOutput {
     pub(crate) code: Option<i32>,
     pub(crate) stdout: Vec<u8>,
     pub(crate) stderr: String,
 }
 
-impl Ran {
+impl CommandOutput {
     #[track_caller]
-    pub(crate) fn good(self) -> Self {
+    pub(crate) fn assert_success(self) -> Self {
         assert!(self.code == Some(0), "exit code {:?}: {}", self.code, self.stderr);
         self
     }
@@ -45,15 +45,15 @@ pub(crate) fn command(args: &[&str]) -> Command {
 
 /// Runs `primer` with the given arguments.
 #[track_caller]
-pub(crate) fn primer(args: &[&str]) -> Ran {
+pub(crate) fn primer(args: &[&str]) -> CommandOutput {
     let output = command(args).output().expect("failed to run primer");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    Ran { code: output.status.code(), stdout: output.stdout, stderr }
+    CommandOutput { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
 /// Runs `primer` with the given arguments, piping `input` to its stdin.
 #[track_caller]
-pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
+pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> CommandOutput {
     let mut child = command(args).stdin(Stdio::piped()).spawn().expect("failed to start primer");
     let mut stdin = child.stdin.take().expect("a pipe");
     let input = input.to_vec();
@@ -64,7 +64,7 @@ pub(crate) fn primer_with(args: &[&str], input: &[u8]) -> Ran {
     let output = child.wait_with_output().expect("failed to wait for primer");
     writer.join().expect("the writer");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-    Ran { code: output.status.code(), stdout: output.stdout, stderr }
+    CommandOutput { code: output.status.code(), stdout: output.stdout, stderr }
 }
 
 /// Starts a broker on the given data directory.

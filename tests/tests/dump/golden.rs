@@ -23,18 +23,19 @@ fn tar(mode: &str, archive: &Path, folder: &ScratchDir, members: &[&str]) {
 }
 
 fn write_archive() {
-    let place = ScratchDir::new("golden");
-    let data = place.arg("data");
-    primer_with(&["restore", "--data", &data, "-"], guide_example_dump().as_bytes()).good();
+    let dir = ScratchDir::new("golden");
+    let data = dir.arg("data");
+    primer_with(&["restore", "--data", &data, "-"], guide_example_dump().as_bytes()).assert_success();
     let broker = serve(&data);
-    primer(&["log", "create", "history", "--port", &broker.addr().port().to_string()]).good();
+    primer(&["log", "create", "history", "--port", &broker.addr().port().to_string()]).assert_success();
     assert_eq!(Client::v5(broker.addr(), "historian").publish("$log/history", "first record", 1), 0);
     fill(&broker);
     stop(broker);
-    fs::write(place.join("backup.jsonl"), primer(&["backup", "--data", &data]).good().stdout).expect("the backup");
+    fs::write(dir.join("backup.jsonl"), primer(&["backup", "--data", &data]).assert_success().stdout)
+        .expect("the backup");
     let archive = Path::new(GOLDEN).join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
     // After a clean shutdown, these two files contain only incompressible filler.
-    tar("-czf", &archive, &place, &["--exclude=JOURNAL", "--exclude=RESERVE", "data", "backup.jsonl"]);
+    tar("-czf", &archive, &dir, &["--exclude=JOURNAL", "--exclude=RESERVE", "data", "backup.jsonl"]);
 }
 
 #[test]
@@ -46,16 +47,16 @@ fn data_and_backup_from_every_release_are_readable() {
         fs::read_dir(GOLDEN).expect("the folder").map(|entry| entry.expect("a file").path()).collect();
     assert!(!archives.is_empty());
     for archive in archives {
-        let place = ScratchDir::new("golden");
-        tar("-xzf", &archive, &place, &[]);
-        let recorded = fs::read(place.join("backup.jsonl")).expect("the backup");
+        let dir = ScratchDir::new("golden");
+        tar("-xzf", &archive, &dir, &[]);
+        let recorded = fs::read(dir.join("backup.jsonl")).expect("the backup");
         for kind in KINDS {
             assert!(lines(&recorded).iter().any(|line| line.get(kind).is_some()), "{archive:?} has no {kind}");
         }
-        let restored = place.arg("restored");
-        primer_with(&["restore", "--data", &restored, "-"], &recorded).good();
-        for data in [place.arg("data"), restored] {
-            let backup = primer(&["backup", "--data", &data]).good().stdout;
+        let restored = dir.arg("restored");
+        primer_with(&["restore", "--data", &restored, "-"], &recorded).assert_success();
+        for data in [dir.arg("data"), restored] {
+            let backup = primer(&["backup", "--data", &data]).assert_success().stdout;
             assert_eq!(content(&backup), content(&recorded), "{data} of {archive:?}");
             stop(serve(&data));
         }

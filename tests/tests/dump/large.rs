@@ -103,11 +103,11 @@ fn size() -> (u64, usize) {
 #[ignore = "slow"]
 fn memory_use_is_independent_of_payload_size() {
     let (messages, payload_bytes) = size();
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
-    let data = place.arg("data");
-    write_dump(&place.file("first"), messages, payload_bytes);
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
+    let data = dir.arg("data");
+    write_dump(&dir.file("first"), messages, payload_bytes);
     let file_kib = fs::metadata(&first).expect("the dump").len() >> 10;
     println!("{messages} messages of {payload_bytes} bytes, {file_kib} KiB as a dump");
     for (what, args) in [
@@ -131,14 +131,14 @@ fn memory_use_is_independent_of_payload_size() {
 #[test]
 #[ignore = "slow"]
 fn dump_exceeding_disk_limit_is_rejected() {
-    let place = ScratchDir::new("dump");
-    write_dump(&place.file("dump"), 12_000, 6_000);
-    let dump = place.arg("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    write_dump(&dir.file("dump"), 12_000, 6_000);
+    let dump = dir.arg("dump");
+    let data = dir.arg("data");
     let args = ["restore", "--data", &data, "--disk-limit", "40M", &dump];
     primer(&args).failed_with(&["nothing was restored", "--disk-limit"]);
     assert!(
-        files(&place.file("data")).iter().all(|(path, _)| path.extension().is_none()),
+        files(&dir.file("data")).iter().all(|(path, _)| path.extension().is_none()),
         "the failed restore left files behind"
     );
 }

@@ -1,17 +1,17 @@
 //! Restoring into a non-empty directory: entries with the same name are replaced, and everything else is kept.
 
-use primer_harness::{Client, ScratchDir, ran::against};
+use primer_harness::{Client, ScratchDir, cli::against};
 
 use crate::dump::fixture::{durable, primer, primer_with, serve, small_store, stop};
 
 #[test]
 #[ignore = "slow"]
 fn merge_replaces_only_same_name_sessions_and_retained() {
-    let place = ScratchDir::new("dump");
-    let from = place.arg("from");
-    let into = place.arg("into");
+    let dir = ScratchDir::new("dump");
+    let from = dir.arg("from");
+    let into = dir.arg("into");
     small_store(&from, "both", 3);
-    let dump = primer(&["backup", "--data", &from]).good().stdout;
+    let dump = primer(&["backup", "--data", &from]).assert_success().stdout;
     let broker = serve(&into);
     let mut both = durable(&broker, "both");
     both.subscribe("replaced/#", 1);
@@ -28,10 +28,10 @@ fn merge_replaces_only_same_name_sessions_and_retained() {
     publisher.publish("$delayed/2/there/delayed", "later", 1);
     stop(broker);
     primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&["not empty", "2 sessions"]);
-    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
-    primer(&["store", "check", "--data", &into]).good();
+    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).assert_success();
+    primer(&["store", "check", "--data", &into]).assert_success();
     // Merging again gives the same result, because sessions and retained messages are keyed by name.
-    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
+    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).assert_success();
     let broker = serve(&into);
     let mut both = durable(&broker, "both");
     assert!(both.session_present());
@@ -53,18 +53,18 @@ fn merge_replaces_only_same_name_sessions_and_retained() {
 #[test]
 #[ignore = "slow"]
 fn merge_keeps_users_and_acl_rules_from_both() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     for site in ["from", "into"] {
-        let broker = serve(&place.arg(site));
+        let broker = serve(&dir.arg(site));
         for name in [site, "both"] {
-            primer_with(&["user", "create", name, "-p", &broker.port().to_string()], site.as_bytes()).good();
+            primer_with(&["user", "create", name, "-p", &broker.port().to_string()], site.as_bytes()).assert_success();
         }
-        against(&broker, &format!("acl create --user {site} read {site}/#")).said(0, &[]);
+        against(&broker, &format!("acl create --user {site} read {site}/#")).assert_stderr(0, &[]);
         stop(broker);
     }
-    let dump = primer(&["backup", "--data", &place.arg("from")]).good().stdout;
-    primer_with(&["restore", "--merge", "--data", &place.arg("into"), "-"], &dump).good();
-    let broker = serve(&place.arg("into"));
+    let dump = primer(&["backup", "--data", &dir.arg("from")]).assert_success().stdout;
+    primer_with(&["restore", "--merge", "--data", &dir.arg("into"), "-"], &dump).assert_success();
+    let broker = serve(&dir.arg("into"));
     against(&broker, "pub -t a -n -q 0 -u both -P from").text();
     against(&broker, "user ls").printed(0, &["both", "from", "into"]);
     against(&broker, "acl ls").printed(0, &["from/#", "into/#"]);

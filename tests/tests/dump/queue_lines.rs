@@ -16,14 +16,12 @@ pub(crate) fn handwritten_dump(body: &[&str], end: &str) -> Vec<u8> {
 #[test]
 #[ignore = "slow"]
 fn invalid_queue_lines_are_reported_with_line_number() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let jobs = r#"{"queue":{"name":"jobs","paused":false,"next":0,"groups":[]}}"#;
     let group = r#"{"name":"g","at_most_once":false,"by_key":false,"from":0}"#;
     let with_group = |groups: &str| jobs.replace("\"groups\":[]", &format!("\"groups\":[{groups}]"));
-    let to = |place: &str| {
-        format!(
-            r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{{"queue":{{"name":"jobs",{place}}}}}]}}}}"#
-        )
+    let to = |dir: &str| {
+        format!(r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{{"queue":{{"name":"jobs",{dir}}}}}]}}}}"#)
     };
     let message = to(r#""position":0,"priority":4,"published_unix_ms":1"#);
     let many: Vec<String> = (0..65).map(|n| group.replace("\"g\"", &format!("\"g{n}\""))).collect();
@@ -63,20 +61,20 @@ fn invalid_queue_lines_are_reported_with_line_number() {
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
         refused(
-            &place,
+            &dir,
             &handwritten_dump(&lines, r#""sessions":0,"queues":0,"tables":0,"rows":0,"messages":0"#),
             &expected,
         );
     }
     let wrong = r#""sessions":0,"queues":2,"tables":0,"rows":0,"messages":0"#;
     let none = r#""sessions":0,"messages":0"#;
-    refused(&place, &handwritten_dump(&[jobs], wrong), &["is corrupt", "queues is 1", "expected 2"]);
-    refused(&place, &handwritten_dump(&[jobs], none), &["line 3", "missing field `queues`"]);
+    refused(&dir, &handwritten_dump(&[jobs], wrong), &["is corrupt", "queues is 1", "expected 2"]);
+    refused(&dir, &handwritten_dump(&[jobs], none), &["line 3", "missing field `queues`"]);
 }
 
 #[test]
 fn third_party_dump_is_restored() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let lines = [
         r#"{"session":{"client_id":"s","expiry_s":null,"gone_unix_ms":1,"subscriptions":{}}}"#,
         concat!(
@@ -86,9 +84,9 @@ fn third_party_dump_is_restored() {
         ),
     ];
     let dump = handwritten_dump(&lines, r#""sessions":1,"queues":0,"tables":0,"rows":0,"messages":1"#);
-    let data = place.arg("data");
-    primer_with(&["restore", "--data", &data, "-"], &dump).good();
-    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&dump));
+    let data = dir.arg("data");
+    primer_with(&["restore", "--data", &data, "-"], &dump).assert_success();
+    assert_eq!(content(&primer(&["backup", "--data", &data]).assert_success().stdout), content(&dump));
     let broker = serve(&data);
     assert_eq!(durable(&broker, "s").recv().text(), "old");
     stop(broker);
@@ -97,7 +95,7 @@ fn third_party_dump_is_restored() {
 /// Binary keys and identifiers, and a group that started late, survive a restore followed by a dump.
 #[test]
 fn binary_keys_and_late_groups_round_trip() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let queue = concat!(
         r#"{"queue":{"name":"q","paused":true,"next":9,"groups":[{"name":"g","at_most_once":true,"by_key":true,"#,
         r#""from":4,"done":[[6,6]],"deliveries":[[5,3]]}],"#,
@@ -105,8 +103,8 @@ fn binary_keys_and_late_groups_round_trip() {
         r#"{"id":{"base64":"/w=="},"until_unix_ms":7,"position":5}]}}"#,
     );
     let message = |position: u64, more: &str| {
-        let place = format!(r#""name":"q","position":{position},"priority":0,"published_unix_ms":5{more}"#);
-        format!(r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{{"queue":{{{place}}}}}]}}}}"#)
+        let dir = format!(r#""name":"q","position":{position},"priority":0,"published_unix_ms":5{more}"#);
+        format!(r#"{{"message":{{"sequence":1,"topic":"t","payload":"","to":[{{"queue":{{{dir}}}}}]}}}}"#)
     };
     let third = message(3, "");
     let sixth = message(6, r#","id":"a""#);
@@ -115,17 +113,17 @@ fn binary_keys_and_late_groups_round_trip() {
         &[queue, &third, &sixth, &fifth],
         r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":3"#,
     );
-    let data = place.arg("data");
-    let other = place.arg("other");
-    primer_with(&["restore", "--data", &data, "-"], &dump).good();
-    let again = primer(&["backup", "--data", &data]).good().stdout;
+    let data = dir.arg("data");
+    let other = dir.arg("other");
+    primer_with(&["restore", "--data", &data, "-"], &dump).assert_success();
+    let again = primer(&["backup", "--data", &data]).assert_success().stdout;
     assert_eq!(content(&again), content(&dump));
     // A store that contains only a queue doesn't count as empty, because a restore would lose the queue.
     let nothing = handwritten_dump(
         &[&queue.replace("true,\"next", "false,\"next")],
         r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#,
     );
-    primer_with(&["restore", "--data", &other, "-"], &nothing).good();
+    primer_with(&["restore", "--data", &other, "-"], &nothing).assert_success();
     primer_with(&["restore", "--data", &other, "-"], &dump)
         .failed_with(&["0 sessions, 1 queue, 0 tables, 0 device rows, 0 messages"]);
 }

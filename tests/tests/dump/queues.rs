@@ -5,12 +5,12 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::{Value, json};
 
-use crate::dump::fixture::{Ran, content, durable, lines, primer, primer_with, serve, stop};
+use crate::dump::fixture::{CommandOutput, content, durable, lines, primer, primer_with, serve, stop};
 use crate::dump::queue_lines::handwritten_dump;
 
 /// Runs `primer queue` against the broker, passing `words` followed by `more`.
 #[track_caller]
-fn ask(broker: &Broker, words: &str, more: &[&str]) -> Ran {
+fn run_queue_command(broker: &Broker, words: &str, more: &[&str]) -> CommandOutput {
     let port = broker.port().to_string();
     let words = ["queue", "-p", &port].into_iter().chain(words.split_ascii_whitespace());
     // Options must follow the subcommand.
@@ -22,15 +22,15 @@ fn ask(broker: &Broker, words: &str, more: &[&str]) -> Ran {
 #[track_caller]
 fn queue(broker: &Broker, words: &str) -> Value {
     let words = format!("{words} --json");
-    ask(broker, &words, &[]).good().json()
+    run_queue_command(broker, &words, &[]).assert_success().json()
 }
 
 /// Returns the payloads that a group receives right now.
 #[track_caller]
-fn got(broker: &Broker, words: &str) -> Vec<String> {
+fn get_payloads(broker: &Broker, words: &str) -> Vec<String> {
     let wait = if words.contains("--wait") { "" } else { "--wait 1s" };
-    let ran = ask(broker, &format!("get {words} --json {wait}"), &[]);
-    let messages: Value = if ran.stdout.is_empty() { json!([]) } else { ran.json() };
+    let output = run_queue_command(broker, &format!("get {words} --json {wait}"), &[]);
+    let messages: Value = if output.stdout.is_empty() { json!([]) } else { output.json() };
     let text = |message: &Value| {
         let headers = message["headers"].as_array().cloned().unwrap_or_default();
         let attempt = headers.iter().find(|header| header[0] == "primer-attempt").map(|header| header[1].clone());
@@ -42,9 +42,9 @@ fn got(broker: &Broker, words: &str) -> Vec<String> {
 
 /// Returns the messages in a queue without consuming them.
 #[track_caller]
-fn seen(broker: &Broker, name: &str) -> Vec<Value> {
-    let ran = ask(broker, &format!("browse {name} -n 1000 --json"), &[]);
-    let page = if ran.stdout.is_empty() { json!({ "messages": [] }) } else { ran.json() };
+fn browse_messages(broker: &Broker, name: &str) -> Vec<Value> {
+    let output = run_queue_command(broker, &format!("browse {name} -n 1000 --json"), &[]);
+    let page = if output.stdout.is_empty() { json!({ "messages": [] }) } else { output.json() };
     page["messages"].as_array().expect("a list").clone()
 }
 
@@ -56,7 +56,10 @@ fn payloads(messages: &[Value]) -> Vec<&str> {
 fn fill(broker: &Broker) -> Instant {
     queue(broker, "create jobs --dedupe-window 1h --max-deliveries 3 --max-messages 500");
     // A group receives the messages that are queued when it is created, plus all later ones.
-    assert_eq!((got(broker, "jobs --wait 10ms"), got(broker, "jobs --group audit --wait 10ms")), (vec![], vec![]));
+    assert_eq!(
+        (get_payloads(broker, "jobs --wait 10ms"), get_payloads(broker, "jobs --group audit --wait 10ms")),
+        (vec![], vec![])
+    );
     queue(broker, "create keyed --by-key --key topic");
     queue(broker, "create once --at-most-once");
     queue(broker, "create bound --bind plant/+");
@@ -65,17 +68,17 @@ fn fill(broker: &Broker) -> Instant {
     {
         queue(broker, &format!("put jobs -m job-{n} {options}"));
     }
-    assert_eq!(got(broker, "jobs"), ["job-3"]);
-    assert_eq!(got(broker, "jobs --reject"), ["job-0"]);
-    assert_eq!(got(broker, "jobs --group audit -n 3"), ["job-3", "job-0", "job-1"]);
-    assert_eq!(got(broker, "jobs --nack"), ["job-1"]);
-    assert_eq!(got(broker, "jobs --nack"), ["job-1 #2"]);
+    assert_eq!(get_payloads(broker, "jobs"), ["job-3"]);
+    assert_eq!(get_payloads(broker, "jobs --reject"), ["job-0"]);
+    assert_eq!(get_payloads(broker, "jobs --group audit -n 3"), ["job-3", "job-0", "job-1"]);
+    assert_eq!(get_payloads(broker, "jobs --nack"), ["job-1"]);
+    assert_eq!(get_payloads(broker, "jobs --nack"), ["job-1 #2"]);
     queue(broker, "put keyed -m first --topic a");
     queue(broker, "put keyed -m second --topic a");
     queue(broker, "put keyed -m other --topic b");
-    assert_eq!(got(broker, "keyed --nack"), ["first"]);
+    assert_eq!(get_payloads(broker, "keyed --nack"), ["first"]);
     queue(broker, "put once -m 1");
-    assert_eq!(got(broker, "once --nack"), ["1"]);
+    assert_eq!(get_payloads(broker, "once --nack"), ["1"]);
     queue(broker, "put once -m 2");
     queue(broker, "put stopped -m waits");
     queue(broker, "pause stopped");
@@ -108,7 +111,7 @@ fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         let messages = &info["messages"];
         transcript.push(format!("{name}: {messages}, {is_paused}, {definition}"));
         transcript.extend(groups);
-        for mut message in seen(broker, name) {
+        for mut message in browse_messages(broker, name) {
             // Each process reads the clocks independently, so the times can differ by a millisecond.
             if let (Some(due), Some(sent)) = (message["due_unix_ms"].as_u64(), message["time_unix_ms"].as_u64()) {
                 message["due_unix_ms"] = json!(format!("{} s later", (due - sent + 500) / 1000));
@@ -121,24 +124,24 @@ fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         }
     }
     let mut does = |what: &str, got: Vec<String>| transcript.push(format!("{what}: {got:?}"));
-    let soon = got(broker, "late --wait 6s");
+    let soon = get_payloads(broker, "late --wait 6s");
     assert!(delayed_since.elapsed() >= Duration::from_secs(4), "the delayed message arrived early");
     does("soon", soon);
     queue(broker, "put jobs -m twice --id i-0");
     queue(broker, "put jobs -m new");
-    does("texts", payloads(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
-    does("last", vec![seen(broker, "jobs").last().expect("a message")["position"].to_string()]);
-    does("third", got(broker, "jobs --nack"));
-    does("jobs", got(broker, "jobs -n 10"));
-    does("audit", got(broker, "jobs --group audit -n 10"));
-    does("empty", payloads(&seen(broker, "jobs")).into_iter().map(str::to_owned).collect());
-    let dead = seen(broker, "jobs --dead");
+    does("texts", payloads(&browse_messages(broker, "jobs")).into_iter().map(str::to_owned).collect());
+    does("last", vec![browse_messages(broker, "jobs").last().expect("a message")["position"].to_string()]);
+    does("third", get_payloads(broker, "jobs --nack"));
+    does("jobs", get_payloads(broker, "jobs -n 10"));
+    does("audit", get_payloads(broker, "jobs --group audit -n 10"));
+    does("empty", payloads(&browse_messages(broker, "jobs")).into_iter().map(str::to_owned).collect());
+    let dead = browse_messages(broker, "jobs --dead");
     let dead = dead
         .iter()
         .map(|letter| format!("{} {} {}", letter["text"], letter["dead"]["reason"], letter["dead"]["deliveries"]));
     does("dead", dead.collect());
     does("back", vec![queue(broker, "move --dead jobs")["moved"].to_string()]);
-    does("again", got(broker, "jobs -n 10"));
+    does("again", get_payloads(broker, "jobs -n 10"));
     for words in [
         "keyed -n 10 --nack",
         "keyed -n 10",
@@ -148,10 +151,10 @@ fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         "waiting --group second -n 10",
         "stopped",
     ] {
-        does(words, got(broker, words));
+        does(words, get_payloads(broker, words));
     }
     queue(broker, "resume stopped");
-    does("resumed", got(broker, "stopped"));
+    does("resumed", get_payloads(broker, "stopped"));
     let mut session = durable(broker, "s");
     does("session", vec![session.recv().text()]);
     transcript
@@ -160,17 +163,17 @@ fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
 #[test]
 #[ignore = "slow"]
 fn restored_queues_behave_like_originals() {
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
     let mut broker = serve(&first);
     let delayed_since = fill(&broker);
     broker.kill9();
-    let dump = primer(&["backup", "--data", &first]).good();
-    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).good();
-    primer(&["store", "check", "--data", &first]).good();
-    primer(&["store", "check", "--data", &second]).good();
-    let again = primer(&["backup", "--data", &second]).good();
+    let dump = primer(&["backup", "--data", &first]).assert_success();
+    primer_with(&["restore", "--data", &second, "-"], &dump.stdout).assert_success();
+    primer(&["store", "check", "--data", &first]).assert_success();
+    primer(&["store", "check", "--data", &second]).assert_success();
+    let again = primer(&["backup", "--data", &second]).assert_success();
     for (original, other) in content(&dump.stdout).iter().zip(content(&again.stdout)) {
         assert_eq!(*original, other);
     }
@@ -221,22 +224,22 @@ fn restored_queues_behave_like_originals() {
 /// Creates the queue `jobs` with the group `default` and one other group. `default` has acknowledged the first of three
 /// messages.
 fn create_partly_consumed_queue(broker: &Broker, other_group: &str, of: &str) {
-    assert_eq!(got(broker, "jobs --wait 10ms"), Vec::<String>::new());
-    assert_eq!(got(broker, &format!("jobs --group {other_group} --wait 10ms")), Vec::<String>::new());
+    assert_eq!(get_payloads(broker, "jobs --wait 10ms"), Vec::<String>::new());
+    assert_eq!(get_payloads(broker, &format!("jobs --group {other_group} --wait 10ms")), Vec::<String>::new());
     queue(broker, &format!("put jobs -m {of}-0 --id id"));
     queue(broker, &format!("put jobs -m {of}-1"));
     queue(broker, &format!("put jobs -m {of}-2 --id {of}"));
-    assert_eq!(got(broker, "jobs"), [format!("{of}-0")]);
-    assert_eq!(got(broker, "jobs --nack"), [format!("{of}-1")]);
-    assert_eq!(got(broker, "jobs --nack"), [format!("{of}-1 #2")]);
+    assert_eq!(get_payloads(broker, "jobs"), [format!("{of}-0")]);
+    assert_eq!(get_payloads(broker, "jobs --nack"), [format!("{of}-1")]);
+    assert_eq!(get_payloads(broker, "jobs --nack"), [format!("{of}-1 #2")]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn merge_appends_dumped_messages_after_existing_ones() {
-    let place = ScratchDir::new("dump");
-    let from = place.arg("from");
-    let into = place.arg("into");
+    let dir = ScratchDir::new("dump");
+    let from = dir.arg("from");
+    let into = dir.arg("into");
     let broker = serve(&from);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 7");
     create_partly_consumed_queue(&broker, "backup", "dump");
@@ -244,9 +247,9 @@ fn merge_appends_dumped_messages_after_existing_ones() {
     queue(&broker, "pause only-in-dump");
     // An empty queue with a group that is waiting for messages.
     queue(&broker, "put quiet -m gone");
-    assert_eq!(got(&broker, "quiet --group g"), ["gone"]);
+    assert_eq!(get_payloads(&broker, "quiet --group g"), ["gone"]);
     stop(broker);
-    let dump = primer(&["backup", "--data", &from]).good().stdout;
+    let dump = primer(&["backup", "--data", &from]).assert_success().stdout;
     let broker = serve(&into);
     queue(&broker, "create jobs --dedupe-window 1h --max-messages 500");
     create_partly_consumed_queue(&broker, "there", "kept");
@@ -258,9 +261,9 @@ fn merge_appends_dumped_messages_after_existing_ones() {
         "5 messages",
         "--merge",
     ]);
-    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).good();
-    primer(&["store", "check", "--data", &into]).good();
-    let merged = primer(&["backup", "--data", &into]).good().stdout;
+    primer_with(&["restore", "--merge", "--data", &into, "-"], &dump).assert_success();
+    primer(&["store", "check", "--data", &into]).assert_success();
+    let merged = primer(&["backup", "--data", &into]).assert_success().stdout;
     let merged = lines(&merged);
     let jobs = merged.iter().map(|line| &line["queue"]).find(|queue| queue["name"] == "jobs").expect("the queue");
     let groups: Vec<&Value> = jobs["groups"].as_array().expect("groups").iter().map(|group| &group["done"]).collect();
@@ -276,54 +279,54 @@ fn merge_appends_dumped_messages_after_existing_ones() {
     assert_eq!(queue(&broker, "show only-in-dump")["is_paused"], true);
     // The message identifiers from both stores are known, so the duplicates are dropped.
     for id in ["id", "dump", "kept"] {
-        ask(&broker, "put jobs -m again --id", &[id]).good();
+        run_queue_command(&broker, "put jobs -m again --id", &[id]).assert_success();
     }
     let all = ["kept-0", "kept-1", "kept-2", "dump-0", "dump-1", "dump-2"];
-    assert_eq!(payloads(&seen(&broker, "jobs")), all);
-    assert_eq!(got(&broker, "jobs -n 10"), ["kept-1 #3", "kept-2", "dump-1 #3", "dump-2"]);
-    assert_eq!(got(&broker, "jobs --group there -n 10"), all);
-    assert_eq!(got(&broker, "jobs --group backup -n 10"), all);
-    assert!(seen(&broker, "jobs").is_empty());
-    assert_eq!(got(&broker, "quiet --group g -n 10"), ["waits-for-a-group"]);
-    assert_eq!(got(&broker, "only-there"), ["stays"]);
+    assert_eq!(payloads(&browse_messages(&broker, "jobs")), all);
+    assert_eq!(get_payloads(&broker, "jobs -n 10"), ["kept-1 #3", "kept-2", "dump-1 #3", "dump-2"]);
+    assert_eq!(get_payloads(&broker, "jobs --group there -n 10"), all);
+    assert_eq!(get_payloads(&broker, "jobs --group backup -n 10"), all);
+    assert!(browse_messages(&broker, "jobs").is_empty());
+    assert_eq!(get_payloads(&broker, "quiet --group g -n 10"), ["waits-for-a-group"]);
+    assert_eq!(get_payloads(&broker, "only-there"), ["stays"]);
     queue(&broker, "put jobs -m last");
-    assert_eq!(seen(&broker, "jobs")[0]["position"], 6);
+    assert_eq!(browse_messages(&broker, "jobs")[0]["position"], 6);
     stop(broker);
 }
 
 /// A merge that would give a queue too many groups fails and changes nothing.
 #[test]
 fn merge_exceeding_group_limit_is_rejected() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let with_groups = |of: &str| {
         let group = |n| format!(r#"{{"name":"{of}-{n}","at_most_once":false,"by_key":false,"from":0}}"#);
         let groups = (0..40).map(group).collect::<Vec<_>>().join(",");
         let queue = format!(r#"{{"queue":{{"name":"q","paused":false,"next":0,"groups":[{groups}]}}}}"#);
         handwritten_dump(&[&queue], r#""sessions":0,"queues":1,"tables":0,"rows":0,"messages":0"#)
     };
-    let data = place.arg("data");
-    primer_with(&["restore", "--data", &data, "-"], &with_groups("a")).good();
-    let before = primer(&["backup", "--data", &data]).good().stdout;
+    let data = dir.arg("data");
+    primer_with(&["restore", "--data", &data, "-"], &with_groups("a")).assert_success();
+    let before = primer(&["backup", "--data", &data]).assert_success().stdout;
     primer_with(&["restore", "--merge", "--data", &data, "-"], &with_groups("b")).failed_with(&["line 2", "80 groups"]);
-    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&before));
-    primer_with(&["restore", "--merge", "--data", &data, "-"], &with_groups("a")).good();
-    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&before));
+    assert_eq!(content(&primer(&["backup", "--data", &data]).assert_success().stdout), content(&before));
+    primer_with(&["restore", "--merge", "--data", &data, "-"], &with_groups("a")).assert_success();
+    assert_eq!(content(&primer(&["backup", "--data", &data]).assert_success().stdout), content(&before));
 }
 
 #[test]
 fn store_stats_list_queues_and_sessions() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     let broker = serve(&data);
     queue(&broker, "create empty");
-    assert_eq!(got(&broker, "jobs --wait 10ms"), Vec::<String>::new());
+    assert_eq!(get_payloads(&broker, "jobs --wait 10ms"), Vec::<String>::new());
     queue(&broker, "put jobs -m one -m two");
     let mut session = durable(&broker, "s");
     session.subscribe("t", 1);
     session.disconnect();
     Client::v5(broker.addr(), "publisher").publish("t", "for the session", 1);
     stop(broker);
-    let stats = primer(&["store", "stats", "--json", "--by", "messages", "--data", &data]).good().json();
+    let stats = primer(&["store", "stats", "--json", "--by", "messages", "--data", &data]).assert_success().json();
     for (name, number) in [
         ("named_queues", 2),
         ("in_named_queues", 2),
@@ -345,11 +348,11 @@ fn store_stats_list_queues_and_sessions() {
     assert_eq!(largest[1], (&named[1], &json!(1), &Value::Null));
     assert_eq!(largest[2], (&named[2], &json!(0), &json!(0)));
     assert!(stats["queues"][0]["oldest_unix_ms"].as_u64().is_some_and(|unix_ms| unix_ms > 1_600_000_000_000));
-    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
+    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).assert_success().stdout).expect("text");
     assert!(
         text.contains("queue jobs  1 groups, oldest message ") && text.contains("queue empty  0 groups\n"),
         "{text}"
     );
-    let check = primer(&["store", "check", "--json", "--data", &data]).good().json();
+    let check = primer(&["store", "check", "--json", "--data", &data]).assert_success().json();
     assert_eq!((&check["sound"], &check["records_damaged"]), (&json!(true), &json!(0)));
 }

@@ -19,7 +19,7 @@ fn dump_of(rows: &[String]) -> Vec<u8> {
 }
 
 fn device(broker: &Broker, command: &str, id: &str) -> Value {
-    primer(&["device", command, id, "--json", "-p", &broker.port().to_string()]).good().json()
+    primer(&["device", command, id, "--json", "-p", &broker.port().to_string()]).assert_success().json()
 }
 
 fn log_in(broker: &Broker, secret: &str) -> Option<Client> {
@@ -41,9 +41,9 @@ fn visit(broker: &Broker, secret: &str, is_known: bool) -> Vec<Value> {
 
 #[test]
 fn restored_device_keeps_secret_and_presence_number() {
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
     let broker = serve(&first);
     let added = device(&broker, "create", "pump-7");
     let secret = added["devices"][0]["secret"].as_str().expect("a secret");
@@ -51,15 +51,15 @@ fn restored_device_keeps_secret_and_presence_number() {
     device(&broker, "rm", "removed");
     assert_eq!(visit(&broker, secret, false), [1, 2]);
     stop(broker);
-    let dump = primer(&["backup", "--data", &first]).good().stdout;
+    let dump = primer(&["backup", "--data", &first]).assert_success().stdout;
     let all = lines(&dump);
     let registered = all.iter().filter(|line| line["row"]["table"] == "devices/registry");
     assert_eq!(registered.map(|line| &line["row"]["key"]).collect::<Vec<_>>(), ["pump-7"]);
     let end = &all.last().expect("the dump is empty")["end"];
     assert_eq!([&end["rows"], &end["messages"], &end["left_out"]], [rows(&dump), 0, 0], "{end}");
-    primer_with(&["restore", "--data", &second, "-"], &dump).good();
-    assert_eq!(primer(&["store", "check", "--json", "--data", &second]).good().json()["messages"], 0);
-    assert_eq!(content(&primer(&["backup", "--data", &second]).good().stdout), content(&dump));
+    primer_with(&["restore", "--data", &second, "-"], &dump).assert_success();
+    assert_eq!(primer(&["store", "check", "--json", "--data", &second]).assert_success().json()["messages"], 0);
+    assert_eq!(content(&primer(&["backup", "--data", &second]).assert_success().stdout), content(&dump));
     let broker = serve(&second);
     assert_eq!(visit(&broker, secret, true), [2, 3, 4]);
     assert!(log_in(&broker, "wrong").is_none(), "the device must still be registered");
@@ -68,31 +68,31 @@ fn restored_device_keeps_secret_and_presence_number() {
 
 #[test]
 fn merge_replaces_rows_individually() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     let kept = row("t", "kept", "AAAA");
     let other = row("u", "both", "");
     let there = dump_of(&[row("t", "both", "b2xk"), kept.clone(), other.clone()]);
-    primer_with(&["restore", "--data", &data, "-"], &there).good();
+    primer_with(&["restore", "--data", &data, "-"], &there).assert_success();
     let replacing = row("t", "both", "bmV3");
     let added = row("t", "added", "");
     let dump = dump_of(&[replacing.clone(), added.clone()]);
     primer_with(&["restore", "--data", &data, "-"], &dump).failed_with(&["3 device rows", "0 messages", "--merge"]);
-    primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).good();
+    primer_with(&["restore", "--merge", "--data", &data, "-"], &dump).assert_success();
     let merged = dump_of(&[replacing, added, kept, other]);
-    assert_eq!(content(&primer(&["backup", "--data", &data]).good().stdout), content(&merged));
-    let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
+    assert_eq!(content(&primer(&["backup", "--data", &data]).assert_success().stdout), content(&merged));
+    let stats = primer(&["store", "stats", "--json", "--data", &data]).assert_success().json();
     assert_eq!([&stats["rows"], &stats["messages"], &stats["records_damaged"]], [4, 0, 0], "{stats}");
     let tables = json!([{ "name": "t", "entries": 3, "bytes": 19 }, { "name": "u", "entries": 1, "bytes": 4 }]);
     assert_eq!(stats["keyed_tables"], tables);
-    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
+    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).assert_success().stdout).expect("text");
     assert!(text.contains("  keyed table t\n"), "{text}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn invalid_rows_are_reported_with_line_number() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let good = row("t", "k", "dg==");
     let longest = "A".repeat(1_398_100);
     for (lines, expected) in [
@@ -102,15 +102,15 @@ fn invalid_rows_are_reported_with_line_number() {
         (vec![row("t", &"k".repeat(1_025), "")], ["line 2", "key in table \"t\" is 1025 bytes", "at most 1,024 bytes"]),
         (vec![row("t", "k", &format!("{longest}AAA="))], ["line 2", "is 1048577 bytes", "at most 1,048,576"]),
     ] {
-        refused(&place, &dump_of(&lines), &expected);
+        refused(&dir, &dump_of(&lines), &expected);
     }
     let none = r#""sessions":0,"queues":0,"tables":0,"messages":0"#;
-    refused(&place, &handwritten_dump(&[&good], none), &["line 3", "missing field `rows`"]);
+    refused(&dir, &handwritten_dump(&[&good], none), &["line 3", "missing field `rows`"]);
     refused(
-        &place,
+        &dir,
         &handwritten_dump(&[&good], &format!(r#"{none},"rows":2"#)),
         &["is corrupt", "rows is 1", "expected 2"],
     );
     let largest = dump_of(&[row("t", "k", &format!("{longest}AA=="))]);
-    primer_with(&["restore", "--data", &place.arg("target"), "--disk-limit", "40M", "-"], &largest).good();
+    primer_with(&["restore", "--data", &dir.arg("target"), "--disk-limit", "40M", "-"], &largest).assert_success();
 }

@@ -8,25 +8,25 @@ use crate::dump::fixture::{content, durable, files, primer, rows, serve, small_s
 
 #[test]
 fn check_locates_flipped_bit() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     small_store(&data, "s", 1_000);
-    let intact = primer(&["store", "check", "--json", "--data", &data]).good().json();
+    let intact = primer(&["store", "check", "--json", "--data", &data]).assert_success().json();
     assert_eq!((&intact["sound"], &intact["messages"], &intact["sessions"]), (&true.into(), &1_002.into(), &1.into()));
-    let file = place.file("data").join("0000000001.redb");
+    let file = dir.file("data").join("0000000001.redb");
     let bytes = fs::read(&file).expect("the segment");
     let at = find(&bytes, b" for s").expect("the block's first payload was not found");
     let mut damaged = bytes.clone();
     damaged[at] ^= 1;
     fs::write(&file, &damaged).expect("the segment");
-    let before = files(&place.file("data"));
+    let before = files(&dir.file("data"));
     let found = primer(&["store", "check", "--data", &data]);
     assert_eq!(found.code, Some(1), "{}", found.stderr);
     let stdout = String::from_utf8(found.stdout).expect("text");
     assert!(stdout.contains("0000000001.redb") && stdout.contains("CORRUPT") && stdout.contains("row "), "{stdout}");
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
-    assert!(before == files(&place.file("data")), "a check must not modify the store");
+    assert!(before == files(&dir.file("data")), "a check must not modify the store");
     // The intact data is still dumped, and the exit code signals that the dump is incomplete.
     let dump = primer(&["backup", "--data", &data]);
     assert_eq!(dump.code, Some(2), "{}", dump.stderr);
@@ -34,7 +34,7 @@ fn check_locates_flipped_bit() {
     let found = content(&dump.stdout).len() - rows(&dump.stdout);
     assert!((500..1_003).contains(&found), "expected one session and all but one block of messages, got {found}");
     // The corrupt row is still identified without the file that holds the checksum salt.
-    fs::remove_file(place.file("data").join("STORE")).expect("failed to remove the store's identity file");
+    fs::remove_file(dir.file("data").join("STORE")).expect("failed to remove the store's identity file");
     let without_salt = primer(&["store", "check", "--json", "--data", &data]).json();
     assert_eq!(without_salt["files"][0], json["files"][0]);
     // A truncated file that is no longer a valid store.
@@ -52,10 +52,10 @@ fn corrupt_page_number_does_not_cause_huge_allocation() {
     // last byte of each 8-byte page number encodes that page's size.
     const BRANCH: u8 = 2;
     const SIZE_OF_4_GIB: u8 = 0xA0;
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     small_store(&data, "s", 1_000);
-    let file = place.file("data").join("0000000001.redb");
+    let file = dir.file("data").join("0000000001.redb");
     let mut bytes = fs::read(&file).expect("the segment");
     for page in bytes.as_chunks_mut::<4096>().0.iter_mut().filter(|page| page[0] == BRANCH) {
         let children = usize::from(page[2]) + 1;
@@ -76,10 +76,10 @@ fn find(bytes: &[u8], text: &[u8]) -> Option<usize> {
 
 #[test]
 fn stats_match_stored_data() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     small_store(&data, "s", 12);
-    let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
+    let stats = primer(&["store", "stats", "--json", "--data", &data]).assert_success().json();
     for (name, number) in [
         ("sessions", 1),
         ("subscriptions", 1),
@@ -95,15 +95,15 @@ fn stats_match_stored_data() {
     assert_eq!(stats["was_closed"], true);
     let live = stats["live_bytes"].as_u64().expect("a number");
     assert!(live > 0 && live < stats["file_bytes"].as_u64().expect("a number"));
-    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
+    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).assert_success().stdout).expect("text");
     assert!(text.contains("session s") && text.contains("incarnation 0"), "{text}");
 }
 
 /// Covers a store that was never closed, and an empty store.
 #[test]
 fn offline_commands_read_unclean_and_empty_stores() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     let mut broker = serve(&data);
     let mut subscriber = durable(&broker, "s");
     subscriber.subscribe("#", 1);
@@ -113,13 +113,13 @@ fn offline_commands_read_unclean_and_empty_stores() {
         publisher.publish("t", format!("message {n}"), 1);
     }
     broker.kill9();
-    let before = files(&place.file("data"));
-    let dump = primer(&["backup", "--data", &data]).good();
+    let before = files(&dir.file("data"));
+    let dump = primer(&["backup", "--data", &data]).assert_success();
     assert_eq!(content(&dump.stdout).len() - rows(&dump.stdout), 101);
-    primer(&["store", "check", "--data", &data]).good();
-    assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).good().json()["was_closed"], false);
-    assert!(before == files(&place.file("data")), "read-only commands must not modify an unclean store");
-    let empty = place.arg("empty");
+    primer(&["store", "check", "--data", &data]).assert_success();
+    assert_eq!(primer(&["store", "stats", "--json", "--data", &data]).assert_success().json()["was_closed"], false);
+    assert!(before == files(&dir.file("data")), "read-only commands must not modify an unclean store");
+    let empty = dir.arg("empty");
     stop(serve(&empty));
-    assert!(content(&primer(&["backup", "--data", &empty]).good().stdout).is_empty());
+    assert!(content(&primer(&["backup", "--data", &empty]).assert_success().stdout).is_empty());
 }

@@ -13,7 +13,7 @@ use crate::dump::queue_lines::handwritten_dump;
 const NOTHING_ELSE: &str = r#""sessions":0,"queues":0,"tables":1,"rows":0,"messages":0"#;
 
 /// Returns a rule that counts messages.
-fn counting(output: &str) -> String {
+fn counter_rule(output: &str) -> String {
     format!(
         r#"rule("count", "in/+", |msg| {{
             let n = state.get("n", 0) + 1;
@@ -25,18 +25,18 @@ fn counting(output: &str) -> String {
 }
 
 /// Starts a broker whose rules directory contains the script.
-fn serve_rules(place: &ScratchDir, data: &str, name: &str, script: &str) -> Broker {
-    let rules = place.file("rules");
+fn serve_rules(dir: &ScratchDir, data: &str, name: &str, script: &str) -> Broker {
+    let rules = dir.file("rules");
     // The directory may not exist.
     let _ = fs::remove_dir_all(&rules);
     fs::create_dir_all(&rules).expect("a directory");
     fs::write(rules.join(name), script).expect("a script");
-    Launch::new().args(&["--rules", &place.arg("rules"), "--data", data, "--set", "node.drain_timeout=0"]).start()
+    Launch::new().args(&["--rules", &dir.arg("rules"), "--data", data, "--set", "node.drain_timeout=0"]).start()
 }
 
 /// Publishes the given number of messages, then receives the same number from `queue`.
 #[track_caller]
-fn counted(broker: &Broker, messages: usize, queue: &str) -> Vec<String> {
+fn publish_and_receive(broker: &Broker, messages: usize, queue: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), "client");
     for _ in 0..messages {
         assert_eq!(client.publish("in/a", "", 1), 0);
@@ -65,13 +65,13 @@ fn table(name: &str, entries: &[(&str, &str)]) -> String {
 #[test]
 #[ignore = "slow"]
 fn rule_state_survives_restore() {
-    let place = ScratchDir::new("dump");
-    let first = place.arg("first");
-    let second = place.arg("second");
-    let broker = serve_rules(&place, &first, "count.rhai", &counting("out"));
-    assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
+    let dir = ScratchDir::new("dump");
+    let first = dir.arg("first");
+    let second = dir.arg("second");
+    let broker = serve_rules(&dir, &first, "count.rhai", &counter_rule("out"));
+    assert_eq!(publish_and_receive(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
-    let dump = primer(&["backup", "--data", &first]).good().stdout;
+    let dump = primer(&["backup", "--data", &first]).assert_success().stdout;
     assert_eq!(names(&dump), ["$definition-files", "rule/count", "rules", "rules/active"]);
     let lines = lines(&dump);
     let end = &lines.last().expect("the dump is empty")["end"];
@@ -80,15 +80,15 @@ fn rule_state_survives_restore() {
     let kinds = lines.iter().map(|line| line.as_object().and_then(|line| line.keys().next()).expect("a kind").as_str());
     let place_of = |kind| kinds.clone().position(|line_kind| line_kind == kind);
     assert!(place_of("queue") < place_of("table"), "{:?}", kinds.collect::<Vec<_>>());
-    primer_with(&["restore", "--data", &second, "-"], &dump).good();
-    primer(&["store", "check", "--data", &second]).good();
-    assert_eq!(content(&primer(&["backup", "--data", &second]).good().stdout), content(&dump));
+    primer_with(&["restore", "--data", &second, "-"], &dump).assert_success();
+    primer(&["store", "check", "--data", &second]).assert_success();
+    assert_eq!(content(&primer(&["backup", "--data", &second]).assert_success().stdout), content(&dump));
     let broker = serve(&second);
-    assert_eq!(counted(&broker, 2, "out"), ["4", "5"]);
+    assert_eq!(publish_and_receive(&broker, 2, "out"), ["4", "5"]);
     stop(broker);
     // The dumped store is unchanged.
     let broker = serve(&first);
-    assert_eq!(counted(&broker, 1, "out"), ["4"]);
+    assert_eq!(publish_and_receive(&broker, 1, "out"), ["4"]);
     stop(broker);
 }
 
@@ -96,23 +96,23 @@ fn rule_state_survives_restore() {
 #[test]
 #[ignore = "slow"]
 fn merge_replaces_whole_tables() {
-    let place = ScratchDir::new("dump");
-    let from = place.arg("from");
-    let into = place.arg("into");
-    let broker = serve_rules(&place, &from, "count.rhai", &counting("out"));
-    assert_eq!(counted(&broker, 3, "out"), ["1", "2", "3"]);
+    let dir = ScratchDir::new("dump");
+    let from = dir.arg("from");
+    let into = dir.arg("into");
+    let broker = serve_rules(&dir, &from, "count.rhai", &counter_rule("out"));
+    assert_eq!(publish_and_receive(&broker, 3, "out"), ["1", "2", "3"]);
     stop(broker);
-    let dump = primer(&["backup", "--data", &from]).good().stdout;
-    let script = counting("other").replace("\"n\"", "\"m\"")
+    let dump = primer(&["backup", "--data", &from]).assert_success().stdout;
+    let script = counter_rule("other").replace("\"n\"", "\"m\"")
         + r#"rule("only", "in/+", |msg| { state.set("seen", true); enqueue("only", "yes"); ok });"#;
-    let broker = serve_rules(&place, &into, "other.rhai", &script);
-    assert_eq!(counted(&broker, 1, "other"), ["1"]);
+    let broker = serve_rules(&dir, &into, "other.rhai", &script);
+    assert_eq!(publish_and_receive(&broker, 1, "other"), ["1"]);
     stop(broker);
     primer_with(&["restore", "--data", &into, "-"], &dump).failed_with(&["not empty", "6 tables", "--merge"]);
     let merge = ["restore", "--merge", "--data", &into, "-"];
-    primer_with(&merge, &dump).good();
-    primer(&["store", "check", "--data", &into]).good();
-    let merged = primer(&["backup", "--data", &into]).good().stdout;
+    primer_with(&merge, &dump).assert_success();
+    primer(&["store", "check", "--data", &into]).assert_success();
+    let merged = primer(&["backup", "--data", &into]).assert_success().stdout;
     assert_eq!(names(&merged), ["$definition-files", "rule/count", "rule/only", "rules", "rules/active"]);
     let of = |dump: &[u8], name: &str| -> Value {
         lines(dump).into_iter().find(|line| line["table"]["name"] == name).expect("the table")
@@ -121,35 +121,35 @@ fn merge_replaces_whole_tables() {
         assert_eq!(of(&merged, name), of(&dump, name));
     }
     // Merging again gives the same result.
-    primer_with(&merge, &dump).good();
-    assert_eq!(names(&primer(&["backup", "--data", &into]).good().stdout), names(&merged));
+    primer_with(&merge, &dump).assert_success();
+    assert_eq!(names(&primer(&["backup", "--data", &into]).assert_success().stdout), names(&merged));
     let broker = serve(&into);
-    assert_eq!(counted(&broker, 1, "out"), ["4"]);
+    assert_eq!(publish_and_receive(&broker, 1, "out"), ["4"]);
     stop(broker);
 }
 
 #[test]
 fn empty_table_is_treated_as_absent() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     let restore = ["restore", "--data", &data, "-"];
-    primer_with(&restore, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).good();
-    assert!(names(&primer(&["backup", "--data", &data]).good().stdout).is_empty());
-    primer_with(&restore, &handwritten_dump(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).good();
-    assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["t"]);
+    primer_with(&restore, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).assert_success();
+    assert!(names(&primer(&["backup", "--data", &data]).assert_success().stdout).is_empty());
+    primer_with(&restore, &handwritten_dump(&[&table("t", &[("k", "dg==")])], NOTHING_ELSE)).assert_success();
+    assert_eq!(names(&primer(&["backup", "--data", &data]).assert_success().stdout), ["t"]);
     primer_with(&restore, &handwritten_dump(&[&table("u", &[])], NOTHING_ELSE))
         .failed_with(&["0 messages", "1 table,"]);
     // In a merge, an empty table replaces a non-empty one.
     let merge = ["restore", "--merge", "--data", &data, "-"];
-    primer_with(&merge, &handwritten_dump(&[&table("u", &[("k", "")])], NOTHING_ELSE)).good();
-    primer_with(&merge, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).good();
-    assert_eq!(names(&primer(&["backup", "--data", &data]).good().stdout), ["u"]);
+    primer_with(&merge, &handwritten_dump(&[&table("u", &[("k", "")])], NOTHING_ELSE)).assert_success();
+    primer_with(&merge, &handwritten_dump(&[&table("t", &[])], NOTHING_ELSE)).assert_success();
+    assert_eq!(names(&primer(&["backup", "--data", &data]).assert_success().stdout), ["u"]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn invalid_tables_are_reported_with_line_number() {
-    let place = ScratchDir::new("dump");
+    let dir = ScratchDir::new("dump");
     let good = table("t", &[("k", "dg==")]);
     let long = "k".repeat(1_025);
     let longest = "A".repeat(699_052);
@@ -170,29 +170,29 @@ fn invalid_tables_are_reported_with_line_number() {
         (vec![r#"{"table":{"name":"t"}}"#.to_owned()], vec!["line 2", "missing field `entries`"]),
     ] {
         let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
-        refused(&place, &handwritten_dump(&lines, NOTHING_ELSE), &expected);
+        refused(&dir, &handwritten_dump(&lines, NOTHING_ELSE), &expected);
     }
     let keys: Vec<String> = (0..17).map(|n| n.to_string()).collect();
     let many: Vec<(&str, &str)> = keys.iter().map(|key| (&**key, &*too_long)).collect();
     let expected = ["line 2", "table \"t\" is too large (8912903 bytes)", "at most 8,388,608"];
-    refused(&place, &handwritten_dump(&[&table("t", &many)], NOTHING_ELSE), &expected);
+    refused(&dir, &handwritten_dump(&[&table("t", &many)], NOTHING_ELSE), &expected);
     let none = r#""sessions":0,"queues":0,"messages":0"#;
     refused(
-        &place,
+        &dir,
         &handwritten_dump(&[&good], &NOTHING_ELSE.replace('1', "2")),
         &["is corrupt", "tables is 1", "expected 2"],
     );
-    refused(&place, &handwritten_dump(&[&good], none), &["line 3", "missing field `tables`"]);
+    refused(&dir, &handwritten_dump(&[&good], none), &["line 3", "missing field `tables`"]);
 }
 
 /// With maximum-size tables, the process needs memory for one dump line on top of the store's own memory.
 #[test]
 #[ignore = "slow"]
 fn maximum_size_tables_restore_in_bounded_memory() {
-    let place = ScratchDir::new("dump");
-    let file = place.arg("dump");
-    let data = place.arg("data");
-    let other = place.arg("other");
+    let dir = ScratchDir::new("dump");
+    let file = dir.arg("dump");
+    let data = dir.arg("data");
+    let other = dir.arg("other");
     let value = "A".repeat(699_048) + "AAA="; // 524,288 bytes
     let last = "A".repeat(699_000); // 524,250
     let keys: Vec<String> = (0..16).map(|n| format!("{n:02}")).collect();
@@ -201,7 +201,7 @@ fn maximum_size_tables_restore_in_bounded_memory() {
     let lines: Vec<String> = ["a", "b"].iter().map(|name| table(name, &entries)).collect();
     let lines: Vec<&str> = lines.iter().map(|line| &**line).collect();
     let dump = handwritten_dump(&lines, &NOTHING_ELSE.replace('1', "2"));
-    fs::write(place.file("dump"), &dump).expect("a file");
+    fs::write(dir.file("dump"), &dump).expect("a file");
     for args in [
         vec!["restore", "--data", &data, "--disk-limit", "1G", &file],
         vec!["backup", "--data", &data, &other],
@@ -212,19 +212,19 @@ fn maximum_size_tables_restore_in_bounded_memory() {
         assert!(peak_kib < 160 << 10, "{args:?} used {peak_kib} KiB of memory");
     }
     assert_eq!(content(&fs::read(&other).expect("a dump")), content(&dump));
-    primer(&["store", "check", "--data", &data]).good();
+    primer(&["store", "check", "--data", &data]).assert_success();
 }
 
 #[test]
 fn store_stats_list_tables() {
-    let place = ScratchDir::new("dump");
-    let data = place.arg("data");
+    let dir = ScratchDir::new("dump");
+    let data = dir.arg("data");
     let tables =
         [table("small", &[("k", "dg=="), ("l", "")]), table("large", &[("key", "AAAAAAAA")]), table("no", &[])];
     let tables: Vec<&str> = tables.iter().map(|table| &**table).collect();
     let dump = handwritten_dump(&tables, &NOTHING_ELSE.replace('1', "3"));
-    primer_with(&["restore", "--data", &data, "-"], &dump).good();
-    let stats = primer(&["store", "stats", "--json", "--data", &data]).good().json();
+    primer_with(&["restore", "--data", &data, "-"], &dump).assert_success();
+    let stats = primer(&["store", "stats", "--json", "--data", &data]).assert_success().json();
     for (name, number) in [("named_tables", 2), ("in_named_tables", 3), ("table_bytes", 12), ("records_damaged", 0)] {
         assert_eq!(stats[name], number, "{name} in {stats}");
     }
@@ -234,7 +234,7 @@ fn store_stats_list_tables() {
         |(name, entries, bytes): (&str, u64, u64)| json!({ "name": name, "entries": entries, "bytes": bytes });
     assert_eq!(stats["tables"], json!([table_json(large), table_json(small)]));
     let by = ["store", "stats", "--json", "--by", "messages", "--top", "1", "--data", &data];
-    assert_eq!(primer(&by).good().json()["tables"], json!([table_json(small)]));
-    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).good().stdout).expect("text");
+    assert_eq!(primer(&by).assert_success().json()["tables"], json!([table_json(small)]));
+    let text = String::from_utf8(primer(&["store", "stats", "--data", &data]).assert_success().stdout).expect("text");
     assert!(text.contains("  3 entries, 12 bytes\n") && text.contains("  table large\n"), "{text}");
 }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use primer_harness::ran::against;
+use primer_harness::cli::against;
 use primer_harness::sys::await_sys;
 use primer_harness::wire::{Publish, prop, publish};
 use primer_harness::{Broker, Client, Launch, SILENCE, ScratchDir, Version, peers};

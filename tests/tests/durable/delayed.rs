@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{prop, publish};
-use primer_harness::{Broker, Client, SILENCE, Version, ran::against};
+use primer_harness::{Broker, Client, SILENCE, Version, cli::against};
 
 use crate::durable::fixture::{
     Stop, broker, create_offline_session, each, end, fetch, payloads, persistent_client, settle, stop_and_restart,

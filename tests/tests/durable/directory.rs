@@ -85,14 +85,14 @@ fn unwritable_directory_is_rejected() {
 fn backup_works_on_read_only_disk() {
     let mount = Mount::tmpfs("size=64m");
     let data = mount.path().join("data");
-    let place = data.to_str().expect("a path");
+    let dir = data.to_str().expect("a path");
     for stop in [Stop::Term, Stop::Kill] {
-        let mut broker = broker_with(&["--data", place]);
+        let mut broker = broker_with(&["--data", dir]);
         create_offline_session(broker.addr(), Version::V5, "away", "t", 1);
         Client::v5(broker.addr(), "publisher").publish("t", "on the card", 1);
         end(&mut broker, stop);
         mount.remount("ro");
-        let run = |words: &[&str]| program::command().args(words).args(["--data", place]).output().expect("it starts");
+        let run = |words: &[&str]| program::command().args(words).args(["--data", dir]).output().expect("it starts");
         let dump = run(&["backup"]);
         assert!(dump.status.success(), "{stop:?}: {dump:?}");
         assert!(String::from_utf8_lossy(&dump.stdout).contains("b24gdGhlIGNhcmQ"), "{stop:?}: {dump:?}");

@@ -53,17 +53,17 @@ pub(crate) fn number_of(payload: &[u8]) -> u32 {
 pub(crate) fn fill(publisher: &mut Client, topic: &str, from: u32) -> Vec<u32> {
     const WINDOW: usize = 8;
     let mut accepted = Vec::new();
-    let mut under_way = VecDeque::new();
+    let mut in_flight = VecDeque::new();
     let mut is_full = false;
     let mut next = from;
     loop {
-        while !is_full && under_way.len() < WINDOW {
+        while !is_full && in_flight.len() < WINDOW {
             let pid = publisher.next_pid();
             publisher.send(&publish(Version::V5, topic, &numbered(next)).qos(1, pid).build());
-            under_way.push_back((pid, next));
+            in_flight.push_back((pid, next));
             next += 1;
         }
-        let Some((pid, number)) = under_way.pop_front() else { return accepted };
+        let Some((pid, number)) = in_flight.pop_front() else { return accepted };
         match publisher.await_ack(Ack::Puback, pid) {
             0 | 0x10 => accepted.push(number),
             QUOTA_EXCEEDED => is_full = true,

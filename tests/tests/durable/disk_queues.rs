@@ -54,7 +54,7 @@ fn with_groups(broker: &Broker, groups: &[&str]) {
 
 /// Creates the queue `jobs`.
 #[track_caller]
-fn make(broker: &Broker, definition: &Value) {
+fn create_jobs_queue(broker: &Broker, definition: &Value) {
     let mut client = Client::v5(broker.addr(), "operator");
     let command = json!({"commands": [{"command": "createQueue", "name": "jobs", "definition": definition}]});
     client.publish("$CONTROL/queue/v1", command.to_string(), 1);
@@ -124,7 +124,7 @@ fn rejecting_queue_never_evicts_acked_messages() {
 fn eviction_applies_to_all_groups_and_survives_restart() {
     let mut broker =
         broker_with(&["--disk-limit", "36M", "--set", "sessions.overflow=drop_oldest", "--set", "sys.interval=1"]);
-    make(&broker, &json!({"overflow": "drop_oldest"}));
+    create_jobs_queue(&broker, &json!({"overflow": "drop_oldest"}));
     with_groups(&broker, &["a", "b"]);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for number in 0..900 {

@@ -11,7 +11,7 @@ pub(crate) const NO_LOCAL: u8 = 0x04;
 pub(crate) const RETAIN_AS_PUBLISHED: u8 = 0x08;
 pub(crate) const QUOTA_EXCEEDED: u8 = 0x97;
 /// NO_MATCHING_SUBSCRIBERS, which is a success code.
-pub(crate) const NOBODY: u8 = 0x10;
+pub(crate) const NO_SUBSCRIBERS: u8 = 0x10;
 
 /// How to stop a broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,9 +120,9 @@ pub(crate) fn payloads(messages: &[primer_harness::Publish]) -> Vec<String> {
 
 /// Polls until the condition holds. Panics after `limit`.
 #[track_caller]
-pub(crate) fn wait_for_condition(what: &str, limit: Duration, mut is_it: impl FnMut() -> bool) {
+pub(crate) fn wait_for_condition(what: &str, limit: Duration, mut predicate: impl FnMut() -> bool) {
     let deadline = Instant::now() + limit;
-    while !is_it() {
+    while !predicate() {
         assert!(Instant::now() < deadline, "{what}: timed out after {limit:?}");
         std::thread::sleep(Duration::from_millis(20));
     }

@@ -11,7 +11,7 @@ use primer_harness::peers;
 pub(crate) struct Mount {
     path: PathBuf,
     /// The outer file system that holds this one's image file.
-    _below: Option<Box<Self>>,
+    _parent: Option<Box<Self>>,
 }
 
 impl Mount {
@@ -22,7 +22,7 @@ impl Mount {
         let path = std::env::temp_dir().join(format!("primer-mount-{}-{number}", std::process::id()));
         std::fs::create_dir_all(&path).expect("failed to create the mount point");
         run(peers::command("mount").args(["-t", "tmpfs", "-o", options, "tmpfs"]).arg(&path));
-        Self { path, _below: None }
+        Self { path, _parent: None }
     }
 
     /// Mounts an ext4 image file to simulate a storage card. The file system becomes read-only on the first error.
@@ -54,7 +54,7 @@ impl Mount {
         std::fs::create_dir_all(&path).expect("failed to create the mount point");
         run(&mut make(&image));
         run(peers::command("mount").args(["-o", "loop,errors=remount-ro"]).arg(&image).arg(&path));
-        Self { path, _below: Some(Box::new(mount)) }
+        Self { path, _parent: Some(Box::new(mount)) }
     }
 
     /// Triggers a file system error in the kernel.

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use primer_harness::{Broker, Client, TIMEOUT, Version, ran::against};
+use primer_harness::{Broker, Client, TIMEOUT, Version, cli::against};
 
 use crate::durable::fixture::{broker_with, create_offline_session, persistent_client, wait_for_condition};
 use crate::durable::mount::Mount;

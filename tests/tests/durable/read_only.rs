@@ -4,8 +4,8 @@
 use primer_harness::{Broker, Client, Version, eventually};
 
 use crate::durable::fixture::{
-    NOBODY, QUOTA_EXCEEDED, Stop, broker, broker_with, create_offline_session, end, fetch, payloads, persistent_client,
-    settle,
+    NO_SUBSCRIBERS, QUOTA_EXCEEDED, Stop, broker, broker_with, create_offline_session, end, fetch, payloads,
+    persistent_client, settle,
 };
 use crate::durable::mount::Mount;
 
@@ -42,7 +42,7 @@ fn assert_serves(broker: &Broker, id: &str, sent: &[String]) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     assert!(publisher.publish("in", "new", 1) >= 0x80, "a publish to a persistent session must be rejected");
     assert!(
-        [0, NOBODY].contains(&publisher.publish("live", "passes", 1)),
+        [0, NO_SUBSCRIBERS].contains(&publisher.publish("live", "passes", 1)),
         "a publish that needs no disk write must succeed"
     );
     assert_eq!(guest.recv().text(), "passes");

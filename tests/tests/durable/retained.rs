@@ -6,12 +6,17 @@ use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    NOBODY, Stop, broker, create_offline_session, each, end, payloads, settle, stop_and_restart,
+    NO_SUBSCRIBERS, Stop, broker, create_offline_session, each, end, payloads, settle, stop_and_restart,
 };
 
 /// Returns the retained messages that a new subscriber to `filter` receives.
 #[track_caller]
-fn kept(broker: &primer_harness::Broker, version: Version, filter: &str, count: usize) -> Vec<primer_harness::Publish> {
+fn retained_messages(
+    broker: &primer_harness::Broker,
+    version: Version,
+    filter: &str,
+    count: usize,
+) -> Vec<primer_harness::Publish> {
     let mut client = Client::connect_with(broker.addr(), version, "looker", |c| c);
     client.subscribe(filter, 2);
     let mut messages = client.recv_publishes(count);
@@ -44,7 +49,7 @@ fn latest_retained_message_survives_restart() {
         settle(&broker);
         for _ in 0..2 {
             stop_and_restart(&mut broker, stop);
-            let messages = kept(&broker, version, "kept/#", 5);
+            let messages = retained_messages(&broker, version, "kept/#", 5);
             assert_eq!(payloads(&messages), ["again", "3", "set", "set", "set"]);
             let qos: Vec<u8> = messages.iter().map(|message| message.qos).collect();
             assert_eq!(qos, [2, 2, 0, 1, 2]);
@@ -53,7 +58,7 @@ fn latest_retained_message_survives_restart() {
         publisher.publish_retained("kept/set/1", "anew", 1);
         publisher.publish_retained("kept/replaced", "", 1);
         stop_and_restart(&mut broker, stop);
-        assert_eq!(payloads(&kept(&broker, version, "kept/#", 4)), ["again", "set", "anew", "set"]);
+        assert_eq!(payloads(&retained_messages(&broker, version, "kept/#", 4)), ["again", "set", "anew", "set"]);
     }
 }
 
@@ -65,15 +70,15 @@ fn acked_retained_changes_survive_kill() {
     for round in 0..6_u8 {
         let mut publisher = Client::v5(broker.addr(), "publisher");
         // For QoS 2, `publish` returns the PUBCOMP's reason code, but NO_MATCHING_SUBSCRIBERS is in the PUBREC.
-        let wanted = if round % 2 == 0 { NOBODY } else { 0 };
+        let wanted = if round % 2 == 0 { NO_SUBSCRIBERS } else { 0 };
         assert_eq!(publisher.publish_retained("promise", round.to_string(), 1 + round % 2), wanted);
         stop_and_restart(&mut broker, Stop::Kill);
-        assert_eq!(payloads(&kept(&broker, Version::V5, "promise", 1)), [round.to_string()]);
+        assert_eq!(payloads(&retained_messages(&broker, Version::V5, "promise", 1)), [round.to_string()]);
         if round % 3 == 2 {
             let mut publisher = Client::v5(broker.addr(), "publisher");
-            assert_eq!(publisher.publish_retained("promise", "", 1), NOBODY);
+            assert_eq!(publisher.publish_retained("promise", "", 1), NO_SUBSCRIBERS);
             stop_and_restart(&mut broker, Stop::Kill);
-            kept(&broker, Version::V5, "promise", 0);
+            retained_messages(&broker, Version::V5, "promise", 0);
         }
     }
 }
@@ -94,11 +99,11 @@ fn retained_message_expires_while_broker_is_down() {
         end(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(2200));
         broker.start_again();
-        let messages = kept(&broker, Version::V5, "over/#", 2);
+        let messages = retained_messages(&broker, Version::V5, "over/#", 2);
         let left = prop::number(&messages[0].props, prop::MESSAGE_EXPIRY_INTERVAL);
         assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s of 100 remaining");
         std::thread::sleep(Duration::from_millis(2000));
-        assert_eq!(kept(&broker, Version::V5, "over/#", 1)[0].topic, "over/long");
+        assert_eq!(retained_messages(&broker, Version::V5, "over/#", 1)[0].topic, "over/long");
     }
 }
 
@@ -112,7 +117,7 @@ fn retained_properties_and_large_payload_survive_restart() {
     publisher.publish_packet(publish(Version::V5, "whole/props", b"p").retain().props(&props), 1);
     publisher.publish_retained("whole/large", &large, 2);
     stop_and_restart(&mut broker, Stop::Kill);
-    let messages = kept(&broker, Version::V5, "whole/#", 2);
+    let messages = retained_messages(&broker, Version::V5, "whole/#", 2);
     assert!(messages[0].payload == large);
     assert_eq!((messages[1].text().as_str(), messages[1].props.as_slice()), ("p", &props[..]));
 }
@@ -128,7 +133,7 @@ fn retained_message_is_also_queued_for_offline_subscribers() {
         publisher.publish_retained("both", "two", 1);
         publisher.publish_retained("both", "", 1);
         stop_and_restart(&mut broker, stop);
-        kept(&broker, Version::V5, "both", 0);
+        retained_messages(&broker, Version::V5, "both", 0);
         let messages = crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 3);
         assert_eq!(payloads(&messages), ["one", "two", ""]);
     }
@@ -145,7 +150,7 @@ fn many_retained_messages_survive_restart() {
     }
     publisher.publish_retained("many/last", "last", 1);
     stop_and_restart(&mut broker, Stop::Kill);
-    let messages = kept(&broker, Version::V311, "many/#", COUNT + 1);
+    let messages = retained_messages(&broker, Version::V311, "many/#", COUNT + 1);
     assert!((0..COUNT).all(|n| messages[n].text() == n.to_string()));
 }
 
@@ -167,7 +172,7 @@ fn first_change_after_restart_removes_no_other_message() {
         std::thread::sleep(Duration::from_millis(1300));
         settle(&broker);
         stop_and_restart(&mut broker, stop);
-        assert_eq!(payloads(&kept(&broker, Version::V5, "own/kept", 1)), ["new"]);
+        assert_eq!(payloads(&retained_messages(&broker, Version::V5, "own/kept", 1)), ["new"]);
         std::thread::sleep(Duration::from_millis(2200));
         assert_eq!(
             payloads(&crate::durable::fixture::fetch(broker.addr(), Version::V5, "away", 2)),

@@ -6,7 +6,7 @@ use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    NOBODY, Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart,
+    NO_SUBSCRIBERS, Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart,
 };
 
 /// Session Present is 1 for clients with a persistent session and 0 for all others [MQTT-3.2.2-2] [MQTT-3.2.2-3].
@@ -72,7 +72,7 @@ fn clean_start_discards_session_permanently() {
             stop_and_restart(&mut broker, stop);
             drop(client);
             let mut publisher = Client::v5(broker.addr(), "publisher");
-            assert_eq!(publisher.publish("discard", "new", 1), NOBODY, "the subscription must be discarded");
+            assert_eq!(publisher.publish("discard", "new", 1), NO_SUBSCRIBERS, "the subscription must be discarded");
             let mut client = persistent_client(broker.addr(), version, "discarded");
             assert_eq!(client.session_present(), version.is_v5() && expiry > 0, "{stop:?} {version:?} {expiry}");
             client.expect_no_publish(SILENCE / 4);
@@ -101,7 +101,7 @@ fn session_expires_while_broker_is_down() {
     std::thread::sleep(Duration::from_millis(2300));
     broker.start_again();
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    assert_eq!(publisher.publish("expire/short", "x", 1), NOBODY);
+    assert_eq!(publisher.publish("expire/short", "x", 1), NO_SUBSCRIBERS);
     assert_eq!(publisher.publish("expire/long", "x", 1), 0);
     assert_eq!(publisher.publish("expire/connected", "x", 1), 0);
     for (id, present) in [("short", false), ("long", true), ("connected", true)] {
@@ -125,7 +125,7 @@ fn session_expires_on_time_after_restart() {
         let mut publisher = Client::v5(broker.addr(), "publisher");
         assert_eq!(publisher.publish("ontime", "x", 1), 0, "the session must not expire early");
         std::thread::sleep(Duration::from_millis(3200));
-        assert_eq!(publisher.publish("ontime", "x", 1), NOBODY);
+        assert_eq!(publisher.publish("ontime", "x", 1), NO_SUBSCRIBERS);
         assert!(!Client::v5_with(broker.addr(), "short", short).session_present());
     }
 }

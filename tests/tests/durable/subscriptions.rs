@@ -4,7 +4,7 @@ use primer_harness::wire::prop;
 use primer_harness::{Client, SILENCE, Version};
 
 use crate::durable::fixture::{
-    NO_LOCAL, NOBODY, RETAIN_AS_PUBLISHED, Stop, broker, create_offline_session, each, fetch, payloads,
+    NO_LOCAL, NO_SUBSCRIBERS, RETAIN_AS_PUBLISHED, Stop, broker, create_offline_session, each, fetch, payloads,
     persistent_client, stop_and_restart,
 };
 
@@ -61,7 +61,7 @@ fn unsubscribe_is_durable_before_unsuback() {
         assert_eq!(subscriber.unsubscribe("gone/a"), 0);
         stop_and_restart(&mut broker, stop);
         let mut publisher = Client::v5(broker.addr(), "publisher");
-        assert_eq!(publisher.publish("gone/a", "x", 1), NOBODY);
+        assert_eq!(publisher.publish("gone/a", "x", 1), NO_SUBSCRIBERS);
         assert_eq!(publisher.publish("gone/b", "y", 1), 0);
         assert_eq!(payloads(&fetch(broker.addr(), version, "away", 1)), ["y"]);
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Ack};
-use primer_harness::{Broker, Client, ScratchDir, Version, eventually, port::free_port, program, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, Version, cli::against, eventually, port::free_port, program};
 
 use crate::durable::fixture::{
     Stop, broker_with, connect_persistent_manual_ack, payloads, settle, stop_and_restart, store_stat,

@@ -20,7 +20,7 @@ fn connect_via_proxy(broker: &Broker, from: &str, client_id: &str, user: &str, p
 }
 
 /// Returns true if the broker accepts the user within ten seconds.
-fn is_let_in(broker: &Broker, from: &str, user: &str, password: &str) -> bool {
+fn is_accepted(broker: &Broker, from: &str, user: &str, password: &str) -> bool {
     let mut raw = connect_via_proxy(broker, from, user, user, password);
     raw.set_timeout(Duration::from_secs(10));
     raw.recv_packet().is_some_and(|packet| matches!(parse(&packet, true), Packet::Connack { code: 0, .. }))
@@ -40,7 +40,7 @@ fn password_guessing_does_not_lock_out_users() {
     );
     folder.write("primer.toml", config);
     let broker = Arc::new(Launch::new().args(&["--config", &folder.arg("primer.toml")]).start());
-    assert!(is_let_in(&broker, "10.1.0.1", "known", "right"));
+    assert!(is_accepted(&broker, "10.1.0.1", "known", "right"));
     // Milliseconds between guesses. Initially they arrive faster than the broker can verify them. 0 stops the guessing.
     let pause = Arc::new(AtomicU64::new(5));
     let guesser = {
@@ -71,7 +71,7 @@ fn password_guessing_does_not_lock_out_users() {
     let mut longest = Duration::ZERO;
     for round in 0..10 {
         let started = Instant::now();
-        assert!(is_let_in(&broker, "10.1.0.1", "known", "right"), "round {round}");
+        assert!(is_accepted(&broker, "10.1.0.1", "known", "right"), "round {round}");
         longest = longest.max(started.elapsed());
     }
     pause.store(100, Ordering::Relaxed);
@@ -80,7 +80,7 @@ fn password_guessing_does_not_lock_out_users() {
         let from = if n % 2 == 0 { "10.1.0.2" } else { "10.3.0.1" };
         let user = format!("new{n}");
         let password = format!("right{n}");
-        let tries = (1..=5).find(|_| is_let_in(&broker, from, &user, &password));
+        let tries = (1..=5).find(|_| is_accepted(&broker, from, &user, &password));
         println!("{user} was let in from {from} with try {}", tries.expect("the user must be able to log in"));
     }
     pause.store(0, Ordering::Relaxed);

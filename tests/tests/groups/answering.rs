@@ -4,8 +4,9 @@
 use std::time::Duration;
 
 use primer_harness::{
-    Broker, Client, Packet, Publish, SILENCE, Version, eventually,
-    ran::against,
+    Broker, Client, Packet, Publish, SILENCE, Version,
+    cli::against,
+    eventually,
     wire::{self, Ack, prop},
 };
 

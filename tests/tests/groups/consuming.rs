@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use primer_harness::{
     Broker, Client, Publish, SILENCE, Version,
-    ran::against,
+    cli::against,
     wire::{Ack, ack_with, prop},
 };
 

@@ -5,8 +5,8 @@ use std::io::{BufRead, Read};
 use primer_harness::{
     Broker, Client,
     certificates::write,
+    cli::against,
     http::{Http, link},
-    ran::against,
 };
 
 use crate::http::fixture::{apply, bridge_to_nowhere, configured, fill, start, start_with_twin};

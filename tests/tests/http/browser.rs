@@ -1,47 +1,47 @@
 //! Tests the dashboard in Chromium, and the OpenAPI document with third-party tools.
 
-use primer_harness::{certificates::write, peers, ran::against};
+use primer_harness::{certificates::write, cli::against, peers};
 
 use crate::http::fixture::{bridge_to_nowhere, fill, start, start_with_twin, succeed};
 
-fn play(script: &str) {
+fn run_script(script: &str) {
     succeed(peers::node_with_browser().arg(format!("tests/browser/{script}.js")));
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn dashboard_answers_twelve_questions_from_unaffected_node() {
-    play("questions");
+    run_script("questions");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn all_screens_fit_and_are_accessible() {
-    play("screens");
+    run_script("screens");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn dashboard_monitors_three_nodes_from_one() {
-    play("cluster");
+    run_script("cluster");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn dashboard_interactions_work() {
-    play("handling");
+    run_script("handling");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn dashboard_monitors_and_controls_bridge() {
-    play("bridges");
+    run_script("bridges");
 }
 
 #[test]
 #[ignore = "needs Chromium and Playwright"]
 fn dashboard_manages_device_lifecycle() {
-    play("devices");
+    run_script("devices");
 }
 
 #[test]

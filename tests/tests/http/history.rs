@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, thread::sleep};
 
-use primer_harness::{Broker, Client, Launch, ScratchDir, TIMEOUT, eventually, http::Http, peers, ran::against};
+use primer_harness::{Broker, Client, Launch, ScratchDir, TIMEOUT, cli::against, eventually, http::Http, peers};
 
 use crate::http::fixture::{apply, bridge_to_nowhere, start};
 

@@ -5,10 +5,10 @@ use std::net::TcpListener;
 use primer_harness::{
     Broker, Client, Launch,
     certificates::{Authority, write},
+    cli::{self, against},
     eventually,
     http::{Http, link},
     peers,
-    ran::{self, against},
 };
 
 use crate::http::fixture::{configured, resume};
@@ -24,7 +24,7 @@ fn port_in_use_warns_by_default_and_fails_if_configured() {
         brokers.iter().find(|(_, line)| line.contains("WARN")).expect("one broker must warn that the port is in use");
     Client::v5(broker.addr(), "x").ping();
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
-    ran::run(&["serve", "-p", "0", "--http-bind", &taken.local_addr().expect("an address").to_string()], b"")
+    cli::run(&["serve", "-p", "0", "--http-bind", &taken.local_addr().expect("an address").to_string()], b"")
         .failed(1, &["HTTP listener", "in use"]);
     against(&Broker::with_args(&["--no-http"]), "dashboard")
         .failed(1, &["without support for managing the HTTP server"]);

@@ -1,6 +1,6 @@
 //! Workers that pull over HTTP, and filtered log reads.
 
-use primer_harness::{Client, http::Http, ran::against};
+use primer_harness::{Client, cli::against, http::Http};
 use serde_json::Value;
 
 use crate::http::fixture::start;

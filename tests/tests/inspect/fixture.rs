@@ -19,7 +19,7 @@ pub(crate) fn subscriber(broker: &Broker, id: &str, filter: &str) -> Client {
     client
 }
 
-pub(crate) use primer_harness::ran::against as primer;
+pub(crate) use primer_harness::cli::against as primer;
 
 pub(crate) fn with_acl(acl: &str) -> Broker {
     with_files(["--config", "a.toml"], &[("a.toml", "[access]\nacl_file = 'acl'\n"), ("acl", acl)])

@@ -2,7 +2,7 @@
 
 use std::{io::Write, process::Stdio};
 
-use primer_harness::{Broker, Client, peers, program, ran};
+use primer_harness::{Broker, Client, cli, peers, program};
 
 use crate::inspect::fixture::{primer, subscriber};
 
@@ -45,6 +45,6 @@ fn interactive_top_can_disconnect_client() {
     let mut keys = top.stdin.take().unwrap();
     keys.write_all(b"2351s\x1b[Bt kyq").unwrap();
     assert_eq!(client.expect_closed(), Some(0x98));
-    ran::end(top).printed(0, &["UNACKED"]);
+    cli::end(top).printed(0, &["UNACKED"]);
     primer(&broker, "why plc").printed(1, &["not connected"]);
 }

@@ -1,7 +1,7 @@
 //! Runs the checks in `tests/interop/aws_shadow_checks.py` and `tests/interop/thingsboard_checks.py` with the
 //! unmodified AWS shadow clients and ThingsBoard provisioning client.
 
-use primer_harness::{Broker, Launch, peers, ran};
+use primer_harness::{Broker, Launch, cli, peers};
 
 use crate::interop::support::run_check;
 
@@ -24,7 +24,7 @@ fn assert_no_secret_is_logged(mut broker: Broker) {
 #[track_caller]
 fn check_shadow(name: &str) {
     let broker = start();
-    let added = ran::against(&broker, "device create pump-1");
+    let added = cli::against(&broker, "device create pump-1");
     let secret = added.text().split_whitespace().find(|word| word.starts_with(SECRET_PREFIX)).expect("a secret");
     let python = peers::python_with("awsiot, AWSIoTPythonSDK");
     run_check(python, "aws_shadow_checks.py", broker.port(), name, &["pump-1", secret]);
@@ -35,7 +35,7 @@ fn check_shadow(name: &str) {
 fn check_claim(name: &str) {
     let broker = start();
     let create = format!("device claim create --names meter-* --count 5 --key {CLAIM_KEY} --secret {CLAIM_SECRET}");
-    ran::against(&broker, &create).printed(0, &[CLAIM_KEY]);
+    cli::against(&broker, &create).printed(0, &[CLAIM_KEY]);
     let python = peers::python_with_thingsboard();
     run_check(python, "thingsboard_checks.py", broker.port(), name, &[CLAIM_KEY, CLAIM_SECRET]);
     assert_no_secret_is_logged(broker);

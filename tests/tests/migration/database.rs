@@ -4,10 +4,9 @@ use std::{fs, net::SocketAddr, process::Command};
 
 use primer_harness::wire::{Connect, prop};
 use primer_harness::{
-    Broker, Client, Launch, ScratchDir, Version, eventually,
+    Broker, Client, Launch, ScratchDir, Version, cli, eventually,
     port::free_port,
     program::{self, Signal, signal},
-    ran,
 };
 
 use super::{MosquittoSite, Running, peers};
@@ -21,11 +20,11 @@ fn resume(address: SocketAddr, version: Version, id: &str) -> Client {
 }
 
 /// Runs mosquitto until three sessions have queued messages, then stops it.
-fn fill(place: &MosquittoSite) -> String {
+fn fill(site: &MosquittoSite) -> String {
     let mut mosquitto = peers::command("mosquitto");
-    mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
-    let mut running = Running::start(mosquitto, place, "mosquitto.log");
-    let address = SocketAddr::from(([127, 0, 0, 1], place.plain));
+    mosquitto.args(["-c", &site.arg("mosquitto.conf")]);
+    let mut running = Running::start(mosquitto, site, "mosquitto.log");
+    let address = SocketAddr::from(([127, 0, 0, 1], site.plain));
     for (version, id, filter, qos) in
         [(Version::V311, "sleeper", "plant/boiler/many", 1), (Version::V5, "exact", "plant/boiler/odd one", 2)]
     {
@@ -48,19 +47,19 @@ fn fill(place: &MosquittoSite) -> String {
     }
     assert!(Command::new("kill").arg(running.0.id().to_string()).status().unwrap().success());
     eventually("mosquitto ends", || running.0.try_wait().unwrap().is_some());
-    place.arg("kept/mosquitto.db")
+    site.arg("kept/mosquitto.db")
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn offline_devices_get_messages_from_before_and_after_import() {
-    let place = MosquittoSite::new();
-    let data = place.arg("primer-data");
+    let site = MosquittoSite::new();
+    let data = site.arg("primer-data");
     let summary = format!("3 sessions (3 subscriptions, {} queued messages) and 1 retained", COMMANDS + 2);
-    let import = ["import", &fill(&place), "--data", &data];
-    ran::run(&import, b"").printed(0, &[&summary]);
+    let import = ["import", &fill(&site), "--data", &data];
+    cli::run(&import, b"").printed(0, &[&summary]);
     // A second import would overwrite whatever has arrived since the first.
-    ran::run(&import, b"").failed(1, &["nothing was imported", "--merge"]);
+    cli::run(&import, b"").failed(1, &["nothing was imported", "--merge"]);
 
     let primer = Broker::with_args(&["--data", &data]);
     let mut newcomer = Client::v5(primer.addr(), "newcomer");
@@ -85,12 +84,12 @@ fn offline_devices_get_messages_from_before_and_after_import() {
 #[test]
 #[ignore = "needs mosquitto"]
 fn corrupt_or_unsupported_database_is_not_imported() {
-    let place = MosquittoSite::new();
-    let intact = fs::read(fill(&place)).unwrap();
-    let data = place.folder.file("primer-data");
+    let site = MosquittoSite::new();
+    let intact = fs::read(fill(&site)).unwrap();
+    let data = site.folder.file("primer-data");
     let import = |bytes: &[u8]| {
-        fs::write(place.folder.file("other.db"), bytes).unwrap();
-        ran::run(&["import", &place.arg("other.db"), "--data", &place.arg("primer-data")], b"")
+        fs::write(site.folder.file("other.db"), bytes).unwrap();
+        cli::run(&["import", &site.arg("other.db"), "--data", &site.arg("primer-data")], b"")
     };
     // The version follows 15 magic bytes and an unused 4-byte checksum.
     let future_version = [&intact[..19], &[0, 0, 0, 99], &intact[23..]].concat();
@@ -128,13 +127,13 @@ fn bridges_are_identified_from_configuration() {
         signal(&mosquitto.0, Signal::TERM);
         mosquitto.0.wait().unwrap();
 
-        let import = |more: &[&str]| ran::run(&[&["import", &files.arg("mosquitto.db"), "--data"], more].concat(), b"");
-        import(&[&files.arg("guessed")]).said(3, &["--mosquitto-config"]);
+        let import = |more: &[&str]| cli::run(&[&["import", &files.arg("mosquitto.db"), "--data"], more].concat(), b"");
+        import(&[&files.arg("guessed")]).assert_stderr(3, &["--mosquitto-config"]);
         let wrong = files.write("other.conf", "port 1883").to_string_lossy().into_owned();
-        import(&[&files.arg("wrong"), "--mosquitto-config", &wrong]).said(3, &["will not be forwarded"]);
+        import(&[&files.arg("wrong"), "--mosquitto-config", &wrong]).assert_stderr(3, &["will not be forwarded"]);
         let data = files.arg("primer");
         import(&[&data, "--mosquitto-config", &config]).printed(0, &["1 session (", "50 messages into the outbox"]);
-        ran::run(&["import", &config, "-o", &files.arg("primer.toml")], b"").said(0, &["--mosquitto-config"]);
+        cli::run(&["import", &config, "-o", &files.arg("primer.toml")], b"").assert_stderr(0, &["--mosquitto-config"]);
 
         let cloud = Launch::new().port(cloud_port).start();
         let mut reader = Client::v5(cloud.addr(), "reader");
@@ -152,6 +151,6 @@ fn bridges_are_identified_from_configuration() {
 fn sqlite_database_gets_conversion_hint() {
     let files = ScratchDir::new("import");
     files.write("mosquitto.sqlite3", [&b"SQLite format 3\0"[..], &[0; 4080]].concat());
-    let import = ran::run(&["import", &files.arg("mosquitto.sqlite3"), "--data", &files.arg("data")], b"");
+    let import = cli::run(&["import", &files.arg("mosquitto.sqlite3"), "--data", &files.arg("data")], b"");
     import.failed(1, &["SQLite", "persistence true", "SIGHUP"]);
 }

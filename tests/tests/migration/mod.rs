@@ -15,7 +15,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use primer_harness::certificates::{Authority, write};
-use primer_harness::{ScratchDir, TIMEOUT, peers, port::free_port, program, ran};
+use primer_harness::{ScratchDir, TIMEOUT, cli, peers, port::free_port, program};
 
 /// An installation directory with certificates, passwords, an ACL and mosquitto's configuration.
 struct MosquittoSite {
@@ -68,9 +68,9 @@ impl MosquittoSite {
         }
         make_world_readable(&folder);
         let [plain, secure, certified, web] = [(); 4].map(|()| free_port());
-        let place = Self { folder, plain, secure, certified, web };
-        let _path = write(&place.folder, "mosquitto.conf", &place.mosquitto_conf());
-        place
+        let site = Self { folder, plain, secure, certified, web };
+        let _path = write(&site.folder, "mosquitto.conf", &site.mosquitto_conf());
+        site
     }
 
     /// Returns a typical mosquitto 2 configuration.
@@ -132,13 +132,13 @@ fn make_world_readable(path: &Path) {
 struct Running(Child);
 
 impl Running {
-    fn start(mut command: Command, place: &MosquittoSite, log: &str) -> Self {
-        let log = fs::File::create(place.folder.file(log)).unwrap();
+    fn start(mut command: Command, site: &MosquittoSite, log: &str) -> Self {
+        let log = fs::File::create(site.folder.file(log)).unwrap();
         let copy = log.try_clone().unwrap();
         let child = command.stdin(Stdio::null()).stdout(log).stderr(copy).spawn().unwrap();
         let running = Self(child);
         let deadline = Instant::now() + TIMEOUT;
-        for port in [place.plain, place.secure, place.certified, place.web] {
+        for port in [site.plain, site.secure, site.certified, site.web] {
             while TcpStream::connect(("127.0.0.1", port)).is_err() {
                 assert!(Instant::now() < deadline, "nothing is listening on {port}: {command:?}");
                 std::thread::sleep(Duration::from_millis(20));
@@ -174,7 +174,7 @@ fn client(program: &str, words: &[&str]) -> Answer {
 }
 
 /// Publishes with one client and subscribes with another. The result shows whether the message arrives.
-fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> Answer {
+fn try_delivery(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> Answer {
     let mut command = peers::command("mosquitto_sub");
     let sub = command
         .args(subscribe)
@@ -197,13 +197,13 @@ fn arrives(publish: &[&str], subscribe: &[&str], filter: &str, topic: &str) -> A
 }
 
 /// Runs all of the plant's clients and returns their results.
-fn run_plant_clients(place: &MosquittoSite) -> Vec<Answer> {
-    let [plain, secure, certified] = [place.plain, place.secure, place.certified].map(|port| port.to_string());
-    let ca = place.arg("ca.crt");
-    let van = place.arg("van7.pem");
-    let key = place.arg("van7.key");
-    let forged = place.arg("forged.pem");
-    let forged_key = place.arg("forged.key");
+fn run_plant_clients(site: &MosquittoSite) -> Vec<Answer> {
+    let [plain, secure, certified] = [site.plain, site.secure, site.certified].map(|port| port.to_string());
+    let ca = site.arg("ca.crt");
+    let van = site.arg("van7.pem");
+    let key = site.arg("van7.key");
+    let forged = site.arg("forged.pem");
+    let forged_key = site.arg("forged.key");
     let plain = ["-p", &*plain];
     let boiler = [&plain[..], &["-i", "b1", "-u", "boiler", "-P", "hot"]].concat();
     let reader = [&plain[..], &["-i", "r1", "-u", "reader", "-P", "all of it"]].concat();
@@ -240,23 +240,23 @@ fn run_plant_clients(place: &MosquittoSite) -> Vec<Answer> {
         answers.push((name.to_owned(), code.map(|code| i32::from(code != 0)), String::new()));
     }
     answers.extend([
-        arrives(&boiler, &reader, "plant/#", "plant/boiler/temperature"),
-        arrives(&boiler, &reader, "#", "plant/boiler/temperature"),
-        arrives(
+        try_delivery(&boiler, &reader, "plant/#", "plant/boiler/temperature"),
+        try_delivery(&boiler, &reader, "#", "plant/boiler/temperature"),
+        try_delivery(
             &boiler,
             &[&plain[..], &["-i", "r2", "-u", "boiler", "-P", "hot"]].concat(),
             "#",
             "plant/commands/boiler",
         ),
-        arrives(&boiler, &[&plain[..], &["-i", "n2"]].concat(), "#", "plant/boiler/temperature"),
-        arrives(&by_tls, &reader, "plant/+/temperature", "plant/boiler/temperature"),
+        try_delivery(&boiler, &[&plain[..], &["-i", "n2"]].concat(), "#", "plant/boiler/temperature"),
+        try_delivery(&by_tls, &reader, "plant/+/temperature", "plant/boiler/temperature"),
     ]);
     answers
 }
 
 /// Runs the clients that rely on retained messages and on messages queued for an offline session.
-fn keep(place: &MosquittoSite) -> Vec<Answer> {
-    let port = place.plain.to_string();
+fn run_persistent_clients(site: &MosquittoSite) -> Vec<Answer> {
+    let port = site.plain.to_string();
     let reader = ["-p", &*port, "-i", "keeper", "-u", "reader", "-P", "all of it", "-c", "-q", "1"];
     let boiler = ["-p", &*port, "-u", "boiler", "-P", "hot", "-q", "1"];
     let first = client("mosquitto_sub", &[&reader[..], &["-t", "plant/boiler/n", "-E"]].concat());
@@ -271,42 +271,42 @@ fn keep(place: &MosquittoSite) -> Vec<Answer> {
     answers
 }
 
-/// Adds the user that publishes the marker messages for [`arrives`], so that the ACL under test doesn't affect them.
-fn add_marker(place: &MosquittoSite) {
+/// Adds the user that publishes marker messages for [`try_delivery`], so the ACL under test doesn't block them.
+fn add_marker(site: &MosquittoSite) {
     let mut command = peers::command("mosquitto_passwd");
-    let status = command.arg("-b").arg(place.arg("passwords")).args(["marker", "marks"]).stdout(Stdio::null()).status();
+    let status = command.arg("-b").arg(site.arg("passwords")).args(["marker", "marks"]).stdout(Stdio::null()).status();
     assert!(status.unwrap().success());
-    let mut acl = fs::OpenOptions::new().append(true).open(place.folder.file("acl")).unwrap();
+    let mut acl = fs::OpenOptions::new().append(true).open(site.folder.file("acl")).unwrap();
     acl.write_all(b"user marker\ntopic write public/mark\n").unwrap();
-    make_world_readable(&place.folder);
+    make_world_readable(&site.folder);
 }
 
 #[test]
 #[ignore = "needs mosquitto"]
 fn primer_is_drop_in_replacement_for_mosquitto() {
-    let place = MosquittoSite::new();
-    add_marker(&place);
+    let site = MosquittoSite::new();
+    add_marker(&site);
     let mut mosquitto = peers::command("mosquitto");
-    mosquitto.args(["-c", &place.arg("mosquitto.conf")]);
-    let broker = Running::start(mosquitto, &place, "mosquitto.log");
-    let before = (run_plant_clients(&place), keep(&place));
+    mosquitto.args(["-c", &site.arg("mosquitto.conf")]);
+    let broker = Running::start(mosquitto, &site, "mosquitto.log");
+    let before = (run_plant_clients(&site), run_persistent_clients(&site));
     drop(broker);
 
     // The guide's five-minute migration: one command creates the configuration, one checks it, and one starts the
     // broker.
-    let imported = ran::run(&["import", &place.arg("mosquitto.conf")], b"");
+    let imported = cli::run(&["import", &site.arg("mosquitto.conf")], b"");
     assert_eq!(imported.code, Some(0), "{imported:?}");
-    let _path = write(&place.folder, "primer.toml", &imported.stdout);
-    let config = place.arg("primer.toml");
-    let checked = ran::run(&["config", "check", "--config", &config], b"");
+    let _path = write(&site.folder, "primer.toml", &imported.stdout);
+    let config = site.arg("primer.toml");
+    let checked = cli::run(&["config", "check", "--config", &config], b"");
     assert_eq!(checked.code, Some(0), "{checked:?}\n{}", imported.stdout);
     let mut primer = program::command();
     primer.args(["serve", "--config", &config]);
-    let broker = Running::start(primer, &place, "primer.log");
-    let after = (run_plant_clients(&place), keep(&place));
+    let broker = Running::start(primer, &site, "primer.log");
+    let after = (run_plant_clients(&site), run_persistent_clients(&site));
     drop(broker);
 
-    let log = fs::read_to_string(place.folder.file("primer.log")).unwrap();
+    let log = fs::read_to_string(site.folder.file("primer.log")).unwrap();
     for (expected, other) in before.0.iter().chain(&before.1).zip(after.0.iter().chain(&after.1)) {
         assert_eq!(expected, other, "mosquitto (left) and Primer (right) differ; Primer's log:\n{log}");
     }

@@ -1,6 +1,6 @@
 //! Queue management commands: human- and machine-readable output, and error messages.
 
-use primer_harness::{Broker, Client, ran::lines};
+use primer_harness::{Broker, Client, cli::lines};
 use serde_json::json;
 
 use crate::queues::fixture::{queue, run};
@@ -109,7 +109,7 @@ fn unreachable_broker_error_includes_address() {
 #[test]
 fn commands_authenticate_with_password() {
     let broker = Broker::with_args(&["--user", "ada:lovelace"]);
-    primer_harness::ran::against(&broker, "acl create --user ada write $CONTROL/#").said(0, &[]);
+    primer_harness::cli::against(&broker, "acl create --user ada write $CONTROL/#").assert_stderr(0, &[]);
     queue(&broker, "ls -h 127.0.0.1", &[]).failed(1, &["not authorized", "-u NAME -P PASSWORD"]);
     queue(&broker, "ls -u ada -P wrong", &[]).failed(1, &["bad user name or password"]);
     queue(&broker, "ls -u ada -P lovelace", &[]).text();

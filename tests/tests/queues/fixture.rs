@@ -1,18 +1,18 @@
 //! Helpers that run `primer queue` as a process against the test's broker.
 
-use primer_harness::ran::{self, Ran};
+use primer_harness::cli::{self, CommandOutput};
 use primer_harness::{Broker, Client};
 use serde_json::{Value, json};
 
 /// Runs `primer queue` against a broker, passing `words` followed by `more`.
 #[track_caller]
-pub(crate) fn queue(broker: &Broker, words: &str, more: &[&str]) -> Ran {
+pub(crate) fn queue(broker: &Broker, words: &str, more: &[&str]) -> CommandOutput {
     queue_with(broker, words, more, b"")
 }
 
 /// Like [`queue`], with `input` on stdin.
 #[track_caller]
-pub(crate) fn queue_with(broker: &Broker, words: &str, more: &[&str], input: &[u8]) -> Ran {
+pub(crate) fn queue_with(broker: &Broker, words: &str, more: &[&str], input: &[u8]) -> CommandOutput {
     let port = broker.port().to_string();
     let words: Vec<&str> = words.split_ascii_whitespace().collect();
     run(&[&words[..], more, &["-p", &port]].concat(), input)
@@ -20,8 +20,8 @@ pub(crate) fn queue_with(broker: &Broker, words: &str, more: &[&str], input: &[u
 
 /// Runs `primer queue` with these arguments.
 #[track_caller]
-pub(crate) fn run(arguments: &[&str], input: &[u8]) -> Ran {
-    ran::run(&[&["queue"], arguments].concat(), input)
+pub(crate) fn run(arguments: &[&str], input: &[u8]) -> CommandOutput {
+    cli::run(&[&["queue"], arguments].concat(), input)
 }
 
 /// Returns the `text` field of each message.

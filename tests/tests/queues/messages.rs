@@ -1,6 +1,6 @@
 //! Message commands: put, browse, get, reject and move.
 
-use primer_harness::{Broker, Client, ran::lines};
+use primer_harness::{Broker, Client, cli::lines};
 use serde_json::json;
 
 use crate::queues::fixture::{payloads, queue, queue_with};

@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 
-use primer_harness::{http::Http, ran::against};
+use primer_harness::{cli::against, http::Http};
 use serde_json::json;
 
 use super::fixture::{Site, tcp};
@@ -41,7 +41,7 @@ fn reload_reports_applied_failed_and_restart_required() {
 #[test]
 fn commands_work_with_max_qos_0() {
     let site = Site::start("[mqtt]\nmax_qos = 0\n");
-    against(&site.broker, "queue create jobs").said(0, &[]);
+    against(&site.broker, "queue create jobs").assert_stderr(0, &[]);
     against(&site.broker, "queue put jobs -m one").failed(1, &["`mqtt.max_qos` is 0"]);
     site.try_reload("").printed(0, &["mqtt.max_qos: changed from 0 to 2"]);
 }

@@ -4,33 +4,33 @@ use std::net::{SocketAddr, TcpStream};
 
 use primer_harness::{
     Broker, Client,
-    ran::{Ran, against},
+    cli::{CommandOutput, against},
     wire::{Version, connect},
 };
 
-use crate::transports::fixture::Place;
+use crate::transports::fixture::TestDir;
 
 pub(super) const ADMINISTRATIVE_ACTION: Option<u8> = Some(0x98);
 
 pub(super) struct Site {
     pub(super) broker: Broker,
-    pub(super) place: Place,
+    pub(super) dir: TestDir,
 }
 
 impl Site {
     pub(super) fn start(config: &str) -> Self {
-        let (place, _) = Place::with_certificates();
-        let broker = place.serve(config);
+        let (dir, _) = TestDir::with_certificates();
+        let broker = dir.serve(config);
         let _line = broker.wait_for_line("dashboard started"); // all listeners are open by then
-        Self { broker, place }
+        Self { broker, dir }
     }
 
     pub(super) fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.place.path().join(name), text).unwrap();
+        std::fs::write(self.dir.path().join(name), text).unwrap();
     }
 
     /// Runs `primer reload` with a new configuration.
-    pub(super) fn try_reload(&self, config: &str) -> Ran {
+    pub(super) fn try_reload(&self, config: &str) -> CommandOutput {
         self.write("primer.toml", config);
         against(&self.broker, "reload")
     }

@@ -104,11 +104,11 @@ fn switch_to_tls_requires_valid_certificate_and_watches_it() {
     site.reload(&ssl(address, "certfile = 'server.pem'"));
     assert_eq!(plain.expect_closed(), ADMINISTRATIVE_ACTION);
     let port = address.port().to_string();
-    assert_publish_delivered(&site.broker, &["-h", "127.0.0.1", "-p", &port, "--cafile", &site.place.arg("ca.pem")]);
+    assert_publish_delivered(&site.broker, &["-h", "127.0.0.1", "-p", &port, "--cafile", &site.dir.arg("ca.pem")]);
     assert_client_rejected(&["-h", "127.0.0.1", "-p", &port]);
 
     let mut fresh = primer_harness::certificates::Authority::new("fresh");
-    let _paths = fresh.expired_server(&["localhost"]).write(site.place.path(), "server");
+    let _paths = fresh.expired_server(&["localhost"]).write(site.dir.path(), "server");
     let http = Http::as_role(&site.broker, "viewer");
     http.poll_until_body_contains("alarms", &["listener ssl:safe: certificate", "server.pem has expired"]);
     site.reload("");
@@ -117,28 +117,28 @@ fn switch_to_tls_requires_valid_certificate_and_watches_it() {
 
 #[test]
 fn tls_client_survives_new_certificate_but_not_stricter_auth() {
-    const DISMISSED: &str = "listener was removed or reconfigured";
+    const LISTENER_REMOVED: &str = "listener was removed or reconfigured";
     let address = free_address();
     let site = Site::start(&ssl(address, "certfile = 'server.pem'"));
     let mut watcher = site.client("watcher");
     watcher.subscribe("t", 1);
     let port = address.port().to_string();
-    let authority = site.place.arg("ca.pem");
+    let authority = site.dir.arg("ca.pem");
     let words = ["pub", "-l", "-q", "1", "-t", "t", "-h", "127.0.0.1", "-p", &port, "--cafile", &authority];
-    let mut publisher = peers::Running(primer_harness::ran::start(&words));
+    let mut publisher = peers::Running(primer_harness::cli::start(&words));
     let mut passes = |line: &str| {
         use std::io::Write;
         writeln!(publisher.0.stdin.as_mut().unwrap(), "{line}").unwrap();
         assert_eq!(watcher.recv().text(), line);
     };
     passes("before");
-    std::fs::copy(site.place.path().join("server.pem"), site.place.path().join("other.pem")).unwrap();
+    std::fs::copy(site.dir.path().join("server.pem"), site.dir.path().join("other.pem")).unwrap();
     site.reload(&ssl(address, "certfile = 'other.pem'"));
     passes("after");
-    assert!(!site.broker.stderr().contains(DISMISSED));
+    assert!(!site.broker.stderr().contains(LISTENER_REMOVED));
 
     site.reload(&ssl(address, "certfile = 'other.pem'\ncafile = 'ca.pem'\nrequire_certificate = true"));
-    let _line = site.broker.wait_for_line(DISMISSED);
+    let _line = site.broker.wait_for_line(LISTENER_REMOVED);
     assert_client_rejected(&words[6..]);
 }
 
@@ -190,7 +190,7 @@ fn listener_opens_only_if_its_acl_loads() {
     assert!(client.publish("a", "", 1) < 0x80);
     assert_eq!(client.publish("b", "", 1), 0x87);
 
-    std::fs::remove_file(site.place.path().join("own.acl")).unwrap();
+    std::fs::remove_file(site.dir.path().join("own.acl")).unwrap();
     site.reload("");
     assert_eq!(client.expect_closed(), ADMINISTRATIVE_ACTION);
 }
@@ -209,7 +209,7 @@ fn adding_listener_acl_forces_clients_to_reconnect() {
 #[test]
 fn reload_adds_chmods_and_removes_unix_socket() {
     let site = Site::start("");
-    let path = site.place.path().join("s");
+    let path = site.dir.path().join("s");
     for mode in [0o660, 0o600] {
         site.reload(&format!("[listeners.unix.local]\nbind = 's'\nmode = '0{mode:o}'\n"));
         assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, mode);
@@ -247,19 +247,19 @@ const ACTIVATE: &str = "import os, sys\n\
 #[test]
 #[ignore = "needs Python"]
 fn activated_socket_keeps_serving_and_applies_new_options() {
-    let place = crate::transports::fixture::Place::new();
-    let write = |config: &str| std::fs::write(place.path().join("primer.toml"), config).unwrap();
+    let dir = crate::transports::fixture::TestDir::new();
+    let write = |config: &str| std::fs::write(dir.path().join("primer.toml"), config).unwrap();
     let socket = TcpListener::bind("127.0.0.1:0").unwrap();
     let given = socket.local_addr().unwrap();
     let added = free_address();
-    let control = place.arg("control.sock");
+    let control = dir.arg("control.sock");
     let others = format!("[listeners.unix.control]\nbind = '{control}'\noperators = true\n")
         + &tcp("other", free_address(), "")
         + "[access]\nusers = ['van:secret']\nallow_anonymous = true\n";
     write(&format!("{others}[listeners.tcp.given]\n"));
     let mut command = peers::command("python3");
     command.args(["-c", ACTIVATE]).arg(primer_harness::program::command().get_program());
-    command.args(["serve", "--no-http", "--config", &place.arg("primer.toml")]);
+    command.args(["serve", "--no-http", "--config", &dir.arg("primer.toml")]);
     command.env_remove("PRIMER_BIN").stdin(std::os::fd::OwnedFd::from(socket)).stderr(std::process::Stdio::null());
     let _broker = peers::Running(command.spawn().expect("python3"));
     let mut client = Client::v5(given, "c");

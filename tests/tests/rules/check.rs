@@ -1,31 +1,30 @@
 //! Errors in a rules file are reported with their position, before any broker loads the file.
 
-use primer_harness::ran::lines;
+use primer_harness::cli::lines;
 use serde_json::json;
 
-use crate::rules::fixture::{Place, rules};
+use crate::rules::fixture::{TestDir, rules};
 
 #[test]
 fn check_lists_rules_of_valid_files() {
-    let place = Place::new();
-    let file =
-        place.file("set/a.rhai", "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: \"5ms\" }, |msg| { ok });");
-    place.file("set/b.rhai", "\nrule(\"b\", \"$queue/q\", |msg| { ok });");
-    place.file("set/devices.csv", "id,name\n1,x\n");
-    let ran = rules(&["check", &place.arg("set")], "");
-    let listed = lines(ran.text());
+    let dir = TestDir::new();
+    let file = dir.file("set/a.rhai", "rule(\"a\", \"x/+\", #{ stage: \"ingress\", timeout: \"5ms\" }, |msg| { ok });");
+    dir.file("set/b.rhai", "\nrule(\"b\", \"$queue/q\", |msg| { ok });");
+    dir.file("set/devices.csv", "id,name\n1,x\n");
+    let output = rules(&["check", &dir.arg("set")], "");
+    let listed = lines(output.text());
     assert_eq!(listed[0], "RULE STAGE SOURCE TIMEOUT SCRIPT");
     assert_eq!(listed[1], format!("a ingress x/+ 5 ms {file}:1"));
-    assert!(listed[2].starts_with("b queued $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{ran:?}");
+    assert!(listed[2].starts_with("b queued $queue/q 1 s ") && listed[2].ends_with("b.rhai:2"), "{output:?}");
     let json = rules(&["check", "--json", &file], "").json_with(0);
     assert_eq!((&json["rules"][0]["id"], &json["rules"][0]["timeout_ms"]), (&json!("a"), &json!(5)));
-    assert!(rules(&["check", &place.file("none.rhai", "let x = 1;")], "").text().contains("no rules are defined"));
+    assert!(rules(&["check", &dir.file("none.rhai", "let x = 1;")], "").text().contains("no rules are defined"));
 }
 
 #[test]
 #[ignore = "slow"]
 fn check_reports_errors_with_position() {
-    let place = Place::new();
+    let dir = TestDir::new();
     for (name, script, words) in [
         ("syntax", "rule(\"a\", \"t\", |msg| {\n  let = 1;\n});", &["syntax.rhai:2:6", "let = 1;", "^"][..]),
         ("unknown", "rule(\"a\", \"t\", |msg| {\n  publsh(msg);\n});", &["unknown.rhai:2:3", "publsh"]),
@@ -39,28 +38,32 @@ fn check_reports_errors_with_position() {
         ),
         ("evaluate", "while true {}", &["evaluate.rhai", "time limit exceeded"]),
     ] {
-        let file = place.file(&format!("{name}.rhai"), script);
-        let ran = rules(&["check", &file], "");
-        ran.said(1, words);
-        assert_eq!(ran.stdout, "");
+        let file = dir.file(&format!("{name}.rhai"), script);
+        let output = rules(&["check", &file], "");
+        output.assert_stderr(1, words);
+        assert_eq!(output.stdout, "");
         let json = rules(&["check", "--json", &file], "").json_with(1);
         assert_eq!(json["errors"][0]["file"], json!(file));
         // The dry run reports the same errors.
-        rules(&["test", &file, "--stdin"], "").said(1, words);
+        rules(&["test", &file, "--stdin"], "").assert_stderr(1, words);
     }
-    let single_file = place.arg("syntax.rhai");
-    let two = place.arg("unknown.rhai");
-    rules(&["check", &single_file, &two], "").said(1, &["syntax.rhai:2:6", "unknown.rhai:2:3", "found 2 errors"]);
-    let twice = place.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
-    let again = place.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");
-    rules(&["check", &twice, &again], "").said(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is already defined"]);
+    let single_file = dir.arg("syntax.rhai");
+    let two = dir.arg("unknown.rhai");
+    rules(&["check", &single_file, &two], "")
+        .assert_stderr(1, &["syntax.rhai:2:6", "unknown.rhai:2:3", "found 2 errors"]);
+    let twice = dir.file("twice.rhai", "rule(\"a\", \"t\", |msg| { ok });");
+    let again = dir.file("again.rhai", "rule(\"a\", \"t\", |msg| { ok });");
+    rules(&["check", &twice, &again], "")
+        .assert_stderr(1, &["twice.rhai:1", "again.rhai:1", "\"a\" is already defined"]);
 }
 
 #[test]
 fn check_reports_unreadable_files() {
-    let place = Place::new();
-    rules(&["check"], "").said(2, &["<FILE>"]);
-    rules(&["check", &place.arg("missing.rhai")], "").said(1, &["failed to read ", "missing.rhai", "No such file"]);
-    rules(&["check", &place.arg("")], "").said(1, &["no .rhai files found"]);
-    rules(&["check", &place.file("long.rhai", &" ".repeat(300_000))], "").said(1, &["long.rhai", "262144 bytes"]);
+    let dir = TestDir::new();
+    rules(&["check"], "").assert_stderr(2, &["<FILE>"]);
+    rules(&["check", &dir.arg("missing.rhai")], "")
+        .assert_stderr(1, &["failed to read ", "missing.rhai", "No such file"]);
+    rules(&["check", &dir.arg("")], "").assert_stderr(1, &["no .rhai files found"]);
+    rules(&["check", &dir.file("long.rhai", &" ".repeat(300_000))], "")
+        .assert_stderr(1, &["long.rhai", "262144 bytes"]);
 }

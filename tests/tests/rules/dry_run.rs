@@ -1,9 +1,9 @@
 //! Statistics and output of a dry run that reads messages from stdin.
 
-use primer_harness::ran::lines;
+use primer_harness::cli::lines;
 use serde_json::{Value, json};
 
-use crate::rules::fixture::{Place, rules};
+use crate::rules::fixture::{TestDir, rules};
 
 const UNITS: &str = r#"
 rule("units", "yard/+", |msg| {
@@ -21,12 +21,12 @@ rule("units", "yard/+", |msg| {
 
 #[test]
 fn dry_run_shows_changes_and_outputs() {
-    let place = Place::new();
-    let file = place.file("units.rhai", UNITS);
+    let dir = TestDir::new();
+    let file = dir.file("units.rhai", UNITS);
     let input =
         "{\"topic\":\"yard/7\",\"payload\":{\"temp_f\":186.8,\"door\":\"open\"},\"headers\":{\"unit\":\"F\"}}\n";
-    let ran = rules(&["test", &file, "--stdin", "--trace"], input);
-    let shown = lines(ran.text());
+    let output = rules(&["test", &file, "--stdin", "--trace"], input);
+    let shown = lines(output.text());
     for line in [
         &*format!("rule units: stage queued, on yard/+, {file}:2"),
         "messages 1 seen, 1 matched, 1 changed",
@@ -44,23 +44,23 @@ fn dry_run_shows_changes_and_outputs() {
         "output to metric/yard/7: {\"celsius\":86,\"door\":\"open\"}",
         "state changed: seen",
     ] {
-        assert!(shown.iter().any(|known| known == line), "no {line:?} in {}", ran.stdout);
+        assert!(shown.iter().any(|known| known == line), "no {line:?} in {}", output.stdout);
     }
-    assert!(shown.iter().any(|line| line.starts_with("variable value = ")), "{}", ran.stdout);
-    assert!(shown.iter().any(|line| line.starts_with("time mean ")), "{}", ran.stdout);
+    assert!(shown.iter().any(|line| line.starts_with("variable value = ")), "{}", output.stdout);
+    assert!(shown.iter().any(|line| line.starts_with("time mean ")), "{}", output.stdout);
 }
 
 #[test]
 fn failures_are_counted_by_reason_and_exit_nonzero() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let script = r#"rule("f", "+", #{ timeout: 20 }, |msg| {
   if msg.text == "loop" { loop {} }
   if msg.text == "bad" { throw "no good"; }
   if msg.text == "gone" { return drop; }
 });"#;
-    let file = place.file("f.rhai", script);
-    let ran = rules(&["test", &file, "--stdin", "--topic", "t", "--json"], "loop\nbad\nfine\nbad\ngone\n");
-    let data = ran.json_with(1);
+    let file = dir.file("f.rhai", script);
+    let output = rules(&["test", &file, "--stdin", "--topic", "t", "--json"], "loop\nbad\nfine\nbad\ngone\n");
+    let data = output.json_with(1);
     let rule = &data["rules"]["f"];
     assert_eq!((&data["messages"], &rule["calls"], &rule["changed"]), (&json!(5), &json!(5), &json!(0)));
     assert_eq!(rule["verdicts"], json!({"ok": 1, "drop": 1}));
@@ -72,15 +72,15 @@ fn failures_are_counted_by_reason_and_exit_nonzero() {
     }
     assert!(rule["operations"]["max"].as_u64().is_some_and(|most| most >= 256), "{rule}");
     let shown = rules(&["test", &file, "--stdin", "--topic", "t"], "bad\n");
-    shown.said(1, &[]);
+    shown.assert_stderr(1, &[]);
     assert!(shown.stdout.contains("failed      1 error; first: 3:26: error: no good"), "{}", shown.stdout);
 }
 
 #[test]
 fn state_persists_and_clock_follows_message_times() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let script = "rule(\"s\", \"a\", |msg| { if !state.once(\"k\", \"1h\") { return drop; } publish(\"n\", now()); });";
-    let file = place.file("s.rhai", script);
+    let file = dir.file("s.rhai", script);
     let at = |time: u64| format!("{{\"topic\":\"a\",\"payload\":\"\",\"time\":{time}}}\n");
     let input = [1_000, 2_000, 3_700_000].map(at).concat();
     let data = rules(&["test", &file, "--stdin", "--json", "--all"], &input).json_with(0);
@@ -96,25 +96,25 @@ fn state_persists_and_clock_follows_message_times() {
 
 #[test]
 fn tables_load_from_script_directory_or_option() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let file =
-        place.file("set/t.rhai", "rule(\"t\", \"a\", |msg| { publish(\"b\", lookup(\"devices\", msg.text).room); });");
-    place.file("set/devices.csv", "id,room\n7,hall\n");
-    place.file("other/devices.json", "{\"7\":{\"room\":\"attic\"}}");
+        dir.file("set/t.rhai", "rule(\"t\", \"a\", |msg| { publish(\"b\", lookup(\"devices\", msg.text).room); });");
+    dir.file("set/devices.csv", "id,room\n7,hall\n");
+    dir.file("other/devices.json", "{\"7\":{\"room\":\"attic\"}}");
     let room = |more: &[&str]| {
         let arguments = [&["test", &file, "--stdin", "--topic", "a", "--json"], more].concat();
         rules(&arguments, "7").json_with(0)["cases"][0]["outputs"][0]["message"]["payload"].clone()
     };
-    assert_eq!((room(&[]), room(&["--tables", &place.arg("other")])), (json!("hall"), json!("attic")));
-    place.file("other/devices.json", "{");
-    let wrong = rules(&["test", &file, "--stdin", "--tables", &place.arg("other")], "");
-    wrong.said(1, &["failed to load lookup table ", "devices.json", "line 1"]);
+    assert_eq!((room(&[]), room(&["--tables", &dir.arg("other")])), (json!("hall"), json!("attic")));
+    dir.file("other/devices.json", "{");
+    let wrong = rules(&["test", &file, "--stdin", "--tables", &dir.arg("other")], "");
+    wrong.assert_stderr(1, &["failed to load lookup table ", "devices.json", "line 1"]);
 }
 
 #[test]
 fn options_limit_cases_and_select_rules() {
-    let place = Place::new();
-    let file = place.file("two.rhai", "rule(\"a\", \"t\", |msg| { ok }); rule(\"b\", \"t\", |msg| { ok });");
+    let dir = TestDir::new();
+    let file = dir.file("two.rhai", "rule(\"a\", \"t\", |msg| { ok }); rule(\"b\", \"t\", |msg| { ok });");
     let input = "1\n".repeat(20);
     let count = |more: &[&str]| {
         let arguments = [&["test", &file, "--stdin", "--topic", "t", "--json"], more].concat();
@@ -127,20 +127,20 @@ fn options_limit_cases_and_select_rules() {
     let shown = rules(&["test", &file, "--stdin", "--topic", "t", "--all"], &input);
     let at = |text: &str| shown.text().find(text).unwrap_or_else(|| panic!("no {text:?}"));
     assert!(at("40. rule b: ok") < at("rule a: stage queued"), "the statistics must come last");
-    rules(&["test", &file, "--stdin", "--rule", "c"], "").said(1, &["rule \"c\" not found", "a, b"]);
+    rules(&["test", &file, "--stdin", "--rule", "c"], "").assert_stderr(1, &["rule \"c\" not found", "a, b"]);
 }
 
 #[test]
 fn invalid_arguments_and_input_lines_are_reported() {
-    let place = Place::new();
-    let file = place.file("a.rhai", "rule(\"a\", \"t/+\", |msg| { ok });");
-    rules(&["test", &file], "").said(2, &["--last", "--dump", "--stdin", "--live"]);
-    rules(&["test", &file, "--stdin", "--last", "3"], "").said(2, &["cannot be used with"]);
-    rules(&["test", &file, "--topic", "t"], "").said(2, &["--stdin"]);
-    rules(&["test", &file, "--stdin", "--topic", "t/+"], "").said(1, &["invalid publish topic"]);
-    rules(&["test", &file, "--stdin", "--topic", "other"], "1\n").said(1, &["no messages matched"]);
+    let dir = TestDir::new();
+    let file = dir.file("a.rhai", "rule(\"a\", \"t/+\", |msg| { ok });");
+    rules(&["test", &file], "").assert_stderr(2, &["--last", "--dump", "--stdin", "--live"]);
+    rules(&["test", &file, "--stdin", "--last", "3"], "").assert_stderr(2, &["cannot be used with"]);
+    rules(&["test", &file, "--topic", "t"], "").assert_stderr(2, &["--stdin"]);
+    rules(&["test", &file, "--stdin", "--topic", "t/+"], "").assert_stderr(1, &["invalid publish topic"]);
+    rules(&["test", &file, "--stdin", "--topic", "other"], "1\n").assert_stderr(1, &["no messages matched"]);
     let input = "{\"topic\":\"t/1\",\"payload\":1}\n{\"topic\":\"t/1\",\"payload\":1,\"qoss\":1}\n";
-    let ran = rules(&["test", &file, "--stdin"], input);
-    ran.said(1, &["line 2 of standard input", "unknown field \"qoss\"", "qos"]);
-    assert!(ran.stdout.contains("1 seen, 1 matched"), "earlier lines must be reported: {ran:?}");
+    let output = rules(&["test", &file, "--stdin"], input);
+    output.assert_stderr(1, &["line 2 of standard input", "unknown field \"qoss\"", "qos"]);
+    assert!(output.stdout.contains("1 seen, 1 matched"), "earlier lines must be reported: {output:?}");
 }

@@ -1,22 +1,22 @@
 //! A directory of rule files, and a helper that runs the binary.
 
 use primer_harness::ScratchDir;
-use primer_harness::ran::{self, Ran};
+use primer_harness::cli::{self, CommandOutput};
 
 /// A temporary directory whose paths are passed to the binary as arguments.
 #[derive(Debug)]
-pub(crate) struct Place(ScratchDir);
+pub(crate) struct TestDir(ScratchDir);
 
-impl Place {
+impl TestDir {
     pub(crate) fn new() -> Self {
         Self(ScratchDir::new("rules"))
     }
 
     /// Creates a directory with one file.
     pub(crate) fn with(name: &str, text: &str) -> Self {
-        let place = Self::new();
-        place.put(name, text);
-        place
+        let dir = Self::new();
+        dir.put(name, text);
+        dir
     }
 
     /// Replaces a file atomically.
@@ -42,6 +42,6 @@ impl Place {
 
 /// Runs `primer rule` with these arguments.
 #[track_caller]
-pub(crate) fn rules(arguments: &[&str], input: &str) -> Ran {
-    ran::run(&[&["rule"], arguments].concat(), input.as_bytes())
+pub(crate) fn rules(arguments: &[&str], input: &str) -> CommandOutput {
+    cli::run(&[&["rule"], arguments].concat(), input.as_bytes())
 }

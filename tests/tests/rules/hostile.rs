@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::Client;
 
-use crate::rules::fixture::Place;
+use crate::rules::fixture::TestDir;
 use crate::rules::serving::{serve, stats, until};
 
 /// Each script's name, body and expected failure reason. An empty reason matches any.
@@ -36,7 +36,7 @@ fn rules(stage: &str) -> String {
 }
 
 fn assert_other_clients_unaffected(stage: &str, feeds: usize) {
-    let folder = Place::with("harm.rhai", &rules(stage));
+    let folder = TestDir::with("harm.rhai", &rules(stage));
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("good/#", 1);

@@ -5,7 +5,7 @@ use primer_harness::wire::prop::{self, user_properties};
 use primer_harness::{Client, Launch, Version};
 use serde_json::json;
 
-use crate::rules::fixture::Place;
+use crate::rules::fixture::TestDir;
 use crate::rules::serving::{ask, drain, serve, stats};
 
 const RULES: &str = r#"
@@ -35,7 +35,7 @@ rule("second", "chain", #{ stage: "ingress" }, |msg| { msg.text += "2"; enqueue(
 
 #[test]
 fn publish_is_rewritten_before_delivery_and_retention() {
-    let folder = Place::with("rules.rhai", RULES);
+    let folder = TestDir::with("rules.rhai", RULES);
     let mut at = Vec::new();
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
@@ -65,7 +65,7 @@ fn publish_is_rewritten_before_delivery_and_retention() {
 
 #[test]
 fn publish_is_split_dropped_or_rejected() {
-    let folder = Place::with("rules.rhai", RULES);
+    let folder = TestDir::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("#", 1);
@@ -87,7 +87,7 @@ fn publish_is_split_dropped_or_rejected() {
 
 #[test]
 fn failing_rule_follows_on_error_policy() {
-    let folder = Place::with("rules.rhai", RULES);
+    let folder = TestDir::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("broken/#", 1);
@@ -104,7 +104,7 @@ fn failing_rule_follows_on_error_policy() {
 
 #[test]
 fn rules_run_in_order_and_publish_their_outputs() {
-    let folder = Place::with("rules.rhai", RULES);
+    let folder = TestDir::with("rules.rhai", RULES);
     let broker = serve(&folder);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("chain", 1);
@@ -122,7 +122,7 @@ fn rules_run_in_order_and_publish_their_outputs() {
 #[test]
 #[ignore = "slow"]
 fn rejected_publish_leaves_no_outputs_or_state() {
-    let folder = Place::with(
+    let folder = TestDir::with(
         "rules.rhai",
         r#"rule("once", "in/x", #{ stage: "ingress" }, |msg| {
             if state.seen("ids", msg.text, "1h") { return drop; }
@@ -132,10 +132,10 @@ fn rejected_publish_leaves_no_outputs_or_state() {
             ok
         });"#,
     );
-    let data = Place::new();
+    let data = TestDir::new();
     let broker = Launch::new().args(&["--rules", folder.path(), "--data", data.path()]).start();
     let port = broker.port().to_string();
-    let made = primer_harness::ran::run(
+    let made = primer_harness::cli::run(
         &["queue", "create", "small", "--max-messages", "1", "--overflow", "reject", "-p", &port],
         b"",
     );
@@ -162,7 +162,7 @@ fn rejected_publish_leaves_no_outputs_or_state() {
 #[test]
 #[ignore = "slow"]
 fn message_rejected_by_full_queue_leaves_no_outputs() {
-    let folder = Place::with(
+    let folder = TestDir::with(
         "rules.rhai",
         r#"rule("copy", "in/x", #{ stage: "ingress" }, |msg| { enqueue("roomy", msg); publish("side/x", msg); ok });"#,
     );
@@ -170,7 +170,7 @@ fn message_rejected_by_full_queue_leaves_no_outputs() {
     let port = broker.port().to_string();
     let words =
         ["queue", "create", "small", "--max-messages", "1", "--overflow", "reject", "--bind", "in/x", "-p", &port];
-    assert_eq!(primer_harness::ran::run(&words, b"").code, Some(0));
+    assert_eq!(primer_harness::cli::run(&words, b"").code, Some(0));
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("+/x", 1);
     let mut client = Client::v5(broker.addr(), "pub");
@@ -182,7 +182,7 @@ fn message_rejected_by_full_queue_leaves_no_outputs() {
 
 #[test]
 fn rule_can_redirect_to_delayed_but_not_sys_topics() {
-    let folder = Place::with(
+    let folder = TestDir::with(
         "rules.rhai",
         r#"rule("later", "in/later", #{ stage: "ingress" }, |msg| { msg.topic = "$delayed/1/out/later"; ok });
         rule("own", "in/own", #{ stage: "ingress", on_error: "drop" }, |msg| { msg.topic = "$SYS/broker/up"; ok });"#,
@@ -207,7 +207,7 @@ fn rule_can_redirect_to_delayed_but_not_sys_topics() {
 /// A rule that matches wills can see which client died.
 #[test]
 fn will_passes_through_rules_with_client_id() {
-    let folder = Place::with(
+    let folder = TestDir::with(
         "rules.rhai",
         r#"rule("will", "will/+", #{ stage: "ingress" }, |msg| { msg.text += " " + msg.client; ok });
         rule("dead", "will/+", |msg| { enqueue("dead", msg.client); ok });"#,
@@ -232,12 +232,12 @@ fn rule_state_is_rolled_back_for_rejected_publish() {
         if state.seen("ids", "the same", "1h") { return drop; }
         ok
     });"#;
-    let folder = Place::with("rules.rhai", RULE);
-    let data = Place::new();
+    let folder = TestDir::with("rules.rhai", RULE);
+    let data = TestDir::new();
     let broker = Launch::new().args(&["--rules", folder.path(), "--data", data.path(), "--disk-limit", "36M"]).start();
     let queue = |broker: &primer_harness::Broker, words: &[&str]| {
         let port = broker.port().to_string();
-        let made = primer_harness::ran::run(
+        let made = primer_harness::cli::run(
             &[&["queue", "create", "kept", "--bind", "in/x"], words, &["-p", &port]].concat(),
             b"",
         );
@@ -254,7 +254,7 @@ fn rule_state_is_rolled_back_for_rejected_publish() {
     let broker = serve(&folder);
     queue(&broker, &["--max-messages", "1", "--overflow", "reject"]);
     let mut client = Client::v5(broker.addr(), "pub");
-    let first = primer_harness::ran::run(&["queue", "put", "kept", "-m", "x", "-p", &broker.port().to_string()], b"");
+    let first = primer_harness::cli::run(&["queue", "put", "kept", "-m", "x", "-p", &broker.port().to_string()], b"");
     assert_eq!(first.code, Some(0), "{first:?}");
     assert_eq!(client.publish("in/x", "again", 1), 0x97);
     assert_eq!(drain(&broker, "kept"), ["x"]);

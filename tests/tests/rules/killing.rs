@@ -12,7 +12,7 @@ use primer_harness::raw::Received;
 use primer_harness::wire::{self, Ack, Packet};
 use primer_harness::{Client, Launch, Raw, TIMEOUT, Version};
 
-use crate::rules::fixture::Place;
+use crate::rules::fixture::TestDir;
 use crate::rules::serving::{drain, stats};
 
 const RULES: &str = r#"
@@ -104,8 +104,8 @@ fn tally(payloads: &[String]) -> BTreeMap<&str, usize> {
 fn outputs_appear_exactly_once_after_kills() {
     let rounds = env("PRIMER_KILL_ROUNDS", 15);
     let seed = env("PRIMER_KILL_SEED", 11);
-    let folder = Place::with("rules.rhai", RULES);
-    let data = Place::new();
+    let folder = TestDir::with("rules.rhai", RULES);
+    let data = TestDir::new();
     let mut broker = Launch::new().args(&["--rules", folder.path(), "--data", data.path()]).start();
     let is_over = AtomicBool::new(false);
     let acknowledged = Mutex::new(BTreeSet::new());

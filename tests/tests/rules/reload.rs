@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use primer_harness::{Client, Launch};
 use serde_json::json;
 
-use crate::rules::fixture::Place;
+use crate::rules::fixture::TestDir;
 use crate::rules::serving::{ask, drain, serve, stats, until};
 
 const VERSIONS: u64 = 12;
@@ -35,9 +35,9 @@ fn publish(addr: std::net::SocketAddr, id: &str, sent: &AtomicU64, is_over: &Ato
     number
 }
 
-fn reloads(change: impl Fn(u64, &Place, &mut Client), uses_commands: bool) {
-    let folder = Place::with("stamp.rhai", &script(0));
-    let data = Place::new();
+fn reloads(change: impl Fn(u64, &TestDir, &mut Client), uses_commands: bool) {
+    let folder = TestDir::with("stamp.rhai", &script(0));
+    let data = TestDir::new();
     let broker = if uses_commands { Launch::new().args(&["--data", data.path()]).start() } else { serve(&folder) };
     let is_over = AtomicBool::new(false);
     let sent = [("a", AtomicU64::new(0)), ("b", AtomicU64::new(0))];
@@ -129,12 +129,12 @@ fn applying_scripts_under_load_loses_nothing() {
 
 #[test]
 fn sighup_reloads_rules_directory() {
-    let folder = Place::with("stamp.rhai", &script(0));
+    let folder = TestDir::with("stamp.rhai", &script(0));
     let mut broker = serve(&folder);
     let mut control = Client::v5(broker.addr(), "control");
     folder.put("stamp.rhai", &script(7));
     folder.put("wrong.rhai", "rule(");
-    broker.hang_up();
+    broker.sighup();
     await_version(7, &mut control);
     let listed = ask(&mut control, &json!({"command": "listRules"}));
     let wrong =

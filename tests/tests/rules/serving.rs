@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 use primer_harness::{Broker, Client, Launch, TIMEOUT};
 use serde_json::{Value, json};
 
-use crate::rules::fixture::Place;
+use crate::rules::fixture::TestDir;
 
 /// Starts an in-memory broker with the rules in `folder`.
-pub(crate) fn serve(folder: &Place) -> Broker {
+pub(crate) fn serve(folder: &TestDir) -> Broker {
     Launch::new().args(&["--rules", folder.path()]).start()
 }
 
@@ -31,9 +31,9 @@ pub(crate) fn ask(client: &mut Client, command: &Value) -> Value {
 
 /// Polls until a condition is true.
 #[track_caller]
-pub(crate) fn until(what: &str, mut is_so: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
-    while !is_so() {
+    while !condition() {
         assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }

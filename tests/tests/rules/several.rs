@@ -1,8 +1,8 @@
 //! Rules with multiple sources, and ordering and cost on the main path.
 
-use primer_harness::{Broker, Client, SILENCE, eventually, ran::against, sys::await_sys, wire};
+use primer_harness::{Broker, Client, SILENCE, cli::against, eventually, sys::await_sys, wire};
 
-use crate::rules::{fixture::Place, serving::serve};
+use crate::rules::{fixture::TestDir, serving::serve};
 
 #[test]
 fn multi_source_rules_receive_topics_presence_and_alarms() {
@@ -14,7 +14,7 @@ fn multi_source_rules_receive_topics_presence_and_alarms() {
         });
         rule("news", ["$device/+/presence", "$SYS/brokers/+/alarms/#"], |msg| { publish("out/news", msg.topic); ok });
         rule("broken", "broken", #{ timeout: 1 }, |msg| { loop { } });"#;
-    let folder = Place::with("r.rhai", script);
+    let folder = TestDir::with("r.rhai", script);
     let broker = serve(&folder);
     // A client with an assigned ID has no presence event, which could otherwise arrive before the pump's.
     let mut client = Client::v5(broker.addr(), "");
@@ -35,7 +35,8 @@ fn multi_source_rules_receive_topics_presence_and_alarms() {
 #[test]
 fn per_topic_order_is_preserved_across_retries() {
     for retry in ["", "if msg.json % 100 == 7 && msg.attempt == 1 { return retry(5); }"] {
-        let folder = Place::with("r.rhai", &format!(r#"rule("r", "a", |msg| {{ {retry} enqueue("out", msg); ok }});"#));
+        let folder =
+            TestDir::with("r.rhai", &format!(r#"rule("r", "a", |msg| {{ {retry} enqueue("out", msg); ok }});"#));
         let broker = serve(&folder);
         let mut client = Client::v5(broker.addr(), "client");
         let burst =
@@ -50,7 +51,7 @@ fn per_topic_order_is_preserved_across_retries() {
 #[ignore = "slow"]
 fn qos_0_rule_output_to_prompt_worker_is_not_written() {
     let script = r#"rule("r", "a", |msg| { if msg.text.len() > 5 { enqueue("out", msg); } ok });"#;
-    let folder = Place::with("r.rhai", script);
+    let folder = TestDir::with("r.rhai", script);
     let broker = Broker::with_args(&["--data", "data", "--rules", folder.path(), "--set", "sys.interval=1"]);
     let mut worker = Client::v5(broker.addr(), "worker");
     worker.subscribe("$queue/out", 1);
@@ -78,7 +79,7 @@ fn acked_publish_output_survives_kill_despite_lowered_qos() {
     let script = r#"rule("lower", "a", #{ stage: "ingress" }, |msg| { msg.qos = 0; ok });
         rule("first", "a", |msg| { publish("b", msg.text, #{ qos: 0 }); ok });
         rule("second", "b", |msg| { enqueue("bridge/up", msg); ok });"#;
-    let folder = Place::with("r.rhai", script);
+    let folder = TestDir::with("r.rhai", script);
     let mut broker = Broker::with_args(&["--data", "data", "--rules", folder.path()]);
     against(&broker, "bridge create up --address mqtt://127.0.0.1:1").text();
     let mut sensor = Client::v5(broker.addr(), "sensor");

@@ -4,7 +4,7 @@ use primer_harness::{Client, Launch};
 use serde_json::{Value, json};
 
 use crate::rules::{
-    fixture::{Place, rules},
+    fixture::{TestDir, rules},
     serving::{drain, stats, until},
 };
 
@@ -17,8 +17,8 @@ const RULE: &str = r#"silence("quiet", "sensors/+/temp", "10m", |msg| {
 /// A dry run takes the time as input, so hours pass instantly.
 #[test]
 fn dry_run_advances_time_between_and_after_messages() {
-    let place = Place::new();
-    let file = place.file("quiet.rhai", RULE);
+    let dir = TestDir::new();
+    let file = dir.file("quiet.rhai", RULE);
     let line = |sensor: &str, minute: u64| {
         let topic = format!("sensors/{sensor}/temp");
         json!({"topic": topic, "payload": minute.to_string(), "time": minute * 60_000})
@@ -41,10 +41,10 @@ fn dry_run_advances_time_between_and_after_messages() {
 #[test]
 #[ignore = "slow"]
 fn silence_is_reported_after_broker_kill() {
-    let place = Place::new();
-    let data = Place::new();
-    place.put("quiet.rhai", &RULE.replace("10m", "3s"));
-    let mut broker = Launch::new().args(&["--rules", place.path(), "--data", data.path()]).start();
+    let dir = TestDir::new();
+    let data = TestDir::new();
+    dir.put("quiet.rhai", &RULE.replace("10m", "3s"));
+    let mut broker = Launch::new().args(&["--rules", dir.path(), "--data", data.path()]).start();
     let mut client = Client::v5(broker.addr(), "sensor");
     assert_eq!(client.publish("sensors/fridge/temp", "4.5", 1), 0);
     let mut asking = Client::v5(broker.addr(), "asking");

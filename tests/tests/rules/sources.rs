@@ -3,11 +3,11 @@
 use std::io::Read;
 use std::time::Duration;
 
-use primer_harness::ran::{end, run, start};
+use primer_harness::cli::{end, run, start};
 use primer_harness::{Broker, Client, Launch};
 use serde_json::{Value, json};
 
-use crate::rules::fixture::{Place, rules};
+use crate::rules::fixture::{TestDir, rules};
 
 const RULES: &str = r#"
 rule("jobs", "$queue/jobs", |msg| { publish("done", #{ p: msg.priority, k: msg.key, from: msg.client }); ok });
@@ -16,13 +16,13 @@ rule("dead", "$dead/jobs", |msg| { publish("why", msg.dead.reason); ok });
 "#;
 
 /// Creates a data directory with queued messages, dead letters and retained messages.
-fn filled(place: &Place) -> String {
-    let data = place.arg("data");
+fn filled(dir: &TestDir) -> String {
+    let data = dir.arg("data");
     let mut broker = Launch::new().args(&["--data", &data, "--set", "node.drain_timeout=0"]).start();
     let port = broker.port().to_string();
     let queue = |words: &[&str]| {
-        let ran = run(&[&["queue"], words, &["-p", &port]].concat(), b"");
-        assert_eq!(ran.code, Some(0), "{ran:?}");
+        let output = run(&[&["queue"], words, &["-p", &port]].concat(), b"");
+        assert_eq!(output.code, Some(0), "{output:?}");
     };
     queue(&["put", "jobs", "-m", "bad", "--topic", "state/job"]);
     queue(&["get", "jobs", "--reject"]);
@@ -43,11 +43,11 @@ fn payloads(data: &Value, rule: &str) -> Vec<Value> {
 
 #[test]
 fn dry_run_reads_queued_and_retained_messages_from_dump() {
-    let place = Place::new();
-    let data = filled(&place);
-    let file = place.file("r.rhai", RULES);
-    let plain = place.arg("dump.jsonl");
-    let packed = place.arg("dump.jsonl.gz");
+    let dir = TestDir::new();
+    let data = filled(&dir);
+    let file = dir.file("r.rhai", RULES);
+    let plain = dir.arg("dump.jsonl");
+    let packed = dir.arg("dump.jsonl.gz");
     for dump in [&plain, &packed] {
         assert_eq!(run(&["backup", "--data", &data, dump], b"").code, Some(0));
         let json = rules(&["test", &file, "--dump", dump, "--json"], "").json_with(0);
@@ -64,20 +64,20 @@ fn dry_run_reads_queued_and_retained_messages_from_dump() {
     let json = rules(&["test", &file, "--dump", "-", "--json"], &contents).json_with(0);
     assert_eq!(json["messages"], json!(4));
     let none = rules(&["test", &file, "--dump", &plain, "--queue", "jbos"], "");
-    none.said(1, &["no messages for queue \"jbos\""]);
+    none.assert_stderr(1, &["no messages for queue \"jbos\""]);
     let half = &contents[..contents.len() / 2];
-    let cut = rules(&["test", &file, "--dump", &place.file("half.jsonl", half)], "");
-    cut.said(1, &["half.jsonl", "is truncated"]);
-    rules(&["test", &file, "--dump", &file], "").said(1, &["r.rhai", "not a Primer backup"]);
-    rules(&["test", &file, "--dump", &place.arg("missing")], "")
-        .said(1, &["failed to open dump ", "missing", "No such file"]);
+    let cut = rules(&["test", &file, "--dump", &dir.file("half.jsonl", half)], "");
+    cut.assert_stderr(1, &["half.jsonl", "is truncated"]);
+    rules(&["test", &file, "--dump", &file], "").assert_stderr(1, &["r.rhai", "not a Primer backup"]);
+    rules(&["test", &file, "--dump", &dir.arg("missing")], "")
+        .assert_stderr(1, &["failed to open dump ", "missing", "No such file"]);
 }
 
 #[test]
 fn live_dry_run_uses_only_new_publishes() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let broker = Broker::start();
-    let file = place.file("r.rhai", RULES);
+    let file = dir.file("r.rhai", RULES);
     let mut client = Client::v5(broker.addr(), "publisher");
     client.publish_retained("state/old", "before", 1);
     let port = broker.port().to_string();
@@ -95,22 +95,22 @@ fn live_dry_run_uses_only_new_publishes() {
         std::thread::sleep(Duration::from_millis(50));
     }
     let text = reader.join().expect("the reader").expect("text");
-    let ran = end(child);
-    assert_eq!(ran.code, Some(0), "{ran:?}");
-    assert!(ran.stderr.contains("\"jobs\": `--live` cannot read from queue \"jobs\""), "{ran:?}");
+    let output = end(child);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    assert!(output.stderr.contains("\"jobs\": `--live` cannot read from queue \"jobs\""), "{output:?}");
     let json: Value = serde_json::from_str(&text).expect("JSON");
     let seen = payloads(&json, "state");
     assert!(!seen.is_empty() && seen.iter().all(|payload| payload == "now"), "{json}");
     // The dry run didn't publish anything.
     assert_eq!(client.publish("copy/nobody", "", 0), 0);
     rules(&["test", &file, "--live", "1", "--rule", "jobs", "-p", &port], "")
-        .said(1, &["requires at least one rule with a topic filter"]);
+        .assert_stderr(1, &["requires at least one rule with a topic filter"]);
 }
 
 #[test]
 fn unreachable_broker_is_reported() {
-    let place = Place::new();
-    let file = place.file("r.rhai", RULES);
+    let dir = TestDir::new();
+    let file = dir.file("r.rhai", RULES);
     let port = primer_harness::port::free_port().to_string();
     for arguments in [
         &["ls"][..],
@@ -125,10 +125,10 @@ fn unreachable_broker_is_reported() {
         &["state", "jobs", "--reset"],
         &["test", &file, "--last", "10"],
     ] {
-        rules(&[arguments, &["-p", &port]].concat(), "").said(1, &["failed to connect to 127.0.0.1"]);
+        rules(&[arguments, &["-p", &port]].concat(), "").assert_stderr(1, &["failed to connect to 127.0.0.1"]);
     }
-    rules(&["trace", "-n", "101"], "").said(2, &["1..=100"]);
-    rules(&["trace", "--seconds", "301"], "").said(1, &["between 1 and 300, got 301"]);
-    rules(&["trace", "--topic", "a/#/b"], "").said(1, &["invalid topic filter \"a/#/b\""]);
-    rules(&["apply", "-"], "").said(1, &["--name NAME"]);
+    rules(&["trace", "-n", "101"], "").assert_stderr(2, &["1..=100"]);
+    rules(&["trace", "--seconds", "301"], "").assert_stderr(1, &["between 1 and 300, got 301"]);
+    rules(&["trace", "--topic", "a/#/b"], "").assert_stderr(1, &["invalid topic filter \"a/#/b\""]);
+    rules(&["apply", "-"], "").assert_stderr(1, &["--name NAME"]);
 }

@@ -4,14 +4,14 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use primer_harness::certificates::{Authority, write};
-use primer_harness::ran::{self, Ran};
+use primer_harness::cli::{self, CommandOutput};
 use primer_harness::{Broker, Launch, ScratchDir};
 
 /// A temporary directory for a broker's files.
 #[derive(Debug)]
-pub(crate) struct Place(ScratchDir);
+pub(crate) struct TestDir(ScratchDir);
 
-impl Place {
+impl TestDir {
     pub(crate) fn new() -> Self {
         Self(ScratchDir::new("transports"))
     }
@@ -19,12 +19,12 @@ impl Place {
     /// Creates a directory with a CA certificate in `ca.pem`, a server certificate for this machine in `server.pem` and
     /// `server.key`, and a client certificate for van7 in `van.pem` and `van.key`.
     pub(crate) fn with_certificates() -> (Self, Authority) {
-        let place = Self::new();
+        let dir = Self::new();
         let mut authority = Authority::new("tests");
-        let _path = write(place.path(), "ca.pem", &authority.certificate_pem);
-        let _paths = authority.server(&["localhost", "127.0.0.1"]).write(place.path(), "server");
-        let _paths = authority.client("van7", Some("Vans")).write(place.path(), "van");
-        (place, authority)
+        let _path = write(dir.path(), "ca.pem", &authority.certificate_pem);
+        let _paths = authority.server(&["localhost", "127.0.0.1"]).write(dir.path(), "server");
+        let _paths = authority.client("van7", Some("Vans")).write(dir.path(), "van");
+        (dir, authority)
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -63,8 +63,8 @@ pub(crate) fn port(broker: &Broker, listener: &str) -> String {
 
 /// Runs the binary with these arguments and waits for it to exit.
 #[track_caller]
-pub(crate) fn run(arguments: &[&str]) -> Ran {
-    ran::run(arguments, b"")
+pub(crate) fn run(arguments: &[&str]) -> CommandOutput {
+    cli::run(arguments, b"")
 }
 
 /// Publishes with these arguments. Asserts that this succeeds and that a subscriber on the plain listener receives the
@@ -74,16 +74,16 @@ pub(crate) fn assert_publish_delivered(broker: &Broker, arguments: &[&str]) {
     let mut sub = primer_harness::Client::v5(broker.addr(), "sub");
     sub.subscribe("through/#", 1);
     let words = [&["pub", "-q", "1", "-t", "through/1", "-m", "here"][..], arguments].concat();
-    let ran = run(&words);
-    assert_eq!((ran.code, &*ran.stderr), (Some(0), ""), "{arguments:?}");
+    let output = run(&words);
+    assert_eq!((output.code, &*output.stderr), (Some(0), ""), "{arguments:?}");
     let got = sub.recv();
     assert_eq!((&*got.topic, &*got.payload), ("through/1", &b"here"[..]));
 }
 
 /// Asserts that a client with these arguments is rejected.
 #[track_caller]
-pub(crate) fn assert_client_rejected(arguments: &[&str]) -> Ran {
-    let ran = run(&[&["pub", "-q", "1", "-t", "through/1", "-m", "x"][..], arguments].concat());
-    assert_ne!(ran.code, Some(0), "{arguments:?}: {ran:?}");
-    ran
+pub(crate) fn assert_client_rejected(arguments: &[&str]) -> CommandOutput {
+    let output = run(&[&["pub", "-q", "1", "-t", "through/1", "-m", "x"][..], arguments].concat());
+    assert_ne!(output.code, Some(0), "{arguments:?}: {output:?}");
+    output
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, TIMEOUT};
 
-use crate::transports::fixture::{Place, address};
+use crate::transports::fixture::{TestDir, address};
 
 const CONFIG: &str = "[mqtt]\nconnect_timeout = '2s'\n\
     [listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\
@@ -50,8 +50,8 @@ fn closes(stream: &mut TcpStream, within: Duration) -> bool {
 
 #[test]
 fn incomplete_handshake_times_out_while_others_are_served() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(CONFIG);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(CONFIG);
     let mut held = Vec::new();
     for (name, address, beginning) in truncated_handshakes(&broker) {
         for length in [0, 1, beginning.len()] {
@@ -76,8 +76,8 @@ fn incomplete_handshake_times_out_while_others_are_served() {
 /// starts.
 #[test]
 fn trickled_bytes_do_not_extend_timeout() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(CONFIG);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(CONFIG);
     let slow = truncated_handshakes(&broker).into_iter().map(|(name, address, beginning)| {
         std::thread::spawn(move || {
             let mut stream = TcpStream::connect(address).unwrap();
@@ -99,8 +99,8 @@ fn trickled_bytes_do_not_extend_timeout() {
 #[test]
 #[ignore = "slow"]
 fn garbage_closes_connection_on_every_transport() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(CONFIG);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(CONFIG);
     let mut random = primer_random::Random::new(1);
     for (name, address, _) in truncated_handshakes(&broker) {
         for length in [1, 2, 7, 100, 20_000] {
@@ -125,8 +125,8 @@ fn resident(broker: &Broker) -> u64 {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
 fn claimed_frame_length_allocates_no_memory() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(CONFIG);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(CONFIG);
     let ws = address(&broker, "ws:default");
     let before = resident(&broker);
     let mut held = Vec::new();
@@ -169,10 +169,10 @@ fn claimed_frame_length_allocates_no_memory() {
 /// A few wrong passwords delay further attempts from that address only. The right password is still accepted.
 #[test]
 fn failed_logins_throttle_only_their_address() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let config = "[access]\nallow_anonymous = false\nusers = ['van:secret']\n\
                   [listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n";
-    let broker = place.serve(config);
+    let broker = dir.serve(config);
     let behind = address(&broker, "tcp:behind");
     let try_it = |from: &str, password: &str| {
         let mut stream = TcpStream::connect(behind).unwrap();
@@ -213,8 +213,8 @@ fn connect(address: SocketAddr, head: &str, user: &str, password: &str) -> Optio
 /// failures.
 #[test]
 fn failed_logins_do_not_delay_others_on_same_address() {
-    let place = Place::new();
-    let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret', 'boat:other']\n");
+    let dir = TestDir::new();
+    let broker = dir.serve("[access]\nallow_anonymous = false\nusers = ['van:secret', 'boat:other']\n");
     let try_it = |user: &str, password: &str| connect(broker.addr(), "", user, password);
     assert_eq!(try_it("van", "secret"), Some(0));
     for _ in 0..5 {
@@ -230,8 +230,8 @@ fn failed_logins_do_not_delay_others_on_same_address() {
 /// An aborted exchange does not count as a correct password, and does not reset the count of wrong ones.
 #[test]
 fn aborted_auth_exchange_does_not_reset_failures() {
-    let place = Place::new();
-    let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
+    let dir = TestDir::new();
+    let broker = dir.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
     for _ in 0..4 {
         assert_eq!(connect(broker.addr(), "", "van", "wrong!"), Some(4));
         let mut stream = TcpStream::connect(broker.addr()).unwrap();
@@ -255,8 +255,8 @@ fn aborted_auth_exchange_does_not_reset_failures() {
 #[test]
 #[ignore = "slow"]
 fn parallel_connections_do_not_bypass_login_throttle() {
-    let place = Place::new();
-    let broker = place.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
+    let dir = TestDir::new();
+    let broker = dir.serve("[access]\nallow_anonymous = false\nusers = ['van:secret']\n");
     let address = broker.addr();
     let guesses = (0..60).map(|_| std::thread::spawn(move || connect(address, "", "van", "wrong!")));
     let answers: Vec<Option<u8>> = guesses.collect::<Vec<_>>().into_iter().map(|guess| guess.join().unwrap()).collect();

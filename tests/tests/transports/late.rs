@@ -2,7 +2,7 @@
 
 use primer_harness::{certificates::write, peers, program};
 
-use crate::transports::fixture::{Place, run};
+use crate::transports::fixture::{TestDir, run};
 
 /// A script for a separate network namespace that starts with only the loopback address and gains a second one later.
 const SCRIPT: &str = r#"
@@ -26,14 +26,14 @@ echo served
 #[test]
 #[ignore = "needs network namespaces"]
 fn listener_waits_for_address_while_others_serve() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let config = "[listeners.tcp.here]\nbind = '127.0.0.1:2883'\n[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
-    let config = write(place.path(), "primer.toml", config);
+    let config = write(dir.path(), "primer.toml", config);
     let program = program::command();
     let mut command = peers::command("unshare");
-    command.args(["-rn", "sh", "-c", SCRIPT, "sh"]).arg(program.get_program()).arg(config).arg(place.arg("log"));
+    command.args(["-rn", "sh", "-c", SCRIPT, "sh"]).arg(program.get_program()).arg(config).arg(dir.arg("log"));
     let output = command.output().expect("unshare");
-    let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();
+    let log = std::fs::read_to_string(dir.path().join("log")).unwrap_or_default();
     assert_eq!(String::from_utf8_lossy(&output.stdout), "served\n", "{output:?}\n{log}");
     assert!(log.contains("address is now available; listener started listener=\"tcp:vpn\""), "{log}");
 }
@@ -41,12 +41,12 @@ fn listener_waits_for_address_while_others_serve() {
 /// With no usable listener, startup fails immediately and the service manager retries.
 #[test]
 fn startup_fails_if_only_listener_has_no_address() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let config = "[listeners.tcp.vpn]\nbind = '198.51.100.7:2883'\n";
-    let _path = write(place.path(), "primer.toml", config);
-    run(&["serve", "--config", &place.arg("primer.toml")]).failed(1, &["use one of this machine's addresses"]);
+    let _path = write(dir.path(), "primer.toml", config);
+    run(&["serve", "--config", &dir.arg("primer.toml")]).failed(1, &["use one of this machine's addresses"]);
     // The check only warns, because the address may exist by the time the broker starts.
-    let checked = run(&["config", "check", "--config", &place.arg("primer.toml")]);
+    let checked = run(&["config", "check", "--config", &dir.arg("primer.toml")]);
     assert!(
         checked.text().contains("listener \"tcp:vpn\": address 198.51.100.7 is not assigned to this machine"),
         "{checked:?}"

@@ -4,19 +4,19 @@ use std::net::TcpStream;
 
 use primer_harness::{Broker, Client, Launch, Raw};
 
-use crate::transports::fixture::{Place, address};
+use crate::transports::fixture::{TestDir, address};
 
 /// A load balancer's probe connects and then closes or resets the connection. fail2ban looks for `denied:`, and used to
 /// lock the balancer out.
 #[test]
 fn health_probe_is_not_logged_as_denied() {
-    let (place, _) = Place::with_certificates();
+    let (dir, _) = TestDir::with_certificates();
     let tls = "certfile = 'server.pem'\nkeyfile = 'server.key'";
     let config = format!(
         "[log]\nlevel = 'debug'\n[listeners.ssl.a]\nbind = '127.0.0.1:0'\n{tls}\n\
          [listeners.ws.b]\nbind = '127.0.0.1:0'\n[listeners.tcp.c]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n"
     );
-    let broker = place.serve(&config);
+    let broker = dir.serve(&config);
     let listeners = ["ssl:a", "ws:b", "tcp:c"].map(|name| address(&broker, name));
     for addr in [broker.addr()].into_iter().chain(listeners) {
         for resets in [false, true] {

@@ -2,14 +2,14 @@
 
 use primer_harness::Raw;
 
-use crate::transports::fixture::{Place, address, assert_client_rejected};
+use crate::transports::fixture::{TestDir, address, assert_client_rejected};
 
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";
 
 #[test]
 fn proxy_header_sets_client_address() {
-    let place = Place::new();
-    let broker = place.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n");
+    let dir = TestDir::new();
+    let broker = dir.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['127.0.0.1']\n");
     let address = address(&broker, "tcp:behind");
     let v2 = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\xc0\0\x02\x09\xc0\0\x02\x01\x12\x67\x07\x5b";
     for (header, from) in [
@@ -31,8 +31,8 @@ fn proxy_header_sets_client_address() {
 /// Otherwise any client could claim to be on this machine.
 #[test]
 fn proxy_header_is_accepted_only_from_trusted_proxies() {
-    let place = Place::new();
-    let broker = place.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['192.0.2.0/24']\n");
+    let dir = TestDir::new();
+    let broker = dir.serve("[listeners.tcp.behind]\nbind = '127.0.0.1:0'\nproxies = ['192.0.2.0/24']\n");
     let mut client = Raw::connect(address(&broker, "tcp:behind"));
     client.send(b"PROXY TCP4 127.0.0.1 127.0.0.1 1 1\r\n");
     client.expect_closed();
@@ -47,10 +47,10 @@ fn proxy_header_is_accepted_only_from_trusted_proxies() {
 /// Proxies in TLS passthrough mode send the header before the TLS handshake.
 #[test]
 fn proxy_header_precedes_tls_handshake() {
-    let (place, _) = Place::with_certificates();
+    let (dir, _) = TestDir::with_certificates();
     let config = "[listeners.ssl.behind]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n\
                   proxies = ['127.0.0.0/8']\n";
-    let broker = place.serve(config);
+    let broker = dir.serve(config);
     let inner = address(&broker, "ssl:behind");
     // A proxy that handles a single connection.
     let outer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -73,9 +73,9 @@ fn proxy_header_precedes_tls_handshake() {
     });
     crate::transports::fixture::assert_publish_delivered(
         &broker,
-        &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")],
+        &["-h", "localhost", "-p", &port, "--cafile", &dir.arg("ca.pem")],
     );
     let _line = broker.wait_for_line("New client connected from 198.51.100.3:5");
     proxy.join().unwrap();
-    assert_client_rejected(&["-h", "localhost", "-p", &inner.port().to_string(), "--cafile", &place.arg("ca.pem")]);
+    assert_client_rejected(&["-h", "localhost", "-p", &inner.port().to_string(), "--cafile", &dir.arg("ca.pem")]);
 }

@@ -4,29 +4,29 @@
 use primer_harness::Client;
 use primer_harness::certificates::{Authority, write};
 
-use crate::transports::fixture::{Place, assert_client_rejected, assert_publish_delivered, port, run};
+use crate::transports::fixture::{TestDir, assert_client_rejected, assert_publish_delivered, port, run};
 
 const CONFIG: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
 #[ignore = "slow"]
 fn changed_certificate_is_reloaded_without_disconnects() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(CONFIG);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(CONFIG);
     let port = port(&broker, "ssl:default");
-    let old = place.arg("ca.pem");
+    let old = dir.arg("ca.pem");
     let mut sub = Client::v5(broker.addr(), "watcher");
     sub.subscribe("stays", 1);
     let tls = ["-h", "localhost", "-p", &*port, "--cafile", &*old];
     // This client stays connected during the change, publishing each line that it reads.
-    let mut stays = primer_harness::ran::start(&[&["pub", "-l", "-q", "1", "-t", "stays"][..], &tls].concat());
+    let mut stays = primer_harness::cli::start(&[&["pub", "-l", "-q", "1", "-t", "stays"][..], &tls].concat());
     let mut stdin = stays.stdin.take().unwrap();
     std::io::Write::write_all(&mut stdin, b"before\n").unwrap();
     assert_eq!(&*sub.recv().payload, b"before");
 
     let mut fresh = Authority::new("fresh");
-    let new = write(place.path(), "new-ca.pem", &fresh.certificate_pem);
-    let _paths = fresh.server(&["localhost"]).write(place.path(), "server");
+    let new = write(dir.path(), "new-ca.pem", &fresh.certificate_pem);
+    let _paths = fresh.server(&["localhost"]).write(dir.path(), "server");
     let _line = broker.wait_for_line("reloaded TLS certificates");
     assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
     assert_client_rejected(&tls);
@@ -34,10 +34,10 @@ fn changed_certificate_is_reloaded_without_disconnects() {
     std::io::Write::write_all(&mut stdin, b"after\n").unwrap();
     assert_eq!(&*sub.recv().payload, b"after");
     drop(stdin);
-    assert_eq!(primer_harness::ran::end(stays).code, Some(0));
+    assert_eq!(primer_harness::cli::end(stays).code, Some(0));
 
     // An unusable file is logged, and the previous certificate stays in use.
-    std::fs::write(place.path().join("server.pem"), "no certificate").unwrap();
+    std::fs::write(dir.path().join("server.pem"), "no certificate").unwrap();
     let _line = broker.wait_for_line("failed to reload TLS certificates");
     assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", new.to_str().unwrap()]);
 }
@@ -45,18 +45,18 @@ fn changed_certificate_is_reloaded_without_disconnects() {
 /// SIGHUP reloads passwords and permissions. A file with one invalid line changes nothing.
 #[test]
 fn sighup_reloads_passwords_and_acl_without_disconnects() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let user = |name: &str, password: &str| {
-        let file = place.arg("passwords");
+        let file = dir.arg("passwords");
         let words =
             ["user", "create", name, "--file", &file, "--hash-function", "sha512-pbkdf2", "--iterations", "1000"];
-        let ran = primer_harness::ran::run(&words, password.as_bytes());
-        assert_eq!(ran.code, Some(0), "{ran:?}");
+        let output = primer_harness::cli::run(&words, password.as_bytes());
+        assert_eq!(output.code, Some(0), "{output:?}");
     };
-    std::fs::write(place.path().join("passwords"), "").unwrap();
+    std::fs::write(dir.path().join("passwords"), "").unwrap();
     user("watcher", "w");
-    write_acl(&place, "user watcher\ntopic read #\nuser van\ntopic write a/#\n");
-    let mut broker = place.serve("[access]\npassword_file = 'passwords'\nacl_file = 'acl'\n");
+    write_acl(&dir, "user watcher\ntopic read #\nuser van\ntopic write a/#\n");
+    let mut broker = dir.serve("[access]\npassword_file = 'passwords'\nacl_file = 'acl'\n");
     let mut watcher = Client::v5_with(broker.addr(), "watcher", |connect| connect.user("watcher").password(b"w"));
     watcher.subscribe("#", 1);
     let port = broker.port().to_string();
@@ -68,13 +68,13 @@ fn sighup_reloads_passwords_and_acl_without_disconnects() {
     broker.sighup_and_wait_for("reloaded configuration");
     assert_eq!(publish("a/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "a/1");
-    write_acl(&place, "user watcher\ntopic read b/#\nuser van\ntopic write b/#\n");
+    write_acl(&dir, "user watcher\ntopic read b/#\nuser van\ntopic write b/#\n");
     broker.sighup_and_wait_for("reloaded configuration");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"));
     assert_eq!(publish("b/1").code, Some(0));
     assert_eq!(watcher.recv().topic, "b/1");
 
-    write_acl(&place, "user van\ntopic write #\nnonsense\n");
+    write_acl(&dir, "user van\ntopic write #\nnonsense\n");
     broker.sighup_and_wait_for("line 3: \"nonsense\"");
     assert!(publish("a/1").stderr.to_lowercase().contains("not authori"), "the old permissions must still apply");
     assert_eq!(publish("b/2").code, Some(0));
@@ -82,32 +82,32 @@ fn sighup_reloads_passwords_and_acl_without_disconnects() {
     watcher.expect_no_publish_before_ping();
 }
 
-fn write_acl(place: &Place, text: &str) {
-    let _path = write(place.path(), "acl", text);
+fn write_acl(dir: &TestDir, text: &str) {
+    let _path = write(dir.path(), "acl", text);
 }
 
 #[test]
 fn invalid_config_leaves_running_broker_unchanged() {
-    let place = Place::new();
-    let mut broker = place.serve("[mqtt]\nmax_qos = 2\n");
-    let _path = write(place.path(), "primer.toml", "[mqtt]\nmax_qso = 2\n");
+    let dir = TestDir::new();
+    let mut broker = dir.serve("[mqtt]\nmax_qos = 2\n");
+    let _path = write(dir.path(), "primer.toml", "[mqtt]\nmax_qso = 2\n");
     broker.sighup_and_wait_for("primer.toml:2");
     assert_publish_delivered(&broker, &["-p", &broker.port().to_string()]);
     // The log names settings that need a restart.
-    let _path = write(place.path(), "primer.toml", "[mqtt]\nemqx_queues = true\n");
+    let _path = write(dir.path(), "primer.toml", "[mqtt]\nemqx_queues = true\n");
     broker.sighup_and_wait_for("requires a restart setting=mqtt.emqx_queues change=changed from false to true");
 }
 
 /// A full disk, or an editor in the middle of a write, must not open the broker to everyone.
 #[test]
 fn emptied_config_does_not_enable_anonymous_access() {
-    let place = Place::new();
-    let mut broker = place.serve("[access]\nusers = ['van:secret']\n");
-    let _path = write(place.path(), "primer.toml", "");
+    let dir = TestDir::new();
+    let mut broker = dir.serve("[access]\nusers = ['van:secret']\n");
+    let _path = write(dir.path(), "primer.toml", "");
     broker.sighup_and_wait_for("has no users");
     let port = broker.port().to_string();
     assert_client_rejected(&["-p", &port]);
-    let _path = write(place.path(), "primer.toml", "[access]\nallow_anonymous = true\n");
+    let _path = write(dir.path(), "primer.toml", "[access]\nallow_anonymous = true\n");
     broker.sighup_and_wait_for("reloaded configuration");
     assert_publish_delivered(&broker, &["-p", &port]);
 }
@@ -115,12 +115,12 @@ fn emptied_config_does_not_enable_anonymous_access() {
 /// The broker doesn't block on a FIFO that has replaced a file.
 #[test]
 fn fifo_in_place_of_file_is_rejected() {
-    let place = Place::new();
-    write_acl(&place, "topic #\n");
-    let mut broker = place.serve("[access]\nacl_file = 'acl'\n");
+    let dir = TestDir::new();
+    write_acl(&dir, "topic #\n");
+    let mut broker = dir.serve("[access]\nacl_file = 'acl'\n");
     for name in ["acl", "primer.toml"] {
-        std::fs::remove_file(place.path().join(name)).unwrap();
-        let made = std::process::Command::new("mkfifo").arg(place.path().join(name)).status().unwrap();
+        std::fs::remove_file(dir.path().join(name)).unwrap();
+        let made = std::process::Command::new("mkfifo").arg(dir.path().join(name)).status().unwrap();
         assert!(made.success());
         broker.sighup_and_wait_for("not a regular file");
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use primer_harness::{Launch, TIMEOUT, peers};
 
-use crate::transports::fixture::{Place, assert_publish_delivered};
+use crate::transports::fixture::{TestDir, assert_publish_delivered};
 
 /// Reads notifications until one contains a line that starts with `word`.
 #[track_caller]
@@ -27,14 +27,14 @@ fn expect_notification(socket: &UnixDatagram, word: &str) {
 
 #[test]
 fn broker_notifies_service_manager_of_state() {
-    let place = Place::new();
-    let socket = UnixDatagram::bind(place.path().join("notify")).unwrap();
+    let dir = TestDir::new();
+    let socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
     socket.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let mut broker = Launch::new().env("NOTIFY_SOCKET", &place.arg("notify")).env("WATCHDOG_USEC", "300000").start();
+    let mut broker = Launch::new().env("NOTIFY_SOCKET", &dir.arg("notify")).env("WATCHDOG_USEC", "300000").start();
     expect_notification(&socket, "READY=1");
     expect_notification(&socket, "WATCHDOG=1");
     expect_notification(&socket, "WATCHDOG=1");
-    broker.hang_up();
+    broker.sighup();
     expect_notification(&socket, "RELOADING=1");
     expect_notification(&socket, "READY=1");
     broker.terminate();
@@ -47,7 +47,7 @@ fn broker_notifies_service_manager_of_state() {
 #[test]
 #[ignore = "needs Python"]
 fn activated_socket_is_served() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let script = "import os, socket, sys\n\
                   s = socket.socket(); s.bind(('127.0.0.1', 0)); s.listen(16)\n\
                   open(sys.argv[1], 'w').write(str(s.getsockname()[1]))\n\
@@ -57,18 +57,18 @@ fn activated_socket_is_served() {
                   os.execv(sys.argv[2], sys.argv[2:])\n";
     let program = primer_harness::program::command();
     let mut command = peers::command("python3");
-    command.args(["-c", script, &place.arg("port")]).arg(program.get_program()).arg("serve");
+    command.args(["-c", script, &dir.arg("port")]).arg(program.get_program()).arg("serve");
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("PRIMER_") {
             command.env_remove(name);
         }
     }
-    let log = std::fs::File::create(place.path().join("log")).unwrap();
+    let log = std::fs::File::create(dir.path().join("log")).unwrap();
     let mut child = command.stderr(log).spawn().expect("python3");
     let deadline = std::time::Instant::now() + TIMEOUT;
     let words = loop {
-        let port = std::fs::read_to_string(place.path().join("port")).unwrap_or_default();
-        let log = std::fs::read_to_string(place.path().join("log")).unwrap_or_default();
+        let port = std::fs::read_to_string(dir.path().join("port")).unwrap_or_default();
+        let log = std::fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         if !port.is_empty() && log.contains("listening for MQTT connections listener=primer.socket ") {
             // The broker opens no other listener, because the service manager has chosen the address.
             assert!(!log.contains(":1883"), "{log}");
@@ -78,10 +78,10 @@ fn activated_socket_is_served() {
         std::thread::sleep(Duration::from_millis(20));
     };
     let words: Vec<&str> = words.iter().map(String::as_str).chain(["-t", "x", "-m", "y", "-q", "1"]).collect();
-    let ran = crate::transports::fixture::run(&words);
+    let output = crate::transports::fixture::run(&words);
     child.kill().unwrap();
     child.wait().unwrap();
-    assert_eq!(ran.code, Some(0), "{ran:?}");
+    assert_eq!(output.code, Some(0), "{output:?}");
 }
 
 /// The installed systemd must support the unit file. Debian 12's systemd ignored an unsupported service type, and then
@@ -89,11 +89,11 @@ fn activated_socket_is_served() {
 #[test]
 #[ignore = "needs systemd-analyze"]
 fn unit_file_passes_systemd_analyze() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let unit = include_str!("../../../packaging/primer.service");
     let program = primer_harness::program::command();
     let unit = unit.replace("/usr/bin/primer", program.get_program().to_str().unwrap());
-    let path = primer_harness::certificates::write(place.path(), "primer.service", &unit);
+    let path = primer_harness::certificates::write(dir.path(), "primer.service", &unit);
     let output = peers::command("systemd-analyze").args(["verify", "--man=no"]).arg(path).output().unwrap();
     assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }

@@ -13,17 +13,17 @@ use primer_harness::{
     wire::{connect, subscribe},
 };
 
-use crate::transports::fixture::{Place, address, assert_client_rejected, assert_publish_delivered, port, run};
+use crate::transports::fixture::{TestDir, address, assert_client_rejected, assert_publish_delivered, port, run};
 
 const PLAIN: &str = "[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n";
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn clients_connect_with_tls_1_2_and_1_3() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(PLAIN);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(PLAIN);
     let port = port(&broker, "ssl:default");
-    let authority = place.arg("ca.pem");
+    let authority = dir.arg("ca.pem");
     for version in ["tlsv1.2", "tlsv1.3"] {
         assert_publish_delivered(
             &broker,
@@ -31,17 +31,17 @@ fn clients_connect_with_tls_1_2_and_1_3() {
         );
     }
     let foreign = Authority::new("somebody else");
-    let foreign = write(place.path(), "foreign.pem", &foreign.certificate_pem);
+    let foreign = write(dir.path(), "foreign.pem", &foreign.certificate_pem);
     assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", foreign.to_str().unwrap()]);
     assert_client_rejected(&["-h", "127.0.0.2", "-p", &port, "--cafile", &authority]); // not a host of the certificate
 }
 
 #[test]
 fn tls_1_3_only_listener_rejects_tls_1_2() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(&format!("{PLAIN}tls_version = '1.3'\n"));
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(&format!("{PLAIN}tls_version = '1.3'\n"));
     let port = port(&broker, "ssl:default");
-    let authority = place.arg("ca.pem");
+    let authority = dir.arg("ca.pem");
     assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", &authority]);
     assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", &authority, "--tls-version", "tlsv1.2"]);
 }
@@ -49,11 +49,11 @@ fn tls_1_3_only_listener_rejects_tls_1_2() {
 #[test]
 #[ignore = "needs mosquitto"]
 fn mosquitto_clients_connect_with_and_without_certificate() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_identity_as_username = true\n"));
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_identity_as_username = true\n"));
     let port = port(&broker, "ssl:default");
-    let authority = place.arg("ca.pem");
-    let certified = ["--cert", &*place.arg("van.pem"), "--key", &*place.arg("van.key")].map(str::to_owned);
+    let authority = dir.arg("ca.pem");
+    let certified = ["--cert", &*dir.arg("van.pem"), "--key", &*dir.arg("van.key")].map(str::to_owned);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("m/#", 1);
     for (topic, more) in [("m/plain", &[][..]), ("m/certified", &certified[..])] {
@@ -69,12 +69,12 @@ fn mosquitto_clients_connect_with_and_without_certificate() {
 /// Queue and rule commands use the same connections as ordinary clients.
 #[test]
 fn commands_work_over_tls_with_client_certificate() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
     let port = port(&broker, "ssl:default");
-    let authority = place.arg("ca.pem");
-    let cert = place.arg("van.pem");
-    let key = place.arg("van.key");
+    let authority = dir.arg("ca.pem");
+    let cert = dir.arg("van.pem");
+    let key = dir.arg("van.key");
     let over_tls = |words: &[&str], more: &[&str]| {
         run(&[words, &["-h", "localhost", "-p", &port, "--cafile", &authority], more].concat())
     };
@@ -93,11 +93,11 @@ fn commands_work_over_tls_with_client_certificate() {
 
 #[test]
 fn expiring_client_certificate_raises_alarm() {
-    let (place, mut authority) = Place::with_certificates();
-    let _paths = authority.expiring_client("pump", Duration::from_hours(84)).write(place.path(), "pump");
-    let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
+    let (dir, mut authority) = TestDir::with_certificates();
+    let _paths = authority.expiring_client("pump", Duration::from_hours(84)).write(dir.path(), "pump");
+    let broker = dir.serve(&format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\n"));
     let port = port(&broker, "ssl:default");
-    let [ca, cert, key] = ["ca.pem", "pump.pem", "pump.key"].map(|name| place.arg(name));
+    let [ca, cert, key] = ["ca.pem", "pump.pem", "pump.key"].map(|name| dir.arg(name));
     let top =
         run(&["top", "--json", "-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--cert-key", &key]);
     assert!(top.stdout.contains(r#"client \"CN=pump\": certificate expires in 3 days"#), "{top:?}");
@@ -106,19 +106,19 @@ fn expiring_client_certificate_raises_alarm() {
 /// The name in a client's certificate becomes its username for the ACL. That name can't be claimed with a password.
 #[test]
 fn client_certificate_determines_username() {
-    let (place, mut authority) = Place::with_certificates();
-    let _path = write(place.path(), "acl", "user van7\ntopic through/#\nuser boat\ntopic boats/#\n");
+    let (dir, mut authority) = TestDir::with_certificates();
+    let _path = write(dir.path(), "acl", "user van7\ntopic through/#\nuser boat\ntopic boats/#\n");
     let config = format!(
         "{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\nuse_identity_as_username = true\n\
          [access]\nacl_file = 'acl'\nallow_anonymous = false\nusers = ['sub:secret']\n"
     );
-    let _path = write(place.path(), "acl", "user sub\ntopic #\nuser van7\ntopic through/#\n");
-    let broker = place.serve(&config);
+    let _path = write(dir.path(), "acl", "user sub\ntopic #\nuser van7\ntopic through/#\n");
+    let broker = dir.serve(&config);
     let port = port(&broker, "ssl:default");
-    let ca = place.arg("ca.pem");
+    let ca = dir.arg("ca.pem");
     let base = ["-V", "5", "-h", "localhost", "-p", &*port, "--cafile", &*ca];
     let certified = |name: &str| {
-        [&base[..], &["--cert", &*place.arg(&format!("{name}.pem")), "--key", &*place.arg(&format!("{name}.key"))]]
+        [&base[..], &["--cert", &*dir.arg(&format!("{name}.pem")), "--key", &*dir.arg(&format!("{name}.key"))]]
             .concat()
             .iter()
             .map(|word| (*word).to_owned())
@@ -132,22 +132,22 @@ fn client_certificate_determines_username() {
     let denied = publish(&certified("van"), "boats/1");
     assert!(denied.stderr.to_lowercase().contains("not authori"), "{denied:?}");
     assert_client_rejected(&base);
-    let _paths = authority.expired_client("van7").write(place.path(), "old");
+    let _paths = authority.expired_client("van7").write(dir.path(), "old");
     assert_ne!(publish(&certified("old"), "through/1").code, Some(0));
     let mut foreign = Authority::new("somebody else");
-    let _paths = foreign.client("van7", None).write(place.path(), "forged");
+    let _paths = foreign.client("van7", None).write(dir.path(), "forged");
     assert_ne!(publish(&certified("forged"), "through/1").code, Some(0));
     let _line = broker.wait_for_line("TLS handshake failed:");
 }
 
 #[test]
 fn certificate_subject_can_be_username() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_subject_as_username = true\n"));
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(&format!("{PLAIN}cafile = 'ca.pem'\nuse_subject_as_username = true\n"));
     let port = port(&broker, "ssl:default");
-    let ca = place.arg("ca.pem");
-    let cert = place.arg("van.pem");
-    let key = place.arg("van.key");
+    let ca = dir.arg("ca.pem");
+    let cert = dir.arg("van.pem");
+    let key = dir.arg("van.key");
     assert_publish_delivered(
         &broker,
         &["-h", "localhost", "-p", &port, "--cafile", &ca, "--cert", &cert, "--key", &key],
@@ -157,19 +157,19 @@ fn certificate_subject_can_be_username() {
 
 #[test]
 fn revoked_certificate_is_rejected_and_disconnected() {
-    let (place, mut authority) = Place::with_certificates();
+    let (dir, mut authority) = TestDir::with_certificates();
     let good = authority.client("good", None);
     let bad = authority.client("bad", None);
-    let _paths = (good.write(place.path(), "good"), bad.write(place.path(), "bad"));
-    let _path = write(place.path(), "revoked.pem", &authority.revoke(&[&bad]));
+    let _paths = (good.write(dir.path(), "good"), bad.write(dir.path(), "bad"));
+    let _path = write(dir.path(), "revoked.pem", &authority.revoke(&[&bad]));
     let config = format!("{PLAIN}cafile = 'ca.pem'\nrequire_certificate = true\ncrlfile = 'revoked.pem'\n");
-    let mut broker = place.serve(&config);
+    let mut broker = dir.serve(&config);
     let port = port(&broker, "ssl:default");
-    let ca = place.arg("ca.pem");
+    let ca = dir.arg("ca.pem");
     let base = ["-h", "localhost", "-p", &*port, "--cafile", &*ca];
     let both_revoked = authority.revoke(&[&bad, &good]);
     let with = |name: &str| {
-        ["--cert", &*place.arg(&format!("{name}.pem")), "--key", &*place.arg(&format!("{name}.key"))].map(str::to_owned)
+        ["--cert", &*dir.arg(&format!("{name}.pem")), "--key", &*dir.arg(&format!("{name}.key"))].map(str::to_owned)
     };
     let good = with("good");
     let good: Vec<&str> = base.iter().copied().chain(good.iter().map(String::as_str)).collect();
@@ -179,9 +179,9 @@ fn revoked_certificate_is_rejected_and_disconnected() {
     assert_client_rejected(&bad);
 
     // Regression: a connection stayed open after its certificate was revoked.
-    let mut stolen = primer_harness::ran::start(&[&["sub", "-i", "stolen", "-t", "a", "-W", "60"][..], &good].concat());
+    let mut stolen = primer_harness::cli::start(&[&["sub", "-i", "stolen", "-t", "a", "-W", "60"][..], &good].concat());
     let _line = broker.wait_for_line("stolen");
-    let _path = write(place.path(), "revoked.pem", &both_revoked);
+    let _path = write(dir.path(), "revoked.pem", &both_revoked);
     broker.sighup_and_wait_for("client is no longer authorized to connect");
     stolen.kill().expect("a signal");
     stolen.wait().expect("its end");
@@ -190,15 +190,15 @@ fn revoked_certificate_is_rejected_and_disconnected() {
 /// A listener with several certificates presents the one that matches the server name the client requested.
 #[test]
 fn sni_selects_certificate() {
-    let (place, _) = Place::with_certificates();
+    let (dir, _) = TestDir::with_certificates();
     let mut other = Authority::new("another");
-    let _path = write(place.path(), "other-ca.pem", &other.certificate_pem);
-    let _paths = other.server(&["*.localhost"]).write(place.path(), "other");
+    let _path = write(dir.path(), "other-ca.pem", &other.certificate_pem);
+    let _paths = other.server(&["*.localhost"]).write(dir.path(), "other");
     let config = format!("{PLAIN}certificates = [{{ certfile = 'other.pem', keyfile = 'other.key' }}]\n");
-    let broker = place.serve(&config);
+    let broker = dir.serve(&config);
     let port = port(&broker, "ssl:default");
-    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", &place.arg("ca.pem")]);
-    let other = place.arg("other-ca.pem");
+    assert_publish_delivered(&broker, &["-h", "localhost", "-p", &port, "--cafile", &dir.arg("ca.pem")]);
+    let other = dir.arg("other-ca.pem");
     assert_client_rejected(&["-h", "localhost", "-p", &port, "--cafile", &other]);
     // Subdomains of localhost resolve to this machine if the resolver supports RFC 6761.
     if std::net::ToSocketAddrs::to_socket_addrs(&("a.localhost", 1)).is_ok() {
@@ -210,15 +210,15 @@ fn sni_selects_certificate() {
 /// TLS is flushed.
 #[test]
 fn large_messages_round_trip_over_tls() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(PLAIN);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(PLAIN);
     let port = port(&broker, "ssl:default");
-    let ca = place.arg("ca.pem");
+    let ca = dir.arg("ca.pem");
     let payload: Vec<u8> = (0..3_000_000_u32).map(|n| (n % 251) as u8).collect();
-    std::fs::write(place.path().join("payload"), &payload).unwrap();
+    std::fs::write(dir.path().join("payload"), &payload).unwrap();
     let mut keeper = Client::v5(broker.addr(), "keeper");
     keeper.subscribe("big", 1);
-    let file = place.arg("payload");
+    let file = dir.arg("payload");
     let tls = ["-h", "localhost", "-p", &*port, "--cafile", &*ca, "-q", "1", "-t", "big"];
     assert_eq!(run(&[&["pub", "-r", "-f", &file][..], &tls].concat()).code, Some(0));
     assert!(keeper.recv().payload == payload, "another payload");
@@ -229,12 +229,12 @@ fn large_messages_round_trip_over_tls() {
 
 #[test]
 fn tls_and_plaintext_mismatch_is_logged() {
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(PLAIN);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(PLAIN);
     let mut plain = primer_harness::Raw::connect(address(&broker, "ssl:default"));
     plain.send(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test");
     let _line = broker.wait_for_line("TLS handshake failed:");
-    assert_client_rejected(&["-h", "localhost", "-p", &broker.port().to_string(), "--cafile", &place.arg("ca.pem")]);
+    assert_client_rejected(&["-h", "localhost", "-p", &broker.port().to_string(), "--cafile", &dir.arg("ca.pem")]);
     let _line = broker.wait_for_line("expected MQTT, but received a TLS handshake");
 }
 
@@ -242,23 +242,23 @@ fn tls_and_plaintext_mismatch_is_logged() {
 /// claims. A client whose certificate has no name is rejected.
 #[test]
 fn claimed_username_is_ignored_without_certificate() {
-    let (place, mut authority) = Place::with_certificates();
-    let _path = write(place.path(), "acl", "topic read through/#\ntopic write through/#\nuser van7\ntopic vans/van7\n");
-    let _paths = authority.client("", Some("Vans")).write(place.path(), "nameless");
+    let (dir, mut authority) = TestDir::with_certificates();
+    let _path = write(dir.path(), "acl", "topic read through/#\ntopic write through/#\nuser van7\ntopic vans/van7\n");
+    let _paths = authority.client("", Some("Vans")).write(dir.path(), "nameless");
     let config = "cafile = 'ca.pem'\nuse_identity_as_username = true\n[access]\nacl_file = 'acl'\n";
-    let broker = place.serve(&format!("{PLAIN}{config}"));
+    let broker = dir.serve(&format!("{PLAIN}{config}"));
     let port = port(&broker, "ssl:default");
-    let ca = place.arg("ca.pem");
+    let ca = dir.arg("ca.pem");
     let base = ["-V", "5", "-h", "localhost", "-p", &*port, "--cafile", &*ca, "-q", "1", "-m", "x"];
     let publish = |more: &[&str]| run(&[&["pub"][..], &base, more].concat());
-    let cert = place.arg("van.pem");
-    let key = place.arg("van.key");
+    let cert = dir.arg("van.pem");
+    let key = dir.arg("van.key");
     let with_certificate = publish(&["-t", "vans/van7", "--cert", &cert, "--key", &key]);
     assert_eq!((with_certificate.code, &*with_certificate.stderr), (Some(0), ""));
     let liar = publish(&["-t", "vans/van7", "-u", "van7", "-P", "x"]);
     assert!(liar.stderr.to_lowercase().contains("not authori"), "{liar:?}");
-    let cert = place.arg("nameless.pem");
-    let key = place.arg("nameless.key");
+    let cert = dir.arg("nameless.pem");
+    let key = dir.arg("nameless.key");
     let nameless = publish(&["-t", "through/1", "-u", "van7", "--cert", &cert, "--key", &key]);
     assert_ne!(nameless.code, Some(0), "{nameless:?}");
     let _line = broker.wait_for_line("has no name");
@@ -270,8 +270,8 @@ fn claimed_username_is_ignored_without_certificate() {
 #[ignore = "needs openssl"]
 fn records_respect_max_fragment_length() {
     let mut openssl = peers::command("openssl");
-    let (place, _) = Place::with_certificates();
-    let broker = place.serve(PLAIN);
+    let (dir, _) = TestDir::with_certificates();
+    let broker = dir.serve(PLAIN);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     for n in 0..20 {
         publisher.publish_retained(&format!("kept/{n:02}"), [b'x'; 400], 1);

@@ -4,15 +4,15 @@ use std::io::{Read, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
-use crate::transports::fixture::{Place, assert_publish_delivered};
+use crate::transports::fixture::{TestDir, assert_publish_delivered};
 
 const CONFIG: &str = "[listeners.unix.local]\nbind = 'primer.sock'\nmode = '0660'\n";
 
 #[test]
 fn unix_socket_accepts_clients_and_is_removed_on_exit() {
-    let place = Place::new();
-    let mut broker = place.serve(CONFIG);
-    let path = place.arg("primer.sock");
+    let dir = TestDir::new();
+    let mut broker = dir.serve(CONFIG);
+    let path = dir.arg("primer.sock");
     assert_publish_delivered(&broker, &["--unix", &path]);
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o660);
@@ -26,9 +26,9 @@ fn unix_socket_accepts_clients_and_is_removed_on_exit() {
 /// A client that can reach the socket is local, so it may send commands.
 #[test]
 fn unix_socket_accepts_commands() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
-    let mut stream = UnixStream::connect(place.arg("primer.sock")).unwrap();
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
+    let mut stream = UnixStream::connect(dir.arg("primer.sock")).unwrap();
     stream.set_read_timeout(Some(primer_harness::TIMEOUT)).unwrap();
     stream.write_all(b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04unix").unwrap();
     let mut connack = [0; 4];
@@ -47,9 +47,9 @@ fn unix_socket_accepts_commands() {
 
 #[test]
 fn regular_file_at_socket_path_is_not_replaced() {
-    let place = Place::new();
-    std::fs::write(place.path().join("primer.sock"), "mine").unwrap();
-    let story = place.launch(CONFIG).refusal();
+    let dir = TestDir::new();
+    std::fs::write(dir.path().join("primer.sock"), "mine").unwrap();
+    let story = dir.launch(CONFIG).refusal();
     assert!(story.contains("unix:local") && story.contains("primer.sock") && story.contains("not a socket"), "{story}");
-    assert_eq!(std::fs::read_to_string(place.path().join("primer.sock")).unwrap(), "mine");
+    assert_eq!(std::fs::read_to_string(dir.path().join("primer.sock")).unwrap(), "mine");
 }

@@ -5,7 +5,7 @@ use tungstenite::client::IntoClientRequest;
 use tungstenite::protocol::frame::coding::CloseCode;
 use tungstenite::{Error, Message};
 
-use crate::transports::fixture::{Place, address, assert_publish_delivered, port};
+use crate::transports::fixture::{TestDir, address, assert_publish_delivered, port};
 
 const CONFIG: &str = "[listeners.ws.default]\nbind = '127.0.0.1:0'\n";
 const CONNECT: &[u8] = b"\x10\x10\0\x04MQTT\x04\x02\0\x3c\0\x04test";
@@ -46,9 +46,9 @@ fn bytes(socket: &mut Socket, count: usize) -> Vec<u8> {
 #[test]
 #[ignore = "needs MQTT.js"]
 fn clients_connect_over_ws_and_wss() {
-    let (place, _) = Place::with_certificates();
+    let (dir, _) = TestDir::with_certificates();
     let tls = "certfile = 'server.pem'\nkeyfile = 'server.key'\n";
-    let broker = place.serve(&format!("{CONFIG}[listeners.wss.default]\nbind = '127.0.0.1:0'\npath = '/x'\n{tls}"));
+    let broker = dir.serve(&format!("{CONFIG}[listeners.wss.default]\nbind = '127.0.0.1:0'\npath = '/x'\n{tls}"));
     assert_publish_delivered(&broker, &["--ws", "-p", &port(&broker, "ws:default")]);
     let secure = port(&broker, "wss:default");
     let mut node = peers::node_with_mqtt();
@@ -60,7 +60,7 @@ fn clients_connect_over_ws_and_wss() {
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("js", 1);
     let url = format!("wss://localhost:{secure}/x");
-    let output = node.args(["-e", script, &url, &place.arg("ca.pem")]).output().unwrap();
+    let output = node.args(["-e", script, &url, &dir.arg("ca.pem")]).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     assert_eq!(&*sub.recv().payload, b"secure");
 }
@@ -68,8 +68,8 @@ fn clients_connect_over_ws_and_wss() {
 /// Packets don't need to be aligned with frame boundaries [MQTT-6.0.0-2].
 #[test]
 fn packets_may_span_frames() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
     let mut socket = open(&broker, &[("sec-websocket-protocol", "chat, mqtt")]).expect("a WebSocket");
     for byte in CONNECT {
         socket.send(Message::Binary(vec![*byte].into())).unwrap();
@@ -93,8 +93,8 @@ fn packets_may_span_frames() {
 /// Non-binary data frames close the connection [MQTT-6.0.0-1].
 #[test]
 fn text_frame_closes_connection() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
     let mut socket = connected(&broker);
     socket.send(Message::Text("hello".into())).unwrap();
     let Message::Close(Some(frame)) = socket.read().unwrap() else { panic!("no close frame") };
@@ -105,8 +105,8 @@ fn text_frame_closes_connection() {
 /// The client must offer the subprotocol `mqtt`, and the server confirms it [MQTT-6.0.0-3] [MQTT-6.0.0-4].
 #[test]
 fn invalid_upgrade_request_gets_http_error() {
-    let place = Place::new();
-    let broker = place.serve(&format!("{CONFIG}origins = ['https://plant.example']\n"));
+    let dir = TestDir::new();
+    let broker = dir.serve(&format!("{CONFIG}origins = ['https://plant.example']\n"));
     let status = |headers: &[(&'static str, &str)]| match open(&broker, headers) {
         Err(Error::Http(response)) => response.status().as_u16(),
         other => panic!("{other:?}"),
@@ -128,8 +128,8 @@ fn invalid_upgrade_request_gets_http_error() {
 /// Dashboards written for mosquitto request `/`, `/mqtt` or `/ws`, so an imported listener accepts any path.
 #[test]
 fn wildcard_path_accepts_any_path() {
-    let place = Place::new();
-    let broker = place.serve(&format!("{CONFIG}path = '*'\n"));
+    let dir = TestDir::new();
+    let broker = dir.serve(&format!("{CONFIG}path = '*'\n"));
     for path in ["", "/", "/ws", "/mqtt", "/a/b?c=d"] {
         let url = format!("ws://{}{path}", address(&broker, "ws:default"));
         let mut request = url.into_client_request().unwrap();
@@ -141,8 +141,8 @@ fn wildcard_path_accepts_any_path() {
 /// Simulates a browser that disappears without a DISCONNECT.
 #[test]
 fn will_is_published_when_websocket_drops() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
     let mut sub = Client::v5(broker.addr(), "sub");
     sub.subscribe("will", 1);
     let mut socket = open(&broker, &[("sec-websocket-protocol", "mqtt")]).expect("a WebSocket");
@@ -156,8 +156,8 @@ fn will_is_published_when_websocket_drops() {
 #[track_caller]
 fn check_with_mqttjs(name: &str) {
     for version in ["4", "5"] {
-        let place = Place::new();
-        let broker = place.serve(CONFIG);
+        let dir = TestDir::new();
+        let broker = dir.serve(CONFIG);
         let mut node = peers::node_with_mqtt();
         let script = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("interop/mqttjs_checks.js");
         let port = port(&broker, "ws:default");
@@ -193,8 +193,8 @@ fn mqttjs_will_is_published() {
 #[test]
 #[ignore = "needs paho-mqtt"]
 fn paho_speaks_websocket() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
     let mut python = peers::python_with("paho.mqtt.client");
     let script = "import sys, queue\n\
                   import paho.mqtt.client as mqtt\n\
@@ -214,8 +214,8 @@ fn paho_speaks_websocket() {
 /// local proxy.
 #[test]
 fn browser_and_proxied_clients_cannot_send_commands() {
-    let place = Place::new();
-    let broker = place.serve(CONFIG);
+    let dir = TestDir::new();
+    let broker = dir.serve(CONFIG);
     let request = br#"{"commands":[{"command":"listQueues"}]}"#;
     let topic = b"$CONTROL/queue/v1";
     let body = [&[0, 17][..], topic, &[0, 1], request].concat();

@@ -3,14 +3,14 @@
 use primer_harness::wire::Will;
 use primer_harness::{Broker, Client, Launch, Version};
 
-const MARKED: [Version; 2] = [Version::V31, Version::V311];
+const BRIDGE_VERSIONS: [Version; 2] = [Version::V31, Version::V311];
 
 /// Regression: a bidirectional bridge for `#` received its own messages back, so local subscribers got each message
 /// twice. Messages sent to the bridge also lost their retain flag.
 #[test]
 fn bridge_flag_implies_no_local_and_retain_as_published() {
     let broker = Broker::start();
-    for version in MARKED {
+    for version in BRIDGE_VERSIONS {
         let topic = |name: &str| format!("bridge/{}/{name}", version.level());
         let mut other = Client::v311(broker.addr(), "bridge-other");
         let mut bridge = Client::connect_with(broker.addr(), version, "bridge", |c| c.bridge());

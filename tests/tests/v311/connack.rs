@@ -17,12 +17,12 @@ fn connack_is_first_packet_sent() {
     sender.publish("first-ack/t", "waited", 1);
     sender.publish_retained("first-ack/retained", "kept", 1); // acknowledged, or it could come live as well
     let mut raw = Raw::connect(broker.addr());
-    let hasty = [
+    let pipelined = [
         connect(V, "first-ack").clean(false).build(),
         subscribe(V, 7, &[("first-ack/retained", 0)]),
         publish(V, "first-ack/t", b"own").qos(1, 9).build(),
     ];
-    raw.send(&hasty.concat());
+    raw.send(&pipelined.concat());
     raw.expect(&RESUMED);
     let mut kinds: Vec<u8> = (0..5).filter_map(|_| raw.recv_packet()).map(|packet| packet[0] >> 4).collect();
     kinds.sort_unstable();

@@ -164,16 +164,16 @@ fn password_requires_username() {
 #[test]
 fn malformed_connect_gets_no_connack() {
     let broker = Broker::start();
-    let right = connect(V, "broken").will(Will::new("broken/will", b"x")).user("u").password(b"p").build();
-    for cut in 0..right.len() - 2 {
-        assert_no_connack(broker.addr(), &frame(0x10, &right[2..2 + cut]));
+    let valid = connect(V, "broken").will(Will::new("broken/will", b"x")).user("u").password(b"p").build();
+    for cut in 0..valid.len() - 2 {
+        assert_no_connack(broker.addr(), &frame(0x10, &valid[2..2 + cut]));
     }
-    assert_no_connack(broker.addr(), &frame(0x10, &[&right[2..], &[0]].concat()));
+    assert_no_connack(broker.addr(), &frame(0x10, &[&valid[2..], &[0]].concat()));
     for topic in ["broken/#", "broken/+", ""] {
         assert_no_connack(broker.addr(), &connect(V, "broken").will(Will::new(topic, b"x")).build());
     }
     let mut raw = Raw::connect(broker.addr());
-    raw.send(&right);
+    raw.send(&valid);
     raw.expect(&ACCEPTED);
 }
 
@@ -183,12 +183,12 @@ fn malformed_connect_gets_no_connack() {
 #[test]
 fn payload_fields_are_parsed_in_order() {
     let broker = Broker::with_args(&["--user", "ann:secret"]);
-    let right: [&[u8]; 5] = [b"order-id", b"order/will", b"gone", b"ann", b"secret"];
+    let valid: [&[u8]; 5] = [b"order-id", b"order/will", b"gone", b"ann", b"secret"];
     let swapped: [&[u8]; 5] = [b"order-id", b"order/will", b"gone", b"secret", b"ann"];
     let mut watcher = Client::v311_with(broker.addr(), "order-watch", |c| c.user("ann").password(b"secret"));
     watcher.subscribe("order/#", 0);
     let mut raw = Raw::connect(broker.addr());
-    raw.send(&custom_connect("MQTT", 4, 0xc6, &right));
+    raw.send(&custom_connect("MQTT", 4, 0xc6, &valid));
     raw.expect(&ACCEPTED);
     // A client with the same identifier takes over, so the identifier was the first field.
     let second = connect(V, "order-id").user("ann").password(b"secret");

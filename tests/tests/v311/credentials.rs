@@ -76,8 +76,8 @@ fn packets_after_rejected_connect_are_ignored() {
     watcher.expect_no_publish(SILENCE);
     watcher.subscribe("refused/+", 0);
     watcher.expect_no_publish(SILENCE / 4);
-    let back = connect(V, "intruder").clean(false).user("ann").password(b"secret");
-    assert!(!Client::open(broker.addr(), &back).session_present(), "a rejected client left a session behind");
+    let resume = connect(V, "intruder").clean(false).user("ann").password(b"secret");
+    assert!(!Client::open(broker.addr(), &resume).session_present(), "a rejected client left a session behind");
 }
 
 /// A rejection has session present 0 even if a session exists [MQTT-3.2.2-4], and doesn't affect that session or its
@@ -85,15 +85,15 @@ fn packets_after_rejected_connect_are_ignored() {
 #[test]
 fn rejection_clears_session_present_and_keeps_session() {
     let broker = broker_with_users();
-    let right = connect(V, "owner").clean(false).user("ann").password(b"secret");
-    let mut owner = Client::open(broker.addr(), &right);
+    let valid = connect(V, "owner").clean(false).user("ann").password(b"secret");
+    let mut owner = Client::open(broker.addr(), &valid);
     owner.subscribe("owner/t", 1);
     for clean in [false, true] {
-        let wrong = right.clone().clean(clean).password(b"wrong");
+        let wrong = valid.clone().clean(clean).password(b"wrong");
         expect_login_rejected(&mut open_and_send_connect(broker.addr(), &wrong));
     }
     owner.ping();
     owner.abort();
-    expect_login_rejected(&mut open_and_send_connect(broker.addr(), &right.clone().password(b"wrong")));
-    assert!(Client::open(broker.addr(), &right).session_present());
+    expect_login_rejected(&mut open_and_send_connect(broker.addr(), &valid.clone().password(b"wrong")));
+    assert!(Client::open(broker.addr(), &valid).session_present());
 }

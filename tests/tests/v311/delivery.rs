@@ -9,11 +9,11 @@ use crate::v311::fixture::{V, durable, opened, unique};
 #[test]
 fn message_reaches_every_matching_subscriber() {
     let broker = Broker::start();
-    let mut away = durable(broker.addr(), "all-away");
-    away.subscribe("all/own", 1);
-    away.disconnect();
+    let mut offline = durable(broker.addr(), "all-away");
+    offline.subscribe("all/own", 1);
+    offline.disconnect();
     let filters = ["all/own", "all/+", "all/#", "+/own"];
-    let mut here: Vec<Client> = filters
+    let mut online: Vec<Client> = filters
         .iter()
         .map(|filter| {
             let mut client = Client::v311(broker.addr(), &unique("all"));
@@ -26,7 +26,7 @@ fn message_reaches_every_matching_subscriber() {
     let mut sender = Client::v311(broker.addr(), "all-pub");
     sender.subscribe("all/own", 1);
     sender.publish("all/own", "x", 1);
-    for client in here.iter_mut().chain([&mut sender, &mut durable(broker.addr(), "all-away")]) {
+    for client in online.iter_mut().chain([&mut sender, &mut durable(broker.addr(), "all-away")]) {
         assert_eq!(client.recv().text(), "x");
         client.expect_no_publish_before_ping();
     }
@@ -96,9 +96,9 @@ fn reused_qos_1_packet_id_is_new_message() {
 #[test]
 fn acked_message_is_delivered_after_publisher_reset() {
     let broker = Broker::start();
-    let mut away = durable(broker.addr(), "own");
-    away.subscribe("own/t", 2);
-    away.disconnect();
+    let mut offline = durable(broker.addr(), "own");
+    offline.subscribe("own/t", 2);
+    offline.disconnect();
     for qos in [1, 2] {
         let mut raw = opened(broker.addr(), "own-pub");
         raw.send(&publish(V, "own/t", &[qos]).qos(qos, 7).build());

@@ -26,8 +26,8 @@ fn reserved_flags_must_be_as_listed() {
     let broker = Broker::start();
     for (packet, answer) in packets() {
         assert_accepts_bytes(broker.addr(), &packet, &answer);
-        let right = packet[0] & 0x0f;
-        for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != right) {
+        let valid_flags = packet[0] & 0x0f;
+        for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != valid_flags) {
             let mut damaged = packet.clone();
             damaged[0] = (packet[0] & 0xf0) | wrong;
             assert_closes(broker.addr(), &damaged);
@@ -47,13 +47,13 @@ fn disconnect_with_reserved_bits_publishes_will() {
     let broker = Broker::start();
     let mut watcher = Client::v311(broker.addr(), "flags-watch");
     watcher.subscribe("flags/will", 0);
-    for (farewell, has_will) in [(vec![0xe0, 0], false), (vec![0xe1, 0], true), (vec![0xe8, 0], true)] {
-        let will = Will::new("flags/will", &farewell);
+    for (disconnect_packet, has_will) in [(vec![0xe0, 0], false), (vec![0xe1, 0], true), (vec![0xe8, 0], true)] {
+        let will = Will::new("flags/will", &disconnect_packet);
         let mut client = Client::v311_with(broker.addr(), &unique("flags-will"), |c| c.will(will));
-        client.send(&farewell);
+        client.send(&disconnect_packet);
         client.expect_closed();
         if has_will {
-            assert_eq!(watcher.recv().payload, farewell);
+            assert_eq!(watcher.recv().payload, disconnect_packet);
         } else {
             watcher.expect_no_publish(SILENCE);
         }

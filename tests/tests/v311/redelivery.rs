@@ -25,7 +25,7 @@ fn unacked_publishes_are_resent_in_order() {
     subscriber.ack(&first[2]);
     subscriber.ack(&first[5]);
     subscriber.ping();
-    let left: Vec<Publish> = [0, 1, 3, 4, 6, 7].map(|n: usize| first[n].clone()).into();
+    let unacked: Vec<Publish> = [0, 1, 3, 4, 6, 7].map(|n: usize| first[n].clone()).into();
     for _ in 0..2 {
         subscriber.abort();
         sender.ping();
@@ -33,16 +33,16 @@ fn unacked_publishes_are_resent_in_order() {
         assert!(subscriber.session_present());
         let again = subscriber.recv_publishes(6);
         assert!(again.iter().all(|message| message.dup), "{again:?}");
-        assert_eq!(identifying_fields(&again), identifying_fields(&left));
+        assert_eq!(identifying_fields(&again), identifying_fields(&unacked));
         subscriber.expect_no_publish_before_ping();
     }
     subscriber.disconnect();
     sender.publish("again/t", "new", 1);
     let mut subscriber = durable(broker.addr(), "again");
     let all = subscriber.recv_publishes(7);
-    assert_eq!(identifying_fields(&all[..6]), identifying_fields(&left));
+    assert_eq!(identifying_fields(&all[..6]), identifying_fields(&unacked));
     assert_eq!((all[6].text().as_str(), all[6].dup), ("new", false));
-    assert!(left.iter().all(|old| old.pid != all[6].pid), "reused a packet ID that was still in use");
+    assert!(unacked.iter().all(|old| old.pid != all[6].pid), "reused a packet ID that was still in use");
 }
 
 /// PUBRELs are resent too [MQTT-4.4.0-1], except for completed exchanges.

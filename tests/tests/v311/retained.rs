@@ -7,7 +7,7 @@ use primer_harness::{Broker, Client, Publish, SILENCE};
 use crate::v311::fixture::{durable, unique};
 
 /// Returns the first message that a new subscriber receives, if any.
-fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {
+fn first_retained(addr: SocketAddr, filter: &str) -> Option<Publish> {
     let mut late = Client::v311(addr, &unique("late"));
     late.subscribe(filter, 2);
     late.recv_publish(SILENCE)
@@ -15,7 +15,7 @@ fn kept(addr: SocketAddr, filter: &str) -> Option<Publish> {
 
 #[track_caller]
 fn assert_retained_message(addr: SocketAddr, topic: &str, text: &str, qos: u8) {
-    let message = kept(addr, topic).map(|m| (m.topic.clone(), m.text(), m.qos, m.retain));
+    let message = first_retained(addr, topic).map(|m| (m.topic.clone(), m.text(), m.qos, m.retain));
     assert_eq!(message, Some((topic.to_owned(), text.to_owned(), qos, true)));
 }
 
@@ -113,12 +113,12 @@ fn empty_retained_message_deletes_stored_one() {
         assert_eq!(subscriber.recv().text(), "kept");
         assert_retained_message(broker.addr(), &topic, "kept", 1);
         sender.publish_retained(&topic, "", qos);
-        let wipe = subscriber.recv();
-        assert_eq!((wipe.topic.as_str(), wipe.payload.len(), wipe.retain), (topic.as_str(), 0, false));
-        assert_eq!(kept(broker.addr(), &topic), None);
+        let deletion = subscriber.recv();
+        assert_eq!((deletion.topic.as_str(), deletion.payload.len(), deletion.retain), (topic.as_str(), 0, false));
+        assert_eq!(first_retained(broker.addr(), &topic), None);
     }
     sender.publish_retained("ret/wipe/never", "", 1);
-    assert_eq!(kept(broker.addr(), "ret/wipe/never"), None);
+    assert_eq!(first_retained(broker.addr(), "ret/wipe/never"), None);
 }
 
 /// A PUBLISH without RETAIN, even an empty one, is not stored and does not change the stored message [MQTT-3.3.1-12].
@@ -134,7 +134,7 @@ fn non_retained_publish_keeps_retained_message() {
     }
     sender.ping();
     assert_retained_message(broker.addr(), "ret/touch", "kept", 1);
-    assert_eq!(kept(broker.addr(), "ret/untouched"), None);
+    assert_eq!(first_retained(broker.addr(), "ret/untouched"), None);
 }
 
 /// Resuming a session isn't a new subscription, so the retained message isn't sent again [MQTT-3.3.1-6].

@@ -108,8 +108,8 @@ fn multiple_filters_act_like_multiple_subscribes() {
     sender.publish_retained("sub/multi/3", "kept", 1);
     let mut subscriber = Client::v311(broker.addr(), "sub-multi");
     subscriber.subscribe_with(&[("sub/multi/1", 0), ("sub/multi/2", 2), ("sub/multi/3", 1)], &[]);
-    let kept = subscriber.recv();
-    assert_eq!((kept.text().as_str(), kept.retain), ("kept", true));
+    let retained = subscriber.recv();
+    assert_eq!((retained.text().as_str(), retained.retain), ("kept", true));
     for (topic, qos) in [("sub/multi/1", 0), ("sub/multi/2", 2), ("sub/multi/3", 1)] {
         sender.publish(topic, "x", 2);
         let message = subscriber.recv();
@@ -127,8 +127,8 @@ fn resubscribe_replaces_subscription() {
     let mut subscriber = Client::v311(broker.addr(), "sub-again");
     for granted in [2, 0, 1, 1] {
         assert_eq!(subscriber.subscribe("sub/again/+", granted), granted);
-        let kept = subscriber.recv();
-        assert_eq!((kept.text().as_str(), kept.retain, kept.qos), ("kept", true, granted));
+        let retained = subscriber.recv();
+        assert_eq!((retained.text().as_str(), retained.retain, retained.qos), ("kept", true, granted));
         sender.publish("sub/again/live", "live", 2);
         let live = subscriber.recv();
         assert_eq!((live.text().as_str(), live.retain, live.qos), ("live", false, granted));

@@ -20,9 +20,9 @@ fn packets_sent_before_takeover_are_processed() {
         device.send(&disconnect());
         device.abort();
     }
-    let said: Vec<_> = reader.recv_publishes(ROUNDS).iter().map(|message| message.text()).collect();
-    let awaited: Vec<_> = (0..ROUNDS).map(|round| round.to_string()).collect();
-    assert_eq!(said, awaited);
+    let received: Vec<_> = reader.recv_publishes(ROUNDS).iter().map(|message| message.text()).collect();
+    let expected: Vec<_> = (0..ROUNDS).map(|round| round.to_string()).collect();
+    assert_eq!(received, expected);
     reader.expect_no_publish_before_ping();
 }
 

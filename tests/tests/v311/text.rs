@@ -42,12 +42,12 @@ fn assert_refused_everywhere(broker: &Broker, text: &[u8]) {
 #[test]
 fn ill_formed_utf8_is_rejected_in_every_field() {
     let broker = Broker::start();
-    let lone_byte = b"a\xff".as_slice();
-    let cut_short = b"a\xe2\x82".as_slice();
+    let invalid_byte = b"a\xff".as_slice();
+    let truncated = b"a\xe2\x82".as_slice();
     let overlong = b"\xc0\xaf".as_slice();
     let surrogates = [b"\xed\xa0\x80".as_slice(), b"\xed\xbf\xbf", b"\xed\xa0\xb4\xed\xb4\x9e"];
     let above_unicode = b"\xf4\x90\x80\x80".as_slice();
-    for text in [lone_byte, cut_short, overlong, above_unicode].into_iter().chain(surrogates) {
+    for text in [invalid_byte, truncated, overlong, above_unicode].into_iter().chain(surrogates) {
         assert_refused_everywhere(&broker, text);
     }
 }
@@ -101,17 +101,17 @@ fn well_formed_utf8_is_accepted_in_every_field() {
 #[test]
 fn byte_order_mark_is_preserved() {
     let broker = Broker::start();
-    let mut marked = Client::v311(broker.addr(), "\u{feff}text-bom");
+    let mut with_bom = Client::v311(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v311(broker.addr(), "text-bom");
-    assert_eq!(marked.subscribe("\u{feff}bom/\u{feff}", 0), 0);
+    assert_eq!(with_bom.subscribe("\u{feff}bom/\u{feff}", 0), 0);
     assert_eq!(plain.subscribe("bom/", 0), 0);
     plain.publish("\u{feff}bom/\u{feff}", "marked", 0);
     plain.publish("bom/", "plain", 0);
     plain.ping();
     assert_eq!(plain.recv().text(), "plain");
     plain.expect_no_publish_before_ping();
-    marked.raw().expect(b"\x30\x12\x00\x0a\xef\xbb\xbfbom/\xef\xbb\xbfmarked");
-    marked.raw().expect_alive();
+    with_bom.raw().expect(b"\x30\x12\x00\x0a\xef\xbb\xbfbom/\xef\xbb\xbfmarked");
+    with_bom.raw().expect_alive();
 }
 
 /// A field can be up to 65,535 bytes long. A topic can't be longer, because its length prefix is two bytes

@@ -77,19 +77,19 @@ fn in_flight_deliveries_complete_after_unsubscribe() {
     for (payload, qos) in [("one", 1), ("two", 2), ("three", 2)] {
         sender.publish("uns/begun", payload, qos);
     }
-    let begun = client.recv_publishes(3);
-    client.send_ack(Ack::Pubrec, begun[1].pid.unwrap_or(0));
-    client.await_ack(Ack::Pubrel, begun[1].pid.unwrap_or(0));
+    let in_flight = client.recv_publishes(3);
+    client.send_ack(Ack::Pubrec, in_flight[1].pid.unwrap_or(0));
+    client.await_ack(Ack::Pubrel, in_flight[1].pid.unwrap_or(0));
     client.unsubscribe("uns/begun");
     sender.publish("uns/begun", "late", 1);
     client.expect_no_publish(SILENCE / 2);
-    client.ack(&begun[2]);
+    client.ack(&in_flight[2]);
     client.abort();
     let mut client = durable_manual(broker.addr(), "uns-begun");
-    client.await_ack(Ack::Pubrel, begun[1].pid.unwrap_or(0));
-    client.send_ack(Ack::Pubcomp, begun[1].pid.unwrap_or(0));
+    client.await_ack(Ack::Pubrel, in_flight[1].pid.unwrap_or(0));
+    client.send_ack(Ack::Pubcomp, in_flight[1].pid.unwrap_or(0));
     let again = client.recv();
-    assert_eq!((again.text().as_str(), again.dup, again.pid), ("one", true, begun[0].pid));
+    assert_eq!((again.text().as_str(), again.dup, again.pid), ("one", true, in_flight[0].pid));
     client.ack(&again);
     client.expect_no_publish(SILENCE / 2);
 }

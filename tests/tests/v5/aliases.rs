@@ -59,8 +59,8 @@ fn every_alias_up_to_maximum_is_accepted() {
         publisher.send(&with_alias("", alias).build());
     }
     let topics: Vec<_> = subscriber.recv_publishes(600).into_iter().map(|message| message.topic).collect();
-    let wanted: Vec<_> = (1..=300).chain(1..=300).map(|alias| format!("all/{alias}")).collect();
-    assert_eq!(topics, wanted);
+    let expected: Vec<_> = (1..=300).chain(1..=300).map(|alias| format!("all/{alias}")).collect();
+    assert_eq!(topics, expected);
 }
 
 /// [MQTT5-3.3.2.3.4-2]
@@ -183,8 +183,8 @@ fn retained_and_delayed_messages_store_resolved_topic() {
     publisher.disconnect();
     let mut late = Client::v5(broker.addr(), "aliaskept-late");
     late.subscribe("aliaskept/kept", 1);
-    let kept = late.recv();
-    assert_eq!((kept.topic.as_str(), kept.props.as_slice()), ("aliaskept/kept", &[][..]));
+    let retained = late.recv();
+    assert_eq!((retained.topic.as_str(), retained.props.as_slice()), ("aliaskept/kept", &[][..]));
     let mut offline = durable(broker.addr(), "aliaskept-off");
     let mut topics: Vec<_> = offline.recv_publishes(4).into_iter().map(|message| message.topic).collect();
     topics.sort();

@@ -117,7 +117,7 @@ fn failed_exchange_is_rejected_in_connack() {
 fn unexpected_packet_during_exchange_is_rejected() {
     let broker = password_protected_broker();
     let other_method = [prop::authentication_method("GS2-KRB5"), prop::authentication_data(b"x")];
-    for make in [
+    for build_packet in [
         |data: &[u8]| auth(RE_AUTHENTICATE, Some(&scram_props(data))),
         |data: &[u8]| auth(0, Some(&scram_props(data))),
         |_: &[u8]| wire::pingreq(),
@@ -125,7 +125,7 @@ fn unexpected_packet_during_exchange_is_rejected() {
     ] {
         let mut scram = scram("user", "pencil");
         let (mut raw, first) = begin(&broker, &unique("middle"), &scram);
-        raw.send(&make(&scram.proof(&data(&first))));
+        raw.send(&build_packet(&scram.proof(&data(&first))));
         assert!(raw.expect_refused(true).is_none_or(|code| code >= 0x80));
     }
     let (mut raw, _) = begin(&broker, &unique("middle"), &scram("user", "pencil"));

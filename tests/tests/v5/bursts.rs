@@ -37,9 +37,9 @@ fn numbers(messages: &[Publish]) -> Vec<u16> {
 #[test]
 fn each_publish_in_burst_is_acked_individually() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
-    let mut away = durable(broker.addr(), "away");
-    away.subscribe("t", 1);
-    away.disconnect();
+    let mut offline = durable(broker.addr(), "away");
+    offline.subscribe("t", 1);
+    offline.disconnect();
     let mut live = Client::v5(broker.addr(), "live");
     live.subscribe("t", 0);
     let mut publisher = Client::v5(broker.addr(), "pub");
@@ -47,9 +47,9 @@ fn each_publish_in_burst_is_acked_individually() {
     assert_eq!(answers(&mut publisher, 30), [vec![0; 10], vec![0x97; 20]].concat());
     assert_eq!(numbers(&live.recv_publishes(10)), (1..=10).collect::<Vec<_>>());
     live.expect_no_publish_before_ping();
-    let mut away = durable(broker.addr(), "away");
-    assert_eq!(numbers(&away.recv_publishes(10)), (1..=10).collect::<Vec<_>>());
-    away.expect_no_publish_before_ping();
+    let mut offline = durable(broker.addr(), "away");
+    assert_eq!(numbers(&offline.recv_publishes(10)), (1..=10).collect::<Vec<_>>());
+    offline.expect_no_publish_before_ping();
 }
 
 /// With no subscribers, or only the publisher itself with No Local, every publish in the burst gets 0x10.
@@ -75,10 +75,10 @@ fn burst_that_fits_window_is_not_trimmed() {
     subscriber.subscribe("t", 1);
     let mut publisher = Client::v5(broker.addr(), "pub");
     publisher.send(&burst("t", 30));
-    let taken: Vec<u16> =
+    let accepted: Vec<u16> =
         (1..).zip(answers(&mut publisher, 30)).filter(|(_, code)| *code == 0).map(|(n, _)| n).collect();
-    let got = numbers(&subscriber.recv_publishes(taken.len()));
-    assert_eq!(got, taken, "acknowledged messages were dropped although they could have been sent");
+    let got = numbers(&subscriber.recv_publishes(accepted.len()));
+    assert_eq!(got, accepted, "acknowledged messages were dropped although they could have been sent");
     subscriber.expect_no_publish_before_ping();
 }
 
@@ -99,7 +99,7 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
     let mut pid = 0;
     let mut known = [false; 2];
     for number in 0..count {
-        let (which, qos) = kind(number);
+        let (topic_index, qos) = kind(number);
         let mut payload = format!("{number}:").into_bytes();
         let size = match number % 97 {
             50 => large,
@@ -107,7 +107,7 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
             other => other,
         };
         payload.resize(payload.len().max(size), b'.');
-        let mut packet = publish(Version::V5, TOPICS[which], &payload);
+        let mut packet = publish(Version::V5, TOPICS[topic_index], &payload);
         if number % 5 == 1 {
             packet = packet.props(&[prop::user_property("n", &number.to_string())]);
         }
@@ -115,8 +115,8 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
             packet = packet.props(&[prop::message_expiry_interval(1000)]);
         }
         if number % 4 > 1 {
-            packet = packet.props(&[prop::topic_alias(u16::try_from(which + 1).expect("the alias is 1 or 2"))]);
-            if std::mem::replace(&mut known[which], true) && number % 4 == 3 {
+            packet = packet.props(&[prop::topic_alias(u16::try_from(topic_index + 1).expect("the alias is 1 or 2"))]);
+            if std::mem::replace(&mut known[topic_index], true) && number % 4 == 3 {
                 packet.topic.clear();
             }
         }
@@ -125,7 +125,7 @@ fn mixed(count: usize, large: usize) -> (Vec<u8>, Payloads) {
             packet = packet.qos(qos, pid);
         }
         bytes.extend(packet.build());
-        sent.entry((TOPICS[which].to_owned(), qos)).or_default().push(payload);
+        sent.entry((TOPICS[topic_index].to_owned(), qos)).or_default().push(payload);
     }
     (bytes, sent)
 }
@@ -151,16 +151,20 @@ fn readers(broker: &Broker, id: &str) -> [Client; 5] {
 /// Asserts that a message has its publish's properties, plus those that its subscription adds.
 #[track_caller]
 fn assert_message_intact(reader: usize, message: &Publish, number: usize) {
-    let (which, published) = kind(number);
-    let granted = [2, 0, 2, 2, if which == 0 { 2 } else { 1 }][reader];
-    assert_eq!((message.topic.as_str(), message.qos), (TOPICS[which], published.min(granted)), "message {number}");
+    let (topic_index, published) = kind(number);
+    let granted = [2, 0, 2, 2, if topic_index == 0 { 2 } else { 1 }][reader];
+    assert_eq!(
+        (message.topic.as_str(), message.qos),
+        (TOPICS[topic_index], published.min(granted)),
+        "message {number}"
+    );
     let has = |wanted: &Prop| message.props.contains(wanted);
     let user = prop::user_property("n", &number.to_string());
     assert_eq!(has(&user), reader > 0 && number % 5 == 1, "message {number}: {:?}", message.props);
     let expires = message.props.iter().any(|prop| prop.id == prop::message_expiry_interval(1).id);
     assert_eq!(expires, reader > 0 && number % 11 == 2, "message {number}: {:?}", message.props);
-    for (id, is_there) in [(5, reader == 4), (6, reader == 4 && which == 0)] {
-        assert_eq!(has(&prop::subscription_identifier(id)), is_there, "message {number}");
+    for (id, is_expected) in [(5, reader == 4), (6, reader == 4 && topic_index == 0)] {
+        assert_eq!(has(&prop::subscription_identifier(id)), is_expected, "message {number}");
     }
 }
 
@@ -169,12 +173,12 @@ fn assert_message_intact(reader: usize, message: &Publish, number: usize) {
 #[test]
 fn batched_routing_is_transparent_to_subscribers() {
     let broker = Broker::start();
-    for (piece, count, large) in [(1, 60, 99), (13, 400, 99), (1400, 400, 80_000), (70_000, 400, 80_000)] {
+    for (chunk, count, large) in [(1, 60, 99), (13, 400, 99), (1400, 400, 80_000), (70_000, 400, 80_000)] {
         let id = unique("burst-whole");
         let mut readers = readers(&broker, &id);
         let (bytes, sent) = mixed(count, large);
         let mut publisher = Client::v5(broker.addr(), &format!("{id}-pub"));
-        bytes.chunks(piece).for_each(|piece| publisher.send(piece));
+        bytes.chunks(chunk).for_each(|chunk| publisher.send(chunk));
         for (reader, client) in readers.iter_mut().enumerate() {
             let mut got = Payloads::new();
             let mut alias = String::new();
@@ -190,7 +194,7 @@ fn batched_routing_is_transparent_to_subscribers() {
                 got.entry((message.topic, kind(number).1)).or_default().push(message.payload);
             }
             client.expect_no_publish_before_ping();
-            assert!(got == sent, "reader {reader}, chunks of {piece} bytes: wrong messages or wrong order");
+            assert!(got == sent, "reader {reader}, chunks of {chunk} bytes: wrong messages or wrong order");
         }
     }
 }
@@ -210,8 +214,8 @@ fn share_group_loses_nothing_when_member_leaves_mid_burst() {
         .collect();
     let mut publisher = Client::v5(broker.addr(), "burst-share-pub");
     publisher.send(&burst("burst/share", 300));
-    let going = members.pop().expect("three");
-    going.abort_rst();
+    let leaving = members.pop().expect("three");
+    leaving.abort_rst();
     assert_eq!(answers(&mut publisher, 300), [0; 300]);
     let mut got = Vec::new();
     let deadline = Instant::now() + TIMEOUT;

@@ -13,7 +13,7 @@ fn delayed_message_arrives_on_target_topic_when_due() {
     subscriber.subscribe("delayed/#", 2);
     subscriber.subscribe("$delayed/#", 2);
     let mut publisher = Client::v5(broker.addr(), "delayed-pub");
-    let began = Instant::now();
+    let started = Instant::now();
     let packet = publish(Version::V5, "$delayed/1/delayed/a/b", b"later").props(&[prop::content_type("text")]);
     assert_eq!(publisher.publish_packet(packet, 2), 0);
     assert_eq!(publisher.publish("delayed/a", "at once", 1), 0);
@@ -23,7 +23,7 @@ fn delayed_message_arrives_on_target_topic_when_due() {
     let message = subscriber.recv();
     assert_eq!((message.topic.as_str(), message.text().as_str(), message.qos), ("delayed/a/b", "later", 2));
     assert_eq!(message.props, [prop::content_type("text")]);
-    assert!(began.elapsed() >= Duration::from_millis(950), "after {:?}", began.elapsed());
+    assert!(started.elapsed() >= Duration::from_millis(950), "after {:?}", started.elapsed());
     subscriber.expect_no_publish(SILENCE / 4);
 }
 
@@ -42,8 +42,8 @@ fn delayed_message_is_routed_and_retained_when_due() {
     assert_eq!(subscriber.recv().text(), "later");
     subscriber.unsubscribe("delaykeep");
     subscriber.subscribe("delaykeep", 1);
-    let kept = subscriber.recv();
-    assert_eq!((kept.text().as_str(), kept.retain), ("later", true));
+    let retained = subscriber.recv();
+    assert_eq!((retained.text().as_str(), retained.retain), ("later", true));
 }
 
 #[test]

@@ -51,20 +51,20 @@ fn in_flight_messages_have_unique_packet_ids() {
 #[test]
 #[ignore = "slow"]
 fn packet_id_wraparound_skips_ids_in_use() {
-    const TURN: usize = 65_535;
+    const PACKET_ID_COUNT: usize = 65_535;
     let broker = Broker::start();
     let (mut subscriber, mut publisher) = pair("roundpid", broker.addr());
     publisher.publish("roundpid/t", "held", 1);
     let held = pid(&subscriber.recv());
     let batch: Vec<u8> = (1..=500).flat_map(|n| publish(Version::V5, "roundpid/t", b"").qos(1, n).build()).collect();
-    let mut came = 0;
-    while came < TURN {
+    let mut received = 0;
+    while received < PACKET_ID_COUNT {
         publisher.send(&batch);
         let mut acks = Vec::new();
         for message in subscriber.recv_publishes(500) {
-            assert_ne!(pid(&message), held, "after {came} messages");
+            assert_ne!(pid(&message), held, "after {received} messages");
             acks.extend(puback(pid(&message)));
-            came += 1;
+            received += 1;
         }
         subscriber.send(&acks);
         for n in 1..=500 {

@@ -140,8 +140,10 @@ fn takeover_disconnects_old_connection_with_0x8e() {
     first.subscribe("takeover", 1);
     let mut second = Client::v5_with(broker.addr(), "takeover", |c| c.clean(false).session_expiry(60));
     assert!(second.session_present());
-    let farewell = first.raw().recv(true);
-    let Packet::Disconnect { reason: TAKEN_OVER, props } = farewell else { panic!("{farewell:02x?}") };
+    let disconnect_packet = first.raw().recv(true);
+    let Packet::Disconnect { reason: TAKEN_OVER, props } = disconnect_packet else {
+        panic!("{disconnect_packet:02x?}")
+    };
     assert!(props.iter().all(|prop| [prop::REASON_STRING, prop::USER_PROPERTY].contains(&prop.id)), "{props:?}");
     first.raw().expect_closed();
     assert_eq!(second.publish("takeover", "x", 1), 0);
@@ -160,8 +162,10 @@ fn shutdown_disconnects_clients_with_0x8b() {
     let mut old = Client::v311(broker.addr(), "old");
     new.subscribe("t", 1);
     broker.terminate();
-    let farewell = new.raw().recv(true);
-    let Packet::Disconnect { reason: SHUTTING_DOWN, props } = farewell else { panic!("{farewell:02x?}") };
+    let disconnect_packet = new.raw().recv(true);
+    let Packet::Disconnect { reason: SHUTTING_DOWN, props } = disconnect_packet else {
+        panic!("{disconnect_packet:02x?}")
+    };
     assert!(props.iter().all(|prop| prop.id != prop::SESSION_EXPIRY_INTERVAL), "{props:?}");
     new.raw().expect_closed();
     assert_eq!(idle.expect_closed(), Some(SHUTTING_DOWN));

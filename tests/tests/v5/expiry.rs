@@ -25,15 +25,15 @@ fn expiry_counts_down_while_message_is_queued() {
     publisher.publish("expqueue/t", "for ever", 1);
     sleep(EXPIRED);
     let mut subscriber = durable(broker.addr(), "expqueue");
-    let left = |message: &primer_harness::Publish| prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
+    let remaining = |message: &primer_harness::Publish| prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
     let message = subscriber.recv();
     assert_eq!(message.text(), "long");
-    assert!(left(&message).is_some_and(|left| (80..=99).contains(&left)), "{message:?}");
+    assert!(remaining(&message).is_some_and(|remaining| (80..=99).contains(&remaining)), "{message:?}");
     let message = subscriber.recv();
     assert_eq!(message.text(), "longest");
-    assert!(left(&message).is_some_and(|left| (u32::MAX - 20..u32::MAX).contains(&left)), "{message:?}");
+    assert!(remaining(&message).is_some_and(|remaining| (u32::MAX - 20..u32::MAX).contains(&remaining)), "{message:?}");
     let message = subscriber.recv();
-    assert_eq!((message.text().as_str(), left(&message)), ("for ever", None));
+    assert_eq!((message.text().as_str(), remaining(&message)), ("for ever", None));
     subscriber.expect_no_publish_before_ping();
 }
 
@@ -68,8 +68,8 @@ fn expiry_counts_down_while_message_is_retained() {
     subscriber.subscribe("expkept/+", 1);
     let message = subscriber.recv();
     assert_eq!(message.topic, "expkept/long");
-    let left = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
-    assert!(left.is_some_and(|left| (80..=99).contains(&left)), "{message:?}");
+    let remaining = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
+    assert!(remaining.is_some_and(|remaining| (80..=99).contains(&remaining)), "{message:?}");
     subscriber.expect_no_publish(SILENCE / 4);
 }
 
@@ -116,7 +116,7 @@ fn immediate_delivery_keeps_full_expiry_interval() {
     for qos in 0..3 {
         publisher.publish_with("exponline", "x", qos, &[prop::message_expiry_interval(1000)]);
         let message = subscriber.recv();
-        let left = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
-        assert!(left.is_some_and(|left| (990..=1000).contains(&left)), "{message:?}");
+        let remaining = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
+        assert!(remaining.is_some_and(|remaining| (990..=1000).contains(&remaining)), "{message:?}");
     }
 }

@@ -15,8 +15,8 @@ fn order_is_preserved_per_publisher_topic_and_qos() {
     for subscriber in &mut subscribers {
         subscriber.subscribe("order/#", 2);
     }
-    let Some(away) = subscribers.pop() else { return };
-    away.disconnect();
+    let Some(offline) = subscribers.pop() else { return };
+    offline.disconnect();
     let addr = broker.addr();
     let publishers: Vec<_> = (0..2)
         .map(|p| {
@@ -36,18 +36,18 @@ fn order_is_preserved_per_publisher_topic_and_qos() {
     for publisher in publishers {
         assert!(publisher.join().is_ok());
     }
-    let wanted: Vec<_> = (0..ROUNDS).map(|n| n.to_string()).collect();
+    let expected: Vec<_> = (0..ROUNDS).map(|n| n.to_string()).collect();
     subscribers.push(durable(broker.addr(), "order-2"));
     for (index, subscriber) in subscribers.iter_mut().enumerate() {
-        let is_away = index == 2; // has missed the QoS 0 messages
-        let count = 2 * 2 * ROUNDS as usize * if is_away { 2 } else { 3 };
+        let was_offline = index == 2; // has missed the QoS 0 messages
+        let count = 2 * 2 * ROUNDS as usize * if was_offline { 2 } else { 3 };
         let messages: Vec<_> = std::iter::from_fn(|| subscriber.recv_publish(TIMEOUT)).take(count).collect();
         for p in 0..2 {
             for topic in ["a", "b"] {
-                for qos in u8::from(is_away)..3 {
+                for qos in u8::from(was_offline)..3 {
                     let name = format!("order/{p}/{topic}/{qos}");
                     let got: Vec<_> = messages.iter().filter(|m| m.topic == name).map(Publish::text).collect();
-                    assert_eq!(got, wanted, "{name} at subscriber {index}");
+                    assert_eq!(got, expected, "{name} at subscriber {index}");
                 }
             }
         }
@@ -81,9 +81,9 @@ fn acks_arrive_in_publish_order() {
     let packets: Vec<u8> =
         pids.iter().flat_map(|&pid| publish(Version::V5, "ackorder", b"x").qos(1, pid).build()).collect();
     publisher.send(&packets);
-    for wanted in pids {
+    for expected in pids {
         let answer = publisher.recv_other(TIMEOUT);
-        assert!(matches!(answer, Some(primer_harness::Packet::Ack { pid, .. }) if pid == wanted), "{answer:02x?}");
+        assert!(matches!(answer, Some(primer_harness::Packet::Ack { pid, .. }) if pid == expected), "{answer:02x?}");
     }
 }
 

@@ -5,12 +5,12 @@ use primer_harness::{Broker, Client, Publish, Version};
 
 use crate::v5::fixture::durable;
 
-fn texts(messages: &[Publish]) -> Vec<String> {
+fn payloads(messages: &[Publish]) -> Vec<String> {
     messages.iter().map(Publish::text).collect()
 }
 
 /// Creates an offline session that is subscribed to `t`.
-fn away(broker: &Broker) {
+fn create_offline_session(broker: &Broker) {
     let mut subscriber = durable(broker.addr(), "sub");
     subscriber.subscribe("t", 2);
     subscriber.disconnect();
@@ -20,20 +20,20 @@ fn away(broker: &Broker) {
 #[test]
 fn full_queue_rejects_with_0x97_and_keeps_accepted_messages() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
-    away(&broker);
+    create_offline_session(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     for n in 0..20 {
         match publisher.publish("t", n.to_string(), 1 + n % 2) {
-            0 => taken.push(n.to_string()),
+            0 => accepted.push(n.to_string()),
             code => assert_eq!(code, 0x97),
         }
     }
-    assert_eq!(taken, (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
+    assert_eq!(accepted, (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
     publisher.send(&publish(Version::V5, "t", b"later").qos(2, 500).build());
     assert_eq!(publisher.await_ack(Ack::Pubrec, 500), 0x97);
     let mut subscriber = durable(broker.addr(), "sub");
-    assert_eq!(texts(&subscriber.recv_publishes(10)), taken);
+    assert_eq!(payloads(&subscriber.recv_publishes(10)), accepted);
     subscriber.expect_no_publish_before_ping();
     publisher.send(&publish(Version::V5, "t", b"later").qos(2, 500).build());
     assert_eq!(
@@ -50,7 +50,7 @@ fn full_queue_rejects_with_0x97_and_keeps_accepted_messages() {
 #[test]
 fn full_queue_disconnects_v311_publisher_without_ack() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10", "--set", "sessions.overflow=reject"]);
-    away(&broker);
+    create_offline_session(&broker);
     let mut publisher = Client::v311(broker.addr(), "pub");
     for n in 0..10 {
         publisher.publish("t", n.to_string(), 1);
@@ -62,7 +62,7 @@ fn full_queue_disconnects_v311_publisher_without_ack() {
     publisher.send(&publish(Version::V311, "t", b"refused").qos(2, 100).build());
     publisher.raw().expect_closed();
     let mut subscriber = durable(broker.addr(), "sub");
-    assert_eq!(texts(&subscriber.recv_publishes(10)), (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
+    assert_eq!(payloads(&subscriber.recv_publishes(10)), (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
     // The subscriber's acknowledgments travel on a different connection. The ping response shows that they have been
     // processed and freed space.
     subscriber.expect_no_publish_before_ping();
@@ -76,7 +76,7 @@ fn full_queue_disconnects_v311_publisher_without_ack() {
 #[test]
 fn full_queue_drops_oldest_by_default() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_messages=10"]);
-    away(&broker);
+    create_offline_session(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
     for n in 0..25 {
         assert_eq!(publisher.publish("t", n.to_string(), 1), 0);
@@ -95,31 +95,31 @@ fn full_queue_drops_oldest_by_default() {
 #[test]
 fn queue_at_byte_limit_rejects_publishes() {
     let broker = Broker::with_args(&["--set", "sessions.max_queued_bytes=20K", "--set", "sessions.overflow=reject"]);
-    away(&broker);
+    create_offline_session(&broker);
     let mut publisher = Client::v5(broker.addr(), "pub");
     let codes: Vec<u8> = (0..30).map(|_| publisher.publish("t", [b'x'; 1000], 1)).collect();
-    let taken = codes.iter().take_while(|code| **code == 0).count();
-    assert!((10..=20).contains(&taken) && codes.iter().skip(taken).all(|code| *code == 0x97), "{codes:02x?}");
+    let accepted = codes.iter().take_while(|code| **code == 0).count();
+    assert!((10..=20).contains(&accepted) && codes.iter().skip(accepted).all(|code| *code == 0x97), "{codes:02x?}");
     let mut subscriber = durable(broker.addr(), "sub");
-    subscriber.recv_publishes(taken);
+    subscriber.recv_publishes(accepted);
     subscriber.expect_no_publish_before_ping();
 }
 
 /// QoS 0 messages aren't queued for an offline session unless `sessions.queue_qos0 = true`.
 #[test]
 fn qos_0_is_queued_only_if_configured() {
-    for (args, wanted) in
+    for (args, expected) in
         [(&[][..], &["kept"][..]), (&["--set", "sessions.queue_qos0=true"], &["live", "kept", "last"])]
     {
         let broker = Broker::with_args(args);
-        away(&broker);
+        create_offline_session(&broker);
         let mut publisher = Client::v5(broker.addr(), "pub");
         for (text, qos) in [("live", 0), ("kept", 1), ("last", 0)] {
             publisher.publish("t", text, qos);
         }
         publisher.ping();
         let mut subscriber = durable(broker.addr(), "sub");
-        assert_eq!(texts(&subscriber.recv_publishes(wanted.len())), wanted);
+        assert_eq!(payloads(&subscriber.recv_publishes(expected.len())), expected);
         subscriber.expect_no_publish_before_ping();
     }
 }

@@ -30,7 +30,7 @@ fn unacked_messages_are_resent_in_order_with_dup() {
     subscriber.ack(&first[1]);
     subscriber.ack(&first[4]);
     subscriber.ping();
-    let left: Vec<_> = [0, 2, 3, 5].map(|n: usize| (pid(&first[n]), n.to_string(), first[n].qos)).into();
+    let unacked: Vec<_> = [0, 2, 3, 5].map(|n: usize| (pid(&first[n]), n.to_string(), first[n].qos)).into();
     for _ in 0..2 {
         subscriber.abort();
         subscriber = durable_manual(broker.addr(), "again-sub");
@@ -38,13 +38,13 @@ fn unacked_messages_are_resent_in_order_with_dup() {
         let again = subscriber.recv_publishes(4);
         assert!(again.iter().all(|message| message.dup), "{again:?}");
         let got: Vec<_> = again.iter().map(|message| (pid(message), message.text(), message.qos)).collect();
-        assert_eq!(got, left);
+        assert_eq!(got, unacked);
         subscriber.expect_no_publish_before_ping();
     }
     publisher.publish("again/t", "new", 1);
     let new = subscriber.recv();
     assert_eq!((new.dup, new.text().as_str()), (false, "new"));
-    assert!(left.iter().all(|(old, _, _)| *old != pid(&new)), "reused a packet ID that is still in use");
+    assert!(unacked.iter().all(|(old, _, _)| *old != pid(&new)), "reused a packet ID that is still in use");
 }
 
 /// Messages are also resent after a DISCONNECT, and new messages follow the old ones [MQTT-4.4.0-1] [MQTT-4.6.0-1].
@@ -60,8 +60,8 @@ fn redeliveries_precede_queued_messages() {
     publisher.publish("oldfirst/t", "queued 2", 1);
     let mut subscriber = durable_manual(broker.addr(), "oldfirst-sub");
     let got: Vec<_> = subscriber.recv_publishes(4).iter().map(|message| (message.text(), message.dup)).collect();
-    let wanted = [("sent 1", true), ("sent 2", true), ("queued 1", false), ("queued 2", false)];
-    assert_eq!(got, wanted.map(|(text, dup)| (text.to_owned(), dup)));
+    let expected = [("sent 1", true), ("sent 2", true), ("queued 1", false), ("queued 2", false)];
+    assert_eq!(got, expected.map(|(text, dup)| (text.to_owned(), dup)));
 }
 
 /// After PUBREC, the broker holds the PUBREL until PUBCOMP [MQTT-4.3.3-5] and resends it [MQTT-4.4.0-1], but never the

@@ -13,15 +13,15 @@ use crate::v5::fixture::{durable, unique};
 /// client received 64 KiB per PINGREQ, and nothing in between.
 #[test]
 fn retained_delivery_resumes_after_buffer_flush() {
-    const KEPT: usize = 600;
+    const RETAINED_COUNT: usize = 600;
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), &unique("wide-pub"));
-    for n in 0..KEPT {
+    for n in 0..RETAINED_COUNT {
         publisher.publish_retained(&format!("wide/{n}"), [b'x'; 1024], 1);
     }
     let mut client = Client::v5(broker.addr(), &unique("wide"));
     client.subscribe("wide/#", 0);
-    assert_eq!(client.recv_publishes(KEPT).len(), KEPT);
+    assert_eq!(client.recv_publishes(RETAINED_COUNT).len(), RETAINED_COUNT);
 }
 
 /// Each filter in a SUBSCRIBE scanned the lookups of all preceding filters while the session was locked, so 65,535
@@ -38,13 +38,13 @@ fn subscribe_with_60_000_filters_does_not_stall_others() {
     let again = packet.clone();
     many.send(&packet);
     many.send(&again);
-    let mut worst = Duration::ZERO;
+    let mut longest = Duration::ZERO;
     for _ in 0..20 {
         let before = Instant::now();
         other.ping();
-        worst = worst.max(before.elapsed());
+        longest = longest.max(before.elapsed());
     }
-    assert!(worst < Duration::from_secs(5), "a ping took {worst:?}");
+    assert!(longest < Duration::from_secs(5), "a ping took {longest:?}");
     for _ in 0..2 {
         let suback = many.await_other(|packet| matches!(packet, Packet::Suback { .. }));
         assert!(
@@ -120,14 +120,14 @@ fn old_will_precedes_first_publish_of_new_connection() {
         assert_eq!(online.text(), "online");
         raw.abort();
         assert_eq!(watcher.recv().text(), "offline");
-        let mut taken = primer_harness::Raw::connect(broker.addr());
-        taken.send(&both);
+        let mut original = primer_harness::Raw::connect(broker.addr());
+        original.send(&both);
         assert_eq!(watcher.recv().text(), "online");
-        let mut over = primer_harness::Raw::connect(broker.addr());
-        over.send(&both); // takes over: the will of `taken` first, then the new "online"
+        let mut successor = primer_harness::Raw::connect(broker.addr());
+        successor.send(&both); // takes over: the will of `original` first, then the new "online"
         assert_eq!(watcher.recv().text(), "offline");
         assert_eq!(watcher.recv().text(), "online");
-        over.abort();
+        successor.abort();
         assert_eq!(watcher.recv().text(), "offline");
     }
 }
@@ -223,8 +223,8 @@ fn sys_values_recover_after_memory_exhaustion() {
     sleeper.ping();
     let mut reader = Client::v5(broker.addr(), "reader");
     reader.subscribe("$SYS/broker/publish/messages/received", 0);
-    let said: u32 = reader.recv().text().parse().unwrap_or_default();
-    assert!(said >= accepted, "reported {said} of {accepted} accepted messages");
+    let reported: u32 = reader.recv().text().parse().unwrap_or_default();
+    assert!(reported >= accepted, "reported {reported} of {accepted} accepted messages");
 }
 
 /// During shutdown, delayed wills were published only after all subscribers had been disconnected.

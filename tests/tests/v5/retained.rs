@@ -8,7 +8,7 @@ use primer_harness::{Broker, Client, SILENCE};
 use crate::v5::fixture::{RETAIN_AS_PUBLISHED, unique};
 
 /// Returns the payloads of the retained messages that a new subscription to `filter` receives.
-fn kept(broker: &Broker, filter: &str) -> Vec<String> {
+fn retained_messages(broker: &Broker, filter: &str) -> Vec<String> {
     let mut client = Client::v5(broker.addr(), &unique("kept"));
     client.subscribe(filter, 2);
     let mut got = Vec::new();
@@ -51,13 +51,13 @@ fn empty_retained_message_is_delivered_and_deletes_stored_one() {
     publisher.publish_retained("wipe/t", "", 1);
     let empty = subscriber.recv();
     assert_eq!((empty.payload.as_slice(), empty.retain, empty.qos), (&[][..], false, 1));
-    assert_eq!(kept(&broker, "wipe/#"), ["other"]);
+    assert_eq!(retained_messages(&broker, "wipe/#"), ["other"]);
     publisher.publish_retained("wipe/other", "", 0);
     publisher.ping();
     // With two nodes, the empty message may still be in transit to the subscription that just ended. A QoS 1 message
     // follows the same path and is acknowledged only once it arrives.
     publisher.publish("wipe/other", "not kept", 1);
-    assert!(kept(&broker, "wipe/#").is_empty());
+    assert!(retained_messages(&broker, "wipe/#").is_empty());
 }
 
 /// [MQTT-3.3.1-8]
@@ -66,11 +66,11 @@ fn non_retained_publish_keeps_retained_message() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "untouched");
     publisher.publish("untouched/t", "live", 1);
-    assert!(kept(&broker, "untouched/t").is_empty());
+    assert!(retained_messages(&broker, "untouched/t").is_empty());
     publisher.publish_retained("untouched/t", "kept", 1);
     publisher.publish("untouched/t", "live", 1);
     publisher.publish("untouched/t", "", 1);
-    assert_eq!(kept(&broker, "untouched/t"), ["kept"]);
+    assert_eq!(retained_messages(&broker, "untouched/t"), ["kept"]);
 }
 
 /// Retain handling 0 sends retained messages [MQTT-3.3.1-9], even for a repeated subscription [MQTT-3.8.4-4].
@@ -177,10 +177,10 @@ fn many_retained_messages_arrive_once_with_small_window() {
 /// all of them are sent again for the new subscription [MQTT-3.8.4-4].
 #[test]
 fn resubscribe_restarts_retained_delivery() {
-    const KEPT: usize = 60;
+    const RETAINED_COUNT: usize = 60;
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "keptagain-pub");
-    for n in 0..KEPT {
+    for n in 0..RETAINED_COUNT {
         publisher.publish_retained(&format!("keptagain/{n}"), "x", 1);
     }
     let mut client = Client::v5_with(broker.addr(), "keptagain", |c| c.props(&[prop::receive_maximum(1)]));
@@ -189,18 +189,18 @@ fn resubscribe_restarts_retained_delivery() {
     let first = client.recv();
     client.subscribe_with(&[("keptagain/+", 1)], &[prop::subscription_identifier(6)]);
     client.ack(&first);
-    let mut of_new = BTreeSet::new();
-    let mut of_old = 0;
-    while of_new.len() < KEPT {
+    let mut from_new = BTreeSet::new();
+    let mut from_old = 0;
+    while from_new.len() < RETAINED_COUNT {
         let message = client.recv();
         client.ack(&message);
         if message.props == [prop::subscription_identifier(6)] {
-            assert!(of_new.insert(message.topic.clone()), "received {} twice", message.topic);
+            assert!(from_new.insert(message.topic.clone()), "received {} twice", message.topic);
         } else {
-            of_old += 1;
+            from_old += 1;
         }
     }
-    assert!(of_old < KEPT / 2, "{of_old} more messages arrived for the replaced subscription");
+    assert!(from_old < RETAINED_COUNT / 2, "{from_old} more messages arrived for the replaced subscription");
 }
 
 /// A client that subscribes while retained messages are being replaced receives each topic's newest message last.

@@ -20,7 +20,7 @@ fn members(broker: &Broker, name: &str) -> (Client, Client) {
     (first, second)
 }
 
-fn texts(messages: &[Publish]) -> BTreeSet<String> {
+fn payloads(messages: &[Publish]) -> BTreeSet<String> {
     messages.iter().map(Publish::text).collect()
 }
 
@@ -54,11 +54,11 @@ fn each_group_and_direct_subscriber_gets_message_once() {
         assert_eq!(publisher.publish("once/t", n.to_string(), 1), 0);
     }
     let all: BTreeSet<_> = (0..10).map(|n| n.to_string()).collect();
-    let mut of_a = clients[0].recv_publishes(5);
-    of_a.extend(clients[1].recv_publishes(5));
-    assert_eq!(texts(&of_a), all);
-    assert_eq!(texts(&clients[2].recv_publishes(10)), all);
-    assert_eq!(texts(&clients[3].recv_publishes(10)), all);
+    let mut group_a = clients[0].recv_publishes(5);
+    group_a.extend(clients[1].recv_publishes(5));
+    assert_eq!(payloads(&group_a), all);
+    assert_eq!(payloads(&clients[2].recv_publishes(10)), all);
+    assert_eq!(payloads(&clients[3].recv_publishes(10)), all);
     clients.iter_mut().for_each(Client::expect_no_publish_before_ping);
 }
 
@@ -101,7 +101,7 @@ fn members_take_turns() {
     publisher.ping();
     let mut all = BTreeSet::new();
     for member in &mut members {
-        all.extend(texts(&member.recv_publishes(10)));
+        all.extend(payloads(&member.recv_publishes(10)));
         member.expect_no_publish_before_ping();
     }
     assert_eq!(all.len(), 30);
@@ -132,9 +132,14 @@ fn sticky_groups_keep_a_publisher_with_one_member() {
             got.push(message);
         }
         used += usize::from(!got.is_empty());
-        for of_one in got.chunk_by(|a, b| a.topic == b.topic) {
-            assert_eq!(of_one.iter().map(Publish::text).collect::<Vec<_>>(), ["0", "1", "2"], "{}", of_one[0].topic);
-            assert!(seen.insert(of_one[0].topic.clone()), "{} went to both members", of_one[0].topic);
+        for same_topic in got.chunk_by(|a, b| a.topic == b.topic) {
+            assert_eq!(
+                same_topic.iter().map(Publish::text).collect::<Vec<_>>(),
+                ["0", "1", "2"],
+                "{}",
+                same_topic[0].topic
+            );
+            assert!(seen.insert(same_topic[0].topic.clone()), "{} went to both members", same_topic[0].topic);
         }
     }
     assert_eq!((seen.len(), used), (publishers, 2), "sixteen publishers must be spread across both members");
@@ -157,9 +162,9 @@ fn dead_member_qos_1_messages_are_reassigned() {
     first.abort(); // the session ends with the connection
     got.extend(second.recv_publishes(2));
     second.expect_no_publish(SILENCE / 2);
-    let mut texts = texts(&got);
-    assert!(texts.insert(done.text()), "an acknowledged message must not be reassigned");
-    assert_eq!(texts.len(), 6);
+    let mut payloads = payloads(&got);
+    assert!(payloads.insert(done.text()), "an acknowledged message must not be reassigned");
+    assert_eq!(payloads.len(), 6);
     assert!(got.iter().all(|message| !message.dup), "a first delivery to this member must not have DUP set");
 }
 
@@ -167,16 +172,16 @@ fn dead_member_qos_1_messages_are_reassigned() {
 #[test]
 fn expired_session_qos_1_messages_are_reassigned() {
     let broker = Broker::start();
-    let mut gone = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(1));
-    gone.subscribe("$share/g/dead2", 1);
-    gone.disconnect();
+    let mut expiring = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(1));
+    expiring.subscribe("$share/g/dead2", 1);
+    expiring.disconnect();
     let mut publisher = Client::v5(broker.addr(), "dead2-pub");
     for n in 0..3 {
         assert_eq!(publisher.publish("dead2", n.to_string(), 1), 0, "the offline session must queue the message");
     }
     let mut other = Client::v5(broker.addr(), "dead2-2");
     other.subscribe("$share/g/dead2", 1);
-    assert_eq!(texts(&other.recv_publishes(3)).len(), 3);
+    assert_eq!(payloads(&other.recv_publishes(3)).len(), 3);
 }
 
 /// [MQTT-4.8.2-5]
@@ -188,8 +193,8 @@ fn dead_member_qos_2_messages_are_not_reassigned() {
     for n in 0..4 {
         assert_eq!(publisher.publish("dead3/t", n.to_string(), 2), 0);
     }
-    let seen = texts(&first.recv_publishes(2));
-    let got = texts(&second.recv_publishes(2));
+    let seen = payloads(&first.recv_publishes(2));
+    let got = payloads(&second.recv_publishes(2));
     assert!(seen.is_disjoint(&got));
     first.abort();
     second.expect_no_publish(SILENCE);
@@ -276,9 +281,9 @@ fn member_with_capacity_is_preferred() {
     let mut full = Client::v5_with(broker.addr(), "credit-full", |c| c.props(&[prop::receive_maximum(1)]));
     full.manual_ack();
     full.subscribe("$share/g/credit", 1);
-    let mut away = durable_manual(broker.addr(), "credit-away");
-    away.subscribe("$share/g/credit", 1);
-    away.disconnect();
+    let mut offline = durable_manual(broker.addr(), "credit-away");
+    offline.subscribe("$share/g/credit", 1);
+    offline.disconnect();
     let mut free = Client::v5(broker.addr(), "credit-free");
     free.subscribe("$share/g/credit", 1);
     let mut publisher = Client::v5(broker.addr(), "credit-pub");
@@ -287,8 +292,8 @@ fn member_with_capacity_is_preferred() {
     }
     full.recv();
     free.recv_publishes(11);
-    let mut away = durable_manual(broker.addr(), "credit-away");
-    away.expect_no_publish_before_ping();
+    let mut offline = durable_manual(broker.addr(), "credit-away");
+    offline.expect_no_publish_before_ping();
 }
 
 /// A shared delivery carries its subscription's identifier [MQTT-3.3.4-3].

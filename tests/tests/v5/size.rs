@@ -44,10 +44,10 @@ fn responses_omit_properties_that_do_not_fit() {
         (unsubscribe(Version::V5, 1, &["size/none"]), 0x11),
         (publish(Version::V5, "", b"x").build(), 0x82),
     ];
-    let mut said_more = 0;
+    let mut with_details = 0;
     for (bytes, reason) in &refusals {
         let (_, full) = answer(&mut limited(&broker, 100_000), bytes);
-        said_more += usize::from(!full.props().is_empty());
+        with_details += usize::from(!full.props().is_empty());
         let (length, short) = answer(&mut limited(&broker, BYTES), bytes);
         assert!(length <= BYTES as usize, "{length} bytes: {short:02x?}");
         for packet in [&full, &short] {
@@ -61,7 +61,7 @@ fn responses_omit_properties_that_do_not_fit() {
             assert_eq!(prop::text(short.props(), prop::REASON_STRING), None);
         }
     }
-    assert!(said_more >= 4, "only {said_more} responses had a reason string when the size allowed it");
+    assert!(with_details >= 4, "only {with_details} responses had a reason string when the size allowed it");
 }
 
 /// A client that opts out of problem information gets no reason strings in the responses to its publishes.
@@ -161,9 +161,9 @@ fn packet_above_server_maximum_is_rejected() {
 fn responses_never_exceed_client_maximum() {
     let broker = Broker::start();
     let filters: Vec<_> = (0..40).map(|n| format!("sizeanswer/{n}")).collect();
-    let wanted: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 0)).collect();
+    let subscriptions: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 0)).collect();
     let unwanted: Vec<_> = filters.iter().map(String::as_str).collect();
-    for bytes in [subscribe(Version::V5, 1, &wanted), unsubscribe(Version::V5, 1, &unwanted)] {
+    for bytes in [subscribe(Version::V5, 1, &subscriptions), unsubscribe(Version::V5, 1, &unwanted)] {
         let mut raw = limited(&broker, 30);
         raw.send(&bytes);
         while let Received::Packet(packet) = raw.recv_within(SILENCE) {

@@ -212,8 +212,8 @@ fn subscribe_with_1000_filters_works() {
     let broker = Broker::start();
     let mut client = Client::v5(broker.addr(), "many");
     let filters: Vec<_> = (0..1000).map(|n| format!("many/{n}")).collect();
-    let wanted: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 1)).collect();
-    assert_eq!(client.subscribe_with(&wanted, &[]), vec![1; 1000]);
+    let subscriptions: Vec<_> = filters.iter().map(|filter| (filter.as_str(), 1)).collect();
+    assert_eq!(client.subscribe_with(&subscriptions, &[]), vec![1; 1000]);
     let mut publisher = Client::v5(broker.addr(), "many-pub");
     for topic in filters.iter().step_by(97) {
         publisher.publish(topic, "x", 0);

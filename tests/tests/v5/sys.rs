@@ -48,8 +48,8 @@ fn collect(client: &mut Client, is_enough: impl Fn(&BTreeMap<String, String>) ->
     let deadline = Instant::now() + TIMEOUT;
     let mut values = BTreeMap::new();
     while !is_enough(&values) {
-        let left = deadline.saturating_duration_since(Instant::now());
-        match client.recv_publish(left) {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match client.recv_publish(remaining) {
             Some(message) => values.insert(message.topic.clone(), message.text()),
             None => panic!("received only: {values:#?}"),
         };
@@ -68,15 +68,15 @@ fn sys_publishes_mosquitto_topics() {
     let name = |name: &str| format!("$SYS/broker/{name}");
     let settled = [("clients/connected", "4"), ("clients/total", "4"), ("subscriptions/count", "1")];
     let values = collect(&mut client, |values| {
-        let is = |wanted: &str, value: &str| values.get(&name(wanted)).is_some_and(|is| is == value);
-        NAMES.iter().all(|wanted| values.contains_key(&name(wanted)))
-            && settled.iter().all(|(wanted, value)| is(wanted, value))
+        let is = |key: &str, value: &str| values.get(&name(key)).is_some_and(|is| is == value);
+        NAMES.iter().all(|key| values.contains_key(&name(key)))
+            && settled.iter().all(|(key, value)| is(key, value))
             && !is("publish/messages/received", "0")
             && !is("retained messages/count", "0")
     });
-    let value = |wanted: &str| values.get(&name(wanted)).map_or("", String::as_str);
-    for wanted in NAMES.iter().filter(|wanted| **wanted != "uptime") {
-        assert!(value(wanted).parse::<f64>().is_ok_and(|value| value >= 0.0), "{wanted}: {}", value(wanted));
+    let value = |key: &str| values.get(&name(key)).map_or("", String::as_str);
+    for key in NAMES.iter().filter(|key| **key != "uptime") {
+        assert!(value(key).parse::<f64>().is_ok_and(|value| value >= 0.0), "{key}: {}", value(key));
     }
     assert!(value("version").starts_with("primer version "), "{}", value("version"));
     assert!(value("uptime").ends_with(" seconds"), "{}", value("uptime"));
@@ -112,7 +112,7 @@ fn client_events_are_published() {
     let broker = Broker::start();
     let mut watcher = Client::v5(broker.addr(), "event-watch");
     watcher.subscribe("$SYS/brokers/primer/clients/event-seen/+", 0);
-    let began = std::time::SystemTime::now();
+    let started = std::time::SystemTime::now();
     let seen = Client::v5_with(broker.addr(), "event-seen", |c| c.keep_alive(33).session_expiry(7));
     let message = watcher.recv();
     assert_eq!(message.topic, "$SYS/brokers/primer/clients/event-seen/connected");
@@ -125,18 +125,18 @@ fn client_events_are_published() {
     assert_eq!(event["keepalive"], 33);
     assert_eq!(event["expiry_interval"], 7);
     assert_eq!(event["clean_start"], true);
-    let began_ms = began.duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis());
-    let near = |value: &Value| {
-        value.as_u64().is_some_and(|at| u128::from(at).abs_diff(began_ms) < Duration::from_secs(60).as_millis())
+    let started_ms = started.duration_since(std::time::UNIX_EPOCH).map_or(0, |since| since.as_millis());
+    let is_recent = |value: &Value| {
+        value.as_u64().is_some_and(|at| u128::from(at).abs_diff(started_ms) < Duration::from_secs(60).as_millis())
     };
-    assert!(near(&event["connected_at"]) && near(&event["ts"]), "{event}");
+    assert!(is_recent(&event["connected_at"]) && is_recent(&event["ts"]), "{event}");
     seen.disconnect();
     let message = watcher.recv();
     assert_eq!(message.topic, "$SYS/brokers/primer/clients/event-seen/disconnected");
     let event: Value = serde_json::from_slice(&message.payload).expect("the event must be valid JSON");
     assert_eq!(event["clientid"], "event-seen");
     assert!(event["reason"].as_str().is_some_and(|reason| !reason.is_empty()), "{event}");
-    assert!(near(&event["disconnected_at"]), "{event}");
+    assert!(is_recent(&event["disconnected_at"]), "{event}");
 }
 
 /// Clients may not publish to `$SYS`, so its values cannot be forged.

@@ -88,7 +88,7 @@ fn in_flight_deliveries_complete_after_unsubscribe() {
     let mut publisher = Client::v5(broker.addr(), "unsubmid-pub");
     publisher.publish("unsubmid/t", "one", 1);
     publisher.publish("unsubmid/t", "two", 2);
-    let one = client.recv();
+    let current = client.recv();
     let two = client.recv();
     assert_eq!(client.unsubscribe("unsubmid/t"), 0);
     client.send_ack(Ack::Pubrec, two.pid.unwrap_or_default());
@@ -97,7 +97,7 @@ fn in_flight_deliveries_complete_after_unsubscribe() {
     let mut client = durable_manual(broker.addr(), "unsubmid");
     assert_eq!(client.await_ack(Ack::Pubrel, two.pid.unwrap_or_default()), 0);
     let again = client.recv();
-    assert_eq!((again.pid, again.dup, again.text().as_str()), (one.pid, true, "one"));
+    assert_eq!((again.pid, again.dup, again.text().as_str()), (current.pid, true, "one"));
     client.ack(&again);
     client.send_ack(Ack::Pubcomp, two.pid.unwrap_or_default());
     publisher.publish("unsubmid/t", "three", 1);
@@ -118,11 +118,11 @@ fn unsubscribe_stops_pending_retained_delivery() {
     client.subscribe("unsubkept/+", 1);
     let mut message = Some(client.recv());
     assert_eq!(client.unsubscribe("unsubkept/+"), 0);
-    let mut came = 0;
-    while let Some(one) = message {
-        came += 1;
-        client.ack(&one);
+    let mut received = 0;
+    while let Some(current) = message {
+        received += 1;
+        client.ack(&current);
         message = client.recv_publish(SILENCE);
     }
-    assert!(came < 50, "{came} of 100 retained messages arrived, most after the UNSUBACK");
+    assert!(received < 50, "{received} of 100 retained messages arrived, most after the UNSUBACK");
 }

@@ -66,10 +66,10 @@ fn will_is_published_on_connection_loss() {
 fn will_is_published_after_its_delay() {
     let broker = Broker::start();
     let (mut subscriber, client) = pair(&broker, "willdelay", Some(1), 60);
-    let broken = Instant::now();
+    let aborted_at = Instant::now();
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
-    assert!(broken.elapsed() >= Duration::from_millis(950), "after {:?}", broken.elapsed());
+    assert!(aborted_at.elapsed() >= Duration::from_millis(950), "after {:?}", aborted_at.elapsed());
 }
 
 /// The will is discarded if the client reconnects before the delay has elapsed.
@@ -79,8 +79,8 @@ fn reconnect_cancels_delayed_will() {
     let (mut subscriber, client) = pair(&broker, "willback", Some(1), 60);
     client.abort();
     std::thread::sleep(SILENCE / 4);
-    let back = Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(60));
-    assert!(back.session_present());
+    let resumed = Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(60));
+    assert!(resumed.session_present());
     subscriber.expect_no_publish(Duration::from_millis(1400));
 }
 
@@ -96,7 +96,7 @@ fn session_end_publishes_delayed_will() {
     assert_eq!(subscriber.recv().text(), "gone");
     let (mut subscriber, client) = pair(&broker, "willends-2", Some(600), 60);
     client.abort();
-    let _anew = Client::v5(broker.addr(), "willends-2");
+    let _clean_start = Client::v5(broker.addr(), "willends-2");
     assert_eq!(subscriber.recv().text(), "gone");
 }
 

@@ -72,12 +72,12 @@ fn assigned_client_id_resumes_session() {
     client.subscribe("id-assigned", 1);
     client.abort();
     Client::v5(broker.addr(), "id-assigned-pub").publish("id-assigned", "waited", 1);
-    let mut back = Client::v5_with(broker.addr(), &id, |c| c.clean(false).session_expiry(60));
-    assert!(back.session_present());
-    assert_eq!(prop::text(back.connack_props(), prop::ASSIGNED_CLIENT_IDENTIFIER), None);
-    assert_eq!(back.recv().text(), "waited");
+    let mut resumed = Client::v5_with(broker.addr(), &id, |c| c.clean(false).session_expiry(60));
+    assert!(resumed.session_present());
+    assert_eq!(prop::text(resumed.connack_props(), prop::ASSIGNED_CLIENT_IDENTIFIER), None);
+    assert_eq!(resumed.recv().text(), "waited");
     let mut second = Client::v5(broker.addr(), &id);
-    assert_eq!(back.expect_closed(), Some(0x8e));
+    assert_eq!(resumed.expect_closed(), Some(0x8e));
     second.ping();
 }
 

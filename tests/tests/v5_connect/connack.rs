@@ -23,12 +23,12 @@ fn connack_is_first_packet_sent() {
     let mut sender = Client::v5(broker.addr(), "first-ack-sender");
     sender.publish("first-ack/t", "waited", 1);
     sender.publish_retained("first-ack/retained", "kept", 0);
-    let hasty = [
+    let pipelined = [
         packet.build(),
         subscribe(V, 7, &[("first-ack/retained", 0)]),
         publish(V, "first-ack/t", b"own").qos(1, 9).build(),
     ];
-    let mut raw = open_and_send_connect(broker.addr(), &hasty.concat());
+    let mut raw = open_and_send_connect(broker.addr(), &pipelined.concat());
     assert!(matches!(raw.recv(true), Packet::Connack { session_present: true, code: 0, .. }));
     let mut kinds: Vec<u8> = (0..5).filter_map(|_| raw.recv_packet()).map(|packet| packet[0] >> 4).collect();
     kinds.sort_unstable();
@@ -75,20 +75,20 @@ fn session_present_reflects_stored_session() {
 fn rejections_use_valid_connack_code_and_close_connection() {
     let broker =
         Broker::with_args(&["--user", "ann:secret", "--set", "mqtt.max_qos=0", "--set", "mqtt.retain_available=false"]);
-    let right = |id| connect(V, id).user("ann").password(b"secret");
+    let valid = |id| connect(V, id).user("ann").password(b"secret");
     let refused = [
         connect(V, "codes"),
         connect(V, "codes").user("ann").password(b"wrong"),
         connect(V, "codes").props(&[prop::authentication_method("unheard of")]),
         connect(V, "codes").props(&[prop::authentication_data(b"d")]),
-        right("codes").will(Will::new("codes/will", b"").qos(1)),
-        right("codes").will(Will::new("codes/will", b"").retain()),
-        right("codes").will(Will::new("codes/+", b"")),
-        right("codes").will(Will::new("$SYS/codes", b"")),
-        right("codes").props(&[prop::receive_maximum(0)]),
-        right("codes").raw_props(&[0x7f, 0]),
-        right("co\0des"),
-        right("codes").flags(0xc3),
+        valid("codes").will(Will::new("codes/will", b"").qos(1)),
+        valid("codes").will(Will::new("codes/will", b"").retain()),
+        valid("codes").will(Will::new("codes/+", b"")),
+        valid("codes").will(Will::new("$SYS/codes", b"")),
+        valid("codes").props(&[prop::receive_maximum(0)]),
+        valid("codes").raw_props(&[0x7f, 0]),
+        valid("co\0des"),
+        valid("codes").flags(0xc3),
     ];
     for packet in refused {
         let packets = open_and_send_connect(broker.addr(), &packet.build()).recv_until_closed();
@@ -101,5 +101,5 @@ fn rejections_use_valid_connack_code_and_close_connection() {
             Some(other) => panic!("{packet:?} was answered with {other:02x?}"),
         }
     }
-    accepted_connection_with(broker.addr(), &right("codes")).0.expect_alive();
+    accepted_connection_with(broker.addr(), &valid("codes")).0.expect_alive();
 }

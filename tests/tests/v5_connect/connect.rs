@@ -76,12 +76,12 @@ fn wrong_protocol_name_is_rejected() {
     for name in ["MQTX", "mqtt", "MQT", "MQTTT", "", "HTTP", "MQIsdp"] {
         let packets =
             open_and_send_connect(broker.addr(), &custom_connect(name, 5, 0x02, &[b"name"])).recv_until_closed();
-        let is_right = match packets.first().map(Vec::as_slice) {
+        let is_expected = match packets.first().map(Vec::as_slice) {
             None => true,
             Some([0x20, _, 0, code, ..]) => packets.len() == 1 && [0x01, 0x84].contains(code),
             Some(_) => false,
         };
-        assert!(is_right, "{name:?} was answered with {packets:02x?}");
+        assert!(is_expected, "{name:?} was answered with {packets:02x?}");
     }
     assert_connect_accepted(&mut open_and_send_connect(broker.addr(), &custom_connect("MQTT", 5, 0x02, &[b"name"])));
 }
@@ -93,8 +93,8 @@ fn unsupported_version_is_rejected() {
     for version in [0, 1, 2, 6, 7, 0x7f] {
         let packets = open_and_send_connect(broker.addr(), &custom_connect("MQTT", version, 0x02, &[b"version"]))
             .recv_until_closed();
-        let is_right = matches!(packets.first().map(Vec::as_slice), Some([0x20, _, 0, 0x01 | 0x84, ..]));
-        assert!(is_right && packets.len() == 1, "version {version} was answered with {packets:02x?}");
+        let is_expected = matches!(packets.first().map(Vec::as_slice), Some([0x20, _, 0, 0x01 | 0x84, ..]));
+        assert!(is_expected && packets.len() == 1, "version {version} was answered with {packets:02x?}");
     }
 }
 
@@ -114,10 +114,10 @@ fn reserved_connect_flag_must_be_clear() {
 fn will_flags_must_be_consistent() {
     let broker = Broker::start();
     for flags in [0x0a, 0x12, 0x1a, 0x22, 0x32] {
-        let without = custom_connect("MQTT", 5, flags, &[b"will-flags"]);
-        assert_connection_rejected(broker.addr(), &without, &[MALFORMED, PROTOCOL_ERROR]);
-        let with = custom_connect("MQTT", 5, flags, &[b"will-flags", NO_PROPS, b"w/t", b"x"]);
-        assert_connection_rejected(broker.addr(), &with, &[MALFORMED, PROTOCOL_ERROR]);
+        let without_will = custom_connect("MQTT", 5, flags, &[b"will-flags"]);
+        assert_connection_rejected(broker.addr(), &without_will, &[MALFORMED, PROTOCOL_ERROR]);
+        let with_will = custom_connect("MQTT", 5, flags, &[b"will-flags", NO_PROPS, b"w/t", b"x"]);
+        assert_connection_rejected(broker.addr(), &with_will, &[MALFORMED, PROTOCOL_ERROR]);
     }
     for flags in [0x06 | 0x18, 0x06 | 0x18 | 0x20] {
         let packet = custom_connect("MQTT", 5, flags, &[b"will-flags", NO_PROPS, b"w/t", b"x"]);
@@ -169,18 +169,18 @@ fn malformed_connect_closes_connection() {
     let broker = Broker::start();
     let will = Will::new("broken/will", b"x").props(&[prop::will_delay_interval(5)]);
     let packet = connect(V, "broken").will(will).user("u").password(b"p").props(&[prop::receive_maximum(5)]);
-    let right = packet.build();
-    for cut in 0..right.len() - 2 {
-        let short = frame(0x10, &right[2..2 + cut]);
+    let valid = packet.build();
+    for cut in 0..valid.len() - 2 {
+        let short = frame(0x10, &valid[2..2 + cut]);
         assert_connection_rejected(broker.addr(), &short, &[MALFORMED, PROTOCOL_ERROR, 0x84]);
     }
-    let padded = frame(0x10, &[&right[2..], &[0]].concat());
+    let padded = frame(0x10, &[&valid[2..], &[0]].concat());
     assert_connection_rejected(broker.addr(), &padded, &[MALFORMED, PROTOCOL_ERROR]);
     for topic in ["broken/#", "broken/+", ""] {
         let packet = connect(V, "broken").will(Will::new(topic, b"x")).build();
         assert_connection_rejected(broker.addr(), &packet, &[MALFORMED, PROTOCOL_ERROR, TOPIC_NAME_INVALID]);
     }
-    assert_connect_accepted(&mut open_and_send_connect(broker.addr(), &right));
+    assert_connect_accepted(&mut open_and_send_connect(broker.addr(), &valid));
 }
 
 /// The payload fields appear in the order client identifier, will properties, will topic, will payload, user name,
@@ -190,8 +190,8 @@ fn malformed_connect_closes_connection() {
 #[test]
 fn payload_fields_are_parsed_in_order() {
     let broker = Broker::with_args(&["--user", "ann:secret"]);
-    let let_in = |id: &str| connect(V, id).user("ann").password(b"secret");
-    let mut watcher = Client::open(broker.addr(), &let_in("order-watch"));
+    let authorized = |id: &str| connect(V, id).user("ann").password(b"secret");
+    let mut watcher = Client::open(broker.addr(), &authorized("order-watch"));
     watcher.subscribe("order/#", 0);
     let mut body = b"\x00\x04MQTT\x05\xc6\x00\x3c\x00".to_vec();
     body.extend(binary(b"order-id"));
@@ -201,7 +201,7 @@ fn payload_fields_are_parsed_in_order() {
     }
     let mut raw = open_and_send_connect(broker.addr(), &frame(0x10, &body));
     assert_connect_accepted(&mut raw);
-    let mut second = Client::open(broker.addr(), &let_in("order-id"));
+    let mut second = Client::open(broker.addr(), &authorized("order-id"));
     assert_eq!(raw.expect_refused(true), Some(0x8e));
     let will = watcher.recv();
     assert_eq!((will.topic.as_str(), will.text().as_str()), ("order/will", "gone"));

@@ -17,8 +17,8 @@ fn broker_with_users() -> Broker {
 #[test]
 fn only_correct_credentials_are_accepted() {
     let broker = broker_with_users();
-    let right = connect(V, "let-in").user("ann").password(b"secret");
-    accepted_connection_with(broker.addr(), &right).0.expect_alive();
+    let valid = connect(V, "let-in").user("ann").password(b"secret");
+    accepted_connection_with(broker.addr(), &valid).0.expect_alive();
     for wrong in [
         connect(V, "let-in"),
         connect(V, "let-in").user("ann"),
@@ -41,9 +41,9 @@ fn packets_after_rejected_connect_are_ignored() {
     let broker = broker_with_users();
     let mut watcher = Client::v5_with(broker.addr(), "watch", |c| c.user("ann").password(b"secret"));
     watcher.subscribe("refused/#", 0);
-    let right = connect(V, "intruder").clean(false).user("ann").password(b"secret").session_expiry(60);
+    let valid = connect(V, "intruder").clean(false).user("ann").password(b"secret").session_expiry(60);
     let packets = [
-        right.clone().password(b"wrong").will(Will::new("refused/will", b"x")).build(),
+        valid.clone().password(b"wrong").will(Will::new("refused/will", b"x")).build(),
         subscribe(V, 1, &[("refused/#", 1)]),
         publish(V, "refused/now", b"x").build(),
         publish(V, "refused/retained", b"x").qos(1, 2).retain().build(),
@@ -54,7 +54,7 @@ fn packets_after_rejected_connect_are_ignored() {
     watcher.expect_no_publish(SILENCE);
     watcher.subscribe("refused/+", 0);
     watcher.expect_no_publish(SILENCE / 4);
-    assert!(!Client::open(broker.addr(), &right).session_present(), "a rejected client left a session behind");
+    assert!(!Client::open(broker.addr(), &valid).session_present(), "a rejected client left a session behind");
 }
 
 /// A CONNACK with a nonzero code has session present 0, even if a session exists [MQTT-3.2.2-6]. The connection is
@@ -62,16 +62,16 @@ fn packets_after_rejected_connect_are_ignored() {
 #[test]
 fn rejection_clears_session_present_and_keeps_session() {
     let broker = broker_with_users();
-    let right = connect(V, "owner").clean(false).user("ann").password(b"secret").session_expiry(60);
-    let mut owner = Client::open(broker.addr(), &right);
+    let valid = connect(V, "owner").clean(false).user("ann").password(b"secret").session_expiry(60);
+    let mut owner = Client::open(broker.addr(), &valid);
     for clean in [false, true] {
         // The assertion covers session present as well.
-        assert_refused(broker.addr(), &right.clone().clean(clean).password(b"no"), BAD_USER_NAME_OR_PASSWORD);
+        assert_refused(broker.addr(), &valid.clone().clean(clean).password(b"no"), BAD_USER_NAME_OR_PASSWORD);
     }
     owner.ping();
     owner.abort();
-    assert_refused(broker.addr(), &right.clone().password(b"no"), BAD_USER_NAME_OR_PASSWORD);
-    assert!(Client::open(broker.addr(), &right).session_present());
+    assert_refused(broker.addr(), &valid.clone().password(b"no"), BAD_USER_NAME_OR_PASSWORD);
+    assert!(Client::open(broker.addr(), &valid).session_present());
 }
 
 /// Starts enhanced authentication and returns the connection after the broker's AUTH. That is the only packet a client

@@ -22,11 +22,11 @@ fn reserved_flags_must_be_as_listed() {
         vec![0xe0, 0],
     ];
     for packet in packets {
-        let right = packet[0] & 0x0f;
+        let valid_flags = packet[0] & 0x0f;
         if packet[0] != 0xe0 {
             assert_accepts_bytes(broker.addr(), &packet);
         }
-        for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != right) {
+        for wrong in [0x00, 0x01, 0x02, 0x04, 0x08, 0x0f].into_iter().filter(|flags| *flags != valid_flags) {
             let mut damaged = packet.clone();
             damaged[0] = (packet[0] & 0xf0) | wrong;
             assert_closes(broker.addr(), &damaged, MALFORMED);

@@ -57,8 +57,8 @@ fn responses_echo_packet_id() {
         .map(|packet| (packet[0], u16::from_be_bytes([packet[2], packet[3]])))
         .collect();
     got.sort_unstable();
-    let wanted = [(0x40, 0x0201), (0x50, 0x0102), (0x50, 0xfffe), (0x90, 0xabcd), (0xb0, 0x00ff)];
-    assert_eq!(got, wanted);
+    let expected = [(0x40, 0x0201), (0x50, 0x0102), (0x50, 0xfffe), (0x90, 0xabcd), (0xb0, 0x00ff)];
+    assert_eq!(got, expected);
     for pid in [0xfffe, 0x0102_u16] {
         raw.send(&pubrel(pid));
         let answer = raw.recv(true);

@@ -10,20 +10,20 @@ use crate::v5_connect::fixture::{V, accepted_connection_with};
 #[test]
 fn response_information_is_sent_only_on_request() {
     let broker = Broker::with_args(&["--set", "mqtt.response_information=answers/here"]);
-    for (asked, told) in [(None, None), (Some(0), None), (Some(1), Some("answers/here"))] {
+    for (asked, expected) in [(None, None), (Some(0), None), (Some(1), Some("answers/here"))] {
         let props: Vec<Prop> = asked.map(prop::request_response_information).into_iter().collect();
         let (_, _, props) = accepted_connection_with(broker.addr(), &connect(V, "response").props(&props));
-        assert_eq!(prop::text(&props, prop::RESPONSE_INFORMATION), told, "asked {asked:?}");
+        assert_eq!(prop::text(&props, prop::RESPONSE_INFORMATION), expected, "asked {asked:?}");
     }
 }
 
 /// Returns each response's packet type, and whether it contains problem information.
 #[track_caller]
-fn problem_information_by_packet(broker: &Broker, wanted: Option<u8>) -> Vec<(&'static str, bool)> {
-    let asked: Vec<Prop> = wanted.map(prop::request_problem_information).into_iter().collect();
+fn problem_information_by_packet(broker: &Broker, requested: Option<u8>) -> Vec<(&'static str, bool)> {
+    let asked: Vec<Prop> = requested.map(prop::request_problem_information).into_iter().collect();
     let packet = connect(V, "").props(&asked);
-    let mut told = Vec::new();
-    let tells = |props: &[Prop]| {
+    let mut results = Vec::new();
+    let includes_details = |props: &[Prop]| {
         prop::find(props, prop::REASON_STRING).is_some() || prop::find(props, prop::USER_PROPERTY).is_some()
     };
     let (mut raw, ..) = accepted_connection_with(broker.addr(), &packet);
@@ -37,13 +37,13 @@ fn problem_information_by_packet(broker: &Broker, wanted: Option<u8>) -> Vec<(&'
         raw.send(&request);
         match raw.recv(true) {
             Packet::Disconnect { props, .. } => {
-                told.push(("DISCONNECT", tells(&props)));
+                results.push(("DISCONNECT", includes_details(&props)));
                 (raw, ..) = accepted_connection_with(broker.addr(), &packet);
             }
-            answer => told.push((name, tells(answer.props()))),
+            answer => results.push((name, includes_details(answer.props()))),
         }
     }
-    told
+    results
 }
 
 /// A client that opts out of problem information gets reason strings and user properties only on CONNACK, DISCONNECT
@@ -51,12 +51,12 @@ fn problem_information_by_packet(broker: &Broker, wanted: Option<u8>) -> Vec<(&'
 #[test]
 fn problem_information_is_omitted_on_request() {
     let broker = Broker::start();
-    for (packet, is_told) in problem_information_by_packet(&broker, Some(0)) {
-        assert!(!is_told || packet == "DISCONNECT", "{packet} includes problem information");
+    for (packet, has_details) in problem_information_by_packet(&broker, Some(0)) {
+        assert!(!has_details || packet == "DISCONNECT", "{packet} includes problem information");
     }
-    for wanted in [None, Some(1)] {
-        let told = problem_information_by_packet(&broker, wanted);
-        assert!(told.iter().any(|(packet, is_told)| *is_told && *packet != "DISCONNECT"), "{told:?}");
+    for requested in [None, Some(1)] {
+        let results = problem_information_by_packet(&broker, requested);
+        assert!(results.iter().any(|(packet, has_details)| *has_details && *packet != "DISCONNECT"), "{results:?}");
     }
 }
 
@@ -64,8 +64,8 @@ fn problem_information_is_omitted_on_request() {
 #[test]
 fn message_user_properties_are_always_forwarded() {
     let broker = Broker::start();
-    let wanted = [prop::request_problem_information(0)];
-    let mut client = Client::v5_with(broker.addr(), "problem-user", |c| c.props(&wanted));
+    let requested = [prop::request_problem_information(0)];
+    let mut client = Client::v5_with(broker.addr(), "problem-user", |c| c.props(&requested));
     client.subscribe("problem-user", 1);
     client.publish_with("problem-user", "x", 1, &[prop::user_property("k", "v")]);
     assert_eq!(prop::user_properties(&client.recv().props), [("k", "v")]);

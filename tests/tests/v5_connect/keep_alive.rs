@@ -30,8 +30,8 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
     let packet = connect(V, "silent").keep_alive(1).will(Will::new("silent/will", b"silent"));
     let (_, _, props) = accepted_connection_with(broker.addr(), &connect(V, "silent-told").keep_alive(1));
     assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), None);
-    let borne = time_until_keep_alive_timeout(broker.addr(), &packet);
-    assert!(borne >= Duration::from_millis(1400) && borne < Duration::from_secs(6), "{borne:?}");
+    let elapsed = time_until_keep_alive_timeout(broker.addr(), &packet);
+    assert!(elapsed >= Duration::from_millis(1400) && elapsed < Duration::from_secs(6), "{elapsed:?}");
     assert_eq!(watcher.recv().text(), "silent");
 }
 
@@ -66,6 +66,6 @@ fn server_keep_alive_overrides_client_value() {
     let packet = connect(V, "server-keep-alive").keep_alive(600);
     let (_, _, props) = accepted_connection_with(broker.addr(), &packet);
     assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), Some(1));
-    let borne = time_until_keep_alive_timeout(broker.addr(), &packet);
-    assert!(borne >= Duration::from_millis(1400) && borne < Duration::from_secs(6), "{borne:?}");
+    let elapsed = time_until_keep_alive_timeout(broker.addr(), &packet);
+    assert!(elapsed >= Duration::from_millis(1400) && elapsed < Duration::from_secs(6), "{elapsed:?}");
 }

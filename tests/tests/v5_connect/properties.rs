@@ -43,45 +43,49 @@ fn all() -> Vec<Prop> {
     ]
 }
 
-fn others(allowed: &[u8]) -> impl Iterator<Item = Prop> {
+fn disallowed_properties(allowed: &[u8]) -> impl Iterator<Item = Prop> {
     all().into_iter().filter(move |prop| !allowed.contains(&prop.id))
 }
 
-fn those(allowed: &[u8]) -> impl Iterator<Item = Prop> {
+fn allowed_properties(allowed: &[u8]) -> impl Iterator<Item = Prop> {
     all().into_iter().filter(move |prop| allowed.contains(&prop.id))
 }
 
 /// CONNECT properties, except the two for enhanced authentication, which need a method that the broker supports.
-const OF_CONNECT: [u8; 7] = [0x11, 0x17, 0x19, 0x21, 0x22, 0x26, 0x27];
-const OF_WILL: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x18, 0x26];
-const OF_PUBLISH: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x23, 0x26];
+const CONNECT_PROPERTIES: [u8; 7] = [0x11, 0x17, 0x19, 0x21, 0x22, 0x26, 0x27];
+const WILL_PROPERTIES: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x18, 0x26];
+const PUBLISH_PROPERTIES: [u8; 7] = [0x01, 0x02, 0x03, 0x08, 0x09, 0x23, 0x26];
 
 /// A property that isn't valid for CONNECT makes the packet malformed [MQTT5-2.2.2.2] [MQTT-3.1.4-1]. CONNECT's own
 /// properties are accepted.
 #[test]
 fn connect_accepts_only_connect_properties() {
     let broker = Broker::start();
-    for prop in others(&[&OF_CONNECT[..], &[0x15, 0x16]].concat()) {
+    for prop in disallowed_properties(&[&CONNECT_PROPERTIES[..], &[0x15, 0x16]].concat()) {
         assert_refused(broker.addr(), &connect(V, "props").props(&[prop]), MALFORMED);
     }
-    for prop in those(&OF_CONNECT) {
+    for prop in allowed_properties(&CONNECT_PROPERTIES) {
         accepted_connection_with(broker.addr(), &connect(V, "props").props(&[prop])).0.expect_alive();
     }
-    accepted_connection_with(broker.addr(), &connect(V, "props").props(&those(&OF_CONNECT).collect::<Vec<_>>()))
-        .0
-        .expect_alive();
+    accepted_connection_with(
+        broker.addr(),
+        &connect(V, "props").props(&allowed_properties(&CONNECT_PROPERTIES).collect::<Vec<_>>()),
+    )
+    .0
+    .expect_alive();
 }
 
 /// A property that isn't valid for a will makes the packet malformed [MQTT5-2.2.2.2].
 #[test]
 fn will_accepts_only_will_properties() {
     let broker = Broker::start();
-    let with = |prop: Prop| connect(V, &unique("props-will")).will(Will::new("props/will", b"x").props(&[prop]));
-    for prop in others(&OF_WILL) {
-        assert_refused(broker.addr(), &with(prop), MALFORMED);
+    let connect_with_will_property =
+        |prop: Prop| connect(V, &unique("props-will")).will(Will::new("props/will", b"x").props(&[prop]));
+    for prop in disallowed_properties(&WILL_PROPERTIES) {
+        assert_refused(broker.addr(), &connect_with_will_property(prop), MALFORMED);
     }
-    for prop in those(&OF_WILL) {
-        accepted_connection_with(broker.addr(), &with(prop)).0.expect_alive();
+    for prop in allowed_properties(&WILL_PROPERTIES) {
+        accepted_connection_with(broker.addr(), &connect_with_will_property(prop)).0.expect_alive();
     }
 }
 
@@ -92,21 +96,21 @@ fn other_packets_accept_only_their_own_properties() {
     type Build = fn(&[Prop]) -> Vec<u8>;
     let packets: [(&[u8], &[u8], Build); 5] = [
         // A subscription identifier is a valid PUBLISH property, but not from a client.
-        (&OF_PUBLISH, &[0x0b], |props| publish(V, "props/t", b"x").props(props).build()),
+        (&PUBLISH_PROPERTIES, &[0x0b], |props| publish(V, "props/t", b"x").props(props).build()),
         (&[0x0b, 0x26], &[], |props| subscribe_with(V, 1, &[("props/s", 0)], props)),
         (&[0x26], &[], |props| unsubscribe_with(V, 1, &["props/s"], props)),
         (&[0x1f, 0x26], &[], |props| ack_with(Ack::Puback, 9, 0, Some(props))),
         (&[0x1f, 0x26], &[], |props| ack_with(Ack::Pubcomp, 9, 0, Some(props))),
     ];
     for (allowed, elsewhere, build) in packets {
-        for prop in others(&[allowed, elsewhere].concat()) {
+        for prop in disallowed_properties(&[allowed, elsewhere].concat()) {
             assert_closes(broker.addr(), &build(&[prop]), MALFORMED);
         }
-        for prop in those(allowed) {
+        for prop in allowed_properties(allowed) {
             assert_accepts_bytes(broker.addr(), &build(&[prop]));
         }
     }
-    for prop in others(&[0x11, 0x1f, 0x26, 0x1c]) {
+    for prop in disallowed_properties(&[0x11, 0x1f, 0x26, 0x1c]) {
         assert_closes(broker.addr(), &disconnect_with(0, Some(&[prop])), MALFORMED);
     }
 }
@@ -135,7 +139,9 @@ fn property_value_of_wrong_type_is_malformed() {
 #[test]
 fn duplicate_connect_property_is_protocol_error() {
     let broker = Broker::start();
-    for prop in those(&[&OF_CONNECT[..], &[0x15]].concat()).filter(|prop| prop.id != prop::USER_PROPERTY) {
+    for prop in
+        allowed_properties(&[&CONNECT_PROPERTIES[..], &[0x15]].concat()).filter(|prop| prop.id != prop::USER_PROPERTY)
+    {
         let twice = [prop.clone(), prop];
         assert_refused(broker.addr(), &connect(V, "props-twice").props(&twice), PROTOCOL_ERROR);
     }
@@ -150,7 +156,7 @@ fn duplicate_connect_property_is_protocol_error() {
 #[test]
 fn duplicate_will_property_is_protocol_error() {
     let broker = Broker::start();
-    for prop in those(&OF_WILL) {
+    for prop in allowed_properties(&WILL_PROPERTIES) {
         let will = Will::new("props/will-twice", b"x").props(&[prop.clone(), prop.clone()]);
         let packet = connect(V, "props-will-twice").will(will);
         if prop.id == prop::USER_PROPERTY {

@@ -12,7 +12,7 @@ const QOS_NOT_SUPPORTED: u8 = 0x9b;
 
 /// Returns the CONNACK properties for a plain client.
 #[track_caller]
-fn told(broker: &Broker) -> Vec<Prop> {
+fn connack_properties(broker: &Broker) -> Vec<Prop> {
     accepted_connection_with(broker.addr(), &connect(V, "")).2
 }
 
@@ -35,8 +35,8 @@ fn disconnect_reason_after(broker: &Broker, bytes: &[u8]) -> Option<u8> {
 fn maximum_qos_is_advertised_and_enforced() {
     for (maximum, option) in [(0_u8, "0"), (1, "1"), (2, "2")] {
         let broker = Broker::with_args(&["--set", &format!("mqtt.max_qos={option}")]);
-        let wanted = (maximum < 2).then_some(u32::from(maximum));
-        assert_eq!(prop::number(&told(&broker), prop::MAXIMUM_QOS), wanted);
+        let expected = (maximum < 2).then_some(u32::from(maximum));
+        assert_eq!(prop::number(&connack_properties(&broker), prop::MAXIMUM_QOS), expected);
         let mut client = Client::v5(broker.addr(), "qos");
         for asked in 0..=2 {
             let granted = client.subscribe("qos/t", asked);
@@ -64,7 +64,7 @@ fn maximum_qos_is_advertised_and_enforced() {
 #[test]
 fn retain_unavailable_is_advertised_and_enforced() {
     let broker = Broker::with_args(&["--set", "mqtt.retain_available=false"]);
-    assert_eq!(prop::number(&told(&broker), prop::RETAIN_AVAILABLE), Some(0));
+    assert_eq!(prop::number(&connack_properties(&broker), prop::RETAIN_AVAILABLE), Some(0));
     let retained = publish(V, "retain/t", b"x").retain();
     assert_eq!(disconnect_reason_after(&broker, &retained.build()), Some(RETAIN_NOT_SUPPORTED));
     assert_eq!(disconnect_reason_after(&broker, &retained.qos(1, 1).build()), Some(RETAIN_NOT_SUPPORTED));
@@ -74,7 +74,7 @@ fn retain_unavailable_is_advertised_and_enforced() {
     accepted_connection_with(broker.addr(), &with_will(Will::new("retain/t", b"x"))).0.expect_alive();
 
     let with_retain = Broker::start();
-    assert_ne!(prop::number(&told(&with_retain), prop::RETAIN_AVAILABLE), Some(0));
+    assert_ne!(prop::number(&connack_properties(&with_retain), prop::RETAIN_AVAILABLE), Some(0));
     assert_eq!(disconnect_reason_after(&with_retain, &publish(V, "retain/yes", b"x").retain().build()), None);
 }
 
@@ -83,7 +83,7 @@ fn retain_unavailable_is_advertised_and_enforced() {
 #[test]
 fn maximum_packet_size_is_advertised_and_enforced() {
     let broker = Broker::with_args(&["--set", "mqtt.max_packet_size=1000"]);
-    assert_eq!(prop::number(&told(&broker), prop::MAXIMUM_PACKET_SIZE), Some(1000));
+    assert_eq!(prop::number(&connack_properties(&broker), prop::MAXIMUM_PACKET_SIZE), Some(1000));
     let packet_of = |bytes: usize| {
         let packet = publish(V, "size/t", &vec![b'x'; bytes - 12]).build();
         assert_eq!(packet.len(), bytes);
@@ -103,7 +103,7 @@ fn maximum_packet_size_is_advertised_and_enforced() {
 fn topic_alias_maximum_is_advertised_and_enforced() {
     let with_alias = |alias| publish(V, "alias/t", b"x").props(&[prop::topic_alias(alias)]).build();
     let broker = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=3"]);
-    assert_eq!(prop::number(&told(&broker), prop::TOPIC_ALIAS_MAXIMUM), Some(3));
+    assert_eq!(prop::number(&connack_properties(&broker), prop::TOPIC_ALIAS_MAXIMUM), Some(3));
     for alias in [1, 2, 3] {
         assert_eq!(disconnect_reason_after(&broker, &with_alias(alias)), None);
     }
@@ -111,7 +111,7 @@ fn topic_alias_maximum_is_advertised_and_enforced() {
         assert_eq!(disconnect_reason_after(&broker, &with_alias(alias)), Some(TOPIC_ALIAS_INVALID));
     }
     let without = Broker::with_args(&["--set", "mqtt.topic_alias_maximum=0"]);
-    assert!(matches!(prop::number(&told(&without), prop::TOPIC_ALIAS_MAXIMUM), None | Some(0)));
+    assert!(matches!(prop::number(&connack_properties(&without), prop::TOPIC_ALIAS_MAXIMUM), None | Some(0)));
     for alias in [1, 2, u16::MAX] {
         assert_eq!(disconnect_reason_after(&without, &with_alias(alias)), Some(TOPIC_ALIAS_INVALID));
     }
@@ -133,7 +133,7 @@ fn all_subscription_features_are_always_available() {
         "mqtt.receive_maximum=1",
     ];
     for broker in [Broker::start(), Broker::with_args(&bare)] {
-        let props = told(&broker);
+        let props = connack_properties(&broker);
         for id in [
             prop::WILDCARD_SUBSCRIPTION_AVAILABLE,
             prop::SUBSCRIPTION_IDENTIFIER_AVAILABLE,

@@ -116,16 +116,18 @@ fn session_expires_after_its_interval() {
 #[test]
 fn capped_session_expiry_is_advertised_and_enforced() {
     let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=2"]);
-    let told = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
+    let granted_expiry = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
     for asked in [3, 3600, u32::MAX] {
         let client = open(broker.addr(), "shortened", false, Some(asked));
-        assert_eq!(told(&client), Some(2), "requested {asked} s");
+        assert_eq!(granted_expiry(&client), Some(2), "requested {asked} s");
         client.disconnect();
         assert!(open(broker.addr(), "shortened", false, Some(asked)).session_present());
     }
     for asked in [None, Some(0), Some(2)] {
         let client = open(broker.addr(), "as-asked", true, asked);
-        assert!(told(&client).is_none_or(|seconds| Some(seconds) == asked || (asked.is_none() && seconds == 0)));
+        assert!(
+            granted_expiry(&client).is_none_or(|seconds| Some(seconds) == asked || (asked.is_none() && seconds == 0))
+        );
     }
     open(broker.addr(), "shortened", false, Some(3600)).abort();
     sleep(Duration::from_millis(2500));

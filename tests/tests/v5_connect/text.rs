@@ -12,7 +12,7 @@ const TOPIC_NAME_INVALID: u8 = 0x90;
 const TOPIC_FILTER_INVALID: u8 = 0x8f;
 const CLIENT_IDENTIFIER_NOT_VALID: u8 = 0x85;
 
-fn bad_texts() -> Vec<&'static [u8]> {
+fn invalid_strings() -> Vec<&'static [u8]> {
     vec![
         b"a\xff",
         b"a\xe2\x82",
@@ -61,7 +61,7 @@ fn publish_with(props: &[u8]) -> Vec<u8> {
 #[test]
 fn connect_strings_must_be_utf8_without_null() {
     let broker = Broker::start();
-    for text in bad_texts() {
+    for text in invalid_strings() {
         let id = connect_with(text, b"text/will", b"user");
         assert_connection_rejected(broker.addr(), &id, &[MALFORMED, CLIENT_IDENTIFIER_NOT_VALID]);
         let will_topic = connect_with(b"text-bad", text, b"user");
@@ -97,7 +97,7 @@ fn topic_names_and_filters_are_utf8_without_null() {
             (frame(0xa2, &[&[0, 9, 0], &text[..]].concat()), TOPIC_FILTER_INVALID),
         ]
     };
-    for text in bad_texts() {
+    for text in invalid_strings() {
         for (request, other_reason) in requests(text) {
             let mut raw = crate::v5_connect::fixture::opened(broker.addr(), "text-names");
             raw.send(&request);
@@ -117,7 +117,7 @@ fn topic_names_and_filters_are_utf8_without_null() {
 #[test]
 fn property_strings_must_be_utf8_without_null() {
     let broker = Broker::start();
-    for text in bad_texts() {
+    for text in invalid_strings() {
         for bad in [pair(text, b"v"), pair(b"k", text), [pair(b"k", b"v"), pair(b"k", text)].concat()] {
             assert_closes(broker.addr(), &publish_with(&bad), MALFORMED);
             let length = varint(u32::try_from(bad.len()).unwrap_or(0));
@@ -137,14 +137,14 @@ fn property_strings_must_be_utf8_without_null() {
 #[test]
 fn byte_order_mark_is_preserved() {
     let broker = Broker::start();
-    let mut marked = Client::v5(broker.addr(), "\u{feff}text-bom");
+    let mut with_bom = Client::v5(broker.addr(), "\u{feff}text-bom");
     let mut plain = Client::v5(broker.addr(), "text-bom");
-    assert_eq!(marked.subscribe("\u{feff}bom5/\u{feff}", 0), 0);
+    assert_eq!(with_bom.subscribe("\u{feff}bom5/\u{feff}", 0), 0);
     assert_eq!(plain.subscribe("bom5/", 0), 0);
     let props: [Prop; 2] = [prop::user_property("\u{feff}k", "v\u{feff}"), prop::content_type("\u{feff}")];
     plain.publish_with("\u{feff}bom5/\u{feff}", "marked", 0, &props);
     plain.publish("bom5/", "plain", 0);
-    let message = marked.recv();
+    let message = with_bom.recv();
     assert_eq!((message.topic.as_str(), message.text().as_str()), ("\u{feff}bom5/\u{feff}", "marked"));
     assert_eq!(prop::user_properties(&message.props), [("\u{feff}k", "v\u{feff}")]);
     assert_eq!(prop::text(&message.props, prop::CONTENT_TYPE), Some("\u{feff}"));

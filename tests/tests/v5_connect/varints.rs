@@ -23,11 +23,11 @@ fn padded_integers_are_malformed() {
     assert_accepts_bytes(broker.addr(), &frame(0x30, b"\x00\x01t\x00x"));
     assert_accepts_bytes(broker.addr(), &frame(0x82, b"\x00\x01\x02\x0b\x01\x00\x01t\x00"));
 
-    let right = connect(V, "varint").build();
-    let padded = [&[0x10, right[1] | 0x80, 0x00], &right[2..]].concat();
+    let valid = connect(V, "varint").build();
+    let padded = [&[0x10, valid[1] | 0x80, 0x00], &valid[2..]].concat();
     assert_connection_rejected(broker.addr(), &padded, &[MALFORMED]);
     let mut raw = Raw::connect(broker.addr());
-    raw.send(&right);
+    raw.send(&valid);
     assert_eq!(raw.recv(true).reason(), Some(0));
 }
 

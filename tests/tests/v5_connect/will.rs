@@ -89,10 +89,10 @@ fn reconnect_cancels_delayed_will() {
     let broker = Broker::start();
     let mut watcher = watcher(broker.addr(), "back");
     client_with_will(broker.addr(), "back", true, 60, Will::new("back/will", b"x"), 2).abort();
-    let mut back = Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(60));
-    assert!(back.session_present());
+    let mut resumed = Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(60));
+    assert!(resumed.session_present());
     watcher.expect_no_publish(Duration::from_millis(2500));
-    back.ping();
+    resumed.ping();
 }
 
 /// A takeover closes the first connection, and its will is handled as after any other connection loss [MQTT5-3.1.4].
@@ -132,8 +132,8 @@ fn will_is_retained_only_with_will_retain() {
             assert_eq!((live.topic.as_str(), live.qos, live.retain), (topic.as_str(), qos, false));
             let mut late = Client::v5(broker.addr(), &unique("keep-late"));
             late.subscribe(&topic, 2);
-            let kept = late.recv_publish(SILENCE).map(|message| (message.text(), message.qos, message.retain));
-            assert_eq!(kept, retain.then(|| ("x".to_owned(), qos, true)));
+            let retained = late.recv_publish(SILENCE).map(|message| (message.text(), message.qos, message.retain));
+            assert_eq!(retained, retain.then(|| ("x".to_owned(), qos, true)));
         }
     }
 }

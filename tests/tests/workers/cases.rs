@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use primer_harness::{peers, ran::against, sys::await_sys};
+use primer_harness::{cli::against, peers, sys::await_sys};
 
 use crate::workers::site::{RULE, Site};
 use crate::workers::worker::{Kind, Worker, mosquitto_options, script};

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use primer_harness::{Broker, Client, ScratchDir, port::free_port, ran::against};
+use primer_harness::{Broker, Client, ScratchDir, cli::against, port::free_port};
 use serde_json::{Value, json};
 
 use crate::workers::worker::{Kind, Worker};
@@ -121,9 +121,9 @@ impl Site {
 
     /// Waits until a condition holds.
     #[track_caller]
-    pub(crate) fn until(&self, what: &str, mut is_so: impl FnMut() -> bool) {
+    pub(crate) fn until(&self, what: &str, mut condition: impl FnMut() -> bool) {
         let end = Instant::now() + TIMEOUT;
-        while !is_so() {
+        while !condition() {
             assert!(
                 Instant::now() < end,
                 "timed out waiting until {what}; the ledger has {:?}",

@@ -16,11 +16,13 @@ pub(super) fn find(statements: &[Statement], read: impl Fn(&str) -> Option<Strin
     for statement in statements {
         let name = format!("{}: {} of {}", statement.file, statement.id, statement.version.name());
         if !seen.insert((statement.version, statement.id.as_str())) {
-            faults.push(format!("{name} is there twice"));
+            faults.push(format!("{name} is listed twice"));
         }
         faults.extend(missing_parts(statement).into_iter().map(|part| format!("{name} {part}")));
         for test in &statement.tests {
-            faults.extend(test_fault(test, &mut sources, &read).map(|fault| format!("{name} names {test}: {fault}")));
+            faults.extend(
+                test_fault(test, &mut sources, &read).map(|fault| format!("{name} references {test}: {fault}")),
+            );
         }
     }
     faults
@@ -31,14 +33,14 @@ fn missing_parts(statement: &Statement) -> Vec<&'static str> {
     if !statement.id.starts_with("MQTT") {
         parts.push("has an id that does not begin with MQTT");
     }
-    if statement.says.trim().is_empty() {
-        parts.push("says nothing");
+    if statement.summary.trim().is_empty() {
+        parts.push("has an empty summary");
     }
     match &statement.open {
         Some(reason) if reason.trim().is_empty() => parts.push("is open without a reason"),
-        Some(_) if !statement.tests.is_empty() => parts.push("has tests and is open: one of the two is not so"),
+        Some(_) if !statement.tests.is_empty() => parts.push("must not have both `tests` and `open`"),
         None if statement.tests.is_empty() && statement.concerns != Concerns::Client => {
-            parts.push("has neither a test nor a reason to be open");
+            parts.push("must have either `tests` or an `open` reason");
         }
         _ => {}
     }
@@ -51,12 +53,12 @@ fn test_fault(
     sources: &mut BTreeMap<String, Option<RustSource>>,
     read: &impl Fn(&str) -> Option<String>,
 ) -> Option<String> {
-    let Some((file, path)) = test.split_once("::") else { return Some("it is no file::function".to_owned()) };
+    let Some((file, path)) = test.split_once("::") else { return Some("expected file::function".to_owned()) };
     let function = path.rsplit("::").next().unwrap_or(path);
     let source = sources.entry(file.to_owned()).or_insert_with(|| read(file).map(|text| RustSource::new(&text)));
     match source {
-        None => Some("the file is not there".to_owned()),
-        Some(source) if !has_test(source, function) => Some(format!("the file has no test `fn {function}`")),
+        None => Some("file not found".to_owned()),
+        Some(source) if !has_test(source, function) => Some(format!("test `{function}` not found in the file")),
         Some(_) => None,
     }
 }
@@ -91,8 +93,9 @@ mod tests {
         "#[test]\nfn plain() {}\n\nfn helper() {}\n\n#[tokio::test(flavor = \"x\")]\n// why\nasync fn run() {}\n";
 
     fn faults(rest: &str) -> Vec<String> {
-        let text =
-            format!("[[statement]]\nid = \"MQTT-1\"\nversion = \"5.0\"\nlevel = \"MUST\"\nsays = \"It is.\"\n{rest}\n");
+        let text = format!(
+            "[[statement]]\nid = \"MQTT-1\"\nversion = \"5.0\"\nlevel = \"MUST\"\nsummary = \"It is.\"\n{rest}\n"
+        );
         let manifest: Manifest = toml::from_str(&text).expect("a manifest");
         find(&manifest.statement, |file| (file == "t/a.rs").then(|| FILE.to_owned()))
     }
@@ -124,7 +127,7 @@ mod tests {
         let statement = |version| {
             format!(
                 "[[statement]]\nid = \"MQTT-1\"\nversion = \"{version}\"\nlevel = \"MAY\"\nconcerns = \"client\"\n\
-                 says = \"x\"\n"
+                 summary = \"x\"\n"
             )
         };
         let count = |text: &str| find(&toml::from_str::<Manifest>(text).expect("a manifest").statement, |_| None).len();

@@ -6,7 +6,7 @@
 //! version = "3.1.1"
 //! level = "MUST"
 //! concerns = "client"
-//! says = "CONNECT is the first packet of a client."
+//! summary = "CONNECT is the first packet of a client."
 //! tests = ["tests/tests/connect.rs::first_packet_is_connect"]
 //! ```
 
@@ -30,7 +30,7 @@ pub(super) struct Statement {
     pub(super) level: Level,
     pub(super) concerns: Concerns,
     /// What the statement says, in our own words.
-    pub(super) says: String,
+    pub(super) summary: String,
     /// Tests in `file::function` form, with the path relative to the workspace root.
     #[serde(default)]
     pub(super) tests: Vec<String>,

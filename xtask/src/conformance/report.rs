@@ -9,7 +9,8 @@ pub(super) fn table(statements: &[Statement]) -> String {
     let mut out = String::new();
     for version in [Version::V311, Version::V5] {
         let matching: Vec<_> = statements.iter().filter(|statement| statement.version == version).collect();
-        let count = |is_it: fn(&Statement) -> bool| matching.iter().filter(|statement| is_it(statement)).count();
+        let count =
+            |predicate: fn(&Statement) -> bool| matching.iter().filter(|statement| predicate(statement)).count();
         let musts = count(Statement::is_server_requirement);
         let tested = count(|statement| statement.is_server_requirement() && !statement.tests.is_empty());
         let open = count(|statement| statement.open.is_some());
@@ -18,7 +19,7 @@ pub(super) fn table(statements: &[Statement]) -> String {
         let _ = writeln!(
             out,
             "MQTT {:<5} {:>4} statements: {tested} of {musts} server MUSTs tested, {open} open with a reason, \
-             {client_only} about clients alone",
+             {client_only} client-only",
             version.name(),
             matching.len(),
         );
@@ -34,7 +35,7 @@ mod tests {
     #[test]
     fn table_shows_counts_per_version() {
         let statement = |id: u8, rest: &str| {
-            format!("[[statement]]\nid = \"MQTT-{id}\"\nversion = \"5.0\"\nsays = \"x\"\n{rest}\n")
+            format!("[[statement]]\nid = \"MQTT-{id}\"\nversion = \"5.0\"\nsummary = \"x\"\n{rest}\n")
         };
         let text = [
             statement(1, "level = \"MUST\"\nconcerns = \"server\"\ntests = [\"a\"]"),
@@ -45,7 +46,7 @@ mod tests {
         let manifest: Manifest = toml::from_str(&text.concat()).expect("a manifest");
         let table = table(&manifest.statement);
         assert!(table.starts_with("MQTT 3.1.1    0 statements: 0 of 0"), "{table}");
-        let expected = "4 statements: 1 of 2 server MUSTs tested, 1 open with a reason, 1 about clients alone";
+        let expected = "4 statements: 1 of 2 server MUSTs tested, 1 open with a reason, 1 client-only";
         assert!(table.contains(expected), "{table}");
     }
 }

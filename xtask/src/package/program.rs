@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, bail};
 
 /// How many bytes at the start of a binary are searched for libraries.
-const BEGINNING_BYTES: usize = 1 << 20;
+const SEARCH_BYTES: usize = 1 << 20;
 
 /// A binary to package.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub(super) struct Program {
 impl Program {
     /// Inspects a binary. It doesn't need to be runnable on this machine.
     pub(super) fn read(path: &Path) -> Result<Self> {
-        let bytes = std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?;
+        let bytes = std::fs::read(path).with_context(|| format!("failed to read {}", path.display()))?;
         Self::of(&bytes).with_context(|| path.display().to_string())
     }
 
@@ -35,7 +35,7 @@ impl Program {
             other => bail!("unsupported architecture for packaging: {other:?}"),
         };
         // Library names and versions are near the start, where linkers put the data that is read first.
-        let bytes = bytes.get(..BEGINNING_BYTES).unwrap_or(bytes);
+        let bytes = bytes.get(..SEARCH_BYTES).unwrap_or(bytes);
         if find(bytes, b"/ld-linux").next().is_some() && glibc(bytes).is_none() {
             bail!("the binary links to glibc but does not specify a version");
         }

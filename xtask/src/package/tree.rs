@@ -63,7 +63,7 @@ impl Tree {
 
     /// Adds all files except licenses and metadata. `native` is a binary that runs on this machine.
     pub(super) fn fill(&self, workspace: &Workspace, bin: &Path, native: &Path) -> Result<()> {
-        let program = self.place("usr/bin/primer")?;
+        let program = self.prepare_path("usr/bin/primer")?;
         fs::copy(bin, &program).with_context(|| bin.display().to_string())?;
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
         for (from, to) in FILES {
@@ -141,7 +141,7 @@ impl Tree {
     }
 
     /// Returns a file's path, creating its parent directories.
-    fn place(&self, name: &str) -> Result<PathBuf> {
+    fn prepare_path(&self, name: &str) -> Result<PathBuf> {
         let path = self.0.join(name);
         if let Some(folder) = path.parent() {
             fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
@@ -150,7 +150,7 @@ impl Tree {
     }
 
     fn write(&self, name: &str, bytes: &[u8]) -> Result<()> {
-        let path = self.place(name)?;
+        let path = self.prepare_path(name)?;
         fs::write(&path, bytes).with_context(|| path.display().to_string())?;
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).with_context(|| path.display().to_string())
     }
@@ -187,7 +187,7 @@ impl MaintainerInfo {
 /// Runs a program and returns its stdout.
 fn output(program: &Path, args: &[&str]) -> Result<Vec<u8>> {
     let context =
-        || format!("{} {}: a program for this machine is named by --native", program.display(), args.join(" "));
+        || format!("failed to run {} {}; pass a host binary with --native", program.display(), args.join(" "));
     let output = Command::new(program).args(args).stderr(Stdio::inherit()).output().with_context(context)?;
     if !output.status.success() {
         bail!("{}: {}", context(), output.status);

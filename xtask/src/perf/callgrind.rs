@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::CountedPath;
 
-const MISSING: &str = "valgrind is not installed, and it does the counting: apt install valgrind";
+const MISSING: &str = "valgrind is not installed; install it with `apt install valgrind`";
 
 /// Returns the version of valgrind.
 pub(super) fn version() -> Result<String> {
@@ -50,7 +50,7 @@ fn instructions(profile: &str) -> Result<u64> {
     let value = |key: &str| profile.lines().find_map(|line| line.strip_prefix(key)).map(str::trim);
     ensure!(value("events:") == Some("Ir"), "the profile must count only instructions");
     let total = value("totals:").or_else(|| value("summary:")).context("the profile has no total")?;
-    total.parse().with_context(|| format!("the profile's total is {total:?}"))
+    total.parse().with_context(|| format!("invalid total {total:?} in the profile"))
 }
 
 /// Returns the difference between two runs per additional delivery, rounded.

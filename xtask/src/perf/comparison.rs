@@ -42,7 +42,7 @@ impl Comparison {
 
 impl fmt::Display for Comparison {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "instructions a message delivered")?;
+        writeln!(out, "instructions per delivered message")?;
         writeln!(out, "{:<14}{:>10}{:>10}{:>10}", "path", "recorded", "now", "change")?;
         for row in &self.rows {
             let recorded = row.recorded.map_or_else(|| "-".to_owned(), |recorded| recorded.to_string());
@@ -51,7 +51,7 @@ impl fmt::Display for Comparison {
             writeln!(out, "{:<14}{recorded:>10}{:>10}{change:>10}{mark}", row.name, row.now)?;
         }
         if self.rows.iter().any(Row::is_notable) {
-            writeln!(out, "If it is meant, record it with `cargo xtask perf --record` and say why in the commit.")?;
+            writeln!(out, "If this is intended, run `cargo xtask perf --record` and explain why in the commit.")?;
         }
         Ok(())
     }
@@ -93,7 +93,7 @@ mod tests {
                 "p2p-qos0            2000      2020    +1.0 %",
                 "p2p-qos1            4000      4400   +10.0 %  <== more than 5 %",
                 "fanout-qos0            -       313         -",
-                "If it is meant, record it with `cargo xtask perf --record` and say why in the commit.",
+                "If this is intended, run `cargo xtask perf --record` and explain why in the commit.",
             ]
         );
     }

@@ -69,7 +69,7 @@ fn today() -> Result<String> {
 
 /// Returns the first line that a program prints.
 fn first_line(program: &str, args: &[&str]) -> Result<String> {
-    let output = Command::new(program).args(args).output().with_context(|| format!("{program} does not start"))?;
+    let output = Command::new(program).args(args).output().with_context(|| format!("failed to start {program}"))?;
     if !output.status.success() {
         bail!("{program} {}: {}", args.join(" "), String::from_utf8_lossy(&output.stderr).trim());
     }

@@ -40,7 +40,7 @@ fn split(document: &str) -> Result<(&str, &str, &str)> {
         let (between, after) = rest.split_once(END)?;
         Some((before, between, after))
     });
-    parts.with_context(|| format!("{DOCUMENT} lacks the lines between which counts stand:\n{BEGIN}{END}"))
+    parts.with_context(|| format!("{DOCUMENT} is missing the markers around the counts:\n{BEGIN}{END}"))
 }
 
 /// Formats a number with thousands separators.

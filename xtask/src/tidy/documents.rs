@@ -15,7 +15,11 @@ pub(super) fn check(workspace: &Workspace) -> Result<Vec<Finding>> {
         let text = workspace.read(file)?;
         findings.extend(dead_links(file, &text, |target| exists(workspace, file, target)));
         if book::contains(file) && !contents.contains(&format!("({})", file.trim_start_matches("docs/"))) {
-            findings.push(Finding::new(CONTENTS, 0, format!("does not list {file}, so the book lacks that page")));
+            findings.push(Finding::new(
+                CONTENTS,
+                0,
+                format!("does not list {file}, so the page is missing from the book"),
+            ));
         }
     }
     for file in workspace.files_ending(".rs").chain(workspace.files_ending(".toml")) {
@@ -61,7 +65,7 @@ fn dead_links(file: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec<Find
     let mut findings = Vec::new();
     for (index, line) in prose_lines(text) {
         for target in link_targets(line).iter().filter(|target| !exists(target)) {
-            findings.push(Finding::new(file, index + 1, format!("the link leads nowhere: {target}")));
+            findings.push(Finding::new(file, index + 1, format!("broken link: {target}")));
         }
     }
     findings
@@ -92,7 +96,7 @@ fn dead_references(file: &str, text: &str, exists: impl Fn(&str) -> bool) -> Vec
             let end = rest.find(ends_target).unwrap_or(rest.len());
             let target = rest[..end].trim_end_matches('.');
             if !exists(target) {
-                findings.push(Finding::new(file, index + 1, format!("the reference leads nowhere: {target}")));
+                findings.push(Finding::new(file, index + 1, format!("broken reference: {target}")));
             }
         }
     }
@@ -108,7 +112,7 @@ mod tests {
         let text =
             "[a](here.md) and [b](gone.md#part)\n```\n[c](code.md)\n```\n`[d](code.md)` [e](https://x/y) [f](#g)\n";
         let found = dead_links("docs/x.md", text, |target| target == "here.md" || target == "#g");
-        assert_eq!(found, [Finding::new("docs/x.md", 1, "the link leads nowhere: gone.md#part")]);
+        assert_eq!(found, [Finding::new("docs/x.md", 1, "broken link: gone.md#part")]);
     }
 
     #[test]
@@ -125,6 +129,6 @@ mod tests {
     fn reference_to_missing_heading_is_reported() {
         let text = format!("//! See {DESIGN}a.md#here.\n//! Reasons ({DESIGN}a.md#gone).\n");
         let found = dead_references("x.rs", &text, |target| target.ends_with("/a.md#here"));
-        assert_eq!(found, [Finding::new("x.rs", 2, format!("the reference leads nowhere: {DESIGN}a.md#gone"))]);
+        assert_eq!(found, [Finding::new("x.rs", 2, format!("broken reference: {DESIGN}a.md#gone"))]);
     }
 }

@@ -99,14 +99,14 @@ const TOP: &[&str] = &["primer-http", "primer-cli", "primer-config", "primer-dae
 const SHARED: &str = "primer-diagnostic";
 
 /// Location of the table, for error messages.
-const PLACE: &str = "the table is in xtask/src/tidy/edges.rs";
+const TABLE_HINT: &str = "see xtask/src/tidy/edges.rs";
 
 pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages {
         let allowed = TABLE.iter().find(|(name, _)| *name == package.name).map(|(_, allowed)| allowed);
         let Some(allowed) = allowed else {
-            findings.push(finding(package, format!("the crate is not in the table of edges; {PLACE}")));
+            findings.push(finding(package, format!("crate is missing from the dependency table; {TABLE_HINT}")));
             continue;
         };
         let inside = package.dependencies.iter().filter(|dependency| dependency.path.is_some());
@@ -114,7 +114,7 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
     }
     for (name, _) in TABLE {
         if !packages.iter().any(|package| package.name == *name) {
-            let message = format!("the table of edges has {name}, which is no crate of the workspace");
+            let message = format!("the dependency table lists {name}, which is not a workspace crate");
             findings.push(Finding::new("xtask/src/tidy/edges.rs", 0, message));
         }
     }
@@ -127,11 +127,11 @@ fn check_edge(package: &Package, dependency: &Dependency, allowed: &Allowed) -> 
     if dependency.kind.as_deref() == Some("dev") {
         let is_bad = TOP.contains(&name) && !is_test;
         return is_bad
-            .then(|| finding(package, format!("{name} may not be a dev-dependency: it sits on top; {PLACE}")));
+            .then(|| finding(package, format!("top-level crate {name} must not be a dev-dependency; {TABLE_HINT}")));
     }
     match allowed {
         These(names) if !names.contains(&name) && name != SHARED => {
-            Some(finding(package, format!("depends on {name}, an edge that the architecture has not; {PLACE}")))
+            Some(finding(package, format!("depends on {name}, which the architecture does not allow; {TABLE_HINT}")))
         }
         These(_) | Anything => None,
     }
@@ -188,9 +188,9 @@ mod tests {
     #[test]
     fn table_must_match_workspace_crates() {
         let found = findings("primer-new", &[]);
-        assert!(found[0].contains("primer-new: the crate is not in the table"), "{found:?}");
+        assert!(found[0].contains("primer-new: crate is missing from the dependency table"), "{found:?}");
         let found: Vec<_> = check(&[package("primer-core", &[])]).iter().map(ToString::to_string).collect();
-        assert!(found.iter().any(|message| message.contains("xtask, which is no crate")), "{found:?}");
+        assert!(found.iter().any(|message| message.contains("xtask, which is not a workspace crate")), "{found:?}");
     }
 
     #[test]

@@ -18,7 +18,7 @@ use crate::rust_source::RustSource;
 /// Maximum number of modules in an import cycle, for a crate without layers.
 const CYCLE_MODULES_MAX: usize = 4;
 
-const HINT: &str = "have one take what it needs as an argument, or move what both need to an earlier module";
+const HINT: &str = "pass the dependency as an argument, or move the shared code to an earlier module";
 
 type Path = Vec<String>;
 
@@ -101,11 +101,13 @@ fn layer_violations(files: &Files, parent: &Path, layers: &[String]) -> BTreeSet
             let full_path = absolute(path, &named);
             let Some(child) = child_of(parent, &full_path) else { continue };
             if child.starts_with(char::is_uppercase) && !is_alias(child) {
-                faults
-                    .insert(format!("{file} names {}: name the module too, so that its layer shows", named.join("::")));
+                faults.insert(format!(
+                    "{file} uses {}; import it from its module so the layer is visible",
+                    named.join("::")
+                ));
             }
             if let Some(target) = resolve(files, path, &named).filter(|_| level(child) > Some(own)) {
-                faults.insert(format!("{file} imports {}, which is in a later layer: {HINT}", target.join("/")));
+                faults.insert(format!("{file} imports {}, which is in a later layer; {HINT}", target.join("/")));
             }
         }
     }
@@ -118,9 +120,9 @@ fn child_of<'p>(parent: &[String], path: &'p [String]) -> Option<&'p str> {
 }
 
 fn cycle_violation(files: &Files) -> Option<String> {
-    let ring = largest_cycle(files);
-    let message = format!("{} import each other in a ring, {CYCLE_MODULES_MAX} at most: {HINT}", ring.join(", "));
-    (ring.len() > CYCLE_MODULES_MAX).then_some(message)
+    let cycle = largest_cycle(files);
+    let message = format!("{} import each other in a cycle (limit {CYCLE_MODULES_MAX}); {HINT}", cycle.join(", "));
+    (cycle.len() > CYCLE_MODULES_MAX).then_some(message)
 }
 
 /// Returns the modules in the largest import cycle, sorted by name.
@@ -134,10 +136,10 @@ fn largest_cycle(files: &Files) -> Vec<&str> {
     }
     let reached: BTreeMap<&str, BTreeSet<&str>> =
         imports.keys().map(|module| (*module, reachable(&imports, module))).collect();
-    let ring = |module: &&str| -> Vec<&str> {
+    let cycle = |module: &&str| -> Vec<&str> {
         reached[*module].iter().copied().filter(|other| reached[other].contains(module)).collect()
     };
-    imports.keys().map(ring).max_by_key(Vec::len).unwrap_or_default()
+    imports.keys().map(cycle).max_by_key(Vec::len).unwrap_or_default()
 }
 
 /// Returns all modules that a module imports directly or indirectly.
@@ -234,7 +236,7 @@ mod tests {
         imports
     }
 
-    fn ring(files: &[(&str, &str)]) -> usize {
+    fn cycle(files: &[(&str, &str)]) -> usize {
         largest_cycle(&imports(files).crates["x"]).len()
     }
 
@@ -246,17 +248,17 @@ mod tests {
     fn cycle_is_detected_through_use_trees_and_paths() {
         let a = ("x/src/a.rs", "use crate::{\n    b::{self, Thing as Other},\n    d,\n};\n");
         let b = ("x/src/b/mod.rs", "fn f() { crate::c::g(); }\n");
-        assert_eq!(ring(&[a, b, ("x/src/c.rs", "use super::a::Name;\n"), ("x/src/d.rs", "")]), 3);
-        assert_eq!(ring(&[a, b, ("x/src/c.rs", "// crate::a::Name\n"), ("x/src/d.rs", "")]), 0);
-        assert_eq!(ring(&[a, b, ("x/src/c.rs", "#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n")]), 0);
+        assert_eq!(cycle(&[a, b, ("x/src/c.rs", "use super::a::Name;\n"), ("x/src/d.rs", "")]), 3);
+        assert_eq!(cycle(&[a, b, ("x/src/c.rs", "// crate::a::Name\n"), ("x/src/d.rs", "")]), 0);
+        assert_eq!(cycle(&[a, b, ("x/src/c.rs", "#[cfg(test)]\nmod tests {\n    use crate::a;\n}\n")]), 0);
     }
 
     #[test]
     fn directory_counts_as_one_module() {
         let inner = ("x/src/a/inner.rs", "use super::Thing;\nuse crate::b::Name;\n");
         let outer = ("x/src/a/mod.rs", "use self::inner::Part;\n");
-        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "")]), 0);
-        assert_eq!(ring(&[inner, outer, ("x/src/b.rs", "use crate::a::Thing;\n")]), 2);
+        assert_eq!(cycle(&[inner, outer, ("x/src/b.rs", "")]), 0);
+        assert_eq!(cycle(&[inner, outer, ("x/src/b.rs", "use crate::a::Thing;\n")]), 2);
     }
 
     #[test]
@@ -279,7 +281,7 @@ mod tests {
         let with_b = |code| faults(&[lib, ("x/src/a.rs", ""), ("x/src/b.rs", code), c]);
         assert_eq!(with_b("use crate::a::X;"), "");
         assert!(with_b("use super::c::X;").contains("b imports c, which is in a later layer"));
-        assert!(with_b("use crate::{X, a};").contains("b names crate::X"));
+        assert!(with_b("use crate::{X, a};").contains("b uses crate::X"));
         let renamed = faults(&[lib, ("x/src/d.rs", ""), ("x/src/b.rs", ""), c]);
         assert!(renamed.contains("layer a in lib.rs is not a module") && renamed.contains("module d is missing"));
     }
@@ -302,7 +304,7 @@ mod tests {
         let parent = ("x/src/p.rs", "//! # Layers\n//!\n//! 1. `a`, `b`: all.\n\nuse self::b::X;\ntype Back = X;\n");
         let with_a = |code| faults(&[parent, ("x/src/p/a.rs", code), ("x/src/p/b.rs", "")]);
         assert_eq!(with_a("use super::Back;"), "");
-        assert!(with_a("use super::X;").contains("p/a names super::X"));
-        assert!(with_a("use crate::p::X;").contains("p/a names crate::p::X"));
+        assert!(with_a("use super::X;").contains("p/a uses super::X"));
+        assert!(with_a("use crate::p::X;").contains("p/a uses crate::p::X"));
     }
 }

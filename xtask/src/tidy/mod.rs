@@ -68,7 +68,7 @@ fn check_sources(workspace: &Workspace) -> Result<Vec<Finding>> {
 }
 
 fn check_size(file: &str, lines: usize) -> Option<Finding> {
-    let message = format!("has {lines} lines of code, {FILE_LINES_MAX} at most: split it by subject");
+    let message = format!("has {lines} lines of code (limit {FILE_LINES_MAX}); split it into modules");
     (lines > FILE_LINES_MAX).then(|| Finding::new(file, 0, message))
 }
 
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn finding_displays_location_and_message() {
-        assert_eq!(Finding::new("a.rs", 3, "it is so").to_string(), "a.rs:3: it is so");
-        assert_eq!(Finding::new("a.rs", 0, "it is so").to_string(), "a.rs: it is so");
+        assert_eq!(Finding::new("a.rs", 3, "too long").to_string(), "a.rs:3: too long");
+        assert_eq!(Finding::new("a.rs", 0, "too long").to_string(), "a.rs: too long");
     }
 }

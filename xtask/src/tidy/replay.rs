@@ -30,11 +30,15 @@ pub(super) fn check(file: &str, source: &RustSource) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (index, (number, code)) in lines.iter().enumerate() {
         for (call, replacement) in BANNED.iter().filter(|(call, _)| code.contains(call)) {
-            findings.push(Finding::new(file, *number, format!("{call} does not replay: use system::{replacement}")));
+            findings.push(Finding::new(
+                file,
+                *number,
+                format!("{call} is not deterministic; use system::{replacement}"),
+            ));
         }
         let is_biased = || lines.get(index + 1).is_some_and(|(_, next)| *next == "biased;");
         if code.contains("select!") && !is_biased() {
-            findings.push(Finding::new(file, *number, "select! picks a branch at random: begin it with `biased;`"));
+            findings.push(Finding::new(file, *number, "select! picks a branch at random; start it with `biased;`"));
         }
     }
     findings

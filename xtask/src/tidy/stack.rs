@@ -27,14 +27,15 @@ pub(super) fn check(root: &Path, packages: &[Package]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for package in packages {
         let Some(own) = level(&package.manifest_path) else {
-            findings.push(Finding::new(&package.name, 0, "its folder is not in the stack: xtask/src/tidy/stack.rs"));
+            findings.push(Finding::new(&package.name, 0, "directory is missing from STACK in xtask/src/tidy/stack.rs"));
             continue;
         };
         // Any crate's tests may use the harness.
         let shipped = package.dependencies.iter().filter(|dependency| dependency.kind.as_deref() != Some("dev"));
         for dependency in shipped {
             if dependency.path.as_deref().and_then(level) > Some(own) {
-                let message = format!("depends on {}, whose folder may use {}/", dependency.name, STACK[own]);
+                let message =
+                    format!("depends on {}, which is in a higher layer than {}/", dependency.name, STACK[own]);
                 findings.push(Finding::new(&package.name, 0, message));
             }
         }

@@ -98,10 +98,10 @@ impl Client {
     /// # Panics
     /// Panics if no such packet arrives within [`TIMEOUT`] or the connection is closed.
     #[track_caller]
-    pub fn await_other(&mut self, is_it: impl Fn(&Packet) -> bool) -> Packet {
+    pub fn await_other(&mut self, predicate: impl Fn(&Packet) -> bool) -> Packet {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            if let Some(packet) = self.others.iter().position(&is_it).and_then(|at| self.others.remove(at)) {
+            if let Some(packet) = self.others.iter().position(&predicate).and_then(|at| self.others.remove(at)) {
                 return packet;
             }
             match self.step(deadline) {

@@ -142,7 +142,7 @@ impl LoadClient {
             while sent < load.count && sent - done < window {
                 // Identifiers are assigned round-robin, so no two messages in the window share one.
                 let pid = if load.qos == 0 { 0 } else { u16::try_from(sent % 65_534).expect("below 65,534") + 1 };
-                let stamp = Stamp { publisher: load.publisher, place: load.first + sent };
+                let stamp = Stamp { publisher: load.publisher, index: load.first + sent };
                 let payload = stamp.payload(load.payload_bytes);
                 self.send(Command::Publish { pid, topic: &load.topic, payload, qos });
                 sent += 1;

@@ -11,7 +11,7 @@ pub struct Stamp {
     /// Publisher number.
     pub publisher: u32,
     /// Position in the publisher's sequence.
-    pub place: u64,
+    pub index: u64,
 }
 
 impl Stamp {
@@ -23,7 +23,7 @@ impl Stamp {
     pub fn payload(self, length: usize) -> Bytes {
         let mut payload = BytesMut::with_capacity(length.max(Self::BYTES));
         payload.put_u32(self.publisher);
-        payload.put_u64(self.place);
+        payload.put_u64(self.index);
         payload.resize(length.max(Self::BYTES), b'.');
         payload.freeze()
     }
@@ -36,8 +36,8 @@ impl Stamp {
     #[track_caller]
     pub fn of(payload: &[u8]) -> Self {
         let stamp = payload.first_chunk::<12>().expect("the payload must start with a stamp");
-        let [a, b, c, d, place @ ..] = *stamp;
-        Self { publisher: u32::from_be_bytes([a, b, c, d]), place: u64::from_be_bytes(place) }
+        let [a, b, c, d, index @ ..] = *stamp;
+        Self { publisher: u32::from_be_bytes([a, b, c, d]), index: u64::from_be_bytes(index) }
     }
 }
 
@@ -52,7 +52,7 @@ pub struct Tally {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Sequence {
     times: BTreeMap<u64, u32>,
-    greatest: Option<u64>,
+    highest: Option<u64>,
     reordered: u64,
 }
 
@@ -61,13 +61,13 @@ impl Tally {
     pub fn note(&mut self, stamp: Stamp) {
         self.received += 1;
         let sequence = self.publishers.entry(stamp.publisher).or_default();
-        let times = sequence.times.entry(stamp.place).or_default();
+        let times = sequence.times.entry(stamp.index).or_default();
         *times += 1;
         // A duplicate is not also counted as out of order.
-        if *times == 1 && sequence.greatest.is_some_and(|greatest| stamp.place < greatest) {
+        if *times == 1 && sequence.highest.is_some_and(|highest| stamp.index < highest) {
             sequence.reordered += 1;
         }
-        sequence.greatest = sequence.greatest.max(Some(stamp.place));
+        sequence.highest = sequence.highest.max(Some(stamp.index));
     }
 
     /// Adds the messages that another client received. Ordering between the two clients is not checked.
@@ -75,10 +75,10 @@ impl Tally {
         self.received += other.received;
         for (publisher, theirs) in &other.publishers {
             let ours = self.publishers.entry(*publisher).or_default();
-            for (place, times) in &theirs.times {
-                *ours.times.entry(*place).or_default() += times;
+            for (index, times) in &theirs.times {
+                *ours.times.entry(*index).or_default() += times;
             }
-            ours.greatest = ours.greatest.max(theirs.greatest);
+            ours.highest = ours.highest.max(theirs.highest);
             ours.reordered += theirs.reordered;
         }
     }
@@ -111,7 +111,7 @@ impl Tally {
     #[must_use]
     pub fn lost(&self, publisher: u32, places: std::ops::Range<u64>) -> Vec<u64> {
         let times = self.publishers.get(&publisher).map(|sequence| &sequence.times);
-        places.filter(|place| times.is_none_or(|times| !times.contains_key(place))).collect()
+        places.filter(|index| times.is_none_or(|times| !times.contains_key(index))).collect()
     }
 
     /// Checks that each of the publisher's messages arrived exactly once and in order.
@@ -139,15 +139,15 @@ mod tests {
 
     fn tally(places: &[u64]) -> Tally {
         let mut tally = Tally::default();
-        for place in places {
-            tally.note(Stamp { publisher: 7, place: *place });
+        for index in places {
+            tally.note(Stamp { publisher: 7, index: *index });
         }
         tally
     }
 
     #[test]
     fn stamp_round_trips() {
-        let stamp = Stamp { publisher: 3, place: u64::MAX };
+        let stamp = Stamp { publisher: 3, index: u64::MAX };
         assert_eq!(Stamp::of(&stamp.payload(64)), stamp);
         assert_eq!(stamp.payload(0).len(), Stamp::BYTES);
     }

@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
     for subscriber in &evidence.load.subscribers.all {
-        let is_brief = subscriber.role.habit == ConnectionPattern::Brief;
+        let is_brief = subscriber.role.pattern == ConnectionPattern::Brief;
         let is_exempt =
             |node, step| is_brief && evidence.exemptions.covers(ExemptionReason::ExpiredBeforeMerge, node, step);
         if let Some(&(node, step)) = subscriber.lost_sessions.iter().find(|(node, step)| !is_exempt(*node, *step)) {
@@ -58,7 +58,7 @@ pub(super) fn check_delivered_everywhere(evidence: &Evidence<'_>, owed: &[&Sent]
         let owed = if subscriber.role.workload == Workload::Log { owed_to_reader } else { owed };
         let was_ended = |(node, step)| evidence.exemptions.covers(ExemptionReason::ConnectionsEnded, node, step);
         // A brief session expires once its connection closes.
-        if subscriber.role.habit == ConnectionPattern::Brief && subscriber.first_close.is_some_and(was_ended) {
+        if subscriber.role.pattern == ConnectionPattern::Brief && subscriber.first_close.is_some_and(was_ended) {
             continue;
         }
         if subscriber.role.filter == GROUP {
@@ -101,7 +101,7 @@ fn without<'s>(evidence: &Evidence<'_>, owed: &[&'s Sent], reason: ExemptionReas
 fn check_none_missing(who: &str, owed: &[&Sent], has: impl Fn(&Sent) -> bool) -> Verdict {
     let lost: Vec<&Sent> = owed.iter().copied().filter(|sent| !has(sent)).collect();
     let (Some(first), Some(last)) = (lost.first(), lost.last()) else { return Ok(()) };
-    let told = |sent: &Sent| {
+    let describe = |sent: &Sent| {
         format!(
             "message {} (acknowledged by node{} at {})",
             sent.number,
@@ -109,5 +109,5 @@ fn check_none_missing(who: &str, owed: &[&Sent], has: impl Fn(&Sent) -> bool) ->
             seconds(sent.acknowledged_at.unwrap_or_default())
         )
     };
-    Err(format!("{who} lacks {} of {}, from {} to {}", lost.len(), owed.len(), told(first), told(last)))
+    Err(format!("{who} lacks {} of {}, from {} to {}", lost.len(), owed.len(), describe(first), describe(last)))
 }

@@ -1,6 +1,6 @@
 //! Once the cluster has settled, every zone has a complete copy of each log and a holder of each queue.
 //!
-//! Sessions do not expose their holders, so `stories::everyday` tests them by taking a zone down instead.
+//! Sessions do not expose their holders, so `stories::routine` tests them by taking a zone down instead.
 
 use std::collections::BTreeSet;
 

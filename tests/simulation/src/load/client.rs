@@ -35,7 +35,7 @@ pub(crate) struct Client {
     pub(crate) dialed_at: u64,
     is_connected: bool,
     /// True once a node has sent "Use another server".
-    pub(crate) was_sent_away: bool,
+    pub(crate) was_redirected: bool,
     unreleased: BTreeMap<u16, Publish>,
 }
 
@@ -100,7 +100,7 @@ impl Client {
                 Some(Event::Connected { session_present })
             }
             Packet::Disconnect { reason: 0x9C, .. } => {
-                self.was_sent_away = true;
+                self.was_redirected = true;
                 None
             }
             Packet::Publish(message) => self.receive(message),

@@ -149,7 +149,7 @@ impl Commands {
     }
 
     /// Reconnects any disconnected persistent valves once the cluster is whole.
-    pub(crate) fn gather(&mut self, world: &World) {
+    pub(crate) fn reconnect_all(&mut self, world: &World) {
         for valve in &mut self.valves {
             if valve.kind != Kind::Clean && valve.client.is_idle() && world.is_fully_connected() {
                 valve.connect(world, self.rng.pick(&world.running()));

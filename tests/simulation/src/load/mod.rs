@@ -31,7 +31,7 @@ use crate::{
     schedule::Workload,
     world::{
         SECOND, World,
-        software::{LOG, NUMBERED, RULED},
+        software::{LOG, NUMBERED, RULE_OUTPUT},
     },
 };
 
@@ -63,7 +63,7 @@ impl Load {
     /// Creates the subscriptions and the rule, and lets all nodes store them.
     pub(crate) fn begin(world: &mut World) -> Self {
         if world.has(Workload::Rule) {
-            let script = format!(r#"rule("forward", "{NUMBERED}", |msg| {{ enqueue("{RULED}", msg); ok }});"#);
+            let script = format!(r#"rule("forward", "{NUMBERED}", |msg| {{ enqueue("{RULE_OUTPUT}", msg); ok }});"#);
             let response =
                 world.command(0, "rules", &json!({"command": "applyScript", "name": "load", "text": script}));
             assert!(response.get("error").is_none(), "{response}");
@@ -128,9 +128,9 @@ impl Load {
         }
         for step in 0..steps {
             if step.is_multiple_of(SECOND / 4) {
-                self.subscribers.gather(world);
+                self.subscribers.reconnect_all(world);
                 if let Some(commands) = &mut self.commands {
-                    commands.gather(world);
+                    commands.reconnect_all(world);
                 }
             }
             self.listen(world);

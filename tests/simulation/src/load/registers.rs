@@ -24,7 +24,7 @@ const ENTRY_STEPS: u64 = 4 * SECOND;
 pub(crate) const KEYS: &str = "api_keys";
 
 /// Session whose subscriptions change.
-pub(crate) const FICKLE: &str = "fickle";
+pub(crate) const CHURN_CLIENT_ID: &str = "fickle";
 
 /// Operation timeout, in steps.
 const TIMEOUT: u64 = 3 * SECOND;
@@ -181,7 +181,8 @@ impl Operator {
             (Kind::Bridge, Some(_)) => request("bridge", &[create_bridge(&name)]),
             (Kind::Bridge, None) => request("bridge", &[json!({"command": "deleteBridge", "name": name})]),
         };
-        let connect = if self.kind == Kind::Subscription { persistent(FICKLE) } else { wire::connect(Version::V5, "") };
+        let connect =
+            if self.kind == Kind::Subscription { persistent(CHURN_CLIENT_ID) } else { wire::connect(Version::V5, "") };
         self.client.dial(world, node, connect);
         self.client.send(&packet);
     }

@@ -44,7 +44,7 @@ pub(crate) struct Role {
     pub(crate) workload: Workload,
     pub(crate) filter: &'static str,
     qos: u8,
-    pub(crate) habit: ConnectionPattern,
+    pub(crate) pattern: ConnectionPattern,
 }
 
 const ROLES: [Role; 13] = [
@@ -53,56 +53,80 @@ const ROLES: [Role; 13] = [
         workload: Workload::Sessions,
         filter: NUMBERED,
         qos: 1,
-        habit: ConnectionPattern::Moves(SECOND),
+        pattern: ConnectionPattern::Moves(SECOND),
     },
     Role {
         name: "exact",
         workload: Workload::Sessions,
         filter: NUMBERED,
         qos: 2,
-        habit: ConnectionPattern::Moves(5 * SECOND),
+        pattern: ConnectionPattern::Moves(5 * SECOND),
     },
-    Role { name: "resident", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Stays },
-    Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Away },
-    Role { name: "brief", workload: Workload::BriefSession, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Brief },
+    Role {
+        name: "resident",
+        workload: Workload::Sessions,
+        filter: NUMBERED,
+        qos: 1,
+        pattern: ConnectionPattern::Stays,
+    },
+    Role { name: "sleeper", workload: Workload::Sessions, filter: NUMBERED, qos: 1, pattern: ConnectionPattern::Away },
+    Role {
+        name: "brief",
+        workload: Workload::BriefSession,
+        filter: NUMBERED,
+        qos: 1,
+        pattern: ConnectionPattern::Brief,
+    },
     Role {
         name: "member1",
         workload: Workload::Sessions,
         filter: GROUP,
         qos: 1,
-        habit: ConnectionPattern::Moves(2 * SECOND),
+        pattern: ConnectionPattern::Moves(2 * SECOND),
     },
     Role {
         name: "member2",
         workload: Workload::Sessions,
         filter: GROUP,
         qos: 1,
-        habit: ConnectionPattern::Moves(5 * SECOND),
+        pattern: ConnectionPattern::Moves(5 * SECOND),
     },
     Role {
         name: "worker",
         workload: Workload::Queues,
         filter: "$queue/jobs",
         qos: 1,
-        habit: ConnectionPattern::Moves(2 * SECOND),
+        pattern: ConnectionPattern::Moves(2 * SECOND),
     },
     Role {
         name: "archivist",
         workload: Workload::Queues,
         filter: "$queue/archive",
         qos: 1,
-        habit: ConnectionPattern::Away,
+        pattern: ConnectionPattern::Away,
     },
-    Role { name: "follower", workload: Workload::Log, filter: "$log/history", qos: 1, habit: ConnectionPattern::Stays },
+    Role {
+        name: "follower",
+        workload: Workload::Log,
+        filter: "$log/history",
+        qos: 1,
+        pattern: ConnectionPattern::Stays,
+    },
     Role {
         name: "analyst",
         workload: Workload::Log,
         filter: LOG_GROUP,
         qos: 1,
-        habit: ConnectionPattern::Moves(5 * SECOND),
+        pattern: ConnectionPattern::Moves(5 * SECOND),
     },
-    Role { name: "auditor", workload: Workload::Rule, filter: "$queue/ruled", qos: 1, habit: ConnectionPattern::Stays },
-    Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, habit: ConnectionPattern::Remote },
+    Role {
+        name: "auditor",
+        workload: Workload::Rule,
+        filter: "$queue/ruled",
+        qos: 1,
+        pattern: ConnectionPattern::Stays,
+    },
+    Role { name: "cloud", workload: Workload::Bridge, filter: NUMBERED, qos: 1, pattern: ConnectionPattern::Remote },
 ];
 
 pub(crate) fn persistent(id: &str) -> Connect {
@@ -147,7 +171,7 @@ pub(crate) struct Interrupted {
 impl Subscriber {
     fn subscribe(world: &mut World, role: &'static Role, node: usize) -> Self {
         let connect = persistent(role.name);
-        let connect = if role.habit == ConnectionPattern::Brief {
+        let connect = if role.pattern == ConnectionPattern::Brief {
             wire::connect(Version::V5, role.name).session_expiry(BRIEF_EXPIRY_S)
         } else {
             connect
@@ -158,7 +182,7 @@ impl Subscriber {
         world.until("a SUBACK", |world| {
             matches!(client.poll(world.steps), Some(Event::Answer { is_success: true, .. })).then_some(())
         });
-        if role.habit == ConnectionPattern::Away {
+        if role.pattern == ConnectionPattern::Away {
             client.hang_up();
         }
         Self {
@@ -180,7 +204,7 @@ impl Subscriber {
         let was_taken_over =
             self.closed_at.is_some_and(|closed_at| world.steps >= closed_at + LOST_MS * SECOND / 1_000);
         // An offline subscriber received nothing from its first node.
-        if (!is_return || was_taken_over) && self.role.habit != ConnectionPattern::Away {
+        if (!is_return || was_taken_over) && self.role.pattern != ConnectionPattern::Away {
             let steps = world.steps..=world.steps;
             self.moves.push(Move { is_return, node, steps, is_answered: false, arrivals: self.arrivals.len() });
         }
@@ -202,7 +226,7 @@ impl Subscriber {
         let expires_at = |(_, closed_at)| closed_at - 1 + u64::from(BRIEF_EXPIRY_S) * SECOND;
         let has_resumed = self.moves.iter().any(|moved| moved.is_answered);
         let is_late = self.first_close.map(expires_at).is_some_and(|step| now >= step);
-        self.role.habit == ConnectionPattern::Brief && !has_resumed && is_late
+        self.role.pattern == ConnectionPattern::Brief && !has_resumed && is_late
     }
 
     fn receive(&mut self, now: u64) {
@@ -251,7 +275,7 @@ impl Subscribers {
                 all.push(Subscriber::subscribe(
                     world,
                     role,
-                    if role.habit == ConnectionPattern::Remote { REMOTE } else { node },
+                    if role.pattern == ConnectionPattern::Remote { REMOTE } else { node },
                 ));
             }
         }
@@ -261,11 +285,11 @@ impl Subscribers {
     pub(crate) fn act(&mut self, world: &World) {
         for subscriber in &mut self.all {
             let is_back = subscriber.client.is_idle() && self.rng.one_in(SECOND / 5);
-            match subscriber.role.habit {
+            match subscriber.role.pattern {
                 ConnectionPattern::Moves(stay) if is_back || self.rng.one_in(stay) => {
                     subscriber.reconnect(world, self.rng.index(world.machines.len()));
                 }
-                ConnectionPattern::Brief if subscriber.client.is_idle() && subscriber.client.was_sent_away => {
+                ConnectionPattern::Brief if subscriber.client.is_idle() && subscriber.client.was_redirected => {
                     subscriber.reconnect(world, (subscriber.client.node + 1) % world.machines.len());
                 }
                 ConnectionPattern::Stays if is_back => subscriber.reconnect(world, subscriber.client.node),
@@ -275,18 +299,18 @@ impl Subscribers {
     }
 
     /// Reconnects all disconnected subscribers once the cluster is whole.
-    pub(crate) fn gather(&mut self, world: &World) {
+    pub(crate) fn reconnect_all(&mut self, world: &World) {
         if !world.is_fully_connected() {
             return;
         }
         let running = world.running();
         let may_return = |subscriber: &&mut Subscriber| {
-            subscriber.client.was_sent_away
-                || !matches!(subscriber.role.habit, ConnectionPattern::Brief | ConnectionPattern::Remote)
+            subscriber.client.was_redirected
+                || !matches!(subscriber.role.pattern, ConnectionPattern::Brief | ConnectionPattern::Remote)
         };
         for subscriber in self.all.iter_mut().filter(may_return).filter(|subscriber| subscriber.client.is_idle()) {
             let last = subscriber.client.node;
-            let stays = subscriber.role.habit == ConnectionPattern::Stays && running.contains(&last);
+            let stays = subscriber.role.pattern == ConnectionPattern::Stays && running.contains(&last);
             subscriber.reconnect(world, if stays { last } else { self.rng.pick(&running) });
         }
     }

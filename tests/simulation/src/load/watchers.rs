@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Steps between status polls.
-pub(crate) const LOOK: u64 = SECOND / 2;
+pub(crate) const SAMPLE_INTERVAL: u64 = SECOND / 2;
 
 /// Steps during which each watcher publishes a [`Workload::Stream`] message.
 pub(crate) const STREAM: Range<u64> = BEGIN + SECOND..BEGIN + 9 * SECOND;
@@ -29,13 +29,13 @@ const SUBSCRIBE_PID: u16 = u16::MAX;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ReportedPeerState {
     /// Connected, with no reported problems.
-    Well,
+    Healthy,
     /// Connected, with a disk or link problem.
-    Troubled,
+    Degraded,
     /// Connected, but messages are delayed by seconds.
     Slow,
     /// Silent or lost.
-    Away,
+    Unreachable,
 }
 
 /// One status sample from a node that is running and awake.
@@ -59,7 +59,7 @@ pub(crate) struct Watcher {
     pub(crate) beats: Vec<u64>,
     /// Beats received, each with its publisher's node.
     pub(crate) heard: BTreeSet<(usize, u64)>,
-    pub(crate) looks: Vec<StatusSample>,
+    pub(crate) samples: Vec<StatusSample>,
     /// Steps of the [`Workload::Stream`] messages in arrival order, by publisher node.
     pub(crate) streams: BTreeMap<usize, Vec<u64>>,
 }
@@ -67,7 +67,7 @@ pub(crate) struct Watcher {
 impl Watcher {
     pub(crate) fn receive(&mut self, world: &World, at: usize) {
         let now = world.steps;
-        if now.is_multiple_of(LOOK) {
+        if now.is_multiple_of(SAMPLE_INTERVAL) {
             self.sample(world, at);
         }
         if world.has(Workload::Stream) && self.subscribed_at.is_some() && STREAM.contains(&now) {
@@ -77,7 +77,7 @@ impl Watcher {
         while let Some(event) = self.client.poll(now) {
             match event {
                 Event::Answer { pid: SUBSCRIBE_PID, is_success: true } => self.subscribed_at = Some(now),
-                Event::Answer { pid, is_success: true } => self.beats.push(u64::from(pid) * LOOK),
+                Event::Answer { pid, is_success: true } => self.beats.push(u64::from(pid) * SAMPLE_INTERVAL),
                 Event::Message(message) => {
                     if let Some(from) = message.topic.strip_prefix("beat/") {
                         self.heard.insert((from.parse().unwrap(), message.text().parse().unwrap()));
@@ -99,7 +99,7 @@ impl Watcher {
     fn sample(&mut self, world: &World, at: usize) {
         if self.subscribed_at.is_some() {
             let beat = wire::publish(Version::V5, &format!("beat/{at}"), world.steps.to_string().as_bytes());
-            self.client.send(&beat.qos(1, (world.steps / LOOK) as u16).build());
+            self.client.send(&beat.qos(1, (world.steps / SAMPLE_INTERVAL) as u16).build());
         }
         if self.client.is_idle() && self.client.dial(world, at, wire::connect(Version::V5, "")) {
             self.client.send(&wire::subscribe(
@@ -109,7 +109,7 @@ impl Watcher {
             ));
         }
         if world.machines[at].process.as_ref().is_some_and(|process| process.slept().is_none()) {
-            self.looks.push(StatusSample { step: world.steps, listed: world.with(at, |node| status(world, node)) });
+            self.samples.push(StatusSample { step: world.steps, listed: world.with(at, |node| status(world, node)) });
         }
     }
 }
@@ -122,13 +122,13 @@ fn status(world: &World, node: &Node) -> BTreeMap<usize, ReportedPeerState> {
         let is_unsteady = peer.link.as_ref().is_some_and(|link| link.is_unsteady);
         let is_connected = peer.is_steady() && peer.link.as_ref().is_none_or(|link| !link.is_syncing);
         let state = if !is_connected {
-            ReportedPeerState::Away
+            ReportedPeerState::Unreachable
         } else if peer.link.as_ref().is_some_and(|link| link.is_slow) {
             ReportedPeerState::Slow
         } else if is_unsteady || peer.member.is_full || peer.member.is_unwritable {
-            ReportedPeerState::Troubled
+            ReportedPeerState::Degraded
         } else {
-            ReportedPeerState::Well
+            ReportedPeerState::Healthy
         };
         listed.insert(at, state);
     }

@@ -64,7 +64,7 @@ impl Wills {
 
 impl FailoverClient {
     /// Reconnects to the next node and returns the new connection.
-    pub(crate) fn move_on(self, world: &World) -> Connection {
+    pub(crate) fn reconnect_to_next_node(self, world: &World) -> Connection {
         drop(self.connection);
         world.dial((self.node + 1) % world.machines.len(), self.connect).unwrap()
     }

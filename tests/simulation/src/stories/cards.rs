@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Index of the node with the bad card.
-const SICK: usize = 0;
+const FAULTY: usize = 0;
 
 /// Runs a scenario for each cluster size and each disk error.
 fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
@@ -24,15 +24,15 @@ fn each(sizes: &[usize], scenario: fn(&mut World, Error)) {
 
 /// Breaks the card and waits for the node to notice.
 fn break_card(world: &mut World, error: Error) {
-    let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+    let mut publisher = world.connect(FAULTY, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
-    world.machines[SICK].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
+    world.machines[FAULTY].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
     publisher.send(&Publish { retain: true, ..wire::publish(Version::V5, "other", b"x") }.build());
-    world.until("the store has failed", |world| (!world.process(SICK).is_store_healthy()).then_some(()));
+    world.until("the store has failed", |world| (!world.process(FAULTY).is_store_healthy()).then_some(()));
 }
 
 fn repair_card(world: &mut World) {
-    world.machines[SICK].disk.set_fault(None);
+    world.machines[FAULTY].disk.set_fault(None);
     world.await_stores();
 }
 
@@ -83,9 +83,9 @@ fn expect(world: &mut World, subscriber: &mut Connection, numbers: Range<u16>) {
 #[ignore = "slow"]
 fn sessions_keep_working_on_node_with_bad_card() {
     each(&[2, 3], |world, error| {
-        let mut present = [1, 2].map(|qos| world.connect(SICK, persistent(&format!("{qos}")), &[("n/1", qos)]));
+        let mut present = [1, 2].map(|qos| world.connect(FAULTY, persistent(&format!("{qos}")), &[("n/1", qos)]));
         for id in ["moves", "stays"] {
-            world.connect(SICK, persistent(id), &[("n/1", 1)]).send(&wire::disconnect());
+            world.connect(FAULTY, persistent(id), &[("n/1", 1)]).send(&wire::disconnect());
         }
         let mut worker = world.connect(1, persistent("worker"), &[("$queue/jobs", 1)]);
         break_card(world, error);
@@ -105,12 +105,12 @@ fn sessions_keep_working_on_node_with_bad_card() {
             world.until("the node sends its client away", |_| subscriber.next()?.reason().filter(|code| *code == 0x9C));
         }
         repair_card(world);
-        let mut present = ["1", "2"].map(|id| world.connect(SICK, persistent(id), &[]));
+        let mut present = ["1", "2"].map(|id| world.connect(FAULTY, persistent(id), &[]));
         publish(world, 1, 21..31);
         for subscriber in &mut present {
             expect(world, subscriber, 21..31);
         }
-        let mut stayed = world.connect(SICK, persistent("stays"), &[]);
+        let mut stayed = world.connect(FAULTY, persistent("stays"), &[]);
         expect(world, &mut stayed, 1..31);
     });
 }
@@ -120,17 +120,17 @@ fn sessions_keep_working_on_node_with_bad_card() {
 #[ignore = "slow"]
 fn messages_not_stored_by_bad_card_survive_blackout() {
     each(&[2, 3], |world, error| {
-        let silent = world.connect(SICK, persistent("meter"), &[("n/1", 1)]);
+        let silent = world.connect(FAULTY, persistent("meter"), &[("n/1", 1)]);
         break_card(world, error);
         publish(world, world.all().end - 1, 1..11);
         world.run(SECOND);
         publish(world, 1, 11..21);
         world.all().for_each(|at| world.cut_power_losing_unsynced(at));
         drop(silent);
-        world.machines[SICK].disk.set_fault(None);
+        world.machines[FAULTY].disk.set_fault(None);
         world.all().for_each(|at| world.boot(at));
         world.await_fully_connected();
-        let mut meter = world.connect(SICK, persistent("meter"), &[]);
+        let mut meter = world.connect(FAULTY, persistent("meter"), &[]);
         expect(world, &mut meter, 1..21);
     });
 }
@@ -144,7 +144,7 @@ fn message_rejected_by_bad_card_goes_to_other_group_member() {
         let filter = [("$share/g/n/1", 1)];
         // Create enough sessions that the silent node is a follower for some of them.
         let mut members: Vec<_> =
-            (0..10).map(|index| world.connect(SICK, persistent(&format!("{index}")), &filter)).collect();
+            (0..10).map(|index| world.connect(FAULTY, persistent(&format!("{index}")), &filter)).collect();
         members.push(world.connect(3, persistent("healthy"), &filter));
         let mut publisher = world.connect(2, wire::connect(Version::V5, ""), &[]);
         break_card(world, error);
@@ -176,12 +176,12 @@ fn rejected_will_is_published_after_card_recovers() {
         };
         // A draining node does not take over wills.
         (1..world.all().end).for_each(|at| world.with(at, |node| node.cluster().unwrap().set_draining(true)));
-        let devices = ["back", "dead"].map(|id| device(world, SICK, id));
-        let mut watcher = world.connect(SICK, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
+        let devices = ["back", "dead"].map(|id| device(world, FAULTY, id));
+        let mut watcher = world.connect(FAULTY, wire::connect(Version::V5, ""), &[("n/dead", 1)]);
         break_card(world, error);
         drop(devices);
         assert_eq!(receive(world, &mut watcher, 1), ["dead"], "connected subscribers must not wait for the disk");
-        let mut back = device(world, SICK, "back");
+        let mut back = device(world, FAULTY, "back");
         let mut expected = vec!["dead"];
         // A cluster retains the will despite the bad card, so the device must overwrite it.
         if world.all().len() > 1 {
@@ -200,7 +200,7 @@ fn rejected_will_is_published_after_card_recovers() {
             world.run(SECOND / 4);
             assert_eq!(reader.next(), None, "unexpected will from a client that reconnected");
         }
-        let mut worker = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+        let mut worker = world.connect(FAULTY, wire::connect(Version::V5, ""), &[]);
         worker.send(&wire::subscribe(Version::V5, 1, &[("$queue/jobs", 1)]));
         assert_eq!(receive(world, &mut worker, 1), ["dead"]);
     });
@@ -213,12 +213,12 @@ fn rejected_will_is_published_after_card_recovers() {
 fn will_rejected_by_bad_card_survives_node_loss() {
     each(&[2, 3], |world, error| {
         let will = Will::new("n/1", b"dead").qos(1);
-        let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
+        let device = world.connect(FAULTY, wire::connect(Version::V5, "pump").will(will), &[]);
         let mut worker = world.connect(1, persistent("worker"), &[("$queue/jobs", 1)]);
         break_card(world, error);
         drop(device);
         world.run(2 * SECOND);
-        world.cut_power(SICK);
+        world.cut_power(FAULTY);
         assert_eq!(receive(world, &mut worker, 1), ["dead"]);
     });
 }
@@ -228,13 +228,13 @@ fn will_rejected_by_bad_card_survives_node_loss() {
 fn will_in_first_failed_commit_survives_node_loss() {
     each(&[2], |world, error| {
         let will = Will::new("n/1", b"dead").qos(1);
-        let device = world.connect(SICK, wire::connect(Version::V5, "pump").will(will), &[]);
+        let device = world.connect(FAULTY, wire::connect(Version::V5, "pump").will(will), &[]);
         drop(world.connect(1, persistent("worker"), &[("$queue/archive", 1)]));
         world.run(10 * SECOND);
-        world.machines[SICK].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
+        world.machines[FAULTY].disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error }));
         drop(device);
         world.run(2 * SECOND);
-        world.cut_power(SICK);
+        world.cut_power(FAULTY);
         let mut worker = world.connect(1, persistent("worker"), &[]);
         assert_eq!(receive(world, &mut worker, 1), ["dead"]);
     });
@@ -246,7 +246,7 @@ fn will_in_first_failed_commit_survives_node_loss() {
 fn value_delivered_from_bad_card_node_is_retained() {
     each(&[2], |world, error| {
         let retain = |world: &mut World, text: &str| {
-            let mut publisher = world.connect(SICK, wire::connect(Version::V5, ""), &[]);
+            let mut publisher = world.connect(FAULTY, wire::connect(Version::V5, ""), &[]);
             publisher.send(&wire::publish(Version::V5, "valve", text.as_bytes()).retain().qos(1, 1).build());
             world.until("a PUBACK", |_| publisher.next()).reason()
         };
@@ -272,17 +272,17 @@ fn value_delivered_from_bad_card_node_is_retained() {
 fn bad_card_rejects_subscription_changes() {
     const UNSPECIFIED_ERROR: u8 = 0x80;
     let world = &mut World::start(0, 1);
-    let mut early = world.connect(SICK, persistent("early"), &[]);
-    let mut late = world.connect(SICK, persistent("late"), &[("old", 1)]);
+    let mut early = world.connect(FAULTY, persistent("early"), &[]);
+    let mut late = world.connect(FAULTY, persistent("late"), &[("old", 1)]);
     world.run(SECOND);
     let fault = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio };
-    world.machines[SICK].disk.set_fault(Some(fault));
+    world.machines[FAULTY].disk.set_fault(Some(fault));
 
     // This is the commit from which the store learns of the fault.
     early.send(&wire::subscribe(Version::V5, 2, &[("new", 1)]));
     let answer = world.until("an answer", |_| early.next());
     assert!(matches!(answer, Packet::Disconnect { .. }), "{answer:?}");
-    let mut early = world.connect(SICK, persistent("early"), &[]);
+    let mut early = world.connect(FAULTY, persistent("early"), &[]);
     early.send(&wire::subscribe(Version::V5, 2, &[("new", 1)]));
     let answer = world.until("a SUBACK", |_| early.next());
     assert!(matches!(&answer, Packet::Suback { codes, .. } if codes[0] >= UNSPECIFIED_ERROR), "{answer:?}");
@@ -292,7 +292,7 @@ fn bad_card_rejects_subscription_changes() {
     assert!(matches!(&answer, Packet::Unsuback { codes, .. } if *codes == [UNSPECIFIED_ERROR]), "{answer:?}");
     // Subscriptions already on the card are still confirmed, so clients can connect and fetch their messages.
     drop(late);
-    world.connect(SICK, persistent("late"), &[("old", 1)]);
+    world.connect(FAULTY, persistent("late"), &[("old", 1)]);
 }
 
 /// Regression: the SUBACK was sent from memory. After a restart during the partition, an UNSUBSCRIBE on the far side
@@ -301,7 +301,7 @@ fn bad_card_rejects_subscription_changes() {
 fn bad_card_rejects_resubscribe_during_partition() {
     const QUOTA_EXCEEDED: u8 = 0x97;
     let world = &mut World::start(0, 2);
-    let mut client = world.connect(SICK, persistent("client"), &[("old", 1)]);
+    let mut client = world.connect(FAULTY, persistent("client"), &[("old", 1)]);
     let mut subscribe = |world: &mut World| {
         client.send(&wire::subscribe(Version::V5, 2, &[("old", 1)]));
         let Packet::Suback { codes, .. } = world.until("a SUBACK", |_| client.next()) else { panic!("no SUBACK") };
@@ -309,7 +309,7 @@ fn bad_card_rejects_resubscribe_during_partition() {
     };
     break_card(world, Error::Eio);
     assert_eq!(subscribe(world), [1]);
-    world.cut_off(SICK);
+    world.cut_off(FAULTY);
     world.run(4 * SECOND);
     assert_eq!(subscribe(world), [QUOTA_EXCEEDED]);
 }
@@ -319,12 +319,12 @@ fn bad_card_rejects_resubscribe_during_partition() {
 fn disconnect_cancels_will_stored_on_bad_card() {
     let world = &mut World::start(0, 2);
     let mut observer = world.connect(1, persistent("observer"), &[("gone", 1)]);
-    let mut device = world.connect(SICK, persistent("device").will(Will::new("gone", b"device").qos(1)), &[]);
+    let mut device = world.connect(FAULTY, persistent("device").will(Will::new("gone", b"device").qos(1)), &[]);
     break_card(world, Error::Eio);
     device.send(&wire::disconnect());
     world.run(2 * SECOND);
-    world.kill(SICK);
-    world.machines[SICK].disk.set_fault(None);
-    world.boot(SICK);
+    world.kill(FAULTY);
+    world.machines[FAULTY].disk.set_fault(None);
+    world.boot(FAULTY);
     assert_eq!(world.within(15 * SECOND, |_| observer.next()), None);
 }

@@ -109,7 +109,7 @@ fn pubrec_buffered_at_frozen_node_gets_pubrel() {
 /// the second message for a duplicate of the first.
 #[test]
 fn partitioned_nodes_start_with_different_packet_ids() {
-    let (mut world, _at_the_first_node) = start(3);
+    let (mut world, _first_connection) = start(3);
     world.cut_off(1);
     world.cut_off(2);
     world.run(4 * SECOND);
@@ -135,7 +135,7 @@ fn restart(world: &mut World, at: usize) {
 #[ignore = "slow"]
 fn leader_avoids_packet_ids_of_unreachable_former_leader() {
     for (nodes, former, present) in [(2, 0, 1), (2, 1, 0), (3, 2, 1)] {
-        let (mut world, _at_the_first_node) = start(nodes);
+        let (mut world, _first_connection) = start(nodes);
         world.all().for_each(|at| world.cut_off(at));
         let [orphan, new] = [former, present].map(|at| {
             world.connect(at, persistent("meter"), &[]);
@@ -151,7 +151,7 @@ fn leader_avoids_packet_ids_of_unreachable_former_leader() {
 /// client held the identifier again, while the leader considered it free.
 #[test]
 fn leader_avoids_packet_ids_that_lost_follower_may_resume() {
-    let (mut world, _before_the_restart) = start(2);
+    let (mut world, _old_connection) = start(2);
     restart(&mut world, 0);
     world.await_fully_connected();
     let mut meter = world.connect(0, persistent("meter"), &[]);

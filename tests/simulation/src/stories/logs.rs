@@ -128,19 +128,19 @@ fn node_restarting_alone_serves_its_last_record() {
 #[test]
 #[ignore = "slow"]
 fn readers_continue_on_node_dropped_from_chain() {
-    for sick in [0, 1] {
+    for faulty in [0, 1] {
         let world = &mut two_nodes_with_log();
         // A node with a full disk redirects all other clients.
-        let mut follower = world.connect(sick, world.operator(), &[("$log/history", 0)]);
-        append(world, sick, 1..=1);
+        let mut follower = world.connect(faulty, world.operator(), &[("$log/history", 0)]);
+        append(world, faulty, 1..=1);
         let full = Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::NoSpace };
-        world.machines[sick].disk.set_fault(Some(full));
-        append(world, 1 - sick, 2..=2);
+        world.machines[faulty].disk.set_fault(Some(full));
+        append(world, 1 - faulty, 2..=2);
         world.run(5 * SECOND);
-        world.cut_power(1 - sick);
-        world.machines[sick].disk.set_fault(None);
-        world.until("the store works", |world| world.process(sick).is_store_healthy().then_some(()));
-        append(world, sick, 3..=3);
+        world.cut_power(1 - faulty);
+        world.machines[faulty].disk.set_fault(None);
+        world.until("the store works", |world| world.process(faulty).is_store_healthy().then_some(()));
+        append(world, faulty, 3..=3);
         world.until("the new record", |_| match follower.next()? {
             Packet::Publish(record) => (parse_message_number(&record.payload) == 3).then_some(()),
             _ => None,

@@ -499,17 +499,17 @@ fn connected_client_keeps_subscriptions_after_remote_expiry() {
 
 #[test]
 fn expired_session_on_dead_node_is_eventually_removed() {
-    let an_hour_passes = |world: &mut World| {
+    let wait_an_hour = |world: &mut World| {
         world.spawn(0, |_| tokio::time::advance(Duration::from_secs(3600)));
     };
-    let the_node_is_forgotten = |world: &mut World| {
+    let forget_node = |world: &mut World| {
         world.command(0, "cluster", &json!({"command": "forget", "node": "node1"}));
     };
-    let the_client_returns = |world: &mut World| {
+    let reconnect_client = |world: &mut World| {
         let mut client = world.dial(0, persistent("brief")).unwrap();
         assert!(matches!(world.until("a CONNACK", |_| client.next()), Packet::Connack { session_present: false, .. }));
     };
-    for event in [an_hour_passes, the_node_is_forgotten, the_client_returns] {
+    for event in [wait_an_hour, forget_node, reconnect_client] {
         let world = &mut World::start(0, 2);
         let _client = world.connect(1, clean("brief").session_expiry(1), &[("orders", 1)]);
         world.cut_power(1);

@@ -2,9 +2,9 @@
 
 mod calls;
 mod cards;
-mod everyday;
 mod exchanges;
 mod exclusive;
+mod failover;
 mod groups;
 mod hostile;
 mod inbound;
@@ -17,11 +17,11 @@ mod placement;
 mod replacements;
 mod restarts;
 mod results;
+mod routine;
 mod schedules;
 mod session_ends;
-mod sickness;
 mod stubs;
-mod take_overs;
+mod unhealthy_nodes;
 mod wills;
 mod workers;
 

@@ -7,7 +7,7 @@ use primer_harness::wire::{self, Packet, Version};
 use crate::{
     load::persistent,
     rng::Rng,
-    schedule::EVERYDAY_FROM,
+    schedule::ROUTINE_FROM,
     sweep::number_from_env,
     world::{Connection, SECOND, World},
 };
@@ -97,6 +97,6 @@ fn replace_nodes(seed: u64) -> Vec<String> {
 #[ignore = "slow"]
 fn offline_sessions_keep_order_of_moving_publishers() {
     let seeds = 0..number_from_env("PRIMER_SEEDS").unwrap_or(6);
-    let violations: Vec<String> = seeds.flat_map(|seed| replace_nodes(seed + seed % 2 * EVERYDAY_FROM)).collect();
+    let violations: Vec<String> = seeds.flat_map(|seed| replace_nodes(seed + seed % 2 * ROUTINE_FROM)).collect();
     assert!(violations.is_empty(), "{violations:#?}");
 }

@@ -16,7 +16,7 @@ const JOB_COUNT: u32 = 20;
 const THIN_BYTES: usize = 5 * SLOW_BYTES;
 
 /// Ways to store the messages published to [`RESULTS`].
-const KEEPERS: [fn(&mut World); 2] = [bind_queue, subscribe_offline_client];
+const STORAGE_SETUPS: [fn(&mut World); 2] = [bind_queue, subscribe_offline_client];
 
 fn bind_queue(world: &mut World) {
     let definition = Definition { bind: vec![RESULTS.to_owned()], ..Definition::default() };
@@ -90,7 +90,7 @@ impl Outage {
 #[test]
 #[ignore = "slow"]
 fn follower_keeps_finished_jobs_until_results_arrive() {
-    for keeper in KEEPERS {
+    for keeper in STORAGE_SETUPS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(0), JOB_COUNT);
     }
 }
@@ -98,7 +98,7 @@ fn follower_keeps_finished_jobs_until_results_arrive() {
 #[test]
 #[ignore = "slow"]
 fn follower_drops_finished_jobs_once_results_arrive() {
-    for keeper in KEEPERS {
+    for keeper in STORAGE_SETUPS {
         assert_eq!(Outage::new(keeper, THIN_BYTES).jobs_after_death(40), 0);
     }
 }

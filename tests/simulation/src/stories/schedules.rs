@@ -11,9 +11,9 @@ use crate::{
 /// Runs the given faults, each on a node for a range of steps, and asserts that all invariants hold.
 #[track_caller]
 fn replay(seed: u64, nodes: usize, workloads: &[Workload], faults: &[(Fault, usize, Range<u64>)]) {
-    let spells = faults.iter().cloned().map(|(fault, node, steps)| ScheduledFault { fault, node, steps }).collect();
-    let schedule = Schedule { seed, nodes, workloads: workloads.iter().copied().collect(), spells };
-    assert!(run(&schedule, Observers::default()).is_empty(), "{}", crate::story::tell(&schedule));
+    let faults = faults.iter().cloned().map(|(fault, node, steps)| ScheduledFault { fault, node, steps }).collect();
+    let schedule = Schedule { seed, nodes, workloads: workloads.iter().copied().collect(), faults };
+    assert!(run(&schedule, Observers::default()).is_empty(), "{}", crate::story::run_with_logs(&schedule));
 }
 
 /// Does the same for a seed's full schedule.

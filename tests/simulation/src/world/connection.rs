@@ -4,7 +4,7 @@ use primer_harness::wire::{self, Packet};
 
 use super::{
     network::Socket,
-    trace::{Place, Trace},
+    trace::{Source, Trace},
 };
 
 pub(crate) struct Connection {
@@ -37,7 +37,7 @@ impl Connection {
             let bytes = self.socket.read(&mut buffer);
             self.is_closed = bytes.is_none();
             let bytes = bytes.filter(|bytes| !bytes.is_empty())?;
-            self.trace.note(Place::Client { from: self.machine }, bytes);
+            self.trace.note(Source::Client { from: self.machine }, bytes);
             self.input.extend(bytes);
         }
     }

@@ -36,7 +36,7 @@ use self::{
 };
 use crate::{
     rng::Rng,
-    schedule::{EVERYDAY_FROM, Workload, Workloads},
+    schedule::{ROUTINE_FROM, Workload, Workloads},
 };
 
 /// Simulated duration of one step.
@@ -100,7 +100,7 @@ impl World {
         let network = Network::new(Rng::new(seed, "network"), observers.trace.clone());
         let mut world = Self {
             seed,
-            zones: if seed % 4 == 3 || seed >= EVERYDAY_FROM { 2 } else { 1 },
+            zones: if seed % 4 == 3 || seed >= ROUTINE_FROM { 2 } else { 1 },
             steps: 0,
             workloads,
             rng: Rng::new(seed, "script"),

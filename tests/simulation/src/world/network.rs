@@ -19,7 +19,7 @@ use tokio::{
     sync::mpsc,
 };
 
-use super::trace::{Place, Trace};
+use super::trace::{Source, Trace};
 use crate::rng::Rng;
 
 /// Index of the machine that runs the broker at the far end of the bridge.
@@ -78,7 +78,7 @@ pub(crate) struct LinkFaults {
     /// Directions in which all traffic is blocked.
     pub(crate) cut: BTreeSet<(usize, usize)>,
     /// Directions in which large packets are dropped, as behind a tunnel that blocks ICMP.
-    pub(crate) narrow: BTreeSet<(usize, usize)>,
+    pub(crate) drops_large_packets: BTreeSet<(usize, usize)>,
     /// Bytes that each cable carries per step in each direction, or `None` for full speed.
     pub(crate) bandwidth: Option<usize>,
 }
@@ -143,9 +143,9 @@ impl Network {
             let Some(bytes) = sender.socket.read(&mut self.buffer[..budget]) else { return false };
             sender.stuck.extend_from_slice(bytes);
         }
-        let is_lost = sender.stuck.len() > SMALL_PACKET_BYTES && self.links.narrow.contains(&(from, to));
+        let is_lost = sender.stuck.len() > SMALL_PACKET_BYTES && self.links.drops_large_packets.contains(&(from, to));
         if !is_lost && !sender.stuck.is_empty() {
-            self.trace.note(Place::Cable { from, to }, &sender.stuck);
+            self.trace.note(Source::Cable { from, to }, &sender.stuck);
             receiver.socket.write(&sender.stuck);
             *self.traffic.entry((from, to)).or_default() += sender.stuck.len() + OVERHEAD_BYTES;
             sender.stuck.clear();

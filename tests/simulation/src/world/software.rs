@@ -35,7 +35,7 @@ pub(crate) const NUMBERED: &str = "n/#";
 pub(crate) const QUEUES: [&str; 2] = ["jobs", "archive"];
 
 /// Queue that the rule writes to.
-pub(crate) const RULED: &str = "ruled";
+pub(crate) const RULE_OUTPUT: &str = "ruled";
 
 /// Log of all numbered messages.
 pub(crate) const LOG: &str = "history";
@@ -124,7 +124,7 @@ pub(crate) fn start(configuration: Configuration<'_>) -> Result<(Broker, Parts),
         options.queues.extend(QUEUES.map(|name| (name.to_owned(), bound.clone())));
     }
     if workloads.contains(&Workload::Rule) {
-        options.queues.push((RULED.to_owned(), patient));
+        options.queues.push((RULE_OUTPUT.to_owned(), patient));
     }
     if workloads.contains(&Workload::Log) {
         options.logs.push((LOG.to_owned(), LogDefinition { bind, copies: log_copies, ..LogDefinition::default() }));

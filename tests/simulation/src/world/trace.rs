@@ -14,13 +14,13 @@ use crate::sim::Op;
 pub(crate) struct Event {
     /// Step at which it happened. Disk operations are recorded when their process ends.
     pub(crate) step: u64,
-    pub(crate) place: Place,
+    pub(crate) source: Source,
     pub(crate) len: usize,
     pub(crate) digest: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Place {
+pub(crate) enum Source {
     Cable { from: usize, to: usize },
     Client { from: usize },
     Disk { at: usize },
@@ -47,12 +47,12 @@ impl Trace {
         }
     }
 
-    pub(crate) fn note(&self, place: Place, bytes: &[u8]) {
+    pub(crate) fn note(&self, source: Source, bytes: &[u8]) {
         let Some(recording) = self.0.as_ref().filter(|_| !bytes.is_empty()) else { return };
         let mut hasher = DefaultHasher::new();
         bytes.hash(&mut hasher);
         let mut recording = recording.lock();
-        let event = Event { step: recording.step, place, len: bytes.len(), digest: hasher.finish() };
+        let event = Event { step: recording.step, source, len: bytes.len(), digest: hasher.finish() };
         recording.events.push(event);
     }
 
@@ -65,7 +65,7 @@ impl Trace {
                 Op::Write { file, offset, data } => [format!("{file} {offset} ").as_bytes(), &data].concat(),
                 other => format!("{other:?}").into_bytes(),
             };
-            self.note(Place::Disk { at }, &bytes);
+            self.note(Source::Disk { at }, &bytes);
         }
     }
 

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{device, listed, watch};
 use crate::access::{
     login::{NOT_AUTHORIZED, start},
-    place::Place,
+    test_dir::TestDir,
 };
 
 /// Returns a payload with timestamp 1 and a `bdSeq` metric (UInt64).
@@ -16,8 +16,8 @@ fn payload(bd_seq: u8) -> Vec<u8> {
 
 #[test]
 fn sparkplug_births_are_retained_and_drive_presence() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\nsparkplug = true");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\nsparkplug = true");
     let mut host = watch(&broker, "spBv1.0/g/NDEATH/#");
     let death = "spBv1.0/g/NDEATH/n";
     let mut edge = Client::v5_with(broker.addr(), "", |connect| connect.will(Will::new(death, &payload(2)).qos(1)));
@@ -50,8 +50,8 @@ fn sparkplug_births_are_retained_and_drive_presence() {
 /// Regression: an edge node without a will, or one that left with DISCONNECT, stayed online forever.
 #[test]
 fn disconnected_edge_node_goes_offline() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\nsparkplug = true");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\nsparkplug = true");
     let publish_births = |topics: &[&str]| {
         let mut edge = Client::v5(broker.addr(), "");
         topics

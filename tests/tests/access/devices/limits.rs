@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::{
-    Broker, Client, eventually, ran,
+    Broker, Client, cli, eventually,
     wire::{Version, connect, publish},
 };
 
 use super::{add, device, from};
 use crate::access::{
     login::{login, start},
-    place::Place,
+    test_dir::TestDir,
 };
 
 const QUOTA: Option<u8> = Some(0x97);
@@ -19,10 +19,10 @@ const BANNED: Option<u8> = Some(0x8A);
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn connections_are_limited_by_user_group_and_network() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let quotas = "['user *=1', 'user two=2', 'group pumps=1', 'address 127.0.0.8/30=1', 'address *=6']";
     let users = "[access]\nallow_anonymous = true\nusers = ['one:1', 'two:2']";
-    let broker = start(&place, &format!("{users}\n[devices]\nconnection_quotas = {quotas}"));
+    let broker = start(&dir, &format!("{users}\n[devices]\nconnection_quotas = {quotas}"));
     let pumps = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
     let plain = |id| connect(Version::V5, id);
     let admitted = [(2, login("a", "one", "1")), (2, login("b", "two", "2")), (3, login("c", "two", "2"))];
@@ -42,8 +42,8 @@ fn connections_are_limited_by_user_group_and_network() {
 
 #[test]
 fn group_members_share_publish_rate_without_loss() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\npublish_quotas = ['group pumps=50']");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\npublish_quotas = ['group pumps=50']");
     let ways = ["p1", "p2"].map(|id| login(id, id, &add(&broker, &format!("{id} --group pumps"))));
     let mut pumps = ways.map(|way| Client::open(broker.addr(), &way));
     let started = Instant::now();
@@ -59,8 +59,8 @@ fn group_members_share_publish_rate_without_loss() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn flood_briefly_delays_next_connection_from_same_address() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\npublish_quotas = ['address *=10']");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\npublish_quotas = ['address *=10']");
     let mut watcher = from(2, &broker, &connect(Version::V5, "")).expect("no limit");
     watcher.subscribe("last", 0);
     let flood = [publish(Version::V5, "t", b"").build().repeat(2_000), publish(Version::V5, "last", b"").build()];
@@ -81,7 +81,7 @@ fn duplicate_client_id_keeps_one_device_and_alarm_names_both() {
     let [.., mut stays] = turns;
     assert_eq!(from(2, &broker, &pump).err(), Some(0x9F));
     stays.ping();
-    let overview = ran::against(&broker, "top --once --json").stdout;
+    let overview = cli::against(&broker, "top --once --json").stdout;
     assert!(overview.contains("keeping the one at 127.0.0.3 and blocking the one at 127.0.0.2"), "{overview}");
     stays.disconnect();
     eventually("the client ID is free", || from(2, &broker, &pump).is_ok());
@@ -90,23 +90,23 @@ fn duplicate_client_id_keeps_one_device_and_alarm_names_both() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: loopback addresses other than 127.0.0.1")]
 fn bans_apply_immediately_survive_crash_and_expire() {
-    let place = Place::new();
-    let mut broker = start(&place, "[access]\nallow_anonymous = true\nusers = ['eve:eve']");
+    let dir = TestDir::new();
+    let mut broker = start(&dir, "[access]\nallow_anonymous = true\nusers = ['eve:eve']");
     let ways = [(2, connect(Version::V5, "a")), (2, login("b", "eve", "eve")), (9, connect(Version::V5, "c"))];
     let bans = ["a", "--user eve", "--address 127.0.0.9/30"];
     for ((host, way), ban) in ways.iter().zip(bans) {
         let mut client = from(*host, &broker, way).expect("the client is not banned yet");
-        assert!(ran::against(&broker, &format!("ban create {ban} --json")).json()["until_unix_ms"].is_u64());
+        assert!(cli::against(&broker, &format!("ban create {ban} --json")).json()["until_unix_ms"].is_u64());
         assert_eq!(client.expect_closed(), Some(0x98));
     }
     broker.restart();
-    ran::against(&broker, "ban ls").printed(0, &["127.0.0.8/30", "eve"]);
+    cli::against(&broker, "ban ls").printed(0, &["127.0.0.8/30", "eve"]);
     assert_eq!(device(&broker, "show a")["banned"], true);
     for ((host, way), ban) in ways.iter().zip(bans) {
         assert_eq!(from(*host, &broker, way).err(), BANNED);
-        ran::against(&broker, &format!("ban rm {ban} --json")).json();
+        cli::against(&broker, &format!("ban rm {ban} --json")).json();
         assert_eq!(from(*host, &broker, way).err(), None);
     }
-    ran::against(&broker, "ban create a --for 1s --json").json();
+    cli::against(&broker, "ban create a --for 1s --json").json();
     eventually("the ban has expired", || from(2, &broker, &ways[0].1).is_ok());
 }

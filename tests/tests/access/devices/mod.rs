@@ -8,7 +8,7 @@ mod registry;
 mod twins;
 
 use primer_harness::{
-    Broker, Client, Raw, ran,
+    Broker, Client, Raw, cli,
     wire::{Connect, Publish},
 };
 use serde_json::Value;
@@ -16,7 +16,7 @@ use serde_json::Value;
 /// Runs `primer device` and returns its JSON output.
 #[track_caller]
 fn device(broker: &Broker, words: &str) -> Value {
-    ran::against(broker, &format!("device {words} --json")).json()
+    cli::against(broker, &format!("device {words} --json")).json()
 }
 
 /// Adds a device and returns its secret.

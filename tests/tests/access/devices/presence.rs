@@ -9,7 +9,7 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, eventually, ran,
+    Broker, Client, cli, eventually,
     wire::{Version, Will, connect},
 };
 use serde_json::json;
@@ -17,7 +17,7 @@ use serde_json::json;
 use super::{body, device, listed, watch};
 use crate::access::{
     login::{NOT_AUTHORIZED, code, start, stop},
-    place::Place,
+    test_dir::TestDir,
 };
 
 /// Returns the device ID, `online` flag, number and reason from the next message.
@@ -87,8 +87,8 @@ fn new_subscriber_gets_all_presence_with_small_window() {
 #[ignore = "slow"]
 fn only_devices_that_do_not_reconnect_go_offline_after_restart() {
     for is_crash in [true, false] {
-        let place = Place::new();
-        let mut broker = start(&place, "[devices]\ngrace_period = '3s'");
+        let dir = TestDir::new();
+        let mut broker = start(&dir, "[devices]\ngrace_period = '3s'");
         let mut watcher = watch(&broker, "$device/#");
         let connections = ["away", "back"].map(|id| Client::v5(broker.addr(), id));
         assert_eq!([next(&mut watcher), next(&mut watcher)], ["away true 1 connected", "back true 1 connected"]);
@@ -116,9 +116,9 @@ fn only_devices_that_do_not_reconnect_go_offline_after_restart() {
 #[test]
 #[ignore = "slow"]
 fn presence_queue_gets_each_change_once_across_crashes() {
-    let place = Place::new();
-    let mut broker = start(&place, "[devices]\ngrace_period = '1s'\n[log]\nlevel = 'warn'");
-    ran::against(&broker, "queue create presence").printed(0, &[]);
+    let dir = TestDir::new();
+    let mut broker = start(&dir, "[devices]\ngrace_period = '1s'\n[log]\nlevel = 'warn'");
+    cli::against(&broker, "queue create presence").printed(0, &[]);
     let addr = broker.addr();
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
@@ -161,8 +161,8 @@ fn presence_queue_gets_each_change_once_across_crashes() {
 /// Regression: no counter showed that the queue had rejected a change.
 #[test]
 fn change_rejected_by_full_queue_is_counted_and_delivered() {
-    let place = Place::new();
-    let broker = start(&place, "[sys]\ninterval = 1\n[queues.presence]\nmax_messages = 1");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[sys]\ninterval = 1\n[queues.presence]\nmax_messages = 1");
     let mut watcher = watch(&broker, "$device/#");
     Client::v5(broker.addr(), "a").disconnect();
     assert_eq!([next(&mut watcher), next(&mut watcher)], ["a true 1 connected", "a false 2 normal"]);
@@ -171,8 +171,8 @@ fn change_rejected_by_full_queue_is_counted_and_delivered() {
 
 #[test]
 fn most_recent_unregistered_clients_are_kept() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\nmax_unregistered = 3");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\nmax_unregistered = 3");
     device(&broker, "create old --no-secret");
     let _online = Client::v5(broker.addr(), "first");
     for id in ["old", "z1", "y2", "x3", "w4", "v5"] {
@@ -186,9 +186,9 @@ fn most_recent_unregistered_clients_are_kept() {
 #[test]
 #[ignore = "slow"]
 fn user_with_most_unregistered_clients_is_evicted_first() {
-    let place = Place::new();
+    let dir = TestDir::new();
     let broker =
-        start(&place, "[devices]\nmax_unregistered = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
+        start(&dir, "[devices]\nmax_unregistered = 10\n[access]\nallow_anonymous = true\nusers = ['x:x', 'y:y']");
     let visit = |user: &str, id: &str| code(&broker, &connect(Version::V5, id).user(user).password(user.as_bytes()));
     assert_eq!(visit("y", "pump"), 0);
     (0..40).for_each(|number| assert_eq!(visit("x", &format!("x{number}")), 0));
@@ -198,9 +198,9 @@ fn user_with_most_unregistered_clients_is_evicted_first() {
 
 #[test]
 fn device_topics_are_ordinary_when_registry_is_disabled() {
-    let place = Place::new();
-    let broker = start(&place, "[devices]\nregistry = false");
+    let dir = TestDir::new();
+    let broker = start(&dir, "[devices]\nregistry = false");
     Client::v5(broker.addr(), "pump").publish_retained("$device/pump/presence", "own", 1);
     assert_eq!(watch(&broker, "$device/#").recv().text(), "own");
-    ran::against(&broker, "device ls").failed(1, &["without support for managing devices"]);
+    cli::against(&broker, "device ls").failed(1, &["without support for managing devices"]);
 }

@@ -1,7 +1,7 @@
 //! Tests operator-managed devices: secrets, groups, listing and removal.
 
 use primer_harness::{
-    Client, eventually, ran,
+    Client, cli, eventually,
     wire::{Version, Will, connect},
 };
 use serde_json::json;
@@ -9,25 +9,25 @@ use serde_json::json;
 use super::{add, device, listed, watch};
 use crate::access::{
     login::{NOT_AUTHORIZED, WRONG, code, login, may_write, start, stop, write},
-    place::Place,
     service::{Reply, Service},
     signer::{SECRET, Signer},
+    test_dir::TestDir,
 };
 
 const ACL: &str =
     "topic $CONTROL/#\ntopic read #\ntopic read $device/#\ngroup pumps\npattern pumps/%c\nuser line\ntopic line\n";
 const CONFIG: &str = "[access]\nallow_anonymous = true\nacl_file = 'acl'\nusers = ['van:van', 'eve:eve']\n";
 
-fn place() -> Place {
-    let place = Place::new();
-    write(&place, "acl", ACL);
-    place
+fn dir_with_acl() -> TestDir {
+    let dir = TestDir::new();
+    write(&dir, "acl", ACL);
+    dir
 }
 
 #[test]
 fn secret_grants_device_identity_and_groups_after_crash() {
-    let place = place();
-    let mut broker = start(&place, &format!("{CONFIG}[log]\nlevel = 'trace'"));
+    let dir = dir_with_acl();
+    let mut broker = start(&dir, &format!("{CONFIG}[log]\nlevel = 'trace'"));
     let added = add(&broker, "p1 --group pumps");
     let two = add(&broker, "p2 --user line");
     broker.restart();
@@ -47,15 +47,15 @@ fn secret_grants_device_identity_and_groups_after_crash() {
     }
     assert_eq!(code(&broker, &connect(Version::V5, mistyped).user(mistyped)), WRONG);
     assert_eq!(device(&broker, "show p1")["refusals"], 3);
-    let incidents = ran::against(&broker, "top --once --json").stdout;
+    let incidents = cli::against(&broker, "top --once --json").stdout;
     assert!(incidents.contains("(secret)"), "{incidents}");
     assert!(!(broker.stderr() + &incidents).contains(mistyped));
 }
 
 #[test]
 fn secret_or_group_change_disconnects_device_but_tag_does_not() {
-    let place = place();
-    let broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let broker = start(&dir, CONFIG);
     let mut squatter = Client::open(broker.addr(), &login("p1", "eve", "eve").clean(false).session_expiry(99));
     let old = add(&broker, "p1 --group pumps");
     assert_eq!(squatter.expect_closed(), Some(NOT_AUTHORIZED));
@@ -76,8 +76,8 @@ fn secret_or_group_change_disconnects_device_but_tag_does_not() {
 #[test]
 #[ignore = "slow"]
 fn delayed_messages_are_authorized_by_current_groups() {
-    let place = place();
-    let broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let broker = start(&dir, CONFIG);
     let ids = ["p1", "p2", "p3"];
     let secrets = ids.map(|id| add(&broker, &format!("{id} --group pumps")));
     for (id, secret) in ids.into_iter().zip(&secrets) {
@@ -90,13 +90,13 @@ fn delayed_messages_are_authorized_by_current_groups() {
     add(&broker, "p3 --group pumps");
     let _lines = ["p2", "p3"].map(|id| broker.wait_for_line(&format!("dropping delayed message client={id:?}")));
     assert!(!broker.stderr().contains(r#"dropping delayed message client="p1""#));
-    assert!(ran::against(&broker, "audit").stdout.contains("updateDevice p1 groups=[pumps,others] secret=true"));
+    assert!(cli::against(&broker, "audit").stdout.contains("updateDevice p1 groups=[pumps,others] secret=true"));
 }
 
 #[test]
 fn device_without_secret_gets_groups_via_authenticated_user() {
-    let place = place();
-    let broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let broker = start(&dir, CONFIG);
     device(&broker, "create v1 --no-secret --user van --group pumps");
     device(&broker, "create eve --no-secret --group pumps");
     assert_eq!(may_write(&mut Client::open(broker.addr(), &login("v1", "van", "van")), ["pumps/v1"]), [true]);
@@ -108,10 +108,10 @@ fn device_without_secret_gets_groups_via_authenticated_user() {
 #[test]
 #[ignore = "needs openssl"]
 fn secret_takes_precedence_and_jwt_or_hook_users_get_groups() {
-    let place = place();
+    let dir = dir_with_acl();
     let service = Service::start(Reply::With(200, json!({"result": "allow"}).to_string()));
-    let signer = Signer::with_secret(&place, SECRET);
-    let broker = start(&place, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
+    let signer = Signer::with_secret(&dir, SECRET);
+    let broker = start(&dir, &format!("{CONFIG}[jwt]\nsecret = '{SECRET}'\n[hook]\nurl = '{}'", service.url()));
     let secret = add(&broker, "p1 --group pumps");
     let token = |user| signer.token(&json!({"sub": user}));
     device(&broker, "create t1 --no-secret --user tim --group pumps");
@@ -137,8 +137,8 @@ fn secret_takes_precedence_and_jwt_or_hook_users_get_groups() {
 #[test]
 fn wrong_guesses_are_throttled_but_correct_secret_is_not() {
     const DELAY: &str = "delaying login after failed attempts";
-    let place = place();
-    let mut broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let mut broker = start(&dir, CONFIG);
     let secret = add(&broker, "p1");
     let guess = |broker: &_| assert_eq!(code(broker, &login("p1", "p1", "guess")), WRONG);
     (0..5).for_each(|_| guess(&broker));
@@ -153,8 +153,8 @@ fn wrong_guesses_are_throttled_but_correct_secret_is_not() {
 /// Regression: replacing a stolen secret published the will that the thief had set.
 #[test]
 fn new_secret_discards_will() {
-    let place = place();
-    let broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let broker = start(&dir, CONFIG);
     let mut watcher = watch(&broker, "pumps/#");
     for (id, change) in [("p1", "--new-secret"), ("p2", "--group pumps --group others")] {
         let secret = add(&broker, &format!("{id} --group pumps"));
@@ -168,8 +168,8 @@ fn new_secret_discards_will() {
 
 #[test]
 fn removing_device_discards_session_will_and_presence() {
-    let place = place();
-    let mut broker = start(&place, CONFIG);
+    let dir = dir_with_acl();
+    let mut broker = start(&dir, CONFIG);
     let secret = add(&broker, "p1 --group pumps");
     let resume = |secret: &str| login("p1", "p1", secret).clean(false).session_expiry(999);
     let mut pump = Client::open(broker.addr(), &resume(&secret).will(Will::new("pumps/p1", b"dead").retain()));
@@ -181,19 +181,19 @@ fn removing_device_discards_session_will_and_presence() {
     watch(&broker, "#").expect_no_publish_before_ping();
     assert_eq!((listed(&broker, ""), code(&broker, &resume(&secret))), (vec![], WRONG));
     assert!(!Client::open(broker.addr(), &resume(&add(&broker, "p1"))).session_present());
-    ran::against(&broker, "device rm p9").failed(1, &["device \"p9\" not found"]);
-    ran::against(&broker, "device create p2 p1").failed(1, &["\"p1\" already exists"]);
+    cli::against(&broker, "device rm p9").failed(1, &["device \"p9\" not found"]);
+    cli::against(&broker, "device create p2 p1").failed(1, &["\"p1\" already exists"]);
     assert_eq!(listed(&broker, ""), ["p1"]);
 }
 
 #[test]
 #[ignore = "slow"]
 fn device_ls_filters_and_pages_registered_and_seen_devices() {
-    let place = Place::new();
-    let mut broker = start(&place, "");
+    let dir = TestDir::new();
+    let mut broker = start(&dir, "");
     let ids: Vec<String> = (0..2_500).map(|number| format!("m{number:04}")).collect();
-    write(&place, "ids", &ids.join("\n"));
-    device(&broker, &format!("create --no-secret --file {}", place.path("ids")));
+    write(&dir, "ids", &ids.join("\n"));
+    device(&broker, &format!("create --no-secret --file {}", dir.path("ids")));
     device(&broker, "update m2400 --group late --tag hall=north");
     broker.restart();
     let mut online = Client::v311(broker.addr(), "m1000x");
@@ -202,7 +202,7 @@ fn device_ls_filters_and_pages_registered_and_seen_devices() {
     eventually("one device has disconnected", || listed(&broker, "--online") == ["m1000x"]);
     assert_eq!(listed(&broker, "--all"), [&ids[..1_001], &["m1000x".to_owned()], &ids[1_001..]].concat());
     assert_eq!(listed(&broker, "--all --registered"), ids);
-    ran::against(&broker, "device ls").said(0, &["the first 1000 devices"]);
+    cli::against(&broker, "device ls").assert_stderr(0, &["the first 1000 devices"]);
     for words in ["--offline --group late --since 1h", "--tag hall", "--tag hall=north", "*24*00"] {
         assert_eq!(listed(&broker, words), ["m2400"], "{words}");
     }
@@ -213,5 +213,5 @@ fn device_ls_filters_and_pages_registered_and_seen_devices() {
         [&shown["version"], &shown["messages"], &shown["enrolment"]],
         [&json!("3.1.1"), &json!(1), &json!("seen")]
     );
-    ran::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connection,"]);
+    cli::against(&broker, "device show m2400").printed(0, &["offline for", "hall=north", "1 connection,"]);
 }

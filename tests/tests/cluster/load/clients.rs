@@ -30,7 +30,7 @@ pub(super) const BRIDGE: &str = "bridge";
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) got: BTreeSet<Number>,
-    pub(super) doubled: Vec<Number>,
+    pub(super) duplicates: Vec<Number>,
     /// Messages that arrived after a later message from the same publisher.
     pub(super) late: BTreeSet<Number>,
 }
@@ -49,7 +49,7 @@ pub(super) struct Run {
     /// Nodes that are running.
     pub(super) alive: Mutex<Vec<SocketAddr>>,
     /// Broker at the far end of the bridge.
-    pub(super) far: Option<SocketAddr>,
+    pub(super) remote: Option<SocketAddr>,
     /// Each message and the node on which it was published.
     pub(super) sent: Mutex<BTreeMap<Number, SocketAddr>>,
     pub(super) acknowledged: Mutex<BTreeSet<Number>>,
@@ -70,7 +70,7 @@ pub(super) struct Run {
     pub(super) is_throttled: AtomicBool,
     /// True while redirected publishers should return to their original node.
     pub(super) is_returning: AtomicBool,
-    pub(super) has_enough: AtomicBool,
+    pub(super) stop_publishing: AtomicBool,
     pub(super) is_over: AtomicBool,
 }
 
@@ -87,7 +87,7 @@ pub(super) fn parse_message_number(text: &str) -> Option<Number> {
 impl Run {
     /// Returns the next packet, or `None` once the node is down or the test is over.
     fn next(&self, (raw, node): &mut (Raw, SocketAddr)) -> Option<Packet> {
-        while (lock(&self.alive).contains(node) || self.far == Some(*node)) && !self.is_over.load(Relaxed) {
+        while (lock(&self.alive).contains(node) || self.remote == Some(*node)) && !self.is_over.load(Relaxed) {
             match raw.recv_within(Duration::from_millis(50)) {
                 Received::Packet(bytes) => return Some(wire::parse(&bytes, true)),
                 Received::Closed => {
@@ -106,13 +106,13 @@ impl Run {
 
     fn connect(
         &self,
-        (turn, far): (usize, Option<SocketAddr>),
+        (turn, remote): (usize, Option<SocketAddr>),
         connect: &wire::Connect,
     ) -> Option<((Raw, SocketAddr), bool)> {
         eventually("a node is running", || !lock(&self.alive).is_empty() || self.is_over.load(Relaxed));
         let alive = lock(&self.alive);
         let started_at = Instant::now();
-        let node = far.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
+        let node = remote.or_else(|| alive.get(turn.checked_rem(alive.len())?).copied())?;
         let mut link = (Raw::connect(node), node);
         drop(alive);
         link.0.try_send(&connect.build()).ok()?;
@@ -134,7 +134,7 @@ impl Run {
     /// Publishes on one connection. Unacknowledged messages are not retried.
     pub(super) fn publish(&self, publisher: usize, turn: usize, number: &mut u64) -> Option<()> {
         let (mut link, _) = self.connect((turn, None), &wire::connect(Version::V5, ""))?;
-        while !self.has_enough.load(Relaxed) {
+        while !self.stop_publishing.load(Relaxed) {
             if self.is_returning.load(Relaxed) && !self.is_first_node_of(publisher, link.1) {
                 return None;
             }
@@ -172,9 +172,9 @@ impl Run {
 
     /// Receives on one connection. QoS 2 messages are counted on PUBREL, as in most client libraries.
     pub(super) fn receive(&self, id: &'static str, turn: usize, unreleased: &mut BTreeMap<u16, String>) -> Option<()> {
-        let place = (turn, self.far.filter(|_| id == BRIDGE));
+        let target = (turn, self.remote.filter(|_| id == BRIDGE));
         let (mut link, is_present) =
-            self.connect(place, &wire::connect(Version::V5, id).clean(false).session_expiry(3600))?;
+            self.connect(target, &wire::connect(Version::V5, id).clean(false).session_expiry(3600))?;
         assert!(is_present, "{id} lost its session");
         self.connections.fetch_add(1, Relaxed);
         let mut packets = 0;
@@ -196,7 +196,7 @@ impl Run {
                 if tally.got.insert(number) {
                     tally.late.extend(is_late.then_some(number));
                 } else {
-                    tally.doubled.push(number);
+                    tally.duplicates.push(number);
                 }
             }
             link.0.try_send(&answer).ok()?;
@@ -242,10 +242,10 @@ impl Drop for End<'_> {
         let count = acknowledged.len();
         let longest = *lock(&self.0.longest);
         println!("{count} acknowledged; longest PUBREC, CONNACK and take-over {longest:.2?}");
-        for (id, Tally { got, doubled, late }) in lock(&self.0.tallies).iter() {
+        for (id, Tally { got, duplicates, late }) in lock(&self.0.tallies).iter() {
             let out_of_order = late.intersection(&acknowledged).count();
             let lost: Vec<_> = acknowledged.difference(got).collect();
-            println!("{id}: {} lost, {} doubled, {out_of_order} out of order", lost.len(), doubled.len());
+            println!("{id}: {} lost, {} doubled, {out_of_order} out of order", lost.len(), duplicates.len());
             lost.iter().take(5).for_each(|number| println!("  {id} lacks {number:?}"));
         }
     }

@@ -112,8 +112,8 @@ impl Run {
 
     #[track_caller]
     pub(super) fn check_exactly_once(&self) {
-        let doubled = lock(&self.tallies)["exact"].doubled.clone();
-        assert_eq!(doubled, [], "duplicates at QoS 2, by publisher ({WILLS} for wills) and number");
+        let duplicates = lock(&self.tallies)["exact"].duplicates.clone();
+        assert_eq!(duplicates, [], "duplicates at QoS 2, by publisher ({WILLS} for wills) and number");
     }
 
     /// Checks that every node reads the same log, containing every message acknowledged so far, and each publish only

@@ -4,8 +4,8 @@ use std::{collections::BTreeSet, io::Read, process::Command};
 
 use primer_harness::{
     Broker, Client, SILENCE,
+    cli::against,
     port::free_port,
-    ran::against,
     wire::{self, Version, prop},
 };
 
@@ -39,7 +39,7 @@ pub(crate) fn await_voters(node: &Broker, count: usize) {
     });
 }
 
-fn lone(at: usize, more: &[&str]) -> Broker {
+fn start_standalone(at: usize, more: &[&str]) -> Broker {
     let own = cluster_args(&format!("node{at}"), free_port());
     Broker::with_args(&[&own.iter().map(String::as_str).collect::<Vec<_>>(), DATA, more].concat())
 }
@@ -151,9 +151,9 @@ fn publish_noise(node: &Broker) {
 #[ignore = "slow"]
 fn records_are_kept_while_any_replica_has_space() {
     for (limit, has_space) in [("500M", true), ("36M", false)] {
-        let head = lone(0, &["--disk-limit", "36M"]);
+        let head = start_standalone(0, &["--disk-limit", "36M"]);
         log(&head, "create l");
-        let _follower = lone(1, &["--disk-limit", limit, "--join", &invite(&head)]);
+        let _follower = start_standalone(1, &["--disk-limit", limit, "--join", &invite(&head)]);
         assert_eq!(await_chain(&head, 2), [0, 1]);
         publish_noise(&head);
         drop(head.wait_for_line("evicting oldest log records"));
@@ -185,14 +185,14 @@ fn log_without_replicas_waits_for_operator() {
 #[test]
 #[ignore = "slow"]
 fn standalone_broker_grows_and_witness_enables_failover() {
-    let mut first = lone(0, &[]);
-    let second = lone(1, &[]);
+    let mut first = start_standalone(0, &[]);
+    let second = start_standalone(1, &[]);
     for (node, name) in [(&first, "l"), (&second, "l"), (&second, "own")] {
         log(node, &format!("create {name}"));
         publish_numbers(node, &format!("$log/{name}"), 0..100);
     }
     json(&second, &["cluster", "join", &invite(&first)]);
-    let witness = lone(2, &["--set", "cluster.witness=true", "--join", &invite(&first)]);
+    let witness = start_standalone(2, &["--set", "cluster.witness=true", "--join", &invite(&first)]);
     await_voters(&first, 3);
     assert_eq!(await_chain(&first, 2), [0, 1]);
     eventually("no log is lost", || log(&first, "ls")["logs"][2]["name"] == "own");
@@ -210,8 +210,8 @@ fn standalone_broker_grows_and_witness_enables_failover() {
 #[test]
 #[ignore = "slow"]
 fn node_with_adopted_files_merges_new_records_on_join() {
-    let mut first = lone(0, &[]);
-    let second = lone(1, &["--join", &invite(&first)]);
+    let mut first = start_standalone(0, &[]);
+    let second = start_standalone(1, &["--join", &invite(&first)]);
     log(&first, "create l --max-bytes 1M");
     await_chain(&first, 2);
     publish_numbers(&first, "$log/l", 0..5_000);
@@ -349,8 +349,8 @@ fn outbox_keeps_acked_publishes_when_producer_moves() {
 /// Regression: the smaller store retried such a record forever, which stalled all logs on its node.
 #[test]
 fn record_too_large_for_smallest_store_is_rejected() {
-    let small = lone(0, &["--disk-limit", "36M"]);
-    let large = lone(1, &["--join", &invite(&small)]);
+    let small = start_standalone(0, &["--disk-limit", "36M"]);
+    let large = start_standalone(1, &["--join", &invite(&small)]);
     let nodes = [small, large];
     create(&nodes, "");
     assert_eq!(Client::v5(nodes[1].addr(), "").publish("t", vec![0; 900_000], 1), 0x99);

@@ -8,7 +8,7 @@ mod selecting;
 
 use std::ops::Range;
 
-use primer_harness::{Broker, Client, Publish, ran::against, wire::prop};
+use primer_harness::{Broker, Client, Publish, cli::against, wire::prop};
 use serde_json::Value;
 
 use crate::cluster::fixture::eventually;
@@ -28,9 +28,9 @@ pub(crate) fn records(node: &Broker) -> Vec<(u64, String)> {
     let row = |record: Value| {
         (record["offset"].as_u64().unwrap_or(NO_OFFSET), record["text"].as_str().expect("a text").to_owned())
     };
-    let ran = against(node, "log read l --json");
-    assert_eq!(ran.code, Some(0), "{}", ran.stderr);
-    ran.stdout.lines().map(|line| row(serde_json::from_str(line).expect("JSON"))).collect()
+    let output = against(node, "log read l --json");
+    assert_eq!(output.code, Some(0), "{}", output.stderr);
+    output.stdout.lines().map(|line| row(serde_json::from_str(line).expect("JSON"))).collect()
 }
 
 fn numbered(offsets: Range<u64>) -> Vec<(u64, String)> {

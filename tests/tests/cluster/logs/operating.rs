@@ -2,8 +2,8 @@
 
 use primer_harness::{
     Broker, Client, ScratchDir,
+    cli::{against, run},
     http::Http,
-    ran::{against, run},
 };
 
 use super::{DUPLICATE, damage, files, header, log, lose_store, numbered, produce, records};
@@ -39,7 +39,7 @@ fn log_commands_report_results_and_errors() {
     let scratch = ScratchDir::new("logs");
     scratch.write("p.toml", "[logs.l]\nage = 1\ncopies = 0");
     run(&["serve", "-c", &scratch.arg("p.toml")], b"")
-        .said(1, &["p.toml:2", "unknown setting", "p.toml:3", "between 1 and 5"]);
+        .assert_stderr(1, &["p.toml:2", "unknown setting", "p.toml:3", "between 1 and 5"]);
 }
 
 #[test]

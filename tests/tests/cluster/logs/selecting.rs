@@ -1,6 +1,6 @@
 //! Reading part of a log: filters, permissions, the last record per topic, CSV export and a group's dead letters.
 
-use primer_harness::{Broker, Client, SILENCE, ScratchDir, ran::against};
+use primer_harness::{Broker, Client, SILENCE, ScratchDir, cli::against};
 
 use super::{header, log};
 use crate::cluster::fixture::{Cluster, DATA, eventually, publish_numbers, queue_info, resume, worker};
@@ -124,8 +124,8 @@ fn reader_receives_only_authorized_topics() {
     );
     assert_eq!(members[0].subscribe("$dead/$log/l", 1), 0x87, "must be denied: dead letters can have any topic");
     for command in ["read", "last"] {
-        let ran = against(&broker, &format!("log {command} l --raw -u x -P secret"));
-        assert_eq!((&*ran.stdout, ran.stderr.contains("do not have read access")), ("own\n", true));
+        let output = against(&broker, &format!("log {command} l --raw -u x -P secret"));
+        assert_eq!((&*output.stdout, output.stderr.contains("do not have read access")), ("own\n", true));
     }
 }
 

@@ -66,13 +66,13 @@ const PUBLISHERS: [(&str, Version, u8); 4] =
     [("p1-311", Version::V311, 1), ("p1-5", Version::V5, 1), ("p2-311", Version::V311, 2), ("p2-5", Version::V5, 2)];
 
 const SUBSCRIBERS: [(&str, Version, u8, SubscriberBehavior); 7] = [
-    ("away-1", Version::V5, 1, SubscriberBehavior::Away),
-    ("away-2", Version::V5, 2, SubscriberBehavior::Away),
-    ("away-2-311", Version::V311, 2, SubscriberBehavior::Away),
-    ("here-1", Version::V311, 1, SubscriberBehavior::Here),
-    ("here-2", Version::V5, 2, SubscriberBehavior::Here),
-    ("now-1", Version::V5, 1, SubscriberBehavior::NowAndThen),
-    ("now-2", Version::V311, 2, SubscriberBehavior::NowAndThen),
+    ("away-1", Version::V5, 1, SubscriberBehavior::Offline),
+    ("away-2", Version::V5, 2, SubscriberBehavior::Offline),
+    ("away-2-311", Version::V311, 2, SubscriberBehavior::Offline),
+    ("here-1", Version::V311, 1, SubscriberBehavior::Online),
+    ("here-2", Version::V5, 2, SubscriberBehavior::Online),
+    ("now-1", Version::V5, 1, SubscriberBehavior::Intermittent),
+    ("now-2", Version::V311, 2, SubscriberBehavior::Intermittent),
 ];
 
 #[test]
@@ -199,9 +199,9 @@ fn report(plan: &KillPlan, sent: &[Sent], received: &[Received], took: Duration)
     }
     let count: u64 = sent.iter().map(|sent| sent.count).sum();
     let connections: u64 = sent.iter().map(|sent| sent.connections).sum();
-    let again: u64 = sent.iter().map(|sent| sent.again).sum();
+    let resent: u64 = sent.iter().map(|sent| sent.resent).sum();
     println!(
-        "{}: {} rounds, {count} published and acknowledged ({again} packets sent again), {delivered} delivered to {} \
+        "{}: {} rounds, {count} published and acknowledged ({resent} packets sent again), {delivered} delivered to {} \
          subscribers, {} faults, {twice} copies at QoS 1, {connections} connections of publishers, {:.1} s",
         plan.name,
         plan.rounds,

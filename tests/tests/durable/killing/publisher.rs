@@ -18,7 +18,7 @@ use super::link::{FallibleConnection, RecvOutcome, WaitDeadline, persistent_conn
 const WINDOW: usize = 12;
 
 /// Pause after each batch. The broker reads the offline clients' backlog on every start, and debug builds are slow.
-const REST: Duration = Duration::from_millis(35);
+const BATCH_PAUSE: Duration = Duration::from_millis(35);
 
 /// How long to wait for acknowledgments before sending more messages.
 const ACK_WAIT: Duration = Duration::from_millis(4);
@@ -34,7 +34,7 @@ pub(super) struct Publisher {
     next: u64,
     last_pid: u16,
     /// Packet identifiers and numbers of the messages that are neither acknowledged nor rejected, in send order.
-    under_way: VecDeque<(u16, u64)>,
+    in_flight: VecDeque<(u16, u64)>,
     /// Messages that the broker rejected while shutting down. They are published again.
     refused: BTreeSet<u64>,
     late: BTreeSet<u64>,
@@ -43,7 +43,7 @@ pub(super) struct Publisher {
     acknowledged: BTreeSet<u64>,
     was_connected: bool,
     connections: u64,
-    again: u64,
+    resent: u64,
 }
 
 /// A publisher's result. Every message numbered below `count` was acknowledged.
@@ -54,7 +54,7 @@ pub(super) struct Sent {
     pub(super) count: u64,
     pub(super) connections: u64,
     /// Number of resent packets.
-    pub(super) again: u64,
+    pub(super) resent: u64,
     /// Messages that were rejected at some point. Later messages may have overtaken their retry.
     pub(super) late: BTreeSet<u64>,
 }
@@ -67,14 +67,14 @@ impl Publisher {
             qos,
             next: 0,
             last_pid: 0,
-            under_way: VecDeque::new(),
+            in_flight: VecDeque::new(),
             refused: BTreeSet::new(),
             late: BTreeSet::new(),
             released: VecDeque::new(),
             acknowledged: BTreeSet::new(),
             was_connected: false,
             connections: 0,
-            again: 0,
+            resent: 0,
         }
     }
 
@@ -91,13 +91,13 @@ impl Publisher {
             }
         }
         assert_eq!(self.acknowledged.len() as u64, self.next, "{}", self.id);
-        let Self { id, qos, next: count, connections, again, late, .. } = self;
-        Sent { id, qos, count, connections, again, late }
+        let Self { id, qos, next: count, connections, resent, late, .. } = self;
+        Sent { id, qos, count, connections, resent, late }
     }
 
     fn is_done(&self, run_state: &KillRunState) -> bool {
         run_state.is_over.load(Ordering::Relaxed)
-            && self.under_way.is_empty()
+            && self.in_flight.is_empty()
             && self.released.is_empty()
             && self.refused.is_empty()
     }
@@ -115,17 +115,17 @@ impl Publisher {
             if !self.send_new(link, run_state) || !self.process_acks(link) {
                 return;
             }
-            std::thread::sleep(REST);
-            if self.under_way.len() >= WINDOW {
+            std::thread::sleep(BATCH_PAUSE);
+            if self.in_flight.len() >= WINDOW {
                 deadline.check(|| format!("{} waits for its acknowledgements: {self:?}", self.id));
             }
         }
     }
 
     fn resend_unacked(&mut self, link: &mut FallibleConnection) -> bool {
-        self.again += (self.released.len() + self.under_way.len()) as u64;
+        self.resent += (self.released.len() + self.in_flight.len()) as u64;
         let releases = self.released.iter().map(|pid| wire::pubrel(*pid));
-        let publishes = self.under_way.iter().map(|(pid, number)| self.packet(*pid, *number).dup().build());
+        let publishes = self.in_flight.iter().map(|(pid, number)| self.packet(*pid, *number).dup().build());
         let all: Vec<u8> = releases.chain(publishes).flatten().collect();
         all.is_empty() || link.send(&all)
     }
@@ -135,7 +135,7 @@ impl Publisher {
     }
 
     fn send_new(&mut self, link: &mut FallibleConnection, run_state: &KillRunState) -> bool {
-        while self.under_way.len() < WINDOW {
+        while self.in_flight.len() < WINDOW {
             let number = match self.refused.pop_first() {
                 Some(number) => number,
                 None if run_state.is_over.load(Ordering::Relaxed) => return true,
@@ -145,7 +145,7 @@ impl Publisher {
                 }
             };
             let pid = self.free_pid();
-            self.under_way.push_back((pid, number));
+            self.in_flight.push_back((pid, number));
             if !link.send(&self.packet(pid, number).build()) {
                 return false;
             }
@@ -157,7 +157,7 @@ impl Publisher {
         loop {
             self.last_pid = self.last_pid.checked_add(1).unwrap_or(1);
             let pid = self.last_pid;
-            if !self.released.contains(&pid) && self.under_way.iter().all(|(used, _)| *used != pid) {
+            if !self.released.contains(&pid) && self.in_flight.iter().all(|(used, _)| *used != pid) {
                 return pid;
             }
         }
@@ -176,7 +176,7 @@ impl Publisher {
                 }
                 RecvOutcome::Packet(other) => panic!("{} received {other:02x?}", self.id),
             }
-            if self.under_way.len() < WINDOW / 2 {
+            if self.in_flight.len() < WINDOW / 2 {
                 return true;
             }
         }
@@ -191,10 +191,10 @@ impl Publisher {
         }
         let wanted = if self.qos == 1 { Ack::Puback } else { Ack::Pubrec };
         assert_eq!(kind, wanted, "{}", self.id);
-        let Some(at) = self.under_way.iter().position(|(used, _)| *used == pid) else {
+        let Some(at) = self.in_flight.iter().position(|(used, _)| *used == pid) else {
             panic!("{} received {kind:?} for unknown packet identifier {pid}", self.id);
         };
-        let Some((_, number)) = self.under_way.remove(at) else { return true };
+        let Some((_, number)) = self.in_flight.remove(at) else { return true };
         if reason >= 0x80 {
             assert_eq!(reason, 0x83, "{} was rejected for a reason other than shutdown", self.id);
             self.refused.insert(number);

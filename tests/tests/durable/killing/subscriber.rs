@@ -23,9 +23,9 @@ const QUIET: Duration = Duration::from_millis(400);
 /// When a subscriber is connected during the run. All subscribers connect at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SubscriberBehavior {
-    Here,
-    Away,
-    NowAndThen,
+    Online,
+    Offline,
+    Intermittent,
 }
 
 #[derive(Debug)]
@@ -63,9 +63,9 @@ impl Subscriber {
             if published > 0 {
                 let deadline = deadline.get_or_insert_with(|| WaitDeadline::new(FINISH));
                 deadline.check(|| format!("{} has {} of {published}", self.received.id, self.received.distinct()));
-            } else if self.behavior != SubscriberBehavior::Here {
+            } else if self.behavior != SubscriberBehavior::Online {
                 std::thread::sleep(self.random.duration_below(Duration::from_millis(200)));
-                if self.behavior == SubscriberBehavior::Away {
+                if self.behavior == SubscriberBehavior::Offline {
                     continue;
                 }
             }
@@ -86,7 +86,7 @@ impl Subscriber {
     fn serve(&mut self, link: &mut FallibleConnection, run_state: &KillRunState) -> bool {
         let stay = WaitDeadline::new(FINISH);
         let mut packets_left =
-            if self.behavior == SubscriberBehavior::NowAndThen { 1 + self.random.below(300) } else { u64::MAX };
+            if self.behavior == SubscriberBehavior::Intermittent { 1 + self.random.below(300) } else { u64::MAX };
         loop {
             let published = run_state.published.load(Ordering::Relaxed);
             let packet = match link.recv(QUIET) {

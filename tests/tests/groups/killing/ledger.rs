@@ -16,7 +16,7 @@ const REPORTED_MAX: usize = 5;
 type Key = (String, u64);
 
 #[derive(Debug, Default)]
-struct Of {
+struct GroupLedger {
     /// Delivered messages, in arrival order.
     delivered: Vec<Key>,
     /// When each message was last acknowledged, and by which consumer.
@@ -33,8 +33,8 @@ struct Inner {
     sent: u64,
     /// When the broker was killed (`None`) or a consumer left with unread packets. Acknowledgments sent just before may
     /// be lost.
-    breaks: Vec<(Instant, Option<&'static str>)>,
-    groups: BTreeMap<String, Of>,
+    interruptions: Vec<(Instant, Option<&'static str>)>,
+    groups: BTreeMap<String, GroupLedger>,
     plain: BTreeSet<Key>,
 }
 
@@ -54,7 +54,7 @@ impl Ledger {
     }
 
     pub(super) fn record_interruption(&self, consumer: Option<&'static str>) {
-        self.with(|inner| inner.breaks.push((Instant::now(), consumer)));
+        self.with(|inner| inner.interruptions.push((Instant::now(), consumer)));
     }
 
     pub(super) fn record_publish_attempt(&self) {
@@ -72,7 +72,7 @@ impl Ledger {
             let of = inner.groups.entry(group.to_owned()).or_default();
             if let Some((acked, consumer)) = of.acked.get(&key) {
                 // An acknowledgment is guaranteed only if no interruption followed shortly after it.
-                let may_be_lost = inner.breaks.iter().any(|(at, of)| {
+                let may_be_lost = inner.interruptions.iter().any(|(at, of)| {
                     of.is_none_or(|of| of == *consumer) && *at >= *acked && at.duration_since(*acked) < DURABLE_AFTER
                 });
                 if !may_be_lost {
@@ -90,7 +90,7 @@ impl Ledger {
         self.with(|inner| {
             // A slow consumer keeps acknowledging the messages in its socket after the kill, but those acknowledgments
             // never arrive.
-            if inner.breaks.iter().any(|(at, of)| of.is_none() && *at >= connected_at) {
+            if inner.interruptions.iter().any(|(at, of)| of.is_none() && *at >= connected_at) {
                 return;
             }
             inner.groups.entry(group.to_owned()).or_default().acked.insert(key, (Instant::now(), consumer));
@@ -134,7 +134,7 @@ impl Ledger {
                     faults.push(format!(
                         "{group}: {} lost: {}",
                         lost.len(),
-                        describe_losses(&lost, &inner.acknowledged, &inner.breaks)
+                        describe_losses(&lost, &inner.acknowledged, &inner.interruptions)
                     ));
                 }
             }
@@ -154,7 +154,7 @@ impl Ledger {
                 faults.push(format!(
                     "plain: {} lost: {}",
                     plain.len(),
-                    describe_losses(&plain, &inner.acknowledged, &inner.breaks)
+                    describe_losses(&plain, &inner.acknowledged, &inner.interruptions)
                 ));
             }
             println!(
@@ -175,9 +175,9 @@ impl Ledger {
 fn describe_losses(
     lost: &[&Key],
     acknowledged: &BTreeMap<Key, Instant>,
-    breaks: &[(Instant, Option<&'static str>)],
+    interruptions: &[(Instant, Option<&'static str>)],
 ) -> String {
-    let kills: Vec<Instant> = breaks.iter().filter(|(_, of)| of.is_none()).map(|(at, _)| *at).collect();
+    let kills: Vec<Instant> = interruptions.iter().filter(|(_, of)| of.is_none()).map(|(at, _)| *at).collect();
     let describe = |key: &&Key| {
         let at = acknowledged[*key];
         let next = kills.iter().position(|kill| *kill > at);

@@ -145,19 +145,19 @@ fn prepare(broker: &Broker) {
 /// Waits until all messages are handled, and fails if the consumers stall. The publishers run at full speed, so the
 /// backlog size depends on the machine and a fixed timeout wouldn't work.
 fn await_drain(broker: &Broker) {
-    let mut backlog = left(broker);
+    let mut backlog = remaining_messages(broker);
     while backlog > 0 {
         let before = backlog;
         eventually(&format!("one of {before} messages is handled"), || {
             std::thread::sleep(Duration::from_millis(100));
-            backlog = left(broker);
+            backlog = remaining_messages(broker);
             backlog < before
         });
     }
 }
 
 /// Returns the number of messages that some group still has to process.
-fn left(broker: &Broker) -> u64 {
+fn remaining_messages(broker: &Broker) -> u64 {
     let mut client = Client::v5(broker.addr(), "operator");
     let info = command(&mut client, &json!({"command": "getQueue", "name": "jobs"}));
     client.disconnect();

@@ -7,7 +7,7 @@ use crate::{
     sim::{Error, Fault, What},
     world::{
         Observers, SECOND, World,
-        trace::{Place, Trace},
+        trace::{Source, Trace},
     },
 };
 
@@ -16,12 +16,12 @@ type NodeFault = fn(&mut World, usize);
 
 /// Makes a node unhealthy, with a publisher and a subscriber on the two other nodes. Returns the latency of each PUBACK
 /// in steps.
-fn waits(sick: usize, inject_fault: NodeFault) -> Vec<u64> {
+fn puback_latencies(faulty: usize, inject_fault: NodeFault) -> Vec<u64> {
     let mut world = World::start(0, 3);
     world.connect(0, persistent("meter"), &[("tariff", 1)]).send(&wire::disconnect());
-    let mut publisher = world.connect(3 - sick, wire::connect(Version::V5, ""), &[]);
+    let mut publisher = world.connect(3 - faulty, wire::connect(Version::V5, ""), &[]);
     world.run(SECOND);
-    inject_fault(&mut world, sick);
+    inject_fault(&mut world, faulty);
     let publish = |pid| {
         let start_step = world.steps;
         publisher.send(&wire::publish(Version::V5, "tariff", b"night").qos(1, pid).build());
@@ -44,17 +44,20 @@ fn unhealthy_node_delays_other_clients_only_once() {
         // Publishers wait for the follower's sync until its disk is considered hung, which takes 3 s.
         ("stuck disk", |world, at| world.machines[at].set_disk_hangs(true), 4 * SECOND),
     ];
-    let mut has_hit_the_follower = false;
+    let mut has_hit_follower = false;
     for (name, inject_fault, pause_max) in faults {
         // One of the two nodes is the follower.
-        for sick in [1, 2] {
-            let waits = waits(sick, inject_fault);
-            let long: Vec<u64> = waits.iter().copied().filter(|steps| *steps > SECOND / 2).collect();
-            assert!(long.len() <= 1 && long.iter().all(|steps| *steps < pause_max), "{name}, node {sick}: {waits:?}");
-            has_hit_the_follower |= !long.is_empty();
+        for faulty in [1, 2] {
+            let latencies = puback_latencies(faulty, inject_fault);
+            let long: Vec<u64> = latencies.iter().copied().filter(|steps| *steps > SECOND / 2).collect();
+            assert!(
+                long.len() <= 1 && long.iter().all(|steps| *steps < pause_max),
+                "{name}, node {faulty}: {latencies:?}"
+            );
+            has_hit_follower |= !long.is_empty();
         }
     }
-    assert!(has_hit_the_follower);
+    assert!(has_hit_follower);
 }
 
 /// Regression: publishers on healthy nodes waited for as long as the disk hung, and the status did not report it.
@@ -161,7 +164,7 @@ fn both_ends_report_congested_link_as_slow() {
         publisher.send(&wire::publish(Version::V5, "pictures", &[7; 8 << 10]).qos(1, pid).build());
     }
     world.step();
-    let _waiting_at_the_far_end = world.dial(1, wire::connect(Version::V5, ""));
+    let _pending_connection = world.dial(1, wire::connect(Version::V5, ""));
     assert!(world.within(10 * SECOND, |world| (slow_ends(world) == [true; 2]).then_some(())).is_some());
     assert!(!world.stop_blockers(0).is_empty());
     world.heal();
@@ -208,7 +211,7 @@ fn leader_with_hung_disk_does_not_fetch_backlog() {
     }
     let events = trace.events();
     let sent: usize =
-        events.iter().filter(|event| event.place == Place::Cable { from: 1, to: 0 }).map(|event| event.len).sum();
+        events.iter().filter(|event| event.source == Source::Cable { from: 1, to: 0 }).map(|event| event.len).sum();
     assert!(sent < 3 * BYTES * usize::from(MESSAGES), "{sent} bytes");
 
     world.machines[0].set_disk_hangs(false);

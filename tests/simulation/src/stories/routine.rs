@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::{
     load::{numbers::parse_message_number, persistent},
-    schedule::{EVERYDAY_FROM, Workload},
+    schedule::{ROUTINE_FROM, Workload},
     sim::{Error, Fault, What},
     survey::read_log,
     world::{Connection, Observers, SECOND, World, software::NUMBERED},
@@ -106,14 +106,14 @@ fn short_outage_does_not_recopy_old_data() {
         world.until("the broker has stopped", |_| stopping.is_finished().then_some(()));
         world.kill(at);
     };
-    let absences: [fn(&mut World, usize); 3] = [stall, stop, World::cut_power];
-    for seed in [0, EVERYDAY_FROM] {
+    let outages: [fn(&mut World, usize); 3] = [stall, stop, World::cut_power];
+    for seed in [0, ROUTINE_FROM] {
         let world = &mut with_backlog(seed);
         let mut count = 2000;
-        for (kind, go_away) in absences.into_iter().enumerate() {
+        for (kind, start_outage) in outages.into_iter().enumerate() {
             for at in world.all() {
                 let traffic = measure_traffic(world, |world| {
-                    go_away(world, at);
+                    start_outage(world, at);
                     publish_at(world, (at + 1) % 3, count..count + 10);
                     world.run(5 * SECOND);
                     world.boot(at);
@@ -154,7 +154,7 @@ fn old_data_is_re_replicated_after_grace_period() {
 #[ignore = "slow"]
 fn each_zone_has_all_data_after_zone_partition_heals() {
     for lost_zone in 0..2 {
-        let world = &mut start(EVERYDAY_FROM, 6, &[Workload::Queues, Workload::Log]);
+        let world = &mut start(ROUTINE_FROM, 6, &[Workload::Queues, Workload::Log]);
         drop(world.connect(0, persistent("van"), &[(NUMBERED, 1)]));
         let pairs = world.all().flat_map(|from| world.all().map(move |to| (from, to)));
         world.network.lock().links.cut.extend(pairs.filter(|(from, to)| from % 2 != to % 2));
@@ -338,16 +338,16 @@ fn full_node_still_serves_local_queue_consumers() {
 #[ignore = "slow"]
 fn idle_wan_zones_use_little_traffic_and_detect_dead_node() {
     let [of_two, of_six] = [2, 6].map(|nodes| {
-        let world = &mut start(EVERYDAY_FROM, nodes, &[Workload::Wan, Workload::Queues, Workload::Log]);
+        let world = &mut start(ROUTINE_FROM, nodes, &[Workload::Wan, Workload::Queues, Workload::Log]);
         world.run(10 * SECOND);
         let traffic = measure_traffic(world, |world| world.run(300 * SECOND));
         let between_zones = traffic.iter().filter(|((from, to), _)| from % 2 != to % 2);
-        let bytes_a_day = between_zones.map(|(_, bytes)| bytes).sum::<usize>() * (24 * 3600 / 300);
-        assert!(bytes_a_day < 50_000_000, "{nodes} nodes: {bytes_a_day} bytes per day");
+        let bytes_per_day = between_zones.map(|(_, bytes)| bytes).sum::<usize>() * (24 * 3600 / 300);
+        assert!(bytes_per_day < 50_000_000, "{nodes} nodes: {bytes_per_day} bytes per day");
         world.cut_power(1);
         world.run(5 * SECOND);
         assert!(world.is_fully_connected(), "each node must see only the running nodes");
-        bytes_a_day
+        bytes_per_day
     });
     assert!(of_six < 2 * of_two, "with nine times as many pairs, traffic grew from {of_two} to {of_six} bytes");
 }

@@ -6,9 +6,9 @@ use primer_access::Passwords;
 use primer_harness::ScratchDir;
 
 /// A temporary directory that holds password files.
-pub(crate) struct Place(pub(crate) ScratchDir);
+pub(crate) struct TestDir(pub(crate) ScratchDir);
 
-impl Place {
+impl TestDir {
     pub(crate) fn new() -> Self {
         Self(ScratchDir::new("access"))
     }

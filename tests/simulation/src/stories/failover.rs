@@ -66,7 +66,7 @@ fn single_faults_cause_no_qos_2_duplicates() {
                 world.note(format!("node{at} falls asleep"));
                 world.machines[at].process.as_mut().unwrap().fall_asleep();
             }
-            let mut returned = survivor.move_on(world);
+            let mut returned = survivor.reconnect_to_next_node(world);
             load.wills.drop_will_clients(world, &mut load.numbers);
             load.run(world, SECOND);
             pause(world, &mut load);

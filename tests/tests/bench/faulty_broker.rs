@@ -27,7 +27,7 @@ pub(crate) enum BrokerFault {
     /// Stops delivering messages and responding to pings at the hundredth message.
     Hangs,
     /// Sends an invalid packet in place of the hundredth message.
-    Babbles,
+    SendsInvalidPacket,
     /// Delivers the hundredth message to all subscribers.
     Misroutes,
     /// Corrupts the payload of the hundredth message.
@@ -37,8 +37,8 @@ pub(crate) enum BrokerFault {
 }
 
 use BrokerFault::{
-    Babbles, ClosesAtOnce, Damages, Dies, DoublesTenth, Downgrades, DropsTenth, Hangs, Misroutes, Pauses, Refuses,
-    SwapsTenth,
+    ClosesAtOnce, Damages, Dies, DoublesTenth, Downgrades, DropsTenth, Hangs, Misroutes, Pauses, Refuses,
+    SendsInvalidPacket, SwapsTenth,
 };
 
 struct State {
@@ -139,7 +139,7 @@ impl State {
                 return;
             }
             Hangs if self.messages >= 100 => return,
-            Babbles if is_hundredth => bytes = vec![0x3F, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF],
+            SendsInvalidPacket if is_hundredth => bytes = vec![0x3F, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF],
             Damages if is_hundredth => *bytes.get_mut(24 + topic.len()).expect("a payload") ^= 0x40,
             _ => {}
         }

@@ -9,7 +9,7 @@ use crate::program;
 
 /// Exit code and output of a finished process.
 #[derive(Debug)]
-pub struct Ran {
+pub struct CommandOutput {
     /// Exit code, or `None` if the process was killed by a signal.
     pub code: Option<i32>,
     /// Captured standard output.
@@ -36,12 +36,12 @@ pub fn start(arguments: &[&str]) -> Child {
 /// Panics if the process panicked or its output is not UTF-8.
 #[must_use]
 #[track_caller]
-pub fn end(child: Child) -> Ran {
-    let output = child.wait_with_output().expect("its end");
+pub fn end(child: Child) -> CommandOutput {
+    let raw = child.wait_with_output().expect("failed to wait for the process");
     let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output must be valid UTF-8");
-    let ran = Ran { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) };
-    assert!(!ran.stderr.contains("panicked"), "{ran:?}");
-    ran
+    let output = CommandOutput { code: raw.status.code(), stdout: text(raw.stdout), stderr: text(raw.stderr) };
+    assert!(!output.stderr.contains("panicked"), "{output:?}");
+    output
 }
 
 /// Runs `primer` with the arguments and writes `input` to its standard input.
@@ -50,25 +50,25 @@ pub fn end(child: Child) -> Ran {
 /// Panics in the same cases as [`start`] and [`end`].
 #[must_use]
 #[track_caller]
-pub fn run(arguments: &[&str], input: &[u8]) -> Ran {
+pub fn run(arguments: &[&str], input: &[u8]) -> CommandOutput {
     let mut child = start(arguments);
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let input = input.to_vec();
     // Ignore write errors, since a process that does not read its input may have already exited.
     let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
-    let ran = end(child);
+    let output = end(child);
     writer.join().expect("the writer");
-    ran
+    output
 }
 
 /// Runs a command against a broker. `words` is split on spaces.
 #[must_use]
 #[track_caller]
-pub fn against(broker: &crate::Broker, words: &str) -> Ran {
+pub fn against(broker: &crate::Broker, words: &str) -> CommandOutput {
     run(&format!("{words} -p {}", broker.port()).split(' ').collect::<Vec<_>>(), b"")
 }
 
-impl Ran {
+impl CommandOutput {
     /// Checks the exit code, and that stdout contains all of `words`.
     #[track_caller]
     pub fn printed(&self, code: i32, words: &[&str]) {
@@ -114,7 +114,7 @@ impl Ran {
     #[track_caller]
     pub fn failed(&self, code: i32, words: &[&str]) {
         assert_eq!(self.stdout, "", "{self:?}");
-        self.said(code, words);
+        self.assert_stderr(code, words);
     }
 
     /// Checks the exit code, and that stderr contains all of `words`.
@@ -122,7 +122,7 @@ impl Ran {
     /// # Panics
     /// Panics if a check fails.
     #[track_caller]
-    pub fn said(&self, code: i32, words: &[&str]) {
+    pub fn assert_stderr(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{self:?}");
         for word in words {
             assert!(self.stderr.contains(word), "expected {word:?} in stderr: {self:?}");
