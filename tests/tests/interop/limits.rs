@@ -12,12 +12,33 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client};
 
-/// Runs `action` while another client continuously pings and publishes to itself. Returns the result of `action` and
-/// that client's longest round trip.
+/// A well-behaved client that the broker must keep serving while other clients overload it.
+struct Bystander {
+    client: Client,
+    topic: String,
+}
+
+impl Bystander {
+    fn connect(broker: &Broker, id: &str) -> Self {
+        let mut client = Client::v5(broker.addr(), id);
+        let topic = format!("stall/{id}");
+        client.subscribe(&topic, 0);
+        Self { client, topic }
+    }
+
+    /// Asserts that the broker answers a ping and delivers a message that the client publishes to itself.
+    #[track_caller]
+    fn assert_served(&mut self) {
+        self.client.ping();
+        self.client.publish(&self.topic, "x", 0);
+        assert_eq!(self.client.recv().topic, self.topic);
+    }
+}
+
+/// Runs `action` while a [`Bystander`] makes continuous round trips. Returns the result of `action` and the longest
+/// round trip.
 fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T) -> (T, Duration) {
-    let mut client = Client::v5(broker.addr(), id);
-    let topic = format!("stall/{id}");
-    client.subscribe(&topic, 0);
+    let mut bystander = Bystander::connect(broker, id);
     std::thread::scope(|scope| {
         let (stop, stopped) = std::sync::mpsc::sync_channel::<()>(1);
         let prober = scope.spawn(move || {
@@ -25,9 +46,7 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
             // The loop ends when the sender is dropped, including during a panic.
             while stopped.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
                 let started = Instant::now();
-                client.ping();
-                client.publish(&topic, "x", 0);
-                client.recv();
+                bystander.assert_served();
                 longest = longest.max(started.elapsed());
             }
             longest

@@ -76,12 +76,22 @@ fn will_is_published_after_its_delay() {
 #[test]
 fn reconnect_cancels_delayed_will() {
     let broker = Broker::start();
-    let (mut subscriber, client) = pair(&broker, "willback", Some(1), 60);
-    client.abort();
-    std::thread::sleep(SILENCE / 4);
-    let resumed = Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(60));
-    assert!(resumed.session_present());
-    subscriber.expect_no_publish(Duration::from_millis(1400));
+    // If the machine stalls, the reconnect may come too late to prove anything, so retry with a longer delay.
+    for delay_s in [1, 4, 16] {
+        let id = format!("willback-{delay_s}");
+        let delay = Duration::from_secs(u64::from(delay_s));
+        let (mut subscriber, client) = pair(&broker, &id, Some(delay_s), 600);
+        let aborted_at = Instant::now();
+        client.abort();
+        std::thread::sleep(SILENCE / 4);
+        let resumed = Client::v5_with(broker.addr(), &id, |c| c.clean(false).session_expiry(600));
+        assert!(resumed.session_present());
+        if aborted_at.elapsed() < delay / 2 {
+            subscriber.expect_no_publish(delay + 2 * SILENCE);
+            return;
+        }
+    }
+    panic!("no reconnect completed early enough to cancel the will");
 }
 
 /// Ending the session also ends the delay, whether by expiry, an interval of 0, or a clean start.

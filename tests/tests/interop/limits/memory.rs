@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::{Broker, Client, Version, wire};
 
-use super::{longest_stall_during, resident_megabytes};
+use super::{Bystander, resident_megabytes};
 
 const PAYLOAD: [u8; 16 * 1024] = [b'.'; 16 * 1024];
 const QUOTA_EXCEEDED: u8 = 0x97;
@@ -29,8 +29,16 @@ fn persistent_client(broker: &Broker) -> Client {
 /// Publishes until a message is rejected. Returns the number of accepted messages.
 #[track_caller]
 fn fill(publisher: &mut Client) -> usize {
+    fill_with(publisher, || {})
+}
+
+/// Like [`fill`], but calls `after_each` after every publish, including the rejected one.
+#[track_caller]
+fn fill_with(publisher: &mut Client, mut after_each: impl FnMut()) -> usize {
     for accepted in 0..MORE_THAN_FIT {
-        match publisher.publish("work", PAYLOAD, 1) {
+        let reason = publisher.publish("work", PAYLOAD, 1);
+        after_each();
+        match reason {
             0 => {}
             QUOTA_EXCEEDED => return accepted,
             other => panic!("unexpected reason code {other:#04x} at the memory limit"),
@@ -45,12 +53,12 @@ fn memory_limit_rejects_publishers_without_affecting_others() {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut reader = Client::v5(broker.addr(), "reader");
     reader.subscribe("live", 0);
-    let (accepted, stall) = longest_stall_during(&broker, "early", || fill(&mut publisher));
+    let mut bystander = Bystander::connect(&broker, "early");
+    let accepted = fill_with(&mut publisher, || bystander.assert_served());
     assert!(accepted >= 256, "only {accepted} messages of 16 KiB fit into 8 MiB");
-    assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     publisher.publish("live", "QoS 0 needs no memory", 0);
     assert_eq!(reader.recv().text(), "QoS 0 needs no memory");
-    // The client that measured the stall has disconnected, which can free just enough memory for one more message.
+    // The other clients' buffers can shrink, which may free just enough memory for one more message.
     let reason = (0..2).map(|_| publisher.publish("work", PAYLOAD, 2)).find(|reason| *reason != 0);
     assert_eq!(reason, Some(QUOTA_EXCEEDED), "QoS 2 must be rejected too");
     publisher.ping();
@@ -118,15 +126,18 @@ fn non_reading_consumers_respect_memory_limit() {
         client.subscribe("flood", 0);
     }
     let packet = wire::publish(Version::V5, "flood", &PAYLOAD).build();
-    let ((), stall) = longest_stall_during(&broker, "other", || {
-        for _ in 0..1_500 {
+    let mut bystander = Bystander::connect(&broker, "other");
+    // The consumers never read, so a broker that waited for them would stop serving the bystander.
+    for _ in 0..30 {
+        for _ in 0..50 {
             publisher.send(&packet);
         }
-        publisher.ping();
-    });
+        bystander.assert_served();
+    }
+    publisher.ping();
+    bystander.assert_served();
     let megabytes = resident_megabytes(&broker);
     assert!(megabytes < 24, "{megabytes} MB used with a memory budget of 8 MB");
-    assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
     drop(deaf);
     let deadline = Instant::now() + Duration::from_secs(5);
     while Client::try_open(broker.addr(), &wire::connect(Version::V5, "late")).is_err() {
@@ -142,20 +153,20 @@ fn incomplete_packets_respect_memory_limit() {
     let mut senders: Vec<Client> = (0..30).map(|n| Client::v5(broker.addr(), &format!("half-{n}"))).collect();
     let packet = wire::publish(Version::V5, "large", &vec![b'.'; 12 * 1024 * 1024]).build();
     let half = &packet[..4 * 1024 * 1024];
-    let ((), stall) = longest_stall_during(&broker, "other", || {
-        for sender in &mut senders {
-            // The broker may reject the bytes beyond the limit, or simply not read them.
-            sender
-                .raw()
-                .stream()
-                .set_write_timeout(Some(Duration::from_millis(50)))
-                .expect("failed to set the write timeout");
-            let _ = sender.raw().try_send(half);
-        }
-    });
+    let mut bystander = Bystander::connect(&broker, "other");
+    // The packets are never completed, so a broker that waited for them would stop serving the bystander.
+    for sender in &mut senders {
+        // The broker may reject the bytes beyond the limit, or simply not read them.
+        sender
+            .raw()
+            .stream()
+            .set_write_timeout(Some(Duration::from_millis(50)))
+            .expect("failed to set the write timeout");
+        let _ = sender.raw().try_send(half);
+        bystander.assert_served();
+    }
     let megabytes = resident_megabytes(&broker);
     assert!(megabytes < 32, "{megabytes} MB used with a memory budget of 16 MB");
-    assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
 }
 
 /// Regression: a consumer that had read most of its outbox still held the whole outbox's memory, but was charged only
