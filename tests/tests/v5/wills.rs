@@ -66,22 +66,32 @@ fn will_is_published_on_connection_loss() {
 fn will_is_published_after_its_delay() {
     let broker = Broker::start();
     let (mut subscriber, client) = pair(&broker, "willdelay", Some(1), 60);
-    let broken = Instant::now();
+    let aborted_at = Instant::now();
     client.abort();
     assert_eq!(subscriber.recv().text(), "gone");
-    assert!(broken.elapsed() >= Duration::from_millis(950), "after {:?}", broken.elapsed());
+    assert!(aborted_at.elapsed() >= Duration::from_millis(950), "after {:?}", aborted_at.elapsed());
 }
 
 /// The will is discarded if the client reconnects before the delay has elapsed.
 #[test]
 fn reconnect_cancels_delayed_will() {
     let broker = Broker::start();
-    let (mut subscriber, client) = pair(&broker, "willback", Some(1), 60);
-    client.abort();
-    std::thread::sleep(SILENCE / 4);
-    let back = Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(60));
-    assert!(back.session_present());
-    subscriber.expect_no_publish(Duration::from_millis(1400));
+    // If the machine stalls, the reconnect may come too late to prove anything, so retry with a longer delay.
+    for delay_s in [1, 4, 16] {
+        let id = format!("willback-{delay_s}");
+        let delay = Duration::from_secs(u64::from(delay_s));
+        let (mut subscriber, client) = pair(&broker, &id, Some(delay_s), 600);
+        let aborted_at = Instant::now();
+        client.abort();
+        std::thread::sleep(SILENCE / 4);
+        let resumed = Client::v5_with(broker.addr(), &id, |c| c.clean(false).session_expiry(600));
+        assert!(resumed.session_present());
+        if aborted_at.elapsed() < delay / 2 {
+            subscriber.expect_no_publish(delay + 2 * SILENCE);
+            return;
+        }
+    }
+    panic!("no reconnect completed early enough to cancel the will");
 }
 
 /// Ending the session also ends the delay, whether by expiry, an interval of 0, or a clean start.
@@ -96,7 +106,7 @@ fn session_end_publishes_delayed_will() {
     assert_eq!(subscriber.recv().text(), "gone");
     let (mut subscriber, client) = pair(&broker, "willends-2", Some(600), 60);
     client.abort();
-    let _anew = Client::v5(broker.addr(), "willends-2");
+    let _clean_start = Client::v5(broker.addr(), "willends-2");
     assert_eq!(subscriber.recv().text(), "gone");
 }
 
