@@ -27,7 +27,7 @@ pub(crate) struct CloudLimits {
     /// Allowed keep alive range, in seconds.
     pub(crate) keep_alive_s: (u16, u16),
     /// False if user properties are only allowed on PUBLISH.
-    pub(crate) takes_user_properties: bool,
+    pub(crate) accepts_user_properties: bool,
 }
 
 impl CloudLimits {
@@ -41,7 +41,7 @@ impl CloudLimits {
         filters_max: (100, usize::MAX),
         client_id_bytes_max: 65_535,
         keep_alive_s: (0, u16::MAX),
-        takes_user_properties: true,
+        accepts_user_properties: true,
     };
 
     /// AWS discards publishes beyond 100 per second.
@@ -55,7 +55,7 @@ impl CloudLimits {
         filters_max: (8, 50),
         client_id_bytes_max: 128,
         keep_alive_s: (30, 1_200),
-        takes_user_properties: false,
+        accepts_user_properties: false,
     };
 
     const EVENT_GRID: Self = Self {
@@ -63,7 +63,7 @@ impl CloudLimits {
         qos_max: QoS::AtLeastOnce,
         payload_bytes_max: 512 << 10,
         keep_alive_s: (1, 1_160),
-        takes_user_properties: false,
+        accepts_user_properties: false,
         ..Self::NONE
     };
 
@@ -72,7 +72,7 @@ impl CloudLimits {
         qos_max: QoS::AtLeastOnce,
         payload_bytes_max: 256 << 10,
         keep_alive_s: (1, 1_177),
-        takes_user_properties: false,
+        accepts_user_properties: false,
         ..Self::NONE
     };
 

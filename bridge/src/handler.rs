@@ -77,7 +77,7 @@ async fn certificate_alarms(registry: &BridgeRegistry) -> Vec<Finding> {
     let mut alarms = Vec::new();
     for (name, certfile, cafile) in files {
         let expiries =
-            spawn_blocking(move || CertificateExpiry::of_files(certfile.as_deref(), cafile.as_deref())).await;
+            spawn_blocking(move || CertificateExpiry::from_files(certfile.as_deref(), cafile.as_deref())).await;
         let now_unix_ms = registry.node().backend().clock().unix_ms();
         let raised =
             expiries.iter().flatten().filter_map(|expiry| expiry.alarm(&format!("bridge {name:?}"), now_unix_ms));

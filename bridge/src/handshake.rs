@@ -231,7 +231,7 @@ impl ConnectAttempt<'_> {
     }
 
     fn offers_compression(self, version: Version) -> bool {
-        self.plan.definition.compress && version.is_v5() && self.endpoint.cloud.takes_user_properties
+        self.plan.definition.compress && version.is_v5() && self.endpoint.cloud.accepts_user_properties
     }
 
     fn keep_alive_s(self) -> u16 {
@@ -250,10 +250,13 @@ impl ConnectAttempt<'_> {
         let token = definition.sas_key.as_ref().and_then(|key| cloud::sas_token(server.host(), client_id, key, unix_s));
         let password = password(plan).await?.or(token);
         let is_iot_hub = *cloud == CloudLimits::IOT_HUB || definition.sas_key.is_some();
-        let made = is_iot_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
+        let default_username = is_iot_hub.then(|| format!("{}/{client_id}/?api-version=2021-04-12", server.host()));
         // Before MQTT 5.0, a password requires a username [MQTT-3.1.2-22].
-        let username =
-            definition.username.clone().or(made).or((password.is_some() && !version.is_v5()).then(String::new));
+        let username = definition
+            .username
+            .clone()
+            .or(default_username)
+            .or((password.is_some() && !version.is_v5()).then(String::new));
         let mut properties = PropertiesBuf::new();
         let name = bridge.broker.name();
         let expiry_s = u32::try_from(definition.session_expiry.ms().div_ceil(1000)).unwrap_or(u32::MAX);
@@ -261,7 +264,7 @@ impl ConnectAttempt<'_> {
             keeps_session.then_some(Property::SessionExpiry(expiry_s)),
             Some(Property::ReceiveMaximum(window(plan, version))),
             Some(Property::TopicAliasMaximum(definition.topic_alias_maximum)),
-            cloud.takes_user_properties.then_some(Property::UserProperty(VIA, name.as_str())),
+            cloud.accepts_user_properties.then_some(Property::UserProperty(VIA, name.as_str())),
             self.offers_compression(version).then_some(Property::UserProperty(deflate::OFFER.0, deflate::OFFER.1)),
         ];
         properties.extend(all.into_iter().flatten().filter(|_| version.is_v5()));

@@ -11,7 +11,7 @@ use primer::{
     ConsumeOptions, Consumer, Definition, Delivery, Durability, Full, Group, KeyOf, Node, Queue, error::QueueError,
 };
 use primer_broker::bridging::{BridgeHandle, OutletRoute};
-use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
+use primer_core::{limits::PRIORITY_DEFAULT, queue::name::BRIDGE_PREFIX};
 use tokio::time::Instant;
 
 use crate::{
@@ -110,19 +110,19 @@ pub(crate) fn queue_definitions(broker: &BridgeHandle, bridge: &str, plan: &Brid
 }
 
 fn queue_name(bridge: &str, lane: Option<&str>) -> String {
-    lane.map_or_else(|| format!("{OF_BRIDGES}{bridge}"), |lane| format!("{OF_BRIDGES}{bridge}/{lane}"))
+    lane.map_or_else(|| format!("{BRIDGE_PREFIX}{bridge}"), |lane| format!("{BRIDGE_PREFIX}{bridge}/{lane}"))
 }
 
 fn definition(broker: &BridgeHandle, name: &str, plan: &BridgePlan, lane: Option<&str>) -> Definition {
     let bridge = &plan.definition;
     let options = broker.options();
     let has_disk = options.data.is_some() && lane != Some(LIVE);
-    let room = if has_disk { u64::MAX } else { options.node.memory_bytes_max as u64 / 4 };
+    let size_limit = if has_disk { u64::MAX } else { options.node.memory_bytes_max as u64 / 4 };
     let bytes = plan.lane_mappings(lane).find_map(|mapping| mapping.max_bytes).or(bridge.max_bytes);
     let messages = plan.lane_mappings(lane).find_map(|mapping| mapping.max_messages).or(bridge.max_messages);
     let overflow = plan.lane_mappings(lane).find_map(|mapping| mapping.overflow).unwrap_or(bridge.overflow);
     let queued = Definition {
-        max_bytes: bytes.map_or(room, |bytes| bytes.0.min(room)),
+        max_bytes: bytes.map_or(size_limit, |bytes| bytes.0.min(size_limit)),
         max_messages: messages.unwrap_or(usize::MAX),
         retry_delay: Some(Duration::ZERO), // the connection has a back-off of its own
         overflow: if overflow == LaneOverflow::Reject { Full::Reject } else { Full::DropOldest },

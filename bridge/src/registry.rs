@@ -81,7 +81,7 @@ async fn supervise(registry: Arc<BridgeRegistry>) {
             registry.tick(&mut state);
         }
         for status in registry
-            .statuses(|running| running.supervisor.is_in_charge() && running.report.is_due(&running.supervisor))
+            .statuses(|running| running.supervisor.is_responsible() && running.report.is_due(&running.supervisor))
             .await
         {
             if let Some(entry) = registry.state.lock().running.get_mut(&status.name) {
@@ -200,7 +200,7 @@ impl BridgeRegistry {
         for entry in state.running.values_mut() {
             entry.supervisor.tick(self.around.seed);
             entry.report.tick(&entry.supervisor);
-            if entry.supervisor.is_in_charge() {
+            if entry.supervisor.is_responsible() {
                 entry.report.notify(&entry.supervisor, entry.supervisor.presence.is_connected);
             } else {
                 entry.report.forget_published();
@@ -264,7 +264,7 @@ impl BridgeRegistry {
             if state.running.contains_key(&name) {
                 return; // created again meanwhile
             }
-            for lane in lanes.iter().filter(|lane| lane.queue.is_surely_empty()) {
+            for lane in lanes.iter().filter(|lane| lane.queue.is_known_empty()) {
                 // Another node may have deleted the queue already.
                 let _ = node.delete_queue(lane.queue.name());
             }

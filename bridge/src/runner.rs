@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// How often a lazy bridge checks its outbox.
-const LAZY_LOOK: Duration = Duration::from_millis(250);
+const LAZY_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(crate) struct ConnectionRunner {
     bridge: Arc<Bridge>,
@@ -283,7 +283,7 @@ impl ConnectionRunner {
                     ConnectionChange::Minor(false) => {}
                     ConnectionChange::Close(_) => return None,
                 },
-                () = sleep(LAZY_LOOK) => {}
+                () = sleep(LAZY_POLL_INTERVAL) => {}
             }
         }
     }

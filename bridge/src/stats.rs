@@ -250,8 +250,8 @@ fn ms_until_lane_full(lane: &QueueInfo, growth: f64) -> Option<u64> {
     let by_bytes = lane.definition.bytes_limit().map(|bytes| bytes / each);
     let capacity = by_bytes.into_iter().chain(lane.definition.messages_limit()).min()?;
     let has_dropped = lane.definition.overflow == Full::DropOldest && lane.counts.trimmed > 0;
-    let room = if has_dropped && messages >= capacity / 10 * 9 { 0 } else { capacity.saturating_sub(messages) };
-    Some((room as f64 / growth * 1e3) as u64)
+    let remaining = if has_dropped && messages >= capacity / 10 * 9 { 0 } else { capacity.saturating_sub(messages) };
+    Some((remaining as f64 / growth * 1e3) as u64)
 }
 
 /// Returns the time until a growing lane runs out of disk space.

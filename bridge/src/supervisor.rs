@@ -185,11 +185,11 @@ impl BridgeSupervisor {
         let lanes = self.orders().lanes;
         // Publishers and other nodes may still write to a former lane shortly after a new plan is applied.
         let is_settled = self.applied_at.elapsed() >= LANE_GRACE;
-        for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.is_surely_empty()) {
+        for lane in lanes.iter().filter(|lane| is_settled && lane.is_former && lane.queue.is_known_empty()) {
             // Another node may have deleted the queue already.
             let _ = self.bridge.broker.node().delete_queue(lane.queue.name());
         }
-        for lane in lanes.iter().filter(|_| self.is_in_charge()) {
+        for lane in lanes.iter().filter(|_| self.is_responsible()) {
             let idle = lane.queue.info().groups.into_iter().filter(|group| group.stats.consumers == 0);
             let others = idle.filter(|group| group.name != lane.group.name());
             others.filter_map(|group| lane.queue.group(&group.name).ok()).for_each(Group::remove);
@@ -276,7 +276,7 @@ impl BridgeSupervisor {
     }
 
     /// Returns true if this node is responsible for publishing the bridge's state.
-    pub(crate) fn is_in_charge(&self) -> bool {
+    pub(crate) fn is_responsible(&self) -> bool {
         self.bridge.broker.node().cluster().is_none() || self.candidate.as_ref().is_some_and(Consumer::is_active)
     }
 

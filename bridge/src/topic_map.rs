@@ -4,13 +4,13 @@ use std::borrow::Cow;
 
 use primer_core::{
     address::{DELAYED, QUEUE},
-    queue::name::{OF_BRIDGES, OF_RULES},
+    queue::name::{BRIDGE_PREFIX, RULE_PREFIX},
     topic,
 };
 use primer_diagnostic::Diagnostic;
 
 /// Name prefixes of dead-letter queues, outboxes and rule queues.
-const OWN_QUEUES: [&str; 3] = ["$", OF_BRIDGES, OF_RULES];
+const OWN_QUEUES: [&str; 3] = ["$", BRIDGE_PREFIX, RULE_PREFIX];
 
 /// A filter, and the pattern that its matching topics are mapped to.
 ///

@@ -362,7 +362,8 @@ pub struct StateEntries {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
     /// Number of entries omitted because of the response size limit.
-    pub left_out: usize,
+    #[serde(rename = "left_out")]
+    pub skipped: usize,
     /// Total size of the state in bytes.
     pub bytes: usize,
 }

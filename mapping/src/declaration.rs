@@ -112,7 +112,7 @@ fn read_silence(after: &Dynamic, options: &mut Map) -> Result<Silence, String> {
     if after.is_zero() {
         return Err("silence duration must be greater than zero".to_owned());
     }
-    let tells_return = match options.remove("returns") {
+    let reports_return = match options.remove("returns") {
         None => false,
         Some(value) => {
             value.as_bool().map_err(|_| format!("`returns` must be true or false, got {}", shown(&value)))?
@@ -121,7 +121,7 @@ fn read_silence(after: &Dynamic, options: &mut Map) -> Result<Silence, String> {
     // Failing to record a message for silence tracking doesn't lose it. The failure is counted, and the message needs
     // no further handling.
     options.entry("on_error".into()).or_insert_with(|| "pass".into());
-    Ok(Silence { after, tells_return })
+    Ok(Silence { after, reports_return })
 }
 
 /// Returns the functions for declaring rules, which are called at the top level of a file.

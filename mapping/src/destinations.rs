@@ -25,7 +25,7 @@ impl RuleDestination {
         }
     }
 
-    fn of_topic(topic: &str) -> Self {
+    fn from_topic(topic: &str) -> Self {
         match topic.strip_prefix(QUEUE).or(topic.starts_with(LOG).then_some(topic)) {
             Some(queue) => Self::Queue(queue.to_owned()),
             None => Self::Topic(topic.to_owned()),
@@ -72,7 +72,7 @@ impl CallGraph {
         while let Some(name) = open.pop() {
             let Some(doing) = self.0.get(name).filter(|_| seen.insert(name)) else { continue };
             places.extend(doing.places.iter().cloned());
-            given.extend(doing.given.iter().map(|topic| RuleDestination::of_topic(topic)));
+            given.extend(doing.given.iter().map(|topic| RuleDestination::from_topic(topic)));
             publishes |= doing.publishes_message;
             open.extend(doing.calls.iter().map(String::as_str));
         }
@@ -142,7 +142,7 @@ impl FunctionEffects {
                 self.places.insert(RuleDestination::Queue(format!("{LOG}{log}")));
             }
             ("publish", Some(topic), 2..) => {
-                self.places.insert(RuleDestination::of_topic(topic));
+                self.places.insert(RuleDestination::from_topic(topic));
             }
             ("publish", _, 0 | 1) => self.publishes_message = true,
             ("message", Some(topic), _) => {

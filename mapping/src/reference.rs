@@ -222,12 +222,12 @@ mod tests {
     #[test]
     fn checked_in_reference_is_up_to_date() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/rules.md");
-        let made = reference(&Host::new());
+        let generated = reference(&Host::new());
         if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(path, &made).expect("failed to write the reference");
+            std::fs::write(path, &generated).expect("failed to write the reference");
         }
         let there = std::fs::read_to_string(path).expect("is there");
-        assert!(there == made, "docs/reference/rules.md is out of date: run this test with UPDATE=1");
+        assert!(there == generated, "docs/reference/rules.md is out of date: run this test with UPDATE=1");
     }
 
     #[test]

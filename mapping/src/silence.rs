@@ -44,7 +44,7 @@ pub struct Silence {
     /// How long a topic must go without messages to be considered silent.
     pub after: Duration,
     /// True if the rule is also called for a topic's first message, and for the first message after a silence.
-    pub tells_return: bool,
+    pub reports_return: bool,
 }
 
 impl Silence {
@@ -73,7 +73,7 @@ pub(crate) fn call(
         if matches!(&called.result, Ok(verdict) if !matches!(verdict, RuleVerdict::Retry(_))) {
             state.begin();
             state.remove(&heard);
-            if silence.tells_return && !Outage::all(state).is_empty() {
+            if silence.reports_return && !Outage::all(state).is_empty() {
                 // The entry that was just removed has freed enough space.
                 let _ = state.put(&format!("{REPORTED}{topic}"), &[]);
             }
@@ -81,7 +81,7 @@ pub(crate) fn call(
         }
         return called;
     }
-    let reported = silence.tells_return.then(|| format!("{REPORTED}{topic}"));
+    let reported = silence.reports_return.then(|| format!("{REPORTED}{topic}"));
     let is_back = reported.as_ref().is_some_and(|key| state.get(&heard).is_none() || state.get(key).is_some());
     let mut called = if is_back { executor.call(message, state, how) } else { CallResult::nothing(message) };
     state.begin_for(message.content().origin.user.as_deref());

@@ -29,7 +29,7 @@ pub const fn segment_bytes(doublings: u32) -> u64 {
 
 /// A state snapshot may use the segment length divided by this, which is a quarter. A larger snapshot does not count
 /// toward its segment's capacity or the disk limit, and the file is extended to hold it.
-pub const PICTURE_SHARE: u64 = 4;
+pub const SNAPSHOT_SHARE: u64 = 4;
 
 /// Rows that must follow a large snapshot before the next one is taken, as a multiple of its size. A higher value would
 /// write less, but would keep more obsolete segments on disk and replay more at startup.
@@ -77,7 +77,8 @@ pub(crate) const RESERVE_SHARE_BYTES: u64 = 64 << 10;
 
 /// Bytes of the budget set aside for files other than segments: the journal, the reserve, the backup copy of a small
 /// state, the manifest, and the store's identity.
-pub const BESIDE_BYTES: u64 = JOURNAL_BYTES + RESERVE_BYTES + 2 * MIRROR_DELTAS_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
+pub const NON_SEGMENT_BYTES: u64 =
+    JOURNAL_BYTES + RESERVE_BYTES + 2 * MIRROR_DELTAS_BYTES + 2 * PAGE_BYTES + PAGE_BYTES;
 
 /// The state's backup copy is rewritten once its deltas exceed this many bytes, or its snapshot's size if that is
 /// larger.
@@ -112,15 +113,15 @@ pub(crate) const SCRUB_PAUSE: Duration = Duration::from_secs(1);
 
 /// The pause after a scrub round, as a minimum and as a multiple of the round's duration. One GiB is therefore read
 /// twice a day.
-pub(crate) const SCRUB_REST_MIN: Duration = Duration::from_secs(60);
-pub(crate) const SCRUB_REST_FACTOR: u32 = 10;
+pub(crate) const SCRUB_ROUND_PAUSE_MIN: Duration = Duration::from_secs(60);
+pub(crate) const SCRUB_ROUND_PAUSE_FACTOR: u32 = 10;
 
 /// Maximum delay between attempts to recreate the reserve. If the disk has some free space but not enough, each attempt
 /// fills it.
 pub const REFILL_PAUSE_MAX: Duration = Duration::from_secs(4);
 
 /// The minimum disk budget. Cleaning doesn't work with fewer segments.
-pub const BUDGET_BYTES_MIN: u64 = segment_bytes(DOUBLINGS_MIN) * SEGMENTS_PER_BUDGET + BESIDE_BYTES;
+pub const BUDGET_BYTES_MIN: u64 = segment_bytes(DOUBLINGS_MIN) * SEGMENTS_PER_BUDGET + NON_SEGMENT_BYTES;
 
 /// Maximum bytes of messages in one commit. Keeps a group's latency close to the disk's.
 pub const GROUP_BYTES_MAX: usize = 1 << 20;
@@ -153,7 +154,7 @@ pub(crate) const GATHER_BELOW: usize = 10;
 
 /// Percentage of the daily write budget that gathering aims for. The rest is left for bursts and the file system's own
 /// writes.
-pub(crate) const WEAR_AIM_PERCENT: u32 = 75;
+pub(crate) const WEAR_TARGET_PERCENT: u32 = 75;
 
 /// The store starts gathering messages once writes are this far ahead of the target pace.
 pub(crate) const WEAR_AHEAD_GATHER: Duration = Duration::from_secs(2);
@@ -289,7 +290,7 @@ const _: () = assert!(
 pub const CLEAN_ATTEMPTS: u32 = 3;
 
 /// After a cleaning runs out of disk space, only segments with half as much to move are cleaned for this long.
-pub(crate) const CLEAN_REST: Duration = Duration::from_secs(600);
+pub(crate) const CLEAN_BACKOFF: Duration = Duration::from_secs(600);
 
 /// A nearly empty segment is cleaned after this long without a release, since its remaining records are long-lived.
 pub(crate) const DRAIN_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -308,16 +309,16 @@ pub const COMMIT_DELAY_MESSAGES_MIN: usize = 16;
 
 /// A group with more bytes of messages than this is not delayed further. A commit's 28 KB overhead is then only a
 /// sixth.
-pub const GROUP_BYTES_WORTH: usize = 160 << 10;
+pub const GROUP_BYTES_TARGET: usize = 160 << 10;
 
 /// Maximum commit delay, even on a slow disk.
 pub const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// How long publishers wait for an eviction or compaction that makes no progress. After that, messages are rejected.
-pub(crate) const ROOM_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const SPACE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after an eviction that found nothing to remove.
-pub(crate) const ROOM_REST: Duration = Duration::from_secs(10);
+pub(crate) const EVICTION_PAUSE: Duration = Duration::from_secs(10);
 
 /// Maximum number of bytes read from a log's label, so that a corrupt file can't exhaust memory.
 pub(crate) const LABEL_BYTES_MAX: u64 = 2 << 20;

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use crate::limits::{
-    BESIDE_BYTES, BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, DOUBLINGS_USUAL, SEGMENTS_PER_BUDGET, segment_bytes,
+    BUDGET_BYTES_MIN, DOUBLINGS_MAX, DOUBLINGS_MIN, DOUBLINGS_USUAL, NON_SEGMENT_BYTES, SEGMENTS_PER_BUDGET,
+    segment_bytes,
 };
 
 /// When a write is considered durable.
@@ -64,8 +65,9 @@ impl Default for Options {
 impl Options {
     /// Returns the maximum length of a segment in bytes.
     pub(crate) fn segment_bytes(&self) -> u64 {
-        let room = self.budget_bytes.saturating_sub(BESIDE_BYTES) / SEGMENTS_PER_BUDGET;
-        let fitting = (DOUBLINGS_MIN..=DOUBLINGS_MAX).rev().map(segment_bytes).find(|bytes| *bytes <= room);
+        let bytes_per_segment = self.budget_bytes.saturating_sub(NON_SEGMENT_BYTES) / SEGMENTS_PER_BUDGET;
+        let fitting =
+            (DOUBLINGS_MIN..=DOUBLINGS_MAX).rev().map(segment_bytes).find(|bytes| *bytes <= bytes_per_segment);
         fitting.unwrap_or(segment_bytes(DOUBLINGS_MIN))
     }
 
@@ -76,7 +78,7 @@ impl Options {
 
     /// Returns how many maximum-length segments fit in the budget.
     pub(crate) fn slots(&self) -> u64 {
-        (self.budget_bytes.max(BUDGET_BYTES_MIN) - BESIDE_BYTES) / self.segment_bytes()
+        (self.budget_bytes.max(BUDGET_BYTES_MIN) - NON_SEGMENT_BYTES) / self.segment_bytes()
     }
 
     /// Returns the file space that one draft's messages may use, in bytes. This is half a segment, because the segment

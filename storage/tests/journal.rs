@@ -123,7 +123,7 @@ fn mid_journal_damage_is_reported_and_loses_one_commit() {
         let mut blank = driver.disk.snapshot();
         blank.file("JOURNAL").write(page * PAGE, &[0; PAGE as usize]);
         for folder in [flipped, blank] {
-            assert!(!check(Arc::new(SimDisk::of(folder.clone()))).expect("a check").is_sound(), "page {page}");
+            assert!(!check(Arc::new(SimDisk::of(folder.clone()))).expect("a check").is_intact(), "page {page}");
             let disk = SimDisk::of(folder);
             let (store, found) = open(&disk, &small()).expect("it opens");
             found.assert_only_submitted_messages(&driver, "damaged");
@@ -164,7 +164,7 @@ fn missing_truncated_or_foreign_journal_is_reported() {
     assert_eq!((found.messages.len(), found.report.damaged), (4, 1));
     let mut foreign = driver.disk.snapshot();
     foreign.put("JOURNAL", &with_messages(SimDisk::new(), 10).0.disk.snapshot().file("JOURNAL").bytes());
-    assert!(!check(Arc::new(SimDisk::of(foreign.clone()))).expect("a check").is_sound());
+    assert!(!check(Arc::new(SimDisk::of(foreign.clone()))).expect("a check").is_intact());
     assert_eq!(reopen(foreign).report.damaged, 1);
 }
 

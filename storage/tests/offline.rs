@@ -140,7 +140,7 @@ fn check_detects_bit_flips_that_affect_messages() {
         damaged[at] ^= 1 << (at % 8);
         fs::write(&path, &damaged).unwrap();
         let checked = check(Arc::new(Folder::take(&place).unwrap())).unwrap();
-        if checked.is_sound() {
+        if checked.is_intact() {
             let mut reading = OfflineStore::open(Arc::new(Folder::take(&place).unwrap())).unwrap();
             let mut found = Found::new();
             reading

@@ -58,7 +58,7 @@ pub(crate) struct Batcher<'b> {
     begun: Instant,
     /// True if the last batch was a single message and was rejected. The next message is likely to be rejected too, and
     /// sending it on its own avoids splitting a batch.
-    sends_singly: bool,
+    sends_individually: bool,
     /// True once a message has caused the remote to fail. After that, the search for the next such message starts
     /// immediately.
     has_found_culprit: bool,
@@ -113,7 +113,7 @@ impl<'b> Batcher<'b> {
             has_progress: false,
             history,
             begun: Instant::now(),
-            sends_singly: false,
+            sends_individually: false,
             has_found_culprit: false,
             was_stored: true,
         }
@@ -247,9 +247,13 @@ impl<'b> Batcher<'b> {
         let now = Instant::now();
         let now_ms = self.bridge.broker.node().backend().clock().now_ms();
         let by_rate = definition.rate.map_or(usize::MAX, |rate| rate.ceil() as usize);
-        let count =
-            if self.sends_singly { 1 } else { (batch_max(&self.plan).min(by_rate) >> self.history.slowness).max(1) };
-        let mut room = definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.history.slowness;
+        let count = if self.sends_individually {
+            1
+        } else {
+            (batch_max(&self.plan).min(by_rate) >> self.history.slowness).max(1)
+        };
+        let mut bytes_left =
+            definition.max_packet_size.map_or(BODY_BYTES, |size| size.bytes()) >> self.history.slowness;
         let mut batch = Vec::new();
         let mut has_expired = false;
         while batch.len() < count
@@ -259,11 +263,11 @@ impl<'b> Batcher<'b> {
             if attempt.message().is_expired(now_ms) {
                 has_expired = true;
                 drop(self.triage.withdraw(attempt).release()); // the queue counts it
-            } else if len > room && !batch.is_empty() {
+            } else if len > bytes_left && !batch.is_empty() {
                 self.triage.put_back(&mut self.lanes, attempt);
                 break;
             } else {
-                room = room.saturating_sub(len + 1);
+                bytes_left = bytes_left.saturating_sub(len + 1);
                 batch.push(attempt);
             }
         }
@@ -286,7 +290,7 @@ impl<'b> Batcher<'b> {
             }
         }
         self.has_progress |= !accepted.is_empty();
-        self.sends_singly = false;
+        self.sends_individually = false;
         self.bridge.counters.lock().acknowledged += accepted.len() as u64;
         Delivery::ack_all(Vec::from_iter(
             accepted.into_iter().map(|attempt| self.triage.handle_acceptance(now, attempt)),
@@ -313,7 +317,7 @@ impl<'b> Batcher<'b> {
             self.batches.push_front(batch.split_off(batch.len() / 2));
             self.batches.push_front(batch);
         } else if let Some(attempt) = batch.pop() {
-            self.sends_singly = true;
+            self.sends_individually = true;
             self.has_found_culprit |=
                 self.triage.handle_rejection(Instant::now(), &mut self.lanes, attempt, &rejection);
         }

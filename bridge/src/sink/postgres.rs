@@ -71,15 +71,15 @@ const FIND_KEY: &str = "
 
 /// SQLSTATE classes caused by a single row: an invalid value, a constraint, a check option, an oversized value, or an
 /// exception in a trigger (PostgreSQL manual, "Error Codes").
-const CLASSES_OF_ROWS: [&str; 5] = ["22", "23", "44", "54", "P0"];
+const ROW_ERROR_CLASSES: [&str; 5] = ["22", "23", "44", "54", "P0"];
 
 /// SQLSTATE classes that are never caused by a row: connection errors, transaction state, conflicts with other
 /// transactions, insufficient resources, locks, operator intervention and system errors. Internal errors are not
 /// listed, because extensions also use them for bad values.
-const CLASSES_OF_SERVERS: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
+const SERVER_ERROR_CLASSES: [&str; 7] = ["08", "25", "40", "53", "55", "57", "58"];
 
 /// Server routines that can reject a single row with any SQLSTATE: RAISE in a trigger, and row-level security.
-const ROUTINES_OF_ROWS: [&str; 2] = ["exec_stmt_raise", "ExecWithCheckOptions"];
+const ROW_ERROR_ROUTINES: [&str; 2] = ["exec_stmt_raise", "ExecWithCheckOptions"];
 
 pub(super) struct Postgres {
     client: Client,
@@ -356,11 +356,11 @@ fn has_sqlstate_class(classes: &[&str], error: &DbError) -> bool {
 }
 
 fn is_server_error(error: &DbError) -> bool {
-    has_sqlstate_class(&CLASSES_OF_SERVERS, error) && !is_from_row_routine(error)
+    has_sqlstate_class(&SERVER_ERROR_CLASSES, error) && !is_from_row_routine(error)
 }
 
 fn is_from_row_routine(error: &DbError) -> bool {
-    error.routine().is_some_and(|routine| ROUTINES_OF_ROWS.contains(&routine))
+    error.routine().is_some_and(|routine| ROW_ERROR_ROUTINES.contains(&routine))
 }
 
 /// Returns true if an error from a single-row INSERT was caused by the row's values.
@@ -368,7 +368,7 @@ fn is_row_error(error: &DbError) -> bool {
     // The statement is valid without its values, so the position must point at a value that its type cannot parse. A
     // type may use any SQLSTATE for that, as `ltree` does.
     let points_at_value = matches!(error.position(), Some(ErrorPosition::Original(_)));
-    points_at_value || is_from_row_routine(error) || has_sqlstate_class(&CLASSES_OF_ROWS, error)
+    points_at_value || is_from_row_routine(error) || has_sqlstate_class(&ROW_ERROR_CLASSES, error)
 }
 
 fn row_rejection(error: &DbError) -> RemoteRejection {

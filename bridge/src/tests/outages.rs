@@ -158,9 +158,9 @@ fn throttling_remote_eventually_receives_all_messages() {
             let mut second = std::collections::VecDeque::new();
             remote.react(move |_| {
                 second.retain(|at: &Instant| at.elapsed() < SECOND);
-                let has_room = second.len() < 100;
-                second.extend(has_room.then(Instant::now));
-                if has_room { Reaction::Accept } else { Reaction::Discard }
+                let has_capacity = second.len() < 100;
+                second.extend(has_capacity.then(Instant::now));
+                if has_capacity { Reaction::Accept } else { Reaction::Discard }
             });
             let edge = edge(network, &json!({"rate": rate}));
             edge.publish("a/1", 0..1_000, 1).await;

@@ -185,10 +185,10 @@ impl Grant {
         };
         let Some(rules) = self.rules.take() else { return Ok(self) };
         let mut bound = Vec::with_capacity(rules.len());
-        let mut room = GRANT_BYTES_MAX;
+        let mut bytes_left = GRANT_BYTES_MAX;
         for rule in rules {
-            if let Some(topic) = rule.bound_topic(value_of, room)? {
-                room = room.saturating_sub(topic.len());
+            if let Some(topic) = rule.bound_topic(value_of, bytes_left)? {
+                bytes_left = bytes_left.saturating_sub(topic.len());
                 bound.push(GrantRule { topic, ..rule });
             }
         }

@@ -137,18 +137,18 @@ impl<S: AsyncRead + Unpin> AsyncRead for InflateStream<S> {
         while buffer.remaining() > 0 {
             let in_before = decompressor.total_in();
             let out_before = decompressor.total_out();
-            let room = buffer.initialize_unfilled_to(buffer.remaining().min(PIECE_BYTES));
-            let status = decompressor.decompress(input, room, FlushDecompress::None)?;
+            let unfilled = buffer.initialize_unfilled_to(buffer.remaining().min(PIECE_BYTES));
+            let status = decompressor.decompress(input, unfilled, FlushDecompress::None)?;
             let used = (decompressor.total_in() - in_before) as usize;
-            let made = (decompressor.total_out() - out_before) as usize;
+            let produced = (decompressor.total_out() - out_before) as usize;
             input.drain(..used);
-            buffer.advance(made);
-            *excess = (*excess + used).saturating_sub(EXPANSION_MAX * made);
+            buffer.advance(produced);
+            *excess = (*excess + used).saturating_sub(EXPANSION_MAX * produced);
             // Empty blocks cost CPU time, and packet limits never see them.
             if *excess > PIECE_BYTES {
                 return Poll::Ready(Err(io::Error::other("compressed stream exceeds the overhead limit")));
             }
-            if used + made > 0 {
+            if used + produced > 0 {
                 continue;
             }
             if status == Status::StreamEnd {

@@ -104,7 +104,7 @@ fn verifier(tls: &ClientTlsOptions, provider: &Arc<CryptoProvider>) -> Result<Ar
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build();
     let inner = inner.context("failed to load trusted CA certificates")?;
     let named = X509V1Verifier { authorities, revoked: Vec::new(), algorithms };
-    Ok(Arc::new(verify::ServerVerifier { inner, named, takes_any_name: tls.insecure }))
+    Ok(Arc::new(verify::ServerVerifier { inner, named, accepts_any_name: tls.insecure }))
 }
 
 /// Pairs a certificate chain with its key. rustls only checks that they match for version 3 certificates.

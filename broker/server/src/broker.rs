@@ -391,19 +391,19 @@ impl Broker {
     /// Like [`shutdown`](Self::shutdown), but awaits `last` after the final publish, while queues are still delivering.
     /// Bridges use this to drain their outboxes.
     pub async fn shutdown_with(self, deadline: Duration, last: impl Future<Output = ()>) -> u64 {
-        const LAST_WORD: Duration = Duration::from_millis(300);
+        const FINAL_CLOSE_TIMEOUT: Duration = Duration::from_millis(300);
         const HAND_OVER: Duration = Duration::from_secs(2);
-        const HEAR_OUT: Duration = Duration::from_secs(1);
+        const INBOUND_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
         self.acceptor.listeners.close();
         self.hub.shutdown.begin_stop();
         self.hub.timers.wake_housekeeper();
-        self.drain_inbound_packets(Instant::now() + deadline.min(HEAR_OUT)).await;
+        self.drain_inbound_packets(Instant::now() + deadline.min(INBOUND_DRAIN_TIMEOUT)).await;
         self.publish_wills(); // while their subscribers are still connected
         self.close_all(Instant::now() + deadline).await;
         self.publish_wills(); // of the clients just disconnected, for queues and retained messages
         let cut = self.hub.stats.connections.get();
         self.hub.shutdown.begin_force_close();
-        self.close_all(Instant::now() + LAST_WORD).await;
+        self.close_all(Instant::now() + FINAL_CLOSE_TIMEOUT).await;
         self.hub.pulls.forget(u64::MAX);
         last.await;
         self.hub.loops.save(&self.hub.plane.node, true);
@@ -547,8 +547,8 @@ impl Frontend for MqttFrontend {
         let is_from_qos_0 = joint.as_ref().is_some_and(|joint| joint.is_from_qos_0);
         for (message, sent) in messages {
             let provenance =
-                Provenance { passage: BridgeOrigin::ANEW, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
-            let publication = Publication::of_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);
+                Provenance { passage: BridgeOrigin::NEW_MESSAGE, hops: sent.hops, is_from_qos_0, ..Provenance::DIRECT };
+            let publication = Publication::from_message(message, qos_of(sent.qos), sent.retain, batch.now_ms);
             let publication = Publication { provenance: &provenance, ..publication };
             pipeline::publish_unacknowledged(&hub, &mut batch, &publication, pipeline::PublishRoute::Program);
         }

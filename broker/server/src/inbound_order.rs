@@ -300,10 +300,10 @@ impl InboundOrder {
         for stream in streams {
             let Some(NewestMessage { position: newest, .. }) = stream.newest(node) else { continue };
             let InboundOrderState { corrections, sent, .. } = &mut *self.0.lock();
-            let of_stream =
+            let stream_entries =
                 sent.range((stream.clone(), Arc::from(""))..).take_while(|((other, _), _)| *other == stream);
             // Within one connection, only a merge can reorder messages. Until then, the session is merely catching up.
-            let behind = of_stream.filter(|(_, sent)| {
+            let behind = stream_entries.filter(|(_, sent)| {
                 sent.connection_cluster_ms < newest.connection_cluster_ms || !is_cut_off && **sent < newest
             });
             for key in behind.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
@@ -359,7 +359,7 @@ impl InboundOrder {
 
 /// Returns true while a member is unreachable, and for a minute afterward.
 pub(crate) fn is_disrupted(node: &Node) -> bool {
-    node.cluster().is_some_and(|cluster| !cluster.rows().is_whole())
+    node.cluster().is_some_and(|cluster| !cluster.rows().is_fully_synced())
 }
 
 /// Returns true if a broker is unreachable, or a reconnected node has not yet sent everything that this one missed.

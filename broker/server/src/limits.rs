@@ -86,7 +86,7 @@ pub(crate) const ADDRESS_RETRY: Duration = Duration::from_secs(2);
 pub(crate) const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of days before a certificate expires that an alarm is raised.
-pub(crate) const CERTIFICATE_DAYS_WARNED: i64 = 14;
+pub(crate) const CERTIFICATE_WARNING_DAYS: i64 = 14;
 
 /// Maximum number of client certificates whose expiry is tracked.
 pub(crate) const CLIENT_CERTIFICATES_MAX: usize = 1_024;
@@ -174,7 +174,7 @@ pub(crate) const FILTERS_PER_LOCK_MAX: usize = 256;
 
 /// Maximum number of members of a share group that are checked for free capacity. After that, the first connected
 /// member gets the message.
-pub(crate) const SHARE_LOOKS_MAX: usize = 64;
+pub(crate) const SHARE_CANDIDATES_MAX: usize = 64;
 
 /// Bytes by which a session may grow without being charged to the memory budget until its connection next runs.
 pub(crate) const UNACCOUNTED_BYTES_MAX: usize = 64 * 1024;
@@ -272,7 +272,7 @@ pub(crate) const FIRST_MESSAGE_PAUSE_MS: u64 = 250;
 pub(crate) const COPIES_EACH_MAX: usize = 32;
 
 /// Number of records a log reader may skip before it stores its position and yields to other connections.
-pub(crate) const PASSED_OVER_MAX: u64 = 1_000;
+pub(crate) const SKIPPED_RECORDS_MAX: u64 = 1_000;
 
 /// Maximum number of messages a client receives when browsing a queue.
 pub(crate) const BROWSE_MAX: usize = 1_000;
@@ -433,10 +433,10 @@ pub const TRACES_MAX: usize = 16;
 pub(crate) const TRACE_LINES_MAX: usize = 1_000;
 
 /// Maximum number of filters or subscribers read under one lock for an operator query.
-pub(crate) const LOOKS_MAX: usize = 1_000;
+pub(crate) const SCANNED_MAX: usize = 1_000;
 
 /// Number of filter bytes after which an operator query stops copying and releases the session's lock.
-pub(crate) const LOOK_BYTES_MAX: usize = 64 << 10;
+pub(crate) const SCANNED_BYTES_MAX: usize = 64 << 10;
 
 /// Number of separately locked shards in the session registry. Listing 100,000 sessions copies 400 per lock.
 pub(crate) const REGISTRY_SHARDS: usize = 256;

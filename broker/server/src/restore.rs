@@ -97,7 +97,7 @@ pub(crate) struct RecoveredData {
     sessions: HashMap<QueueId, FoundSessionMessages>,
     retained: Vec<FoundRetained>,
     /// Number of messages that this broker cannot decode or has no space for.
-    left_out: u64,
+    skipped: u64,
 }
 
 impl RecoveredData {
@@ -132,7 +132,7 @@ impl RecoveredData {
         if &*queue.name == RETAINED {
             match own() {
                 Some(own) => self.retained.push(own),
-                None => self.left_out += 1,
+                None => self.skipped += 1,
             }
             return;
         }
@@ -186,9 +186,9 @@ impl RecoveredData {
             }
         }
         storage.store().note(draft);
-        if self.left_out > 0 {
-            tracing::error!(count = self.left_out, "failed to restore stored messages; dropping them");
-            hub.plane.drops.add(Reason::Damaged, self.left_out);
+        if self.skipped > 0 {
+            tracing::error!(count = self.skipped, "failed to restore stored messages; dropping them");
+            hub.plane.drops.add(Reason::Damaged, self.skipped);
         }
         for session in &ended {
             // No acknowledgement depends on the confirmation.
@@ -241,7 +241,7 @@ impl RecoveredData {
                         draft.change(replaced.gone(storage.retained.id));
                     }
                 }
-                Err(_no_room) => self.left_out += 1,
+                Err(_no_room) => self.skipped += 1,
             }
         }
     }
@@ -389,7 +389,7 @@ impl RecoveredData {
 /// Returns the metadata for a session message.
 fn session_message_meta(stored: &StoredMessageView<'_>) -> MessageMeta {
     let message_id = schema::message_id_of(stored.note).map(|id| (id.writer, id.number));
-    let tenant = TenantId::of_user(str::from_utf8(stored.user).ok().filter(|user| !user.is_empty())).to_bits();
+    let tenant = TenantId::for_user(str::from_utf8(stored.user).ok().filter(|user| !user.is_empty())).to_bits();
     MessageMeta { tenant, message_id, expires_steady_ms: stored.expires_steady_ms, ..MessageMeta::default() }
 }
 

@@ -56,7 +56,7 @@ impl SessionReplicaView<'_> {
     /// Returns true if neither this node nor a holder is known to be missing a message that a reachable node has. A
     /// backlog that is waiting out the grace period only counts on the node that offers it.
     #[must_use]
-    pub fn is_in_step(self) -> bool {
+    pub fn is_in_sync(self) -> bool {
         self.replica.catch_up.as_ref().is_none_or(|catch_up| catch_up.is_suspended())
             && self.replica.offer_at_ms.is_none()
     }

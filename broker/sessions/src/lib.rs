@@ -502,7 +502,7 @@ impl SessionReplica {
     /// Returns true if [`poll`](Self::poll) has nothing to do until the next input.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.inspect().is_in_step() && self.unreported.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
+        self.inspect().is_in_sync() && self.unreported.is_empty() && self.unstored.is_empty() && self.replies.is_empty()
     }
 
     /// Records a message's arrival, and returns the highest number previously received from its writer.
@@ -708,11 +708,11 @@ impl SessionReplica {
     /// Drops the spare copy of a fetched message, so that the message can take its place in its source's order. Returns
     /// the position that the host must remove before it [admits the message](Self::take_in). If there is no space, the
     /// spare copy stays where it is and stops waiting.
-    pub fn replace_spare(&mut self, arrival: HolderArrival, has_room: bool) -> Option<u64> {
+    pub fn replace_spare(&mut self, arrival: HolderArrival, has_capacity: bool) -> Option<u64> {
         let HolderArrival { message_id, path, .. } = arrival;
         let is_fetched = path == DeliveryPath::Repaired && self.inspect().is_catching_up();
         let is_twin = is_fetched && self.order.take_spare(message_id);
-        if !is_twin || !has_room {
+        if !is_twin || !has_capacity {
             return None;
         }
         let (position, _) = self.held.find(&message_id.into()).next()?;
@@ -722,14 +722,14 @@ impl SessionReplica {
         Some(position)
     }
 
-    /// Decides what a holder does with a message. `room` indicates whether the message fits without dropping another
-    /// one. `end` is the position just past the host's queue. If the host stores the message, it must then call
+    /// Decides what a holder does with a message. `capacity_check` indicates whether the message fits without dropping
+    /// another one. `end` is the position just past the host's queue. If the host stores the message, it must then call
     /// [`insert`](Self::insert).
     pub fn take_in(
         &mut self,
         now_ms: u64,
         arrival: HolderArrival,
-        room: Result<(), Refused>,
+        capacity_check: Result<(), Refused>,
         end: u64,
     ) -> IntakeAction {
         let HolderArrival { message_id, path, .. } = arrival;
@@ -737,14 +737,14 @@ impl SessionReplica {
             return IntakeAction::Known;
         }
         // Do not admit the copy, so that later messages see the gap and wait behind it.
-        if let Some(why) = room.err().filter(|_| !arrival.decides()) {
+        if let Some(why) = capacity_check.err().filter(|_| !arrival.decides()) {
             if path.is_new() {
                 self.miss(now_ms, message_id);
             }
             return IntakeAction::Miss(why);
         }
         // The overflow policy must not drop or reject messages for a client that is waiting for them.
-        let overflows = matches!(room, Err(Refused::QueueFull | Refused::MemoryFull));
+        let overflows = matches!(capacity_check, Err(Refused::QueueFull | Refused::MemoryFull));
         if overflows && self.inspect().held_back() > 0 {
             self.sending().stop_waiting();
         }

@@ -86,9 +86,9 @@ fn copy_lost_after_receipt_is_offered_again() {
     let (mut leader, view) = leader(3);
     follower.lose(0, 1);
     let reports = follower.poll(0, &ClusterView { own: OTHER, ..view.clone() });
-    assert!(leader.inspect().is_in_step());
+    assert!(leader.inspect().is_in_sync());
     reports.iter().for_each(|(_, report)| assert!(leader.handle_report(&view, OTHER, report).is_empty()));
-    assert!(!leader.inspect().is_in_step());
+    assert!(!leader.inspect().is_in_sync());
 }
 
 /// Regression: a node with no space had failed to find a missed message. The search was about to end when space

@@ -127,22 +127,22 @@ impl ListenerSection {
         let origin = self.origin();
         let unsafe_lines = self.unsupported_restrictions(transport, report);
         if security.is_off || !unsafe_lines.is_empty() {
-            written.of_listener(transport, &name, "enabled", "false", &origin, report);
+            written.set_listener_key(transport, &name, "enabled", "false", &origin, report);
         }
-        written.of_listener(transport, &name, "bind", &bind, &origin, report);
+        written.set_listener_key(transport, &name, "bind", &bind, &origin, report);
         if let Some(line) = protocol.filter(|_| matches!(transport, ListenerTransport::Ws | ListenerTransport::Wss)) {
             // Mosquitto accepts any path, and its clients request `/`, `/mqtt` and `/ws`.
-            written.of_listener(transport, &name, "path", &quoted("*"), &line.origin, report);
+            written.set_listener_key(transport, &name, "path", &quoted("*"), &line.origin, report);
         }
         for line in self.lines.iter().filter(|line| !unsafe_lines.contains(&line.word.as_str())) {
             self.line(line, transport, &name, written, report);
         }
         if transport.is_encrypted() && self.uses_certificate_username() {
             // In this case mosquitto rejects clients without a certificate, regardless of require_certificate.
-            written.of_listener(transport, &name, "require_certificate", "true", &origin, report);
+            written.set_listener_key(transport, &name, "require_certificate", "true", &origin, report);
         }
         for (key, value) in &security.own_keys {
-            written.of_listener(transport, &name, key, value, &origin, report);
+            written.set_listener_key(transport, &name, key, value, &origin, report);
         }
     }
 
@@ -217,7 +217,7 @@ impl ListenerSection {
             }
         };
         if let Some(value) = value {
-            written.of_listener(transport, name, key, &value, &line.origin, report);
+            written.set_listener_key(transport, name, key, &value, &line.origin, report);
         }
     }
 

@@ -53,7 +53,7 @@ impl ConfigWriter {
     }
 
     /// Sets a listener key, or reports an error if the value is invalid.
-    pub(super) fn of_listener(
+    pub(super) fn set_listener_key(
         &mut self,
         transport: ListenerTransport,
         name: &str,

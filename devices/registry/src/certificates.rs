@@ -70,8 +70,8 @@ impl CertificateAuthority {
             return Err(fault(keyfile, &format_args!("private key does not match certificate {}", certfile.display())));
         }
         let issuer = Issuer::from_ca_cert_pem(&text, key).map_err(|error| fault(certfile, &error))?;
-        let expiry =
-            CertificateExpiry::of_ca_bundle(certfile, &[pem.contents.as_slice().into()]).ok_or_else(no_certificate)?;
+        let expiry = CertificateExpiry::from_ca_bundle(certfile, &[pem.contents.as_slice().into()])
+            .ok_or_else(no_certificate)?;
         Ok(Self { issuer, expiry })
     }
 

@@ -179,14 +179,14 @@ mod array_functions {
     /// Calls the function with each element (`|element|`, or `|element, index|`), and returns the results as an array.
     #[rhai_fn(return_raw, pure)]
     pub fn map(ctx: NativeCallContext, array: &mut Array, function: FnPtr) -> NativeResult<Array> {
-        let mut made = Array::with_capacity(array.len());
+        let mut mapped = Array::with_capacity(array.len());
         for (index, item) in array.iter_mut().enumerate() {
             let index = [INT::try_from(index).unwrap_or(INT::MAX).into()];
             let value = function.call_raw_with_extra_args("map", &ctx, Some(item), [], index, Some(0))?;
             charge(&ctx, memory_usage::bytes(&value))?;
-            made.push(value);
+            mapped.push(value);
         }
-        Ok(made)
+        Ok(mapped)
     }
 
     /// Returns a sorted copy of an array of numbers or strings, in ascending order.

@@ -63,23 +63,23 @@ impl MapFlattener<'_> {
 }
 
 /// Inserts a value at a path of names, and creates the maps on the way. Returns false if the path is already taken.
-/// `made` counts the created entries.
+/// `entry_count` counts the created entries.
 fn put<'a>(
     map: &mut Map,
     name: &str,
     mut rest: impl Iterator<Item = &'a str>,
     value: Dynamic,
-    made: &mut usize,
+    entry_count: &mut usize,
 ) -> bool {
     let Some(next) = rest.next() else {
-        *made += 1;
+        *entry_count += 1;
         return map.insert(Identifier::from(name), value).is_none();
     };
     let entry = map.entry(Identifier::from(name)).or_insert_with(|| {
-        *made += 1;
+        *entry_count += 1;
         Map::new().into()
     });
-    entry.as_map_mut().is_ok_and(|mut inner| put(&mut inner, next, rest, value, made))
+    entry.as_map_mut().is_ok_and(|mut inner| put(&mut inner, next, rest, value, entry_count))
 }
 
 /// Converts maps with the keys 0, 1, 2 and so on to arrays, nested maps included.
@@ -163,16 +163,16 @@ mod structure_functions {
             return Err(failed(&ctx, "separator must not be empty"));
         }
         let mut out = Map::new();
-        let mut made = 0;
+        let mut entry_count = 0;
         for (key, value) in map {
             let mut names = key.split(separator);
             if names.clone().count() > DEPTH_MAX {
                 return Err(failed(&ctx, format!("key {key:?} has more than {DEPTH_MAX} parts")));
             }
-            if !put(&mut out, names.next().unwrap_or_default(), names, value, &mut made) {
+            if !put(&mut out, names.next().unwrap_or_default(), names, value, &mut entry_count) {
                 return Err(failed(&ctx, format!("key {key:?} conflicts with another key")));
             }
-            check_map_size(&ctx, made)?;
+            check_map_size(&ctx, entry_count)?;
         }
         Ok(with_arrays(out, 0))
     }

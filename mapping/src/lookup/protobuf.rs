@@ -46,7 +46,7 @@ pub(super) fn decode(lookups: &LookupTables, name: &str, bytes: &[u8]) -> Result
     }
     let message = DynamicMessage::decode(descriptor, bytes);
     let message = message.map_err(|error| format!("invalid {name} message: {error}"))?;
-    ProtobufConverter { room: elements_max }
+    ProtobufConverter { elements_left: elements_max }
         .message(&message)
         .ok_or_else(|| format!("message has more than {elements_max} values"))
 }
@@ -93,7 +93,7 @@ fn count(message: &MessageDescriptor, bytes: &mut &[u8], depth: usize, elements:
 
 /// Converts decoded messages, failing once it has created too many values. The decoder has already bounded the depth.
 struct ProtobufConverter {
-    room: usize,
+    elements_left: usize,
 }
 
 impl ProtobufConverter {
@@ -108,7 +108,7 @@ impl ProtobufConverter {
     }
 
     fn value(&mut self, value: &Value, kind: &Kind) -> Option<Dynamic> {
-        self.room = self.room.checked_sub(1)?;
+        self.elements_left = self.elements_left.checked_sub(1)?;
         Some(match value {
             Value::Bool(is) => (*is).into(),
             Value::I32(number) => INT::from(*number).into(),

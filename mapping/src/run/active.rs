@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// Log message for a change that could not be saved to the script table.
-pub(crate) const UNKEPT: &str = "failed to save script change; it is in effect now but will be lost on restart";
+pub(crate) const SAVE_FAILED: &str = "failed to save script change; it is in effect now but will be lost on restart";
 
 /// A requested change to a script.
 #[derive(Debug, Clone)]
@@ -240,7 +240,7 @@ impl ActiveRules {
             None => switched.removed.push(name),
         }
         if let Err(error) = kept.and(sharing) {
-            tracing::error!(%error, "{UNKEPT}");
+            tracing::error!(%error, "{SAVE_FAILED}");
             switched.save_error = Some(error);
         }
     }
@@ -339,7 +339,7 @@ impl ActiveRules {
 
     fn note(&self, kept: Result<(), TableError>) {
         if let Err(error) = kept {
-            tracing::error!(%error, "{UNKEPT}");
+            tracing::error!(%error, "{SAVE_FAILED}");
         }
     }
 }

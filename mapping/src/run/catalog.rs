@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{
     MappingState,
-    active::{ScriptCandidate, ScriptRequest, UNKEPT},
+    active::{SAVE_FAILED, ScriptCandidate, ScriptRequest},
     directory::{self, EXTENSION},
     library::VersionSource,
 };
@@ -63,7 +63,7 @@ impl Catalog for ScriptCatalog {
         let switched = self.0.active.lock().switch(&self.0, candidates(changes));
         match (switched.failed.into_iter().next(), switched.save_error) {
             (Some((_, why)), _) => Err(why.into()),
-            (None, Some(error)) => Err(format!("{UNKEPT}: {error}").into()),
+            (None, Some(error)) => Err(format!("{SAVE_FAILED}: {error}").into()),
             (None, None) => Ok(()),
         }
     }

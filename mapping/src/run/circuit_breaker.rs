@@ -20,7 +20,7 @@ const STRIKES_MAX: u32 = 5;
 const REST_MS: u64 = 10_000;
 
 /// How long a `queued` rule pauses, as a multiple of the time it wasted. This leaves the rule a fifth of a thread.
-const GROUP_REST: u32 = 4;
+const QUEUED_PAUSE_FACTOR: u32 = 4;
 
 /// How long until a client's strikes may be forgotten, in milliseconds.
 const MEMORY_MS: u64 = 600_000;
@@ -93,11 +93,11 @@ impl CircuitBreaker {
 
     /// Returns how long a `queued` rule should pause before its next batch, if it has too many strikes.
     pub(crate) fn after(&self, worked: Duration) -> Option<Duration> {
-        (self.in_a_row.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * GROUP_REST)
+        (self.in_a_row.load(Ordering::Relaxed) >= STRIKES_MAX).then(|| worked * QUEUED_PAUSE_FACTOR)
     }
 
     /// Resets the breaker for a new version of the script.
-    pub(crate) fn forgive(&self) {
+    pub(crate) fn reset(&self) {
         self.in_a_row.store(0, Ordering::Relaxed);
         self.by_client.lock().clear();
     }
@@ -105,7 +105,7 @@ impl CircuitBreaker {
 
 /// The key includes the client identifier, because all devices at a site may share one login.
 fn client_key(origin: &MessageOrigin) -> (TenantId, TenantId) {
-    (TenantId::of_user(origin.user.as_deref()), TenantId::named(&origin.client))
+    (TenantId::for_user(origin.user.as_deref()), TenantId::named(&origin.client))
 }
 
 #[cfg(test)]
@@ -125,7 +125,7 @@ mod tests {
         assert!(breaker.is_suspended_for(&pump, 9_999) && !breaker.is_suspended_for(&door, 0));
         assert!(!breaker.is_on(10_000));
         assert!(breaker.note(&pump, true, 10_000));
-        breaker.forgive();
+        breaker.reset();
         assert!(!breaker.is_on(10_000));
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn serve(shared: &Arc<MappingState>) {
 }
 
 /// Returns a rule's recent messages from all nodes that respond, oldest first.
-pub(super) async fn of_cluster(shared: &MappingState, rule: &str, last: usize) -> Vec<Msg> {
+pub(super) async fn collect_from_nodes(shared: &MappingState, rule: &str, last: usize) -> Vec<Msg> {
     let question = HistoryRequest { rule: rule.to_owned(), last };
     let replies = shared.node.backend().call_others(&question, |_| true).await;
     let records = replies.by_node.iter().flat_map(|(_, records)| records);

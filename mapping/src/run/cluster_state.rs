@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     MappingState,
-    commands::{SPARE, beside},
+    commands::{SPARE, run_blocking},
     instance::RuleInstance,
     view::queue_of,
 };
@@ -67,13 +67,13 @@ pub(super) async fn get(
     let instance = shared.instance(&request.rule)?;
     let only = request.node.or_else(|| state_owner_node(&shared, &instance));
     let nodes = shared.node.cluster().filter(|_| only.is_none()).map_or(1, |cluster| cluster.peers().len().max(1));
-    let question = StateRequest { rule: request.rule, room: context.room.saturating_sub(SPARE) / nodes };
+    let question = StateRequest { rule: request.rule, room: context.response_bytes_max.saturating_sub(SPARE) / nodes };
     let Replies { by_node, missing } = shared.node.backend().gather(question, &shared, only.as_deref()).await?;
     let mut parts = by_node.into_iter();
     let (node, mut all) = parts.next().unwrap_or_default();
     for (other, part) in parts {
         all.bytes = all.bytes.saturating_add(part.bytes);
-        all.left_out = all.left_out.saturating_add(part.left_out);
+        all.skipped = all.skipped.saturating_add(part.skipped);
         all.other_nodes.insert(other, part.entries);
     }
     Ok(StateEntries { node, missing, ..all })
@@ -107,7 +107,7 @@ fn read(shared: &MappingState, question: &StateRequest) -> StateEntries {
         answer.bytes += key.len() + value.len();
         shown_bytes += key.len() + shown.to_string().len();
         if shown_bytes > question.room {
-            answer.left_out += 1;
+            answer.skipped += 1;
         } else {
             answer.entries.insert(key, shown);
         }
@@ -117,7 +117,7 @@ fn read(shared: &MappingState, question: &StateRequest) -> StateEntries {
 
 async fn clear(shared: &Arc<MappingState>, call: &ClearState) -> Result<usize, String> {
     let Ok(instance) = shared.instance(&call.rule) else { return Ok(0) };
-    let entries = beside(shared, move |_| instance.forget()).await.map_err(|error| error.message)?;
+    let entries = run_blocking(shared, move |_| instance.forget()).await.map_err(|error| error.message)?;
     stored(&shared.node).await.map_err(|error| error.message)?;
     Ok(entries)
 }

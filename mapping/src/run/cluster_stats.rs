@@ -42,7 +42,7 @@ pub(super) fn serve(shared: &Arc<MappingState>) {
 }
 
 /// Returns the rules from all nodes, or just from the node `only`, along with the nodes that did not respond.
-pub(super) async fn of_cluster(
+pub(super) async fn collect_from_nodes(
     shared: &Arc<MappingState>,
     only: Option<&str>,
 ) -> Result<(Vec<RuleRow>, Vec<String>), CommandError> {

@@ -58,9 +58,9 @@ pub(super) async fn watch(
         all.missing = others.missing;
         for call in own?.into_iter().chain(others.by_node.into_iter().flat_map(|(_, calls)| calls)) {
             let bytes = serde_json::to_vec(&call).map_or(0, |json| json.len());
-            let Some(room) = wanted.bytes_max.checked_sub(bytes) else { return Ok(all) };
+            let Some(bytes_left) = wanted.bytes_max.checked_sub(bytes) else { return Ok(all) };
             all.calls.push(call);
-            wanted.bytes_max = room;
+            wanted.bytes_max = bytes_left;
             wanted.calls_max -= 1;
             if wanted.calls_max == 0 {
                 return Ok(all);

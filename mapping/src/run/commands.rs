@@ -51,7 +51,7 @@ pub(super) fn router(shared: Weak<MappingState>) -> CommandRouter<Arc<MappingSta
 }
 
 /// Runs blocking work, such as compiling scripts, on a thread where it won't stall other tasks.
-pub(super) async fn beside<R: Send + 'static>(
+pub(super) async fn run_blocking<R: Send + 'static>(
     shared: &Arc<MappingState>,
     act: impl FnOnce(&Arc<MappingState>) -> R + Send + 'static,
 ) -> Result<R, CommandError> {
@@ -63,7 +63,7 @@ pub(super) async fn beside<R: Send + 'static>(
 /// Activates a single candidate and waits until the change is durable.
 async fn switch(shared: &Arc<MappingState>, candidate: ScriptCandidate) -> Result<ActivationReport, CommandError> {
     shared.node.backend().definition_files().check_unmanaged(&key_of(&candidate.name))?;
-    let switched = beside(shared, move |shared| shared.active.lock().switch(shared, vec![candidate])).await?;
+    let switched = run_blocking(shared, move |shared| shared.active.lock().switch(shared, vec![candidate])).await?;
     if let Some((_, why)) = switched.failed.first() {
         return Err(why.clone().into());
     }
@@ -81,13 +81,13 @@ pub(super) async fn apply(shared: Arc<MappingState>, request: ApplyScript) -> Re
     let candidate =
         ScriptCandidate { name: name.clone(), request: ScriptRequest::Text(request.text, VersionSource::Applied) };
     if request.check == Some(true) {
-        let checked = beside(&shared, move |shared| shared.active.lock().check(shared, &[candidate])).await?;
+        let checked = run_blocking(&shared, move |shared| shared.active.lock().check(shared, &[candidate])).await?;
         let ruleset = checked.map_err(|errors| errors.to_string())?;
         return Ok(applied(&name, None, &ruleset));
     }
     let switched = switch(&shared, candidate).await?;
     let version = switched.loaded.first().map(|(_, version)| *version);
-    let ruleset = beside(&shared, |shared| Arc::clone(&shared.active.lock().ruleset)).await?;
+    let ruleset = run_blocking(&shared, |shared| Arc::clone(&shared.active.lock().ruleset)).await?;
     Ok(applied(&name, version, &ruleset))
 }
 
@@ -111,7 +111,7 @@ async fn get_script(shared: Arc<MappingState>, request: GetScript) -> Result<Scr
         let text = text.ok_or_else(|| format!("version {version} of script {name:?} not found"))?;
         Ok(ScriptText { name, version, text })
     };
-    beside(&shared, read).await?
+    run_blocking(&shared, read).await?
 }
 
 /// Returns the requested version, defaulting to the one before the active version.
@@ -127,7 +127,8 @@ fn rollback_target(shared: &MappingState, name: &str, version: Option<u32>) -> R
 async fn rollback(shared: Arc<MappingState>, request: RollbackScript) -> Result<RollbackResult, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
-    let (version, text) = beside(&shared, move |shared| rollback_target(shared, &wanted, request.version)).await??;
+    let (version, text) =
+        run_blocking(&shared, move |shared| rollback_target(shared, &wanted, request.version)).await??;
     switch(&shared, ScriptCandidate { name, request: ScriptRequest::Version(version, text) }).await?;
     Ok(RollbackResult { version })
 }
@@ -135,7 +136,7 @@ async fn rollback(shared: Arc<MappingState>, request: RollbackScript) -> Result<
 async fn remove(shared: Arc<MappingState>, request: RemoveScript) -> Result<Empty, CommandError> {
     let name = directory::name(&request.name)?;
     let wanted = name.clone();
-    let status = beside(&shared, move |shared| shared.active.lock().library.status(&wanted)).await?;
+    let status = run_blocking(&shared, move |shared| shared.active.lock().library.status(&wanted)).await?;
     if status.and_then(|(active, _)| active).is_none() {
         return Err(unknown(&name));
     }
@@ -146,7 +147,7 @@ async fn remove(shared: Arc<MappingState>, request: RemoveScript) -> Result<Empt
 async fn dry_run(shared: Arc<MappingState>, request: TryScript) -> Result<Difference, CommandError> {
     let mut trial = ScriptComparison::new(request)?;
     trial.gather(&shared).await;
-    Ok(beside(&shared, move |shared| trial.run(shared)).await??)
+    Ok(run_blocking(&shared, move |shared| trial.run(shared)).await??)
 }
 
 async fn reload_now(shared: Arc<MappingState>, _: Reload) -> Result<ReloadReport, CommandError> {
@@ -154,7 +155,7 @@ async fn reload_now(shared: Arc<MappingState>, _: Reload) -> Result<ReloadReport
         return Err(CommandError::invalid("no rules directory is configured")
             .with_hint("start the broker with `--rules DIR`, or load a script with `primer rule apply FILE`"));
     }
-    let reloaded = reload::beside(&shared).await;
+    let reloaded = reload::in_background(&shared).await;
     reload::log_outcome(&reloaded);
     stored(&shared.node).await?;
     let failed = reloaded.failed.into_iter().map(|(name, error)| FailedFile { name, error }).collect();
@@ -162,7 +163,7 @@ async fn reload_now(shared: Arc<MappingState>, _: Reload) -> Result<ReloadReport
 }
 
 async fn list(shared: Arc<MappingState>, request: ListRules) -> Result<RuleList, CommandError> {
-    let (rules, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
+    let (rules, missing) = cluster_stats::collect_from_nodes(&shared, request.node.as_deref()).await?;
     let complete = move |shared: &Arc<MappingState>| {
         let directory = shared.folder.lock().as_ref().map(|folder| folder.directory().display().to_string());
         let table_errors = shared.table_errors.lock().iter().map(|(file, why)| format!("{file}: {why}")).collect();
@@ -172,11 +173,11 @@ async fn list(shared: Arc<MappingState>, request: ListRules) -> Result<RuleList,
         let scripts = active.library.view(|name| files.containing(&key_of(name)).first().map(ToString::to_string));
         RuleList { rules, scripts, tables: shared.lookups.names(), table_errors, warnings, directory, missing }
     };
-    beside(&shared, complete).await
+    run_blocking(&shared, complete).await
 }
 
 async fn list_functions(shared: Arc<MappingState>, _: ListFunctions) -> Result<FunctionList, CommandError> {
-    beside(&shared, |shared| FunctionList { functions: crate::reference::functions(&shared.host) }).await
+    run_blocking(&shared, |shared| FunctionList { functions: crate::reference::functions(&shared.host) }).await
 }
 
 async fn list_problems(shared: Arc<MappingState>, _: ListProblems) -> Result<RuleProblems, CommandError> {
@@ -195,7 +196,7 @@ async fn list_problems(shared: Arc<MappingState>, _: ListProblems) -> Result<Rul
 }
 
 async fn stats(shared: Arc<MappingState>, request: GetStats) -> Result<StatusByRule, CommandError> {
-    let (mut rows, missing) = cluster_stats::of_cluster(&shared, request.node.as_deref()).await?;
+    let (mut rows, missing) = cluster_stats::collect_from_nodes(&shared, request.node.as_deref()).await?;
     if let Some(rule) = &request.rule {
         rows.retain(|row| row.id == *rule);
         if rows.is_empty() {
@@ -214,8 +215,8 @@ async fn get_history(
 ) -> Result<RuleHistory, CommandError> {
     let last = within("last", request.last, 100, 1..=history::MESSAGES_MAX)?;
     shared.instance(&request.rule)?; // names the rules that there are
-    let all = cluster_history::of_cluster(&shared, &request.rule, last).await;
-    Ok(RuleHistory { messages: cluster_history::newest_within(&all, context.room.saturating_sub(SPARE)) })
+    let all = cluster_history::collect_from_nodes(&shared, &request.rule, last).await;
+    Ok(RuleHistory { messages: cluster_history::newest_within(&all, context.response_bytes_max.saturating_sub(SPARE)) })
 }
 
 async fn trace(
@@ -231,7 +232,7 @@ async fn trace(
     if let Some(filter) = &request.topic {
         topic::check_filter(filter).map_err(|error| format!("invalid topic filter {filter:?}: {error}"))?;
     }
-    let bytes_max = context.room.saturating_sub(SPARE);
+    let bytes_max = context.response_bytes_max.saturating_sub(SPARE);
     let wanted = TraceFilter { rule: request.rule, topic: request.topic, calls_max, bytes_max };
     cluster_trace::watch(&shared, wanted, Duration::from_secs(seconds)).await
 }

@@ -93,8 +93,8 @@ pub(crate) fn product(output: &EmittedMessage) -> IngressOutput {
 }
 
 /// Converts a rule message into a node message.
-pub(crate) fn message(made: &Msg) -> Message {
-    let MessageContent { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = made.content();
+pub(crate) fn message(msg: &Msg) -> Message {
+    let MessageContent { topic, payload, qos, retain, properties, ttl, priority, key, id, origin } = msg.content();
     let mut message = Message::new(&payload[..])
         .topic(topic.as_str())
         .properties(properties)

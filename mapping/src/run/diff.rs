@@ -66,7 +66,7 @@ impl ScriptComparison {
         let end = Instant::now() + TIMEOUT;
         for instance in shared.instances() {
             if self.typed.is_none() && instance.rule().file() == self.name && Instant::now() < end {
-                let messages = cluster_history::of_cluster(shared, &instance.id, self.last).await;
+                let messages = cluster_history::collect_from_nodes(shared, &instance.id, self.last).await;
                 self.histories.insert(instance.id.to_string(), messages);
             }
         }

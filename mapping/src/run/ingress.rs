@@ -221,7 +221,7 @@ impl IngressHook {
             Ok(verdict) => verdict,
             Err(failure) => return failed(is_resource_failure(failure.reason)), // the call has recorded the error
         };
-        stats.said(&verdict);
+        stats.record_verdict(&verdict);
         if let RuleVerdict::Refuse(code, why) = verdict {
             let topic = &*passing.message.content().topic;
             tracing::debug!(rule = &*instance.id, topic, reason = why, "publish rejected by rule");

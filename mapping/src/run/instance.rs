@@ -49,7 +49,7 @@ pub(crate) struct RuleInstance {
     failure_streak: FailureStreak,
     pub(crate) sender_delay: Mutex<SenderDelay>,
     /// When a failure was last logged, in milliseconds on the node's clock.
-    pub(crate) told_ms: AtomicU64,
+    pub(crate) logged_ms: AtomicU64,
     /// When the rule's timer last ticked, or when the rule started, in Unix milliseconds.
     pub(crate) ticked_unix_ms: AtomicU64,
     /// Offset from the node's clock to the rule's total running time, in milliseconds.
@@ -79,7 +79,7 @@ impl RuleInstance {
             last_failure: Mutex::default(),
             failure_streak: FailureStreak::default(),
             sender_delay: Mutex::default(),
-            told_ms: AtomicU64::new(0),
+            logged_ms: AtomicU64::new(0),
             ticked_unix_ms: node.backend().clock().unix_ms().into(),
             changed: Notify::new(),
             rule: RwLock::new(Arc::clone(rule)),
@@ -142,7 +142,7 @@ impl RuleInstance {
     /// Replaces the rule, effective from the next call.
     pub(crate) fn replace_rule(&self, rule: &Arc<Rule>) {
         *self.rule.write() = Arc::clone(rule);
-        self.breaker.forgive();
+        self.breaker.reset();
         self.failure_streak.reset();
         self.changed.notify_one();
     }
@@ -185,7 +185,7 @@ impl RuleInstance {
             Err(failure) => {
                 self.stats.failed(failure.reason);
                 let text = format!("{}:{failure}", rule.file());
-                self.tell(&text, now_ms);
+                self.log_failure(&text, now_ms);
                 *self.last_failure.lock() = Some(text);
                 // A batch that is still running the old version must not count against the new one.
                 let current = self.rule.read();
@@ -245,13 +245,13 @@ impl RuleInstance {
     }
 
     /// Logs a failure at most once every ten seconds, so that a rule that fails on every message doesn't flood the log.
-    fn tell(&self, why: &str, now_ms: u64) {
+    fn log_failure(&self, why: &str, now_ms: u64) {
         use std::sync::atomic::Ordering::Relaxed;
         const PAUSE_MS: u64 = 10_000;
-        let told_ms = self.told_ms.load(Relaxed);
-        let is_first = told_ms == 0;
-        if (is_first || now_ms >= told_ms + PAUSE_MS)
-            && self.told_ms.compare_exchange(told_ms, now_ms.max(1), Relaxed, Relaxed).is_ok()
+        let logged_ms = self.logged_ms.load(Relaxed);
+        let is_first = logged_ms == 0;
+        if (is_first || now_ms >= logged_ms + PAUSE_MS)
+            && self.logged_ms.compare_exchange(logged_ms, now_ms.max(1), Relaxed, Relaxed).is_ok()
         {
             let failures = self.stats.failures();
             tracing::warn!(rule = &*self.id, error = why, failures, "rule call failed");
@@ -261,9 +261,9 @@ impl RuleInstance {
 
 fn read_state(table: &Table, rule: &Rule) -> RuleState {
     let mut state = RuleState::new(rule.limits().state_keys, rule.limits().state_bytes);
-    let left_out = table.entries("").iter().filter(|(key, value)| !state.restore(key, value)).count();
-    if left_out > 0 {
-        tracing::warn!(rule = rule.id(), count = left_out, "stored rule state exceeds limits; skipping excess entries");
+    let skipped = table.entries("").iter().filter(|(key, value)| !state.restore(key, value)).count();
+    if skipped > 0 {
+        tracing::warn!(rule = rule.id(), count = skipped, "stored rule state exceeds limits; skipping excess entries");
     }
     state
 }

@@ -56,13 +56,13 @@ pub use self::{reload::ReloadOutcome, stats::RuleStats};
 use crate::{commands::ApplyScript, host::Host, lookup::LookupTables};
 
 /// Name prefix for the queues of rules that read from topics.
-pub const OWN_QUEUES: &str = primer_core::queue::name::OF_RULES;
+pub const OWN_QUEUES: &str = primer_core::queue::name::RULE_PREFIX;
 /// The handler name for rule commands, as in `$CONTROL/rules/v1`.
 pub const COMMANDS: &str = "rules";
 /// Name of the table that holds the scripts.
 const SCRIPTS: &str = "rules";
 /// Interval between directory scans. A change is loaded once two consecutive scans find the same content.
-const LOOK: Duration = Duration::from_millis(500);
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The rules running on a node. Dropping this value stops them.
 ///
@@ -190,7 +190,7 @@ impl Mapping {
 
     /// Reloads the directory immediately, retrying any scripts that had errors.
     pub async fn reload(&self) -> ReloadOutcome {
-        let reloaded = reload::beside(&self.shared).await;
+        let reloaded = reload::in_background(&self.shared).await;
         reload::log_outcome(&reloaded);
         reloaded
     }
@@ -220,7 +220,7 @@ impl Drop for Mapping {
 /// Scans the directory periodically until the rules are shut down.
 async fn watch(shared: Weak<MappingState>) {
     loop {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(SCAN_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { break };
         let scanned = primer::frontend::system::spawn_blocking(move || {
             if shared.node.backend().is_stopping() {

@@ -22,10 +22,10 @@ pub(crate) const BATCH_MAX: usize = 512;
 pub(crate) const SLICE: Duration = Duration::from_millis(50);
 
 /// Commit once the outputs reach this many bytes. Until then, they are held in memory twice.
-const MADE_BYTES: usize = 512 << 10;
+const COMMIT_OUTPUT_BYTES: usize = 512 << 10;
 
 /// Delay before retrying a message whose outputs a queue rejected, or a whole batch whose commit failed.
-pub(crate) const AGAIN: Duration = Duration::from_millis(500);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Runs a rule until its queue is deleted or the rule is stopped.
 pub(crate) async fn run(
@@ -104,13 +104,13 @@ async fn step(
     backlog: &mut Vec<Delivery>,
     calls_max: &mut usize,
 ) -> Option<Duration> {
-    let its_shared = Arc::clone(shared);
-    let its_member = Arc::clone(instance);
+    let task_shared = Arc::clone(shared);
+    let task_instance = Arc::clone(instance);
     let batch: Vec<Delivery> = backlog.drain(..backlog.len().min(*calls_max)).collect();
-    let worked = primer::frontend::system::spawn_blocking(move || work(&its_shared, &its_member, batch)).await;
+    let worked = primer::frontend::system::spawn_blocking(move || work(&task_shared, &task_instance, batch)).await;
     let Ok(BatchResults { rule, done, left, took }) = worked else {
         tracing::error!("panic while processing batch; messages will be redelivered");
-        return Some(AGAIN);
+        return Some(RETRY_DELAY);
     };
     backlog.splice(..0, left);
     let calls = done.len();
@@ -121,16 +121,16 @@ async fn step(
     let mut outputs = 0;
     let mut rest = done.into_iter();
     while let Some((delivery, mut called)) = rest.next() {
-        let made = std::mem::take(&mut called.changes);
+        let call_changes = std::mem::take(&mut called.changes);
         match finish_call(&mut transaction, instance, &rule, delivery, &called) {
             Ok(CallDisposition::Done) => {
                 outputs += called.outputs.len();
-                changes.extend(made);
+                changes.extend(call_changes);
             }
             Ok(CallDisposition::Retry(delivery, delay)) => retries.push((delivery, delay)),
             Err((delivery, error)) => {
                 // Later calls have seen this one's state changes, so they must be repeated too.
-                let mut undone = made;
+                let mut undone = call_changes;
                 let mut behind = Vec::new();
                 behind.extend(refused(instance, &rule, &mut transaction, delivery, &error));
                 for (delivery, mut called) in rest.by_ref() {
@@ -140,7 +140,7 @@ async fn step(
                 instance.state.lock().revert(&undone);
                 behind.append(backlog);
                 *backlog = behind;
-                pause = Some(pause.unwrap_or_default().max(AGAIN));
+                pause = Some(pause.unwrap_or_default().max(RETRY_DELAY));
             }
         }
     }
@@ -164,7 +164,7 @@ async fn step(
             let mut again = failed.deliveries;
             again.append(backlog);
             *backlog = again;
-            pause = Some(AGAIN);
+            pause = Some(RETRY_DELAY);
         }
     }
     for (delivery, delay) in retries {
@@ -215,7 +215,7 @@ fn work(shared: &MappingState, instance: &RuleInstance, batch: Vec<Delivery>) ->
         }
         made_bytes += called.outputs.iter().map(|output| output.message.bytes()).sum::<usize>();
         done.push((delivery, called));
-        if begun.elapsed() >= SLICE || made_bytes >= MADE_BYTES {
+        if begun.elapsed() >= SLICE || made_bytes >= COMMIT_OUTPUT_BYTES {
             break;
         }
     }
@@ -247,7 +247,7 @@ fn finish_call(
             transaction.dead_letter(delivery, "`retry` is not allowed in an at_most_once rule")?;
             return Ok(CallDisposition::Done);
         }
-        stats.said(verdict);
+        stats.record_verdict(verdict);
         return Ok(CallDisposition::Retry(delivery, *delay));
     }
     let products: Vec<IngressOutput> = called.outputs.iter().map(convert::product).collect();
@@ -256,7 +256,7 @@ fn finish_call(
         _ => None,
     };
     transaction.finish(delivery, &products, dead_letter_reason)?;
-    stats.said(verdict);
+    stats.record_verdict(verdict);
     Ok(CallDisposition::Done)
 }
 

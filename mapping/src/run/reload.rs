@@ -65,7 +65,7 @@ pub(crate) fn now(shared: &Arc<MappingState>, again: bool) -> ReloadOutcome {
 }
 
 /// Reloads tables and scripts on a blocking thread, retrying any scripts that had errors.
-pub(crate) async fn beside(shared: &Arc<MappingState>) -> ReloadOutcome {
+pub(crate) async fn in_background(shared: &Arc<MappingState>) -> ReloadOutcome {
     let state = Arc::clone(shared);
     let reloaded = primer::frontend::system::spawn_blocking(move || {
         tables(&state);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer::{ConsumeOptions, Consumer, Definition, Full, GroupOptions, KeyOf, Mode, Node, Queue, error::QueueError};
-use primer_core::queue::{Overflow, name::GROUP_OF_RULE};
+use primer_core::queue::{Overflow, name::RULE_GROUP_PREFIX};
 use primer_diagnostic::Diagnostic;
 
 use super::{OWN_QUEUES, log_source::LogSource, queued::BATCH_MAX, view};
@@ -48,7 +48,7 @@ impl RuleQueue {
             source if source.log().is_some() => {
                 let feed = source.log().map(|log| LogSource {
                     log: log.to_owned(),
-                    group: format!("{GROUP_OF_RULE}{}", rule.id()),
+                    group: format!("{RULE_GROUP_PREFIX}{}", rule.id()),
                     mode,
                     from_now,
                 });
@@ -57,7 +57,7 @@ impl RuleQueue {
             }
             RuleSource::Queue(_) => Self {
                 queue,
-                group: format!("{GROUP_OF_RULE}{}", rule.id()),
+                group: format!("{RULE_GROUP_PREFIX}{}", rule.id()),
                 mode,
                 from_now,
                 definition: None,
@@ -180,7 +180,7 @@ fn unbind(node: &Node, queue: &Queue) {
             return;
         }
     }
-    if queue.is_surely_empty()
+    if queue.is_known_empty()
         && let Err(error) = node.delete_queue(queue.name())
     {
         tracing::debug!(queue = queue.name(), %error, "failed to delete queue of removed rule");
@@ -201,7 +201,7 @@ pub(crate) fn tidy(node: &Node, places: &[&RuleQueue]) {
             }
             continue;
         }
-        for group in info.groups.iter().filter(|group| group.name.starts_with(GROUP_OF_RULE)) {
+        for group in info.groups.iter().filter(|group| group.name.starts_with(RULE_GROUP_PREFIX)) {
             if !stays(&info.name, Some(&group.name))
                 && let Some(group) = node.find_queue(&info.name).and_then(|queue| queue.group(&group.name).ok())
             {

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{
     MappingState, convert,
     instance::RuleInstance,
-    queued::{AGAIN, BATCH_MAX, SLICE},
+    queued::{BATCH_MAX, RETRY_DELAY, SLICE},
     rule_queue::RuleQueue,
     stats::Stats,
 };
@@ -41,7 +41,7 @@ const SAVE_INTERVAL_MIN: Duration = Duration::from_secs(60);
 const IDLE: Duration = Duration::from_secs(3600);
 
 /// If no message arrives for this long, the messages that must be processed before the check are recounted.
-const COUNT_AGAIN: Duration = Duration::from_secs(1);
+const RECOUNT_AFTER: Duration = Duration::from_secs(1);
 
 /// Maximum time for another node to take over after the node running a rule fails, in milliseconds. A tick from that
 /// period is repeated, because the failed node may have missed it.
@@ -74,7 +74,7 @@ impl CheckSchedule {
 
     /// Waits until the next check is due. Returns early if the rule changes, because its silence may now be shorter.
     pub(crate) async fn wait_until_due(&mut self, shared: &MappingState, instance: &RuleInstance) {
-        let soon = Instant::now() + COUNT_AGAIN;
+        let soon = Instant::now() + RECOUNT_AFTER;
         // Another node may run the rule for a while, receive messages on new topics, and then fail.
         let may_move = shared.node.cluster().is_some() && instance.rule().silence().is_some();
         let check_at = match self.pending {
@@ -122,7 +122,7 @@ impl CheckSchedule {
             let handled_unix_ms = shared.node.backend().clock().unix_ms().saturating_sub(FAILOVER_MS);
             instance.ticked_unix_ms.fetch_max(handled_unix_ms, Ordering::Relaxed);
             self.pending = None;
-            self.check_at = Instant::now() + COUNT_AGAIN;
+            self.check_at = Instant::now() + RECOUNT_AFTER;
             return;
         }
         if instance.refresh(&shared.node) {
@@ -179,7 +179,7 @@ async fn run_check(
     let is_retried = calls.iter().any(|called| matches!(called.result, Ok(RuleVerdict::Retry(_))));
     let mut calls = calls.into_iter();
     while let Some(mut called) = calls.next() {
-        let made = std::mem::take(&mut called.changes);
+        let call_changes = std::mem::take(&mut called.changes);
         match &called.result {
             Ok(RuleVerdict::Retry(delay)) => pause = pause.min(*delay),
             Ok(_) => {}
@@ -191,13 +191,13 @@ async fn run_check(
             Stats::add(&instance.stats.outputs_refused, 1);
             *instance.last_failure.lock() = Some(format!("{}: {error}", instance.rule().file()));
             let undone: Vec<StateChange> =
-                made.into_iter().chain(calls.by_ref().flat_map(|call| call.changes)).collect();
+                call_changes.into_iter().chain(calls.by_ref().flat_map(|call| call.changes)).collect();
             instance.state.lock().revert(&undone);
-            pause = AGAIN;
+            pause = RETRY_DELAY;
             break;
         }
         outputs += products.len();
-        changes.extend(made);
+        changes.extend(call_changes);
     }
     changes.extend(running_time_changes);
     for StateChange { key, after, .. } in &changes {
@@ -211,19 +211,19 @@ async fn run_check(
         Stats::add(&instance.stats.commits_failed, 1);
         instance.state.lock().revert(&changes);
         tracing::warn!(%error, "failed to commit results of silence or timer check; retrying");
-        return AGAIN;
+        return RETRY_DELAY;
     }
     Stats::add(&instance.stats.outputs, outputs as u64);
-    // `pause == AGAIN` means that an output was rejected and the remaining calls were reverted (or that the rule asked
-    // to retry after exactly that delay). Either way, wait before calling the rule again.
+    // `pause == RETRY_DELAY` means that an output was rejected and the remaining calls were reverted (or that the rule
+    // asked to retry after exactly that delay). Either way, wait before calling the rule again.
     if let Some(unix_ms) = ticked_unix_ms {
-        if is_retried || pause == AGAIN {
+        if is_retried || pause == RETRY_DELAY {
             return pause; // the tick stays due
         } else if !should_continue {
             instance.ticked_unix_ms.store(unix_ms, Ordering::Relaxed);
         }
     }
-    if should_continue && pause != AGAIN {
+    if should_continue && pause != RETRY_DELAY {
         Duration::ZERO
     } else {
         time_until_next_check(shared, instance, running_ms, pause)
@@ -283,7 +283,7 @@ fn call_due_topics(
         let mut called = instance.call(&rule, message, &mut state, clock.unix_ms(), clock.now_ms(), &shared.tracers);
         // Errors are recorded by the call itself.
         if let Ok(verdict) = &called.result {
-            instance.stats.said(verdict);
+            instance.stats.record_verdict(verdict);
         }
         if matches!(called.result, Ok(RuleVerdict::Retry(_))) {
             state.revert(&std::mem::take(&mut called.changes)); // a call that ends with `retry` has no effects

@@ -89,7 +89,7 @@ impl Stats {
     }
 
     /// Counts a verdict.
-    pub(crate) fn said(&self, verdict: &RuleVerdict) {
+    pub(crate) fn record_verdict(&self, verdict: &RuleVerdict) {
         let counter = match verdict {
             RuleVerdict::Ok => &self.ok,
             RuleVerdict::Drop => &self.dropped,

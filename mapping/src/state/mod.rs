@@ -108,7 +108,7 @@ impl RuleState {
 
     /// Restores a stored value. Returns false, without storing the value, if it exceeds the limits.
     pub fn restore(&mut self, key: &str, value: &[u8]) -> bool {
-        let fits = self.room(key, value.len()).is_ok();
+        let fits = self.check_fits(key, value.len()).is_ok();
         if fits {
             self.store(key, Some(StateEntry { value: value.into(), tenant: TenantId::NOBODY }));
         }
@@ -123,7 +123,7 @@ impl RuleState {
     /// Starts a call for a message from `user`.
     pub(crate) fn begin_for(&mut self, user: Option<&str>) {
         self.before.clear();
-        self.tenant = TenantId::of_user(user);
+        self.tenant = TenantId::for_user(user);
     }
 
     /// Rolls back all changes since [`RuleState::begin`].
@@ -194,7 +194,7 @@ impl RuleState {
         for _ in 0..REMOVALS_PER_WRITE {
             self.remove_one_expired();
         }
-        while let Err(full) = self.room(key, value.len()).and_then(|()| self.check_share(key, value.len())) {
+        while let Err(full) = self.check_fits(key, value.len()).and_then(|()| self.check_share(key, value.len())) {
             if matches!(full, StateFull::Value(_)) || !self.remove_one_expired() {
                 return Err(full);
             }
@@ -207,7 +207,7 @@ impl RuleState {
     /// Replaces an existing key's value if there is enough space. The entry stays charged to the same user.
     pub(crate) fn replace(&mut self, key: &str, value: &[u8]) {
         let Some(tenant) = self.entries.get(key).map(|entry| entry.tenant) else { return };
-        if self.room(key, value.len()).is_ok() {
+        if self.check_fits(key, value.len()).is_ok() {
             self.note(key);
             self.store(key, Some(StateEntry { value: value.into(), tenant }));
         }
@@ -237,7 +237,7 @@ impl RuleState {
         ended.is_some_and(|(_, key)| self.remove(&key))
     }
 
-    fn room(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
+    fn check_fits(&self, key: &str, value_bytes: usize) -> Result<(), StateFull> {
         let replaced = self.get(key).map(|value| key.len() + value.len());
         if replaced.is_none() && self.entries.len() >= self.keys_max {
             return Err(StateFull::Keys(self.keys_max));

@@ -26,7 +26,7 @@ const KEY_BYTES_MAX: usize = 512;
 const SEEN_MAX: usize = 1024;
 
 /// Functions with separate data under a key.
-const KEEPERS: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "rate_of", "once", "seen"];
+const STATEFUL_FUNCTIONS: [&str; 9] = ["average", "sum", "min", "max", "count", "rate", "rate_of", "once", "seen"];
 
 /// Functions whose data can end, and `id` for the identifiers of `seen`. Such data is an array that begins with its
 /// end.
@@ -73,7 +73,7 @@ pub(super) fn within<R>(
     result.map_err(|error| format!("state.{name}(\"{key}\"): {error}").into())
 }
 
-fn kept_under(function: &str, key: &str) -> String {
+fn storage_key(function: &str, key: &str) -> String {
     format!("~{function}/{key}")
 }
 
@@ -148,17 +148,17 @@ fn span(window: &Dynamic) -> Result<WindowSize, StateError> {
 fn take(ctx: &NativeCallContext, key: &str, value: &Dynamic, window: &Dynamic) -> NativeResult<SlidingWindow> {
     within(ctx, key, |state, now| {
         let span = span(window)?;
-        let kept_under = kept_under(ctx.fn_name(), key);
-        let mut window = SlidingWindow::read(state.get(&kept_under), span);
+        let storage_key = storage_key(ctx.fn_name(), key);
+        let mut window = SlidingWindow::read(state.get(&storage_key), span);
         window.push(number(value)?, now, span);
-        state.put(&kept_under, &window.write(span)?)?;
+        state.put(&storage_key, &window.write(span)?)?;
         Ok(window)
     })
 }
 
 /// Returns the time from which an entry makes no difference to any call; `None` if it stays.
-pub(super) fn end_of(kept_under: &str, kept: &[u8]) -> Option<u64> {
-    let (function, _) = kept_under.strip_prefix('~')?.split_once('/')?;
+pub(super) fn end_of(storage_key: &str, kept: &[u8]) -> Option<u64> {
+    let (function, _) = storage_key.strip_prefix('~')?.split_once('/')?;
     let mut source = Decoder::new(kept);
     TIMED.contains(&function).then(|| source.array().and_then(|_| source.u64()).ok())?
 }
@@ -168,14 +168,14 @@ fn read_timed(kept: &[u8]) -> Option<u64> {
     minicbor::decode(kept).ok().map(|(_, number): (u64, u64)| number)
 }
 
-fn put_timed(state: &mut RuleState, kept_under: &str, end_unix_ms: u64, number: u64) -> Result<(), StateError> {
-    Ok(state.put(kept_under, &minicbor::to_vec((end_unix_ms, number)).map_err(|_| broken())?)?)
+fn put_timed(state: &mut RuleState, storage_key: &str, end_unix_ms: u64, number: u64) -> Result<(), StateError> {
+    Ok(state.put(storage_key, &minicbor::to_vec((end_unix_ms, number)).map_err(|_| broken())?)?)
 }
 
 /// Returns true if the time under a key is less than `length` ago. A time in the future is from a clock that was ahead,
 /// and must not count as recent for longer than `length`.
-fn is_recent(state: &RuleState, kept_under: &str, now: u64, length: u64) -> bool {
-    state.get(kept_under).and_then(read_timed).is_some_and(|time| now.abs_diff(time) < length)
+fn is_recent(state: &RuleState, storage_key: &str, now: u64, length: u64) -> bool {
+    state.get(storage_key).and_then(read_timed).is_some_and(|time| now.abs_diff(time) < length)
 }
 
 /// Returns the key prefix of all identifiers known under a key. The prefix contains the length of the key, to separate
@@ -187,8 +187,8 @@ fn identifiers_under(key: &str) -> String {
 fn seen(state: &mut RuleState, now: u64, key: &str, id: &Dynamic, length: u64) -> Result<bool, StateError> {
     let under = identifiers_under(key);
     let hash = Sha256::digest(values::to_cbor(id)?);
-    let kept_under = hash.iter().take(16).fold(under.clone(), |text, byte| format!("{text}{byte:02x}"));
-    if is_recent(state, &kept_under, now, length) {
+    let storage_key = hash.iter().take(16).fold(under.clone(), |text, byte| format!("{text}{byte:02x}"));
+    if is_recent(state, &storage_key, now, length) {
         return Ok(true);
     }
     // The counter is an upper bound, because it includes expired identifiers.
@@ -198,7 +198,7 @@ fn seen(state: &mut RuleState, now: u64, key: &str, id: &Dynamic, length: u64) -
         count = sweep(state, now, &under, length) as u64;
     }
     let end = now.saturating_add(length);
-    put_timed(state, &kept_under, end, now)?;
+    put_timed(state, &storage_key, end, now)?;
     put_timed(state, &counter, end, count + 1)?;
     Ok(false)
 }
@@ -269,8 +269,8 @@ mod state_functions {
     pub fn remove(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<bool> {
         within(&ctx, key, |state, _| {
             let mut any = state.remove(key);
-            for keeper in KEEPERS {
-                any |= state.remove(&kept_under(keeper, key));
+            for keeper in STATEFUL_FUNCTIONS {
+                any |= state.remove(&storage_key(keeper, key));
             }
             let under = identifiers_under(key);
             let identifiers: Vec<String> = state.entries_with_prefix(&under).map(|(key, _)| key.to_owned()).collect();
@@ -409,12 +409,12 @@ mod state_functions {
         let published = with_call(&ctx, |call| call.origin.time_unix_ms)?;
         within(&ctx, key, |state, _| {
             let value = number(&value)?;
-            let kept_under = kept_under("rate_of", key);
-            let last = super::get(state, &kept_under)?;
+            let storage_key = storage_key("rate_of", key);
+            let last = super::get(state, &storage_key)?;
             if last.as_ref().is_some_and(|(time, _)| *time == published) {
                 return Ok(Dynamic::UNIT);
             }
-            super::set(state, published, &kept_under, &value.into())?;
+            super::set(state, published, &storage_key, &value.into())?;
             Ok(last.filter(|(time, _)| *time < published).map_or(Dynamic::UNIT, |(time, last)| {
                 let seconds = (published - time) as FLOAT / 1000.0;
                 Dynamic::from_float((value - as_float(&last).unwrap_or(value)) / seconds)
@@ -428,7 +428,7 @@ mod state_functions {
     pub fn last(ctx: NativeCallContext, _state: &mut StateHandle, key: &str) -> NativeResult<Dynamic> {
         within(&ctx, key, |state, _| {
             let value = super::get(state, key)?;
-            let value = if value.is_none() { super::get(state, &kept_under("rate_of", key))? } else { value };
+            let value = if value.is_none() { super::get(state, &storage_key("rate_of", key))? } else { value };
             Ok(value.map_or(Dynamic::UNIT, |(_, value)| value))
         })
     }
@@ -484,11 +484,11 @@ mod state_functions {
     pub fn once(ctx: NativeCallContext, _state: &mut StateHandle, key: &str, length: &str) -> NativeResult<bool> {
         within(&ctx, key, |state, now| {
             let length = length_ms(length)?;
-            let kept_under = kept_under("once", key);
-            if is_recent(state, &kept_under, now, length) {
+            let storage_key = storage_key("once", key);
+            if is_recent(state, &storage_key, now, length) {
                 return Ok(false);
             }
-            put_timed(state, &kept_under, now.saturating_add(length), now)?;
+            put_timed(state, &storage_key, now.saturating_add(length), now)?;
             Ok(true)
         })
     }

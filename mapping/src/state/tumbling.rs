@@ -70,8 +70,8 @@ impl WindowSummary {
 }
 
 /// Returns the end and the script's key of a stored window.
-fn split(kept_under: &str) -> Option<(u64, &str)> {
-    let (end, key) = kept_under.strip_prefix(PREFIX)?.split_once('/')?;
+fn split(storage_key: &str) -> Option<(u64, &str)> {
+    let (end, key) = storage_key.strip_prefix(PREFIX)?.split_once('/')?;
     Some((end.parse().ok()?, key))
 }
 
@@ -114,12 +114,12 @@ mod tumbling_functions {
             let length_ms = length_ms(length)?;
             let start_of = |unix_ms: u64| unix_ms - unix_ms % length_ms;
             let begin_unix_ms = start_of(time_unix_ms.max(watermark_unix_ms(state, now_unix_ms)));
-            let kept_under = format!("{PREFIX}{:015}/{key}", begin_unix_ms.saturating_add(length_ms));
+            let storage_key = format!("{PREFIX}{:015}/{key}", begin_unix_ms.saturating_add(length_ms));
             let mut summary =
-                state.get(&kept_under).and_then(WindowSummary::read).unwrap_or(WindowSummary::empty(begin_unix_ms));
+                state.get(&storage_key).and_then(WindowSummary::read).unwrap_or(WindowSummary::empty(begin_unix_ms));
             summary.add(number(&value)?);
             summary.late = summary.late.saturating_add(u32::from(time_unix_ms < begin_unix_ms));
-            Ok(state.put(&kept_under, &summary.write().ok_or_else(broken)?)?)
+            Ok(state.put(&storage_key, &summary.write().ok_or_else(broken)?)?)
         })
     }
 
@@ -130,13 +130,13 @@ mod tumbling_functions {
     pub fn closed(ctx: NativeCallContext, _state: &mut StateHandle) -> NativeResult<Array> {
         with_call(&ctx, |call| {
             let time_unix_ms = event_time_unix_ms(call);
-            let has_ended = |kept_under: &&str| split(kept_under).is_some_and(|(end, _)| end <= time_unix_ms);
-            let all = call.state.entries_with_prefix(PREFIX).map(|(kept_under, _)| kept_under);
+            let has_ended = |storage_key: &&str| split(storage_key).is_some_and(|(end, _)| end <= time_unix_ms);
+            let all = call.state.entries_with_prefix(PREFIX).map(|(storage_key, _)| storage_key);
             let ended: Vec<String> = all.take_while(has_ended).take(CLOSED_MAX).map(str::to_owned).collect();
-            let take = |kept_under: &String| {
-                let summary = call.state.get(kept_under).and_then(WindowSummary::read);
-                call.state.remove(kept_under);
-                Some(Dynamic::from_map(summary?.to_map(split(kept_under)?.1)))
+            let take = |storage_key: &String| {
+                let summary = call.state.get(storage_key).and_then(WindowSummary::read);
+                call.state.remove(storage_key);
+                Some(Dynamic::from_map(summary?.to_map(split(storage_key)?.1)))
             };
             let windows = ended.iter().filter_map(take).collect();
             if let Some((end_unix_ms, _)) = ended.last().and_then(|last| split(last))

@@ -42,7 +42,7 @@ pub(crate) fn to_cbor(value: &Dynamic) -> Result<Vec<u8>, ValueError> {
     Ok(out.into_writer())
 }
 
-fn read(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read(source: &mut Decoder<'_>, budget: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let unreadable = |error: decode::Error| unreadable(&error, start);
     Ok(match source.datatype().map_err(unreadable)? {
@@ -59,9 +59,9 @@ fn read(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> 
             parts.collect::<Result<String, _>>().map_err(unreadable)?.into()
         }
         Type::Bytes | Type::BytesIndef => Dynamic::from_blob(read_bytes(source)?),
-        Type::Array | Type::ArrayIndef => read_array(source, room, inner(source, depth_left)?)?,
-        Type::Map | Type::MapIndef => read_map(source, room, inner(source, depth_left)?)?,
-        Type::Tag => read_tagged(source, room, inner(source, depth_left)?)?,
+        Type::Array | Type::ArrayIndef => read_array(source, budget, inner(source, depth_left)?)?,
+        Type::Map | Type::MapIndef => read_map(source, budget, inner(source, depth_left)?)?,
+        Type::Tag => read_tagged(source, budget, inner(source, depth_left)?)?,
         other => return Err(wrong(source, &format!("unexpected {other}"))),
     })
 }
@@ -75,25 +75,25 @@ fn read_bytes(source: &mut Decoder<'_>) -> Result<Vec<u8>, ValueError> {
     Ok(bytes)
 }
 
-fn read_array(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_array(source: &mut Decoder<'_>, budget: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let len = source.array().map_err(|error| unreadable(&error, start))?;
     let mut array = Array::new();
     let mut left = len;
     while more(source, &mut left)? {
-        room.take(false).map_err(|what| wrong(source, what))?;
-        array.push(read(source, room, depth_left)?);
+        budget.take(false).map_err(|what| wrong(source, what))?;
+        array.push(read(source, budget, depth_left)?);
     }
     Ok(array.into())
 }
 
-fn read_map(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_map(source: &mut Decoder<'_>, budget: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let mut left = source.map().map_err(|error| unreadable(&error, start))?;
     let mut map = Map::new();
     while more(source, &mut left)? {
         let at = source.position();
-        let key = read(source, room, 0)?;
+        let key = read(source, budget, 0)?;
         let key = match key.as_immutable_string_ref() {
             Ok(text) => Identifier::from(text.as_str()),
             Err(_) if key.is_int() => Identifier::from(key.to_string()),
@@ -102,8 +102,8 @@ fn read_map(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize)
                 return Err(ValueError::Cbor { offset: at, what });
             }
         };
-        room.take(map.is_empty()).map_err(|what| wrong(source, what))?;
-        if map.insert(key, read(source, room, depth_left)?).is_some() {
+        budget.take(map.is_empty()).map_err(|what| wrong(source, what))?;
+        if map.insert(key, read(source, budget, depth_left)?).is_some() {
             return Err(ValueError::Cbor { offset: at, what: "duplicate key".to_owned() });
         }
     }
@@ -125,7 +125,7 @@ fn more(source: &mut Decoder<'_>, left: &mut Option<u64>) -> Result<bool, ValueE
     Ok(false)
 }
 
-fn read_tagged(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
+fn read_tagged(source: &mut Decoder<'_>, budget: &mut ParseBudget, depth_left: usize) -> Result<Dynamic, ValueError> {
     let start = source.position();
     let tag = source.tag().map_err(|error| unreadable(&error, start))?.as_u64();
     match tag {
@@ -138,7 +138,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usi
             Ok(Number::read(&bignum_to_decimal(&bytes, negative)))
         }
         TAG_DECIMAL => {
-            let parts = read(source, room, depth_left)?.into_array().unwrap_or_default();
+            let parts = read(source, budget, depth_left)?.into_array().unwrap_or_default();
             let [exponent, mantissa] = parts.as_slice() else {
                 return Err(wrong(source, "decimal fraction is not an [exponent, mantissa] pair"));
             };
@@ -151,7 +151,7 @@ fn read_tagged(source: &mut Decoder<'_>, room: &mut ParseBudget, depth_left: usi
                 _ => Err(wrong(source, "non-integer exponent or mantissa in decimal fraction")),
             }
         }
-        _ => read(source, room, depth_left),
+        _ => read(source, budget, depth_left),
     }
 }
 

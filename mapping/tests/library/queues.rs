@@ -80,9 +80,9 @@ fn invalid_rounds_header_is_ignored() {
     for header in ["-1", "two", "", "1e9", "99999999999999999999", " 1"] {
         let script =
             format!("rule(\"r\", \"a\", |msg| {{ msg.set_header(\"rounds\", \"{header}\"); publish(msg); ok }});");
-        let made =
+        let produced =
             Player::from_script("headers", &script).try_message(&player::publish("a", b"", 0)).expect("ends well");
-        let message = dead_letter(&made[0].message.content().properties);
+        let message = dead_letter(&produced[0].message.content().properties);
         let outputs = Player::of("dead-letters-again.rhai").try_message(&message);
         let outputs = outputs.unwrap_or_else(|failure| panic!("{header}: {failure}"));
         assert_eq!(outputs[0].delay, Some(Duration::from_secs(60)), "{header}");

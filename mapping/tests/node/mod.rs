@@ -72,7 +72,7 @@ async fn ask(node: &Node, command: &str, fields: Value) -> Result<Value, String>
     node.backend()
         .commands(primer_mapping::COMMANDS)
         .unwrap()
-        .carry_out(command, fields, CommandContext { caller: None, room: 1 << 20 })
+        .perform(command, fields, CommandContext { caller: None, response_bytes_max: 1 << 20 })
         .await
         .map_err(|error| match error.hint {
             Some(hint) => format!("{}\nhint: {hint}", error.message),

@@ -194,7 +194,7 @@ pub(crate) fn user(what: &UserCommand) -> anyhow::Result<()> {
         }
         UserCommand::Ls(UserSourceArgs { file: None, target }) => control::show(target, &GetAccess {}, users),
         UserCommand::Show { name, target } => {
-            control::show(target, &GetRights { user: Some(name.clone()), topic: None }, rights)
+            control::show(target, &GetRights { user: Some(name.clone()), topic: None }, format_permissions)
         }
         UserCommand::Create {
             login: UserPasswordArgs { name, hashing, users: UserSourceArgs { file: Some(file), .. }, .. },
@@ -234,7 +234,7 @@ pub(crate) fn acl(what: &AclCommand) -> anyhow::Result<()> {
         AclCommand::Ls(target) => control::show(target, &GetAccess {}, rules),
         AclCommand::Check { name, topic, target } => {
             let user = Some(name.clone()).filter(|name| !name.is_empty());
-            control::show(target, &GetRights { user, topic: topic.clone() }, rights)
+            control::show(target, &GetRights { user, topic: topic.clone() }, format_permissions)
         }
         AclCommand::Import(target) => {
             let done = "imported users and ACL rules into the cluster\nhint: remove `password_file` and `acl_file` \
@@ -373,7 +373,7 @@ fn access_notes(accounts: &AccountList, file: Option<&str>) -> String {
     source.iter().chain(&accounts.exceptions).map(|line| format!("{line}\n")).collect()
 }
 
-fn rights(EffectiveRights { summary, rules, decisions, .. }: &EffectiveRights) -> String {
+fn format_permissions(EffectiveRights { summary, rules, decisions, .. }: &EffectiveRights) -> String {
     let mut text = summary.join("\n") + "\n";
     if decisions.is_empty() {
         text.extend(rules.iter().map(|rule| format!("  {rule}\n")));

@@ -56,7 +56,8 @@ struct BackupSummary {
     /// Empty for a stopped broker.
     nodes: Vec<String>,
     missing: Vec<String>,
-    left_out: u64,
+    #[serde(rename = "left_out")]
+    skipped: u64,
     has_secrets: bool,
     /// Main configuration file, if the backup includes it.
     configuration: Option<PathBuf>,
@@ -133,15 +134,15 @@ fn back_up_stopped(
     let mut out = MaybeCompressed::new(out, gzip);
     let program = env!("CARGO_PKG_VERSION");
     let show = &mut |done: &_| progress.show(done);
-    let DumpSummary { left_out, files_damaged, .. } =
+    let DumpSummary { skipped, files_damaged, .. } =
         primer_dump::dump(directory, &mut reading, program, secrets, configuration, &mut out, show)?;
     out.finish().and_then(Write::flush).context("failed to write output")?;
-    if left_out > 0 || files_damaged > 0 {
+    if skipped > 0 || files_damaged > 0 {
         let message =
-            format!("store is corrupt; skipped {files_damaged} unreadable files and {left_out} unreadable records");
+            format!("store is corrupt; skipped {files_damaged} unreadable files and {skipped} unreadable records");
         outcome.warnings.push(Diagnostic::new(message).with_hint("run `primer store check --data DIR` for details"));
     }
-    Ok(BackupSummary { left_out, ..outcome })
+    Ok(BackupSummary { skipped, ..outcome })
 }
 
 /// Looks in the usual places for the configuration that uses a data directory.
@@ -212,8 +213,8 @@ fn back_up_running(
                 ),
         );
     }
-    if outcome.left_out > 0 {
-        let message = format!("skipped {} corrupt records", outcome.left_out);
+    if outcome.skipped > 0 {
+        let message = format!("skipped {} corrupt records", outcome.skipped);
         outcome.warnings.push(Diagnostic::new(message).with_hint("check the disk for errors"));
     }
     Ok(outcome)
@@ -233,7 +234,7 @@ fn download(
     while !is_last {
         let chunk = control.call(&ReadBackup { backup: backup.clone() })?;
         is_last = chunk.is_last;
-        outcome.left_out = chunk.left_out;
+        outcome.skipped = chunk.skipped;
         let share = if is_last { 1.0 } else { chunk.read_bytes as f64 / chunk.total_bytes.max(1) as f64 };
         let data = chunk.into_data();
         if let Err(error) = out.write_all(&data).and_then(|()| out.flush()) {

@@ -221,7 +221,7 @@ pub fn run() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    match carry_out(command) {
+    match run_command(command) {
         Ok(code) => code,
         // A closed standard output, as with `| head`, is not an error.
         Err(error) if error.is::<control::StdoutClosed>() => ExitCode::SUCCESS,
@@ -237,7 +237,7 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn carry_out(command: CliCommand) -> anyhow::Result<ExitCode> {
+fn run_command(command: CliCommand) -> anyhow::Result<ExitCode> {
     let success = |()| ExitCode::SUCCESS;
     match command {
         CliCommand::Serve(arguments) => serve::run(*arguments),

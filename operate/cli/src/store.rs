@@ -80,7 +80,7 @@ fn check(place: &StoreArgs) -> anyhow::Result<ExitCode> {
     // A record that passes the store's checks may still be invalid for the broker.
     let mut reading = primer_dump::open(directory)?;
     let survey = primer_dump::survey(directory, &mut reading, 0, false).ok();
-    let is_intact = checked.is_sound() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
+    let is_intact = checked.is_intact() && survey.as_ref().is_some_and(|survey| survey.records_damaged == 0);
     if *json {
         println!("{}", check_json(&checked, survey.as_ref(), is_intact));
     } else {
@@ -93,7 +93,7 @@ fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bo
     let file = |file: &FileCheck| {
         json!({
             "name": file.name, "bytes": file.bytes, "rows": file.rows, "messages": file.messages,
-            "problems": file.problems, "told": file.told,
+            "problems": file.problems, "told": file.descriptions,
         })
     };
     json!({
@@ -111,7 +111,7 @@ fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bo
 
 fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bool) {
     for file in &checked.files {
-        let FileCheck { name, bytes, rows, messages, problems, told } = file;
+        let FileCheck { name, bytes, rows, messages, problems, descriptions } = file;
         let message =
             if *problems == 0 { "ok".to_owned() } else { format!("CORRUPT, {}", count_of(problems, "problem")) };
         println!(
@@ -120,9 +120,9 @@ fn print_check(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: b
             count_of(rows, "row"),
             count_of(messages, "message")
         );
-        told.iter().for_each(|problem| println!("  {problem}"));
-        if *problems > told.len() as u64 {
-            println!("  and {} more", problems - told.len() as u64);
+        descriptions.iter().for_each(|problem| println!("  {problem}"));
+        if *problems > descriptions.len() as u64 {
+            println!("  and {} more", problems - descriptions.len() as u64);
         }
     }
     checked.missing.iter().for_each(|name| println!("{name}  MISSING: not deleted by the broker"));

@@ -98,7 +98,7 @@ async fn publish_lines(options: &ClientOptions, retain: bool) -> Result<(), Clie
     let mut client = MqttClient::open(options).await?;
     let mut lines = source::lines();
     let mut has_ended = false;
-    while !(has_ended && client.session().is_connected() && client.session().underway() == 0) {
+    while !(has_ended && client.session().is_connected() && client.session().pending_publishes() == 0) {
         let wants_line = !has_ended
             && client.session().is_connected()
             && !client.session().is_window_full()
@@ -125,7 +125,7 @@ async fn publish_lines(options: &ClientOptions, retain: bool) -> Result<(), Clie
 
 /// Adds a hint if an MQTT 3.x connection closed with a publish in flight, which is how a broker signals a denial.
 fn with_denial_hint(options: &ClientOptions, client: &mut MqttClient<'_>, why: Diagnostic) -> Diagnostic {
-    if options.session.version.is_v5() || client.session().underway() == 0 || why.hint.is_some() {
+    if options.session.version.is_v5() || client.session().pending_publishes() == 0 || why.hint.is_some() {
         return why;
     }
     why.with_hint("the broker's ACL may deny this publish; use `-V 5` to see the reason")

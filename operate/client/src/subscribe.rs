@@ -44,7 +44,7 @@ pub(crate) async fn run(options: &ClientOptions, arguments: &SubArgs) -> Result<
         SubscribeState { options, arguments, refusals, then: RunState::Goes, printed: 0, unsubscribing: 0 };
     let end = options.output.timeout.map(|timeout| Instant::now() + timeout);
     let (result, reason) = loop {
-        if subscriber.then == RunState::Ends && client.session().underway() == 0 {
+        if subscriber.then == RunState::Ends && client.session().pending_publishes() == 0 {
             break (subscriber.refusals.into_result(), ReasonCode::SUCCESS);
         }
         tokio::select! {

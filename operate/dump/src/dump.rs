@@ -18,9 +18,7 @@ use super::{
     DumpError, DumpProgress,
     deadlines::DeadlineConverter,
     export::{self, MessageCollector},
-    format::{
-        DumpLine, DumpTrailer, DumpedMessage, DumpedRow, DumpedSession, FORMAT, FORMAT_OF_PARTS, Header, PartHeader,
-    },
+    format::{DumpLine, DumpTrailer, DumpedMessage, DumpedRow, DumpedSession, FORMAT, Header, PART_FORMAT, PartHeader},
     keyed,
     lines::hexadecimal,
     logs, queue_export,
@@ -34,7 +32,7 @@ pub struct DumpSummary {
     /// Totals written.
     pub progress: DumpProgress,
     /// Number of corrupt or invalid records omitted from the dump.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Number of files that failed to open. Any data recovered from them is included in the dump.
     pub files_damaged: u64,
 }
@@ -176,7 +174,7 @@ pub(super) fn write<C: DumpableStore>(
     writer.begin(terms, store.report().incarnation);
     let state = store.state();
     let superseded = export::superseded(state);
-    let mut left_out =
+    let mut skipped =
         writer.sessions(state, &superseded, number) + writer.queues(state) + writer.tables(state, secrets);
     let mut collector = MessageCollector::new(DeadlineConverter::of(state), number, superseded);
     let visited = store.visit(&mut |state, stored| {
@@ -186,13 +184,13 @@ pub(super) fn write<C: DumpableStore>(
     });
     collector.end(&mut |message| writer.message(message));
     visited.map_err(DumpError::Store)?;
-    left_out += collector.left_out + store.report().messages_lost();
-    left_out += keyed::visit(&collector.rows, store.state(), &mut |row| writer.row(row));
+    skipped += collector.skipped + store.report().messages_lost();
+    skipped += keyed::visit(&collector.rows, store.state(), &mut |row| writer.row(row));
     let logs = collector.log_batches.into_logs(store.state(), &store.disk());
-    let logs_left_out = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
-    left_out += logs_left_out.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
-    let progress = writer.end(left_out)?;
-    Ok(DumpSummary { progress, left_out, files_damaged: store.report().files_damaged() })
+    let logs_skipped = logs.and_then(|logs| writer.logs(logs, C::IS_RUNNING, number.is_some()));
+    skipped += logs_skipped.map_err(|error| DumpError::Store(OpenError::Disk(error)))?;
+    let progress = writer.end(skipped)?;
+    Ok(DumpSummary { progress, skipped, files_damaged: store.report().files_damaged() })
 }
 
 /// Writes a dump line by line, and records the checksum and counts in the last line.
@@ -219,7 +217,7 @@ impl<'w> DumpWriter<'w> {
             configuration = configuration.map(|configuration| Box::new(configuration.without_secrets()));
         }
         self.write(&DumpLine::PrimerDump(Header {
-            format: if part.is_some() { FORMAT_OF_PARTS } else { FORMAT },
+            format: if part.is_some() { PART_FORMAT } else { FORMAT },
             program: program.to_owned(),
             time: rfc3339(time),
             incarnation,
@@ -230,7 +228,7 @@ impl<'w> DumpWriter<'w> {
     }
 
     /// Writes the end marker.
-    pub(super) fn end(mut self, left_out: u64) -> Result<DumpProgress, DumpError> {
+    pub(super) fn end(mut self, skipped: u64) -> Result<DumpProgress, DumpError> {
         let DumpProgress { sessions, queues, tables, rows, messages, .. } = self.done;
         self.write(&DumpLine::End(DumpTrailer {
             sessions,
@@ -238,7 +236,7 @@ impl<'w> DumpWriter<'w> {
             tables,
             rows,
             messages,
-            left_out,
+            skipped,
             crc32c: hexadecimal(self.crc),
         }));
         match self.error {
@@ -254,7 +252,7 @@ impl<'w> DumpWriter<'w> {
 
     /// Writes all sessions. Returns the number of invalid entries.
     fn sessions(&mut self, state: &StoreState, superseded: &HashSet<QueueId>, part: Option<usize>) -> u64 {
-        let mut left_out = 0;
+        let mut skipped = 0;
         let deadlines = DeadlineConverter::of(state);
         for (id, queue) in state.queues() {
             let Some((mut session, nonsense)) = export::session(queue, deadlines) else { continue };
@@ -265,20 +263,20 @@ impl<'w> DumpWriter<'w> {
             }
             session.served =
                 export::replica_note(queue).filter(|_| part.is_some()).map(|note| (note.epoch, note.served_cluster_ms));
-            left_out += nonsense;
+            skipped += nonsense;
             self.session(session);
         }
-        left_out
+        skipped
     }
 
     /// Writes all queues. Returns the number of invalid entries.
     fn queues(&mut self, state: &StoreState) -> u64 {
-        let mut left_out = 0;
+        let mut skipped = 0;
         for (queue, nonsense) in queue_export::queues(state) {
-            left_out += nonsense;
+            skipped += nonsense;
             self.queue(queue);
         }
-        left_out
+        skipped
     }
 
     pub(super) fn queue(&mut self, queue: crate::queue_lines::DumpedQueue) {
@@ -288,7 +286,7 @@ impl<'w> DumpWriter<'w> {
 
     /// Writes all tables. Returns the number of invalid entries.
     fn tables(&mut self, state: &StoreState, secrets: Secrets) -> u64 {
-        let mut left_out = 0;
+        let mut skipped = 0;
         for (mut table, nonsense) in tables::tables_without_hold(state) {
             match secrets {
                 Secrets::Included if table.name == AUTHORITY_TABLE => {}
@@ -297,11 +295,11 @@ impl<'w> DumpWriter<'w> {
                 Secrets::Included => {}
                 Secrets::LeftOut(redact) => table.redact(redact),
             }
-            left_out += nonsense;
+            skipped += nonsense;
             self.done.tables += 1;
             self.write(&DumpLine::Table(table));
         }
-        left_out
+        skipped
     }
 
     pub(super) fn message(&mut self, message: DumpedMessage<'_>) {
@@ -316,7 +314,7 @@ impl<'w> DumpWriter<'w> {
 
     /// Returns the number of missing records, plus one for each log whose latest records are on other nodes.
     fn logs(&mut self, mut logs: Vec<StoredLog>, is_running: bool, is_part: bool) -> io::Result<u64> {
-        let mut left_out = 0;
+        let mut skipped = 0;
         logs.sort_by(|a, b| a.header.name.cmp(&b.header.name)); // the parts of a backup are merged in this order
         for mut log in logs {
             self.write(&DumpLine::Log(logs::line(&log.header, is_part.then_some(log.epoch))));
@@ -325,12 +323,12 @@ impl<'w> DumpWriter<'w> {
                 self.write(&DumpLine::Record(logs::record_line(record)));
             })?;
             if !is_running {
-                left_out += missing + u64::from(!log.is_current);
+                skipped += missing + u64::from(!log.is_current);
             } else if log.is_damaged() {
-                left_out += missing;
+                skipped += missing;
             }
         }
-        Ok(left_out)
+        Ok(skipped)
     }
 
     fn write(&mut self, line: &DumpLine<'_>) {

@@ -43,7 +43,7 @@ pub(super) fn session(queue: &StoredQueueState, deadlines: DeadlineConverter) ->
         released: Vec::new(),
         served: None,
     };
-    let mut left_out = 0;
+    let mut skipped = 0;
     let mut released: BTreeMap<u64, u16> = BTreeMap::new();
     for (key, value) in queue.entries.iter() {
         let taken = match (key, key.first()) {
@@ -63,16 +63,16 @@ pub(super) fn session(queue: &StoredQueueState, deadlines: DeadlineConverter) ->
             }),
             _ => None,
         };
-        left_out += u64::from(taken.is_none());
+        skipped += u64::from(taken.is_none());
     }
     // Without the client's identity, a restored will would be published without a permission check.
     let has_damaged_identity = session.by.is_none() && queue.entries.get(schema::USER).is_some();
     if has_damaged_identity && session.will.take().is_some() {
-        left_out += 1;
+        skipped += 1;
     }
     session.received.sort_unstable(); // the store orders them by their lower byte
     session.released = released.into_values().collect();
-    Some((session, left_out))
+    Some((session, skipped))
 }
 
 /// Returns the ended sessions that are still stored alongside a newer session for the same client. They remain in order
@@ -215,7 +215,7 @@ pub(super) fn message(
 }
 
 pub(super) fn properties(bytes: &[u8]) -> Option<DumpedProperties<'_>> {
-    properties::Properties::of_message(bytes).ok().map(DumpedProperties::of)
+    properties::Properties::from_stored(bytes).ok().map(DumpedProperties::of)
 }
 
 /// Groups each record's destinations, which the store yields one at a time.
@@ -232,7 +232,7 @@ pub(super) struct MessageCollector {
     content: Vec<u8>,
     to: Vec<DumpDestination>,
     /// Number of invalid destinations and records.
-    pub(super) left_out: u64,
+    pub(super) skipped: u64,
 }
 
 impl MessageCollector {
@@ -259,7 +259,7 @@ impl MessageCollector {
             self.content.extend_from_slice(stored.content);
         }
         let Some((mut to, queue)) = destination(state, stored, self.deadlines).zip(state.queue(stored.queue)) else {
-            self.left_out += 1;
+            self.skipped += 1;
             return;
         };
         if self.part.is_some() {
@@ -279,7 +279,7 @@ impl MessageCollector {
         }
         match message(self.sequence, self.expires_unix_ms, &self.content, to) {
             Some(message) => emit(message),
-            None => self.left_out += 1,
+            None => self.skipped += 1,
         }
     }
 }
@@ -295,8 +295,8 @@ mod tests {
         let content = WillRecord::content("gone", &[], b"1");
         queue.entries.insert(schema::WILL, &WillRecord { content, ..WillRecord::default() }.to_bytes());
         let exported = |queue: &StoredQueueState| {
-            let (session, left_out) = session(queue, DeadlineConverter::default()).unwrap();
-            (session.will.is_some(), left_out)
+            let (session, skipped) = session(queue, DeadlineConverter::default()).unwrap();
+            (session.will.is_some(), skipped)
         };
         assert_eq!(exported(&queue), (true, 0));
         queue.entries.insert(schema::USER, b"no identity");

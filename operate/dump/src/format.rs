@@ -20,7 +20,7 @@ use super::{
 pub(super) const FORMAT: u32 = 8;
 
 /// Format number for the parts of a cluster backup.
-pub(super) const FORMAT_OF_PARTS: u32 = 9;
+pub(super) const PART_FORMAT: u32 = 9;
 
 /// A line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
@@ -241,7 +241,8 @@ pub(super) struct DumpTrailer {
     pub(super) rows: u64,
     pub(super) messages: u64,
     /// Number of corrupt or invalid records omitted from the dump.
-    pub(super) left_out: u64,
+    #[serde(rename = "left_out")]
+    pub(super) skipped: u64,
     /// CRC-32C of all preceding lines, including their newlines, in hexadecimal.
     pub(super) crc32c: String,
 }

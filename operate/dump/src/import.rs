@@ -600,7 +600,7 @@ pub(super) fn content(topic: &str, given: &DumpedProperties<'_>) -> Result<Vec<u
         return Err(line_error("property exceeds 65,535 bytes", PROPERTIES));
     }
     let bytes = encoded.as_properties().as_bytes();
-    match properties::Properties::of_message(bytes) {
+    match properties::Properties::from_stored(bytes) {
         Ok(_) => Ok(bytes.to_vec()),
         Err(violation) => Err(line_error(violation.to_string(), PROPERTIES)),
     }

@@ -37,18 +37,18 @@ impl DumpedRow<'_> {
 /// Passes a store's rows to `each`, table by table in key order. Returns the number of invalid records. Rows that
 /// exceed the limits are treated as invalid, since a dump containing them could not be restored.
 pub(super) fn visit(found: &FoundRows, state: &StoreState, each: &mut dyn FnMut(DumpedRow<'_>)) -> u64 {
-    let mut left_out = found.left_out;
+    let mut skipped = found.skipped;
     for (queue, table) in state.queues().filter_map(|(id, queue)| Some((id, read_keyed_name(&queue.name)?))) {
         for stored in found.rows_of(queue) {
             let Some(value) = stored.value else { continue };
             let row = DumpedRow { table: table.into(), key: stored.key.into(), value: Base64(value.into()) };
             match row.check() {
                 Ok(()) => each(row),
-                Err(_) => left_out += 1,
+                Err(_) => skipped += 1,
             }
         }
     }
-    left_out
+    skipped
 }
 
 #[cfg(test)]

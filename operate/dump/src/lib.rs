@@ -120,7 +120,7 @@ pub enum DumpError {
     #[error(
         "unsupported backup format {found} (this version supports formats {} and {})",
         format::FORMAT,
-        format::FORMAT_OF_PARTS
+        format::PART_FORMAT
     )]
     UnknownFormat {
         /// The dump's format number.

@@ -4,7 +4,7 @@ use std::io::{BufRead, Read};
 
 use super::{
     DumpError, DumpProgress,
-    format::{DumpLine, DumpTrailer, FORMAT, FORMAT_OF_PARTS, Header, PartHeader},
+    format::{DumpLine, DumpTrailer, FORMAT, Header, PART_FORMAT, PartHeader},
 };
 
 /// Maximum line length in bytes. This fits a queue with the maximum number of maximum-length IDs. The largest message
@@ -18,7 +18,7 @@ pub(super) struct LineReader<R> {
     pub(super) number: u64,
     crc: u32,
     pub(super) progress: DumpProgress,
-    pub(super) left_out: u64,
+    pub(super) skipped: u64,
     part: Option<PartHeader>,
 }
 
@@ -54,7 +54,7 @@ impl<R: BufRead> LineReader<R> {
     fn begin_after(input: R, number: u64) -> Result<Option<(Self, Header)>, DumpError> {
         let line = Vec::new();
         let progress = DumpProgress::default();
-        let mut lines = Self { input, line, number, crc: 0, progress, left_out: 0, part: None };
+        let mut lines = Self { input, line, number, crc: 0, progress, skipped: 0, part: None };
         if !lines.read()? {
             return Ok(None);
         }
@@ -161,7 +161,7 @@ impl<R: BufRead> LineReader<R> {
 
     fn end(&mut self) -> Result<(), DumpError> {
         let end = self.last()?;
-        self.left_out = end.left_out;
+        self.skipped = end.skipped;
         let DumpProgress { sessions, queues, tables, rows, messages, .. } = self.progress;
         let counts = [
             ("sessions", sessions, end.sessions),
@@ -215,7 +215,7 @@ fn header(line: &[u8]) -> Result<Header, DumpError> {
         let text = String::from_utf8_lossy(&line[..line.len().min(SHOWN)]);
         return Err(DumpError::NoDump { found: format!("{:?}", text.trim_end()) });
     };
-    if ![FORMAT, FORMAT_OF_PARTS].map(u64::from).contains(&format) {
+    if ![FORMAT, PART_FORMAT].map(u64::from).contains(&format) {
         return Err(DumpError::UnknownFormat { found: format });
     }
     match serde_json::from_slice(line) {

@@ -85,11 +85,11 @@ pub(super) fn keep(log_import: &mut LogImport, log: &mut StoredLog) -> Result<u6
         result => result.map_err(|_| DumpError::LogTwice { name: log.header.name.clone() })?,
     }
     let mut failed = None;
-    let mut left_out = 0;
+    let mut skipped = 0;
     let missing = log.visit(&mut |record| {
-        left_out += u64::from(add(log_import, &record_line(record)).is_err());
+        skipped += u64::from(add(log_import, &record_line(record)).is_err());
         failed = failed.take().or(write(log_import, false).err());
     });
     failed.map_or_else(|| write(log_import, true), Err)?;
-    Ok(left_out + missing.map_err(|error| DumpError::Refused { reason: error.to_string() })?)
+    Ok(skipped + missing.map_err(|error| DumpError::Refused { reason: error.to_string() })?)
 }

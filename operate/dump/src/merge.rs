@@ -28,7 +28,7 @@ pub(super) type QueuesByName = BTreeMap<String, DumpedQueue>;
 pub(super) fn queues_of(existing: &mut OfflineStore, restored: &mut RestoreSummary) -> Result<QueuesByName, OpenError> {
     let mut queues = QueuesByName::new();
     for (queue, nonsense) in queue_export::queues(existing.state()) {
-        restored.left_out += nonsense;
+        restored.skipped += nonsense;
         queues.insert(queue.name.clone(), queue);
     }
     existing.visit(&mut |state, stored| {
@@ -55,13 +55,13 @@ pub(super) fn merge(
     let deadlines = DeadlineConverter::of(existing.state());
     for (_, queue) in existing.state().queues() {
         let Some((session, nonsense)) = export::session(queue, deadlines) else { continue };
-        restored.left_out += nonsense;
+        restored.skipped += nonsense;
         if importer.has_session(&session.client_id) {
             replaced.insert(session.client_id);
         } else if importer.session(&session).is_ok() {
             restored.sessions_kept += 1;
         } else {
-            restored.left_out += 1;
+            restored.skipped += 1;
         }
         importer.write()?;
     }
@@ -73,18 +73,18 @@ pub(super) fn merge(
             restored.queues_kept += 1;
             importer.queue(queue, None)?;
         } else {
-            restored.left_out += 1;
+            restored.skipped += 1;
         }
     }
     for (table, nonsense) in tables::tables(existing.state()) {
-        restored.left_out += nonsense;
+        restored.skipped += nonsense;
         if importer.has_table(&table.name) {
             restored.tables_replaced += u64::from(!table.is_hold() && !table.is_accounts());
         } else if importer.check_table(&table).is_ok() {
             restored.tables_kept += 1;
             importer.table(&table)?;
         } else {
-            restored.left_out += 1;
+            restored.skipped += 1;
         }
     }
     let mut failed = None;
@@ -100,14 +100,14 @@ pub(super) fn merge(
         }
         match importer.message(&message) {
             Ok(()) => restored.messages_kept += 1,
-            Err(_) => restored.left_out += 1,
+            Err(_) => restored.skipped += 1,
         }
         failed = importer.write().err();
     };
     let mut collector = MessageCollector::new(deadlines, None, HashSet::new());
     let visited = existing.visit(&mut |state, stored| collector.take(state, &stored, &mut take));
     collector.end(&mut take);
-    restored.left_out += collector.left_out;
+    restored.skipped += collector.skipped;
     match (failed, visited) {
         (Some(error), _) => Err(error),
         (None, Err(error)) => Err(DumpError::Refused { reason: error.to_string() }),
@@ -125,7 +125,7 @@ fn keep_rows(
     restored: &mut RestoreSummary,
 ) -> Result<(), DumpError> {
     let mut written = Ok(());
-    let left_out = keyed::visit(found, state, &mut |row| {
+    let skipped = keyed::visit(found, state, &mut |row| {
         if importer.has_row(&row) {
             restored.rows_replaced += 1;
         } else if written.is_ok() && importer.row(&row).is_ok() {
@@ -133,6 +133,6 @@ fn keep_rows(
             written = importer.write();
         }
     });
-    restored.left_out += left_out;
+    restored.skipped += skipped;
     written
 }

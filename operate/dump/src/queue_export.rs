@@ -40,7 +40,7 @@ fn export_queue(
 ) -> (DumpedQueue, u64) {
     let next = state.next_free();
     let mut queue = DumpedQueue { name: name.to_owned(), next, ..DumpedQueue::default() };
-    let mut left_out = 0;
+    let mut skipped = 0;
     for (key, value) in state.entries.iter() {
         let taken = match (key, key.split_first()) {
             (queues::DEFINITION, _) => serde_json::from_slice(value).ok().map(|known| queue.definition = Some(known)),
@@ -58,7 +58,7 @@ fn export_queue(
             }
             _ => None,
         };
-        left_out += u64::from(taken.is_none());
+        skipped += u64::from(taken.is_none());
     }
     let mut gone = state.gone().clone();
     if let Some(last) = state.floor().checked_sub(1) {
@@ -66,7 +66,7 @@ fn export_queue(
     }
     for (name, group) in groups {
         let options = group.entries.get(queues::OPTIONS).and_then(GroupRecord::read);
-        left_out += u64::from(options.is_none());
+        skipped += u64::from(options.is_none());
         // The broker falls back to the default options if a group's entry is corrupt.
         let GroupRecord { at_most_once, by_key, from } = options.unwrap_or_default();
         queue.groups.push(GroupLine {
@@ -78,7 +78,7 @@ fn export_queue(
             deliveries: deliveries(state, group),
         });
     }
-    (queue, left_out)
+    (queue, skipped)
 }
 
 /// Returns the positions at or after `from` that the group has settled and the queue still holds.

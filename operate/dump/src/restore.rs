@@ -90,7 +90,7 @@ pub struct RestoreSummary {
     /// Totals read from the dump.
     pub progress: DumpProgress,
     /// Number of records missing from the dump due to corruption, plus invalid records in the existing store.
-    pub left_out: u64,
+    pub skipped: u64,
     /// Nodes that are missing from a cluster backup.
     pub missing_nodes: Vec<String>,
     /// Number of existing sessions without a counterpart in the dump.
@@ -198,7 +198,7 @@ impl BackupReader {
         progress: &mut dyn FnMut(&DumpProgress),
     ) -> Result<StagedRestore, DumpError> {
         let mut done = DumpProgress::default();
-        let (mut staged, left_out) = match self.body {
+        let (mut staged, skipped) = match self.body {
             DumpBody::Single(mut lines) => {
                 let staged = build(what, self.header.incarnation, |take| {
                     while let Some((line, number)) = lines.next_numbered()? {
@@ -208,10 +208,10 @@ impl BackupReader {
                     Ok(())
                 })?;
                 done = lines.progress;
-                (staged, lines.left_out)
+                (staged, lines.skipped)
             }
             DumpBody::Cluster(path, union) => {
-                let left_out = union.left_out;
+                let skipped = union.skipped;
                 let staged = build(what, union.incarnation, |take| {
                     union.visit(&path, &mut |line, number| {
                         done.count(&line);
@@ -219,11 +219,11 @@ impl BackupReader {
                         take(line, number)
                     })
                 })?;
-                (staged, left_out)
+                (staged, skipped)
             }
         };
         staged.restored.progress = done;
-        staged.restored.left_out += left_out;
+        staged.restored.skipped += skipped;
         staged.restored.missing_nodes = self.header.part.map(|part| part.missing).unwrap_or_default();
         Ok(staged)
     }
@@ -354,7 +354,7 @@ fn build(
     };
     let mut old_logs = found.into_logs(existing.state(), &folder).map_err(failed)?;
     for log in &mut old_logs {
-        restored.left_out += logs::keep(&mut log_import, log)?;
+        restored.skipped += logs::keep(&mut log_import, log)?;
     }
     Ok(StagedRestore {
         old_logs,

@@ -133,17 +133,17 @@ pub(super) fn tables_without_hold(state: &StoreState) -> impl Iterator<Item = (D
 fn table_of(queue: &StoredQueueState) -> Option<(DumpedTable<'_>, u64)> {
     let name = read_table_name(&queue.name)?;
     let mut table = DumpedTable { name: Cow::Borrowed(name), entries: Vec::new() };
-    let mut left_out = 0;
+    let mut skipped = 0;
     for (key, value) in queue.entries.iter() {
         match std::str::from_utf8(key) {
             Ok(key) if check_entry(name, key, value).is_ok() => {
                 table.entries.push(TableDumpEntry { key: Cow::Borrowed(key), value: Base64(Cow::Borrowed(value)) });
             }
             _ if key.first() == Some(&primer::offline::TABLE_STAMP) => {}
-            _ => left_out += 1,
+            _ => skipped += 1,
         }
     }
-    Some((table, left_out))
+    Some((table, skipped))
 }
 
 pub(super) fn check_entry(table: &str, key: &str, value: &[u8]) -> Result<(), DumpLineError> {

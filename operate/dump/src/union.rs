@@ -31,7 +31,7 @@ pub(super) struct PartMerger {
     parts: usize,
     /// Highest incarnation across all parts.
     pub(super) incarnation: u64,
-    pub(super) left_out: u64,
+    pub(super) skipped: u64,
     sessions: HashMap<String, Replica>,
     queues: HashMap<String, Replica>,
     /// Stamp and part of the newest retained message on each topic.
@@ -73,7 +73,7 @@ impl PartMerger {
             union.choose(&mut lines)?;
             union.parts += 1;
             union.incarnation = union.incarnation.max(incarnation);
-            union.left_out += lines.left_out;
+            union.skipped += lines.skipped;
             next = lines.next_part()?;
         }
         Ok(union)

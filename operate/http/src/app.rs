@@ -147,7 +147,7 @@ impl App {
 
     /// Executes a command about one client. Like [`list`](Self::list), this does not limit the response size.
     pub(crate) async fn call_for_client<C: Command>(&self, request: C) -> Result<C::Answer, ApiError> {
-        self.list(request).await.map_err(ApiError::of_client)
+        self.list(request).await.map_err(ApiError::from_client_error)
     }
 }
 

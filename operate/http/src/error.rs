@@ -74,7 +74,7 @@ impl ApiError {
     }
 
     /// Converts the error of a command about one client, for which EMQX has its own "not found" code.
-    pub(crate) fn of_client(error: CommandError) -> Self {
+    pub(crate) fn from_client_error(error: CommandError) -> Self {
         match error.code {
             ErrorCode::NotFound => Self::new(StatusCode::NOT_FOUND, "CLIENTID_NOT_FOUND", error),
             _ => error.into(),
@@ -82,7 +82,7 @@ impl ApiError {
     }
 
     /// Converts the error of a queue or a log, as that of the command which would have had it.
-    pub(crate) fn of_node(error: impl Into<CommandError>) -> Self {
+    pub(crate) fn from_node_error(error: impl Into<CommandError>) -> Self {
         Self::from(error.into())
     }
 }

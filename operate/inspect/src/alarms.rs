@@ -29,7 +29,7 @@ use primer_broker::{
 use primer_core::{
     humanize::{count_of, span},
     quantity::size_text,
-    queue::name::{DEAD, OF_RULES},
+    queue::name::{DEAD, RULE_PREFIX},
 };
 use serde_json::{Map, Value};
 
@@ -111,12 +111,12 @@ pub(crate) async fn all(broker: &BrokerView, queues: &[QueueRow]) -> Vec<Finding
     all.extend(broker.node().cluster().and_then(placement_alarm));
     all.extend(broker.node().cluster().and_then(duplicate_name_alarm));
     all.extend(broker.access_file_alarms());
-    all.extend(queues.iter().filter_map(of_queue));
+    all.extend(queues.iter().filter_map(queue_alarm));
     all.extend(
         component_alarms(broker, "bridge").await.unwrap_or_default().into_iter().chain(bridge_loop_alarm(broker)),
     );
     all.extend(component_alarms(broker, "device").await.unwrap_or_default());
-    all.extend(broker.node().log_infos().iter().flat_map(of_log));
+    all.extend(broker.node().log_infos().iter().flat_map(log_alarms));
     let now_ms = broker.clock().now_ms();
     all.extend(broker.subscription_load_alarm(now_ms.saturating_sub(RECENT_MS)));
     let mut recent = broker.incidents(usize::MAX, |entry| entry.is_within(RECENT_MS, now_ms));
@@ -192,7 +192,7 @@ fn node_problem(broker: &BrokerView, peer: &Peer) -> Option<Finding> {
     Some(Finding::new(Warning, "clock", text, "synchronize the clocks, for example with NTP"))
 }
 
-fn of_log(log: &LogInfo) -> Vec<Finding> {
+fn log_alarms(log: &LogInfo) -> Vec<Finding> {
     let damage = match &log.replicas[..] {
         [ReplicaInfo { missing: Some(records @ 1..), .. }] => {
             &format!("lost {} to corrupt files", count_of(records, "record"))
@@ -300,7 +300,7 @@ async fn component_alarms(broker: &BrokerView, name: &str) -> Option<Vec<Finding
 /// Runs a component's command on this node. Returns `None` if the component is not running.
 async fn ask(broker: &BrokerView, component: &str, command: &str) -> Option<Value> {
     let commands = broker.node().backend().commands(component)?;
-    commands.carry_out(command, Map::new(), CommandContext { caller: None, room: 0 }).await.ok()
+    commands.perform(command, Map::new(), CommandContext { caller: None, response_bytes_max: 0 }).await.ok()
 }
 
 fn bridge_loop_alarm(broker: &BrokerView) -> Option<Finding> {
@@ -314,7 +314,7 @@ fn bridge_loop_alarm(broker: &BrokerView) -> Option<Finding> {
     Some(Finding::new(Warning, "bridge_loop", text, hint))
 }
 
-pub(crate) fn of_queue(queue: &QueueRow) -> Option<Finding> {
+pub(crate) fn queue_alarm(queue: &QueueRow) -> Option<Finding> {
     let problem = queue_problem(queue);
     let problem = if queue.is_trimming { problem } else { blocked_key_alarm(queue).or(problem) };
     Some(Finding { queue: Some(queue.name.clone()), ..problem? })
@@ -340,7 +340,7 @@ fn queue_problem(queue: &QueueRow) -> Option<Finding> {
     }
     let (cause, hint) = match consumers {
         _ if queue.is_paused => ("delivery is paused".to_owned(), format!("run `primer queue resume {quoted}`")),
-        0 if name.starts_with(OF_RULES) => ("its rule is not running".to_owned(), "run `primer rule ls`".to_owned()),
+        0 if name.starts_with(RULE_PREFIX) => ("its rule is not running".to_owned(), "run `primer rule ls`".to_owned()),
         0 => ("no consumers are connected".to_owned(), "start a consumer".to_owned()),
         _ if let Some(group) = &queue.unattended => (
             format!("group {group:?} has no consumers"),

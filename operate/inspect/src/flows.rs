@@ -54,11 +54,11 @@ pub(crate) async fn all(broker: &BrokerView) -> Vec<Flow> {
     };
     let losses =
         broker.incidents(usize::MAX, |entry| entry.is_within(LOSS_WINDOW_MS, now_ms) && is_loss(&entry.incident));
-    let (of_sessions, of_topics): (Vec<_>, Vec<_>) =
+    let (session_losses, topic_losses): (Vec<_>, Vec<_>) =
         losses.iter().map(|entry| &entry.incident).partition(|incident| incident.topic.is_empty());
     let mut topics: HashMap<&str, FlowBucket<'_>, foldhash::fast::RandomState> = HashMap::default();
     samples.iter().for_each(|sample| topics.entry(&sample.topic).or_default().samples.push(sample));
-    of_topics.into_iter().for_each(|incident| topics.entry(&incident.topic).or_default().losses.push(incident));
+    topic_losses.into_iter().for_each(|incident| topics.entry(&incident.topic).or_default().losses.push(incident));
     let mut lanes: BTreeMap<_, FlowBucket<'_>> = BTreeMap::new();
     for (topic, traffic) in topics {
         let (qos, retain) = traffic.samples.last().map_or((QoS::AtMostOnce, false), |last| (last.qos, last.retain));
@@ -81,7 +81,7 @@ pub(crate) async fn all(broker: &BrokerView) -> Vec<Flow> {
     let mut lanes: Vec<FlowBucket<'_>> = lanes.into_values().collect();
     lanes.sort_by_key(|lane| Reverse(lane.samples.len()));
     let mut rest = FlowBucket { topics: vec!["#"], ..FlowBucket::default() };
-    for loss in of_sessions {
+    for loss in session_losses {
         let lane = lanes.iter_mut().find(|lane| lane.way.subscribers.contains(&loss.client)).unwrap_or(&mut rest);
         lane.way.subscribers.insert(loss.client.clone());
         lane.losses.push(loss);

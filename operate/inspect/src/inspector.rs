@@ -170,7 +170,7 @@ impl Inspector {
         })?;
         for part in parts {
             all.lines.extend(part.lines);
-            all.left_out = all.left_out.saturating_add(part.left_out);
+            all.skipped = all.skipped.saturating_add(part.skipped);
         }
         all.lines.sort_by_key(|(unix_ms, _)| *unix_ms);
         Ok(all)

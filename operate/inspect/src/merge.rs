@@ -28,7 +28,7 @@ pub(crate) fn overviews(mut parts: Vec<Overview>) -> Option<Overview> {
     // stalled.
     for queue in all.queues.iter().filter(|queue| !queue.is_from_leader) {
         all.waiting = all.waiting.saturating_add(queue.messages);
-        all.alarms.extend(alarms::of_queue(queue).filter(|alarm| alarm.name != "queue_stalled"));
+        all.alarms.extend(alarms::queue_alarm(queue).filter(|alarm| alarm.name != "queue_stalled"));
     }
     all.alarms = combine(all.alarms, alarm_key, add_alarm);
     all.alarms.sort_by_key(|alarm| Reverse(alarm.severity));

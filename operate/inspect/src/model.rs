@@ -319,7 +319,8 @@ pub struct TraceOutput {
     /// Lines, each with the time in Unix milliseconds.
     pub lines: Vec<(u64, String)>,
     /// Number of lines skipped because of the limit.
-    pub left_out: u64,
+    #[serde(rename = "left_out")]
+    pub skipped: u64,
     /// Active topics that resemble the traced topic. Empty once a matching message has arrived.
     pub similar: Vec<String>,
 }

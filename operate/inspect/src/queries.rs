@@ -198,6 +198,6 @@ impl Call for TraceRequest {
         }
         let lines =
             taken.all.into_iter().map(|(at_ms, line)| ((unix_ms + at_ms).saturating_sub(now_ms), line)).collect();
-        Some(TraceOutput { trace, lines, left_out: taken.left_out, similar })
+        Some(TraceOutput { trace, lines, skipped: taken.skipped, similar })
     }
 }

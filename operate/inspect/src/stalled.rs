@@ -2,7 +2,7 @@
 
 use primer::{Mode, Node, NodeId, frontend::cluster::LOST_MS, info::QueueInfo};
 use primer_broker::diagnostics::model::{Finding, Severity::Fault};
-use primer_core::queue::name::{GROUP_OF_RULE, OF_RULES};
+use primer_core::queue::name::{RULE_GROUP_PREFIX, RULE_PREFIX};
 use primer_diagnostic::escape::shell_word;
 use serde_json::Value;
 
@@ -57,7 +57,7 @@ fn stalled_groups(queue: &QueueInfo, node: NodeId) -> impl Iterator<Item = Strin
         .groups
         .iter()
         .filter(move |group| queue.stalled_by == Some(node) && group.options.mode == Mode::AtMostOnce);
-    groups.map(|group| match queue.name.strip_prefix(OF_RULES).or(group.name.strip_prefix(GROUP_OF_RULE)) {
+    groups.map(|group| match queue.name.strip_prefix(RULE_PREFIX).or(group.name.strip_prefix(RULE_GROUP_PREFIX)) {
         Some(rule) => format!("at-most-once rule {rule:?}"),
         None if queue.groups.len() == 1 => format!("at-most-once queue {:?}", queue.name),
         None => format!("at-most-once group {:?} of queue {:?}", group.name, queue.name),

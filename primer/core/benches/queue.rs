@@ -39,7 +39,7 @@ impl QueueItem for Letter {
     fn key(&self) -> Option<u64> {
         self.key
     }
-    fn is_void(&self) -> bool {
+    fn is_rejected_by_store(&self) -> bool {
         false
     }
     fn stub(&self) -> Option<(u64, u32)> {

@@ -45,7 +45,7 @@ pub trait BacklogItem {
         false
     }
     /// Returns true if the store rejected the message after it was pushed. Such a message is treated as never pushed.
-    fn is_void(&self) -> bool {
+    fn is_rejected_by_store(&self) -> bool {
         false
     }
     /// Returns the store's reference to the message and its stored length in bytes, or `None` if it is not stored yet.
@@ -226,10 +226,10 @@ impl<T: BacklogItem> Backlog<T> {
 
     /// Returns true if a message of `cost` bytes fits. Removes expired messages if necessary, but never live ones.
     pub fn fits(&mut self, now_ms: u64, cost: usize) -> bool {
-        if !self.has_room(cost) {
+        if !self.has_capacity(cost) {
             self.expire(now_ms);
         }
-        self.has_room(cost)
+        self.has_capacity(cost)
     }
 
     /// Appends a message.
@@ -239,7 +239,7 @@ impl<T: BacklogItem> Backlog<T> {
     /// message is larger than the watermark. In that case, only expired messages have been dropped.
     pub fn push(&mut self, now_ms: u64, item: T) -> Result<Accepted, Refused> {
         let cost = item.cost();
-        if !self.has_room(cost) && !self.make_room(now_ms, cost) {
+        if !self.has_capacity(cost) && !self.make_room(now_ms, cost) {
             self.dropped_counts_mut().refused += 1;
             return Err(Refused::QueueFull);
         }
@@ -269,7 +269,7 @@ impl<T: BacklogItem> Backlog<T> {
 
     /// Records the publisher of a waiting message. This is only needed for queues that may be trimmed.
     pub fn record_publisher(&mut self, position: Position, user: &Arc<str>, cost: u32) {
-        self.publishers.add(TenantId::of_user(Some(user)), Some(user), &Bitmap::run(position.0, 1), cost.into());
+        self.publishers.add(TenantId::for_user(Some(user)), Some(user), &Bitmap::run(position.0, 1), cost.into());
         if self.publishers.len() > 2 * self.len() as u64 + Bitmap::WIDTH_MAX {
             self.update_publishers();
         }
@@ -517,7 +517,7 @@ impl<T: BacklogItem> Backlog<T> {
         self.dropped.get_or_insert_default()
     }
 
-    fn has_room(&self, cost: usize) -> bool {
+    fn has_capacity(&self, cost: usize) -> bool {
         self.len() < self.bounds.messages_max && self.bytes() + cost <= self.bounds.bytes_max
     }
 
@@ -528,8 +528,8 @@ impl<T: BacklogItem> Backlog<T> {
         self.expire(now_ms);
         let BacklogBounds { messages_max, bytes_max, overflow } = *self.bounds;
         let never_fits = messages_max == 0 || cost > bytes_max;
-        if self.has_room(cost) || overflow == OverflowPolicy::Reject || never_fits {
-            return self.has_room(cost);
+        if self.has_capacity(cost) || overflow == OverflowPolicy::Reject || never_fits {
+            return self.has_capacity(cost);
         }
         let messages_low = (BacklogBounds::low(messages_max) - 1).saturating_sub(self.leased_count);
         let bytes_low = BacklogBounds::low(bytes_max).saturating_sub(self.leased_bytes + cost);

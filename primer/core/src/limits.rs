@@ -79,7 +79,7 @@ pub const PREFETCH_WORK_MS: u64 = 1_000;
 
 /// Number of consecutive deliveries that may end unanswered without counting against the message. Consumers that take
 /// one message and disconnect abandon the next one, which then has an even chance of going to another such consumer.
-pub const EXCUSES_MAX: u32 = 16;
+pub const UNCOUNTED_DELIVERIES_MAX: u32 = 16;
 
 /// Maximum interval between deliveries to an unresponsive consumer, in lease durations.
 pub const REST_LEASES_MAX: u64 = 16;

@@ -85,7 +85,7 @@ pub trait QueueItem: Clone {
         None
     }
     /// Returns true if the store rejected the message after it was pushed. Such a message is treated as never pushed.
-    fn is_void(&self) -> bool;
+    fn is_rejected_by_store(&self) -> bool;
     /// Returns the store's reference to the message and its stored length in bytes, or `None` if it is not stored yet.
     fn stub(&self) -> Option<(u64, u32)>;
 }
@@ -215,7 +215,7 @@ impl<T: QueueItem> Queue<T> {
         item: T,
     ) -> Result<PushOutcome, Refused> {
         if let Some((known, _)) = id.and_then(|id| self.inspect().find_id(now_ms, id)) {
-            if !self.is_void(known) {
+            if !self.is_rejected_by_store(known) {
                 self.tracker.counts.duplicates += 1;
                 return Ok(PushOutcome::Duplicate(known, Accepted::new()));
             }
@@ -224,9 +224,9 @@ impl<T: QueueItem> Queue<T> {
         let cost = item.cost();
         let fits = match overflow {
             // In a queue that trims, using the reserve for other users would cause old messages to be dropped.
-            Overflow::Reject if self.inspect().may_evict() && !self.has_room(cost) => false,
-            Overflow::Reject => self.admits(now_ms, TenantId::of_user(item.user().map(|user| &**user)), 1, cost),
-            _ => self.has_room(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
+            Overflow::Reject if self.inspect().may_evict() && !self.has_capacity(cost) => false,
+            Overflow::Reject => self.admits(now_ms, TenantId::for_user(item.user().map(|user| &**user)), 1, cost),
+            _ => self.has_capacity(cost) || self.is_trimmed_elsewhere(cost) || self.make_room(overflow, now_ms, cost),
         };
         if !fits {
             self.tracker.counts.refused += 1;
@@ -242,7 +242,7 @@ impl<T: QueueItem> Queue<T> {
     /// messages first. Whatever another user holds beyond four fifths of the queue is ignored, so a single user can
     /// fill the queue but cannot lock others out.
     pub fn admits(&mut self, now_ms: u64, tenant: TenantId, messages: usize, cost: usize) -> bool {
-        if !self.has_room(cost) {
+        if !self.has_capacity(cost) {
             self.expire(now_ms);
         }
         self.inspect().occupancy().admits(&self.terms, tenant, messages, cost)
@@ -520,8 +520,8 @@ impl<T: QueueItem> Queue<T> {
         left
     }
 
-    fn has_room(&self, cost: usize) -> bool {
-        self.tracker.messages.has_room(&self.terms, cost)
+    fn has_capacity(&self, cost: usize) -> bool {
+        self.tracker.messages.has_capacity(&self.terms, cost)
     }
 
     /// Removes expired messages and then, if the policy allows, trims down to the low watermark (90% of the high one).
@@ -532,14 +532,14 @@ impl<T: QueueItem> Queue<T> {
     fn make_room(&mut self, overflow: Overflow, now_ms: u64, cost: usize) -> bool {
         let Some(fate) = overflow.fate() else {
             self.expire(now_ms);
-            return self.has_room(cost);
+            return self.has_capacity(cost);
         };
         if now_ms > self.tracker.messages.soonest_expiry_ms {
             self.tracker.expire_all(now_ms);
         }
         let never_fits = self.terms.messages_max == 0 || cost as u64 > self.terms.bytes_max;
-        if self.has_room(cost) || never_fits {
-            return self.has_room(cost);
+        if self.has_capacity(cost) || never_fits {
+            return self.has_capacity(cost);
         }
         let QueueTerms { messages_max, bytes_max, .. } = self.terms;
         let messages_low = (messages_max - messages_max / 10 - 1) as u64;
@@ -580,9 +580,9 @@ impl<T: QueueItem> Queue<T> {
     }
 
     /// Returns true if the store rejected the message at `position`.
-    fn is_void(&self, position: Position) -> bool {
+    fn is_rejected_by_store(&self, position: Position) -> bool {
         let found = self.tracker.messages.find(position.0);
-        found.is_some_and(|(_, entry)| matches!(&entry.place, MessageSlot::Hot(item) if item.is_void()))
+        found.is_some_and(|(_, entry)| matches!(&entry.place, MessageSlot::Hot(item) if item.is_rejected_by_store()))
     }
 
     /// Empties a queue that is being deleted. Returns the messages that were in memory.

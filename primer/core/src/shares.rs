@@ -21,7 +21,7 @@ impl TenantId {
 
     /// Returns the tenant for a client's user name.
     #[must_use]
-    pub fn of_user(user: Option<&str>) -> Self {
+    pub fn for_user(user: Option<&str>) -> Self {
         user.map_or(Self::NOBODY, Self::named)
     }
 

@@ -35,12 +35,12 @@ pub struct EncodedRequest<R>(Message, PhantomData<fn(R)>);
 impl<R: PeerRequest> EncodedRequest<R> {
     /// Encodes a request.
     pub fn new(request: &R) -> Self {
-        Self::of_bytes(&request.to_bytes())
+        Self::from_encoded(&request.to_bytes())
     }
 
     /// Wraps a request that is already encoded.
     #[must_use]
-    pub fn of_bytes(payload: &[u8]) -> Self {
+    pub fn from_encoded(payload: &[u8]) -> Self {
         Self(
             Message::new(&MessageParts { topic: R::CHANNEL, properties: &[], payload, expires_at_ms: NEVER_MS }),
             PhantomData,

@@ -19,7 +19,7 @@ pub struct Taken<W> {
     /// Result for each of those groups.
     groups: Vec<DeliveryOutcome>,
     /// True if the sender keeps the message itself when this node cannot store it.
-    has_stand_in: bool,
+    has_fallback: bool,
     /// True if the reply must wait until the message is durable.
     pub awaits_store: bool,
     /// Responses from other nodes that the reply must wait for.
@@ -45,7 +45,7 @@ impl<W> Taken<W> {
             answer: Ok(()),
             audience: (!audience.groups.is_empty()).then(|| Arc::new(audience.clone())),
             groups: vec![DeliveryOutcome::Refused(no_member); audience.groups.len()],
-            has_stand_in: false,
+            has_fallback: false,
             awaits_store: false,
             elsewhere: Vec::new(),
         }
@@ -53,8 +53,8 @@ impl<W> Taken<W> {
 
     /// Creates the result for a copy, which names its sessions explicitly.
     #[must_use]
-    pub const fn of_copy(answer: Result<(), u8>, awaits_store: bool) -> Self {
-        Self { answer, audience: None, groups: Vec::new(), has_stand_in: true, awaits_store, elsewhere: Vec::new() }
+    pub const fn for_copy(answer: Result<(), u8>, awaits_store: bool) -> Self {
+        Self { answer, audience: None, groups: Vec::new(), has_fallback: true, awaits_store, elsewhere: Vec::new() }
     }
 
     /// Records the result for a subscriber that received the message for the share groups at indices `places`, or
@@ -84,7 +84,7 @@ impl<W> Taken<W> {
     /// because the sender keeps the message instead.
     pub const fn after_commit(&self, stored: Result<(), u8>) -> Result<(), u8> {
         match stored {
-            Err(code) if self.awaits_store => Err(if self.has_stand_in { NOT_HELD_CODE } else { code }),
+            Err(code) if self.awaits_store => Err(if self.has_fallback { NOT_HELD_CODE } else { code }),
             _ => Ok(()),
         }
     }

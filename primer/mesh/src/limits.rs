@@ -104,7 +104,7 @@ pub const LOST_MS: u64 = 3_000;
 
 /// How long a node must be silent before a process running on a copy of its disk may replace it. This is longer than a
 /// reboot.
-pub const COPY_KEPT_OUT_MS: u64 = 180_000;
+pub const COPY_TAKEOVER_MS: u64 = 180_000;
 
 /// Gap between two ticks that indicates that the process was suspended, in milliseconds. Other nodes take over after
 /// [`LOST_MS`].
@@ -129,7 +129,7 @@ pub const TIMES_MS: u64 = 1_000;
 
 /// How long all members must have been responding before old deletions are purged, in milliseconds. This gives a
 /// returning node time to receive them.
-pub const WHOLE_MS: u64 = 60_000;
+pub const FULLY_SYNCED_MS: u64 = 60_000;
 
 /// How far ahead another node's cluster time may be without being followed, in milliseconds. Otherwise, two nodes that
 /// round their times would push each other forward with every heartbeat.
@@ -231,7 +231,7 @@ pub const FULL_HAND_OVER_MS: u64 = 5_000;
 pub const SURPLUS_TIMEOUT_MS: u64 = 10_000;
 
 /// Minimum interval between progress-only queue updates to a node that is not a holder, in milliseconds.
-pub const NEWS_PAUSE_MS: u64 = 100;
+pub const PROGRESS_INTERVAL_MS: u64 = 100;
 
 /// Maximum number of former writers, and of removed groups, that a queue replica remembers.
 pub const FORMER_MAX: usize = 256;

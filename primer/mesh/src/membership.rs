@@ -94,7 +94,7 @@ pub struct Membership {
     absences: BTreeMap<NodeId, AbsentNode>,
     lacks_members: bool,
     /// True while a member that can have clients is unresponsive or has a backlog.
-    lacks_news: bool,
+    may_miss_updates: bool,
     /// Number of unresponsive members that have not handed over their queues.
     absent_dispatchers: usize,
     has_ended: bool,
@@ -159,7 +159,7 @@ impl Membership {
             self.members = members.as_slice().into();
         }
         self.lacks_members = members.len() < 2 || members.iter().any(|member| !member.is_steady);
-        self.lacks_news = *has_backlog || self.lacks_brokers();
+        self.may_miss_updates = *has_backlog || self.lacks_brokers();
         let may_dispatch = |member: &&ObservedMember| !member.is_witness && !member.candidate.is_draining;
         self.absent_dispatchers = members.iter().filter(may_dispatch).filter(|member| !member.is_steady).count();
         // On a slow link, catching up after a partition takes a long time. A link that never catches up must not hold
@@ -326,7 +326,7 @@ impl Membership {
     pub fn may_miss_clients(&self, now_ms: u64) -> bool {
         // A waking node only reclaims its sessions once healing ends, and its link may be slow.
         let may_be_taken_back = self.healing_until_ms > 0 && now_ms < self.healing_until_ms + SLOW_MS;
-        self.lacks_news || self.is_healing(now_ms) || may_be_taken_back
+        self.may_miss_updates || self.is_healing(now_ms) || may_be_taken_back
     }
 
     /// Returns true after startup for as long as another node might need to wake up and reclaim its sessions. This

@@ -86,13 +86,13 @@ impl Budget {
     }
 
     /// Returns true if the disk has no space for more non-evictable messages. All messages together use `taken` bytes
-    /// on disk and may use up to `room`. Non-evictable messages may use [`SHARE_FACTOR`] times the bytes left for all
-    /// others, whether or not those are in use.
+    /// on disk and may use up to `disk_capacity`. Non-evictable messages may use [`SHARE_FACTOR`] times the bytes left
+    /// for all others, whether or not those are in use.
     #[must_use]
-    pub fn lacks_disk_for_messages(&self, taken: u64, room: u64) -> bool {
+    pub fn lacks_disk_for_messages(&self, taken: u64, disk_capacity: u64) -> bool {
         // `stored` is based on in-memory sizes, which are larger than on-disk sizes for small messages.
         let stored = taken.min(self.stored.load(Ordering::Relaxed));
-        stored > room.saturating_sub(stored).saturating_mul(SHARE_FACTOR as u64)
+        stored > disk_capacity.saturating_sub(stored).saturating_mul(SHARE_FACTOR as u64)
     }
 
     /// Returns true if an owner of `own` units of some resource has used up its share, given that `left` more units
@@ -106,7 +106,7 @@ impl Budget {
     /// messages](Self::lacks_memory_for_messages).
     #[must_use]
     pub fn memory_left_for_messages(&self) -> usize {
-        self.room_of(self.kept())
+        self.remaining_share(self.kept())
     }
 
     /// Returns the bytes on disk that cannot be evicted.
@@ -121,7 +121,7 @@ impl Budget {
 
     /// Returns how many more bytes an owner of `bytes` can add before exceeding its share.
     #[must_use]
-    pub fn room_of(&self, bytes: usize) -> usize {
+    pub fn remaining_share(&self, bytes: usize) -> usize {
         // Each additional byte also shrinks the share by `SHARE_FACTOR` bytes.
         self.free().saturating_mul(SHARE_FACTOR).saturating_sub(bytes) / (SHARE_FACTOR + 1)
     }
@@ -130,7 +130,7 @@ impl Budget {
     /// applies the share rule again within a single share, so the longest backlogs are trimmed first.
     #[must_use]
     pub fn must_trim_backlog(&self, backlog: usize, owned: usize) -> bool {
-        backlog / (2 * SHARE_FACTOR) > self.room_of(owned).saturating_sub(Self::headroom(owned))
+        backlog / (2 * SHARE_FACTOR) > self.remaining_share(owned).saturating_sub(Self::headroom(owned))
     }
 
     /// Returns the space that an owner's backlogs must leave for its new sessions, subscriptions and retained messages.
@@ -142,9 +142,9 @@ impl Budget {
     /// Returns how many more bytes fit before the node [runs out of disk space for stored
     /// messages](Self::lacks_disk_for_messages).
     #[must_use]
-    pub fn disk_left_for_messages(&self, taken: u64, room: u64) -> usize {
+    pub fn disk_left_for_messages(&self, taken: u64, disk_capacity: u64) -> usize {
         let stored = taken.min(self.stored.load(Ordering::Relaxed));
-        let share = room / (SHARE_FACTOR as u64 + 1) * SHARE_FACTOR as u64;
+        let share = disk_capacity / (SHARE_FACTOR as u64 + 1) * SHARE_FACTOR as u64;
         usize::try_from(share.saturating_sub(stored)).unwrap_or(usize::MAX)
     }
 

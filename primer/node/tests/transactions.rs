@@ -299,17 +299,17 @@ async fn transactional_dead_letter_keeps_reason() {
     node.shutdown(Duration::ZERO).await;
 }
 
-/// `check_room` and a push agree on expired messages.
+/// `check_capacity` and a push agree on expired messages.
 #[tokio::test]
 async fn capacity_check_ignores_expired_messages() {
     let node = Node::builder().start().await.unwrap();
     let single_slot = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };
     let small = node.create_queue("small", single_slot).unwrap();
-    assert!(small.backend().check_room(None, [10].into_iter()).is_ok());
+    assert!(small.backend().check_capacity(None, [10].into_iter()).is_ok());
     small.push(Message::new("1").ttl(Duration::from_millis(20))).await.unwrap();
-    assert!(small.backend().check_room(None, [10].into_iter()).is_err());
+    assert!(small.backend().check_capacity(None, [10].into_iter()).is_err());
     tokio::time::sleep(Duration::from_millis(40)).await;
-    assert!(small.backend().check_room(None, [10].into_iter()).is_ok());
+    assert!(small.backend().check_capacity(None, [10].into_iter()).is_ok());
     small.push("2").await.unwrap();
 }
 

@@ -82,8 +82,9 @@ impl ParseBudget {
 /// # Errors
 /// Fails if the payload is not valid JSON, is nested more than [`DEPTH_MAX`] levels deep, or has too many values.
 pub fn read_json<T: JsonTree>(payload: &[u8], memory_bytes: usize) -> Result<T, JsonError> {
-    let read =
-        |text| JsonReader { source: Jiter::new(text).with_allow_inf_nan(), room: ParseBudget::new(memory_bytes) }.all();
+    let read = |text| {
+        JsonReader { source: Jiter::new(text).with_allow_inf_nan(), budget: ParseBudget::new(memory_bytes) }.all()
+    };
     let text = trim(payload);
     let error = match read(text) {
         Ok(tree) => return Ok(tree),
@@ -150,7 +151,7 @@ fn not_finite(word: &[u8]) -> Option<f64> {
 
 struct JsonReader<'t> {
     source: Jiter<'t>,
-    room: ParseBudget,
+    budget: ParseBudget,
 }
 
 impl JsonReader<'_> {
@@ -195,7 +196,7 @@ impl JsonReader<'_> {
         let mut elements = Vec::new();
         let mut next = self.source.known_array();
         while let Some(peek) = next.map_err(|error| self.unreadable(&error))? {
-            self.room.take(false).map_err(|what| self.error_here(what))?;
+            self.budget.take(false).map_err(|what| self.error_here(what))?;
             elements.push(self.value(peek, depth)?);
             next = self.source.array_step();
         }
@@ -213,7 +214,7 @@ impl JsonReader<'_> {
                 Err(error) => return Err(self.unreadable(&error)),
             }
             let peek = self.source.peek().map_err(|error| self.unreadable(&error))?;
-            self.room.take(index == 0).map_err(|what| self.error_here(what))?;
+            self.budget.take(index == 0).map_err(|what| self.error_here(what))?;
             T::insert(&mut members, &name, self.value(peek, depth)?);
         }
         Ok(T::object(members))

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use crate::limits::{
-    COMMIT_DELAY_MAX, COMMIT_DELAY_MESSAGES_MIN, COMMIT_DELAY_PROBE_EVERY, GROUP_BYTES_WORTH, GROUP_MESSAGES_MAX,
+    COMMIT_DELAY_MAX, COMMIT_DELAY_MESSAGES_MIN, COMMIT_DELAY_PROBE_EVERY, GROUP_BYTES_TARGET, GROUP_MESSAGES_MAX,
 };
 
 /// The commit delay policy. This is a pure state machine with no clock or I/O.
@@ -73,7 +73,7 @@ impl CommitDelay {
 impl PendingLoad {
     /// Returns how many messages of this size make up a sufficiently large group.
     fn enough(self) -> usize {
-        GROUP_BYTES_WORTH.saturating_mul(self.messages).checked_div(self.bytes).unwrap_or(usize::MAX)
+        GROUP_BYTES_TARGET.saturating_mul(self.messages).checked_div(self.bytes).unwrap_or(usize::MAX)
     }
 }
 
@@ -155,7 +155,7 @@ mod tests {
     #[test]
     fn large_group_is_not_delayed() {
         let mut commit_delay = CommitDelay { pays: true, ..CommitDelay::default() };
-        let large = GROUP_BYTES_WORTH / 250;
+        let large = GROUP_BYTES_TARGET / 250;
         assert_eq!(
             commit_delay.plan(waiting(large - 100), 2000, COMMIT),
             None,

@@ -234,9 +234,9 @@ impl PreparedCommit {
         let mut held = Vec::new();
         for message in &self.messages {
             message.ticket.set_written(message.sequence, message.len);
-            let mut its_rows = rows.by_ref().take(message.rows as usize);
-            message::read_destinations(&mut its_rows, &mut held);
-            its_rows.for_each(drop);
+            let mut message_rows = rows.by_ref().take(message.rows as usize);
+            message::read_destinations(&mut message_rows, &mut held);
+            message_rows.for_each(drop);
             held.retain(|(queue, position)| state.holds(*queue, *position));
             ledger.write(active, message.sequence, message.len, &held);
         }

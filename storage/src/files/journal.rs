@@ -113,7 +113,7 @@ pub(crate) struct Journal {
     /// The file, or `None` while there is not enough disk space for it.
     file: Option<Box<dyn StorageBackend>>,
     /// Earliest time for the next attempt to create the file.
-    make_at: Instant,
+    create_at: Instant,
     stats: Arc<StoreCounters>,
     pub(crate) tail: Tail,
     /// Space that the tail's deltas would occupy in a segment, in bytes.
@@ -141,7 +141,7 @@ impl Journal {
         let file = opener.disk.open(NAME, false).ok();
         let mut journal = Self {
             file: file.filter(|file| has_store_label(&**file, opener.seal())),
-            make_at: now,
+            create_at: now,
             stats: Arc::clone(&opener.stats),
             deltas_cost: tail.values().filter(is_delta).map(|row| row_cost(row.len())).sum(),
             sync_at: (!tail.is_empty()).then_some(now),
@@ -160,13 +160,13 @@ impl Journal {
 
     /// Creates the file if it is missing, once the tail is empty.
     pub(crate) fn make(&mut self, opener: &SegmentOpener, now: Instant) {
-        if self.file.is_some() || now < self.make_at || !self.tail.read().is_empty() {
+        if self.file.is_some() || now < self.create_at || !self.tail.read().is_empty() {
             return;
         }
-        self.make_at = now + JOURNAL_RETRY_PAUSE;
+        self.create_at = now + JOURNAL_RETRY_PAUSE;
         let disk = &*opener.disk;
-        let made = disk::create_prefilled_file(disk, NAME, JOURNAL_BYTES);
-        let labelled = made.and_then(|()| disk.open(NAME, false)).and_then(|file| {
+        let created = disk::create_prefilled_file(disk, NAME, JOURNAL_BYTES);
+        let labelled = created.and_then(|()| disk.open(NAME, false)).and_then(|file| {
             file.write(LABEL_AT, &label(opener.seal()))?;
             file.sync_data()?;
             Ok(file)

@@ -35,7 +35,7 @@ pub(crate) struct Mirror {
     /// When the next write is due, or `None` if it can wait.
     pub(crate) due_at: Option<Instant>,
     /// When a full burst of writes is allowed again.
-    rested_at: Instant,
+    refilled_at: Instant,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -82,7 +82,7 @@ impl MirrorUrgency {
 impl Mirror {
     /// Starts after the commit that ends at sequence number `covered`. The previous process's file may be behind.
     pub(crate) fn new(covered: u64, now: Instant) -> Self {
-        Self { written: None, unwritten: Vec::new(), covered, due_at: Some(now + MIRROR_DELAY), rested_at: now }
+        Self { written: None, unwritten: Vec::new(), covered, due_at: Some(now + MIRROR_DELAY), refilled_at: now }
     }
 
     /// Buffers the deltas of a successful commit.
@@ -119,13 +119,13 @@ impl Mirror {
 
     /// Schedules a write. The first few after a quiet period happen promptly, and later ones are rate-limited.
     fn schedule(&mut self, now: Instant) {
-        let wait = self.rested_at.saturating_duration_since(now).saturating_sub(MIRROR_INTERVAL * MIRROR_BURST);
+        let wait = self.refilled_at.saturating_duration_since(now).saturating_sub(MIRROR_INTERVAL * MIRROR_BURST);
         let due_at = now + wait.max(MIRROR_DELAY);
         if self.due_at.is_some_and(|planned| planned <= due_at) {
             return;
         }
         self.due_at = Some(due_at);
-        self.rested_at = self.rested_at.max(now) + MIRROR_INTERVAL;
+        self.refilled_at = self.refilled_at.max(now) + MIRROR_INTERVAL;
     }
 
     /// Brings the file up to date with a durable state. `about` describes the active segment. A failure only affects
@@ -134,9 +134,9 @@ impl Mirror {
         opener.stats.set_cause(Cause::Checkpoints);
         self.due_at = None;
         let deltas = std::mem::take(&mut self.unwritten);
-        let has_room =
+        let has_capacity =
             |file: &MirrorLengths| file.deltas + deltas.len() as u64 <= file.snapshot.max(MIRROR_DELTAS_BYTES);
-        let written = match self.written.filter(has_room) {
+        let written = match self.written.filter(has_capacity) {
             Some(file) if deltas.is_empty() => Ok(file),
             Some(file) => append(opener, file, &deltas),
             None => replace(opener, state, &SegmentHeader { base: self.covered + 1, ..*about }),

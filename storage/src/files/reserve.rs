@@ -18,7 +18,7 @@ pub(crate) const NAME: &str = "RESERVE";
 pub(crate) struct Reserve {
     exists: bool,
     /// True if the file is missing because the disk is full.
-    lacks_room: bool,
+    is_disk_full: bool,
     try_at: Option<Instant>,
     pause: Duration,
 }
@@ -29,14 +29,14 @@ impl Reserve {
     pub(crate) fn open(disk: &dyn Disk, now: Instant) -> Self {
         let exists = disk.open(NAME, false).is_ok_and(|file| file.len().is_ok_and(|len| len == RESERVE_BYTES));
         let try_at = (!exists).then_some(now);
-        let mut reserve = Self { exists, lacks_room: false, try_at, pause: RETRY_PAUSE };
+        let mut reserve = Self { exists, is_disk_full: false, try_at, pause: RETRY_PAUSE };
         reserve.refill(disk, now);
         reserve
     }
 
     /// Returns true while messages are rejected because they would use the reserve's space.
-    pub(crate) const fn lacks_room(&self) -> bool {
-        self.lacks_room
+    pub(crate) const fn is_disk_full(&self) -> bool {
+        self.is_disk_full
     }
 
     /// Returns the time of the next attempt to create the file.
@@ -46,7 +46,7 @@ impl Reserve {
 
     /// Releases the reserve because the disk is full.
     pub(crate) fn give_up(&mut self, disk: &dyn Disk, now: Instant) {
-        self.lacks_room = true;
+        self.is_disk_full = true;
         self.try_at = Some(now + RETRY_PAUSE);
         if std::mem::take(&mut self.exists) {
             tracing::warn!("disk is full; releasing reserved space for cleanup");
@@ -70,13 +70,13 @@ impl Reserve {
         match disk::create_prefilled_file(disk, NAME, RESERVE_BYTES) {
             Ok(()) => {
                 self.exists = true;
-                self.lacks_room = false;
+                self.is_disk_full = false;
                 self.try_at = None;
                 self.pause = RETRY_PAUSE;
             }
             Err(error) => {
                 tracing::debug!(%error, "failed to reserve disk space");
-                self.lacks_room = matches!(classify_io_error(&error), SegmentError::DiskFull);
+                self.is_disk_full = matches!(classify_io_error(&error), SegmentError::DiskFull);
                 self.try_at = Some(now + self.pause);
                 self.pause = (self.pause * 2).min(REFILL_PAUSE_MAX);
             }

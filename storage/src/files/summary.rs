@@ -309,7 +309,7 @@ impl Summarizer {
         if places.is_empty() {
             return;
         }
-        self.live.add(LiveTotals::of_record(record.len()));
+        self.live.add(LiveTotals::for_record(record.len()));
         self.usage.add(hash_user(record.user()), record.len(), expires_steady_ms);
         let Some(content) = &mut self.content else { return };
         if runs.len() < places.len() {

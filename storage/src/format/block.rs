@@ -19,7 +19,7 @@ use super::{
 use crate::limits::{BLOCK_RAW_BYTES_MAX, PACKED_ROW_BYTES_MAX, PART_BYTES};
 
 /// Target length for a block. The margin means that most blocks fit on the first attempt.
-const AIM_BYTES: usize = PART_BYTES / 32 * 31;
+const TARGET_BYTES: usize = PART_BYTES / 32 * 31;
 
 /// The size of some rows in bytes, and the file space they occupy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ pub(crate) fn pack<E>(
             continue;
         };
         let body = encode(short);
-        raw_bytes_max = (raw_bytes * AIM_BYTES / body.len()).min(BLOCK_RAW_BYTES_MAX);
+        raw_bytes_max = (raw_bytes * TARGET_BYTES / body.len()).min(BLOCK_RAW_BYTES_MAX);
         if body.len() <= PART_BYTES {
             put(*last, &seal.row(RowKind::Block, *last, &body))?;
             weight.file_bytes += row_cost(HEADER_BYTES + body.len());

@@ -6,16 +6,17 @@ use crate::limits::PART_BYTES;
 /// The size of a redb page, the space available for entries in it, and the per-entry overhead (the key and the value's
 /// end offset).
 const PAGE_BYTES: usize = 4096;
-const PAGE_ROOM: usize = PAGE_BYTES - 4;
+const PAGE_CAPACITY: usize = PAGE_BYTES - 4;
 const ENTRY_BYTES: usize = 12;
 
-const _: () = assert!(HEADER_BYTES + PART_BYTES + ENTRY_BYTES <= PAGE_ROOM, "a full record part must fit in a page");
+const _: () =
+    assert!(HEADER_BYTES + PART_BYTES + ENTRY_BYTES <= PAGE_CAPACITY, "a full record part must fit in a page");
 
 /// Returns the file space that a row occupies, in bytes. A page holds only whole rows, and a row longer than a page
 /// occupies a power-of-two number of pages.
 pub(crate) fn row_cost(len: usize) -> u64 {
-    let cost = match PAGE_ROOM / (len + ENTRY_BYTES) {
-        0 => (len + ENTRY_BYTES + PAGE_BYTES - PAGE_ROOM).next_power_of_two(),
+    let cost = match PAGE_CAPACITY / (len + ENTRY_BYTES) {
+        0 => (len + ENTRY_BYTES + PAGE_BYTES - PAGE_CAPACITY).next_power_of_two(),
         rows => PAGE_BYTES.div_ceil(rows),
     };
     cost as u64

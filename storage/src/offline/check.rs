@@ -43,7 +43,7 @@ pub struct FileCheck {
     /// Number of problems, which is 0 for an intact file.
     pub problems: u64,
     /// Descriptions of the first few problems, one sentence each.
-    pub told: Vec<String>,
+    pub descriptions: Vec<String>,
 }
 
 /// The result of checking a store.
@@ -62,7 +62,7 @@ pub struct CheckReport {
 impl CheckReport {
     /// Returns true if no file is missing or has a problem.
     #[must_use]
-    pub fn is_sound(&self) -> bool {
+    pub fn is_intact(&self) -> bool {
         self.missing.is_empty() && self.files.iter().all(|file| file.problems == 0)
     }
 }
@@ -70,8 +70,8 @@ impl CheckReport {
 impl FileCheck {
     fn problem(&mut self, description: impl Into<String>) {
         self.problems += 1;
-        if self.told.len() < PROBLEMS_REPORTED {
-            self.told.push(description.into());
+        if self.descriptions.len() < PROBLEMS_REPORTED {
+            self.descriptions.push(description.into());
         }
     }
 }

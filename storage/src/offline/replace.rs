@@ -63,8 +63,8 @@ impl StagedStore {
         let stats = Arc::new(StoreCounters::default());
         let opener = SegmentOpener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
         let about = SegmentHeader { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };
-        let made = opener.make(about, &[], CommitRows::default(), ACTIVE_CACHE_BYTES);
-        drop(made.map_err(|error| unwritable(error.to_string()))?);
+        let created = opener.make(about, &[], CommitRows::default(), ACTIVE_CACHE_BYTES);
+        drop(created.map_err(|error| unwritable(error.to_string()))?);
         Store::open(disk, options, None, &mut |_, _| {}).map(|(store, ..)| store)
     }
 

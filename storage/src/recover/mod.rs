@@ -122,7 +122,7 @@ pub struct RecoveryReport {
     /// Files that failed to open and were set aside.
     pub set_aside: Vec<SetAside>,
     /// Number of files set aside by earlier startups that are still present.
-    pub left_aside: u64,
+    pub moved_aside: u64,
     /// Names of missing files that the store did not remove.
     pub missing: Vec<String>,
     /// True if the store was not shut down cleanly.
@@ -247,8 +247,8 @@ pub(crate) fn rebuild_store(
     // Find out what was lost, by comparing the segments with the manifest, the journal and the backup copy.
     let unreadable = |source| OpenError::Unreadable { file: manifest::NAME.to_owned(), source };
     let (manifest, listed) = Manifest::read(&**disk, opener.salt).map_err(unreadable)?;
-    let left_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
-    let mut report = RecoveryReport { missing: missing(&listed.numbers, &names), left_aside, ..Default::default() };
+    let moved_aside = names.iter().filter(|name| name.contains(ASIDE)).count() as u64;
+    let mut report = RecoveryReport { missing: missing(&listed.numbers, &names), moved_aside, ..Default::default() };
     let last_segment_row = last_row_overall(&opened, &refused);
     let tail = read_journal(&opener, last_segment_row, &mut refused, &mut report)?;
     report.was_unclean = last_segment_row.is_some_and(|(_, kind)| kind != Some(RowKind::Clean));
@@ -479,21 +479,21 @@ impl RecoveredStore {
         let needed = batches.peek().map_or(0, |batch| batch.cost);
         let len_max = self.opener.len_max;
         self.opener.len_max = len_max.max((needed + snapshot_bytes) * 2 + SEGMENT_SLACK_BYTES);
-        let mut made = self.opener.make(header.clone(), &snapshot, rows, ACTIVE_CACHE_BYTES);
-        if matches!(made, Err(segment::SegmentError::DiskFull)) {
+        let mut created = self.opener.make(header.clone(), &snapshot, rows, ACTIVE_CACHE_BYTES);
+        if matches!(created, Err(segment::SegmentError::DiskFull)) {
             reserve::remove(&*self.opener.disk);
-            made = self.opener.make(header, &snapshot, rows, ACTIVE_CACHE_BYTES);
+            created = self.opener.make(header, &snapshot, rows, ACTIVE_CACHE_BYTES);
         }
         self.opener.len_max = len_max;
-        let (segment, row_sizes) = made.map_err(unwritable)?;
+        let (segment, row_sizes) = created.map_err(unwritable)?;
         self.fresh_row_sizes = row_sizes;
         // Leave an eighth of the capacity as headroom, which fills about three quarters of the file. The limit is based
         // on this segment's own capacity, because a large snapshot or record makes it larger than usual.
-        let mut room = (segment.room() / 8 * 7).saturating_sub(snapshot_bytes + row_sizes.file_bytes);
-        while let Some(batch) = batches.next_if(|batch| batch.cost <= room) {
+        let mut bytes_left = (segment.capacity() / 8 * 7).saturating_sub(snapshot_bytes + row_sizes.file_bytes);
+        while let Some(batch) = batches.next_if(|batch| batch.cost <= bytes_left) {
             let kept: Vec<_> = batch.rows.iter().map(|(sequence, row)| (*sequence, row.as_slice())).collect();
             let row_sizes = segment.append(CommitRows { stream: &[], kept: &kept }).map_err(unwritable)?;
-            room = room.saturating_sub(row_sizes.file_bytes);
+            bytes_left = bytes_left.saturating_sub(row_sizes.file_bytes);
         }
         self.segments.insert(number, Arc::new(segment));
         Ok(())

@@ -105,7 +105,7 @@ impl LiveTotals {
         self.bytes += other.bytes;
     }
 
-    pub(crate) const fn of_record(len: u32) -> Self {
+    pub(crate) const fn for_record(len: u32) -> Self {
         Self { records: 1, bytes: len as u64 }
     }
 }
@@ -187,9 +187,9 @@ impl Ledger {
                 let lowest = self.journaled.entry(queue).or_insert(position);
                 *lowest = position.min(*lowest);
             }
-            self.tally(place).into_iter().for_each(|tally| tally.held.add(LiveTotals::of_record(len)));
+            self.tally(place).into_iter().for_each(|tally| tally.held.add(LiveTotals::for_record(len)));
         }
-        self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(LiveTotals::of_record(len)));
+        self.tally(place).into_iter().for_each(|tally| tally.ceiling.add(LiveTotals::for_record(len)));
     }
 
     /// Counts a segment's records at unoccupied positions in a queue. `bytes` is their total length.

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Maximum bytes of changes in one snapshot row. The rest of the row holds the part number.
-const PICTURE_BYTES_MAX: usize = BODY_BYTES_MAX - 5;
+const SNAPSHOT_PART_BYTES_MAX: usize = BODY_BYTES_MAX - 5;
 
 /// The state of one queue.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -211,7 +211,7 @@ impl StoreState {
     /// Encodes the whole state as changes to an empty state, split into parts that each fit in a row. Readers must
     /// concatenate the parts before decoding.
     pub(crate) fn snapshot(&self) -> Vec<Vec<u8>> {
-        let cut = |body: &Vec<u8>| body.chunks(PICTURE_BYTES_MAX).map(<[u8]>::to_vec).collect::<Vec<_>>();
+        let cut = |body: &Vec<u8>| body.chunks(SNAPSHOT_PART_BYTES_MAX).map(<[u8]>::to_vec).collect::<Vec<_>>();
         self.bodies(RowBodies::default()).iter().flat_map(cut).collect()
     }
 

@@ -16,7 +16,7 @@ pub(crate) struct Forecast {
 impl Forecast {
     /// Records the live bytes and the space remaining for more records. Returns how long that space will last, or
     /// `None` if the live records aren't growing.
-    pub(crate) fn update(&mut self, now: Instant, live_bytes: u64, room_bytes: u64) -> Option<Duration> {
+    pub(crate) fn update(&mut self, now: Instant, live_bytes: u64, capacity_bytes: u64) -> Option<Duration> {
         if self.samples.back().is_none_or(|(at, _)| now >= *at + FORECAST_INTERVAL) {
             self.samples.push_back((now, live_bytes));
         }
@@ -29,7 +29,7 @@ impl Forecast {
         let has_shrunk = self.samples.iter().rev().nth(1).is_some_and(|(_, recent)| live_bytes < *recent);
         let growth = live_bytes.checked_sub(before).filter(|growth| *growth > 0 && !has_shrunk)?;
         let observed = Some(now - since).filter(|observed| *observed >= FORECAST_INTERVAL)?;
-        Duration::try_from_secs_f64(observed.as_secs_f64() * room_bytes as f64 / growth as f64).ok()
+        Duration::try_from_secs_f64(observed.as_secs_f64() * capacity_bytes as f64 / growth as f64).ok()
     }
 }
 

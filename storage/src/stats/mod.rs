@@ -81,7 +81,7 @@ pub(crate) struct StoreCounters {
     pub(crate) cleaned_bytes: AtomicU64,
     pub(crate) live_bytes: AtomicU64,
     /// Maximum file space available for messages, in bytes.
-    pub(crate) room_bytes: AtomicU64,
+    pub(crate) capacity_bytes: AtomicU64,
     /// File space used by messages, in bytes.
     pub(crate) taken_bytes: AtomicU64,
     pub(crate) live_records: AtomicU64,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_AIM_PERCENT, WEAR_ALARM_AFTER};
+use crate::limits::{WEAR_AHEAD_GATHER, WEAR_AHEAD_MAX, WEAR_ALARM_AFTER, WEAR_TARGET_PERCENT};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -27,7 +27,7 @@ pub(crate) struct WearMeter {
     /// When the budget will have caught up with all counted bytes.
     paid_at: Instant,
     /// The equivalent of `paid_at` for the lower rate that gathering aims for.
-    aim_paid_at: Instant,
+    target_paid_at: Instant,
     /// When writes got far ahead of the budget.
     far_ahead_since: Option<Instant>,
 }
@@ -35,7 +35,7 @@ pub(crate) struct WearMeter {
 impl WearMeter {
     /// Creates a meter for a budget in bytes per day, where 0 means no budget.
     pub(crate) const fn new(daily_bytes: u64, written_bytes: u64, now: Instant) -> Self {
-        Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, aim_paid_at: now, far_ahead_since: None }
+        Self { daily_bytes, counted_bytes: written_bytes, paid_at: now, target_paid_at: now, far_ahead_since: None }
     }
 
     /// Changes the budget. A new budget doesn't inherit the old one's debt.
@@ -53,7 +53,7 @@ impl WearMeter {
         }
         let price = DAY.mul_f64((new_bytes as f64 / self.daily_bytes as f64).min(1.0));
         let ahead = charge(&mut self.paid_at, price, now);
-        let ahead_of_aim = charge(&mut self.aim_paid_at, price * 100 / WEAR_AIM_PERCENT, now);
+        let ahead_of_aim = charge(&mut self.target_paid_at, price * 100 / WEAR_TARGET_PERCENT, now);
         self.far_ahead_since = (ahead > WEAR_AHEAD_MAX / 2).then(|| self.far_ahead_since.unwrap_or(now));
         match self.far_ahead_since {
             Some(since) if now >= since + WEAR_ALARM_AFTER => Wear::Excessive,
@@ -64,7 +64,8 @@ impl WearMeter {
 
     /// Returns when the wear level will drop if nothing more is written.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
-        let drops_at = [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.aim_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
+        let drops_at =
+            [self.paid_at.checked_sub(WEAR_AHEAD_MAX / 2), self.target_paid_at.checked_sub(WEAR_AHEAD_GATHER)];
         drops_at.into_iter().flatten().find(|at| *at > now)
     }
 }

@@ -164,7 +164,7 @@ impl Store {
     #[must_use]
     pub fn is_congested(&self) -> bool {
         let soft = (PENDING_BYTES_SOFT as u64).min(self.shared.options.load().segment_bytes() / 2);
-        self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_making_room.load(Ordering::Acquire)
+        self.shared.pending_bytes.load(Ordering::Relaxed) > soft || self.shared.is_freeing_space.load(Ordering::Acquire)
     }
 
     /// Returns true if the pending drafts have grown to twice the size at which the store is
@@ -414,7 +414,7 @@ impl Store {
     #[must_use]
     pub fn space_usage(&self) -> (u64, u64) {
         let stats = &self.shared.stats;
-        (stats.taken_bytes.load(Ordering::Relaxed), stats.room_bytes.load(Ordering::Relaxed))
+        (stats.taken_bytes.load(Ordering::Relaxed), stats.capacity_bytes.load(Ordering::Relaxed))
     }
 }
 

@@ -106,7 +106,7 @@ pub(crate) struct SharedState {
     pub(crate) health: AtomicU8,
     pub(crate) eviction: Mutex<EvictionExchange>,
     /// True while publishers are waiting for an eviction or compaction.
-    pub(crate) is_making_room: AtomicBool,
+    pub(crate) is_freeing_space: AtomicBool,
     /// Number of segments that this process has removed.
     pub(crate) removed_segments: AtomicU64,
     /// The owner's waker, for eviction requests, failed commits and health changes.
@@ -158,7 +158,7 @@ impl SharedState {
             health: AtomicU8::new(StoreHealth::Well as u8),
             piggyback: OnceLock::new(),
             eviction: Mutex::default(),
-            is_making_room: AtomicBool::new(false),
+            is_freeing_space: AtomicBool::new(false),
             removed_segments: AtomicU64::new(0),
             alarm: Mutex::new(None),
             pending_bytes: AtomicU64::new(0),

@@ -285,7 +285,7 @@ impl Inner {
     }
 
     /// Returns how many bytes of a write fit on the disk.
-    fn room_for(&self, file: usize, offset: u64, len: usize) -> usize {
+    fn bytes_that_fit(&self, file: usize, offset: u64, len: usize) -> usize {
         let Some(capacity) = self.capacity else { return len };
         self.folder.files[file].fitting(offset, len, capacity.saturating_sub(self.used_pages()))
     }
@@ -445,7 +445,7 @@ impl StorageBackend for SimFile {
         if inner.touches_bad_page(file, offset, data.len()) {
             inner.bad_page = None;
         }
-        let (data, rest) = data.split_at(inner.room_for(file, offset, data.len()));
+        let (data, rest) = data.split_at(inner.bytes_that_fit(file, offset, data.len()));
         inner.folder.files[file].write(offset, data);
         inner.note(|| Op::Write { file, offset, data: data.into() });
         if rest.is_empty() { Ok(()) } else { Err(Error::NoSpace.make().into()) }

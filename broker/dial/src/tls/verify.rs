@@ -27,7 +27,7 @@ pub(super) struct ServerVerifier {
     /// `openssl req -x509` creates a server certificate that is also a CA certificate.
     pub(super) named: X509V1Verifier,
     /// Set by `--insecure`, which skips the name check but nothing else.
-    pub(super) takes_any_name: bool,
+    pub(super) accepts_any_name: bool,
 }
 
 impl ServerVerifier {
@@ -90,7 +90,7 @@ impl ServerCertVerifier for ServerVerifier {
         match self.verify(end_entity, intermediates, server_name, now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
-            )) if self.takes_any_name || matches_common_name() => Ok(ServerCertVerified::assertion()),
+            )) if self.accepts_any_name || matches_common_name() => Ok(ServerCertVerified::assertion()),
             other => other.map(|()| ServerCertVerified::assertion()),
         }
     }

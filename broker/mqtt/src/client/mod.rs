@@ -428,7 +428,7 @@ impl ClientSession {
 
     /// Returns the number of incomplete QoS 1 and 2 publishes.
     #[must_use]
-    pub fn underway(&self) -> usize {
+    pub fn pending_publishes(&self) -> usize {
         self.flights.len()
     }
 

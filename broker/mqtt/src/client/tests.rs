@@ -163,9 +163,9 @@ fn qos1_and_qos2_publishes_complete_on_ack() {
     let mut session = options.session();
     connect(&mut session, false);
     session.publish(options.message("a", "x", false)).unwrap();
-    assert_eq!((events(&mut session), session.underway()), (vec![], 1));
+    assert_eq!((events(&mut session), session.pending_publishes()), (vec![], 1));
     feed_packet(&mut session, &Packet::PubAck(ack(1, ReasonCode::SUCCESS)));
-    assert_eq!((events(&mut session), session.underway()), (vec![done(1)], 0));
+    assert_eq!((events(&mut session), session.pending_publishes()), (vec![done(1)], 0));
 
     let options = publisher("-q 2");
     let mut session = options.session();
@@ -190,7 +190,7 @@ fn rejected_publish_completes_with_reason() {
     feed_packet(&mut session, &Packet::PubRec(refusal));
     let reason = ReasonCode::NOT_AUTHORIZED;
     assert_eq!(events(&mut session), [SessionEvent::Published { mid: 1, reason, why: Some("no".to_owned()) }]);
-    assert_eq!(session.underway(), 0);
+    assert_eq!(session.pending_publishes(), 0);
 }
 
 #[test]
@@ -202,7 +202,7 @@ fn unexpected_ack_is_ignored() {
     feed_packet(&mut session, &Packet::PubRec(ack(9, ReasonCode::SUCCESS)));
     session.publish(options.message("a", "x", false)).unwrap();
     feed_packet(&mut session, &Packet::PubComp(ack(1, ReasonCode::SUCCESS)));
-    assert_eq!((events(&mut session), session.underway()), (vec![], 1));
+    assert_eq!((events(&mut session), session.pending_publishes()), (vec![], 1));
 }
 
 #[test]
@@ -287,7 +287,7 @@ fn publish_respects_broker_limits() {
         assert_eq!(session.publish(options.message("a", "x", true)), Err(ClientPublishError::Retain));
         let long = session.publish(options.message("a", vec![0; 30], false));
         assert!(matches!(long, Err(ClientPublishError::TooLarge { max: 20, .. })), "{long:?}");
-        assert_eq!((sent(&mut session), session.underway()), (vec![], 0));
+        assert_eq!((sent(&mut session), session.pending_publishes()), (vec![], 0));
         session.publish(options.message("a", "x", false)).unwrap();
     }
 }

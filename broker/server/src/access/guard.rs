@@ -404,7 +404,9 @@ impl Authenticator for AccessGuard {
         match attempt.username {
             Some(_) if attempt.is_certified => Ok(Verification::Proven),
             Some(username) if realm.requires_authentication(username) => match attempt.password {
-                Some(password) if realm.is_right(username, password) && realm.admits(username, attempt.client_id) => {
+                Some(password)
+                    if realm.verify_password(username, password) && realm.admits(username, attempt.client_id) =>
+                {
                     Ok(Verification::Proven)
                 }
                 _ => Err(ReasonCode::BAD_USER_NAME_OR_PASSWORD),

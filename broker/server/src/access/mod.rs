@@ -145,7 +145,7 @@ impl Identity {
     /// Returns the tenant that is charged for the client's use of shared capacity.
     #[must_use]
     pub fn tenant(&self) -> TenantId {
-        TenantId::of_user(self.proven())
+        TenantId::for_user(self.proven())
     }
 
     /// Returns the user name if it has been verified.

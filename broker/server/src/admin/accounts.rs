@@ -166,7 +166,7 @@ impl AccountsContext {
             && !self.guard.in_force().user_names().iter().any(|other| other != name && is_administrator(other))
     }
 
-    fn check_room(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {
+    fn check_capacity(&self, new_users: usize, new_rules: usize) -> Result<(), Diagnostic> {
         let accounts = self.guard.accounts();
         catalog::check_limits(accounts.users.users().len() + new_users, accounts.acl.rules() + new_rules)
     }
@@ -253,7 +253,7 @@ async fn import_files(context: AccountsContext, _: ImportFiles) -> Result<Access
     let is_new = |name: &str| !(accounts.requires_login && accounts.users.knows(name));
     let users = files.passwords.iter().flat_map(|file| file.users()).filter(|(name, _)| is_new(name));
     let mut entries: Vec<AccountEntry> = users.map(|(name, hash)| (user_key(name), Some(hash.to_string()))).collect();
-    context.check_room(entries.len(), lines.len())?;
+    context.check_capacity(entries.len(), lines.len())?;
     entries.extend(lines.iter().map(|line| present(line.rule.key())));
 
     // Write the requirements last, so that no node stops using its files before it has their contents.
@@ -292,7 +292,7 @@ async fn create_user(context: AccountsContext, request: CreateUser) -> Result<Ac
         return Err(CommandError::exists(format!("user {name:?} already exists"))
             .with_hint(format!("run `primer user passwd {name}` to change the password")));
     }
-    context.check_room(1, rules.len())?;
+    context.check_capacity(1, rules.len())?;
     let mut entries: Vec<AccountEntry> = rules.iter().map(|rule| present(rule.key())).collect();
     entries.push((user_key(&name), Some(hash.to_string())));
 
@@ -330,7 +330,7 @@ async fn set_password(
     } else {
         catalog::check_username(&name)?;
         context.check_user_source(&name)?;
-        context.check_room(1, 0)?;
+        context.check_capacity(1, 0)?;
     }
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
@@ -344,7 +344,7 @@ async fn set_rights(context: AccountsContext, request: SetRights) -> Result<Acce
     }
     let rules = rules_of(permissions, &name, topic.as_deref())?;
     let obsolete = Vec::from_iter(context.user_grant_rules(&name).into_iter().filter(|rule| !rules.contains(rule)));
-    context.check_room(0, rules.len().saturating_sub(obsolete.len()))?;
+    context.check_capacity(0, rules.len().saturating_sub(obsolete.len()))?;
     // Add the new rules first, so that no node temporarily denies a topic that both sets allow.
     let added = rules.iter().map(|rule| present(rule.key()));
     let entries = added.chain(obsolete.iter().map(|rule| (rule.key(), None))).collect();
@@ -387,7 +387,7 @@ async fn add_rule(context: AccountsContext, AddAclRule(rule): AddAclRule) -> Res
     if !context.guard.accounts().rules().any(|known| *known == rule) {
         context.files().check_unmanaged(&catalog::rule_definition_key(&rule))?;
     }
-    context.check_room(0, 1)?;
+    context.check_capacity(0, 1)?;
     // Write the rule even if it already exists, so that it wins over an earlier removal across a partition.
     context.change(vec![present(rule.key())], context.no_effect_reason(&rule)).await
 }

@@ -35,7 +35,7 @@ async fn list(
         for ban in bans::all(console.node()) {
             rows.offer(|| ban);
         }
-        rows.finish(context.room)
+        rows.finish(context.response_bytes_max)
     };
     console.scan(scan).await.map_err(|_| CommandError::stopping())
 }

@@ -140,7 +140,7 @@ async fn resume(hub: Arc<Hub>, _: Resume) -> Result<UncopiedMessages, CommandErr
 
 async fn heals(hub: Arc<Hub>, ListHeals { node }: ListHeals) -> Result<Heals, CommandError> {
     cluster(&hub.plane)?;
-    heal_reports::of_cluster(&hub, node.as_deref()).await
+    heal_reports::collect_from_nodes(&hub, node.as_deref()).await
 }
 
 /// Returns the number of messages that are never replicated. A log's outbox is local too, but draining empties it.
@@ -172,7 +172,7 @@ async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<IssuedInvita
     let Invitation { secret, seeds } = static_invitation(&hub.settings, &hub.plane)?;
     let token = hub.invitations.issue(&hub.plane.node, secret, Duration::from_millis(ttl_ms));
     let join = Invitation { secret: token.context("failed to create invitation")?, seeds }.to_string();
-    Ok(IssuedInvitation { join, ttl_ms, is_kept: crate::cluster::is_kept(&hub.settings, &hub.plane) })
+    Ok(IssuedInvitation { join, ttl_ms, is_kept: crate::cluster::is_membership_durable(&hub.settings, &hub.plane) })
 }
 
 async fn secret(hub: Arc<Hub>, _: GetSecret) -> Result<StaticSecret, CommandError> {

@@ -48,9 +48,9 @@ impl<T: Serialize> RowCollector<T> {
         self.count += 1;
     }
 
-    /// Returns as many of the rows as fit in `room` bytes.
-    pub(super) fn finish(mut self, room: usize) -> Listing<T> {
-        self.rows.truncate(count_fitting(&self.rows, room));
+    /// Returns as many of the rows as fit in `bytes_max` bytes.
+    pub(super) fn finish(mut self, bytes_max: usize) -> Listing<T> {
+        self.rows.truncate(count_fitting(&self.rows, bytes_max));
         Listing { rows: self.rows, count: self.count, missing: Vec::new() }
     }
 
@@ -63,11 +63,12 @@ impl<T: Serialize> RowCollector<T> {
     }
 }
 
-/// Returns how many rows fit in a response of `room` bytes. The first row always fits, so that paging makes progress.
-pub(super) fn count_fitting(rows: &[impl Serialize], mut room: usize) -> usize {
+/// Returns how many rows fit in a response of `bytes_max` bytes. The first row always fits, so that paging makes
+/// progress.
+pub(super) fn count_fitting(rows: &[impl Serialize], mut bytes_max: usize) -> usize {
     let is_too_large = |row| {
-        room = room.saturating_sub(serde_json::to_vec(row).map_or(0, |json| json.len()) + 1);
-        room == 0
+        bytes_max = bytes_max.saturating_sub(serde_json::to_vec(row).map_or(0, |json| json.len()) + 1);
+        bytes_max == 0
     };
     rows.iter().position(is_too_large).map_or(rows.len(), |index| index.max(1))
 }
@@ -112,7 +113,7 @@ pub(super) async fn gather<L: SessionList>(
     list: &L,
     only: Option<&str>,
     range: RowRange,
-    room: usize,
+    bytes_max: usize,
 ) -> Result<Listing<L::Row>, CommandError> {
     let mut page = RowCollector::new(range);
     let mut missing = Vec::new();
@@ -138,5 +139,5 @@ pub(super) async fn gather<L: SessionList>(
             page.count = page.count.saturating_add(part.count);
         }
     }
-    Ok(Listing { missing, ..page.finish(room) })
+    Ok(Listing { missing, ..page.finish(bytes_max) })
 }

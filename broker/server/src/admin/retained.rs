@@ -50,7 +50,7 @@ async fn list(
     let part = request.topic_contains.unwrap_or_default().to_lowercase();
     let payload_bytes_max = preview_bytes(request.preview);
     let mut page = RowCollector::new(RowRange::new(request.skip, request.limit)?);
-    let room = context.room;
+    let bytes_max = context.response_bytes_max;
     let scan = move |console: &Console| {
         console.visit_retained(&filter, |retained| {
             let topic = retained.message.topic();
@@ -62,7 +62,7 @@ async fn list(
     };
     let mut page = console.scan(scan).await.map_err(|_| CommandError::stopping())?;
     add_publishers(&console, &mut page.rows).await;
-    Ok(page.finish(room))
+    Ok(page.finish(bytes_max))
 }
 
 async fn list_level(
@@ -94,7 +94,7 @@ async fn list_level(
     add_publishers(&console, &mut messages).await;
 
     // End the page at the first message that does not fit. Prefixes are small, so they are not counted.
-    let fitting = count_fitting(&messages, context.room);
+    let fitting = count_fitting(&messages, context.response_bytes_max);
     if let Some(&end) = topics.get(fitting) {
         messages.truncate(fitting);
         prefixes.retain(|prefix| *prefix < end);

@@ -30,7 +30,7 @@ impl BridgeHandle {
         let mut batch = PublishBatch::for_task(hub);
         for StatusMessage { topic, payload, qos } in messages {
             let message = Message::new(&MessageParts { topic, properties: &[], payload, expires_at_ms: NEVER_MS });
-            let publication = Publication::of_message(&message, *qos, true, batch.now_ms);
+            let publication = Publication::from_message(&message, *qos, true, batch.now_ms);
             pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
         }
         batch.finish(hub);

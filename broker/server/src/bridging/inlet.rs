@@ -110,7 +110,7 @@ impl Inlet {
                 hub.stats.counters.totals.inbound_stale.add(is_stale.into());
                 properties
             });
-            let properties = stamped.as_deref().and_then(|bytes| Properties::of_message(bytes).ok());
+            let properties = stamped.as_deref().and_then(|bytes| Properties::from_stored(bytes).ok());
             let properties = properties.unwrap_or(incoming.properties);
             let incoming = &InboundPublish { properties, ..incoming.clone() };
             let trust = if is_dispatched { MarkTrust::None } else { MarkTrust::Number };

@@ -206,7 +206,7 @@ impl BridgeHandle {
             });
             for retained in &found {
                 let publication =
-                    Publication::of_message(&retained.message, qos_of(retained.qos.max(1)), true, batch.now_ms);
+                    Publication::from_message(&retained.message, qos_of(retained.qos.max(1)), true, batch.now_ms);
                 let publication = Publication { publisher: retained.publisher.as_ref(), ..publication };
                 count += usize::from(to_bridges::enqueue_retained_in_outlet(hub, &mut batch, &publication, outlet));
             }
@@ -226,7 +226,7 @@ impl BridgeHandle {
         let exit = EgressContext {
             now_ms,
             own: self.0.loops.name(&self.0.plane.node, now_ms),
-            passage: BridgeOrigin::ANEW,
+            passage: BridgeOrigin::NEW_MESSAGE,
             rules,
             exits: 1,
         };
@@ -264,7 +264,7 @@ impl BridgeHandle {
             payload: payload.as_bytes(),
             expires_at_ms: NEVER_MS,
         });
-        let publication = Publication::of_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
+        let publication = Publication::from_message(&message, QoS::AtLeastOnce, true, batch.now_ms);
         let publication = Publication { publisher: Some(&bridge.client_id), ..publication };
         pipeline::publish_unacknowledged(&self.0, &mut batch, &publication, pipeline::PublishRoute::Destinations);
         batch.finish(&self.0);

@@ -108,14 +108,14 @@ fn hold(hub: &Hub, batch: &mut PublishBatch<'_>, arrived: &InboundMessage) -> Ta
     let addressees = arrived.audience.addressees.as_deref().unwrap_or_default();
     let holding = holder::receive(hub, batch, &arrived.forwarded.message, addressees);
     let answer = holding.answer().map(drop).map_err(|why| refusal::code_of(&hub.settings, why).0);
-    Taken::of_copy(answer, holding.awaits_store)
+    Taken::for_copy(answer, holding.awaits_store)
 }
 
 fn deliver_burst(hub: &Hub, batch: &mut PublishBatch<'_>, messages: &[InboundMessage]) -> Vec<Taken> {
     let now_ms = batch.now_ms;
     let publications =
         messages.iter().map(|InboundMessage { forwarded: ForwardedMessage { message, qos, retain }, .. }| {
-            Publication::of_message(message, qos_of(*qos), *retain, now_ms)
+            Publication::from_message(message, qos_of(*qos), *retain, now_ms)
         });
     let publications: Vec<Publication<'_>> = publications.collect();
     let (Some(burst), Some(first)) = (Burst::new(&publications), messages.first()) else { return Vec::new() };

@@ -102,7 +102,7 @@ fn begin_move(hub: &Arc<Hub>, identity: &Identity) -> Option<Arc<SharedSession>>
     let row = row.filter(|row| row.is_persistent)?;
     let session = hub.registry.get(client_id)?;
     let mut state = session.lock();
-    let may_move = state.rights.reader().is_none_or(|owner| hub.access.may_take_over(owner, identity));
+    let may_move = state.permissions.reader().is_none_or(|owner| hub.access.may_take_over(owner, identity));
     let replica = state.replica.as_mut().filter(|_| may_move)?;
     if replica.ownership.begin_move(&row, stamp, replica.note.served()) {
         replica.messages.catch_up();

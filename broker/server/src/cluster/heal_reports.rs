@@ -33,7 +33,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
 }
 
 /// Returns the reports from all nodes, or only from the node named by `only`.
-pub(crate) async fn of_cluster(hub: &Arc<Hub>, only: Option<&str>) -> Result<Heals, CommandError> {
+pub(crate) async fn collect_from_nodes(hub: &Arc<Hub>, only: Option<&str>) -> Result<Heals, CommandError> {
     let Replies { by_node, missing } = hub.plane.node.backend().gather(ListHealsRequest {}, hub, only).await?;
     let mut heals = Vec::new();
     for (node, reports) in by_node {

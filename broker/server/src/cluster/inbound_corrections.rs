@@ -19,11 +19,11 @@ pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     if cluster.rows().has_backlog() || hub.replication.membership().is_merging(now_ms) {
         return;
     }
-    let is_in_step = hub.replication.is_in_step();
+    let is_in_sync = hub.replication.is_in_sync();
     if inbound_order::table(node).is_some() {
         order.resume(node);
         order.check_sessions(node, now_ms);
-        let quiet_ms = if is_in_step { INBOUND_QUIET_MS } else { INBOUND_WAIT_MS };
+        let quiet_ms = if is_in_sync { INBOUND_QUIET_MS } else { INBOUND_WAIT_MS };
         let due = order.take_due(now_ms.saturating_sub(quiet_ms), SWEEP_SLICE);
         let mut topics = 0;
         for (stream, correction) in due {
@@ -35,7 +35,7 @@ pub(super) fn tick(hub: &Hub, cluster: &Cluster, now_ms: u64) {
             tracing::warn!(topics, "incoming bridge messages may have been out of order; resent the newest ones");
         }
     }
-    if is_in_step && !inbound_order::is_disrupted(node) {
+    if is_in_sync && !inbound_order::is_disrupted(node) {
         order.clear(node, cluster, now_ms.saturating_sub(INBOUND_KEPT_MS));
     }
 }
@@ -59,7 +59,7 @@ fn resend(hub: &Hub, stream: InboundStream, correction: Correction, now_ms: u64)
         return false;
     }
     let mut batch = PublishBatch::for_task(hub);
-    let publication = Publication::of_message(&message, qos_of(qos), false, now_ms);
+    let publication = Publication::from_message(&message, qos_of(qos), false, now_ms);
     to_subscribers::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
         let client_id = &subscription.session.client_id;
         correction.sessions.as_ref().is_none_or(|sessions| sessions.contains(client_id))

@@ -132,7 +132,7 @@ pub(crate) async fn objection(hub: &Hub) -> Option<StopObjection> {
     // On a slow link, the request is queued behind all messages.
     let is_answered = timeout(MOVE_TIMEOUT, check_view(hub)).await.is_ok();
     let are_queues_copied = at_risk.is_ok_and(|queues| queues.is_empty());
-    let are_sessions_copied = hub.replication.is_in_step();
+    let are_sessions_copied = hub.replication.is_in_sync();
     let peers = hub.plane.node.cluster().map(|cluster| cluster.peers()).unwrap_or_default();
     let are_logs_placed = hub.plane.node.backend().are_logs_placed();
     let findings = StopFindings { are_logs_placed, are_sessions_copied, are_queues_copied, are_logs_safe, is_answered };

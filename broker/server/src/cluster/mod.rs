@@ -94,7 +94,7 @@ pub(crate) fn own_address(settings: &BrokerSettings) -> String {
 }
 
 /// Returns true if the broker's cluster membership survives a restart.
-pub(crate) fn is_kept(settings: &BrokerSettings, plane: &Plane) -> bool {
+pub(crate) fn is_membership_durable(settings: &BrokerSettings, plane: &Plane) -> bool {
     settings.options().cluster.secret.is_some() || plane.storage().is_some()
 }
 

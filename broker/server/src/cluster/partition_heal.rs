@@ -30,7 +30,7 @@ pub(super) struct CounterSnapshot {
 impl CounterSnapshot {
     fn now(plane: &Plane, stats: &BrokerStats) -> Self {
         let queues = plane.node.backend().queue_copies();
-        Self { all: stats.counters.of_cluster(&queues), merged_by_queue: queues.merged }
+        Self { all: stats.counters.replication_counters(&queues), merged_by_queue: queues.merged }
     }
 }
 
@@ -42,7 +42,7 @@ pub(super) fn tick(hub: &Hub, absences: &mut Absences<CounterSnapshot>, cluster:
         return; // wills may still be on their way to subscribers
     }
     withdraw_wills(hub, cluster);
-    let is_complete = hub.replication.is_in_step() && hub.plane.node.backend().are_queues_in_sync();
+    let is_complete = hub.replication.is_in_sync() && hub.plane.node.backend().are_queues_in_sync();
     if let Some(heal) = absences.take_healed_partition(now_ms, is_complete) {
         for stream in inbound_order::split_streams(&hub.plane.node) {
             let (bridge, topic) = stream.bridge_and_topic();
@@ -61,7 +61,7 @@ fn withdraw_wills(hub: &Hub, cluster: &Cluster) {
             continue; // a later publish, which stays
         }
         let mut batch = PublishBatch::for_task(hub);
-        let publication = Publication::of_message(&before.message, qos_of(before.qos), true, batch.now_ms);
+        let publication = Publication::from_message(&before.message, qos_of(before.qos), true, batch.now_ms);
         let stamp = cluster.retained().next_stamp(&topic);
         let is_refused = pipeline::publish_unacknowledged(hub, &mut batch, &publication, PublishRoute::Destinations);
         batch.finish(hub);
@@ -86,7 +86,7 @@ fn report(hub: &Hub, cluster: &Cluster, heal: &HealedPartition<CounterSnapshot>,
     let after = CounterSnapshot::now(&hub.plane, &hub.stats);
     let merged = after.merged_by_queue.iter();
     let merged = merged.map(|(name, all)| (name.to_string(), all - before.merged_by_queue.get(name).unwrap_or(&0)));
-    // Same order as `of_cluster`.
+    // Same order as `replication_counters`.
     let [
         under_replicated,
         all_merged,

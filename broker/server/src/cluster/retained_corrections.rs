@@ -19,7 +19,7 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
     let last_values = &hub.replication.last_values;
     let due = last_values.lock().take_due(now_ms, SWEEP_SLICE);
     for (recipient, topic, value) in due {
-        let Some((message, qos)) = retained_in_cluster::of_cluster(cluster, &topic) else { continue };
+        let Some((message, qos)) = retained_in_cluster::cluster_message(cluster, &topic) else { continue };
         if hash(message.payload()) == value || message.is_expired(now_ms) {
             continue;
         }
@@ -28,7 +28,7 @@ pub(super) fn send_due(hub: &Hub, cluster: &Cluster, now_ms: u64) {
             continue;
         }
         let mut batch = PublishBatch::for_task(hub);
-        let publication = Publication::of_message(&message, qos, true, now_ms);
+        let publication = Publication::from_message(&message, qos, true, now_ms);
         to_subscribers::route_to_selected(hub, &mut batch, Burst::one(&publication), |subscription| {
             retained_in_cluster::matches_recipient(&recipient, subscription, qos)
         });

@@ -63,8 +63,8 @@ async fn run(hub: Arc<Hub>, cluster: Cluster) {
             sweep(&hub, &cluster).await;
         }
         let begun = Instant::now();
-        let is_in_step = poll_busy(&hub).await;
-        replication.set_in_sync(view, is_in_step);
+        let is_in_sync = poll_busy(&hub).await;
+        replication.set_in_sync(view, is_in_sync);
         if !replication.expects_copies() {
             hub.plane.node.backend().set_frontend_under_replicated(false);
         }
@@ -94,7 +94,7 @@ fn update_packet_ids(replication: &NodeReplication, cluster: &Cluster) {
 }
 
 fn has_all_copies(replication: &NodeReplication) -> bool {
-    replication.view().has_enough_nodes() && replication.is_in_step()
+    replication.view().has_enough_nodes() && replication.is_in_sync()
 }
 
 /// Responds to the first `count` publishers that are waiting for replication.
@@ -106,18 +106,18 @@ fn resolve_awaiting_copies(replication: &NodeReplication, count: usize, answer: 
 /// Polls the busy replicas. Returns true if all are in sync.
 async fn poll_busy(hub: &Arc<Hub>) -> bool {
     let busy = hub.replication.agenda.lock().take_busy();
-    let mut is_in_step = true;
+    let mut is_in_sync = true;
     for clients in busy.chunks(REPLICAS_PER_NOTICE_MAX) {
         let sessions = clients.iter().filter_map(|client_id| hub.registry.get(client_id)).inspect(|session| {
             if let Some(replica) = &mut session.lock().replica {
                 replica.begin_turn();
-                is_in_step &= replica.messages.inspect().is_in_step();
+                is_in_sync &= replica.messages.inspect().is_in_sync();
             }
         });
         reports::poll(hub, sessions);
         tokio::task::yield_now().await;
     }
-    is_in_step
+    is_in_sync
 }
 
 async fn sweep(hub: &Hub, cluster: &Cluster) {

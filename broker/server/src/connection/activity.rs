@@ -40,7 +40,7 @@ pub(super) struct ConnectionActivity {
     pub(super) is_unflushed: bool,
     pub(super) is_blocked: bool,
     /// Why the socket is no longer writable.
-    pub(super) lost_because: Option<String>,
+    pub(super) write_failure: Option<String>,
     pub(super) acks: Acks,
     /// Acknowledgements waiting for the store, keyed by their publishes' commit.
     pub(super) awaiting: CommitQueue<CommitId, Vec<PendingAck>>,
@@ -131,7 +131,7 @@ impl ConnectionActivity {
             gate,
             is_unflushed,
             is_blocked,
-            lost_because,
+            write_failure,
             acks,
             awaiting,
             unconfirmed,
@@ -148,7 +148,7 @@ impl ConnectionActivity {
         let is_gated = gate.as_ref().is_some_and(|gate| !gate.is_complete());
         let has_output = !writing.is_empty() || is_gated || *is_unflushed || *is_blocked;
         let owes_answers = !acks.is_empty() || !awaiting.is_empty() || unconfirmed.is_some() || exchange.is_some();
-        let is_ending = lost_because.is_some() || *last_bytes < LAST_BYTES_MAX || last_wait.is_some();
+        let is_ending = write_failure.is_some() || *last_bytes < LAST_BYTES_MAX || last_wait.is_some();
         !(has_input || has_output || owes_answers || is_ending)
     }
 }

@@ -98,7 +98,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if !charges.tenant.has_tenant() {
             charges.tenant.join(&self.hub.tenants, &self.identity, std::iter::empty());
         }
-        let free = charges.tenant.room(budget);
+        let free = charges.tenant.remaining_bytes(budget);
         let (now_ms, copy) = (self.hub.plane.clock.now_ms(), copy_bytes(budget, bytes));
         // A burst can take about a third of the free memory. If it could take all of it, other publishes would be
         // rejected, and backlogs trimmed.

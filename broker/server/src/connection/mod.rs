@@ -181,7 +181,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if may_pull || has_output || self.activity.is_unflushed || self.activity.is_blocked {
             self.flush(cx);
         }
-        let is_lost = self.activity.lost_because.is_some();
+        let is_lost = self.activity.write_failure.is_some();
         let is_done = self.prepare_to_sleep(cx);
         self.was_asleep = !wants_more && is_done && !is_lost;
         // A publish that `should_yield_to_others` must be scheduled behind the tasks that are already ready. Only a
@@ -225,7 +225,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// here, because a DISCONNECT that the client sent before closing must still be read.
     fn flush(&mut self, cx: &mut Context<'_>) {
         let mut taken = 0;
-        while self.activity.lost_because.is_none() {
+        while self.activity.write_failure.is_none() {
             match self.write_out(cx) {
                 Poll::Pending => {
                     self.discard_written();
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 }
                 Poll::Ready(Ok(())) => {}
                 Poll::Ready(Err(error)) => {
-                    self.activity.lost_because = Some(error.to_string());
+                    self.activity.write_failure = Some(error.to_string());
                     return;
                 }
             }
@@ -502,7 +502,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// there may be more input.
     fn drain_before_close(&mut self, cx: &mut Context<'_>) -> Result<bool, ConnectionEnd> {
         let close = self.session.lock().must_close(&self.hub.shutdown);
-        let is_ending = close.is_some() || self.activity.lost_because.is_some();
+        let is_ending = close.is_some() || self.activity.write_failure.is_some();
         if (is_ending || self.hub.shutdown.is_stopping()) && self.activity.last_bytes > 0 {
             if !self.read_final_input(cx)? {
                 cx.waker().wake_by_ref();
@@ -517,7 +517,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 connected.is_input_drained = true;
             }
         }
-        match (close, &self.activity.lost_because) {
+        match (close, &self.activity.write_failure) {
             (Some(reason), _) => {
                 if reason == ReasonCode::SESSION_TAKEN_OVER {
                     self.hub.stats.counters.totals.taken_over.add(1);

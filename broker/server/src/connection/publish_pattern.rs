@@ -21,7 +21,7 @@ const BURST_MESSAGES: usize = 10;
 const STREAM_MESSAGES: usize = 100;
 
 /// The smallest ack delay whose effect can be distinguished from jitter.
-const TELLING_DELAY_MS: u32 = 30;
+const MEASURABLE_DELAY_MS: u32 = 30;
 
 /// Number of consecutive delayed messages after which a publisher is assumed to wait for acks. A single delay may be a
 /// coincidence.
@@ -108,7 +108,7 @@ impl PublishPattern {
         let Some(own) = self.own_cycle else { return };
         let delay_ms = cycle.answer_ms.saturating_sub(own.answer_ms);
         let growth_ms = cycle.next_ms.saturating_sub(own.next_ms);
-        let was_delayed = delay_ms >= TELLING_DELAY_MS && growth_ms > delay_ms / 2;
+        let was_delayed = delay_ms >= MEASURABLE_DELAY_MS && growth_ms > delay_ms / 2;
         self.delayed = if was_delayed { self.delayed + 1 } else { 0 };
         if self.delayed == DELAYED_MAX {
             // If the publisher is delayed again soon after batching resumes, it was not a coincidence.

@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use x509_parser::{certificate::X509Certificate, prelude::FromDer};
 
 use super::model::{Finding, Severity};
-use crate::limits::{CERTIFICATE_DAYS_WARNED, CLIENT_CERTIFICATES_MAX, cut};
+use crate::limits::{CERTIFICATE_WARNING_DAYS, CLIENT_CERTIFICATES_MAX, cut};
 
 const DAY_S: i64 = 24 * 3600;
 
@@ -22,27 +22,27 @@ pub struct CertificateExpiry {
 impl CertificateExpiry {
     /// Returns the expiry of a chain, which is that of its shortest-lived certificate.
     #[must_use]
-    pub fn of_chain(path: &Path, chain: &[CertificateDer<'_>]) -> Option<Self> {
+    pub fn from_chain(path: &Path, chain: &[CertificateDer<'_>]) -> Option<Self> {
         Some(Self { file: format!("certificate {}", path.display()), unix_s: end_times(chain).min()? })
     }
 
     /// Returns the expiry of a CA bundle, which is that of its longest-lived certificate. A bundle usually keeps the
     /// old CA next to its replacement.
     #[must_use]
-    pub fn of_ca_bundle(path: &Path, bundle: &[CertificateDer<'_>]) -> Option<Self> {
+    pub fn from_ca_bundle(path: &Path, bundle: &[CertificateDer<'_>]) -> Option<Self> {
         Some(Self { file: format!("CA certificate {}", path.display()), unix_s: end_times(bundle).max()? })
     }
 
     /// Reads the expiries of PEM files. Blocks. Unreadable files are skipped, because their user reports them.
     #[must_use]
-    pub fn of_files(chain: Option<&Path>, ca_bundle: Option<&Path>) -> Vec<Self> {
+    pub fn from_files(chain: Option<&Path>, ca_bundle: Option<&Path>) -> Vec<Self> {
         let read = |path: &Path| {
             // Opening a pipe would block forever.
             let certificates = path.is_file().then(|| CertificateDer::pem_file_iter(path).ok()).flatten();
             Vec::from_iter(certificates.into_iter().flatten().map_while(Result::ok))
         };
-        let chain = chain.and_then(|path| Self::of_chain(path, &read(path)));
-        chain.into_iter().chain(ca_bundle.and_then(|path| Self::of_ca_bundle(path, &read(path)))).collect()
+        let chain = chain.and_then(|path| Self::from_chain(path, &read(path)));
+        chain.into_iter().chain(ca_bundle.and_then(|path| Self::from_ca_bundle(path, &read(path)))).collect()
     }
 
     /// Returns an alarm if the file has expired or is about to. `owner` is what uses the file, such as `bridge "up"`.
@@ -52,7 +52,7 @@ impl CertificateExpiry {
             ..0 => (Severity::Fault, "has expired".to_owned()),
             0 => (Severity::Warning, "expires in less than a day".to_owned()),
             1 => (Severity::Warning, "expires in 1 day".to_owned()),
-            days @ 2..CERTIFICATE_DAYS_WARNED => (Severity::Warning, format!("expires in {days} days")),
+            days @ 2..CERTIFICATE_WARNING_DAYS => (Severity::Warning, format!("expires in {days} days")),
             _ => return None,
         };
         let text = format!("{owner}: {} {when}", self.file);
@@ -79,7 +79,7 @@ impl ClientExpiries {
     /// Returns alarms for up to `count_max` certificates, earliest expiry first.
     pub(crate) fn alarms(&mut self, now_unix_ms: u64, count_max: usize) -> Vec<Finding> {
         // A decommissioned device never renews its certificate, so its alarm has to clear by itself.
-        let cutoff_s = (now_unix_ms / 1_000).cast_signed() - CERTIFICATE_DAYS_WARNED * DAY_S;
+        let cutoff_s = (now_unix_ms / 1_000).cast_signed() - CERTIFICATE_WARNING_DAYS * DAY_S;
         self.0.retain(|_, unix_s| *unix_s > cutoff_s);
         let mut expiries = Vec::from_iter(&self.0);
         expiries.sort_by_key(|(_, unix_s)| **unix_s);

@@ -108,7 +108,7 @@ pub struct TraceLines {
     /// The lines, timestamped with the node's clock.
     pub all: Vec<(u64, String)>,
     /// Number of lines skipped because of the limit.
-    pub left_out: u64,
+    pub skipped: u64,
     /// True once a message on the traced topic has been published or sent.
     pub has_met: bool,
     until_ms: u64,
@@ -239,7 +239,7 @@ impl TrafficMonitor {
         lines.until_ms = now_ms + WATCH_LEASE_MS;
         Some(TraceLines {
             all: std::mem::take(&mut lines.all),
-            left_out: std::mem::take(&mut lines.left_out),
+            skipped: std::mem::take(&mut lines.skipped),
             has_met: lines.has_met,
             ..TraceLines::default()
         })
@@ -326,7 +326,7 @@ impl TraceLines {
         self.second =
             if now_ms / 1_000 > self.second.0 { (now_ms / 1_000, 1) } else { (self.second.0, self.second.1 + 1) };
         if self.second.1.max(self.all.len() + 1) > TRACE_LINES_MAX {
-            self.left_out += 1;
+            self.skipped += 1;
         } else {
             self.all.push((now_ms, line()));
         }
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!((0..99).filter_map(|number| watch.take_lines(0, number, "c", None)).count(), TRACES_MAX);
         (0..3_000).for_each(|now_ms| watch.add_line(now_ms, "c", "", String::new));
         let lines = watch.take_lines(3_000, 0, "c", None).unwrap();
-        assert_eq!((lines.all.len(), lines.left_out), (TRACE_LINES_MAX, 2_000));
+        assert_eq!((lines.all.len(), lines.skipped), (TRACE_LINES_MAX, 2_000));
         watch.samples(4_000);
         watch.end_leases(3_000 + WATCH_LEASE_MS);
         assert!(watch.is_on() && !watch.is_tracing());

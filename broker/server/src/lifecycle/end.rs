@@ -146,7 +146,7 @@ pub(crate) fn discard(hub: &Hub, session: &SharedSession) -> bool {
     if state
         .replica
         .as_ref()
-        .is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.inspect().is_in_step())
+        .is_some_and(|replica| replica.ownership.is_leader() || !replica.messages.inspect().is_in_sync())
     {
         hub.plane.drops.add(Reason::SessionEnded, state.active.queue.len() as u64);
     }

@@ -193,10 +193,10 @@ pub(crate) fn notify_device_disconnect(
 
 /// Logs a connection that closed without opening a session, in the mosquitto format that fail2ban matches. A peer that
 /// sent nothing, such as a load balancer probe, is not logged as denied.
-pub(crate) fn turned_away(stats: &BrokerStats, peer: SocketAddr, has_sent_data: bool, why: &Diagnostic) {
+pub(crate) fn log_rejected_connection(stats: &BrokerStats, peer: SocketAddr, has_sent_data: bool, why: &Diagnostic) {
     if !has_sent_data {
         tracing::debug!(parent: None, %peer, "connection closed before any data was received");
-    } else if stats.turned_away.count(&peer.ip()) {
+    } else if stats.rejected_connections.count(&peer.ip()) {
         tracing::info!(parent: None, hint = why.hint.as_deref(), "Client connection from {peer} denied: {why}");
     }
 }
@@ -211,7 +211,7 @@ pub(crate) fn log_suppressed_lines(stats: &BrokerStats, now_ms: u64) {
             "client is reconnecting frequently; suppressed connection log lines in the last minute"
         );
     }
-    for (address, more) in stats.turned_away.end_minute(now_ms) {
+    for (address, more) in stats.rejected_connections.end_minute(now_ms) {
         tracing::warn!(%address, count = more, "suppressed log lines about denied connections in the last minute");
     }
 }

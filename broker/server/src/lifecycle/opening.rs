@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// How long a connection has to release a session that another connection has requested.
-const LET_GO: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a connection failed to open its session.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ pub(crate) enum OpenSessionError {
 const NOT_STORED: OpenSessionError =
     OpenSessionError::Refused(ReasonCode::QUOTA_EXCEEDED, "failed to write session to disk");
 
-pub(crate) const ANOTHERS: OpenSessionError =
+pub(crate) const OWNED_BY_OTHER_USER: OpenSessionError =
     OpenSessionError::Refused(ReasonCode::CLIENT_IDENTIFIER_NOT_VALID, "client ID is in use by another user");
 
 const STOPPING: OpenSessionError =
@@ -111,7 +111,7 @@ enum OpenAttempt {
     /// Another connection currently holds the session.
     Held,
     /// The session belongs to another user.
-    Anothers,
+    OwnedByOtherUser,
     Overtaken(Vec<u8>),
     /// The session can be opened once this commit is durable.
     Stored(CommitId),
@@ -144,12 +144,12 @@ impl Drop for SessionWaiter<'_> {
 struct SessionReservation<'c> {
     hub: &'c Hub,
     session: &'c Arc<SharedSession>,
-    is_kept: bool,
+    is_disarmed: bool,
 }
 
 impl Drop for SessionReservation<'_> {
     fn drop(&mut self) {
-        if self.is_kept {
+        if self.is_disarmed {
             return;
         }
         let mut state = self.session.lock();
@@ -172,7 +172,7 @@ impl SessionRequest<'_> {
     /// Fails if a newer connection from the client holds or has requested the session, the previous one did not release
     /// it in time, the session belongs to another user, the store rejected the session, or the broker is stopping.
     pub(crate) async fn open(&self) -> Result<Arc<SharedSession>, OpenSessionError> {
-        let deadline = tokio::time::Instant::now() + LET_GO;
+        let deadline = tokio::time::Instant::now() + RELEASE_TIMEOUT;
         loop {
             let session = self.hub.registry.get_or_create(&self.hub.settings.queue_bounds(), &self.identity.client_id);
             if self.open_existing(&session, deadline).await? {
@@ -189,7 +189,7 @@ impl SessionRequest<'_> {
         deadline: tokio::time::Instant,
     ) -> Result<bool, OpenSessionError> {
         if authorization::is_owned_by_other_user(self.hub, &session.lock(), self.identity) {
-            return Err(ANOTHERS); // before connections that wait are affected
+            return Err(OWNED_BY_OTHER_USER); // before connections that wait are affected
         }
         let _waiter = SessionWaiter::new(session, self.arrival.accepted);
         let_others_run().await; // lets simultaneous connections add their claims
@@ -203,7 +203,7 @@ impl SessionRequest<'_> {
             match self.try_open(session) {
                 OpenAttempt::Opened => return Ok(true),
                 OpenAttempt::Again => return Ok(false),
-                OpenAttempt::Anothers => return Err(ANOTHERS),
+                OpenAttempt::OwnedByOtherUser => return Err(OWNED_BY_OTHER_USER),
                 OpenAttempt::Overtaken(will_action) => return Err(OpenSessionError::Overtaken(will_action)),
                 OpenAttempt::Held => {
                     if tokio::time::timeout_at(deadline, changed).await.is_err() {
@@ -212,7 +212,7 @@ impl SessionRequest<'_> {
                 }
                 OpenAttempt::Stored(commit) => {
                     // The session is reserved for this connection in the meantime.
-                    let mut reserved = SessionReservation { hub: self.hub, session, is_kept: false };
+                    let mut reserved = SessionReservation { hub: self.hub, session, is_disarmed: false };
                     let is_durable = self.is_durable(commit).await;
                     let state = session.lock();
                     if state.has_ended() {
@@ -234,7 +234,7 @@ impl SessionRequest<'_> {
                         continue; // drops the reservation
                     }
                     self.attach(session, state);
-                    reserved.is_kept = true;
+                    reserved.is_disarmed = true;
                     return Ok(true);
                 }
                 // Until this commit is durable, a restarted broker would find the old session.
@@ -293,7 +293,7 @@ impl SessionRequest<'_> {
             return OpenAttempt::Again;
         }
         if authorization::is_owned_by_other_user(hub, state, self.identity) {
-            return OpenAttempt::Anothers;
+            return OpenAttempt::OwnedByOtherUser;
         }
         if self.is_overtaken(state) {
             return OpenAttempt::Overtaken(self.accept_then_disconnect(state));
@@ -310,7 +310,9 @@ impl SessionRequest<'_> {
             return OpenAttempt::Held;
         }
         if state.is_established()
-            && (terms.clean_start || state.is_expired(now_ms) || state.rights.is_squatted(&hub.access, self.identity))
+            && (terms.clean_start
+                || state.is_expired(now_ms)
+                || state.permissions.is_squatted(&hub.access, self.identity))
         {
             drop(guard);
             return end::end_session(hub, session).map_or(OpenAttempt::Again, OpenAttempt::Ended);
@@ -333,7 +335,7 @@ impl SessionRequest<'_> {
         state.connections.begin(arrival.accepted, arrival.answered());
         let proof = commit_opening(state.is_established(), &state.active.queue);
         state.memory.join(&hub.tenants, identity, state.subscriptions.filters());
-        let is_another = state.rights.set_reader(identity);
+        let is_another = state.permissions.set_reader(identity);
         state.attach(Arc::clone(identity), terms, will.cloned().map(Box::new));
         state.visit = Some(LastConnection::begin(hub.plane.clock.unix_ms(), terms));
         authorization::check_subscriptions(hub, state, is_another);
@@ -384,7 +386,7 @@ fn store_opening(
     }
     let has_will = state.will.is_some();
     let is_established = state.is_established();
-    let has_new_permissions = state.rights.reader().is_some_and(|reader| !reader.has_same_grant(identity));
+    let has_new_permissions = state.permissions.reader().is_some_and(|reader| !reader.has_same_grant(identity));
     let durable = state.durable.as_mut()?;
     let has_changed = is_new
         || !is_established

@@ -66,7 +66,7 @@ pub(crate) fn discard_sessions(hub: &Hub) -> Vec<Arc<SharedSession>> {
         let mut is_done = true;
         for session in sessions {
             let mut state = session.lock();
-            if !state.rights.reader().is_some_and(|owner| used_account(owner, user)) {
+            if !state.permissions.reader().is_some_and(|owner| used_account(owner, user)) {
                 continue;
             }
             if !state.is_free() {

@@ -134,8 +134,10 @@ where
         });
         match entering.await {
             Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, ticket, deadline),
-            Ok(Err(why)) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &why),
-            Err(_) => events::turned_away(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into()),
+            Ok(Err(why)) => events::log_rejected_connection(&acceptor.hub.stats, peer, heard.has(), &why),
+            Err(_) => {
+                events::log_rejected_connection(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into())
+            }
         }
     });
 }
@@ -199,7 +201,7 @@ async fn open<S: AsyncStream + 'static>(
         () = hub.shutdown.begun() => return None,
     };
     if !has_sent_data {
-        events::turned_away(&hub.stats, peer, false, &"no data received".into());
+        events::log_rejected_connection(&hub.stats, peer, false, &"no data received".into());
         return None;
     }
     let result = tokio::select! {
@@ -215,11 +217,16 @@ async fn open<S: AsyncStream + 'static>(
             return None;
         }
         Ok(Err(refusal)) => {
-            events::turned_away(&hub.stats, peer, true, &refusal.into());
+            events::log_rejected_connection(&hub.stats, peer, true, &refusal.into());
             return None;
         }
         Err(_) => {
-            events::turned_away(&hub.stats, peer, true, &"timed out waiting for CONNECT to complete".into());
+            events::log_rejected_connection(
+                &hub.stats,
+                peer,
+                true,
+                &"timed out waiting for CONNECT to complete".into(),
+            );
             return None;
         }
     };

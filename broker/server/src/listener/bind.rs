@@ -150,21 +150,21 @@ fn unix(path: &Path, mode: u32) -> io::Result<UnixListener> {
         Ok(_) if !is_stale_socket(path)? => return Err(ErrorKind::AddrInUse.into()),
         _ => {}
     }
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{}", std::process::id()));
-    let beside = PathBuf::from(beside);
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(format!(".{}", std::process::id()));
+    let temporary = PathBuf::from(temporary);
     let listener = {
         let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
         socket.set_nonblocking(true)?;
-        socket.bind(&socket2::SockAddr::unix(&beside)?)?;
-        let made = (|| {
-            std::fs::set_permissions(&beside, std::os::unix::fs::PermissionsExt::from_mode(mode))?;
+        socket.bind(&socket2::SockAddr::unix(&temporary)?)?;
+        let result = (|| {
+            std::fs::set_permissions(&temporary, std::os::unix::fs::PermissionsExt::from_mode(mode))?;
             socket.listen(limits::BACKLOG)?;
-            std::fs::rename(&beside, path)
+            std::fs::rename(&temporary, path)
         })();
-        if let Err(error) = made {
+        if let Err(error) = result {
             // Best-effort cleanup. A leftover file is harmless.
-            let _ = std::fs::remove_file(&beside);
+            let _ = std::fs::remove_file(&temporary);
             return Err(error);
         }
         socket

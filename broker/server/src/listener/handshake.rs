@@ -179,7 +179,7 @@ async fn open(
         if !client_ids::is_fresh(identity, terms)
             && Box::pin(client_ids::is_owned_by_other_user_remotely(&hub.plane, &hub.registry, identity)).await
         {
-            return Err(opening::ANOTHERS);
+            return Err(opening::OWNED_BY_OTHER_USER);
         }
         Box::pin(connecting::fetch_session(hub, identity, terms)).await;
     }

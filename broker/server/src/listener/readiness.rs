@@ -175,7 +175,7 @@ pub(crate) async fn watch(acceptor: Arc<Acceptor>) {
 /// Returns true if this node's sessions, queues and logs are replicated to the right places.
 fn is_placed(plane: &Plane, replication: &NodeReplication) -> bool {
     let backend = plane.node.backend();
-    let is_copied = replication.is_in_step() && backend.are_queues_in_sync() && backend.are_logs_placed();
+    let is_copied = replication.is_in_sync() && backend.are_queues_in_sync() && backend.are_logs_placed();
     is_copied && !replication.view().skips_full_zone()
 }
 

@@ -29,10 +29,10 @@ impl BrokerName {
     /// Parses a name.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        Self::of_bytes(text.as_bytes().try_into().ok()?)
+        Self::from_bytes(text.as_bytes().try_into().ok()?)
     }
 
-    fn of_bytes(bytes: [u8; NAME_CHARS]) -> Option<Self> {
+    fn from_bytes(bytes: [u8; NAME_CHARS]) -> Option<Self> {
         bytes.iter().all(u8::is_ascii_alphanumeric).then_some(Self(bytes))
     }
 
@@ -101,7 +101,7 @@ impl<'a> LoopMark<'a> {
         let rest = rest.strip_prefix('.')?;
         let (number, rest) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
         let is_hop =
-            |hop: &&[u8; HOP_CHARS]| matches!(**hop, [b'/', name @ ..] if BrokerName::of_bytes(name).is_some());
+            |hop: &&[u8; HOP_CHARS]| matches!(**hop, [b'/', name @ ..] if BrokerName::from_bytes(name).is_some());
         let (path, rest) = rest.split_at(rest.as_bytes().as_chunks().0.iter().take_while(is_hop).count() * HOP_CHARS);
         let rules = if rest.is_empty() { 0 } else { rest.strip_prefix(';')?.parse().ok()? };
         Some(Self { origin: BrokerName::parse(origin)?, number: number.parse().ok()?, path, rules })

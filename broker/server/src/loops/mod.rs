@@ -76,7 +76,7 @@ impl BridgeOrigin {
         Self { came_from: None, is_marked: false, is_number_trusted: false, is_new_message: false, begins_hold: false };
 
     /// For a new message, regardless of any mark it copied.
-    pub(crate) const ANEW: Self = Self { is_new_message: true, ..Self::NONE };
+    pub(crate) const NEW_MESSAGE: Self = Self { is_new_message: true, ..Self::NONE };
 }
 
 #[derive(Debug, Clone, Copy)]

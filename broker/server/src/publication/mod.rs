@@ -108,7 +108,7 @@ impl<'p, 'a> Burst<'p, 'a> {
 
 impl<'a> Publication<'a> {
     /// Creates a publication from an existing message.
-    pub(crate) fn of_message(message: &'a Message, qos: QoS, retain: bool, now_ms: u64) -> Self {
+    pub(crate) fn from_message(message: &'a Message, qos: QoS, retain: bool, now_ms: u64) -> Self {
         Self {
             topic: message.topic(),
             forward: message.properties(),
@@ -143,7 +143,7 @@ impl<'a> Publication<'a> {
 /// Creates a publication for a message that did not arrive in a packet.
 pub(crate) fn from_app_message<'a>(built: &'a Message, message: &primer::Message, now_ms: u64) -> Publication<'a> {
     let sent = message.sent();
-    let publication = Publication::of_message(built, qos_of(sent.qos), sent.retain, now_ms);
+    let publication = Publication::from_message(built, qos_of(sent.qos), sent.retain, now_ms);
     let expiry_s = publication.expiry_s.filter(|_| built.expires_at_ms() != NEVER_MS);
     Publication { expiry_s, ..publication }
 }

@@ -26,7 +26,7 @@ pub(crate) struct AckCollector<'v> {
     stored: Vec<usize>,
     /// Indices of the publications that wait for the store regardless of the topic's durability, because a queue
     /// requires it.
-    of_queues: Vec<usize>,
+    required_by_queues: Vec<usize>,
     /// True if a publication is a duplicate. The original may not be durable yet.
     has_duplicate: bool,
     /// Publications waiting for other nodes, each with its confirmation number.
@@ -50,7 +50,7 @@ impl<'v> AckCollector<'v> {
             first,
             base: 0,
             stored: Vec::new(),
-            of_queues: Vec::new(),
+            required_by_queues: Vec::new(),
             has_duplicate: false,
             nodes: Vec::new(),
             refused: 0,
@@ -140,7 +140,7 @@ impl<'v> AckCollector<'v> {
     pub(crate) fn record_queue_result(&mut self, index: usize, delivered: DeliveryResult) {
         let before = self.stored.len();
         self.count(index, delivered);
-        self.of_queues.extend(self.stored.drain(before..));
+        self.required_by_queues.extend(self.stored.drain(before..));
     }
 
     /// Finishes the burst after its last destination. The store's result arrives when the batch is durable, or
@@ -167,16 +167,16 @@ impl<'v> AckCollector<'v> {
         };
         if sync != Some(StoreSync::Background) {
             batch.draft.request_sync(sync);
-            self.of_queues.append(&mut self.stored);
+            self.required_by_queues.append(&mut self.stored);
         }
         for index in self.stored.drain(..) {
             if let Some(answer) = plane.storage().and_then(|storage| Accepted::by(storage, CommitId::NOW)) {
                 self.acks.record_silently(first.after(index), answer);
             }
         }
-        self.of_queues.sort_unstable();
-        self.of_queues.dedup();
-        for index in self.of_queues.drain(..) {
+        self.required_by_queues.sort_unstable();
+        self.required_by_queues.dedup();
+        for index in self.required_by_queues.drain(..) {
             self.acks.expect(first.after(index));
             batch.awaits(first.after(index));
         }

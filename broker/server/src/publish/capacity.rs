@@ -28,8 +28,8 @@ pub(super) fn check(hub: &Hub, batch: &PublishBatch<'_>, burst: Burst<'_, '_>) -
         let is_own = subscription.options.no_local && first.from == Some(key);
         if subscription.options.qos != QoS::AtMostOnce && !is_own {
             let mut state = subscription.session.lock();
-            let room = session_queue::check_room_for(hub, &mut state, batch.now_ms, burst);
-            room.inspect_err(|why| state.count_drops(hub, reason_of(*why), refusals))?;
+            let capacity_check = session_queue::check_capacity_for(hub, &mut state, batch.now_ms, burst);
+            capacity_check.inspect_err(|why| state.count_drops(hub, reason_of(*why), refusals))?;
         }
     }
     Ok(())
@@ -44,5 +44,5 @@ fn check_queues(hub: &Hub, burst: Burst<'_, '_>) -> Result<(), Refused> {
         queues.extend(onward.filter_map(|outlet| Some(outlet.route_of(topic)?.queue.clone())));
     }
     let lens = || (0..burst.len()).map(|index| burst.get(index).len());
-    queues.iter().try_for_each(|queue| queue.backend().check_room(user.map(|user| &**user), lens()))
+    queues.iter().try_for_each(|queue| queue.backend().check_capacity(user.map(|user| &**user), lens()))
 }

@@ -96,7 +96,7 @@ pub(crate) fn take_in(
         if audit(&hub.diagnostics, &identity, &*commands, &body, &answers) {
             hub.diagnostics.audit.save(&hub.plane.node).await;
         }
-        if answering.direct.has_room().await {
+        if answering.direct.has_capacity().await {
             answering.send(&answers);
         }
         if may_end_connection {

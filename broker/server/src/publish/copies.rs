@@ -71,9 +71,10 @@ pub(crate) fn address(
     let is_leader = state.replica.as_ref().is_some_and(|replica| replica.ownership.is_leader());
     let options = DeliveryOptions { qos: options.qos.min(first.qos), ..*options };
     let queues_qos0 = batch.options.queue_qos0;
-    let is_kept = |qos| qos != QoS::AtMostOnce || queues_qos0;
-    let is_addressed =
-        is_kept(first.qos) && options.source != DeliverySource::Direct && !access::is_node_local_sys_topic(first.topic);
+    let is_queued = |qos| qos != QoS::AtMostOnce || queues_qos0;
+    let is_addressed = is_queued(first.qos)
+        && options.source != DeliverySource::Direct
+        && !access::is_node_local_sys_topic(first.topic);
     // The other node addressed the session directly, and only routed this message here for other subscribers.
     let is_foreign = options.source == DeliverySource::OtherNode;
     let is_elsewhere = if is_addressed { is_foreign && options.share.is_none() } else { !is_leader };
@@ -81,7 +82,7 @@ pub(crate) fn address(
         which.for_each(|index| answer(index, DeliveryResult::Gone));
         return Some(Vec::new());
     }
-    if !is_addressed || is_leader && !is_kept(options.qos) {
+    if !is_addressed || is_leader && !is_queued(options.qos) {
         return None;
     }
     replicas::place(hub, state);
@@ -95,7 +96,7 @@ pub(crate) fn address(
     let mut copies = Vec::new();
     let mut bundles = Bundles::default();
     for index in which {
-        if is_kept(options.qos) {
+        if is_queued(options.qos) {
             let delivered = number(hub, batch, state, burst, index, options, &mut bundles);
             let is_under_replicated = state
                 .replica

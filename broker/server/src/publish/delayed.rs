@@ -39,7 +39,7 @@ const SORTED_MEMORY_PART: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Retry delay after a failure, or after the queue is deleted.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until the broker stops.
 pub(crate) async fn run(hub: Arc<Hub>) {
@@ -47,7 +47,7 @@ pub(crate) async fn run(hub: Arc<Hub>) {
         if let Err(error) = serve(&hub).await {
             tracing::debug!(%error, "failed to consume delayed messages; retrying");
         }
-        sleep(AGAIN).await; // in a cluster, another node takes over meanwhile
+        sleep(RETRY_DELAY).await; // in a cluster, another node takes over meanwhile
     }
 }
 
@@ -167,6 +167,6 @@ fn publish(hub: &Hub, batch: &mut PublishBatch<'_>, delivery: &Delivery) {
         return hub.plane.drops.add(reason_of(Refused::NotAuthorized), 1);
     }
     let user = by.as_ref().and_then(|by| by.username.as_ref());
-    let publication = Publication { user, ..Publication::of_message(message, qos, retain, batch.now_ms) };
+    let publication = Publication { user, ..Publication::from_message(message, qos, retain, batch.now_ms) };
     pipeline::publish_unacknowledged(hub, batch, &publication, PublishRoute::Destinations);
 }

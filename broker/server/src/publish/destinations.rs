@@ -92,8 +92,8 @@ pub(super) fn deliver_via_device_service(
 /// Delivers a burst to all of its topic's destinations. A publish rejected for lack of space reaches none of them.
 fn deliver_to_topic(hub: &Hub, batch: &mut PublishBatch<'_>, burst: Burst<'_, '_>, collector: &mut AckCollector<'_>) {
     // At QoS 0 the publisher never learns of a rejection, so only the full destination misses the message.
-    let room = if collector.is_awaited() { capacity::check(hub, batch, burst) } else { Ok(()) };
-    match room {
+    let capacity_check = if collector.is_awaited() { capacity::check(hub, batch, burst) } else { Ok(()) };
+    match capacity_check {
         Ok(()) => deliver_to_destinations(hub, batch, burst, collector, DestinationScope::All),
         Err(why) if burst.len() == 1 => collector.count(0, DeliveryResult::Queued(Err(why))),
         // Some of the messages may fit. This is the only recursion in the publish path, and it is one level deep.

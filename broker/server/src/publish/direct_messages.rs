@@ -21,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// A handle to a client's current connection. [`Self::has_room`] returns false once another connection has taken over
-/// the session.
+/// A handle to a client's current connection. [`Self::has_capacity`] returns false once another connection has taken
+/// over the session.
 #[derive(Debug, Clone)]
 pub(crate) struct DirectSender {
     hub: Arc<Hub>,
@@ -37,10 +37,10 @@ impl DirectSender {
     }
 
     /// Waits until the client has read most of its output. Returns false if it isn't reading or has disconnected.
-    pub(crate) async fn has_room(&self) -> bool {
+    pub(crate) async fn has_capacity(&self) -> bool {
         let end = tokio::time::Instant::now() + TIMEOUT;
         while tokio::time::Instant::now() < end {
-            match self.room() {
+            match self.has_capacity_now() {
                 Some(true) => return true,
                 Some(false) => tokio::time::sleep(PAUSE).await,
                 None => return false,
@@ -50,7 +50,7 @@ impl DirectSender {
     }
 
     /// Returns whether there is space for more output now, or `None` if the client has disconnected.
-    fn room(&self) -> Option<bool> {
+    fn has_capacity_now(&self) -> Option<bool> {
         let state = self.session.lock();
         let is_current = state.is_connected() && !state.has_ended() && state.connections.current() == self.connection;
         is_current.then(|| !state.holds_packets() && state.backlog() < self.hub.settings.options().outbox_bytes_max / 4)

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A client's mark numbers are trusted only if it may write to one of these topics.
-const BELIEVED: [&str; 2] = ["$CONTROL/bridge", "$CONTROL/bridge/v1"];
+const TRUSTED_TOPICS: [&str; 2] = ["$CONTROL/bridge", "$CONTROL/bridge/v1"];
 
 /// The result of processing a bridge's publishes.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ pub(crate) struct ScreeningResult {
 /// trusting numbers requires a permission.
 pub(crate) fn trust(access: &AccessControl, identity: &Identity) -> MarkTrust {
     let may_write = |topic: &&str| access.decider.may_publish(identity, topic, QoS::AtMostOnce, false);
-    if !access.decider.restricts(identity) || BELIEVED.iter().any(may_write) {
+    if !access.decider.restricts(identity) || TRUSTED_TOPICS.iter().any(may_write) {
         MarkTrust::Number
     } else {
         MarkTrust::Path

@@ -73,7 +73,7 @@ pub(super) fn hold_all(
         return HoldResult { is_partial: true, ..HoldResult::default() };
     };
     let user = (!addressees.user.is_empty()).then(|| addressees.user.as_str().into());
-    let first = Publication::of_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
+    let first = Publication::from_message(message, QoS::ExactlyOnce, was_retained, batch.now_ms);
     let first = Publication { user: user.as_ref(), ..first };
     let further = more.into_iter().map(|payload| Publication { payload, ..first });
     let publications: Vec<Publication<'_>> = std::iter::once(first).chain(further).collect();
@@ -173,7 +173,7 @@ impl BundleIntake<'_> {
                     _ => {}
                 }
             }
-        } else if state.rights.may_read(&hub.access, topic) {
+        } else if state.permissions.may_read(&hub.access, topic) {
             session_queue::send_now(hub, batch, &mut state, &options, burst, 0..burst.len());
         }
         state.schedule(&hub.replication);
@@ -211,19 +211,20 @@ pub(super) fn hold(
         state.is_connected(),
         under_replicated,
     );
-    let room = check_room(&hub.plane, state, held).and_then(|()| match storage {
+    let capacity_check = check_capacity(&hub.plane, state, held).and_then(|()| match storage {
         StorageTarget::Disk => check_disk(&hub.plane, state, held),
         StorageTarget::Memory(_) => Ok(()),
         StorageTarget::Nowhere(why) => Err(why),
     });
     if let Some(replica) = &mut state.replica
-        && let Some(replaced) = replica.messages.replace_spare(arrival, room.is_ok())
+        && let Some(replaced) = replica.messages.replace_spare(arrival, capacity_check.is_ok())
     {
         state.remove_all(&[replaced]);
     }
     let Some(replica) = &mut state.replica else { return DeliveryResult::Gone };
     replica.expect_copy(&hub.replication, batch.now_ms, held.path == DeliveryPath::Spare);
-    let decision = replica.messages.take_in(batch.now_ms, arrival, room, state.active.queue.next_position().0);
+    let decision =
+        replica.messages.take_in(batch.now_ms, arrival, capacity_check, state.active.queue.next_position().0);
     let refusal = storage.refusal().map(|why| DeliveryResult::Queued(Err(why)));
     let delivered = match decision {
         // Confirm a duplicate like the first copy, which may not have reached the disk yet.
@@ -249,7 +250,7 @@ pub(super) fn hold(
 
 /// Checks that a message fits without dropping another. A follower has twice the leader's capacity, because it learns
 /// of acknowledgements late.
-fn check_room(plane: &Plane, state: &SessionState, held: &HeldMessage<'_>) -> Result<(), Refused> {
+fn check_capacity(plane: &Plane, state: &SessionState, held: &HeldMessage<'_>) -> Result<(), Refused> {
     let Some(replica) = &state.replica else { return Ok(()) };
     let is_follower = !replica.ownership.is_leader() && !held.is_first;
     let bounds = state.active.queue.bounds();

@@ -62,7 +62,7 @@ fn apply_rules(
             IngressDecision::Refused(why) => refuse(&hub.plane, collector, why),
             IngressDecision::Changed { message, products, draft, undo } => {
                 let refused = collector.refused;
-                if let Err(why) = check_room(&hub.plane, message.as_ref(), &products) {
+                if let Err(why) = check_capacity(&hub.plane, message.as_ref(), &products) {
                     refuse(&hub.plane, collector, why); // no destination has a message yet
                 } else {
                     if message.is_none() {
@@ -94,7 +94,7 @@ fn apply_rules(
                     undo.run();
                 } else {
                     batch.draft.append(draft);
-                    if !undo.is_nothing() && hub.plane.storage().is_some() {
+                    if !undo.is_empty() && hub.plane.storage().is_some() {
                         batch.moves(&hub.uncommitted, PendingSessionMove::Remembered(undo));
                     }
                 }
@@ -106,7 +106,7 @@ fn apply_rules(
 }
 
 /// Checks that the destination queues, selected by name or topic, have space for the messages.
-fn check_room(plane: &Plane, message: Option<&Message>, products: &[IngressOutput]) -> Result<(), Refused> {
+fn check_capacity(plane: &Plane, message: Option<&Message>, products: &[IngressOutput]) -> Result<(), Refused> {
     let node = &plane.node;
     let passed_through = message.map(|message| (&None, message));
     let all =
@@ -118,7 +118,7 @@ fn check_room(plane: &Plane, message: Option<&Message>, products: &[IngressOutpu
         };
         queues
             .iter()
-            .try_for_each(|queue| queue.backend().check_room(message.origin().user, std::iter::once(message.len())))
+            .try_for_each(|queue| queue.backend().check_capacity(message.origin().user, std::iter::once(message.len())))
     })
 }
 

@@ -36,7 +36,7 @@ use crate::{
 };
 
 /// Maximum number of rejected messages retried at a time.
-const AGAIN_MAX: usize = 1024;
+const RETRY_BATCH_MAX: usize = 1024;
 
 /// Maximum length of a payload in a partition report.
 const SHOWN_CHARS_MAX: usize = 200;
@@ -68,14 +68,19 @@ pub(crate) fn retain(
         RetainedChange::Quiet => cluster.retained().next_stamp(topic).quiet(),
     };
     let is_known = || hub.plane.retained.get(topic).is_some() || cluster.retained().get(topic).is_some();
-    if publication.payload.is_empty() && !is_known() && cluster.rows().is_whole() {
+    if publication.payload.is_empty() && !is_known() && cluster.rows().is_fully_synced() {
         // Clients often clear topics that have no retained message. That only matters if an unreachable node may have
         // one.
-        let kept = retained_store::keep(hub, batch, publication, RetainTerms { is_vital: false, stamp: None });
+        let kept = retained_store::keep(hub, batch, publication, RetainTerms { ignores_budget: false, stamp: None });
         return RetainResult { kept, has_row: false, confirmation: None };
     }
-    let kept =
-        keep(hub, batch, publication, RetainTerms { is_vital: access::is_sys(topic), stamp: Some(stamp) }, &mut notes);
+    let kept = keep(
+        hub,
+        batch,
+        publication,
+        RetainTerms { ignores_budget: access::is_sys(topic), stamp: Some(stamp) },
+        &mut notes,
+    );
     let is_refused = kept.is_err();
     let kept = retained_store::answer(&hub.plane, kept);
     let message = batch.own_message(Burst::one(publication), 0);
@@ -98,9 +103,9 @@ fn retains_despite_rejection(plane: &Plane, cluster: &Cluster, notes: &RetainedR
     let is_disk_fault = plane.storage().is_some_and(|storage| storage.check_writable().is_err());
     let has_place = cluster.retained().get(message.topic()).is_some() || notes.refused.len() < UNSTORED_TOPICS_MAX;
     let stored_bytes = plane.retained.get(message.topic()).map_or(0, |stored| stored.message.len());
-    let has_room =
+    let has_capacity =
         message.len() <= stored_bytes + UNSTORED_GROWTH_BYTES_MAX && !plane.budget.lacks_memory_for_messages();
-    is_disk_fault && has_place && has_room
+    is_disk_fault && has_place && has_capacity
 }
 
 /// Applies retained messages that other nodes have changed.
@@ -160,10 +165,10 @@ fn apply_retained_row(hub: &Hub, cluster: &Cluster, batch: &mut PublishBatch<'_>
         let before = ForwardedMessage { message: before, qos: qos as u8, retain: true };
         hub.replication.retained_wills.lock().handle_late_row(before, &message);
     }
-    let publication = Publication::of_message(&message, qos, true, batch.now_ms);
+    let publication = Publication::from_message(&message, qos, true, batch.now_ms);
     batch.next_burst();
     // The cluster has accepted the message. Rejecting it here would leave the nodes inconsistent, so `tidy` retries.
-    if keep(hub, batch, &publication, RetainTerms { is_vital: true, stamp: Some(stamp) }, &mut notes).is_err() {
+    if keep(hub, batch, &publication, RetainTerms { ignores_budget: true, stamp: Some(stamp) }, &mut notes).is_err() {
         notes.refused.insert(topic.into(), (message.clone(), qos));
     } else if !replacement.is_quiet(batch.now_ms) {
         // The row's message never arrives if a partition dropped it at QoS 0, or if its node has since died.
@@ -227,7 +232,7 @@ pub(crate) fn tidy(hub: &Hub) {
     if hub.plane.storage().is_some_and(|storage| storage.admits().is_ok()) {
         let mut notes = hub.replication.retained_notes.lock();
         let again = std::iter::from_fn(|| notes.refused.pop_first()).map(|(topic, _)| topic);
-        let again: Vec<Box<str>> = again.take(AGAIN_MAX).collect();
+        let again: Vec<Box<str>> = again.take(RETRY_BATCH_MAX).collect();
         drop(notes);
         take_over(hub, &again);
     }
@@ -235,7 +240,7 @@ pub(crate) fn tidy(hub: &Hub) {
 
 /// Returns the cluster's retained message for a topic, which the local store may have rejected. A deletion is returned
 /// as an empty message.
-pub(crate) fn of_cluster(cluster: &Cluster, topic: &str) -> Option<(Message, QoS)> {
+pub(crate) fn cluster_message(cluster: &Cluster, topic: &str) -> Option<(Message, QoS)> {
     cluster.retained().get(topic).map(|(value, _)| message_or_tombstone(topic, value))
 }
 
@@ -296,7 +301,7 @@ pub(crate) fn announce(plane: &Plane) {
 /// The row is left in place on the other nodes. Writing the local message back would overwrite what they have
 /// acknowledged since this disk failed.
 pub(crate) fn store_later(plane: &Plane, replication: &NodeReplication, topic: &str) {
-    if let Some(refused) = plane.node.cluster().and_then(|cluster| of_cluster(cluster, topic)) {
+    if let Some(refused) = plane.node.cluster().and_then(|cluster| cluster_message(cluster, topic)) {
         replication.retained_notes.lock().refused.insert(topic.into(), refused);
     }
 }

@@ -26,7 +26,7 @@ use crate::{
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RetainTerms {
     /// True if the message is kept even when the memory budget is exhausted.
-    pub(crate) is_vital: bool,
+    pub(crate) ignores_budget: bool,
     /// The publish timestamp, in a cluster.
     pub(crate) stamp: Option<Stamp>,
 }
@@ -57,14 +57,14 @@ pub(crate) fn try_store_retained(
     hub: &Hub,
     batch: &mut PublishBatch<'_>,
     publication: &Publication<'_>,
-    RetainTerms { is_vital, stamp }: RetainTerms,
+    RetainTerms { ignores_budget, stamp }: RetainTerms,
 ) -> Result<DeliveryResult, Refused> {
     let message = batch.message(publication);
     // `$SYS` only describes the current process. A bridge that was connected to the previous one may be gone.
     let storage = hub.plane.storage().filter(|_| !publication.topic.starts_with(SYS));
     let is_stored = storage.is_some() && !publication.payload.is_empty();
     let account =
-        KeptAccount::of(&hub.tenants, batch.client()).filter(|_| !is_vital && !publication.payload.is_empty());
+        KeptAccount::of(&hub.tenants, batch.client()).filter(|_| !ignores_budget && !publication.payload.is_empty());
     let cost = RetainedMessage::cost_of(&message);
     let pool = match account.as_ref().map(|account| account.find_pool(&hub.plane, &hub.tenants, cost)) {
         Some(Ok(pool)) => pool,
@@ -94,7 +94,7 @@ pub(crate) fn try_store_retained(
         publisher: publisher.cloned(),
         unix_s,
     };
-    let published = hub.plane.retained.publish(&hub.plane.budget, new, is_vital || pool == KeptPool::Reserve)?;
+    let published = hub.plane.retained.publish(&hub.plane.budget, new, ignores_budget || pool == KeptPool::Reserve)?;
     if published.has_deadline {
         hub.timers.wake_housekeeper();
     }

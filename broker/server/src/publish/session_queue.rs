@@ -122,8 +122,8 @@ pub(crate) fn enqueue(
 ) {
     state.page_out_if_offline(&hub.plane);
     let mut credit = if state.has_next() { 0 } else { state.credit(&hub.plane) };
-    let mut room = PUMP_BYTES_MAX.saturating_sub(state.backlog());
-    let can_send = credit > 0 && room > 0;
+    let mut bytes_left = PUMP_BYTES_MAX.saturating_sub(state.backlog());
+    let can_send = credit > 0 && bytes_left > 0;
     // Messages that are sent immediately don't hold memory for long.
     let is_greedy = !can_send && state.memory.account().is_greedy(&hub.plane.budget);
     let keeps_dead = batch.options.overflow_to_dead_letters;
@@ -141,12 +141,12 @@ pub(crate) fn enqueue(
     // Messages that are sent immediately share the buffer they were read into. Queued messages must not pin that
     // buffer.
     for index in which {
-        let sends_now = credit > 0 && room > 0;
+        let sends_now = credit > 0 && bytes_left > 0;
         let ids = SubscriptionIds::from_slice(options.ids);
         let share = options.share.cloned();
         let publication = burst.get(index);
         credit = credit.saturating_sub(1);
-        room = room.saturating_sub(publication.len());
+        bytes_left = bytes_left.saturating_sub(publication.len());
         if can_send && is_full(state, delivery::cost(publication.len(), &ids) as usize) {
             state.pump(hub, batch.now_ms); // messages that can be sent now are not trimmed
         }
@@ -186,7 +186,7 @@ pub(crate) fn enqueue(
 }
 
 /// Checks that a burst fits in a session that rejects messages when full.
-pub(crate) fn check_room_for(
+pub(crate) fn check_capacity_for(
     hub: &Hub,
     state: &mut SessionState,
     now_ms: u64,

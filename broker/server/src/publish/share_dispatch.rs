@@ -2,12 +2,12 @@
 //!
 //! Members are indices, and the caller supplies their state.
 
-use crate::limits::SHARE_LOOKS_MAX;
+use crate::limits::SHARE_CANDIDATES_MAX;
 
 /// Distributes `messages` among `members` round robin, starting at `start`. Each message goes to the next online member
 /// with capacity, or failing that to the next online member. If all are offline, it goes to the member whose turn it
-/// is, and that session queues it. Calls `room` once per member, and examines at most [`SHARE_LOOKS_MAX`] online
-/// members per message.
+/// is, and that session queues it. Calls `send_credit` once per member, and examines at most [`SHARE_CANDIDATES_MAX`]
+/// online members per message.
 ///
 /// Returns a member index for each message, or 0 if there are no members.
 pub(crate) fn dispatch(
@@ -15,21 +15,21 @@ pub(crate) fn dispatch(
     start: usize,
     members: usize,
     is_online: impl Fn(usize) -> bool,
-    room: impl Fn(usize) -> usize,
+    send_credit: impl Fn(usize) -> usize,
 ) -> impl Iterator<Item = usize> {
-    let mut rooms: Vec<(usize, usize)> = Vec::new();
+    let mut credits: Vec<(usize, usize)> = Vec::new();
     (0..messages).map(move |message| {
         let turn = start.wrapping_add(message);
         let mut first_online = None;
         let online = (0..members).map(|step| turn.wrapping_add(step) % members).filter(|member| is_online(*member));
-        for member in online.take(SHARE_LOOKS_MAX) {
+        for member in online.take(SHARE_CANDIDATES_MAX) {
             first_online.get_or_insert(member);
-            let known = rooms.iter().position(|(of, _)| *of == member);
+            let known = credits.iter().position(|(of, _)| *of == member);
             let at = known.unwrap_or_else(|| {
-                rooms.push((member, room(member)));
-                rooms.len() - 1
+                credits.push((member, send_credit(member)));
+                credits.len() - 1
             });
-            if let Some((_, left)) = rooms.get_mut(at).filter(|(_, left)| *left > 0) {
+            if let Some((_, left)) = credits.get_mut(at).filter(|(_, left)| *left > 0) {
                 *left -= 1;
                 return member;
             }
@@ -48,9 +48,9 @@ pub(crate) fn first(start: usize, members: usize, is_online: impl Fn(usize) -> b
 mod tests {
     use super::*;
 
-    fn dispatched(messages: usize, start: usize, rooms: &[Option<usize>]) -> Vec<usize> {
-        let is_online = |member: usize| rooms[member].is_some();
-        dispatch(messages, start, rooms.len(), is_online, |member| rooms[member].unwrap()).collect()
+    fn dispatched(messages: usize, start: usize, credits: &[Option<usize>]) -> Vec<usize> {
+        let is_online = |member: usize| credits[member].is_some();
+        dispatch(messages, start, credits.len(), is_online, |member| credits[member].unwrap()).collect()
     }
 
     #[test]

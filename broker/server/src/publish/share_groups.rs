@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     access,
-    limits::SHARE_LOOKS_MAX,
+    limits::SHARE_CANDIDATES_MAX,
     options::ShareStrategy,
     publication::Burst,
     schema::ShareRef,
@@ -154,10 +154,10 @@ fn deliver_to_group(
     let FanOut { hub, burst, .. } = *fan_out;
     let members = group.members();
     let counts = |member: &RoutedSubscription| member.session.lock().takes(&hub.access, burst.first().topic);
-    let has_room =
-        |member: &RoutedSubscription| member.session.is_online() && room(member, burst) > 0 && counts(member);
+    let has_capacity =
+        |member: &RoutedSubscription| member.session.is_online() && send_credit(member, burst) > 0 && counts(member);
     if let Some(cluster) = hub.plane.node.cluster().filter(|cluster| may_pass_on && cluster.has_routes())
-        && !members.values().take(SHARE_LOOKS_MAX).any(has_room)
+        && !members.values().take(SHARE_CANDIDATES_MAX).any(has_capacity)
         && cluster.routes().has_members(&group_full_name(group), burst.first().topic)
     {
         return if members.values().any(counts) { GroupDispatch::PassedOn } else { GroupDispatch::NoMember };
@@ -205,8 +205,8 @@ fn deliver_to_group(
     GroupDispatch::Served
 }
 
-fn room(member: &RoutedSubscription, burst: Burst<'_, '_>) -> usize {
-    member.session.room(member.options.qos.min(burst.first().qos))
+fn send_credit(member: &RoutedSubscription, burst: Burst<'_, '_>) -> usize {
+    member.session.send_credit(member.options.qos.min(burst.first().qos))
 }
 
 /// Selects one of `count` members for each publication of a burst. Returns pairs of member and publication, sorted by
@@ -222,8 +222,11 @@ fn choose<'g>(
     let pair = |(at, index)| Some((member(at)?, index));
     let mut chosen: Vec<_> = match strategy {
         ShareStrategy::RoundRobin => {
-            let room = |at: usize| member(at).map_or(0, |member| room(member, burst));
-            share_dispatch::dispatch(burst.len(), start, count, is_online, room).zip(0..).filter_map(pair).collect()
+            let send_credit = |at: usize| member(at).map_or(0, |member| send_credit(member, burst));
+            share_dispatch::dispatch(burst.len(), start, count, is_online, send_credit)
+                .zip(0..)
+                .filter_map(pair)
+                .collect()
         }
         ShareStrategy::StickyByPublisher => {
             let at = share_dispatch::first(start, count, is_online);

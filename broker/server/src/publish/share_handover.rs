@@ -125,8 +125,8 @@ pub(crate) fn resume_handover(mut handover: ShareHandover, hub: &Hub, is_durable
 
 /// Loads the next few messages as soon as the cluster links have capacity.
 fn load_next(mut handover: ShareHandover, hub: &Hub) {
-    if let Some((room, hub)) = hub.replication.await_links().zip(hub.me()) {
-        return room.then(move |_| load_next(handover, &hub));
+    if let Some((links_ready, hub)) = hub.replication.await_links().zip(hub.me()) {
+        return links_ready.then(move |_| load_next(handover, &hub));
     }
     if !handover.take_next() {
         return;
@@ -160,7 +160,7 @@ fn reassign_loaded(mut handover: ShareHandover, hub: &Hub, mut batch: PublishBat
 }
 
 fn reassign_message(reassigned: &ReassignedMessage, hub: &Hub, batch: &mut PublishBatch<'_>) -> bool {
-    let publication = Publication::of_message(&reassigned.message, reassigned.qos, reassigned.retain, batch.now_ms);
+    let publication = Publication::from_message(&reassigned.message, reassigned.qos, reassigned.retain, batch.now_ms);
     !matches!(
         share_groups::reassign_message(hub, batch, Burst::one(&publication), &reassigned.share),
         DeliveryResult::Gone

@@ -42,18 +42,19 @@ pub(crate) fn deliver_to_retained(
     let RetainResult { kept, has_row, confirmation } = match cluster {
         Some(cluster) => retained_in_cluster::retain(hub, cluster, batch, publication, change),
         None => {
-            let kept = retained_store::keep(hub, batch, publication, RetainTerms { is_vital: is_sys, stamp: None });
+            let kept =
+                retained_store::keep(hub, batch, publication, RetainTerms { ignores_budget: is_sys, stamp: None });
             RetainResult { kept, has_row: false, confirmation: None }
         }
     };
-    let lacks_room =
+    let lacks_capacity =
         matches!(kept, DeliveryResult::Queued(Err(Refused::MemoryFull | Refused::StoreFull | Refused::DiskLimit)));
     let is_refused = !has_row && matches!(kept, DeliveryResult::Queued(Err(_)));
     collector.store(kept);
     if let Some(confirmation) = confirmation {
         collector.store(batch.elsewhere(Receivers::Awaited(confirmation)));
     }
-    if is_refused && lacks_room && collector.is_awaited() {
+    if is_refused && lacks_capacity && collector.is_awaited() {
         RetainedOutcome::NoRoom
     } else if is_refused && cluster.is_some_and(|cluster| cluster.retained().get(publication.topic).is_some()) {
         RetainedOutcome::OlderStays

@@ -52,9 +52,9 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
     }
     let messages = read(&hub, &session, page.unwrap_or_default()).await;
     let bytes = messages.iter().map(|fetched| fetched.message.len()).sum();
-    while let Some(room) = hub.replication.await_links() {
+    while let Some(links_ready) = hub.replication.await_links() {
         // Waiting for link capacity cannot fail.
-        let _ = room.wait().await;
+        let _ = links_ready.wait().await;
     }
     let report = {
         let mut state = session.lock();

@@ -234,8 +234,8 @@ fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
 /// While any member is unreachable, the node keeps everything. That member may hold messages that only this node knows
 /// are complete, and this node may have to stand in again.
 pub(crate) fn retire(plane: &Plane, replication: &NodeReplication, state: &mut SessionState) {
-    let is_whole = || plane.node.cluster().is_some_and(|cluster| cluster.rows().is_whole());
-    if !state.is_unused() || state.is_stub() || !is_whole() || !exchanges::orphans(state).is_empty() {
+    let is_fully_synced = || plane.node.cluster().is_some_and(|cluster| cluster.rows().is_fully_synced());
+    if !state.is_unused() || state.is_stub() || !is_fully_synced() || !exchanges::orphans(state).is_empty() {
         return;
     }
     let Some(replica) = &mut state.replica else { return };

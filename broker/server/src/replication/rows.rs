@@ -80,7 +80,7 @@ impl<'h> SessionRows<'h> {
             absent_ms: state.replica.as_ref().and_then(|replica| replica.ownership.absent_ms(now_ms)).unwrap_or(0),
             is_presumed: is_presumed(state),
             expiry_s: state.lifetime.expiry_s(),
-            identity: state.rights.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
+            identity: state.permissions.reader().map(|identity| schema::identity(identity)).unwrap_or_default(),
             will: state.will.get().map(|will| will.to_stored().into()),
         };
         (state.replica.is_some() || state.will.is_some()).then(|| row().encode_to_vec())
@@ -202,7 +202,7 @@ impl<'h> SessionRows<'h> {
     fn must_record(&self, key: &str, value: Option<&[u8]>) -> bool {
         let row = self.cluster.sessions().get(key);
         let row = row.as_ref().map(|(known, stamp)| (known.as_deref(), *stamp));
-        ownership::must_record(self.cluster.rows().stamp(), value, row, || self.cluster.rows().is_whole())
+        ownership::must_record(self.cluster.rows().stamp(), value, row, || self.cluster.rows().is_fully_synced())
     }
 
     /// Returns a confirmation that completes once all steady nodes have applied these rows and received all of this

@@ -13,7 +13,7 @@ use crate::limits::{PUMP_BYTES_MAX, SESSION_BYTES, UNACCOUNTED_BYTES_MAX};
 impl SessionState {
     /// Updates the charges against the node's and the tenant's budgets.
     pub(crate) fn account(&mut self, plane: &Plane) {
-        let names = self.rights.reader().map_or(0, |reader| reader.bytes());
+        let names = self.permissions.reader().map_or(0, |reader| reader.bytes());
         let fixed = SESSION_BYTES
             + names
             + self.attachment.connected().map_or(0, |connected| connected.alias_bytes)

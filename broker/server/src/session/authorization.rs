@@ -20,14 +20,14 @@ pub(crate) fn restore_reader(hub: &Hub, state: &mut SessionState, mut identity: 
     }
     state.memory.join(&hub.tenants, &identity, state.subscriptions.filters());
     state.will.set_user(&identity);
-    state.rights.set_reader(&Arc::new(identity));
+    state.permissions.set_reader(&Arc::new(identity));
     check_subscriptions(hub, state, true);
     check_will(hub, state);
 }
 
 /// Returns true if `newcomer` must be rejected because the session belongs to another user.
 pub(crate) fn is_owned_by_other_user(hub: &Hub, state: &SessionState, newcomer: &Identity) -> bool {
-    let Some(owner) = state.rights.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
+    let Some(owner) = state.permissions.reader().filter(|_| !state.is_expired(hub.plane.clock.now_ms())) else {
         return false;
     };
     let has_other_owner = !hub.access.may_take_over(owner, newcomer);
@@ -55,7 +55,7 @@ pub(crate) fn access_changed(hub: &Hub, state: &mut SessionState) {
 /// Rechecks the subscriptions. `has_changed` is true if the permissions or the user may have changed.
 pub(crate) fn check_subscriptions(hub: &Hub, state: &mut SessionState, has_changed: bool) {
     let has_queued = !state.active.queue.is_empty();
-    state.rights.check_all(&hub.settings, &hub.access, state.subscriptions.filters(), has_queued, has_changed);
+    state.permissions.check_all(&hub.settings, &hub.access, state.subscriptions.filters(), has_queued, has_changed);
     if has_changed {
         state.announce_all(hub);
     }
@@ -83,7 +83,7 @@ fn check_login(hub: &Hub, state: &mut SessionState) {
 
 /// Drops the will if the client may no longer publish it.
 fn check_will(hub: &Hub, state: &mut SessionState) {
-    if let (Some(will), Some(reader)) = (state.will.get(), state.rights.reader())
+    if let (Some(will), Some(reader)) = (state.will.get(), state.permissions.reader())
         && !will.is_allowed(&hub.access, reader)
     {
         drop_denied_will(&hub.plane, &hub.stats, will, &state.client_id);

@@ -16,7 +16,7 @@ use super::{
     },
 };
 use crate::{
-    limits::{PASSED_OVER_MAX, PREFETCH_MAX, PUMP_BYTES_MAX},
+    limits::{PREFETCH_MAX, PUMP_BYTES_MAX, SKIPPED_RECORDS_MAX},
     timers::BrokerTimers,
 };
 
@@ -32,7 +32,7 @@ pub(crate) fn begin(hub: &Hub, state: &mut SessionState, prefetch: Option<u32>) 
 /// queue requeues the session's messages from all queues.
 pub(crate) fn rejoin_queues(hub: &Hub, state: &mut SessionState) {
     let Some(consuming) = &state.consuming else { return };
-    if consuming.has_lost_permission(&hub.settings, &hub.access, state.rights.reader_with_rules(&hub.access)) {
+    if consuming.has_lost_permission(&hub.settings, &hub.access, state.permissions.reader_with_rules(&hub.access)) {
         state.leave_queues(&hub.plane, &hub.timers, DisconnectCause::Dismissed);
     }
     join(hub, state);
@@ -72,7 +72,7 @@ pub(crate) fn advance(hub: &Hub, state: &mut SessionState, cx: &Context<'_>, now
     }
     let mut idle = 0;
     let mut withheld = 0;
-    while idle < count && withheld < PASSED_OVER_MAX && has_room(state) {
+    while idle < count && withheld < SKIPPED_RECORDS_MAX && has_capacity(state) {
         let Some(ConsumerContext { consuming, client_id, worker }) = ConsumerContext::of(hub, state) else { break };
         match consuming.take_turn(&hub.timers, client_id, worker, cx, now_ms) {
             ConsumeOutcome::Taken(item) => {
@@ -96,10 +96,10 @@ pub(crate) fn advance(hub: &Hub, state: &mut SessionState, cx: &Context<'_>, now
 
 /// Returns true if there may be more messages and there is now space for them.
 pub(crate) fn can_advance(state: &SessionState) -> bool {
-    state.consuming.as_ref().is_some_and(|consuming| consuming.has_more()) && has_room(state)
+    state.consuming.as_ref().is_some_and(|consuming| consuming.has_more()) && has_capacity(state)
 }
 
-pub(crate) fn has_room(state: &SessionState) -> bool {
+pub(crate) fn has_capacity(state: &SessionState) -> bool {
     state.is_connected()
         && !state.holds_packets()
         && state.attachment.close_reason().is_none()
@@ -150,7 +150,7 @@ impl<'s> ConsumerContext<'s> {
             u32::try_from(state.active.machine.credit() + state.active.machine.in_flight()).unwrap_or(u32::MAX);
         let prefetch = window.min(consuming.prefetch().unwrap_or(u32::MAX)).clamp(1, PREFETCH_MAX);
         let is_adaptive = consuming.prefetch().is_none();
-        let tenant = state.rights.reader().map(|reader| reader.tenant()).unwrap_or_default();
+        let tenant = state.permissions.reader().map(|reader| reader.tenant()).unwrap_or_default();
         let worker = WorkerContext {
             node: &hub.plane.node,
             budget: &hub.plane.budget,
@@ -160,7 +160,7 @@ impl<'s> ConsumerContext<'s> {
             dialect: hub.settings.options().dialect,
             is_stopping: hub.shutdown.is_stopping(),
             account: state.memory.account(),
-            restricted: state.rights.reader_with_rules(&hub.access),
+            restricted: state.permissions.reader_with_rules(&hub.access),
             options: ConsumeOptions { is_adaptive, keeps_leases: true, tenant, ..ConsumeOptions::prefetch(prefetch) },
             is_v5: state.active.machine.inspect().version().is_some_and(Version::is_v5),
         };

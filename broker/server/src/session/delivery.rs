@@ -175,7 +175,7 @@ impl BacklogItem for SessionItem {
         !matches!(self.at, Location::Nowhere)
     }
 
-    fn is_void(&self) -> bool {
+    fn is_rejected_by_store(&self) -> bool {
         self.is_withdrawn()
     }
 

@@ -53,8 +53,9 @@ impl KeptAccount {
             return Err(Refused::MemoryFull);
         }
         let disk = plane.storage().map(|storage| storage.store().space_usage());
-        if disk.is_some_and(|(taken, room)| Budget::is_share_exhausted(own, budget.disk_left_for_messages(taken, room)))
-        {
+        if disk.is_some_and(|(taken, disk_capacity)| {
+            Budget::is_share_exhausted(own, budget.disk_left_for_messages(taken, disk_capacity))
+        }) {
             return Err(Refused::DiskFull);
         }
         Ok(if is_within_share { KeptPool::Share } else { KeptPool::Reserve })

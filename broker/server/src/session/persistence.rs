@@ -19,7 +19,7 @@ impl SessionState {
             Some(will) => durable.put(schema::WILL.into(), will.to_stored()),
             None => durable.remove(schema::WILL.into()),
         }
-        match self.rights.reader() {
+        match self.permissions.reader() {
             Some(reader) => durable.put(schema::USER.into(), schema::identity(reader).into()),
             None => durable.remove(schema::USER.into()),
         }

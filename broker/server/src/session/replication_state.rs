@@ -64,7 +64,7 @@ pub(crate) struct NodeReplication {
     /// Conflicts for the next report.
     pub(crate) conflicts: Mutex<Vec<serde_json::Value>>,
     /// The view number if all holders had their messages at the last tick, or 0 otherwise.
-    in_step_view: AtomicU64,
+    in_sync_view: AtomicU64,
     pub(crate) packet_ids: RwLock<RangeInclusive<u16>>,
     /// The broker cluster that the node has joined.
     cluster: OnceLock<Cluster>,
@@ -95,7 +95,7 @@ impl NodeReplication {
             inbound_order: InboundOrder::default(),
             heals: Mutex::default(),
             conflicts: Mutex::default(),
-            in_step_view: AtomicU64::new(0),
+            in_sync_view: AtomicU64::new(0),
             packet_ids: RwLock::new(1..=u16::MAX),
             cluster: OnceLock::new(),
             lost_before_start: OnceLock::new(),
@@ -156,20 +156,20 @@ impl NodeReplication {
     }
 
     /// Records whether all holders in a view have their messages.
-    pub(crate) fn set_in_sync(&self, view_number: u64, is_in_step: bool) {
-        self.in_step_view.store(if is_in_step { view_number } else { 0 }, Ordering::Release);
+    pub(crate) fn set_in_sync(&self, view_number: u64, is_in_sync: bool) {
+        self.in_sync_view.store(if is_in_sync { view_number } else { 0 }, Ordering::Release);
     }
 
     /// Returns true if all holders had their messages at the last tick, and the view has not changed since.
-    pub(crate) fn is_in_step(&self) -> bool {
-        self.in_step_view.load(Ordering::Acquire) == self.view_number()
+    pub(crate) fn is_in_sync(&self) -> bool {
+        self.in_sync_view.load(Ordering::Acquire) == self.view_number()
     }
 
     /// Returns true if missing copies can still be made, either by brokers that are catching up or by one that returns.
     pub(crate) fn expects_copies(&self) -> bool {
         let membership = self.membership();
         let is_alone = membership.sessions().others().next().is_none();
-        if is_alone { membership.lacks_brokers() } else { !self.is_in_step() }
+        if is_alone { membership.lacks_brokers() } else { !self.is_in_sync() }
     }
 
     /// Returns true if this node is handing its sessions over to other nodes.

@@ -43,7 +43,7 @@ impl SessionState {
                 machine.give_up(resend);
                 continue;
             };
-            if !self.rights.may_send(&hub.access, item) {
+            if !self.permissions.may_send(&hub.access, item) {
                 machine.give_up(resend);
                 self.withhold(hub, resend.position);
                 continue;
@@ -97,7 +97,7 @@ impl SessionState {
                 self.lose_withdrawn(&hub.plane, &hub.replication);
                 continue;
             }
-            if !self.rights.may_send(&hub.access, item) {
+            if !self.permissions.may_send(&hub.access, item) {
                 self.withhold(hub, position);
                 continue;
             }

@@ -36,7 +36,7 @@ pub(crate) struct SharedSession {
     is_online: AtomicBool,
     /// How many messages the session could send immediately as of the last update, at QoS 0 and at QoS 1 and 2. Share
     /// groups use these to select members without locking.
-    room: [AtomicU32; 2],
+    send_credit: [AtomicU32; 2],
     /// Time of the client's last input, in milliseconds on the node's clock.
     heard_at_ms: AtomicU64,
     state: Mutex<SessionState>,
@@ -50,7 +50,7 @@ impl SharedSession {
             client_id,
             changed: Notify::new(),
             is_online: AtomicBool::new(false),
-            room: Default::default(),
+            send_credit: Default::default(),
             heard_at_ms: AtomicU64::new(0),
             state: Mutex::new(state),
         }
@@ -66,18 +66,18 @@ impl SharedSession {
 
     /// Returns how many messages a share group can deliver to this session for immediate sending. The value may be
     /// stale, in which case some messages wait in the queue.
-    pub(crate) fn room(&self, qos: QoS) -> usize {
-        let [at_most_once, at_least_once] = &self.room;
-        let room = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
-        room.load(Ordering::Relaxed) as usize
+    pub(crate) fn send_credit(&self, qos: QoS) -> usize {
+        let [at_most_once, at_least_once] = &self.send_credit;
+        let send_credit = if qos == QoS::AtMostOnce { at_most_once } else { at_least_once };
+        send_credit.load(Ordering::Relaxed) as usize
     }
 
-    /// Updates the values returned by [`Self::room`].
+    /// Updates the values returned by [`Self::send_credit`].
     pub(crate) fn update_capacity(&self, state: &SessionState) {
         let is_open = state.is_connected() && state.backlog() < PUMP_BYTES_MAX;
         let credit = if state.has_next() { 0 } else { state.active.machine.credit() };
-        for (room, now) in self.room.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
-            room.store(now, Ordering::Relaxed);
+        for (send_credit, now) in self.send_credit.iter().zip([if is_open { u32::MAX } else { 0 }, credit as u32]) {
+            send_credit.store(now, Ordering::Relaxed);
         }
     }
 

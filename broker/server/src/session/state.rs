@@ -7,7 +7,7 @@
 //!
 //! 1. `lifetime`, `connections`, `attachment`, `will_slot`: the session's lifetime, its connections and its will.
 //! 2. `cluster_routes`, `filters`, `subscriptions`, `retained_lookups`: what the client subscribes to.
-//! 3. `rights`, `memory`: the client's permissions and memory use.
+//! 3. `permissions`, `memory`: the client's permissions and memory use.
 //! 4. `durable`, `replica`: the parts that exist only with a store or in a cluster.
 //! 5. `consuming`, `active`: queue and log subscriptions, and the messages to deliver.
 
@@ -55,7 +55,7 @@ pub(crate) struct SessionState {
     pub(crate) lifetime: SessionLifetime,
     pub(crate) attachment: Attachment,
     pub(crate) connections: ConnectionOrder,
-    pub(crate) rights: ReadPermissions,
+    pub(crate) permissions: ReadPermissions,
     pub(crate) subscriptions: SessionSubscriptions,
     /// Queue and log subscriptions, if any.
     pub(crate) consuming: Option<Box<ConsumerSet>>,
@@ -80,7 +80,7 @@ impl SessionState {
             lifetime: SessionLifetime::default(),
             attachment: Attachment::Free,
             connections: ConnectionOrder::default(),
-            rights: ReadPermissions::default(),
+            permissions: ReadPermissions::default(),
             subscriptions: SessionSubscriptions::default(),
             consuming: None,
             will: WillSlot::default(),
@@ -235,7 +235,7 @@ impl SessionState {
 
     /// Returns true if the session counts as a subscriber for a topic that matches one of its filters.
     pub(crate) fn takes(&self, access: &AccessControl, topic: &str) -> bool {
-        !self.has_ended() && self.rights.may_read(access, topic)
+        !self.has_ended() && self.permissions.may_read(access, topic)
     }
 
     /// Returns the number of bytes waiting to be sent to the client.

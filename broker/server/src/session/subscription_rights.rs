@@ -10,7 +10,7 @@ use primer_core::{
 use crate::access::{Authorizer, Identity, QoS, ReadCoverage};
 
 /// Name prefix of the queues that hold logs' dead letters.
-const DEAD_LETTERS_OF_LOGS: &str = "$dead/$log/";
+const LOG_DEAD_LETTER_PREFIX: &str = "$dead/$log/";
 
 /// Splits a filter, as the client wrote it, into the routing table filter and the share group name.
 #[must_use]
@@ -46,7 +46,7 @@ pub(crate) fn reading(
         }
         // A log's dead letters include records on any topic, even ones that were withheld from this client.
         Some(FilterAddress::Queue { name, .. } | FilterAddress::Browse { name, .. })
-            if name.starts_with(DEAD_LETTERS_OF_LOGS) && !may_read_all() =>
+            if name.starts_with(LOG_DEAD_LETTER_PREFIX) && !may_read_all() =>
         {
             ReadCoverage::None
         }

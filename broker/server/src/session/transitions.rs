@@ -122,7 +122,7 @@ impl SessionState {
                 has_ended: self.has_ended(),
                 is_replicated: self.replica.is_some(),
                 is_connected: self.is_connected(),
-                restricted: self.rights.restricted_reader(),
+                restricted: self.permissions.restricted_reader(),
             };
             self.subscriptions.announce(&hub.plane.node, &hub.settings, &hub.access, whole, subscriber);
         }

@@ -231,9 +231,9 @@ impl ShareHandover {
     pub(crate) fn take_next(&mut self) -> bool {
         let mut bytes = 0;
         let fits = |stub: &Stub| {
-            let has_room = bytes < FETCH_BYTES_MAX;
+            let has_capacity = bytes < FETCH_BYTES_MAX;
             bytes += stub.cost as usize;
-            has_room
+            has_capacity
         };
         self.taken = self.rest.iter().take(LOAD_MESSAGES_MAX).take_while(fits).collect();
         for stub in &self.taken {

@@ -96,7 +96,7 @@ impl Tenant {
 
     /// Returns true if the tenant is so close to its share that its longest backlogs must shrink.
     pub(crate) fn lacks_headroom(&self, node: &Budget) -> bool {
-        self.is_greedy(node) || node.room_of(self.memory.used()) < Budget::headroom(self.memory.used())
+        self.is_greedy(node) || node.remaining_share(self.memory.used()) < Budget::headroom(self.memory.used())
     }
 
     /// Returns the bytes by which the tenant exceeds its share.
@@ -108,8 +108,8 @@ impl Tenant {
     /// left, or if it has created many and the node is running out of memory for them.
     fn begins(&self, node: &Node, budget: &Budget, queue: &Queue) -> bool {
         let begun = Arc::strong_count(&self.queues) - 1;
-        let has_room = || !budget.is_short() && !node.backend().has_many_queues();
-        let may = begun <= node.backend().remaining_queue_capacity() && (begun < QUEUES_FREE || has_room());
+        let has_capacity = || !budget.is_short() && !node.backend().has_many_queues();
+        let may = begun <= node.backend().remaining_queue_capacity() && (begun < QUEUES_FREE || has_capacity());
         if may {
             queue.backend().begun_by(&self.queues);
         }
@@ -283,9 +283,9 @@ impl TenantAccount {
 
     /// Returns true if the tenant has used half of the headroom that long backlogs leave.
     pub(crate) fn is_nearly_greedy(&self, node: &Budget) -> bool {
-        self.tenant
-            .as_ref()
-            .is_some_and(|tenant| node.room_of(tenant.memory.used()) < Budget::headroom(tenant.memory.used()) / 2)
+        self.tenant.as_ref().is_some_and(|tenant| {
+            node.remaining_share(tenant.memory.used()) < Budget::headroom(tenant.memory.used()) / 2
+        })
     }
 
     /// Returns true if a backlog of `bytes` must be trimmed to keep the tenant within its share.
@@ -304,8 +304,8 @@ impl TenantAccount {
     }
 
     /// Returns the number of bytes that the tenant may still use.
-    pub(crate) fn room(&self, node: &Budget) -> usize {
-        self.tenant.as_ref().map_or_else(|| node.free(), |tenant| node.room_of(tenant.memory.used()))
+    pub(crate) fn remaining_bytes(&self, node: &Budget) -> usize {
+        self.tenant.as_ref().map_or_else(|| node.free(), |tenant| node.remaining_share(tenant.memory.used()))
     }
 
     /// Returns a slot for another `$browse` subscription, or `None` if the tenant has too many.

@@ -194,7 +194,7 @@ impl SessionWill {
             expires_at_ms: expires_at_ms(now_ms, self.expiry_s),
             expiry_s: self.expiry_s,
             provenance: self.provenance,
-            ..Publication::of_message(&self.message, self.qos, self.retain, now_ms)
+            ..Publication::from_message(&self.message, self.qos, self.retain, now_ms)
         }
     }
 }

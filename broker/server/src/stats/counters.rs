@@ -98,7 +98,7 @@ pub(crate) struct BrokerCounters {
 
 impl BrokerCounters {
     /// Returns the counters of the replication, with their public names.
-    pub(crate) fn of_cluster(&self, queues: &QueueReplicationStats) -> [(&'static str, u64); 8] {
+    pub(crate) fn replication_counters(&self, queues: &QueueReplicationStats) -> [(&'static str, u64); 8] {
         [
             ("under_replicated", self.under_replicated.get() + queues.under_replicated),
             ("merged", self.repaired.get() + queues.merged.values().sum::<u64>()),

@@ -23,5 +23,5 @@ pub(crate) struct BrokerStats {
     /// Connection counts by client ID, for log rate limiting.
     pub(crate) arrivals: RepeatLimiter,
     /// Denied connection counts by address, for log rate limiting.
-    pub(crate) turned_away: RepeatLimiter,
+    pub(crate) rejected_connections: RepeatLimiter,
 }

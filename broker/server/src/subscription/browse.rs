@@ -45,7 +45,7 @@ pub(crate) fn begin(hub: &Arc<Hub>, session: &Arc<SharedSession>, whole: &str, t
             let Page { messages, next: after, .. } = queue.browse(&browse).await;
             left -= messages.len();
             next = after;
-            if !direct.has_room().await {
+            if !direct.has_capacity().await {
                 return;
             }
             for seen in messages {

@@ -44,7 +44,7 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
         let take = |kept: &RetainedMessage| {
             let mut state = session.lock();
             // Queued messages go first, and the lookup resumes after them.
-            has_room(&state) && deliver_retained(hub, &mut state, kept, &replay, now_ms)
+            has_capacity(&state) && deliver_retained(hub, &mut state, kept, &replay, now_ms)
         };
         let page = match replay.is_at_device_service {
             true => hub.access.devices.look_up(&replay.filter, after.as_deref(), &mut steps, take),
@@ -63,7 +63,7 @@ pub(crate) fn advance(hub: &Hub, session: &SharedSession) {
 
 /// Returns true if a lookup can make progress now.
 pub(crate) fn can_advance(state: &SessionState) -> bool {
-    !state.active.replays.is_empty() && has_room(state)
+    !state.active.replays.is_empty() && has_capacity(state)
 }
 
 fn take_replay(state: &mut SessionState) -> Option<(u64, RetainedLookup)> {
@@ -79,7 +79,7 @@ fn deliver_retained(
     replay: &RetainedLookup,
     now_ms: u64,
 ) -> bool {
-    if !state.rights.may_read(&hub.access, kept.message.topic()) {
+    if !state.permissions.may_read(&hub.access, kept.message.topic()) {
         return true; // skipped
     }
     hub.replication.record_replay(kept.message.topic());
@@ -163,7 +163,7 @@ fn push_retained(
 }
 
 /// Returns true if retained messages may be sent now, meaning no queued message is waiting and the buffer has space.
-fn has_room(state: &SessionState) -> bool {
+fn has_capacity(state: &SessionState) -> bool {
     let holds = state.holds_packets()
         || state.replica.as_ref().is_some_and(|replica| replica.messages.inspect().is_catching_up());
     // While the queue is waiting for older messages, each retained message may make it grow.

@@ -60,7 +60,7 @@ pub(crate) fn restore(hub: &Hub, session: &Arc<SharedSession>, whole: &str, valu
         _ => {}
     }
     state.add_subscription(whole);
-    state.rights.check_filter(&hub.settings, &hub.access, whole);
+    state.permissions.check_filter(&hub.settings, &hub.access, whole);
     drop(state);
     if subscription_rights::is_routed(&hub.plane.node, address) {
         let share = group.map(|group| Arc::new(ShareRef { group: group.into(), filter: filter.into() }));

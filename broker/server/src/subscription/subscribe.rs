@@ -177,7 +177,7 @@ pub(crate) fn subscribe(
         wanted.iter_mut().for_each(|request| request.options = state.active.machine.effective_options(request.options));
     }
     if wanted.iter().any(|request| request.reading == ReadCoverage::Some) {
-        session.lock().rights.restrict(); // before the first message arrives
+        session.lock().permissions.restrict(); // before the first message arrives
     }
     wanted.iter_mut().for_each(|request| request.prepare_log(packet));
     reject_new_filters_if_unwritable(&hub.plane, &hub.replication, session, &mut wanted);
@@ -466,7 +466,7 @@ fn check_memory(hub: &Hub, session: &SharedSession, identity: &Identity, wanted:
         let state = session.lock();
         (
             SUBSCRIPTIONS_MAX.saturating_sub(state.subscriptions.filters().len()),
-            state.memory.account().room(&hub.plane.budget),
+            state.memory.account().remaining_bytes(&hub.plane.budget),
         )
     };
     for requested in wanted.iter_mut().filter(|request| request.refused.is_none()) {

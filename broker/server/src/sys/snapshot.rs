@@ -116,7 +116,7 @@ impl SysSnapshot {
             queues: node.infos(),
             cluster: node
                 .cluster()
-                .map(|_| hub.stats.counters.of_cluster(&node.backend().queue_copies()).into())
+                .map(|_| hub.stats.counters.replication_counters(&node.backend().queue_copies()).into())
                 .unwrap_or_default(),
             ..Self::recount(hub, &Self::default())
         }

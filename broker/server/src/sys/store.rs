@@ -82,12 +82,12 @@ pub(crate) fn problems(hub: &Hub) -> Option<Diagnostic> {
     for file in report.iter().flat_map(|report| &report.set_aside) {
         alarms.push(format!("failed to open {}; moved it aside and recovered {} records", file.file, file.rows));
     }
-    let left_aside = report.map_or(0, |report| report.left_aside);
-    if left_aside > 0 {
+    let moved_aside = report.map_or(0, |report| report.moved_aside);
+    if moved_aside > 0 {
         let directory =
             hub.settings.options().data.as_ref().map(|data| data.directory.display().to_string()).unwrap_or_default();
         alarms.push(format!(
-            "{left_aside} files in {directory} were moved aside during an earlier startup, so acknowledged messages \
+            "{moved_aside} files in {directory} were moved aside during an earlier startup, so acknowledged messages \
              may be missing"
         ));
         hints.push("move or delete the set-aside files once you have examined them");

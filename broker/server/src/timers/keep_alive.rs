@@ -13,7 +13,7 @@ use primer::frontend::routing::SubscriberKey;
 const TICK_MS: u64 = 256;
 
 /// Maximum delay for an entry, so entries for closed connections don't accumulate.
-const LOOK_AGAIN_MS: u64 = 60_000;
+const RECHECK_MS: u64 = 60_000;
 
 /// Returns the maximum time a client may stay silent in milliseconds, which is one and a half times the keep-alive
 /// [MQTT-3.1.2-22].
@@ -51,7 +51,7 @@ pub(crate) struct KeepAliveSchedule {
 impl KeepAliveSchedule {
     /// Schedules a check for when `due_ms` has passed, or earlier. Returns true if the check is due before all others.
     pub(crate) fn add(&mut self, now_ms: u64, due_ms: u64, note: KeepAliveCheck) -> bool {
-        let tick = due_ms.min(now_ms + LOOK_AGAIN_MS) / TICK_MS + 1;
+        let tick = due_ms.min(now_ms + RECHECK_MS) / TICK_MS + 1;
         let is_first = self.by_tick.first_key_value().is_none_or(|(first, _)| tick < *first);
         self.by_tick.entry(tick).or_default().push(note);
         is_first
@@ -104,6 +104,6 @@ mod tests {
     fn distant_deadline_is_checked_periodically() {
         let mut silences = KeepAliveSchedule::default();
         silences.add(1_000, 90_000_000, note(1));
-        assert_eq!(silences.pop_due(1_000 + LOOK_AGAIN_MS + TICK_MS), Some(note(1)));
+        assert_eq!(silences.pop_due(1_000 + RECHECK_MS + TICK_MS), Some(note(1)));
     }
 }

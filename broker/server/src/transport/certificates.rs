@@ -129,9 +129,9 @@ impl TlsMaterial {
         let authorities = options.client_authorities.as_deref().map(|path| reader.authorities(path)).transpose()?;
         complete_chain(&mut own.key.cert, authorities.as_deref().unwrap_or_default());
         let expires_at_s = own.expires_at_s;
-        let mut expiries = Vec::from_iter(CertificateExpiry::of_chain(&options.certificates, &own.key.cert));
+        let mut expiries = Vec::from_iter(CertificateExpiry::from_chain(&options.certificates, &own.key.cert));
         if let Some((path, bundle)) = options.client_authorities.as_ref().zip(authorities.as_ref()) {
-            expiries.extend(CertificateExpiry::of_ca_bundle(path, bundle));
+            expiries.extend(CertificateExpiry::from_ca_bundle(path, bundle));
         }
         let mut names = ServerNames::new(Arc::new(own.key));
         for (certificates, key) in &options.others {
@@ -139,7 +139,7 @@ impl TlsMaterial {
             if other.names.is_empty() {
                 tracing::warn!(path = %certificates.display(), "certificate has no hostnames and will never be served");
             }
-            expiries.extend(CertificateExpiry::of_chain(certificates, &other.key.cert));
+            expiries.extend(CertificateExpiry::from_chain(certificates, &other.key.cert));
             let key = Arc::new(other.key);
             for name in &other.names {
                 names.add(name, &key);

@@ -39,7 +39,7 @@ pub(crate) fn serve(service: &Arc<RegistryService>) {
 }
 
 /// Returns the counters summed over all nodes, or those of a single `node`, along with the nodes that did not respond.
-pub(super) async fn of_cluster(
+pub(super) async fn collect_from_nodes(
     service: &Arc<RegistryService>,
     id: &str,
     node: Option<&str>,

@@ -138,7 +138,9 @@ pub(super) async fn list(
             (None, None) => break,
         };
         if request.has(id, rows, unix_ms) {
-            if let Some(last) = devices.last().filter(|_| devices.len() == count || bytes > context.room / 4 * 3) {
+            if let Some(last) =
+                devices.last().filter(|_| devices.len() == count || bytes > context.response_bytes_max / 4 * 3)
+            {
                 return Ok(DevicePage { next: Some(last.id.clone()), devices });
             }
             bytes += ROW_BYTES + 2 * (id.len() + rows.0.map_or(0, <[u8]>::len));
@@ -181,7 +183,7 @@ pub(super) async fn details(service: Arc<RegistryService>, request: GetDevice) -
     }
     products.truncate(PRODUCTS_MAX);
     let (DeviceActivity { connects, refusals, messages, bytes }, missing) =
-        activity::of_cluster(&service, id, request.node.as_deref()).await?;
+        activity::collect_from_nodes(&service, id, request.node.as_deref()).await?;
     Ok(DeviceDetails {
         row: row(&service, &peers(&service), id.to_owned(), known),
         connects,

@@ -600,5 +600,5 @@ pub(crate) fn message(topic: &str, payload: &[u8]) -> Message {
 }
 
 fn tenant_of(link: &DeviceConnection) -> TenantId {
-    TenantId::of_user(link.user.as_deref())
+    TenantId::for_user(link.user.as_deref())
 }

@@ -127,7 +127,7 @@ fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
     } = *counters;
     let above_zero = |(name, number): (&str, u64)| (number > 0).then(|| format!("{name} {}", count(number)));
     let by_reason = |all: &BTreeMap<String, u64>| joined(all.iter().map(|(why, number)| above_zero((why, *number))));
-    let left_out = [
+    let skipped = [
         ("looped", looped),
         ("seen", seen),
         ("ring", ring),
@@ -141,7 +141,7 @@ fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
         ("connects", count(counters.connects)),
         ("sent", format!("{}, acknowledged {}, retried {}", count(sent), count(acknowledged), count(again))),
         ("received", count(counters.received)),
-        ("skipped", joined(left_out.map(above_zero))),
+        ("skipped", joined(skipped.map(above_zero))),
         ("rejected out", by_reason(&counters.refused)),
         ("rejected in", by_reason(&counters.refused_here)),
         ("throttled", if counters.held_s > 0.0 { format!("{:.1} s", counters.held_s) } else { String::new() }),

@@ -118,15 +118,15 @@ impl ControlClient {
 
     /// Waits until all publishes are acknowledged.
     pub(crate) fn await_acks(&mut self) -> anyhow::Result<()> {
-        while self.session.underway() > 0 {
+        while self.session.pending_publishes() > 0 {
             self.wait_for_event(None)?;
         }
         Ok(())
     }
 
     /// Returns the number of publishes that the broker has not accepted.
-    pub(crate) fn underway(&self) -> usize {
-        self.session.underway() + self.refused
+    pub(crate) fn pending_publishes(&self) -> usize {
+        self.session.pending_publishes() + self.refused
     }
 
     /// Subscribes to a filter.

@@ -235,9 +235,9 @@ fn send_single_command(
 pub(crate) fn show<C: Command>(
     target: &TargetArgs,
     request: &C,
-    people: impl FnOnce(&C::Answer) -> String,
+    to_text: impl FnOnce(&C::Answer) -> String,
 ) -> anyhow::Result<()> {
-    print(target, &call(target, request)?, people)
+    print(target, &call(target, request)?, to_text)
 }
 
 /// Reads an answer into its type.
@@ -252,13 +252,13 @@ pub(crate) fn exit_code(is_degraded: bool) -> ExitCode {
     if is_degraded { ExitCode::from(3) } else { ExitCode::SUCCESS }
 }
 
-/// Prints the data as JSON with `--json`, and otherwise as the text that `people` returns.
+/// Prints the data as JSON with `--json`, and otherwise as the text that `to_text` returns.
 pub(crate) fn print<T: Serialize>(
     target: &TargetArgs,
     data: &T,
-    people: impl FnOnce(&T) -> String,
+    to_text: impl FnOnce(&T) -> String,
 ) -> anyhow::Result<()> {
-    let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { people(data) };
+    let text = if target.json { format!("{}\n", serde_json::to_value(data)?) } else { to_text(data) };
     write(text.as_bytes())
 }
 

@@ -216,11 +216,11 @@ mod tests {
         let foreign = ["bank.example.com", "bank.shop", "192.0.2.10", "2001:db8::1"];
         for host in own.iter().chain(&foreign) {
             assert_eq!(authority.permits_host(host), own.contains(host), "{host}");
-            assert_eq!(is_believed(&authority, host), own.contains(host), "{host}");
+            assert_eq!(passes_verification(&authority, host), own.contains(host), "{host}");
         }
     }
 
-    fn is_believed(authority: &SiteCa, host: &str) -> bool {
+    fn passes_verification(authority: &SiteCa, host: &str) -> bool {
         use rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject};
 
         let der =

@@ -100,7 +100,7 @@ pub(crate) fn run(init: &InitArgs) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Runtime::new().context("failed to start async runtime")?;
     let outcome = runtime.block_on(async {
         let site = NewSite::open(options)?;
-        let outcome = setup.carry_out(&site, &settings).await;
+        let outcome = setup.perform(&site, &settings).await;
         site.stop().await;
         outcome
     });
@@ -169,7 +169,7 @@ impl<'i> NodeSetup<'i> {
         config::load(&flags)
     }
 
-    async fn carry_out(&self, site: &NewSite, settings: &Settings) -> anyhow::Result<()> {
+    async fn perform(&self, site: &NewSite, settings: &Settings) -> anyhow::Result<()> {
         if let Some(line) = &self.init.join {
             site.join(line).await?;
             site.check_name_is_free(&self.name).await?;

@@ -71,13 +71,13 @@ impl TraceReader {
     /// Returns the new lines, each with its time in milliseconds since 1970.
     pub(super) fn poll(&mut self, control: &mut ControlConnection) -> anyhow::Result<Vec<(u64, String)>> {
         let request = commands::Trace { client: self.client.clone(), topic: self.topic.clone(), trace: self.number };
-        let TraceOutput { trace, mut lines, left_out, similar } = control.call(&request)?;
+        let TraceOutput { trace, mut lines, skipped, similar } = control.call(&request)?;
         let mut add_note = |text| lines.push((units::now_unix_ms(), text));
         if self.number.replace(trace).is_none() {
             add_note(format!("     tracing {}", self.client));
         }
-        if left_out > 0 {
-            add_note(format!("     {} skipped", units::count_of(left_out, "line")));
+        if skipped > 0 {
+            add_note(format!("     {} skipped", units::count_of(skipped, "line")));
         }
         if !similar.is_empty() && similar != self.similar {
             add_note(format!("     no messages on this topic yet; similar topics: {similar:?}"));

@@ -106,10 +106,10 @@ pub(crate) fn remove(path: &Path, user: &str) -> anyhow::Result<()> {
 /// Replaces the plain passwords in a file with their hashes.
 pub(crate) fn hash_plain(path: &Path, hashing: &HashArgs) -> anyhow::Result<()> {
     let kind = hashing.kind()?;
-    let made = passwords::hash_plain(&file::read(path)?, |password| {
+    let hashed = passwords::hash_plain(&file::read(path)?, |password| {
         hash(kind, password).map_err(|error| HashError::Failed(error.to_string()))
     });
-    let (after, count) = made.with_context(|| file::at(path))?;
+    let (after, count) = hashed.with_context(|| file::at(path))?;
     if count == 0 {
         println!("0 passwords hashed");
         return Ok(());

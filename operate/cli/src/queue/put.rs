@@ -94,7 +94,7 @@ pub(super) fn run(put: &PutArgs) -> anyhow::Result<()> {
     let topic = format!("$queue/{}", put.name);
     let mut putting = QueuePublisher { client, topic, properties, sent: 0 };
     let result = send(put, &mut putting).and_then(|()| putting.client.await_acks());
-    let taken = putting.sent - putting.client.underway();
+    let taken = putting.sent - putting.client.pending_publishes();
     if let Err(error) = result {
         let before = if putting.sent > 1 { format!(" ({taken} already accepted)") } else { String::new() };
         return Err(error.context(format!("failed to add message to queue {:?}{before}", put.name)));

@@ -302,10 +302,10 @@ fn warn_about_missing_data(restored: &RestoreSummary) {
         let nodes = restored.missing_nodes.join(", ");
         report::warning(format!("backup has no data from {nodes}; messages stored only there were not restored"));
     }
-    if restored.left_out > 0 {
+    if restored.skipped > 0 {
         report::warning(format!(
             "backup is missing {} due to corruption in the original store",
-            count_of(restored.left_out, "record")
+            count_of(restored.skipped, "record")
         ));
     }
 }

@@ -41,12 +41,12 @@ pub(super) fn run(destructive: DestructiveArgs<StateArgs>) -> anyhow::Result<()>
         });
     }
     show(&args.target, &GetState { rule, node }, |state| {
-        format!("{}{}{}", entries(state), left_out(state), missing_nodes(&state.missing))
+        format!("{}{}{}", entries(state), skipped(state), missing_nodes(&state.missing))
     })
 }
 
-fn left_out(state: &StateEntries) -> String {
-    match state.left_out {
+fn skipped(state: &StateEntries) -> String {
+    match state.skipped {
         0 => String::new(),
         count => format!("entries omitted (response size limit): {count}\n"),
     }
@@ -56,7 +56,7 @@ fn entries(state: &StateEntries) -> String {
     if state.other_nodes.values().any(|entries| !entries.is_empty()) {
         return entries_by_node(state);
     }
-    if state.entries.is_empty() && state.left_out == 0 {
+    if state.entries.is_empty() && state.skipped == 0 {
         return "no stored state\n".to_owned();
     }
     let mut table = TextTable::new(&[("KEY", Align::Left), ("VALUE", Align::Left)]);
@@ -86,7 +86,7 @@ mod tests {
     fn oversized_entry_is_reported_as_omitted() {
         let state = serde_json::from_value(json!({"entries": {}, "left_out": 1, "bytes": 9})).unwrap();
         assert!(!entries(&state).contains("no stored state"));
-        assert_eq!(left_out(&state), "entries omitted (response size limit): 1\n");
+        assert_eq!(skipped(&state), "entries omitted (response size limit): 1\n");
     }
 
     #[test]

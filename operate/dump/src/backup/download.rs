@@ -30,7 +30,7 @@ pub(super) struct BackupDownload {
     present: usize,
     /// Offset of the next chunk in that part.
     offset: u64,
-    left_out: u64,
+    skipped: u64,
     kept_at: Instant,
 }
 
@@ -50,7 +50,7 @@ impl BackupDownload {
                 missing: Vec::new(),
                 present: 0,
                 offset: 0,
-                left_out: 0,
+                skipped: 0,
                 kept_at: Instant::now(),
             };
             download.take_images().await?;
@@ -90,14 +90,14 @@ impl BackupDownload {
         let bytes_of = |nodes: usize| self.nodes.iter().take(nodes).map(|(_, bytes)| bytes).sum::<u64>();
         let total_bytes = bytes_of(usize::MAX);
         let read_bytes = bytes_of(self.present) + chunk.read_bytes;
-        self.left_out += chunk.left_out;
+        self.skipped += chunk.skipped;
         self.offset += chunk.data.0.len() as u64;
         if chunk.is_last {
             self.present += 1;
             self.offset = 0;
         }
         let is_last = self.present == self.nodes.len();
-        Ok(Chunk { data: chunk.data, is_last, read_bytes, total_bytes, left_out: self.left_out })
+        Ok(Chunk { data: chunk.data, is_last, read_bytes, total_bytes, skipped: self.skipped })
     }
 
     async fn take_images(&mut self) -> Result<(), CommandError> {
@@ -155,7 +155,7 @@ impl BackupDownload {
         let call =
             self.call(BackupStep::Read { offset: self.offset, with_secrets: self.with_secrets, header, configuration });
         let reply = if node == self.parts.console.node_name() {
-            Arc::clone(&self.parts).carry_out(call).await?
+            Arc::clone(&self.parts).perform(call).await?
         } else {
             self.call_with_retries(node, &call).await?
         };

@@ -77,7 +77,8 @@ pub struct Chunk {
     /// Estimated total size of the stores in bytes. This differs from the size of the backup file.
     pub total_bytes: u64,
     /// Number of corrupt records omitted from the file so far.
-    pub left_out: u64,
+    #[serde(rename = "left_out")]
+    pub skipped: u64,
 }
 
 impl Chunk {

@@ -82,7 +82,7 @@ impl Call for PartCall {
     type Reply = Result<PartReply, Diagnostic>;
 
     async fn answer(self, parts: &Arc<BackupParts>) -> Option<Self::Reply> {
-        Some(Arc::clone(parts).carry_out(self).await)
+        Some(Arc::clone(parts).perform(self).await)
     }
 }
 
@@ -118,10 +118,7 @@ impl BackupParts {
         Self { console, redact, running: BackupSlots::default() }
     }
 
-    pub(super) async fn carry_out(
-        self: Arc<Self>,
-        PartCall { backup, step }: PartCall,
-    ) -> Result<PartReply, Diagnostic> {
+    pub(super) async fn perform(self: Arc<Self>, PartCall { backup, step }: PartCall) -> Result<PartReply, Diagnostic> {
         match step {
             BackupStep::Sync => with_disk_timeout(self.sync()).await.map(|()| PartReply::Done),
             BackupStep::TakeImage { nodes } if !nodes.contains(&self.console.node_name()) => Ok(PartReply::NoImage),
@@ -197,10 +194,10 @@ impl BackupPart {
         // The dump mistakes an abandoned image for a corrupt store, so report the image's error first.
         self.handle.check().map_err(|error| error.to_string())?;
         let outcome = outcome.transpose().map_err(|error| error.to_string())?;
-        let left_out = outcome.transpose().map_err(Diagnostic::from)?.unwrap_or(0);
+        let skipped = outcome.transpose().map_err(Diagnostic::from)?.unwrap_or(0);
         let has_progress = is_last || !data.is_empty();
         let (read_bytes, total_bytes) = self.handle.progress();
-        let chunk = Chunk { data: Base64(data.into()), is_last, read_bytes, total_bytes, left_out };
+        let chunk = Chunk { data: Base64(data.into()), is_last, read_bytes, total_bytes, skipped };
         if has_progress {
             dumping.last = Some((offset, chunk.clone()));
         }
@@ -219,7 +216,7 @@ fn write_dump(mut image: Image, terms: DumpOptions<'_>, sender: mpsc::Sender<Vec
     let mut out = MaybeCompressed::new(ChunkWriter(sender), true);
     let dumped = dump::write(&mut image, terms, &mut out, &mut |_| {})?;
     out.finish().map_err(DumpError::Write)?;
-    Ok(dumped.left_out)
+    Ok(dumped.skipped)
 }
 
 /// A writer that blocks while the reader is behind.

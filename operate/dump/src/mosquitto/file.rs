@@ -249,7 +249,7 @@ fn add_properties<'f>(all: &mut DumpedProperties<'f>, encoded: &'f [u8]) -> Chun
     let mut result = Ok(());
     while !rest.0.is_empty() {
         let property = rest.property().map_err(|_| INVALID)?;
-        match properties::Properties::of_message(property).map(DumpedProperties::of) {
+        match properties::Properties::from_stored(property).map(DumpedProperties::of) {
             Ok(one) => all.extend(one),
             Err(_) if matches!(property[0], SUBSCRIPTION_IDENTIFIER | 0x18 | 0x23) => {} // never forwarded
             Err(_) => result = Err(INVALID),

@@ -15,7 +15,7 @@ use std::{
 };
 
 use primer_broker::schema::SubscriptionRecord;
-use primer_core::{limits::PRIORITY_DEFAULT, queue::name::OF_BRIDGES};
+use primer_core::{limits::PRIORITY_DEFAULT, queue::name::BRIDGE_PREFIX};
 
 pub use self::file::DatabaseError;
 use self::file::{DeliveryPhase, MosquittoDatabase, MosquittoDelivery};
@@ -108,7 +108,7 @@ pub fn convert_mosquitto<'b>(
     converted.outboxes.retain(|_, count| *count > 0);
     for (bridge, count) in &converted.outboxes {
         writer.queue(DumpedQueue {
-            name: format!("{OF_BRIDGES}{bridge}"),
+            name: format!("{BRIDGE_PREFIX}{bridge}"),
             next: *count as u64,
             ..DumpedQueue::default()
         });
@@ -256,7 +256,7 @@ fn outbox_destination(
     now_unix_s: u64,
 ) -> DumpDestination {
     DumpDestination::Queue(QueuePlacement {
-        name: format!("{OF_BRIDGES}{bridge}"),
+        name: format!("{BRIDGE_PREFIX}{bridge}"),
         position: position as u64,
         priority: PRIORITY_DEFAULT,
         published_unix_ms: now_unix_s * 1000,

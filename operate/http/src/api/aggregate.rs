@@ -51,9 +51,9 @@ impl ScopeParam {
 }
 
 impl<T> ClusterResponse<Page<T>> {
-    /// Like [`Paging::of_listing`], but keeps the missing nodes.
-    pub(super) fn of_listing<R: Into<T>>(paging: Paging, mut listing: Listing<R>) -> Self {
-        Self { missing: std::mem::take(&mut listing.missing), body: paging.of_listing(listing) }
+    /// Like [`Paging::page_from_listing`], but keeps the missing nodes.
+    pub(super) fn from_listing<R: Into<T>>(paging: Paging, mut listing: Listing<R>) -> Self {
+        Self { missing: std::mem::take(&mut listing.missing), body: paging.page_from_listing(listing) }
     }
 }
 

@@ -80,7 +80,7 @@ fn check_role(caller: &HttpCaller, kind: BanKind) -> Result<(), ApiError> {
 )]
 async fn list_bans(app: AppState, paging: Query<Paging>) -> ApiResult<Page<Banned>> {
     let request = ListActiveBans { skip: Some(paging.skip()), limit: Some(paging.limit()) };
-    Ok(Json(paging.of_listing(app.list(request).await?)))
+    Ok(Json(paging.page_from_listing(app.list(request).await?)))
 }
 
 /// Bans and disconnects a client, user or IP address on all nodes. Operators can only ban by `clientid`.

@@ -59,7 +59,7 @@ struct LastFrame {
 #[derive(Default)]
 struct LiveFrame {
     uptime_ms: u64,
-    made: Option<Instant>,
+    created_at: Option<Instant>,
     stats: String,
     flows: Vec<Flow>,
     /// Flows without and with payloads.
@@ -81,7 +81,7 @@ impl LastFrame {
     async fn latest(&self, app: &App) -> Arc<LiveFrame> {
         let mut last = self.frame.lock().await;
         // A slow node can delay a frame for seconds. Viewers that waited for it must not trigger another request.
-        if last.made.is_some_and(|made| made.elapsed() < FRESH) {
+        if last.created_at.is_some_and(|created_at| created_at.elapsed() < FRESH) {
             return Arc::clone(&last);
         }
         let uptime_ms = app.inspector.overview_ms().await;
@@ -111,7 +111,7 @@ impl LiveFrame {
         let stats = fitted(page, |page| {
             page.clients.pop().is_some() || page.queues.pop().is_some() || page.alarms.pop().is_some()
         });
-        Self { uptime_ms, made: Some(Instant::now()), stats, flows, ..Self::default() }
+        Self { uptime_ms, created_at: Some(Instant::now()), stats, flows, ..Self::default() }
     }
 
     fn flows(&self, has_payloads: bool) -> &str {
@@ -174,7 +174,7 @@ impl LiveView {
             let traced = trace(&self.app, client, Some(*number)).await.ok()?.0;
             let shrink = |traced: &mut TraceOutput| {
                 let cut = traced.lines.drain(traced.lines.len() * 2 / 3..).count();
-                traced.left_out += cut as u64;
+                traced.skipped += cut as u64;
                 cut > 0
             };
             events.push(event("trace", &fitted(traced, shrink)));

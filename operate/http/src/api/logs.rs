@@ -241,7 +241,7 @@ async fn export_records(
             csv: CsvExport::default(),
         })
     };
-    let exporting = open.await.map_err(ApiError::of_node)?;
+    let exporting = open.await.map_err(ApiError::from_node_error)?;
     let chunks = futures_util::stream::try_unfold((exporting, place), |(mut exporting, place)| async move {
         let chunk = exporting.next_chunk().await?;
         Ok::<_, LogError>((!chunk.is_empty()).then_some((chunk, (exporting, place))))

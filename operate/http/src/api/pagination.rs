@@ -60,7 +60,7 @@ impl Paging {
     }
 
     /// Converts the response of a command that was asked for the rows of this page.
-    pub(super) fn of_listing<R: Into<T>, T>(self, listing: Listing<R>) -> Page<T> {
+    pub(super) fn page_from_listing<R: Into<T>, T>(self, listing: Listing<R>) -> Page<T> {
         self.page(listing.rows.into_iter().map(Into::into).collect(), listing.count)
     }
 

@@ -145,7 +145,7 @@ impl Publish {
 
 impl From<ConsolePublishError> for ApiError {
     fn from(error: ConsolePublishError) -> Self {
-        Self::of_node(error)
+        Self::from_node_error(error)
     }
 }
 

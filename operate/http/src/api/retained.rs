@@ -74,7 +74,7 @@ async fn list_retained(
         skip: Some(paging.skip()),
         limit: Some(paging.limit()),
     };
-    Ok(Json(paging.of_listing(app.list(request).await?)))
+    Ok(Json(paging.page_from_listing(app.list(request).await?)))
 }
 
 /// Returns a retained message.

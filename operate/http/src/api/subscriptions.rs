@@ -89,7 +89,7 @@ async fn list_subscriptions(
     let SubscriptionFilter { clientid: client, qos, share_group, topic, match_topic } = filter.0;
     let (node, skip, limit) = (scope.0.node, Some(paging.skip()), Some(paging.limit()));
     let request = ListSubscriptions { client, qos, share_group, topic, match_topic, node, skip, limit };
-    Ok(ClusterResponse::of_listing(*paging, app.list(request).await?))
+    Ok(ClusterResponse::from_listing(*paging, app.list(request).await?))
 }
 
 /// Lists up to 1,000 of a client's subscriptions.
@@ -201,7 +201,7 @@ async fn list_topics(
 ) -> ClusterAnswer<Page<Route>> {
     let (skip, limit) = (Some(paging.skip()), Some(paging.limit()));
     let request = ListSubscribedTopics { topic: query.0.topic, node: scope.0.node, skip, limit };
-    Ok(ClusterResponse::of_listing(*paging, app.list(request).await?))
+    Ok(ClusterResponse::from_listing(*paging, app.list(request).await?))
 }
 
 /// Lists the nodes that have subscribers for a topic filter.

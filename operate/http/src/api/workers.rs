@@ -17,7 +17,7 @@ use primer_core::{
     properties::{MessageProperty, PropertyIter},
     queue::{
         Verdict,
-        name::{GROUP_OF_RULE, is_for_operators},
+        name::{RULE_GROUP_PREFIX, is_for_operators},
     },
     shares::TenantId,
 };
@@ -102,9 +102,9 @@ struct LeaseExtension {
 impl PullRequest {
     fn group(&self) -> Result<&str, ApiError> {
         let group = self.group.as_deref().unwrap_or(DEFAULT_GROUP);
-        if group.starts_with(GROUP_OF_RULE) {
+        if group.starts_with(RULE_GROUP_PREFIX) {
             return Err(ApiError::bad(format!("group name {group:?} is reserved for rules"))
-                .with_hint(format!("choose a name that does not start with {GROUP_OF_RULE:?}")));
+                .with_hint(format!("choose a name that does not start with {RULE_GROUP_PREFIX:?}")));
         }
         Ok(group)
     }
@@ -155,7 +155,7 @@ impl PulledMessage {
         }
     }
 
-    fn of_queue(delivery: Delivery) -> (Self, Lease) {
+    fn from_queue(delivery: Delivery) -> (Self, Lease) {
         let shown = Self {
             position: delivery.position().0,
             time_unix_ms: delivery.time_unix_ms(),
@@ -166,7 +166,7 @@ impl PulledMessage {
         (shown, delivery.into())
     }
 
-    fn of_log(delivery: LogDelivery) -> (Self, Lease) {
+    fn from_log(delivery: LogDelivery) -> (Self, Lease) {
         let shown = Self {
             position: delivery.offset,
             time_unix_ms: unix_ms_of(delivery.time),
@@ -198,10 +198,10 @@ async fn pull_messages(
         caller.require(Role::Operator)?;
     }
     let messages_max = request.max()? as usize;
-    let queue = app.console.node().queue(&name).map_err(ApiError::of_node)?;
-    let group = queue.backend().group_for(request.group()?, tenant_of(&caller)).map_err(ApiError::of_node)?;
-    let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::of_node)?;
-    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_queue), queue.definition().lease)
+    let queue = app.console.node().queue(&name).map_err(ApiError::from_node_error)?;
+    let group = queue.backend().group_for(request.group()?, tenant_of(&caller)).map_err(ApiError::from_node_error)?;
+    let deliveries = group.pull(messages_max, wait).await.map_err(ApiError::from_node_error)?;
+    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::from_queue), queue.definition().lease)
 }
 
 /// Pulls records from a log for a consumer group. A record is redelivered unless it is settled before its lease
@@ -218,23 +218,23 @@ async fn pull_records(
 ) -> ApiResult<Pulled> {
     let request: PullRequest = parsed(&body)?;
     let (wait, _place) = request.wait(&app)?;
-    let log = app.console.node().log(&name).map_err(ApiError::of_node)?;
-    let log = log.filtered(request.topic.as_deref().unwrap_or("#")).map_err(ApiError::of_node)?;
-    let lease = log.info().await.map_err(ApiError::of_node)?.definition.lease.or(Some(ConsumeOptions::LEASE));
+    let log = app.console.node().log(&name).map_err(ApiError::from_node_error)?;
+    let log = log.filtered(request.topic.as_deref().unwrap_or("#")).map_err(ApiError::from_node_error)?;
+    let lease = log.info().await.map_err(ApiError::from_node_error)?.definition.lease.or(Some(ConsumeOptions::LEASE));
     let options = ConsumeOptions { lease, tenant: tenant_of(&caller), ..ConsumeOptions::prefetch(request.max()?) };
-    let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::of_node)?;
+    let mut consumer = log.group(request.group()?).consume_with(options).map_err(ApiError::from_node_error)?;
     // Records come from the log's head, so even a non-waiting pull needs time to query it.
     let deliveries =
         timeout(wait.max(PULL_WAIT), consumer.next_batch(request.max()? as usize)).await.unwrap_or_default();
     if let Some(error) = consumer.error().filter(|_| deliveries.is_empty()) {
-        return Err(ApiError::of_node(error.clone()));
+        return Err(ApiError::from_node_error(error.clone()));
     }
-    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::of_log), lease)
+    lend(&app, &caller, deliveries.into_iter().map(PulledMessage::from_log), lease)
 }
 
 /// Returns the tenant in whose share of the groups a new group counts.
 fn tenant_of(caller: &HttpCaller) -> TenantId {
-    TenantId::of_user(Some(&caller.actor.name))
+    TenantId::for_user(Some(&caller.actor.name))
 }
 
 /// Parses a body whose fields are all optional, so that the body itself is.

@@ -36,16 +36,16 @@ pub(crate) enum AuthMethod {
 impl HttpCaller {
     pub(crate) async fn of(app: &Arc<App>, headers: &HeaderMap, peer: SocketAddr) -> Result<Self, ApiError> {
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.split_once(' '));
-        let by_cookie = || cookies(headers).find_map(|token| Self::of_token(app, token, peer, AuthMethod::Cookie));
+        let by_cookie = || cookies(headers).find_map(|token| Self::from_token(app, token, peer, AuthMethod::Cookie));
         let (caller, code, message, hint) = match given {
             Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => (
-                Self::of_token(app, token, peer, AuthMethod::Bearer),
+                Self::from_token(app, token, peer, AuthMethod::Bearer),
                 "BAD_TOKEN",
                 "invalid or expired token",
                 "sign in again",
             ),
             Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => (
-                Self::of_key(app, pair, peer, is_browser(headers)).await,
+                Self::from_key(app, pair, peer, is_browser(headers)).await,
                 "BAD_API_KEY_OR_SECRET",
                 "invalid API key or secret",
                 "create a key with `primer key create NAME`",
@@ -89,7 +89,7 @@ impl HttpCaller {
         self.role.includes(Role::Operator)
     }
 
-    fn of_token(app: &Arc<App>, token: &str, peer: SocketAddr, proof: fn(String) -> AuthMethod) -> Option<Self> {
+    fn from_token(app: &Arc<App>, token: &str, peer: SocketAddr, proof: fn(String) -> AuthMethod) -> Option<Self> {
         let TokenHolder { name, role, credential } = app.sessions.touch(token)?;
         let actor = Actor { name, peer };
         let holder = actor.clone();
@@ -99,7 +99,7 @@ impl HttpCaller {
         credential.holds().then(|| Self { actor, role, proof: proof(token.to_owned()), credential })
     }
 
-    async fn of_key(app: &Arc<App>, pair: &str, peer: SocketAddr, is_browser: bool) -> Option<Self> {
+    async fn from_key(app: &Arc<App>, pair: &str, peer: SocketAddr, is_browser: bool) -> Option<Self> {
         let pair = String::from_utf8(BASE64_STANDARD.decode(pair).ok()?).ok()?;
         let (name, secret) = pair.split_once(':')?;
         let actor = Actor { name: name.into(), peer };
@@ -110,14 +110,14 @@ impl HttpCaller {
             }
             return None;
         };
-        let is_right = digest(secret) == key.sha256;
-        if is_right {
+        let is_correct = digest(secret) == key.sha256;
+        if is_correct {
             app.console.record_sign_in(&actor, "signed in with an API key");
         } else {
             app.console.note_refusal(&actor, "invalid API key secret");
         }
         if key.is_from_file {
-            app.web_listener.throttle(&actor, secret, is_right).await;
+            app.web_listener.throttle(&actor, secret, is_correct).await;
         }
         let role = key.role;
         let holder = actor.clone();
@@ -127,7 +127,7 @@ impl HttpCaller {
             present.as_ref() == Some(&key) && app.web_listener.admits(&holder)
         });
         let credential = stored.and(is_current);
-        (is_right && credential.holds()).then_some(Self { actor, role, proof: AuthMethod::Key, credential })
+        (is_correct && credential.holds()).then_some(Self { actor, role, proof: AuthMethod::Key, credential })
     }
 }
 

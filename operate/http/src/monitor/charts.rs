@@ -193,7 +193,7 @@ mod tests {
     fn run(charts: &mut Charts, from_unix_ms: u64, frames: u64) -> u64 {
         for at in 1..=frames {
             let uptime_ms = charts.uptime_ms + FINE_MS;
-            let reading = ChartReading::of_rule("a", [uptime_ms / 1_000, 0, 0]);
+            let reading = ChartReading::for_rule("a", [uptime_ms / 1_000, 0, 0]);
             charts.add(from_unix_ms + at * FINE_MS, uptime_ms, [reading].into_iter());
         }
         from_unix_ms + frames * FINE_MS

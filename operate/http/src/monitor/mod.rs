@@ -114,12 +114,12 @@ impl Monitor {
             self.history.lock().set_alarms(now.unix_ms, alarms);
             if started >= due {
                 due = started + INTERVAL;
-                let readings = [ChartReading::of_node(&sums.clone().without_copies())]
+                let readings = [ChartReading::for_node(&sums.clone().without_copies())]
                     .into_iter()
-                    .chain(now.queues.iter().map(|queue| ChartReading::of_queue(console, now.unix_ms, queue)))
-                    .chain(log_infos.iter().filter_map(ChartReading::of_log))
-                    .chain(bridges.bridges.iter().map(|bridge| ChartReading::of_bridge(console, bridge)))
-                    .chain(rules.iter().map(|(id, rule)| ChartReading::of_rule(id, rule_totals(&rule.stats))));
+                    .chain(now.queues.iter().map(|queue| ChartReading::for_queue(console, now.unix_ms, queue)))
+                    .chain(log_infos.iter().filter_map(ChartReading::for_log))
+                    .chain(bridges.bridges.iter().map(|bridge| ChartReading::for_bridge(console, bridge)))
+                    .chain(rules.iter().map(|(id, rule)| ChartReading::for_rule(id, rule_totals(&rule.stats))));
                 self.charts.lock().add(now.unix_ms, now.uptime.as_millis() as u64, readings);
                 self.history.lock().add(&now, rules.into_iter().map(|(id, rule)| (id, rule.stats.calls)));
                 now.queues.retain(|queue| queue.messages > 0);

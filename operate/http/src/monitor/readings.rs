@@ -85,12 +85,12 @@ impl ChartReading {
         Self { key: subject.key(name), totals, epoch: 0, levels, is_reported: true }
     }
 
-    pub(super) fn of_node(now: &SysSnapshot) -> Self {
+    pub(super) fn for_node(now: &SysSnapshot) -> Self {
         let totals = [now.publishes_received, now.publishes_sent, now.dropped()];
         Self::new(Subject::Node, "", totals, [now.sessions, now.connected, now.subscriptions])
     }
 
-    pub(super) fn of_queue(console: &Console, unix_ms: u64, queue: &QueueInfo) -> Self {
+    pub(super) fn for_queue(console: &Console, unix_ms: u64, queue: &QueueInfo) -> Self {
         let counts = &queue.counts;
         let dropped = counts.refused + counts.expired + counts.trimmed + counts.evicted + counts.lost;
         let leased = queue.groups.iter().map(|group| group.stats.leased as u64).sum();
@@ -103,14 +103,14 @@ impl ChartReading {
     }
 
     /// Returns `None` unless this node is an up-to-date replica.
-    pub(super) fn of_log(log: &LogInfo) -> Option<Self> {
+    pub(super) fn for_log(log: &LogInfo) -> Option<Self> {
         let lag = log.groups.iter().map(|group| group.lag).max().unwrap_or(0);
         let reading = Self::new(Subject::Log, &log.name, [log.next_offset, 0, 0], [log.messages, lag, 0]);
         // Offsets continue across restarts. They only jump when the upper half of the epoch changes, on `force-close`.
         log.is_current.then(|| Self { epoch: (log.epoch >> 32) + 1, ..reading })
     }
 
-    pub(super) fn of_bridge(console: &Console, bridge: &BridgeStatus) -> Self {
+    pub(super) fn for_bridge(console: &Console, bridge: &BridgeStatus) -> Self {
         let counters = &bridge.counters;
         let refused = counters.refused.values().chain(counters.refused_here.values()).sum();
         // All nodes see the outbox.
@@ -122,7 +122,7 @@ impl ChartReading {
     }
 
     /// `totals` holds the number of calls, outputs and failed calls.
-    pub(super) fn of_rule(id: &str, totals: [u64; 3]) -> Self {
+    pub(super) fn for_rule(id: &str, totals: [u64; 3]) -> Self {
         Self::new(Subject::Rule, id, totals, [0; 3])
     }
 }

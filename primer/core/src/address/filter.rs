@@ -127,7 +127,7 @@ impl<'a> FilterAddress<'a> {
             is_explicit,
             keeps_topic: dialect == FilterDialect::Emqx && !is_explicit,
         };
-        let is_rule_group = group.is_some_and(|group| group.starts_with(name::GROUP_OF_RULE));
+        let is_rule_group = group.is_some_and(|group| group.starts_with(name::RULE_GROUP_PREFIX));
         let parsed = match Address::of(address) {
             Address::Log(_) | Address::Queue(_) if is_rule_group => {
                 Err("group names that start with \"rule.\" are reserved for rules")

@@ -11,7 +11,7 @@ struct Letter {
     cost: usize,
     expires_at_ms: u64,
     is_written: Rc<Cell<bool>>,
-    is_void: Rc<Cell<bool>>,
+    is_rejected_by_store: Rc<Cell<bool>>,
 }
 
 impl PartialEq for Letter {
@@ -30,8 +30,8 @@ impl BacklogItem for Letter {
     fn is_durable(&self) -> bool {
         true
     }
-    fn is_void(&self) -> bool {
-        self.is_void.get()
+    fn is_rejected_by_store(&self) -> bool {
+        self.is_rejected_by_store.get()
     }
     fn stub(&self) -> Option<(u64, u32)> {
         self.is_written.get().then_some((self.id, 1))
@@ -39,7 +39,7 @@ impl BacklogItem for Letter {
 }
 
 fn letter(id: u64, cost: usize, expires_at_ms: u64) -> Letter {
-    Letter { id, cost, expires_at_ms, is_written: Rc::default(), is_void: Rc::default() }
+    Letter { id, cost, expires_at_ms, is_written: Rc::default(), is_rejected_by_store: Rc::default() }
 }
 
 fn written(id: u64) -> Letter {
@@ -99,7 +99,7 @@ fn page_out_drops_messages_rejected_by_store() {
     for letter in [written(0), refused.clone(), written(2)] {
         let _accepted = queue.push(0, letter).unwrap();
     }
-    refused.is_void.set(true);
+    refused.is_rejected_by_store.set(true);
     queue.memory_mut().page_out();
     assert_eq!((queue.len(), queue.bytes(), queue.storage().next_to_load().count()), (2, 2, 2));
 }
@@ -189,10 +189,10 @@ proptest! {
                     letter.is_written.set(true);
                 }),
                 Act::Chill => queue.memory_mut().page_out(),
-                Act::Load(is_sound) => {
+                Act::Load(is_intact) => {
                     let next = queue.storage().next_to_load().next();
                     if let Some(stub) = next {
-                        if is_sound {
+                        if is_intact {
                             let loaded = pushed[usize::try_from(stub.reference).unwrap()].clone();
                             queue.storage().handle_loaded(stub.position, loaded);
                         } else {

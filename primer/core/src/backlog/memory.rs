@@ -16,8 +16,9 @@ impl<T: BacklogItem> BacklogMemoryView<'_, T> {
     /// rejected.
     pub fn page_out(self) {
         let backlog = self.backlog;
-        let is_stored =
-            |entry: &BacklogEntry<T>| entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_void());
+        let is_stored = |entry: &BacklogEntry<T>| {
+            entry.item.as_ref().is_some_and(|item| item.stub().is_some() || item.is_rejected_by_store())
+        };
         let leased = backlog.leased_entries;
         let Some(first) = backlog.entries.get(leased).or_else(|| backlog.cold.as_ref()?.fresh.front()) else {
             return;

@@ -1,6 +1,6 @@
 //! The verdicts that end a delivery, and a message's delivery history within one group.
 
-use crate::{backoff::Backoff, limits::EXCUSES_MAX};
+use crate::{backoff::Backoff, limits::UNCOUNTED_DELIVERIES_MAX};
 
 /// How a delivery ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,7 +65,7 @@ impl Attempts {
     /// message whose failures always look harmless would be redelivered forever.
     #[must_use]
     pub const fn exceeds_unanswered_limit(self) -> bool {
-        self.unanswered >= EXCUSES_MAX
+        self.unanswered >= UNCOUNTED_DELIVERIES_MAX
     }
 
     /// Returns true if the message has reached the limit on failed deliveries. A limit of 0 means unlimited.

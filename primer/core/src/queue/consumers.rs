@@ -102,7 +102,7 @@ impl<T: QueueItem> ConsumersView<'_, T> {
     /// [`poll_loads`](super::StorageView::poll_loads) returns any, load them and pull again.
     pub fn pull(&mut self, now_ms: u64, group: GroupId, consumer: ConsumerId, messages_max: u32) {
         let Some(known) = self.queue.tracker.groups.get_mut(usize::from(group.0)) else { return };
-        known.with_window(consumer, |window| window.hear(now_ms, |_| true));
+        known.with_window(consumer, |window| window.record_activity(now_ms, |_| true));
         let Some(window) = known.consumer(consumer).map(|known| &known.window) else { return };
         let credit = window.credit();
         let messages = window.len().saturating_add(messages_max);

@@ -186,7 +186,7 @@ impl<T: QueueItem> DispatchPass<'_, T> {
         }
         let mut attempts = attempts;
         let item = match &entry.place {
-            MessageSlot::Hot(item) if !item.is_void() => Some(item.clone()),
+            MessageSlot::Hot(item) if !item.is_rejected_by_store() => Some(item.clone()),
             MessageSlot::Hot(_) => {
                 self.tracker.end(position, EndReason::Void);
                 return Deliverability::Not;

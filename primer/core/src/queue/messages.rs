@@ -282,7 +282,7 @@ impl<T: QueueItem> Messages<T> {
 
 /// Watermarks and per-user shares.
 impl<T: QueueItem> Messages<T> {
-    pub(super) fn has_room(&self, terms: &QueueTerms, cost: usize) -> bool {
+    pub(super) fn has_capacity(&self, terms: &QueueTerms, cost: usize) -> bool {
         self.len < terms.messages_max && self.bytes + cost as u64 <= terms.bytes_max
     }
 
@@ -310,7 +310,7 @@ impl<T: QueueItem> Messages<T> {
     pub(super) fn record_publisher(&mut self, item: &T) {
         if let Some(user) = item.user().filter(|_| self.tracks_publishers) {
             self.publishers.add(
-                TenantId::of_user(Some(user)),
+                TenantId::for_user(Some(user)),
                 Some(user),
                 &Bitmap::run(self.next, 1),
                 item.cost() as u64,

@@ -15,7 +15,7 @@ use crate::limits::NAME_BYTES_MAX;
 pub const DEAD: &str = "$dead/";
 
 /// Prefix for the dead-letter queues of logs.
-pub const DEAD_OF_LOG: &str = "$dead/$log/";
+pub const LOG_DEAD_LETTER_PREFIX: &str = "$dead/$log/";
 
 /// The queue that holds delayed publishes. Clients and applications cannot use this name.
 pub const DELAYED: &str = "$delayed";
@@ -24,13 +24,13 @@ pub const DELAYED: &str = "$delayed";
 pub const OUTBOX: &str = "$outbox/";
 
 /// Prefix for bridge outboxes.
-pub const OF_BRIDGES: &str = "bridge/";
+pub const BRIDGE_PREFIX: &str = "bridge/";
 
 /// Prefix for the queues in which messages wait for a rule.
-pub const OF_RULES: &str = "rules/";
+pub const RULE_PREFIX: &str = "rules/";
 
 /// Prefix for the groups that rules use to consume from logs and other queues. Clients cannot join these groups.
-pub const GROUP_OF_RULE: &str = "rule.";
+pub const RULE_GROUP_PREFIX: &str = "rule.";
 
 /// The name of the group that consumers join if they do not specify one.
 pub const DEFAULT_GROUP: &str = "default";
@@ -67,7 +67,7 @@ pub enum NameError {
 /// # Errors
 /// Returns a [`NameError`] if the name is invalid; see the module documentation.
 pub fn check(name: &str) -> Result<(), NameError> {
-    let plain = name.strip_prefix(DEAD_OF_LOG).or_else(|| name.strip_prefix(DEAD)).unwrap_or(name);
+    let plain = name.strip_prefix(LOG_DEAD_LETTER_PREFIX).or_else(|| name.strip_prefix(DEAD)).unwrap_or(name);
     if plain.starts_with(DEAD) {
         return Err(NameError::DeadOfDead);
     }
@@ -156,7 +156,7 @@ pub fn is_internal(name: &str) -> bool {
 #[must_use]
 pub fn is_for_operators(name: &str) -> bool {
     let plain = name.strip_prefix(DEAD).unwrap_or(name);
-    plain.starts_with(OF_BRIDGES) || plain.starts_with(OF_RULES)
+    plain.starts_with(BRIDGE_PREFIX) || plain.starts_with(RULE_PREFIX)
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ impl<T: QueueItem> StorageView<'_, T> {
             .queue
             .tracker
             .messages
-            .positions(|entry| matches!(&entry.place, MessageSlot::Hot(item) if item.is_void()));
+            .positions(|entry| matches!(&entry.place, MessageSlot::Hot(item) if item.is_rejected_by_store()));
         for positions in &void {
             self.queue.tracker.end(positions.first(), EndReason::Void);
         }

@@ -31,7 +31,7 @@ pub(super) struct Letter {
     expires_at_ms: u64,
     key: Option<u64>,
     user: Option<Arc<str>>,
-    is_void: Rc<Cell<bool>>,
+    is_rejected_by_store: Rc<Cell<bool>>,
     /// Reference in the store, once the message has been written.
     reference: Rc<Cell<Option<u64>>>,
 }
@@ -55,8 +55,8 @@ impl QueueItem for Letter {
     fn user(&self) -> Option<&Arc<str>> {
         self.user.as_ref()
     }
-    fn is_void(&self) -> bool {
-        self.is_void.get()
+    fn is_rejected_by_store(&self) -> bool {
+        self.is_rejected_by_store.get()
     }
     fn stub(&self) -> Option<(u64, u32)> {
         Some((self.reference.get()?, 1))
@@ -70,7 +70,7 @@ fn letter(id: u64) -> Letter {
         expires_at_ms: u64::MAX,
         key: None,
         user: None,
-        is_void: Rc::default(),
+        is_rejected_by_store: Rc::default(),
         reference: Rc::default(),
     }
 }

@@ -55,7 +55,7 @@ struct HeldAssignment {
     assignment: Assignment,
     given_ms: u64,
     /// Number of messages in the window right after this delivery.
-    held_then: u32,
+    held_after_delivery: u32,
     /// Deadline to which the consumer extended the lease before its timer started; 0 if it was not extended.
     extended_ms: u64,
 }
@@ -137,7 +137,12 @@ impl DeliveryWindow {
             return false;
         }
         self.fitting = u32::MAX;
-        self.held.push_back(HeldAssignment { assignment, given_ms: now_ms, held_then: self.len() + 1, extended_ms: 0 });
+        self.held.push_back(HeldAssignment {
+            assignment,
+            given_ms: now_ms,
+            held_after_delivery: self.len() + 1,
+            extended_ms: 0,
+        });
         if is_isolated {
             self.pause = Some(PauseReason::Isolating);
         }
@@ -154,7 +159,7 @@ impl DeliveryWindow {
 
     /// Ends a lease with the consumer's verdict. Returns `None` if the lease has already ended.
     pub fn answer(&mut self, now_ms: u64, lease: LeaseId, verdict: Verdict) -> Option<Assignment> {
-        self.hear(now_ms, |overdue| overdue.lease <= lease);
+        self.record_activity(now_ms, |overdue| overdue.lease <= lease);
         let index = self.index_of(lease)?;
         let held = self.held.remove(index)?;
         if matches!(verdict, Verdict::Ack | Verdict::Nack { .. } | Verdict::Reject) {
@@ -170,7 +175,7 @@ impl DeliveryWindow {
     /// Sets a lease to end `lease_ms` from now or, if `None`, no sooner than the default lease time from now. Returns
     /// false if the lease has already ended.
     pub fn extend(&mut self, now_ms: u64, lease: LeaseId, lease_ms: Option<u64>) -> bool {
-        self.hear(now_ms, |_| false);
+        self.record_activity(now_ms, |_| false);
         let Some(index) = self.index_of(lease) else { return false };
         let Some(usual_ms) = self.credit.lease_ms else { return true };
         let until_ms = now_ms.saturating_add(lease_ms.unwrap_or(usual_ms));
@@ -185,7 +190,7 @@ impl DeliveryWindow {
 
     /// Records a sign of life. `has_reached` reports whether the consumer is done with the last message that was taken
     /// back from it. Until then it receives nothing, because new messages would only wait behind those.
-    pub fn hear(&mut self, now_ms: u64, has_reached: impl FnOnce(&Assignment) -> bool) {
+    pub fn record_activity(&mut self, now_ms: u64, has_reached: impl FnOnce(&Assignment) -> bool) {
         let Some(overdue) = &self.overdue else { return };
         self.silences = 0;
         if has_reached(overdue) {
@@ -294,7 +299,8 @@ impl DeliveryWindow {
         }
     }
 
-    /// Adapts the size to the consumer's speed: it processed `held_then` messages in the time since `given_ms`.
+    /// Adapts the size to the consumer's speed: it processed `held_after_delivery` messages in the time since
+    /// `given_ms`.
     fn adapt(&mut self, now_ms: u64, answered: &HeldAssignment) {
         if !self.credit.is_adaptive {
             return;
@@ -303,14 +309,14 @@ impl DeliveryWindow {
         let work_ms = self.credit.lease_ms.map_or(PREFETCH_WORK_MS, |lease_ms| PREFETCH_WORK_MS.min(lease_ms / 2));
         let taken_ms = now_ms.saturating_sub(answered.given_ms).max(1);
         let fitting = |messages: u32| (u64::from(messages) * work_ms + taken_ms / 2) / taken_ms;
-        if fitting(answered.held_then) > u64::from(self.size) {
+        if fitting(answered.held_after_delivery) > u64::from(self.size) {
             // A mostly empty window is no evidence that a larger one would work (RFC 7661).
-            let was_in_use = answered.held_then > self.size / 2;
+            let was_in_use = answered.held_after_delivery > self.size / 2;
             self.size = self.size.saturating_add(u32::from(was_in_use)).min(self.credit.messages).max(1);
         } else {
             // On a high-latency link, the first message of a burst takes as long as the last, even though nothing was
             // ahead of it.
-            let fitting = fitting(answered.held_then.max(self.len() + 1));
+            let fitting = fitting(answered.held_after_delivery.max(self.len() + 1));
             self.size = self.size.min(u32::try_from(fitting).unwrap_or(u32::MAX)).max(1);
         }
     }

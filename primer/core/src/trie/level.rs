@@ -14,8 +14,8 @@ impl TrieLevel {
     pub(super) fn new(text: &str) -> Self {
         let mut bytes = [0; SHORT_BYTES];
         match (u8::try_from(text.len()), bytes.get_mut(..text.len())) {
-            (Ok(length), Some(room)) => {
-                room.copy_from_slice(text.as_bytes());
+            (Ok(length), Some(prefix)) => {
+                prefix.copy_from_slice(text.as_bytes());
                 Self::Short(length, bytes)
             }
             _ => Self::Long(text.as_bytes().into()),

@@ -23,7 +23,7 @@ pub(super) struct TrieNodeId(NonZeroU32);
 impl TrieNodeId {
     pub(super) const ROOT: Self = Self(NonZeroU32::MIN);
 
-    fn of_slot(slot: usize) -> Self {
+    fn from_slot(slot: usize) -> Self {
         let number = u32::try_from(slot).ok().and_then(|slot| slot.checked_add(1)).and_then(NonZeroU32::new);
         Self(number.expect("Trie::insert rejects filters before reaching NODES_MAX nodes"))
     }
@@ -179,7 +179,7 @@ impl<K: Copy + Eq + Hash, V> Nodes<K, V> {
             *self.get_mut(id) = node;
             return id;
         }
-        let id = TrieNodeId::of_slot(self.slots.len());
+        let id = TrieNodeId::from_slot(self.slots.len());
         self.slots.push(node);
         id
     }

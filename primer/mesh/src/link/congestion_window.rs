@@ -20,7 +20,7 @@ pub struct CongestionWindow {
 
 impl CongestionWindow {
     /// Returns how many more bytes may be sent. The last message may overshoot this.
-    pub fn room(&mut self, now_ms: u64) -> usize {
+    pub fn available(&mut self, now_ms: u64) -> usize {
         if self.unanswered == 0 && now_ms >= self.answered_ms + CONGESTION_IDLE_MS {
             self.restart();
         }
@@ -79,7 +79,7 @@ mod tests {
                     window.answer(now_ms, sent_ms, 1_000);
                     arrived += 1;
                 }
-                while window.room(now_ms) > 0 {
+                while window.available(now_ms) > 0 {
                     window.add(now_ms, 1_000);
                     free_ms = now_ms.max(free_ms) + packet_ms;
                     flying.push_back((now_ms, free_ms + trip_ms));

@@ -231,7 +231,7 @@ impl<C: Clone> OutgoingForwards<C> {
     }
 
     /// Returns the numbers of the unanswered messages for share groups.
-    pub fn of_groups(&self) -> Vec<u64> {
+    pub fn unanswered_for_groups(&self) -> Vec<u64> {
         let is_for_group = |(_, parcel): &&(u64, ForwardParcel<C>)| !parcel.audience.groups.is_empty();
         self.waiting.iter().filter(is_for_group).map(|(number, _)| *number).collect()
     }

@@ -120,8 +120,8 @@ impl<A> GroupDispatcher<A> {
         let from_provisional = log.current_provisional(now_ms, group).map(|known| known.progress.clone());
         let from_log = || log.groups.get(group).and_then(|entry| GroupProgress::decode(&**entry).ok());
         let progress = from_provisional.or_else(from_log).unwrap_or_else(|| if_new.clone());
-        let has_room = log.provisional.groups.len() < GROUPS_MAX || log.provisional.has_group(group);
-        if !log.is_provisional(now_ms) || !has_room || progress.is_at_most_once {
+        let has_capacity = log.provisional.groups.len() < GROUPS_MAX || log.provisional.has_group(group);
+        if !log.is_provisional(now_ms) || !has_capacity || progress.is_at_most_once {
             return None;
         }
         // The head may be dispatching all of the log's records on the other side of a partition.
@@ -159,7 +159,7 @@ impl<A> GroupDispatcher<A> {
         let consumer = pull.consumer;
         let wants_records = pull.prefetch > 0;
         self.dispatcher.set_deliveries_max(deliveries_max);
-        self.dispatcher.hear(now_ms, consumer, wants_records.then_some(credit));
+        self.dispatcher.record_activity(now_ms, consumer, wants_records.then_some(credit));
         self.idle_at_ms = now_ms + GROUP_IDLE_MS;
         for verdict in pull.verdicts {
             self.on_verdict(now_ms, verdict);
@@ -248,7 +248,7 @@ impl<A> GroupDispatcher<A> {
         let consumers: Vec<u64> =
             self.waiting.iter().filter(|waiter| waiter.wants_records).map(|waiter| waiter.consumer).collect();
         for consumer in &consumers {
-            self.dispatcher.hear(now_ms, *consumer, None);
+            self.dispatcher.record_activity(now_ms, *consumer, None);
         }
         let (hands, must_commit) = self.dispatcher.dispatch(now_ms, &consumers);
         let is_urgent = must_commit || self.dispatcher.consumers() == 0 || is_flushing;
@@ -303,16 +303,16 @@ impl<A> GroupDispatcher<A> {
 
     /// Returns false once the dispatcher must stop because another one may have started.
     #[must_use]
-    pub fn is_in_charge(&self, log: &LocalLog) -> bool {
+    pub fn is_responsible(&self, log: &LocalLog) -> bool {
         // With no consumers, there is no point in keeping a window of records that retention has removed.
         let is_current = self.dispatcher.consumers() > 0 || log.first == self.first;
-        let is_kept = match &self.store {
+        let is_owner = match &self.store {
             ProgressStore::Log(entry) => log.is_head && log.groups.get(&self.group) == Some(entry),
             ProgressStore::Memory { writer } => {
                 log.provisional.groups.get(&self.group).is_some_and(|known| known.progress.writer == *writer)
             }
         };
-        is_current && is_kept && !log.is_deleted
+        is_current && is_owner && !log.is_deleted
     }
 
     /// Returns true if no consumer has pulled for a while and stopping would not lose any record's delay.
@@ -325,8 +325,8 @@ impl<A> GroupDispatcher<A> {
     /// `lacks_memory`, a dispatcher that already holds records waits.
     #[must_use]
     pub fn wanted(&self, now_ms: u64, log: &LocalLog, lacks_memory: bool) -> Option<RecordSource> {
-        let has_room = self.dispatcher.is_half_empty() && (self.dispatcher.bytes() == 0 || !lacks_memory);
-        let offset = self.dispatcher.wanted().filter(|_| has_room && self.dispatcher.consumers() > 0)?;
+        let has_capacity = self.dispatcher.is_half_empty() && (self.dispatcher.bytes() == 0 || !lacks_memory);
+        let offset = self.dispatcher.wanted().filter(|_| has_capacity && self.dispatcher.consumers() > 0)?;
         if !self.is_provisional() {
             return Some(RecordSource::Log(offset));
         }

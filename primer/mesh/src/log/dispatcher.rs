@@ -171,7 +171,7 @@ impl<T: Clone> RecordDispatcher<T> {
     }
 
     /// Records that a consumer is alive. `credit` is only present on a request for records.
-    pub fn hear(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
+    pub fn record_activity(&mut self, now_ms: u64, consumer: u64, credit: Option<Credit>) {
         let new = || DispatchMember { heard_ms: now_ms, leases: DeliveryWindow::new(Credit::default()) };
         let member = self.members.entry(consumer).or_insert_with(new);
         member.heard_ms = now_ms;
@@ -325,8 +325,8 @@ impl<T: Clone> RecordDispatcher<T> {
         if self.members.is_empty() {
             self.progress.horizon = self.dispatched_below; // the next dispatcher marks no more records than it has to
         }
-        let of_window = self.window.iter().map(|(offset, slot)| (offset, &slot.attempts));
-        let tried = of_window.chain(&self.tried_before).filter(|(_, attempts)| attempts.is_redelivery());
+        let in_window = self.window.iter().map(|(offset, slot)| (offset, &slot.attempts));
+        let tried = in_window.chain(&self.tried_before).filter(|(_, attempts)| attempts.is_redelivery());
         let tried =
             tried.map(|(&offset, &Attempts { failed, unanswered })| RecordAttempts { offset, failed, unanswered });
         GroupProgress {
@@ -390,7 +390,7 @@ impl<T: Clone> RecordDispatcher<T> {
     /// Releases a record from the consumer that is settling it. Returns false if the lease has already ended.
     fn take_back(&mut self, now_ms: u64, consumer: u64, offset: u64, verdict: Verdict) -> bool {
         let Some(member) = self.members.get_mut(&consumer) else { return false };
-        member.leases.hear(now_ms, |overdue| overdue.position == offset);
+        member.leases.record_activity(now_ms, |overdue| overdue.position == offset);
         let holder =
             self.window.get_mut(&offset).and_then(|slot| slot.holder.take_if(|(holder, _)| *holder == consumer));
         holder.and_then(|(_, lease)| member.leases.answer(now_ms, lease, verdict)).is_some()

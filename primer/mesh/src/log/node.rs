@@ -183,7 +183,7 @@ impl LogNode {
             self.view = view;
             for replica in self.replicas.values_mut() {
                 replica.followers.confirmed.clear(); // a replica that has restarted may have lost its watermark
-                replica.sealer.forgive();
+                replica.sealer.reset_failures();
             }
         }
         self.touched.extend(self.replicas.keys());

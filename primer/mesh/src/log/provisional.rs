@@ -299,14 +299,15 @@ impl ProvisionalState {
     }
 
     /// Tags the records of the request at `position` with their outbox positions, if anyone has read the outbox. The
-    /// added bytes are deducted from `room`. Records whose tags don't fit are left untagged and are delivered twice.
-    pub fn mark(&self, key: OutboxKey, position: Position, request: &mut AppendRequest, room: &mut usize) {
+    /// added bytes are deducted from `bytes_left`. Records whose tags don't fit are left untagged and are delivered
+    /// twice.
+    pub fn mark(&self, key: OutboxKey, position: Position, request: &mut AppendRequest, bytes_left: &mut usize) {
         let Some(outbox) = self.known_outbox_number(key) else { return };
         for (offset, submission) in (offset_of(position)..).zip(&mut request.records) {
             let Some(place) = self.place(outbox, offset) else { continue };
             let place = ProvisionalOnly { provisional: Some(place) };
-            let Some(left) = room.checked_sub(place.encoded_len()) else { return };
-            *room = left;
+            let Some(left) = bytes_left.checked_sub(place.encoded_len()) else { return };
+            *bytes_left = left;
             // Concatenated protobuf messages decode as a single message.
             submission.record = [&*submission.record, &place.encode_to_vec()].concat().into();
         }

@@ -713,7 +713,7 @@ impl Sealer {
     }
 
     /// Gives every node another chance after the view has changed.
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn reset_failures(&mut self) {
         self.shunned.clear();
         self.seal.iter_mut().for_each(|seal| seal.asked.clear());
     }

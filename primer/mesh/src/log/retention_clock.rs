@@ -48,7 +48,7 @@ pub struct ClockReading {
     now: SteadyTime,
     leap: Option<ClockLeap>,
     /// True if this reading detected the leap.
-    pub has_leapt: bool,
+    pub has_jumped: bool,
 }
 
 impl RetentionClock {
@@ -86,7 +86,7 @@ impl RetentionClock {
         }
         self.has_changed |= self.history != before;
         let leap = self.history.leap;
-        ClockReading { unix_ms, now, leap, has_leapt: leap.is_some() && leap != before.leap }
+        ClockReading { unix_ms, now, leap, has_jumped: leap.is_some() && leap != before.leap }
     }
 }
 

@@ -34,14 +34,14 @@ pub(super) struct ReplicaSnapshot {
     /// Number of unreachable nodes that may be dispatching.
     pub(super) absent: usize,
     /// True if all nodes in the view agree on the leader and have each other's messages.
-    pub(super) is_in_step: bool,
+    pub(super) is_in_sync: bool,
     pub(super) leader: Leadership,
     /// Position just past the last message.
     pub(super) end: u64,
 }
 
 impl MaybeDelivered {
-    pub(super) fn update(&mut self, now_ms: u64, ReplicaSnapshot { absent, is_in_step, leader, end }: ReplicaSnapshot) {
+    pub(super) fn update(&mut self, now_ms: u64, ReplicaSnapshot { absent, is_in_sync, leader, end }: ReplicaSnapshot) {
         // A node leaves the view after `QUIET_MS` of silence.
         let vacant_at_ms = now_ms + LOST_MS - QUIET_MS;
         let Some(cut) = &mut self.cut else {
@@ -58,7 +58,7 @@ impl MaybeDelivered {
             return;
         }
         let reunited_at = *cut.reunited_at.get_or_insert(end);
-        if !is_in_step {
+        if !is_in_sync {
             return;
         }
         // If the leader and term are the same as before the partition, no other node has dispatched.

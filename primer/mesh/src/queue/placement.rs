@@ -53,7 +53,7 @@ impl Placement {
         let chosen = choose(view, name, copies);
         let keeps_surplus = view.get(view.own).is_some_and(|own| own.is_draining)
             // A node that freed up space by dropping these copies would be chosen again, fill up again, and so on.
-            || choose(&with_room(view), name, copies).contains(&view.own);
+            || choose(&assuming_not_full(view), name, copies).contains(&view.own);
         let was_holder = |node: &NodeId| self.chosen.contains(node) || self.former.contains(node);
         let former = view.others().filter(|node| was_holder(node) && !chosen.contains(node)).collect();
         let stepped_back = self.stepped_back.iter().copied().filter(|node| view.get(*node).is_some()).collect();
@@ -110,7 +110,7 @@ pub(super) fn choose(view: &ClusterView, name: &str, copies: usize) -> Vec<NodeI
 }
 
 /// Returns the view as it would be if the local node were not full.
-fn with_room(view: &ClusterView) -> ClusterView {
+fn assuming_not_full(view: &ClusterView) -> ClusterView {
     let mut view = view.clone();
     let own = view.own;
     view.nodes.iter_mut().filter(|candidate| candidate.node == own).for_each(|own| own.is_full = false);

@@ -39,7 +39,7 @@ pub struct MergeChanges {
     /// Positions of finished messages, by group.
     pub finished: Vec<(String, RangeSet)>,
     /// True if the host should accept the update's messages.
-    pub takes_copies: bool,
+    pub accepts_copies: bool,
 }
 
 /// The host's response when it is asked for a message.
@@ -181,9 +181,9 @@ impl<W> QueueReplica<W> {
     /// before adding a message.
     pub fn record_partition(&mut self, now_ms: u64, absent: usize) {
         if absent > 0 || self.maybe_delivered.is_open() {
-            let is_in_step = self.inspect().is_agreed(now_ms) && !self.inspect().is_behind();
+            let is_in_sync = self.inspect().is_agreed(now_ms) && !self.inspect().is_behind();
             self.maybe_delivered
-                .update(now_ms, ReplicaSnapshot { absent, is_in_step, leader: self.summary.leader, end: self.end });
+                .update(now_ms, ReplicaSnapshot { absent, is_in_sync, leader: self.summary.leader, end: self.end });
         }
     }
 
@@ -358,7 +358,7 @@ impl<W> QueueReplica<W> {
             self.remove_all(&positions);
         }
         let finished = news.done_by.into_iter().map(|(name, done)| (name, self.find(&done))).collect();
-        MergeChanges { gone, removed: news.removed, is_deleted, finished, takes_copies: false }
+        MergeChanges { gone, removed: news.removed, is_deleted, finished, accepts_copies: false }
     }
 
     /// Returns the summary for the host to persist, if it has changed since the last call.
@@ -453,18 +453,18 @@ impl<W> QueueReplica<W> {
         let follows = self.unbroken.remove(&from) == Some(UpdateId { number: id.number.wrapping_sub(1), ..id });
         let is_sender_gone = self.rounds.get(&from).is_none_or(|round| round.writer != writer);
         let in_round = self.continue_round(now_ms, from, writer, update);
-        let Some(takes_copies) = in_round.or(follows.then_some(true)) else { return MergeChanges::default() };
+        let Some(accepts_copies) = in_round.or(follows.then_some(true)) else { return MergeChanges::default() };
         if in_round.is_none() && is_sender_gone {
             // The sender may not have reached any other node with this update, and the current rounds would not forward
             // it.
             self.begin_all_rounds(now_ms);
         }
-        if takes_copies {
+        if accepts_copies {
             self.unbroken.insert(from, id);
         }
         self.placement.set_stepped_back(from, !update.keeps_place);
         self.release_former();
-        let changes = MergeChanges { takes_copies, ..self.merge(&update.summary) };
+        let changes = MergeChanges { accepts_copies, ..self.merge(&update.summary) };
         let is_for_current_queue = update.summary.deleted_cluster_ms == self.summary.deleted_cluster_ms;
         if self.summary.leader.holder() == Some(from) && is_for_current_queue {
             self.take_inventory(update.inventory.as_ref());
@@ -552,7 +552,7 @@ impl<W> QueueReplica<W> {
         let before = round.cursor;
         let mut bytes = 0;
         let mut is_last = false;
-        if round.takes_messages() {
+        if round.accepts_messages() {
             let mut from = before.position;
             let stop = loop {
                 let Some((position, run)) = self.message_ids.runs(from..=u64::MAX).next() else { break None };
@@ -1116,7 +1116,7 @@ mod tests {
 
         (0..).zip(&mut replicas).skip(1).for_each(|(own, replica)| set_view(replica, own, &[1, 2]));
         assert_eq!(exchange_updates(&mut replicas, [1, 2]), []);
-        assert!(replicas[1].handle_update(0, NodeId(0), message_id.writer, &late).takes_copies);
+        assert!(replicas[1].handle_update(0, NodeId(0), message_id.writer, &late).accepts_copies);
         replicas[1].insert(0, message_id);
         assert_eq!(exchange_updates(&mut replicas, [1, 2]), [message_id]);
     }

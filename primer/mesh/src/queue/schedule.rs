@@ -97,10 +97,10 @@ impl RoundRobin {
         self.waiting.insert(queue);
     }
 
-    /// Removes and returns the queue after the one served last, provided that one is waiting and `has_room` returns
+    /// Removes and returns the queue after the one served last, provided that one is waiting and `has_capacity` returns
     /// true.
-    pub fn take_if(&mut self, has_room: impl FnOnce() -> bool) -> Option<u64> {
-        self.served = *self.waiting.range(self.served + 1..).chain(&self.waiting).next().filter(|_| has_room())?;
+    pub fn take_if(&mut self, has_capacity: impl FnOnce() -> bool) -> Option<u64> {
+        self.served = *self.waiting.range(self.served + 1..).chain(&self.waiting).next().filter(|_| has_capacity())?;
         self.waiting.take(&self.served)
     }
 }

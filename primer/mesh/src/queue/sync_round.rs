@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     id::NodeId,
-    limits::{BACKLOG_TIMEOUT_MS, LOST_MS, NEWS_PAUSE_MS, UNSTEADY_TIMEOUT_MS, WINDOW_BYTES_MAX},
+    limits::{BACKLOG_TIMEOUT_MS, LOST_MS, PROGRESS_INTERVAL_MS, UNSTEADY_TIMEOUT_MS, WINDOW_BYTES_MAX},
     message_id::MessageIdSet,
 };
 
@@ -106,7 +106,7 @@ impl SyncRound {
         }
     }
 
-    pub(super) fn takes_messages(&self) -> bool {
+    pub(super) fn accepts_messages(&self) -> bool {
         self.is_to_holder
             && !self.is_deferred
             && self.received > 0
@@ -125,7 +125,7 @@ impl SyncRound {
     }
 
     /// Returns true if messages have completed or statistics have changed since the last update.
-    pub(super) fn has_news(&self) -> bool {
+    pub(super) fn has_progress_to_report(&self) -> bool {
         self.has_new_stats || self.unreported != ReplicaSummary::default()
     }
 
@@ -134,13 +134,18 @@ impl SyncRound {
     pub(super) fn is_update_due(&self, now_ms: u64, peer: NodeId) -> bool {
         let has_ids_from_peer =
             |message_ids: &MessageIdSet| message_ids.runs().any(|(first, _)| first.is_from_node(peer));
-        self.has_news()
-            && (self.is_to_holder || now_ms >= self.sent_ms + NEWS_PAUSE_MS || has_ids_from_peer(&self.unreported.done))
+        self.has_progress_to_report()
+            && (self.is_to_holder
+                || now_ms >= self.sent_ms + PROGRESS_INTERVAL_MS
+                || has_ids_from_peer(&self.unreported.done))
     }
 
     /// Returns true if there is nothing to send or confirm.
     pub(super) fn is_quiescent(&self) -> bool {
-        self.unconfirmed.is_empty() && self.refuses_until_ms.is_none() && !self.needs_full_summary && !self.has_news()
+        self.unconfirmed.is_empty()
+            && self.refuses_until_ms.is_none()
+            && !self.needs_full_summary
+            && !self.has_progress_to_report()
     }
 
     /// Returns true if the peer's node is responsive but its replica is not.

@@ -127,12 +127,12 @@ impl World {
         self.note(format_args!("{by} forgets {node}"));
         let now_ms = self.now_of(by);
         self.nodes[by].mesh.members_mut().forget(now_ms, id_of(node));
-        self.carry_out(by);
+        self.perform(by);
     }
 
     /// Stops expecting deliveries to a removed node's subscribers until the cluster has recovered, because the other
     /// nodes may or may not know about them.
-    pub(crate) fn forgive(&mut self, node: usize) {
+    pub(crate) fn suspend_expectations(&mut self, node: usize) {
         self.ledger.forget(node);
         for subscription in self.nodes[node].subscriptions.values_mut() {
             *subscription = Subscription { number: u64::MAX, acked_with: Some(BTreeSet::new()) };

@@ -68,7 +68,7 @@ impl World {
         let now_ms = self.now_of(writer);
         self.sent = Some(Vec::new());
         self.nodes[writer].mesh.rows_mut().write(now_ms, &key, Number(1));
-        self.carry_out(writer);
+        self.perform(writer);
         let knows_row = |world: &Self, node| !world.is_awake(node) || world.nodes[node].mesh.rows().get(&key).is_some();
         let took_ms =
             self.run_until("all have the row", |world| (0..world.nodes.len()).all(|node| knows_row(world, node)));

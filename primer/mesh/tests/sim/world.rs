@@ -311,7 +311,7 @@ impl World {
                 known.for_each(|(_, origin, number, answer)| mesh.answer(*origin, [(*number, answer.clone())]));
             }
             self.nodes[to].mesh.handle_frame(now_ms, ConnectionId(end), frame);
-            self.carry_out(to);
+            self.perform(to);
         }
         for node in 0..self.nodes.len() {
             if !self.is_awake(node) {
@@ -322,7 +322,7 @@ impl World {
             if self.nodes[node].mesh.next_deadline_ms() <= now_ms {
                 self.nodes[node].mesh.handle_tick(now_ms);
             }
-            self.carry_out(node);
+            self.perform(node);
             self.acknowledge(node);
         }
     }
@@ -357,7 +357,7 @@ impl World {
         }
     }
 
-    pub(crate) fn carry_out(&mut self, node: usize) {
+    pub(crate) fn perform(&mut self, node: usize) {
         let mut resumed = Vec::new();
         for output in self.nodes[node].mesh.poll_outputs() {
             match output {
@@ -372,7 +372,7 @@ impl World {
         for end in resumed {
             let now_ms = self.now_of(node);
             self.nodes[node].mesh.resume(now_ms, end);
-            self.carry_out(node);
+            self.perform(node);
         }
     }
 
@@ -456,7 +456,7 @@ impl World {
             }
             MeshEvent::Left(other) => {
                 self.nodes[node].waits.retain(|(to, _)| to != other);
-                self.forgive(index_of(*other));
+                self.suspend_expectations(index_of(*other));
             }
             MeshEvent::Copied(..) => panic!("node IDs must be unique"),
             MeshEvent::Presence(..) | MeshEvent::Changed { .. } | MeshEvent::Known(_) | MeshEvent::Dropped(_) => {}

@@ -133,7 +133,7 @@ pub struct ClusterOptions {
 ///    acknowledgment until the returned confirmations complete. These methods only queue frames, so the caller must
 ///    wake the `wakers` that they collect. Other nodes' messages are passed to the frontend, which must
 ///    [`answer`](Self::answer) each one that has a [`ReplyTo`].
-/// 4. Make requests with [`send`](Self::send), [`tell_all`](Self::tell_all) or [`call`](Self::call). A request can
+/// 4. Make requests with [`send`](Self::send), [`notify_all`](Self::notify_all) or [`call`](Self::call). A request can
 ///    overtake a row, so first wait for [`routes_known`](Self::routes_known) if it depends on one.
 /// 5. Call [`finish`](Self::finish) just before stopping the node. To leave permanently, first
 ///    [drain](Self::set_draining) the node, hand over its data, and call [`leave`](Self::leave). The node must also
@@ -449,7 +449,7 @@ impl Cluster {
     }
 
     /// Sends a request to all other nodes and ignores their responses. A silent node receives the request later.
-    pub fn tell_all<R: PeerRequest>(&self, request: &R) {
+    pub fn notify_all<R: PeerRequest>(&self, request: &R) {
         let ForwardParcel { bytes, content, .. } = EncodedRequest::new(request).parcel();
         self.0.act_now(|endpoint, _| endpoint.mesh.send_to_all(bytes, &content));
     }
@@ -655,7 +655,7 @@ impl ClusterState {
         if has_unsaved {
             self.host.save_rows(&Cluster(Arc::clone(self)));
         }
-        self.carry_out(todo, has_new_view);
+        self.perform(todo, has_new_view);
     }
 
     /// Updates the view with the current members. Returns true if it changed.
@@ -680,7 +680,7 @@ impl ClusterState {
     }
 
     /// Performs the actions that must not run under the lock.
-    fn carry_out(self: &Arc<Self>, todo: DriverWork, has_new_view: bool) {
+    fn perform(self: &Arc<Self>, todo: DriverWork, has_new_view: bool) {
         let DriverWork { dials, arrived, remarks, retained, sessions, common, change, dropped } = todo;
         dials.into_iter().for_each(|target| driver::dial(self, target));
         remarks.iter().for_each(driver::log);

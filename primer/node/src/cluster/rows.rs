@@ -46,8 +46,8 @@ impl ClusterRows<'_> {
 
     /// Returns true if no member has been away recently. Only then may old deletions be forgotten.
     #[must_use]
-    pub fn is_whole(self) -> bool {
-        self.shared.endpoint.lock().mesh.members().is_whole(self.shared.now_ms())
+    pub fn is_fully_synced(self) -> bool {
+        self.shared.endpoint.lock().mesh.members().is_fully_synced(self.shared.now_ms())
     }
 
     /// Returns a stamp for the current cluster time.

@@ -39,7 +39,7 @@ pub(crate) type AnyValue = Box<dyn Any + Send>;
 /// A [`CommandRouter`] with its state type erased.
 pub trait Commands: Send + Sync + std::fmt::Debug {
     /// Executes the named command with the given request fields.
-    fn carry_out<'c>(
+    fn perform<'c>(
         &'c self,
         command: &'c str,
         fields: Map<String, Value>,

@@ -32,19 +32,19 @@ where
 pub(crate) struct PageBuilder<T> {
     pub(crate) items: Vec<T>,
     /// Bytes remaining in the response.
-    room: usize,
+    bytes_left: usize,
 }
 
 impl<T: Serialize> PageBuilder<T> {
-    pub(crate) const fn new(room: usize) -> Self {
-        Self { items: Vec::new(), room }
+    pub(crate) const fn new(bytes_left: usize) -> Self {
+        Self { items: Vec::new(), bytes_left }
     }
 
     /// Adds an item, or returns false if it must wait for the next page. The first item always fits.
     pub(crate) fn add(&mut self, item: T) -> bool {
         let len = serde_json::to_vec(&item).map_or(0, |json| json.len());
-        self.room = self.room.saturating_sub(len + 1);
-        let fits = self.room > 0 || self.items.is_empty();
+        self.bytes_left = self.bytes_left.saturating_sub(len + 1);
+        let fits = self.bytes_left > 0 || self.items.is_empty();
         if fits {
             self.items.push(item);
         }

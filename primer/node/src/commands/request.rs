@@ -60,8 +60,8 @@ fn request(value: Value) -> CommandRequest {
 }
 
 /// Executes a request, which is a JSON object with a list of commands, and returns one response per command. The
-/// commands run in order. Once the responses reach about `room` bytes, the remaining commands are rejected. If there is
-/// no `caller`, the commands may read all topics.
+/// commands run in order. Once the responses reach about `bytes_left` bytes, the remaining commands are rejected. If
+/// there is no `caller`, the commands may read all topics.
 ///
 /// ```text
 /// {"commands":[{"command":"getQueue","name":"jobs","correlationData":7}, ...]}
@@ -71,7 +71,7 @@ pub async fn execute(
     commands: &dyn Commands,
     caller: Option<Arc<dyn CommandCaller>>,
     body: &[u8],
-    mut room: usize,
+    mut bytes_left: usize,
 ) -> Vec<Value> {
     let requests = match read(body) {
         Ok(requests) => requests,
@@ -83,16 +83,20 @@ pub async fn execute(
         let is_revoked = caller.as_ref().is_some_and(|caller| !caller.is_authorized());
         let done = match fields {
             Ok(_) if is_revoked => Err("login has expired or is no longer authorized to run commands".into()),
-            Ok(_) if room == 0 => {
+            Ok(_) if bytes_left == 0 => {
                 Err(CommandError::invalid("command skipped because the response size limit was reached")
                     .with_hint("send the command in a separate request"))
             }
-            Ok(fields) => commands.carry_out(&name, fields, CommandContext { caller: caller.clone(), room }).await,
+            Ok(fields) => {
+                commands
+                    .perform(&name, fields, CommandContext { caller: caller.clone(), response_bytes_max: bytes_left })
+                    .await
+            }
             Err(why) => Err(why.into()),
         };
         let answer = entry(&name, correlation, done);
         let len = serde_json::to_vec(&answer).map_or(0, |bytes| bytes.len());
-        room = room.saturating_sub(len);
+        bytes_left = bytes_left.saturating_sub(len);
         answers.push(answer);
     }
     answers

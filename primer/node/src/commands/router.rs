@@ -33,7 +33,7 @@ pub struct CommandContext {
     /// The client's permissions, or `None` for the application itself, which may do anything.
     pub caller: Option<Arc<dyn CommandCaller>>,
     /// The maximum size that the response should have, in bytes.
-    pub room: usize,
+    pub response_bytes_max: usize,
 }
 
 impl CommandContext {
@@ -118,7 +118,7 @@ impl<S> CommandRouter<S> {
 }
 
 impl<S> Commands for CommandRouter<S> {
-    fn carry_out<'c>(
+    fn perform<'c>(
         &'c self,
         command: &'c str,
         fields: Map<String, Value>,

@@ -25,7 +25,7 @@ pub(crate) fn check_queue(old: &Definition, new: &Definition, queue: &QueueUsage
         return Err(Diagnostic::new("a replicated queue must be empty before it can be made local").with_hint(drain));
     }
     // Rules and bridges define their own queues, and must be able to start while those queues have a backlog.
-    if queue.name.starts_with(name::OF_RULES) || queue.name.starts_with(name::OF_BRIDGES) {
+    if queue.name.starts_with(name::RULE_PREFIX) || queue.name.starts_with(name::BRIDGE_PREFIX) {
         return Ok(());
     }
     let is_ordered = new.by_key || new.groups.values().any(|group| group.by_key == Some(true));
@@ -40,7 +40,7 @@ pub(crate) fn check_queue(old: &Definition, new: &Definition, queue: &QueueUsage
     queue
         .groups
         .iter()
-        .try_for_each(|&(group, mode)| check_group(group, mode, old.of_group(group), new.of_group(group)))
+        .try_for_each(|&(group, mode)| check_group(group, mode, old.group_settings(group), new.group_settings(group)))
 }
 
 /// Checks that a change preserves an existing group's delivery guarantee. Switching in either direction would lose or
@@ -52,7 +52,7 @@ pub(crate) fn check_group(
     new: GroupDefinition,
 ) -> Result<(), Diagnostic> {
     // A rule sets its group's mode in its script.
-    if new.mode() == old.mode() || new.mode() == mode || group.starts_with(name::GROUP_OF_RULE) {
+    if new.mode() == old.mode() || new.mode() == mode || group.starts_with(name::RULE_GROUP_PREFIX) {
         return Ok(());
     }
     let current = mode == Mode::AtMostOnce;
@@ -148,6 +148,6 @@ mod tests {
             by_key: Some(true),
         };
         let definition = Definition { groups: [("g".to_owned(), own)].into(), ..Definition::default() };
-        assert_eq!(definition.of_group("g"), own);
+        assert_eq!(definition.group_settings("g"), own);
     }
 }

@@ -415,7 +415,7 @@ impl Definition {
     }
 
     /// Returns the settings for the consumers of a group.
-    pub(crate) fn of_group(&self, name: &str) -> GroupDefinition {
+    pub(crate) fn group_settings(&self, name: &str) -> GroupDefinition {
         GroupDefinition {
             prefetch: self.prefetch,
             explicit_ack: Some(self.explicit_ack),
@@ -425,11 +425,11 @@ impl Definition {
         .for_group(&self.groups, name)
     }
 
-    pub(crate) fn redundancy(&self, of_cluster: Redundancy) -> Redundancy {
+    pub(crate) fn redundancy(&self, cluster_default: Redundancy) -> Redundancy {
         Redundancy {
-            copies: if let Some(Copies::Nodes(copies)) = self.copies { copies } else { of_cluster.copies },
-            under_replicated: self.under_replicated.unwrap_or(of_cluster.under_replicated),
-            copy_sync: self.copy_sync.unwrap_or(of_cluster.copy_sync),
+            copies: if let Some(Copies::Nodes(copies)) = self.copies { copies } else { cluster_default.copies },
+            under_replicated: self.under_replicated.unwrap_or(cluster_default.under_replicated),
+            copy_sync: self.copy_sync.unwrap_or(cluster_default.copy_sync),
         }
     }
 

@@ -5,13 +5,14 @@ use crate::{
     node::Node,
 };
 
-/// Executes a command on a node, as a caller that may read all topics. The response is limited to about `room` bytes.
+/// Executes a command on a node, as a caller that may read all topics. The response is limited to about
+/// `response_bytes_max` bytes.
 ///
 /// # Errors
 /// Returns the command's error, or [`NotFound`](crate::commands::ErrorCode::NotFound) if the node has no handler for
 /// it.
-pub async fn call<C: Command>(node: &Node, request: C, room: usize) -> Result<C::Answer, CommandError> {
-    downcast(call_erased(node, C::HANDLER, C::NAME, Box::new(request), room).await?)
+pub async fn call<C: Command>(node: &Node, request: C, response_bytes_max: usize) -> Result<C::Answer, CommandError> {
+    downcast(call_erased(node, C::HANDLER, C::NAME, Box::new(request), response_bytes_max).await?)
 }
 
 async fn call_erased(
@@ -19,11 +20,11 @@ async fn call_erased(
     handler: &str,
     command: &str,
     request: AnyValue,
-    room: usize,
+    response_bytes_max: usize,
 ) -> Result<AnyValue, CommandError> {
     let missing = || CommandError::not_found(format!("{handler} commands are not enabled on this broker"));
     let commands = node.backend().commands(handler).ok_or_else(missing)?;
-    commands.call(command, request, CommandContext { caller: None, room }).await
+    commands.call(command, request, CommandContext { caller: None, response_bytes_max }).await
 }
 
 /// Waits until a command's changes are durable.

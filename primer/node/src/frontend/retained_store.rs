@@ -97,12 +97,17 @@ impl RetainedStore {
         }
     }
 
-    /// Retains a message for its topic. An empty payload deletes the retained message [MQTT-3.3.1-6]. `is_vital` admits
-    /// the message even if the budget is exhausted; only use it for messages whose number is bounded.
+    /// Retains a message for its topic. An empty payload deletes the retained message [MQTT-3.3.1-6]. `ignores_budget`
+    /// admits the message even if the budget is exhausted; only use it for messages whose number is bounded.
     ///
     /// # Errors
     /// Fails if the store or the budget is full. The previous message is kept.
-    pub fn publish(&self, budget: &Budget, new: RetainedMessage, is_vital: bool) -> Result<RetainOutcome, Refused> {
+    pub fn publish(
+        &self,
+        budget: &Budget,
+        new: RetainedMessage,
+        ignores_budget: bool,
+    ) -> Result<RetainOutcome, Refused> {
         let message = &new.message;
         if message.payload().is_empty() {
             let mut state = self.state.write();
@@ -110,7 +115,7 @@ impl RetainedStore {
             state.replaced(budget, message.topic(), old.as_ref(), None);
             return Ok(RetainOutcome { accepted, has_deadline: false, replaced: old });
         }
-        if !is_vital && budget.lacks_memory_for_messages() && self.grows_by(message) {
+        if !ignores_budget && budget.lacks_memory_for_messages() && self.grows_by(message) {
             return Err(Refused::MemoryFull);
         }
         let message = message.compact();
@@ -381,14 +386,14 @@ mod tests {
         }
         let mut seen = Vec::new();
         let mut after = None;
-        let mut room = 0;
+        let mut read_limit = 0;
         loop {
-            room += 3;
+            read_limit += 3;
             let page = store.look_up("t/#", after.as_deref(), &mut 4, 0, |kept| {
-                if seen.len() < room {
+                if seen.len() < read_limit {
                     seen.push(kept.message.topic().to_owned());
                 }
-                seen.len() < room || seen.last().is_some_and(|last| last == kept.message.topic())
+                seen.len() < read_limit || seen.last().is_some_and(|last| last == kept.message.topic())
             });
             match page {
                 RetainedPage::End => break,

@@ -154,9 +154,9 @@ impl LogDefinition {
     }
 
     /// Returns the settings for the consumers of a group.
-    pub(super) fn of_group(&self, name: &str) -> GroupDefinition {
+    pub(super) fn group_settings(&self, name: &str) -> GroupDefinition {
         // A rule's single consumer copies records to the rule's queue in order and in batches.
-        let by_key = self.by_key && !name.starts_with(name::GROUP_OF_RULE);
+        let by_key = self.by_key && !name.starts_with(name::RULE_GROUP_PREFIX);
         GroupDefinition {
             prefetch: self.prefetch,
             explicit_ack: Some(self.explicit_ack),

@@ -13,7 +13,7 @@ use primer_core::{
     address::LOG,
     message::{self, MessageParts},
     properties::{MessageProperty, put},
-    queue::name::DEAD_OF_LOG,
+    queue::name::LOG_DEAD_LETTER_PREFIX,
 };
 use primer_mesh::log::{
     consumer_group::{GroupDispatcher, ProgressSave, RecordSource, split_key},
@@ -150,7 +150,7 @@ impl GroupTask {
         let mut fetching = None::<FetchFuture>;
         let mut arrived = Vec::new();
         pulls.recv_many(&mut arrived, usize::MAX).await;
-        while self.machine.is_in_charge(&self.log.state.lock()) {
+        while self.machine.is_responsible(&self.log.state.lock()) {
             arrived.drain(..).for_each(|(pull, asker)| self.handle(pull, asker));
             if !self.dispatch().await || self.machine.is_idle(self.logs.clock.now_ms()) {
                 return;
@@ -219,7 +219,7 @@ impl GroupTask {
     fn apply_current_definition(&mut self) -> Arc<LogDefinition> {
         let definition = self.log.definition();
         if self.definition.as_ref().is_none_or(|applied| !Arc::ptr_eq(applied, &definition)) {
-            let is_by_key = definition.of_group(split_key(self.machine.group()).0).by_key == Some(true);
+            let is_by_key = definition.group_settings(split_key(self.machine.group()).0).by_key == Some(true);
             self.machine.set_ordering(is_by_key, |row| key_of(&self.keys, &definition, row));
             self.definition = Some(Arc::clone(&definition));
         }
@@ -234,7 +234,7 @@ impl GroupTask {
             keeps_leases: true,
             ..ConsumeOptions::prefetch(pull.prefetch)
         };
-        let credit = options.credit(definition.lease, definition.of_group(split_key(self.machine.group()).0));
+        let credit = options.credit(definition.lease, definition.group_settings(split_key(self.machine.group()).0));
         if !pull.verdicts.is_empty() {
             self.unfinished.get_or_insert_with(|| Arc::clone(&self.logs.unfinished));
         }
@@ -277,8 +277,8 @@ impl GroupTask {
         };
         let (offsets, letters): (Vec<u64>, Vec<_>) = self.machine.dead(now_ms).filter_map(letter).unzip();
         let Some(host) = self.logs.host() else { return };
-        let name = format!("{DEAD_OF_LOG}{}", self.log.name());
-        let Ok(shared_queue) = host.queues.registry.get_or_make(&host.queues, &name) else { return };
+        let name = format!("{LOG_DEAD_LETTER_PREFIX}{}", self.log.name());
+        let Ok(shared_queue) = host.queues.registry.get_or_create(&host.queues, &name) else { return };
         let queue = Pusher { queues: &host.queues, shared_queue: &shared_queue };
         for (offset, is_accepted) in offsets.into_iter().zip(queue.push_dead_letters(letters).await) {
             self.machine.handle_dead_letter_result(now_ms, offset, is_accepted);

@@ -298,7 +298,7 @@ impl LogDriver {
     }
 
     fn admit(&mut self, query: &LogQuery) -> Result<AdmittedRequest, ReplicaRejection> {
-        let has_room =
+        let has_capacity =
             self.shared.get(&query.log).is_some_and(|log| log.state.lock().recent_bytes() < BACKLOG_BYTES_MAX);
         let fits = self.fits(query);
         let entry_bytes_max = self.logs.record_bytes_max() / 4;
@@ -306,7 +306,7 @@ impl LogDriver {
             (Some(replica), ..) if query.epoch.is_some_and(|epoch| epoch < replica.layout().epoch) => {
                 Err(ReplicaRejection::Conflict)
             }
-            (Some(replica), Some(append), _) if has_room && fits => {
+            (Some(replica), Some(append), _) if has_capacity && fits => {
                 replica.append(self.logs.clock.wall_time(), append, entry_bytes_max)
             }
             (Some(replica), _, Some(put)) => replica.put(put),

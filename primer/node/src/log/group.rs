@@ -177,7 +177,7 @@ impl LogGroup {
         let definition = log.definition();
         let known = log.state.lock().status().groups.into_iter().find(|group| group.name == self.key());
         let progress = known.and_then(|group| GroupProgress::decode(group.progress).ok());
-        let settings = definition.of_group(&self.name);
+        let settings = definition.group_settings(&self.name);
         let is_at_most_once = progress.map_or(settings.mode() == Mode::AtMostOnce, |progress| progress.is_at_most_once);
         !is_at_most_once && !settings.needs_explicit_ack()
     }
@@ -234,7 +234,7 @@ impl LogGroup {
         let definition = log.definition();
         let end = self.logs.status(log).await?.end;
         let next = next.min(end);
-        let options = self.options.unwrap_or_else(|| definition.of_group(&self.name).initial_options());
+        let options = self.options.unwrap_or_else(|| definition.group_settings(&self.name).initial_options());
         let (is_at_most_once, is_by_key) = (options.mode == Mode::AtMostOnce, options.order == Order::ByKey);
         Ok(GroupProgress {
             next,
@@ -263,7 +263,7 @@ fn group_to_evict(status: &Status, tenant: TenantId) -> Result<Option<&GroupStat
     let is_abandoned = |group: &&GroupStatus| {
         let GroupProgress { first, next, pending, .. } = progress(group);
         // A rule briefly has no consumer when the head changes.
-        let is_rule_group = group.name.starts_with(name::GROUP_OF_RULE);
+        let is_rule_group = group.name.starts_with(name::RULE_GROUP_PREFIX);
         let is_unused = !is_rule_group && first.is_some_and(|first| next <= first + pending.len() as u64);
         // Such a position carries no more information than a new group's.
         let is_passed = next < status.first;
@@ -342,7 +342,7 @@ impl GroupMember {
     ) -> LogError {
         let ConsumeOptions { is_adaptive, lease, .. } = self.options;
         while log.has_name(&self.group.log) {
-            let prefetch = self.options.credit(None, log.definition().of_group(&self.group.name)).messages;
+            let prefetch = self.options.credit(None, log.definition().group_settings(&self.group.name)).messages;
             let pull = Pull { prefetch, is_adaptive, lease_ms: lease.map(millis), ..Pull::default() };
             let mut consumer = self.number.load(Ordering::Relaxed);
             let answer = if self.is_provisional(log) {
@@ -460,7 +460,7 @@ impl LogConsumer {
     pub fn needs_explicit_ack(&self) -> bool {
         let group = &self.member.group;
         let log = self.member.log.get().cloned().or_else(|| group.logs.catalog.borrow().named(&group.log));
-        log.is_some_and(|log| log.definition().of_group(&group.name).needs_explicit_ack())
+        log.is_some_and(|log| log.definition().group_settings(&group.name).needs_explicit_ack())
     }
 
     /// Returns the error that ended the stream, if any: the log or group was deleted, or there are too many groups.

@@ -251,9 +251,9 @@ impl Log {
         let (places, _) = self.logs().last_record_locations(&log, wanted, topics_max).await?;
         let mut bytes = 0;
         let page = places.iter().take_while(|place| {
-            let has_room = bytes < LAST_PAGE_BYTES;
+            let has_capacity = bytes < LAST_PAGE_BYTES;
             bytes += place.bytes;
-            has_room
+            has_capacity
         });
         let mut offsets: Vec<u64> = page.map(|place| place.offset).collect();
         offsets.sort_unstable();
@@ -374,7 +374,7 @@ impl Log {
         new.check(&self.name)?;
         let log = self.logs().find(&self.name).await?;
         let old = log.definition();
-        let changes_mode = |group: &String| old.of_group(group).mode() != new.of_group(group).mode();
+        let changes_mode = |group: &String| old.group_settings(group).mode() != new.group_settings(group).mode();
         // Other changes must remain possible while the replicas, which know the groups, are unreachable.
         if old.at_most_once == new.at_most_once && !old.groups.keys().chain(new.groups.keys()).any(changes_mode) {
             return Ok(());
@@ -384,7 +384,7 @@ impl Log {
                 GroupProgress::decode(&*group.progress).is_ok_and(|progress| progress.is_at_most_once);
             let mode = if is_at_most_once { Mode::AtMostOnce } else { Mode::AtLeastOnce };
             let name = split_key(&group.name).0;
-            change::check_group(name, mode, old.of_group(name), new.of_group(name))
+            change::check_group(name, mode, old.group_settings(name), new.group_settings(name))
                 .map_err(|error| LogError::Conflict { why: error.message, hint: error.hint })?;
         }
         Ok(())
@@ -401,7 +401,7 @@ impl Log {
     pub async fn redefine(&self, definition: &LogDefinition) -> Result<(), LogError> {
         self.check_redefine(definition).await?;
         let layout = definition.layout(self.logs().find(&self.name).await?.id, &self.name)?;
-        self.logs().check_room(&layout)?;
+        self.logs().check_capacity(&layout)?;
         self.logs().amend(Amendment::Alter(layout)).await
     }
 

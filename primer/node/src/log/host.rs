@@ -79,7 +79,7 @@ impl LogHost {
         let logs = self.logs();
         let mut layout = definition.layout(random(), name)?;
         if logs.catalog.borrow().directory.named(name).is_none() {
-            logs.check_room(&layout)?;
+            logs.check_capacity(&layout)?;
             logs.send_input(Input::Found);
             logs.until(DECISION_S, |catalog| !catalog.directory.voters.is_empty()).await?;
             layout.chain = Some(logs.reach.borrow().view.chain(&layout, |_| true))

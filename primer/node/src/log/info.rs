@@ -1,6 +1,6 @@
 //! Log status and statistics, for display.
 
-use primer_core::queue::name::DEAD_OF_LOG;
+use primer_core::queue::name::LOG_DEAD_LETTER_PREFIX;
 use primer_mesh::log::{
     consumer_group::split_key,
     limits::MOVE_MS,
@@ -110,8 +110,10 @@ impl LogInfo {
     pub(super) fn of(host: &Arc<LogHost>, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
         let outbox_bytes = outbox::bytes(host, &log.name());
         let own_incarnation = host.logs().reach.borrow().own;
-        let dead_letters =
-            host.queues.find(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.state.lock().messages());
+        let dead_letters = host
+            .queues
+            .find(&format!("{LOG_DEAD_LETTER_PREFIX}{}", log.name()))
+            .map_or(0, |queue| queue.state.lock().messages());
         let state = log.state.lock();
         let now_ms = host.services.clock.now_ms();
         let own = (own_incarnation, state.status());
@@ -160,7 +162,7 @@ impl LogGroupInfo {
             lag,
             consumers: group.consumers,
             at_most_once: progress.is_at_most_once,
-            by_key: progress.is_by_key || definition.of_group(name).by_key == Some(true),
+            by_key: progress.is_by_key || definition.group_settings(name).by_key == Some(true),
         }
     }
 }

@@ -462,9 +462,9 @@ impl Logs {
         }
     }
 
-    pub(super) fn check_room(&self, new: &LogLayout) -> Result<(), LogError> {
-        let has_room = self.catalog.borrow().directory.has_capacity_for(new, self.record_bytes_max());
-        if has_room { Ok(()) } else { Err(LogError::TooMany("logs")) }
+    pub(super) fn check_capacity(&self, new: &LogLayout) -> Result<(), LogError> {
+        let has_capacity = self.catalog.borrow().directory.has_capacity_for(new, self.record_bytes_max());
+        if has_capacity { Ok(()) } else { Err(LogError::TooMany("logs")) }
     }
 
     pub(super) async fn retry_definition(self: Arc<Self>, name: String) {

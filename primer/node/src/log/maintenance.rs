@@ -74,7 +74,7 @@ pub(super) async fn run(logs: Arc<Logs>) {
         let now = host.services.clock.steady_time();
         for log in &all {
             let expiry = expiry(log, reading, &mut arrivals, now);
-            tasks.entry(log.id).or_default().carry_out(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
+            tasks.entry(log.id).or_default().perform(&host, log, share.min(MOVE_BYTES as u64), expiry).await;
         }
         store(&host, ARRIVALS, arrivals.take_unstored(now, |id| tasks.contains_key(&id)));
         make_room(&host, all.clone()).await;
@@ -99,7 +99,7 @@ fn read_clocks(host: &Arc<LogHost>, aging: &mut RetentionClock) -> Option<ClockR
     let clock = &host.services.clock;
     let WallTime::Agreed(unix_ms) = clock.wall_time() else { return None };
     let reading = aging.handle_time(unix_ms, clock.steady_time());
-    if reading.has_leapt {
+    if reading.has_jumped {
         tracing::warn!(
             hint = "check the system clock, unless the machine was powered off for that long",
             "clock jumped forward by more than a week; ignoring the jump for log retention"
@@ -138,7 +138,7 @@ fn limit(host: &Arc<LogHost>) -> u64 {
         .map_or(host.services.budget.limit() as u64 / 4, |storage| storage.store().options().budget_bytes)
 }
 
-fn room(host: &Arc<LogHost>) -> DiskBudget {
+fn disk_budget(host: &Arc<LogHost>) -> DiskBudget {
     let store_bytes = host.services.storage().map_or(0, |storage| storage.store().stats().file_bytes);
     let used = host.logs().all().iter().map(|log| log.state.lock().file_bytes).sum();
     DiskBudget::new(limit(host), store_bytes, used)
@@ -146,7 +146,7 @@ fn room(host: &Arc<LogHost>) -> DiskBudget {
 
 /// Returns true if there is no file space left for older records.
 pub(super) fn is_full(host: &Arc<LogHost>) -> bool {
-    room(host).is_full()
+    disk_budget(host).is_full()
 }
 
 /// Deletes the oldest files until the logs fit, starting with former replicas and then the largest log.
@@ -154,7 +154,7 @@ async fn make_room(host: &Arc<LogHost>, mut all: Vec<Arc<SharedLog>>) -> Option<
     let is_alone = host.services.cluster().is_none_or(|cluster| cluster.peers().len() == 1);
     loop {
         let log = all.iter().max_by_key(|log| log.state.lock().eviction_rank()).cloned()?;
-        room(host).is_exceeded().then_some(())?;
+        disk_budget(host).is_exceeded().then_some(())?;
         let evicted =
             log.with_files(|files| files.oldest_end().map(|offset| files.trim(offset).map(|()| offset)).transpose());
         let Ok(Some(offset)) = evicted.await else {
@@ -224,7 +224,7 @@ pub(super) async fn announce_trim(logs: &Arc<Logs>, log: &SharedLog, offset: u64
 }
 
 impl LogMaintenance {
-    async fn carry_out(
+    async fn perform(
         &mut self,
         host: &Arc<LogHost>,
         log: &Arc<SharedLog>,

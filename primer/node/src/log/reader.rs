@@ -265,11 +265,11 @@ impl ReaderTask {
         offsets.sort_unstable();
         let mut left = offsets.as_slice();
         while !left.is_empty()
-            && let Ok(room) = self.pages.reserve().await
+            && let Ok(permit) = self.pages.reserve().await
         {
             match self.logs.fetch_next_offsets(&self.log, &mut left).await {
                 Err(LogError::Blocked) if opening.awaits_log => {}
-                records => room.send(Ok(self.charged(records?, None))),
+                records => permit.send(Ok(self.charged(records?, None))),
             }
         }
         // The reader may have been dropped.
@@ -290,7 +290,7 @@ impl ReaderTask {
             return Ok(());
         }
         while offset < last
-            && let Ok(room) = pages.reserve().await
+            && let Ok(permit) = pages.reserve().await
         {
             self.log.has_name(&name).then_some(()).ok_or_else(|| LogError::Unknown(name.clone()))?;
             if end.is_none() {
@@ -299,7 +299,7 @@ impl ReaderTask {
             if self.is_at_outbox(offset) {
                 let changed = log.changed.notified();
                 match self.next_provisional().await {
-                    Some(records) => room.send(Ok(records)),
+                    Some(records) => permit.send(Ok(records)),
                     // Check again on either a new record or the timeout.
                     None => drop(timeout(BEAT, changed).await),
                 }
@@ -322,17 +322,17 @@ impl ReaderTask {
                 }
                 Ok(Some(page)) => {
                     offset = page.end().min(last);
-                    room.send(Ok(self.records_of(page, offset)));
+                    permit.send(Ok(self.records_of(page, offset)));
                 }
                 Ok(None) => {}
                 Err(skipped @ LogError::Skipped { next, .. }) => {
                     offset = next;
-                    room.send(Err(skipped));
+                    permit.send(Err(skipped));
                 }
                 Err(LogError::Blocked) if end.is_none() => {
                     let overtaking = if self.may_overtake() { self.next_provisional().await } else { None };
                     match overtaking {
-                        Some(records) => room.send(Ok(records)),
+                        Some(records) => permit.send(Ok(records)),
                         None => sleep(TICK).await,
                     }
                 }

@@ -48,7 +48,7 @@ impl Undo {
 
     /// Returns true if there is nothing to undo.
     #[must_use]
-    pub const fn is_nothing(&self) -> bool {
+    pub const fn is_empty(&self) -> bool {
         self.0.is_none()
     }
 

@@ -312,7 +312,7 @@ impl QueueItem for SharedItem {
         self.0.user.as_ref()
     }
 
-    fn is_void(&self) -> bool {
+    fn is_rejected_by_store(&self) -> bool {
         matches!(&self.0.at, Location::With(ticket) if ticket.is_withdrawn())
     }
 

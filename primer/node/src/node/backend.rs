@@ -297,15 +297,15 @@ impl<'n> Backend<'n> {
         );
         *self.node.parts.services.saved_rows.lock() = SavedRows::find(state);
         if let Some(storage) = self.node.parts.services.storage() {
-            log::restore(&self.node.parts.log_host, std::mem::take(&mut found.of_logs), state);
-            self.node.parts.services.drops.add(Reason::Damaged, found.rows.left_out);
+            log::restore(&self.node.parts.log_host, std::mem::take(&mut found.log_batches), state);
+            self.node.parts.services.drops.add(Reason::Damaged, found.rows.skipped);
             std::mem::take(&mut found.rows).restore(
                 &self.node.parts.keyed,
                 &self.node.parts.services.budget,
                 storage,
                 state,
             );
-            found.of_queues.restore(&self.node.parts.queues, storage, state);
+            found.queue_messages.restore(&self.node.parts.queues, storage, state);
         }
     }
 

@@ -107,7 +107,7 @@ impl Node {
     /// # Errors
     /// Returns an error if the name is invalid or the queue limit has been reached.
     pub fn queue(&self, name: &str) -> Result<Queue, QueueError> {
-        let shared_queue = self.parts.queues.registry.get_or_make(&self.parts.queues, name)?;
+        let shared_queue = self.parts.queues.registry.get_or_create(&self.parts.queues, name)?;
         Ok(Queue::new(self.clone(), shared_queue))
     }
 

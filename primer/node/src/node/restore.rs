@@ -11,8 +11,8 @@ use crate::{
 /// Queue, log and keyed table messages collected while opening the store.
 #[derive(Debug, Default)]
 pub struct ScannedMessages {
-    pub(crate) of_queues: FoundQueueMessages,
-    pub(crate) of_logs: FoundBatches,
+    pub(crate) queue_messages: FoundQueueMessages,
+    pub(crate) log_batches: FoundBatches,
     pub(crate) rows: FoundRows,
 }
 
@@ -26,10 +26,10 @@ impl ScannedMessages {
 
     /// Adds messages. Returns `false` if they don't belong to a queue, log or keyed table.
     pub fn take(&mut self, clock: &Clock, state: &StoreState, scan_item: &ScanItem<'_>) -> bool {
-        if self.of_queues.take(clock, state, scan_item) {
+        if self.queue_messages.take(clock, state, scan_item) {
             return true;
         }
         let ScanItem::Message(stored) = scan_item else { return false };
-        self.of_logs.take(state, stored) || self.rows.take(state, stored)
+        self.log_batches.take(state, stored) || self.rows.take(state, stored)
     }
 }

@@ -10,7 +10,7 @@ use std::{
 
 use futures_core::Stream;
 use primer_core::queue::{
-    Attempts, ConsumerId, DeliveryRef, GroupId, LeaseId, Position, StaleLease, Verdict, name::OF_RULES,
+    Attempts, ConsumerId, DeliveryRef, GroupId, LeaseId, Position, StaleLease, Verdict, name::RULE_PREFIX,
 };
 use primer_mesh::{id::NodeId, message_id::MessageId};
 
@@ -525,7 +525,7 @@ impl Delivery {
     /// Returns true if this is the input to a topic rule that drops input rather than waiting indefinitely.
     pub(crate) fn is_tapped_by_rule(&self) -> bool {
         let queue = &self.lease.place.shared_queue;
-        queue.name.starts_with(OF_RULES) && queue.state.lock().definition.overflow == Full::DropOldest
+        queue.name.starts_with(RULE_PREFIX) && queue.state.lock().definition.overflow == Full::DropOldest
     }
 
     /// Returns the queue's dead-letter queue, or `None` if the message is already a dead letter.

@@ -170,7 +170,7 @@ impl PendingDeadLetter {
         }
         match pushed {
             Ok(pushed) => {
-                if !pushed.is_kept {
+                if !pushed.is_in_draft {
                     // The source queue is stored but its dead-letter queue is in memory, so the draft must delete the
                     // message.
                     leave(draft, &self.leaves, self.at.clone());

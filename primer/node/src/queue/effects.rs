@@ -41,7 +41,7 @@ pub(crate) struct PushInDraft<'a> {
 pub(crate) struct PushedInDraft {
     pub(crate) position: Position,
     /// True if the message is in the draft, and false for an in-memory queue.
-    pub(crate) is_kept: bool,
+    pub(crate) is_in_draft: bool,
     /// True if the queue delivers nothing until `SharedQueue::release_holds` is called.
     pub(crate) is_held: bool,
     pub(crate) is_duplicate: bool,

@@ -99,7 +99,7 @@ impl Group {
         let (group, name, options) = state.machine.inspect().groups().find(is_this_group)?;
         Some(GroupInfo {
             name: name.to_owned(),
-            options: state.definition.of_group(name).effective_options(options),
+            options: state.definition.group_settings(name).effective_options(options),
             stats: state.group_stats(name, state.machine.inspect().group_stats(group)),
         })
     }

@@ -205,7 +205,7 @@ impl QueueRegistry {
 
     /// Returns the named queue, creating it from the most specific matching definition if necessary. A new queue is not
     /// listed until it is defined or receives a message.
-    pub(crate) fn get_or_make(&self, queues: &Arc<Queues>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
+    pub(crate) fn get_or_create(&self, queues: &Arc<Queues>, name: &str) -> Result<Arc<SharedQueue>, QueueError> {
         if let Some(known) = self.get(name).filter(|_| !name::is_internal(name)) {
             return Ok(known);
         }
@@ -417,7 +417,7 @@ impl QueueRegistry {
             let is_disposable = |group: &str, options: GroupOptions| {
                 // Each of the creator's queues holds one reference, and the creator holds another.
                 let has_many = |(creator, _): &(Arc<_>, _)| Arc::strong_count(creator) > QUEUES_PER_CREATOR + 1;
-                let is_plain = options == state.definition.of_group(group).initial_options();
+                let is_plain = options == state.definition.group_settings(group).initial_options();
                 group == name::DEFAULT_GROUP || is_plain && state.begun_by.as_ref().is_some_and(has_many)
             };
             // With several groups, the first one to return would consume the messages that the others need.

@@ -35,7 +35,7 @@ pub(crate) struct FoundQueueMessages {
     queues: HashMap<QueueId, FoundQueue>,
     /// The stored groups by queue, or `None` until first needed.
     groups: Option<BTreeMap<QueueId, Vec<QueueId>>>,
-    left_out: u64,
+    skipped: u64,
 }
 
 /// A queue being rebuilt. Messages go straight into its state machine, which keeps little state per message.
@@ -133,7 +133,7 @@ impl FoundQueueMessages {
 
     fn add_stored_message(&mut self, clock: &Clock, state: &StoreState, stored: &StoredMessageView<'_>) {
         let Some(note) = parse_stored_note(stored) else {
-            self.left_out += 1;
+            self.skipped += 1;
             return;
         };
         let due_ms = note.extra.due_at.map(|due| clock.from_steady(Some(due)));
@@ -176,7 +176,7 @@ impl FoundQueueMessages {
         for orphan in self.groups.unwrap_or_else(|| groups_by_queue(state)).into_values().flatten() {
             draft.change(StoreChange::Drop(orphan));
         }
-        queues.services.drops.add(Reason::Damaged, self.left_out);
+        queues.services.drops.add(Reason::Damaged, self.skipped);
         storage.store().note(draft);
     }
 }
@@ -189,7 +189,7 @@ fn parse_stored_note(stored: &StoredMessageView<'_>) -> Option<QueueNote> {
 fn stored_message_meta(stored: &StoredMessageView<'_>, note: &QueueNote) -> MessageMeta {
     MessageMeta {
         priority: note.priority,
-        tenant: TenantId::of_user(note.extra.user.as_deref()).to_bits(),
+        tenant: TenantId::for_user(note.extra.user.as_deref()).to_bits(),
         message_id: note.message_id.map(|id| (id.writer, id.number)),
         expires_steady_ms: note.expires_at(stored.expires_steady_ms).map(SteadyTime::as_ms),
     }

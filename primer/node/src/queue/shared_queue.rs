@@ -89,7 +89,7 @@ pub(super) const QUEUE_BYTES: usize = 2_048;
 const EVENTS_KEPT_MAX: usize = 4_096;
 
 /// Delay before a failed read is retried, in milliseconds.
-const READ_AGAIN_MS: u64 = 200;
+const READ_RETRY_MS: u64 = 200;
 
 /// Identifies a queue within a process. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -326,7 +326,7 @@ impl SharedQueue {
         tenant: TenantId,
     ) -> Option<GroupId> {
         self.with(queues, |state, _| {
-            let options = options.unwrap_or_else(|| state.definition.of_group(name).initial_options());
+            let options = options.unwrap_or_else(|| state.definition.group_settings(name).initial_options());
             let needs_place =
                 name != DEFAULT_GROUP && state.machine.inspect().groups().all(|(_, known, _)| known != name);
             if needs_place && state.has_reached_group_quota(tenant) {
@@ -491,7 +491,8 @@ impl SharedQueue {
         let Some(replicated) = &mut state.replicated else { return false };
         let mut encoder = CopyEncoder::default();
         let encode = |item: &SharedItem, message_id| encoder.encode(queues, now_ms, &item.0, message_id);
-        let unsent = replicated.copies().send_copies(now_ms, &state.machine, to, outbox.room(now_ms), part, encode);
+        let unsent =
+            replicated.copies().send_copies(now_ms, &state.machine, to, outbox.available(now_ms), part, encode);
         replicated.release_permits();
         if let Some(UnsentCopy::Stored(from)) = unsent
             && let Some((kept, storage)) = state.kept.as_ref().zip(queues.services.storage())
@@ -547,7 +548,7 @@ impl SharedQueue {
         if received.proves_existence && is_in_use {
             self.mark_as_existing(queues, state);
         }
-        if !received.changes.takes_copies {
+        if !received.changes.accepts_copies {
             return;
         }
         ReplicationMachine::handle_finished_ids(now_ms, &mut state.machine, &part.finished_ids);
@@ -787,7 +788,7 @@ impl SharedQueue {
         if state.replicated.is_some() {
             state.share_events(now_ms, &events);
         }
-        self.carry_out(queues, state, &mut events, &mut held, wakers);
+        self.perform(queues, state, &mut events, &mut held, wakers);
         if state.replicated.is_some() {
             state.persist_summary(now_ms, !held.is_empty() || queues.services.is_stopping());
         }
@@ -835,7 +836,7 @@ impl SharedQueue {
     }
 
     #[inline]
-    fn carry_out(
+    fn perform(
         self: &Arc<Self>,
         queues: &Arc<Queues>,
         state: &mut QueueState,
@@ -968,7 +969,10 @@ impl SharedQueue {
 
     /// Returns the deferral for an unpromised message, if this is a pass-through queue.
     pub(crate) fn qos_0_deferral(&self) -> Option<Deferral> {
-        [name::OF_RULES, name::OF_BRIDGES].iter().any(|prefix| self.name.starts_with(prefix)).then_some(Deferral::QOS_0)
+        [name::RULE_PREFIX, name::BRIDGE_PREFIX]
+            .iter()
+            .any(|prefix| self.name.starts_with(prefix))
+            .then_some(Deferral::QOS_0)
     }
 
     /// Writes all deferred messages immediately.
@@ -1031,7 +1035,7 @@ impl SharedQueue {
             let (Some(ticket), Some(destination), Some(storage)) =
                 (ticket, taken.destination, queues.services.storage())
             else {
-                return PushedInDraft { position, is_kept: false, is_held: false, is_duplicate };
+                return PushedInDraft { position, is_in_draft: false, is_held: false, is_duplicate };
             };
             if !state.draft.is_empty() {
                 // The queue's definition must be stored before its first message, and before any concurrent pushes.
@@ -1052,7 +1056,7 @@ impl SharedQueue {
                     replicated.withhold(position.0);
                 }
             }
-            PushedInDraft { position, is_kept: true, is_held, is_duplicate }
+            PushedInDraft { position, is_in_draft: true, is_held, is_duplicate }
         });
         self.drive(queues, &mut state, now_ms, &mut wakers);
         drop(state);
@@ -1108,7 +1112,7 @@ impl SharedQueue {
                     if is_unreadable {
                         // Delay the next read, which the state machine requests when it dispatches.
                         state.is_loading = true;
-                        queues.timers.arm(now_ms + READ_AGAIN_MS, me.key);
+                        queues.timers.arm(now_ms + READ_RETRY_MS, me.key);
                     }
                 });
             },

@@ -179,7 +179,7 @@ impl QueueState {
                 return Ok(());
             }
         }
-        let tenant = TenantId::of_user(offer.options.extra.user.as_deref());
+        let tenant = TenantId::for_user(offer.options.extra.user.as_deref());
         let stays_in_memory = offer.options.delay_ms > 0 || offer.options.extra.id.is_some();
         let checked =
             if is_own { Ok(()) } else { self.check_memory(queues, tenant, offer.message.len(), stays_in_memory) };
@@ -332,7 +332,9 @@ impl QueueState {
     pub(crate) fn update_group_order(&mut self) {
         let groups = self.machine.inspect().groups();
         let orders: Vec<_> = groups
-            .map(|(group, name, options)| (group, self.definition.of_group(name).effective_options(options).order))
+            .map(|(group, name, options)| {
+                (group, self.definition.group_settings(name).effective_options(options).order)
+            })
             .collect();
         for (group, order) in orders {
             self.machine.consumers().set_order(group, order);
@@ -341,7 +343,7 @@ impl QueueState {
 
     /// Configures a local consumer from its options and the queue's definition.
     pub(crate) fn configure_consumer(&mut self, group: GroupId, consumer: ConsumerId, inbox: &ConsumerInbox) {
-        let settings = self.definition.of_group(self.machine.inspect().group_name(group).unwrap_or_default());
+        let settings = self.definition.group_settings(self.machine.inspect().group_name(group).unwrap_or_default());
         inbox.needs_explicit_ack.store(settings.needs_explicit_ack(), Ordering::Relaxed);
         self.machine.consumers().set_credit(group, consumer, inbox.options.credit(self.definition.lease, settings));
         self.mark_consumers_changed();
@@ -593,7 +595,7 @@ impl QueueState {
 
     /// Returns a group's cluster-wide statistics. `here` holds the local ones.
     pub(crate) fn group_stats(&self, name: &str, here: GroupStats) -> GroupStats {
-        self.stats_at_leader().map_or(here, |stats| stats.of_group(name, here))
+        self.stats_at_leader().map_or(here, |stats| stats.cluster_stats_for(name, here))
     }
 }
 
@@ -615,20 +617,20 @@ impl QueueState {
             && self.machine.inspect().credit(group, consumer).is_some_and(|(_, is_standby)| !is_standby)
     }
 
-    /// Adds a node's consumers and verdicts to `part`, plus about `room` bytes of deliveries. Returns true if more are
-    /// waiting.
+    /// Adds a node's consumers and verdicts to `part`, plus about `bytes_max` bytes of deliveries. Returns true if more
+    /// are waiting.
     pub(super) fn send_dispatches(
         &mut self,
         queues: &Queues,
         now_ms: u64,
         to: NodeId,
-        room: usize,
+        bytes_max: usize,
         part: &mut QueuePart,
     ) -> bool {
         let Some(replicated) = &mut self.replicated else { return false };
         replicated.consumers().send_consumers(&self.machine, &self.inboxes, to, part);
         let mut encoder = copies::CopyEncoder::default();
-        replicated.consumers().send_dispatches(&self.inboxes, to, room, part, |item, message_id| {
+        replicated.consumers().send_dispatches(&self.inboxes, to, bytes_max, part, |item, message_id| {
             encoder.encode(queues, now_ms, &item.0, message_id)
         })
     }

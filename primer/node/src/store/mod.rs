@@ -388,8 +388,8 @@ impl NodeStorage {
     /// Returns the reason why such messages are rejected.
     pub fn admits_unevictable(&self, budget: &Budget) -> Result<(), Refused> {
         self.admits()?;
-        let (taken, room) = self.store.space_usage();
-        if budget.lacks_disk_for_messages(taken, room) { Err(Refused::DiskFull) } else { Ok(()) }
+        let (taken, disk_capacity) = self.store.space_usage();
+        if budget.lacks_disk_for_messages(taken, disk_capacity) { Err(Refused::DiskFull) } else { Ok(()) }
     }
 
     /// Returns the time until the store reaches its high watermark; see [`StoreStats::full_in`].
@@ -401,8 +401,8 @@ impl NodeStorage {
     /// Returns true if the store has used more than `percent` of its disk limit.
     #[must_use]
     pub fn is_above(&self, percent: u64) -> bool {
-        let (taken, room) = self.store.space_usage();
-        taken > room / 100 * percent
+        let (taken, disk_capacity) = self.store.space_usage();
+        taken > disk_capacity / 100 * percent
     }
 
     /// Returns true while the disk rejects all writes. An acknowledgement to a client then covers only memory, or must

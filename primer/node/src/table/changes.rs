@@ -15,7 +15,7 @@ pub(crate) struct UnreadChanges {
 }
 
 impl UnreadChanges {
-    pub(crate) fn of_prefix(prefix: &str) -> Self {
+    pub(crate) fn with_prefix(prefix: &str) -> Self {
         Self { prefix: prefix.into(), ..Self::default() }
     }
 
@@ -51,7 +51,7 @@ mod tests {
 
     #[test]
     fn key_added_and_removed_before_read_is_skipped() {
-        let mut unread = UnreadChanges::of_prefix("a");
+        let mut unread = UnreadChanges::with_prefix("a");
         unread.note("a1", false, true);
         unread.note("a1", true, false);
         unread.note("a2", true, false);

@@ -150,7 +150,7 @@ impl Tables {
 
     /// Returns a table, creating it if necessary. Overlong names are truncated.
     pub(crate) fn open(&self, name: &str) -> Table {
-        self.table_handle(self.get_or_make(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
+        self.table_handle(self.get_or_create(&name[..name.floor_char_boundary(TABLE_NAME_BYTES_MAX)]))
     }
 
     /// Like [`open`](Self::open), but also shares the table with the cluster.
@@ -188,7 +188,7 @@ impl Tables {
         self.by_name.lock().get(table)?.content.lock().entries.get(key).cloned()
     }
 
-    fn get_or_make(&self, name: &str) -> Arc<SharedTable> {
+    fn get_or_create(&self, name: &str) -> Arc<SharedTable> {
         let mut tables = self.by_name.lock();
         if let Some(known) = tables.get(name) {
             return Arc::clone(known);
@@ -200,9 +200,9 @@ impl Tables {
             storage.store().note(draft);
             queue
         });
-        let made = Arc::new(SharedTable { name: name.into(), id, content: Mutex::default() });
-        tables.insert(name.into(), Arc::clone(&made));
-        made
+        let created = Arc::new(SharedTable { name: name.into(), id, content: Mutex::default() });
+        tables.insert(name.into(), Arc::clone(&created));
+        created
     }
 
     /// Restores the tables from the store.
@@ -287,7 +287,7 @@ impl Table {
     #[must_use]
     pub fn watch(&self, prefix: &str) -> TableWatcher {
         let mut content = self.shared.content.lock();
-        let mut unread = UnreadChanges::of_prefix(prefix);
+        let mut unread = UnreadChanges::with_prefix(prefix);
         content.entries.keys().for_each(|key| unread.note(key, false, true));
         let unread = Arc::new(Mutex::new(unread));
         content.watchers.retain(|watcher| watcher.strong_count() > 0);

@@ -280,7 +280,7 @@ impl RejectionLog {
         let mut last = self.0.lock();
         if let Some((logged_at, more)) = last.as_mut().filter(|(logged_at, _)| logged_at.elapsed() < LOG_INTERVAL) {
             *more += 1;
-            tracing::debug!(peer = %address, %error, told_at = ?logged_at, "rejected cluster connection");
+            tracing::debug!(peer = %address, %error, ?logged_at, "rejected cluster connection");
             return;
         }
         let more = last.map_or(0, |(_, more)| more);

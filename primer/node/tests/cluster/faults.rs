@@ -133,8 +133,8 @@ async fn move_failing_on_disk_keeps_message_on_other_node() {
     for source in &sources {
         source.push("a").await.unwrap();
     }
-    let is_in_step = |source: &primer::Queue| source.info().leader.is_some() && source.info().followers.len() == 1;
-    until("all queues are at both nodes", || sources.iter().all(is_in_step)).await;
+    let is_in_sync = |source: &primer::Queue| source.info().leader.is_some() && source.info().followers.len() == 1;
+    until("all queues are at both nodes", || sources.iter().all(is_in_sync)).await;
     let from = sources.iter().find(|source| source.info().leader == Some(cluster.node())).unwrap();
     let to = node.queue("to").unwrap();
     disk.set_fault(Some(Fault { what: What::Write, after: 0, times: u64::MAX, error: Error::Eio }));

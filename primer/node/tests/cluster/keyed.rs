@@ -52,7 +52,7 @@ impl Process {
     }
 
     /// Retries the save until it succeeds.
-    async fn insist(&self) {
+    async fn save_with_retries(&self) {
         let saved = async {
             while !self.save().await {
                 sleep(Duration::from_millis(20)).await;
@@ -165,7 +165,7 @@ async fn failed_save_keeps_old_rows_and_can_be_retried() {
         process.disk.set_fault(None);
         process.table.set("b", None);
         process.table.set("c", None);
-        process.insist().await;
+        process.save_with_retries().await;
         assert_eq!(process.stored().await, rows(&[("a", "new")]));
     }
 }
@@ -177,7 +177,7 @@ async fn table_is_created_on_retry_after_first_commit_fails() {
     process.set("a", "1");
     assert!(!process.save().await);
     process.disk.set_fault(None);
-    process.insist().await;
+    process.save_with_retries().await;
     assert_eq!(process.stored().await, rows(&[("a", "1")]));
 }
 

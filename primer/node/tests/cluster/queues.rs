@@ -11,9 +11,9 @@ use super::{Listeners, TIMEOUT, start, until};
 async fn pair(definition: Definition) -> [Queue; 2] {
     let nodes = start(&Listeners::default(), 1..=2).await;
     nodes[0].0.create_queue("jobs", definition).unwrap();
-    let is_in_step = |queue: Queue| queue.info().leader.is_some() && queue.info().followers.len() == 1;
+    let is_in_sync = |queue: Queue| queue.info().leader.is_some() && queue.info().followers.len() == 1;
     until("both nodes have the queue", || {
-        nodes.iter().all(|(node, _)| node.find_queue("jobs").is_some_and(is_in_step))
+        nodes.iter().all(|(node, _)| node.find_queue("jobs").is_some_and(is_in_sync))
     })
     .await;
     let mut queues = [0, 1].map(|at| nodes[at].0.queue("jobs").unwrap());

@@ -41,7 +41,7 @@ use crate::{
         record::{self, NumberedRow, RowKind, RowSeal},
         varint::{self, VarintReader},
     },
-    limits::{BODY_BYTES_MAX, CLEAN_BYTES, PICTURE_SHARE, READ_CACHE_BYTES, segment_bytes},
+    limits::{BODY_BYTES_MAX, CLEAN_BYTES, READ_CACHE_BYTES, SNAPSHOT_SHARE, segment_bytes},
     stats::StoreCounters,
 };
 
@@ -53,7 +53,7 @@ const STATE: TableDefinition<'static, u32, &'static [u8]> = TableDefinition::new
 pub(crate) const ALL: Range<u64> = 0..u64::MAX;
 
 /// Upper limit on how many times any file can double in size.
-const DOUBLINGS_EVER: u32 = 40;
+const DOUBLINGS_LIMIT: u32 = 40;
 
 const SUFFIX: &str = ".redb";
 const UNFINISHED: &str = ".new";
@@ -239,8 +239,8 @@ impl SegmentOpener {
 
     /// Returns the maximum length of a segment whose snapshot has `parts` rows.
     fn bound(&self, parts: u32) -> u64 {
-        let needed = snapshot_bytes(parts) * PICTURE_SHARE;
-        let fitting = (0..DOUBLINGS_EVER).map(segment_bytes).find(|bytes| *bytes >= needed);
+        let needed = snapshot_bytes(parts) * SNAPSHOT_SHARE;
+        let fitting = (0..DOUBLINGS_LIMIT).map(segment_bytes).find(|bytes| *bytes >= needed);
         fitting.unwrap_or(u64::MAX).max(self.len_max)
     }
 
@@ -296,18 +296,18 @@ impl SegmentOpener {
         let unfinished = format!("{name}{UNFINISHED}");
         // An interrupted attempt may have left this file behind.
         let _ = self.disk.remove(&unfinished);
-        let made = self.disk.open(&unfinished, true).map_err(|error| classify_io_error(&error)).and_then(|file| {
+        let created = self.disk.open(&unfinished, true).map_err(|error| classify_io_error(&error)).and_then(|file| {
             let (handle, size) = self.database(file, OpenMode::default(), cache_bytes, about.snapshot_rows())?;
             let segment = Segment { about, seal: self.seal(), file: SegmentFile::Open(handle), size };
             let weight = segment.begin(snapshot, rows)?;
             self.disk.rename(&unfinished, &name).and_then(|()| self.disk.sync()).map_err(SegmentError::Unsure)?;
             Ok((segment, weight))
         });
-        if made.is_err() {
+        if created.is_err() {
             // On a full disk, the unfinished file would use the space needed to reopen the active segment.
             let _ = self.disk.remove(&unfinished);
         }
-        made
+        created
     }
 
     /// Opens a segment for writing, unless the file system is read-only.
@@ -647,13 +647,13 @@ impl Segment {
     }
 
     /// Returns the total row size in bytes at which the segment counts as full.
-    pub(crate) fn room(&self) -> u64 {
-        room_of(self.size.bound.load(Relaxed))
+    pub(crate) fn capacity(&self) -> u64 {
+        row_capacity(self.size.bound.load(Relaxed))
     }
 }
 
 /// Returns how many bytes of rows fit in a file of this length. This is 85%, because redb needs the rest.
-pub(crate) const fn room_of(len: u64) -> u64 {
+pub(crate) const fn row_capacity(len: u64) -> u64 {
     len / 20 * 17
 }
 

@@ -12,7 +12,7 @@ use crate::{
         record::{NumberedRow, RowKind},
     },
     limits::{
-        CLEAN_ATTEMPTS, CLEAN_BYTES, CLEAN_REST, CLEAN_ROWS, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
+        CLEAN_ATTEMPTS, CLEAN_BACKOFF, CLEAN_BYTES, CLEAN_ROWS, DRAIN_PAUSE_MAX, REFILL_PAUSE_MAX, RESERVE_SHARE_BYTES,
         SPARSE_SHARE,
     },
     state::{StoreState, is_wanted},
@@ -86,15 +86,15 @@ impl Cleaner {
     /// Picks the segment to clean. Corrupt segments come first, so that later startups don't run into the corruption
     /// again, then oversized ones, then the emptiest.
     fn pick_candidate(&self, stream: &WriteStream, numbers: &[u64], can_evict: bool) -> Option<CleaningCandidate> {
-        let room = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
+        let space = stream.rotate_at().saturating_sub(stream.active_bytes) + stream.free_slots() * stream.rotate_at();
         // The rest of the reserve is for the state, and for cleaning that frees more than it uses.
-        let room = if stream.reserve.lacks_room() { room.min(RESERVE_SHARE_BYTES) } else { room };
+        let space = if stream.reserve.is_disk_full() { space.min(RESERVE_SHARE_BYTES) } else { space };
         let too_large = self.too_large_to_clean.filter(|(_, until)| stream.now < *until);
-        let room = too_large.map_or(room, |(cost, _)| room.min(cost / 2));
+        let space = too_large.map_or(space, |(cost, _)| space.min(cost / 2));
         let may_be = |number: &&u64| {
             let has_failed = self.clean_failures.get(number).is_some_and(|times| *times >= CLEAN_ATTEMPTS);
             let has_records = **number != stream.active_number && !stream.is_kept_for_state(**number);
-            has_records && !has_failed && stream.ledger.cost(**number) < room
+            has_records && !has_failed && stream.ledger.cost(**number) < space
         };
         if let Some(suspect) = numbers.iter().filter(may_be).find(|number| stream.suspects.contains_key(number)) {
             return Some(CleaningCandidate { number: *suspect, may_wait: false });
@@ -118,7 +118,7 @@ impl Cleaner {
         };
         let worthwhile = || numbers.iter().filter(may_be).filter(is_worthwhile);
         let emptiest = worthwhile().min_by_key(|number| stream.ledger.cost(**number))?;
-        let may_wait = worthwhile().count() == 1 && !is_under_pressure && !stream.reserve.lacks_room();
+        let may_wait = worthwhile().count() == 1 && !is_under_pressure && !stream.reserve.is_disk_full();
         Some(CleaningCandidate { number: *emptiest, may_wait })
     }
 
@@ -168,7 +168,7 @@ impl Cleaner {
                 if matches!(error, SegmentError::DiskFull) {
                     // A cleaning that fits in the reserve is cheap to retry, and may be the only way to free space.
                     let cost = stream.ledger.cost(number);
-                    let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_REST };
+                    let rest = if cost < RESERVE_SHARE_BYTES { REFILL_PAUSE_MAX } else { CLEAN_BACKOFF };
                     self.too_large_to_clean = Some((cost, stream.now + rest));
                 } else {
                     *self.clean_failures.entry(number).or_default() += 1;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     files::run::MetaReader,
-    limits::ROOM_REST,
+    limits::EVICTION_PAUSE,
     store::eviction::{EvictionExchange, EvictionRequest},
 };
 
@@ -109,7 +109,7 @@ impl Evictor {
                 recounts.into_iter().for_each(|recount| recount.apply(stream));
                 if sealed_positions(stream) >= held {
                     let active_number = stream.active_number;
-                    self.phase = EvictionPhase::Exhausted { until: stream.now + ROOM_REST, active_number };
+                    self.phase = EvictionPhase::Exhausted { until: stream.now + EVICTION_PAUSE, active_number };
                 }
                 true
             }

@@ -45,8 +45,8 @@ use crate::{
         segment::{Segment, SegmentError},
     },
     limits::{
-        CLEAN_STEPS, FORECAST_INTERVAL, GARBAGE_SHARE, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, ROOM_TIMEOUT,
-        SEGMENTS_RESERVED, URGENT_CLEAN_PACE, WALK_BYTES,
+        CLEAN_STEPS, FORECAST_INTERVAL, GARBAGE_SHARE, IDLE_COMMIT, PIGGYBACK_INTERVAL, RETRY_PAUSE, SEGMENTS_RESERVED,
+        SPACE_TIMEOUT, URGENT_CLEAN_PACE, WALK_BYTES,
     },
     recover::RecoveredStore,
     stats::{Cause, StoreCounters, forecast::Forecast, wear::WearMeter},
@@ -62,7 +62,7 @@ pub struct Writer {
     repairer: Repairer,
     scrubber: Scrubber,
     /// When publishers stop waiting for space, unless the cleaner or evictor makes progress.
-    waits_for_room_until: Option<Instant>,
+    waits_for_space_until: Option<Instant>,
     /// True from a commit until the next idle period.
     is_busy: bool,
     /// When the last commit started.
@@ -80,7 +80,7 @@ pub struct Writer {
     /// End of the current commit delay.
     delayed_until: Option<Instant>,
     /// When the piggyback change was last written.
-    accompanied_at: Option<Instant>,
+    piggybacked_at: Option<Instant>,
     last_commit: Duration,
     /// Number of messages that were pending or just acknowledged when the last group finished writing.
     in_flight_messages: usize,
@@ -147,7 +147,7 @@ impl Writer {
             evictor: Evictor::new(meta_reader),
             repairer: Repairer::default(),
             scrubber: Scrubber::new(meta_reader, now),
-            waits_for_room_until: None,
+            waits_for_space_until: None,
             is_busy: false,
             committed_at: now,
             is_timing: false,
@@ -158,7 +158,7 @@ impl Writer {
             deferred: DeferredChanges::default(),
             commit_delay: CommitDelay::default(),
             delayed_until: None,
-            accompanied_at: None,
+            piggybacked_at: None,
             last_commit: Duration::ZERO,
             in_flight_messages: 0,
         };
@@ -228,7 +228,7 @@ impl Writer {
             (shared.is_any_broken().then(|| self.stream.reopen_at.unwrap_or(now)), WriterTask::Reopen),
             (self.stream.journal.sync_at.filter(|_| is_healthy), WriterTask::Sync),
             (self.stream.mirror.due_at.filter(|_| is_healthy && self.stream.may_write_mirror()), WriterTask::Mirror),
-            (self.waits_for_room_until.filter(|_| self.stream.is_making_room()), WriterTask::Tend),
+            (self.waits_for_space_until.filter(|_| self.stream.is_freeing_space()), WriterTask::Tend),
             (self.forecast_at.filter(|_| is_healthy), WriterTask::Tend),
             (is_healthy.then_some(self.scrubber.due_at()), WriterTask::Scrub),
         ];
@@ -320,7 +320,7 @@ impl Writer {
         }
         // Freeing a byte at the disk limit can take several bytes of reading and moving. Waiting publishers still add
         // one batch after each commit, so in the last segment this work must outpace them even in the worst case.
-        let pace = if self.stream.is_making_room() { URGENT_CLEAN_PACE } else { GARBAGE_SHARE };
+        let pace = if self.stream.is_freeing_space() { URGENT_CLEAN_PACE } else { GARBAGE_SHARE };
         for _ in 0..CLEAN_STEPS as u64 + pace * written_bytes / WALK_BYTES as u64 {
             if self.evictor.has_work(&self.stream) {
                 self.evict();
@@ -397,11 +397,11 @@ impl Writer {
     /// Returns the piggyback change if one is due and the drafts contain anything to write.
     fn piggyback(&mut self, drafts: &[Draft]) -> Option<Draft> {
         let piggyback = self.stream.shared.piggyback.get()?;
-        let is_time = self.accompanied_at.is_none_or(|at| self.stream.now >= at + PIGGYBACK_INTERVAL);
+        let is_time = self.piggybacked_at.is_none_or(|at| self.stream.now >= at + PIGGYBACK_INTERVAL);
         if !is_time || !drafts.iter().any(Draft::is_wanted) {
             return None;
         }
-        self.accompanied_at = Some(self.stream.now);
+        self.piggybacked_at = Some(self.stream.now);
         let mut draft = Draft::default();
         draft.change((piggyback.0)());
         Some(draft)
@@ -479,13 +479,13 @@ impl Writer {
     /// Makes publishers wait instead of being rejected if the last segment is in use and space is about to be freed.
     fn hold_publishers(&self) {
         let is_freeing = self.evictor.is_running() || self.cleaner.segment().is_some();
-        let is_timely = self.waits_for_room_until.is_some_and(|until| self.stream.now < until);
+        let is_timely = self.waits_for_space_until.is_some_and(|until| self.stream.now < until);
         let holds = is_freeing && is_timely && self.stream.free_slots() <= SEGMENTS_RESERVED;
-        self.stream.shared.is_making_room.store(holds, Ordering::Release);
+        self.stream.shared.is_freeing_space.store(holds, Ordering::Release);
     }
 
     fn extend_space_timeout(&mut self) {
-        self.waits_for_room_until = Some(self.stream.now + ROOM_TIMEOUT);
+        self.waits_for_space_until = Some(self.stream.now + SPACE_TIMEOUT);
     }
 
     /// Updates the disk space statistics and the forecast of the time until the high watermark.
@@ -495,12 +495,12 @@ impl Writer {
         stream.shared.stats.live_bytes.store(live.bytes, Ordering::Relaxed);
         let usable = stream.shared.options.load().slots().saturating_sub(SEGMENTS_RESERVED + 3) * stream.rotate_at();
         let taken: u64 = stream.ledger.segments().map(|number| stream.ledger.cost(number)).sum();
-        stream.shared.stats.room_bytes.store(usable, Ordering::Relaxed);
+        stream.shared.stats.capacity_bytes.store(usable, Ordering::Relaxed);
         stream.shared.stats.taken_bytes.store(taken, Ordering::Relaxed);
         stream.shared.stats.live_records.store(live.records, Ordering::Relaxed);
-        let room_bytes = stream.ledger.weight().estimate_row_bytes(usable.saturating_sub(taken));
+        let capacity_bytes = stream.ledger.weight().estimate_row_bytes(usable.saturating_sub(taken));
         let staged: u64 = stream.shared.staging_queues.lock().iter().map(|queue| stream.ledger.bytes_of(*queue)).sum();
-        let full_in = self.forecast.update(stream.now, live.bytes.saturating_sub(staged), room_bytes);
+        let full_in = self.forecast.update(stream.now, live.bytes.saturating_sub(staged), capacity_bytes);
         *stream.shared.stats.full_in.lock() = full_in;
         self.forecast_at = full_in.map(|_| stream.now + FORECAST_INTERVAL);
     }

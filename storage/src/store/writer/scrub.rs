@@ -15,7 +15,7 @@ use crate::{
         segment::{Segment, SegmentError},
         summary::{self, EncodedSummary, Summarizer},
     },
-    limits::{SCRUB_PAUSE, SCRUB_REST_FACTOR, SCRUB_REST_MIN, SPARSE_SHARE},
+    limits::{SCRUB_PAUSE, SCRUB_ROUND_PAUSE_FACTOR, SCRUB_ROUND_PAUSE_MIN, SPARSE_SHARE},
     stats::Cause,
 };
 
@@ -149,12 +149,12 @@ impl ScrubPass {
 impl ScrubRound {
     /// Schedules the first round.
     fn new(now: Instant) -> Self {
-        Self { due_at: now + SCRUB_REST_MIN, took: Duration::ZERO, number: 0, pass: None }
+        Self { due_at: now + SCRUB_ROUND_PAUSE_MIN, took: Duration::ZERO, number: 0, pass: None }
     }
 
     /// Schedules the next round once no segments remain.
     fn rest(&mut self, now: Instant) {
-        let rest = SCRUB_REST_MIN.max(self.took * SCRUB_REST_FACTOR);
+        let rest = SCRUB_ROUND_PAUSE_MIN.max(self.took * SCRUB_ROUND_PAUSE_FACTOR);
         *self = Self { due_at: now + rest, ..Self::new(now) };
     }
 
@@ -169,7 +169,7 @@ impl ScrubRound {
 fn may_summarize(stream: &WriteStream, cleaner: &Cleaner, segment: &Segment) -> bool {
     let number = segment.about.number;
     let is_leaving = stream.suspects.contains_key(&number) || cleaner.segment() == Some(number);
-    let is_disk_healthy = !stream.is_ahead && !stream.is_doubtful && !stream.reserve.lacks_room();
+    let is_disk_healthy = !stream.is_ahead && !stream.is_doubtful && !stream.reserve.is_disk_full();
     segment.sealed_bounds().is_some() && !is_leaving && is_disk_healthy
 }
 

@@ -290,7 +290,7 @@ impl VictimSelection {
             visit.shared_bytes += if others > 0 { len } else { 0 };
         }
         if others + candidates.len() > 0 {
-            visit.survivors.add(LiveTotals::of_record(record.len()));
+            visit.survivors.add(LiveTotals::for_record(record.len()));
             visit.usage.add(user, record.len(), expires_steady_ms);
         }
     }

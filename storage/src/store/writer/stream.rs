@@ -20,7 +20,9 @@ use crate::{
         mirror::Mirror,
         queue_index::IndexDirectory,
         reserve::Reserve,
-        segment::{CommitRows, Segment, SegmentError, SegmentHeader, SegmentOpener, name_of, room_of, snapshot_bytes},
+        segment::{
+            CommitRows, Segment, SegmentError, SegmentHeader, SegmentOpener, name_of, row_capacity, snapshot_bytes,
+        },
         summary,
         usage::SegmentUsage,
     },
@@ -55,7 +57,7 @@ const READER_PAUSES: usize = 2000;
 
 const READER_PAUSE: Duration = Duration::from_millis(1);
 
-const NO_ROOM: &str = "backup aborted to free disk space held by segments that it had not read yet (hint: use a \
+const BACKUP_ABORTED: &str = "backup aborted to free disk space held by segments that it had not read yet (hint: use a \
                        faster connection, retry when there is less traffic, or raise the disk limit)";
 
 /// The writer's view of a running store's files.
@@ -216,8 +218,9 @@ impl WriteStream {
         let is_small = prepared.cost <= JOURNAL_COMMIT_BYTES_MAX;
         let is_below_watermark = self.journal_cost() + prepared.cost <= CHECKPOINT_BYTES;
         // On a full disk, what is left of the reserve may not fit another checkpoint.
-        let has_room = !self.reserve.lacks_room() && self.stream_bytes() + prepared.cost <= self.early_rotation_bytes();
-        let may_append = is_small && is_below_watermark && has_room && self.journal.takes(prepared);
+        let has_capacity =
+            !self.reserve.is_disk_full() && self.stream_bytes() + prepared.cost <= self.early_rotation_bytes();
+        let may_append = is_small && is_below_watermark && has_capacity && self.journal.takes(prepared);
         // After a failure, the whole state must be written.
         !self.is_ahead && (may_append || prepared.is_empty())
     }
@@ -368,9 +371,9 @@ impl WriteStream {
         // Startup reapplies the deltas on top of the snapshot. They would undo the changes of a later, failed commit,
         // which exist only in the snapshot.
         let stream: Vec<_> = needed(&tail, &self.state, !self.is_ahead).chain(prepared.rows()).collect();
-        let made = self.opener.make(about, &snapshot, CommitRows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
-        self.is_superseded |= matches!(made, Err(SegmentError::Unsure(_)));
-        let (segment, weight) = made?;
+        let created = self.opener.make(about, &snapshot, CommitRows { stream: &stream, kept: &[] }, ACTIVE_CACHE_BYTES);
+        self.is_superseded |= matches!(created, Err(SegmentError::Unsure(_)));
+        let (segment, weight) = created?;
         self.add_to_index(number, &stream);
         let segment = Arc::new(segment);
         self.ledger.add_segment(number, base);
@@ -471,7 +474,7 @@ impl WriteStream {
 
     /// Returns true if the in-memory state is durable and the disk has space for a copy of it.
     pub(super) const fn may_write_mirror(&self) -> bool {
-        self.journal.sync_at.is_none() && !self.is_ahead && !self.reserve.lacks_room()
+        self.journal.sync_at.is_none() && !self.is_ahead && !self.reserve.is_disk_full()
     }
 
     pub(super) fn write_mirror(&mut self) {
@@ -500,16 +503,16 @@ impl WriteStream {
             return self.rotate_at();
         }
         let for_snapshot = self.begun_bytes * ROWS_PER_SNAPSHOT_MIN;
-        room_of(self.usual_segment_bytes).max(for_snapshot).min(self.rotate_at())
+        row_capacity(self.usual_segment_bytes).max(for_snapshot).min(self.rotate_at())
     }
 
     /// Returns the total row size at which the active segment is full.
     pub(super) fn rotate_at(&self) -> u64 {
-        let room = room_of(self.opener.len_max);
+        let space = row_capacity(self.opener.len_max);
         // If the snapshot alone could fill a segment, every commit would trigger a rotation.
         let learned_capacity = self.learned_capacity.max(2 * self.begun_bytes);
         // If there is no free slot for the next segment, fill the file as far as possible.
-        if self.free_slots() == 0 { room } else { room.min(learned_capacity) }
+        if self.free_slots() == 0 { space } else { space.min(learned_capacity) }
     }
 
     /// Lowers the assumed segment capacity after a file filled up earlier than its row sizes predicted, which happens
@@ -552,11 +555,11 @@ impl WriteStream {
             self.remove_dead_segments();
         }
         // Messages admitted before the disk filled up would use up the reserve.
-        let is_out_of_space = self.reserve.lacks_room() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
+        let is_out_of_space = self.reserve.is_disk_full() || (needs_next && self.free_slots() <= SEGMENTS_RESERVED);
         let is_refused = is_too_large || is_out_of_space;
         if is_refused {
             tracing::warn!(size_bytes = cost, is_too_large, "not enough storage space; rejecting messages");
-            self.shared.set_error(match (is_too_large, self.reserve.lacks_room()) {
+            self.shared.set_error(match (is_too_large, self.reserve.is_disk_full()) {
                 (true, _) => DiskError::TooLarge,
                 (false, true) => DiskError::Full,
                 (false, false) => DiskError::LimitReached,
@@ -632,7 +635,7 @@ impl WriteStream {
     pub(super) fn garbage_bytes(&self, number: u64) -> u64 {
         let file_bytes = self.ledger.weight_of(number).file_bytes;
         let dead_bytes = file_bytes.saturating_sub(self.ledger.cost(number));
-        let garbage = scaled(dead_bytes, self.opener.len_max, room_of(self.opener.len_max));
+        let garbage = scaled(dead_bytes, self.opener.len_max, row_capacity(self.opener.len_max));
         if garbage >= self.size_of(number) / GARBAGE_SHARE { garbage } else { 0 }
     }
 
@@ -665,10 +668,10 @@ impl WriteStream {
     /// evicted, since cleaning moves the rest.
     pub(super) fn oversized_excess(&self) -> u64 {
         let spare_slots = self.free_slots().saturating_sub(self.wanted_slots());
-        let room = spare_slots * self.rotate_at() + self.rotate_at().saturating_sub(self.active_bytes);
+        let space = spare_slots * self.rotate_at() + self.rotate_at().saturating_sub(self.active_bytes);
         let segments = self.shared.segments.read();
         let oversized = segments.iter().filter(|(_, segment)| self.is_oversized(segment));
-        oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(room)
+        oversized.map(|(number, _)| self.ledger.cost(*number)).sum::<u64>().saturating_sub(space)
     }
 
     /// Starts a new segment if the active one is larger than the current budget allows. An active segment is never
@@ -693,7 +696,7 @@ impl WriteStream {
     /// removed, whether it holds a backlog or obsolete changes.
     pub(super) fn rotate_if_disk_full(&mut self) {
         let has_grown = self.active_bytes > self.begun_bytes + RESERVE_SHARE_BYTES;
-        if !(has_grown && self.reserve.lacks_room() && self.retry_at.is_none()) {
+        if !(has_grown && self.reserve.is_disk_full() && self.retry_at.is_none()) {
             return;
         }
         match self.start_next_segment() {
@@ -703,8 +706,8 @@ impl WriteStream {
     }
 
     /// Returns true while publishers are waiting for an eviction or compaction.
-    pub(super) fn is_making_room(&self) -> bool {
-        self.shared.is_making_room.load(Ordering::Acquire)
+    pub(super) fn is_freeing_space(&self) -> bool {
+        self.shared.is_freeing_space.load(Ordering::Acquire)
     }
 }
 
@@ -801,7 +804,7 @@ impl WriteStream {
         for hold in &self.images {
             removed.extend(hold.held.lock().removed.iter().map(|(number, segment)| (*number, self.charge(segment))));
         }
-        let is_disk_full = self.reserve.lacks_room();
+        let is_disk_full = self.reserve.is_disk_full();
         if !is_disk_full && removed.values().sum::<u64>() <= self.free_bytes() {
             return;
         }
@@ -812,7 +815,7 @@ impl WriteStream {
             let holds_space = !held.removed.is_empty() || held.log_files.keys().any(is_deleted);
             drop(held);
             if holds_space {
-                hold.abandon(NO_ROOM);
+                hold.abandon(BACKUP_ABORTED);
             }
         }
     }
@@ -842,7 +845,7 @@ impl WriteStream {
         // checkpoint makes up for it.
         let _ = self.journal.sync();
         self.check_failed_syncs();
-        let was_given_up = self.reserve.lacks_room();
+        let was_given_up = self.reserve.is_disk_full();
         if matches!(error, SegmentError::DiskFull) {
             self.reserve.give_up(&*self.opener.disk, self.now);
             self.full_disk_errors += 1;
@@ -863,7 +866,7 @@ impl WriteStream {
     pub(super) fn recover(&mut self) {
         self.retry_at = None;
         self.update_health();
-        if self.reserve.lacks_room() {
+        if self.reserve.is_disk_full() {
             tracing::debug!("disk has space for cleanup but not yet for new messages");
         } else {
             tracing::info!("disk is writable again");
@@ -874,13 +877,13 @@ impl WriteStream {
     /// reserve, because the store rejects messages while there is no space for it.
     pub(super) fn update_health(&mut self) {
         self.reserve.refill(&*self.opener.disk, self.now);
-        if !self.reserve.lacks_room() {
+        if !self.reserve.is_disk_full() {
             self.journal.make(&self.opener, self.now);
         }
         let is_exhausted = self.free_slots() <= SEGMENTS_RESERVED
             && self.stream_bytes() > self.rotate_at() / 6 * 5
-            && !self.is_making_room();
-        self.shared.set_health(match (self.reserve.lacks_room(), is_exhausted) {
+            && !self.is_freeing_space();
+        self.shared.set_health(match (self.reserve.is_disk_full(), is_exhausted) {
             (true, _) => StoreHealth::DiskFull,
             (false, true) => StoreHealth::BudgetUsedUp,
             (false, false) => StoreHealth::Well,

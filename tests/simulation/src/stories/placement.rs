@@ -341,7 +341,7 @@ fn move_fails_when_leader_is_unreachable() {
 fn queue_is_not_assumed_empty_after_restart_or_partition() {
     let world = &mut five_nodes(Definition::default());
     let (holders, others) = holders_and_others(world);
-    let is_empty = |world: &World| world.with(others[0], |node| node.queue(JOBS).unwrap().is_surely_empty());
+    let is_empty = |world: &World| world.with(others[0], |node| node.queue(JOBS).unwrap().is_known_empty());
     push(world, holders[0], 0..5);
     world.kill(others[0]);
     world.cut_off(others[0]);

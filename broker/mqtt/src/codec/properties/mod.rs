@@ -33,7 +33,7 @@ impl<'a> Properties<'a> {
     ///
     /// # Errors
     /// The bytes are malformed, or hold properties not allowed in PUBLISH.
-    pub fn of_message(bytes: &'a [u8]) -> Result<Self, Violation> {
+    pub fn from_stored(bytes: &'a [u8]) -> Result<Self, Violation> {
         allowed::check(bytes, PropertyPlace::PublishToServer).map(|_| Self { bytes })
     }
 

@@ -26,9 +26,9 @@ struct ClientAliases {
 }
 
 impl ClientAliases {
-    /// Returns the topic of the only publish in `said`.
-    fn read(&mut self, said: &[ServerPacket], maximum: u16) -> String {
-        let [ServerPacket::Publish { topic, alias, .. }] = said else { panic!("{said:?}") };
+    /// Returns the topic of the only publish in `server_packets`.
+    fn read(&mut self, server_packets: &[ServerPacket], maximum: u16) -> String {
+        let [ServerPacket::Publish { topic, alias, .. }] = server_packets else { panic!("{server_packets:?}") };
         let Some(alias) = *alias else { return topic.clone() };
         assert!((1..=maximum).contains(&alias), "alias {alias} of {maximum} [MQTT-3.3.2-8], [MQTT-3.3.2-10]");
         if topic.is_empty() {
@@ -58,7 +58,7 @@ fn client_resolves_every_alias() {
         for topic in topics() {
             let delivery = OutboundMessage { topic: &topic, ..delivery(QoS::AtMostOnce) };
             assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), SendOutcome::Written);
-            assert_eq!(known.read(&rig.said(), maximum), topic);
+            assert_eq!(known.read(&rig.server_packets(), maximum), topic);
         }
         assert_eq!(known.spared > 200, maximum > 0, "{} topics omitted with alias maximum {maximum}", known.spared);
     }
@@ -79,7 +79,7 @@ fn aliases_reset_on_new_connection() {
             let resend = rig.session.poll_resend().unwrap();
             let delivery = OutboundMessage { topic: &topic, ..delivery(QoS::AtLeastOnce) };
             rig.session.send_again(resend, &delivery, &mut rig.out);
-            assert_eq!(known.read(&rig.said(), maximum), topic);
+            assert_eq!(known.read(&rig.server_packets(), maximum), topic);
         }
     }
 }
@@ -95,7 +95,7 @@ fn alias_never_pushes_packet_over_size_limit() {
             let delivery = OutboundMessage { topic: &topic, payload, ..delivery(QoS::AtMostOnce) };
             if rig.session.send_at_most_once(&delivery, &mut rig.out) == SendOutcome::Written {
                 assert!(rig.out.len() <= packet_bytes_max as usize);
-                assert_eq!(known.read(&rig.said(), 3), topic);
+                assert_eq!(known.read(&rig.server_packets(), 3), topic);
             } else {
                 assert!(rig.out.is_empty());
             }
@@ -112,5 +112,5 @@ fn unwritten_packet_does_not_set_alias() {
     assert_eq!(rig.session.send_at_most_once(&delivery, &mut rig.out), SendOutcome::TooLarge);
     let small = OutboundMessage { payload: b"", ..delivery };
     assert_eq!(rig.session.send_at_most_once(&small, &mut rig.out), SendOutcome::Written);
-    assert_eq!(ClientAliases::default().read(&rig.said(), 3), small.topic);
+    assert_eq!(ClientAliases::default().read(&rig.server_packets(), 3), small.topic);
 }

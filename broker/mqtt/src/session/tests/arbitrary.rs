@@ -143,7 +143,7 @@ impl SessionModel {
             ref packet => {
                 let mut bytes = Vec::new();
                 write(packet, self.rig.version, &mut bytes);
-                self.hear(&bytes);
+                self.receive_bytes(&bytes);
             }
         }
         assert_eq!(self.rig.session.in_flight(), self.in_use.len());
@@ -161,12 +161,15 @@ impl SessionModel {
         buf.push(&Property::AuthenticationMethod("M"));
         let properties = if self.rig.version.is_v5() { buf.as_properties() } else { Properties::EMPTY };
         let connect = crate::codec::packet::Connect { properties, ..connect(self.rig.version) };
-        let said = self.rig.accept(&connect, |terms| {
+        let server_packets = self.rig.accept(&connect, |terms| {
             terms.window = window;
             terms.packet_bytes_max = packet_bytes_max;
             terms.alias_out_maximum = u16::from(terms.version.is_v5());
         });
-        assert!(said.iter().all(|said| matches!(said, ServerPacket::Rel(_, SUCCESS))), "{said:?}");
+        assert!(
+            server_packets.iter().all(|server_packets| matches!(server_packets, ServerPacket::Rel(_, SUCCESS))),
+            "{server_packets:?}"
+        );
     }
 
     fn take(&mut self, nth: usize) -> Option<(usize, RoutedPublish)> {
@@ -178,7 +181,7 @@ impl SessionModel {
         self.committed.insert(index);
         self.rig.session.acknowledge(committed(asked.token, reached), &mut self.rig.out);
         let is_here = self.rig.session.inspect().version().is_some() && asked.connection == self.connection;
-        match (&self.rig.said()[..], asked.qos) {
+        match (&self.rig.server_packets()[..], asked.qos) {
             ([ServerPacket::Ack(id, reason)], QoS::AtLeastOnce) => {
                 assert!(is_here && *id == asked.id && !reason.is_error(), "PUBACK {id} {reason}");
             }
@@ -188,7 +191,7 @@ impl SessionModel {
             }
             ([], QoS::AtLeastOnce) => assert!(!is_here, "a publish on this connection was not acknowledged"),
             ([], _) => {}
-            (said, _) => panic!("unexpected response {said:?} to {:?} {}", asked.qos, asked.id),
+            (server_packets, _) => panic!("unexpected response {server_packets:?} to {:?} {}", asked.qos, asked.id),
         }
     }
 
@@ -200,8 +203,10 @@ impl SessionModel {
             assert!(!self.rig.version.is_v5());
             self.rig.session.detach();
         }
-        for said in self.rig.said() {
-            let (ServerPacket::Ack(id, reason) | ServerPacket::Rec(id, reason)) = said else { panic!("{said:?}") };
+        for server_packets in self.rig.server_packets() {
+            let (ServerPacket::Ack(id, reason) | ServerPacket::Rec(id, reason)) = server_packets else {
+                panic!("{server_packets:?}")
+            };
             assert!(id == asked.id && reason.is_error(), "{id} {reason}");
         }
     }
@@ -209,12 +214,12 @@ impl SessionModel {
     fn send(&mut self, qos: QoS) {
         if qos == QoS::AtMostOnce {
             self.rig.session.send_at_most_once(&delivery(qos), &mut self.rig.out);
-            self.rig.said();
+            self.rig.server_packets();
         } else if self.rig.session.credit() > 0 {
             self.sent += 1;
             let sent =
                 self.rig.session.send(&delivery(qos), Position(self.sent), WriteOrder::Immediate, &mut self.rig.out);
-            match (sent, &self.rig.said()[..]) {
+            match (sent, &self.rig.server_packets()[..]) {
                 (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: false, .. }]) => {
                     assert_eq!(self.in_use.insert(*id, self.sent), None, "packet ID {id} is already in use");
                     self.unsettled.insert(self.sent, qos);
@@ -230,7 +235,7 @@ impl SessionModel {
         let position = resend.position.0;
         let qos = *self.unsettled.get(&position).expect("a settled message must not be resent");
         let sent = self.rig.session.send_again(resend, &delivery(qos), &mut self.rig.out);
-        match (sent, &self.rig.said()[..]) {
+        match (sent, &self.rig.server_packets()[..]) {
             (SendOutcome::Written, [ServerPacket::Publish { id: Some(id), dup: true, .. }]) => {
                 assert_eq!(self.in_use.get(id), Some(&position));
             }
@@ -246,7 +251,7 @@ impl SessionModel {
     }
 
     /// Handles the packet in `bytes`, if the codec accepts it.
-    fn hear(&mut self, bytes: &[u8]) {
+    fn receive_bytes(&mut self, bytes: &[u8]) {
         let rules =
             DecodeOptions { role: EndpointRole::Server, version: Some(self.rig.version), max_packet_size: u32::MAX };
         let Ok(Decoded::Packet { packet, .. }) = decode(bytes, &rules) else { return };
@@ -277,12 +282,12 @@ impl SessionModel {
             Ok(_) => {}
             Err(_) => self.rig.session.detach(), // as the broker does
         }
-        self.rig.said().iter().for_each(|said| self.judge(said));
+        self.rig.server_packets().iter().for_each(|server_packets| self.judge(server_packets));
     }
 
     /// Checks a packet that the session wrote in response to another.
-    fn judge(&mut self, said: &ServerPacket) {
-        match said {
+    fn judge(&mut self, server_packets: &ServerPacket) {
+        match server_packets {
             ServerPacket::Rec(id, SUCCESS) => {
                 let index = self.held.get(id).unwrap_or_else(|| panic!("PUBREC {id} has no matching publish"));
                 assert!(self.committed.contains(index), "PUBREC {id} sent before the commit");

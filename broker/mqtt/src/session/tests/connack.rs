@@ -98,8 +98,8 @@ fn connack_includes_client_specific_properties() {
         "authentication data requires an authentication method"
     );
     let method = Property::AuthenticationMethod("M");
-    let said = announced(&[method], &quiet(), ConnAckOptions { assigned_client_id: None, ..named });
-    assert_eq!(said, ["AuthenticationMethod(\"M\")", "AuthenticationData([108, 97, 115, 116])"]);
+    let server_packets = announced(&[method], &quiet(), ConnAckOptions { assigned_client_id: None, ..named });
+    assert_eq!(server_packets, ["AuthenticationMethod(\"M\")", "AuthenticationData([108, 97, 115, 116])"]);
     assert_eq!(announced(&[method], &quiet(), ConnAckOptions::default()), ["AuthenticationMethod(\"M\")"]);
     let options = ServerOptions { response_information: Some("reply/".into()), ..quiet() };
     let asks = Property::RequestResponseInformation(true);

@@ -170,8 +170,9 @@ fn suback_and_unsuback_have_one_code_per_filter() {
         rig.session.answer_unsubscribe(id(6), &[0, 0x11], &mut rig.out);
         match packets(&rig.out, version)[..] {
             [Packet::SubAck(suback), Packet::UnsubAck(unsuback)] => {
-                let (said, unsaid) = if version.is_v5() { (&codes, &[0, 0x11][..]) } else { (&[0, 2, 0x80], &[][..]) };
-                assert_eq!((suback.packet_id, suback.codes), (id(5), &said[..]), "{version:?}");
+                let (server_packets, unsaid) =
+                    if version.is_v5() { (&codes, &[0, 0x11][..]) } else { (&[0, 2, 0x80], &[][..]) };
+                assert_eq!((suback.packet_id, suback.codes), (id(5), &server_packets[..]), "{version:?}");
                 assert_eq!((unsuback.packet_id, unsuback.codes), (id(6), unsaid), "{version:?}");
             }
             ref other => panic!("{other:?}"),

@@ -30,7 +30,7 @@ fn qos0_is_routed_without_ack() {
             }
             other => panic!("{other:?}"),
         }
-        assert!(rig.said().is_empty() && rig.session.is_idle());
+        assert!(rig.server_packets().is_empty() && rig.session.is_idle());
     }
 }
 
@@ -40,9 +40,9 @@ fn qos1_is_acked_after_commit() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::AtLeastOnce, 7);
-        assert!(rig.said().is_empty(), "acknowledged before the commit");
+        assert!(rig.server_packets().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Ack(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Ack(7, SUCCESS)]);
     }
 }
 
@@ -52,12 +52,12 @@ fn unrouted_publish_acks_with_no_matching_subscribers() {
     for version in VERSIONS {
         let reason = if version.is_v5() { ReasonCode::NO_MATCHING_SUBSCRIBERS } else { SUCCESS };
         let mut rig = Rig::connected(version);
-        for (qos, said) in
+        for (qos, server_packets) in
             [(QoS::AtLeastOnce, ServerPacket::Ack(3, reason)), (QoS::ExactlyOnce, ServerPacket::Rec(3, reason))]
         {
             let token = rig.take_in(qos, 3);
             rig.session.acknowledge(super::rig::committed(token, false), &mut rig.out);
-            assert_eq!(rig.said(), [said]);
+            assert_eq!(rig.server_packets(), [server_packets]);
         }
     }
 }
@@ -68,12 +68,12 @@ fn qos2_completes_four_way_handshake() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         let token = rig.take_in(QoS::ExactlyOnce, 7);
-        assert!(rig.said().is_empty(), "acknowledged before the commit");
+        assert!(rig.server_packets().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
         assert!(!rig.session.is_idle());
         rig.handle(Packet::PubRel(ack(7, SUCCESS))).unwrap();
-        assert_eq!(rig.said(), [ServerPacket::Comp(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Comp(7, SUCCESS)]);
         assert!(rig.session.is_idle());
     }
 }
@@ -90,16 +90,16 @@ fn qos2_retransmission_is_deduplicated() {
         };
         again(&mut rig, true);
         again(&mut rig, false);
-        assert!(rig.said().is_empty(), "acknowledged before the commit");
+        assert!(rig.server_packets().is_empty(), "acknowledged before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "one publish must get exactly one PUBREC");
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)], "one publish must get exactly one PUBREC");
         again(&mut rig, true);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "PUBREC must be resent");
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)], "PUBREC must be resent");
         rig.handle(Packet::PubRel(ack(7, SUCCESS))).unwrap();
-        rig.said();
+        rig.server_packets();
         let next = rig.take_in(QoS::ExactlyOnce, 7); // [MQTT-4.3.3-12]: after PUBCOMP the identifier is free
         rig.acknowledge(next);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -118,13 +118,13 @@ fn different_payload_with_reused_packet_id_is_new() {
                 };
                 assert_eq!(incoming.payload, payload);
                 rig.acknowledge(token);
-                assert_eq!(rig.said(), [ServerPacket::Rec(1, SUCCESS)]);
+                assert_eq!(rig.server_packets(), [ServerPacket::Rec(1, SUCCESS)]);
                 if reconnects {
                     rig.reconnect();
                 }
             }
             rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-            assert_eq!(rig.said(), [ServerPacket::Comp(1, SUCCESS)]);
+            assert_eq!(rig.server_packets(), [ServerPacket::Comp(1, SUCCESS)]);
             assert!(rig.session.is_idle());
         }
     }
@@ -151,7 +151,7 @@ fn pubrel_for_unknown_id_gets_pubcomp() {
         let mut rig = Rig::connected(version);
         let reason = if version.is_v5() { ReasonCode::PACKET_IDENTIFIER_NOT_FOUND } else { SUCCESS };
         rig.handle(Packet::PubRel(ack(9, SUCCESS))).unwrap();
-        assert_eq!(rig.said(), [ServerPacket::Comp(9, reason)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Comp(9, reason)]);
     }
 }
 
@@ -164,9 +164,9 @@ fn pubrel_before_pubrec_is_protocol_error() {
         let token = rig.take_in(QoS::ExactlyOnce, 7);
         let violation = rig.handle(Packet::PubRel(ack(7, SUCCESS))).map(drop).unwrap_err();
         assert_eq!(violation.reason, ReasonCode::PROTOCOL_ERROR);
-        assert!(rig.said().is_empty(), "PUBCOMP sent before the commit");
+        assert!(rig.server_packets().is_empty(), "PUBCOMP sent before the commit");
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)], "the exchange must continue");
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)], "the exchange must continue");
     }
 }
 
@@ -235,5 +235,5 @@ fn detached_session_ignores_publishes() {
     rig.session.detach();
     let step = rig.handle(Packet::Publish(publish(QoS::ExactlyOnce, 1)));
     assert!(matches!(step, Ok(SessionStep::Nothing)), "{step:?}");
-    assert!(rig.session.is_idle() && rig.said().is_empty());
+    assert!(rig.session.is_idle() && rig.server_packets().is_empty());
 }

@@ -38,13 +38,13 @@ fn qos0_needs_no_packet_id_or_credit() {
     for version in VERSIONS {
         let mut rig = Rig::connected_with(version, |terms| terms.window = 1);
         rig.send(QoS::AtLeastOnce, 0);
-        rig.said();
+        rig.server_packets();
         assert_eq!(rig.session.credit(), 0);
         assert_eq!(rig.session.send_at_most_once(&delivery(QoS::AtMostOnce), &mut rig.out), SendOutcome::Written);
-        let said = rig.said();
+        let server_packets = rig.server_packets();
         assert!(
-            matches!(&said[..], [ServerPacket::Publish { id: None, dup: false, qos: QoS::AtMostOnce, .. }]),
-            "{said:?}"
+            matches!(&server_packets[..], [ServerPacket::Publish { id: None, dup: false, qos: QoS::AtMostOnce, .. }]),
+            "{server_packets:?}"
         );
         assert_eq!(rig.session.in_flight(), 1);
     }
@@ -59,7 +59,7 @@ fn credit_equals_window_minus_in_flight() {
             assert_eq!(rig.send(QoS::AtLeastOnce, 10 + left), SendOutcome::Written);
             assert_eq!(rig.session.credit() as u64, left);
         }
-        assert_eq!(publish_ids(&rig.said()), [(1, false), (2, false), (3, false)]);
+        assert_eq!(publish_ids(&rig.server_packets()), [(1, false), (2, false), (3, false)]);
         assert_eq!(settled(&mut rig, Packet::PubAck(ack(2, SUCCESS))), Some((11, SUCCESS)));
         assert_eq!((rig.session.credit(), rig.session.in_flight()), (1, 2));
         assert_eq!(settled(&mut rig, Packet::PubAck(ack(2, SUCCESS))), None, "settled already");
@@ -73,15 +73,15 @@ fn qos2_holds_window_slot_until_pubcomp() {
     for version in VERSIONS {
         let mut rig = Rig::connected_with(version, |terms| terms.window = 1);
         rig.send(QoS::ExactlyOnce, 40);
-        assert_eq!(publish_ids(&rig.said()), [(1, false)]);
+        assert_eq!(publish_ids(&rig.server_packets()), [(1, false)]);
         assert_eq!(settled(&mut rig, Packet::PubRec(ack(1, SUCCESS))), Some((40, SUCCESS)));
-        assert_eq!(rig.said(), [ServerPacket::Rel(1, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rel(1, SUCCESS)]);
         assert_eq!((rig.session.credit(), rig.session.in_flight()), (0, 1));
         assert_eq!(settled(&mut rig, Packet::PubRec(ack(1, SUCCESS))), None, "delivered already");
-        assert_eq!(rig.said(), [ServerPacket::Rel(1, SUCCESS)], "PUBREL must be resent");
+        assert_eq!(rig.server_packets(), [ServerPacket::Rel(1, SUCCESS)], "PUBREL must be resent");
         assert!(matches!(rig.handle(Packet::PubComp(ack(1, SUCCESS))), Ok(SessionStep::Credit)));
         assert_eq!(rig.session.credit(), 1);
-        assert!(rig.session.is_idle() && rig.said().is_empty());
+        assert!(rig.session.is_idle() && rig.server_packets().is_empty());
     }
 }
 
@@ -90,9 +90,9 @@ fn qos2_holds_window_slot_until_pubcomp() {
 fn error_pubrec_ends_exchange() {
     let mut rig = Rig::connected_with(Version::V5, |terms| terms.window = 1);
     rig.send(QoS::ExactlyOnce, 5);
-    rig.said();
+    rig.server_packets();
     assert_eq!(settled(&mut rig, Packet::PubRec(ack(1, REFUSED))), Some((5, REFUSED)));
-    assert!(rig.said().is_empty(), "PUBREL must not follow an error PUBREC");
+    assert!(rig.server_packets().is_empty(), "PUBREL must not follow an error PUBREC");
     assert_eq!(rig.session.credit(), 1);
     assert!(rig.session.is_idle());
 }
@@ -112,18 +112,18 @@ fn acks_for_unknown_ids_leave_state_unchanged() {
     for version in VERSIONS {
         let mut rig = Rig::connected(version);
         rig.send(QoS::AtLeastOnce, 0);
-        rig.said();
+        rig.server_packets();
         for packet in [Packet::PubAck(ack(9, SUCCESS)), Packet::PubComp(ack(9, SUCCESS))] {
             assert!(matches!(rig.handle(packet), Ok(SessionStep::Nothing)));
-            assert!(rig.said().is_empty());
+            assert!(rig.server_packets().is_empty());
         }
         assert!(matches!(rig.handle(Packet::PubRec(ack(9, SUCCESS))), Ok(SessionStep::Nothing)));
-        assert_eq!(rig.said(), [ServerPacket::Rel(9, if version.is_v5() { UNKNOWN } else { SUCCESS })]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rel(9, if version.is_v5() { UNKNOWN } else { SUCCESS })]);
         assert_eq!(rig.session.in_flight(), 1);
     }
     let mut rig = Rig::connected(Version::V5);
     assert!(matches!(rig.handle(Packet::PubRec(ack(9, REFUSED))), Ok(SessionStep::Nothing)));
-    assert!(rig.said().is_empty(), "only a successful PUBREC may trigger PUBREL");
+    assert!(rig.server_packets().is_empty(), "only a successful PUBREC may trigger PUBREL");
 }
 
 #[test]
@@ -132,18 +132,18 @@ fn wrong_ack_type_is_protocol_error() {
         let wrong = |rig: &mut Rig, packet| {
             let violation = rig.handle(packet).map(drop).unwrap_err();
             assert_eq!(violation.reason, ReasonCode::PROTOCOL_ERROR);
-            assert!(rig.said().is_empty());
+            assert!(rig.server_packets().is_empty());
         };
         let mut rig = Rig::connected(version);
         rig.send(QoS::AtLeastOnce, 0);
         rig.send(QoS::ExactlyOnce, 1);
-        rig.said();
+        rig.server_packets();
         wrong(&mut rig, Packet::PubRec(ack(1, SUCCESS)));
         wrong(&mut rig, Packet::PubComp(ack(1, SUCCESS)));
         wrong(&mut rig, Packet::PubAck(ack(2, SUCCESS)));
         wrong(&mut rig, Packet::PubComp(ack(2, SUCCESS)));
         rig.handle(Packet::PubRec(ack(2, SUCCESS))).unwrap();
-        rig.said();
+        rig.server_packets();
         wrong(&mut rig, Packet::PubAck(ack(2, SUCCESS)));
         assert_eq!(rig.session.in_flight(), 2);
     }

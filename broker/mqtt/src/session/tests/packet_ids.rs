@@ -28,7 +28,7 @@ impl Flights {
     /// Sends another message and returns its packet identifier.
     fn send(&mut self, qos: QoS) -> u16 {
         assert_eq!(self.rig.send(qos, self.sent), SendOutcome::Written);
-        let &[(id, false)] = &publish_ids(&self.rig.said())[..] else { panic!("no new publish was written") };
+        let &[(id, false)] = &publish_ids(&self.rig.server_packets())[..] else { panic!("no new publish was written") };
         assert_ne!(id, 0);
         assert_eq!(self.in_flight.insert(id, self.sent), None, "packet ID {id} is already in use");
         self.sent += 1;

@@ -26,9 +26,9 @@ fn late_puback_is_not_sent_on_new_connection() {
         rig.reconnect();
         let new = rig.take_in(QoS::AtLeastOnce, 7);
         rig.acknowledge(old);
-        assert!(rig.said().is_empty());
+        assert!(rig.server_packets().is_empty());
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [ServerPacket::Ack(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Ack(7, SUCCESS)]);
     }
 }
 
@@ -39,9 +39,9 @@ fn late_pubrec_waits_for_retransmission() {
         let token = rig.take_in(QoS::ExactlyOnce, 7);
         rig.reconnect();
         rig.acknowledge(token);
-        assert!(rig.said().is_empty(), "the client has not resent the publish on this connection");
+        assert!(rig.server_packets().is_empty(), "the client has not resent the publish on this connection");
         repeat(&mut rig, 7);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -54,9 +54,9 @@ fn commit_after_retransmission_sends_pubrec() {
             rig.reconnect();
             repeat(&mut rig, 7);
         }
-        assert!(rig.said().is_empty());
+        assert!(rig.server_packets().is_empty());
         rig.acknowledge(token);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -68,10 +68,10 @@ fn commit_while_detached_survives_reconnect() {
     rig.session.detach();
     rig.acknowledge(at_least);
     rig.acknowledge(exactly);
-    assert!(rig.said().is_empty());
+    assert!(rig.server_packets().is_empty());
     rig.reconnect();
     repeat(&mut rig, 2);
-    assert_eq!(rig.said(), [ServerPacket::Rec(2, SUCCESS)]);
+    assert_eq!(rig.server_packets(), [ServerPacket::Rec(2, SUCCESS)]);
 }
 
 /// [MQTT-3.4.2-1], [MQTT-3.5.2-1]
@@ -132,11 +132,11 @@ fn rejection_closes_v3_connection() {
             let mut rig = Rig::connected(version);
             let token = rig.take_in(qos, 7);
             assert_eq!(rig.refuse(token, QUOTA).unwrap_err().reason, QUOTA);
-            assert!(rig.said().is_empty());
+            assert!(rig.server_packets().is_empty());
             rig.reconnect();
             let again = rig.take_in(qos, 7);
             rig.acknowledge(again);
-            assert_eq!(rig.said().len(), 1);
+            assert_eq!(rig.server_packets().len(), 1);
         }
     }
 }
@@ -149,10 +149,10 @@ fn stale_rejection_is_not_sent_on_new_connection() {
             let old = rig.take_in(qos, 7);
             rig.reconnect();
             assert_eq!(rig.refuse(old, QUOTA), Ok(()), "the client has not resent the publish on this connection");
-            assert!(rig.said().is_empty());
+            assert!(rig.server_packets().is_empty());
             let new = rig.take_in(qos, 7);
             rig.acknowledge(new);
-            assert_eq!(rig.said().len(), 1);
+            assert_eq!(rig.server_packets().len(), 1);
         }
     }
 }
@@ -168,7 +168,7 @@ fn rejection_goes_to_connection_that_retransmitted() {
         let refusal = rig.refuse(token, QUOTA);
         if version.is_v5() {
             refusal.unwrap();
-            assert_eq!(rig.said(), [ServerPacket::Rec(7, QUOTA)]);
+            assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, QUOTA)]);
         } else {
             assert_eq!(refusal.unwrap_err().reason, QUOTA, "only a disconnect makes a 3.x client retransmit");
         }
@@ -186,9 +186,9 @@ fn commit_from_before_clean_start_is_ignored() {
         rig.reconnect();
         let new = rig.take_in(QoS::ExactlyOnce, 7);
         rig.acknowledge(old);
-        assert!(rig.said().is_empty(), "PUBREC used the proof of another message");
+        assert!(rig.server_packets().is_empty(), "PUBREC used the proof of another message");
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -203,7 +203,7 @@ fn rejection_from_before_clean_start_is_ignored() {
         assert_eq!(rig.refuse(old, QUOTA), Ok(()));
         repeat(&mut rig, 7);
         rig.acknowledge(new);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -219,9 +219,9 @@ fn late_qos1_rejection_does_not_affect_qos2_exchange() {
         let exactly = rig.take_in(QoS::ExactlyOnce, 7);
         assert_eq!(rig.refuse(old, QUOTA), Ok(()));
         repeat(&mut rig, 7);
-        rig.said();
+        rig.server_packets();
         rig.acknowledge(exactly);
-        assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
     }
 }
 
@@ -234,13 +234,13 @@ fn abandoned_publish_can_be_resent() {
         let exactly = rig.take_in(QoS::ExactlyOnce, 2);
         rig.session.abandon(at_least);
         rig.session.abandon(exactly);
-        assert!(rig.said().is_empty() && rig.session.is_idle());
+        assert!(rig.server_packets().is_empty() && rig.session.is_idle());
         rig.reconnect();
         let again = rig.take_in(QoS::ExactlyOnce, 2);
         rig.session.abandon(exactly); // does not affect the next exchange
         repeat(&mut rig, 2);
         rig.acknowledge(again);
-        assert_eq!(rig.said(), [ServerPacket::Rec(2, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rec(2, SUCCESS)]);
     }
 }
 
@@ -252,10 +252,10 @@ fn acks_follow_commit_order() {
     for index in [2, 0, 3, 1] {
         rig.acknowledge(tokens[index]);
     }
-    assert_eq!(rig.said(), [3, 1, 4, 2].map(|packet_id| ServerPacket::Ack(packet_id, SUCCESS)));
+    assert_eq!(rig.server_packets(), [3, 1, 4, 2].map(|packet_id| ServerPacket::Ack(packet_id, SUCCESS)));
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
     assert_eq!(
-        rig.said(),
+        rig.server_packets(),
         [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)],
         "PUBREL must not match a QoS 1 publish"
     );

@@ -61,7 +61,7 @@ fn quota_resets_on_each_connection() {
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 1), None);
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 2), None);
     old.into_iter().for_each(|token| rig.acknowledge(token));
-    assert!(rig.said().is_empty(), "acks for the previous connection must not be sent");
+    assert!(rig.server_packets().is_empty(), "acks for the previous connection must not be sent");
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 3), EXCEEDED);
 }
 
@@ -76,7 +76,7 @@ fn pubcomp_releases_quota_regardless_of_reason() {
     rig.take_in(QoS::AtLeastOnce, 2);
     rig.take_in(QoS::AtLeastOnce, 3);
     rig.handle(Packet::PubRel(ack(1, SUCCESS))).unwrap();
-    assert_eq!(rig.said(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)]);
+    assert_eq!(rig.server_packets(), [ServerPacket::Comp(1, ReasonCode::PACKET_IDENTIFIER_NOT_FOUND)]);
     assert_eq!(overflow(&mut rig, QoS::AtLeastOnce, 4), None, "PUBCOMP must release quota");
 }
 

@@ -18,9 +18,9 @@ fn retransmit_mixed(rig: &mut Rig) -> Vec<(u64, u16, bool)> {
         let position = resend.position.0;
         let qos = MIXED[usize::try_from(position).unwrap()];
         assert_eq!(rig.session.send_again(resend, &delivery(qos), &mut rig.out), SendOutcome::Written);
-        let said = rig.said();
-        assert!(matches!(&said[..], [ServerPacket::Publish { qos: written, .. }] if *written == qos));
-        sent.extend(publish_ids(&said).into_iter().map(|(id, dup)| (position, id, dup)));
+        let server_packets = rig.server_packets();
+        assert!(matches!(&server_packets[..], [ServerPacket::Publish { qos: written, .. }] if *written == qos));
+        sent.extend(publish_ids(&server_packets).into_iter().map(|(id, dup)| (position, id, dup)));
     }
     sent
 }
@@ -40,7 +40,7 @@ fn retransmissions_keep_order_and_ids_and_set_dup() {
             assert!(rig.session.credit() > 0);
         }
         rig.send(QoS::AtLeastOnce, 9);
-        assert_eq!(publish_ids(&rig.said()), [(5, false)]);
+        assert_eq!(publish_ids(&rig.server_packets()), [(5, false)]);
     }
 }
 
@@ -123,13 +123,13 @@ fn late_pubrec_cancels_retransmission() {
         rig.send(QoS::ExactlyOnce, 1);
         rig.reconnect_with_window(1);
         assert_eq!(rig.send_again(QoS::ExactlyOnce), [0]);
-        rig.said();
+        rig.server_packets();
         let step = rig.handle(Packet::PubRec(ack(2, SUCCESS)));
         assert!(matches!(step, Ok(SessionStep::Delivered { position: Position(1), .. })), "{step:?}");
-        assert_eq!(rig.said(), [ServerPacket::Rel(2, SUCCESS)]);
+        assert_eq!(rig.server_packets(), [ServerPacket::Rel(2, SUCCESS)]);
         rig.handle(Packet::PubRec(ack(1, SUCCESS))).unwrap();
         rig.handle(Packet::PubComp(ack(1, SUCCESS))).unwrap();
-        rig.said();
+        rig.server_packets();
         assert_eq!(rig.session.poll_resend(), None, "PUBLISH must not be resent after PUBREL");
         assert_eq!(rig.session.in_flight(), 1);
         assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)], "PUBCOMP is still outstanding");
@@ -197,7 +197,7 @@ fn clean_start_retransmits_nothing() {
     assert_eq!(rig.reconnect(), []);
     assert_eq!(rig.session.poll_resend(), None);
     rig.send(QoS::AtLeastOnce, 2);
-    assert_eq!(publish_ids(&rig.said()), [(3, false)]);
+    assert_eq!(publish_ids(&rig.server_packets()), [(3, false)]);
 }
 
 /// A client may reconnect with another protocol version; the exchanges continue.
@@ -211,8 +211,8 @@ fn session_resumes_across_protocol_versions() {
     rig.version = Version::V311;
     assert_eq!(rig.reconnect(), [ServerPacket::Rel(2, SUCCESS)]);
     assert_eq!(rig.send_again(QoS::AtLeastOnce), [0]);
-    assert_eq!(publish_ids(&rig.said()), [(1, true)]);
+    assert_eq!(publish_ids(&rig.server_packets()), [(1, true)]);
     assert!(matches!(rig.handle(Packet::Publish(super::rig::publish(QoS::ExactlyOnce, 7))), Ok(SessionStep::Nothing)));
     rig.acknowledge(token);
-    assert_eq!(rig.said(), [ServerPacket::Rec(7, SUCCESS)]);
+    assert_eq!(rig.server_packets(), [ServerPacket::Rec(7, SUCCESS)]);
 }

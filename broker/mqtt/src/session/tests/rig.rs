@@ -34,7 +34,7 @@ pub(super) enum ServerPacket {
 }
 
 /// Decodes all server packets in the client role. Panics on an incomplete packet.
-pub(super) fn said(bytes: &[u8], version: Version) -> Vec<ServerPacket> {
+pub(super) fn server_packets(bytes: &[u8], version: Version) -> Vec<ServerPacket> {
     packets(bytes, version)
         .into_iter()
         .map(|packet| match packet {
@@ -56,7 +56,7 @@ pub(super) fn said(bytes: &[u8], version: Version) -> Vec<ServerPacket> {
         .collect()
 }
 
-/// Like [`said`], but returns the packets with all fields.
+/// Like [`server_packets`], but returns the packets with all fields.
 pub(super) fn packets(bytes: &[u8], version: Version) -> Vec<Packet<'_>> {
     let rules = DecodeOptions { role: EndpointRole::Client, version: Some(version), max_packet_size: u32::MAX };
     let mut packets = Vec::new();
@@ -192,12 +192,12 @@ impl Rig {
             assert!(self.out.is_empty(), "output was written without a connection");
             return Vec::new();
         }
-        let mut said = self.said();
+        let mut server_packets = self.server_packets();
         assert!(
-            matches!(said.remove(0), ServerPacket::Greeted { .. }),
+            matches!(server_packets.remove(0), ServerPacket::Greeted { .. }),
             "CONNACK must be the first packet [MQTT-3.2.0-1]"
         );
-        said
+        server_packets
     }
 
     /// Closes the connection and starts the next one, like [`accept`](Self::accept).
@@ -245,15 +245,16 @@ impl Rig {
     }
 
     /// Returns the packets written since the last call.
-    pub(super) fn said(&mut self) -> Vec<ServerPacket> {
-        said(&std::mem::take(&mut self.out), self.version)
+    pub(super) fn server_packets(&mut self) -> Vec<ServerPacket> {
+        server_packets(&std::mem::take(&mut self.out), self.version)
     }
 }
 
-/// Returns the packet identifiers and DUP flags of the publishes in `said`.
-pub(super) fn publish_ids(said: &[ServerPacket]) -> Vec<(u16, bool)> {
-    said.iter()
-        .filter_map(|said| match said {
+/// Returns the packet identifiers and DUP flags of the publishes in `server_packets`.
+pub(super) fn publish_ids(server_packets: &[ServerPacket]) -> Vec<(u16, bool)> {
+    server_packets
+        .iter()
+        .filter_map(|server_packets| match server_packets {
             ServerPacket::Publish { id: Some(id), dup, .. } => Some((*id, *dup)),
             _ => None,
         })

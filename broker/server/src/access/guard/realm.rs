@@ -163,7 +163,7 @@ impl Realm {
             .map_or_else(|| self.knows(username), |file| file.admits(username, client_id))
     }
 
-    pub(super) fn is_right(&self, username: &str, password: &[u8]) -> bool {
+    pub(super) fn verify_password(&self, username: &str, password: &[u8]) -> bool {
         // Run every check for every name, so that timing doesn't reveal which names exist.
         let by_passwords = self.passwords.as_ref().is_some_and(|file| file.verify(username, password));
         let by_security = self.security.as_ref().is_some_and(|file| file.verify(username, password));
@@ -240,8 +240,8 @@ impl Realm {
     }
 
     pub(super) fn may_write(&self, identity: &Identity, topic: &str, qos: u8, retain: bool) -> Option<bool> {
-        let by_acl = || match self.rights(identity) {
-            Some(rights) => rights.may_write(topic, qos, retain),
+        let by_acl = || match self.permissions(identity) {
+            Some(permissions) => permissions.may_write(topic, qos, retain),
             None => Some(self.acl.as_ref()?.may_write(client(identity), topic)),
         };
         let Some(roles) = self.roles_for(identity) else { return by_acl() };
@@ -249,8 +249,8 @@ impl Realm {
     }
 
     pub(super) fn may_read(&self, identity: &Identity, topic: &str) -> Option<bool> {
-        let by_acl = || match self.rights(identity) {
-            Some(rights) => rights.may_read(topic),
+        let by_acl = || match self.permissions(identity) {
+            Some(permissions) => permissions.may_read(topic),
             None => Some(self.acl.as_ref()?.may_read(client(identity), topic)),
         };
         let Some(roles) = self.roles_for(identity) else { return by_acl() };
@@ -258,8 +258,8 @@ impl Realm {
     }
 
     pub(super) fn reading(&self, identity: &Identity, filter: &str) -> Option<ReadCoverage> {
-        let by_acl = || match self.rights(identity) {
-            Some(rights) => rights.reading(filter),
+        let by_acl = || match self.permissions(identity) {
+            Some(permissions) => permissions.reading(filter),
             None => Some(self.acl.as_ref()?.reading(client(identity), filter)),
         };
         let Some(roles) = self.roles_for(identity) else { return by_acl() };
@@ -269,16 +269,17 @@ impl Realm {
     }
 
     pub(super) fn scope(&self, identity: &Identity, filter: &str) -> Option<Scope> {
-        match self.rights(identity) {
+        match self.permissions(identity) {
             _ if self.roles_for(identity).is_some() => None,
-            Some(rights) => rights.scope(filter),
+            Some(permissions) => permissions.scope(filter),
             None => Some(self.acl.as_ref()?.scope(client(identity), filter)),
         }
     }
 
     /// Returns the rule behind a denial, or `None` if there are no rules.
     pub(super) fn explain(&self, identity: &Identity, topic: &str, action: TopicAction) -> Option<String> {
-        if let Some(rule) = self.rights(identity).and_then(|rights| rights.explain(topic, action == TopicAction::Write))
+        if let Some(rule) =
+            self.permissions(identity).and_then(|permissions| permissions.explain(topic, action == TopicAction::Write))
         {
             return Some(rule);
         }
@@ -313,7 +314,7 @@ impl Realm {
         self.roles.as_deref().filter(|_| !has_own)
     }
 
-    fn rights<'r>(&'r self, identity: &'r Identity) -> Option<ClientPermissions<'r>> {
+    fn permissions<'r>(&'r self, identity: &'r Identity) -> Option<ClientPermissions<'r>> {
         Some(ClientPermissions { acl: self.acl.as_deref(), client: client(identity), grant: identity.grant.as_ref()? })
     }
 }

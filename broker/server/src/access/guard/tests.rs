@@ -129,12 +129,12 @@ fn unverified_username_is_treated_as_anonymous() {
     })
     .unwrap();
     let alice = identity(Some("alice"), HERE);
-    let rights = |identity: &Identity| {
+    let permissions = |identity: &Identity| {
         let writes = guard.may_publish(identity, "b", QoS::AtMostOnce, false);
         (guard.may_read(identity, "a"), writes, guard.may_read(identity, "c/alice"))
     };
-    assert_eq!(rights(&alice), (false, true, true));
-    assert_eq!(rights(&Identity { verification: Verification::Claimed, ..alice }), (true, false, false));
+    assert_eq!(permissions(&alice), (false, true, true));
+    assert_eq!(permissions(&Identity { verification: Verification::Claimed, ..alice }), (true, false, false));
 }
 
 #[test]

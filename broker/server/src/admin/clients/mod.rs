@@ -60,7 +60,7 @@ async fn list_clients(
     context: CommandContext,
 ) -> Result<Listing<ClientDetails>, CommandError> {
     let range = RowRange::new(request.skip, request.limit)?;
-    listing::gather(&console, &request, request.node.as_deref(), range, context.room).await
+    listing::gather(&console, &request, request.node.as_deref(), range, context.response_bytes_max).await
 }
 
 async fn list_subscriptions(
@@ -69,7 +69,7 @@ async fn list_subscriptions(
     context: CommandContext,
 ) -> Result<Listing<SubscriptionDetails>, CommandError> {
     let range = RowRange::new(request.skip, request.limit)?;
-    listing::gather(&console, &request, request.node.as_deref(), range, context.room).await
+    listing::gather(&console, &request, request.node.as_deref(), range, context.response_bytes_max).await
 }
 
 async fn list_topics(
@@ -78,7 +78,7 @@ async fn list_topics(
     context: CommandContext,
 ) -> Result<Listing<SubscribedTopic>, CommandError> {
     let range = RowRange::new(request.skip, request.limit)?;
-    listing::gather(&console, &request, request.node.as_deref(), range, context.room).await
+    listing::gather(&console, &request, request.node.as_deref(), range, context.response_bytes_max).await
 }
 
 async fn get_client(console: Arc<Console>, GetClient { client }: GetClient) -> Result<ClientDetails, CommandError> {
@@ -101,7 +101,7 @@ async fn list_client_messages(
     let mut page: ClientMessages = run_on_owner(&console, request.client, operation).await?;
     // Only this node knows the caller, so the owner cannot apply its permissions.
     page.messages.retain(|message| context.may_read(&message.topic));
-    let fitting = count_fitting(&page.messages, context.room);
+    let fitting = count_fitting(&page.messages, context.response_bytes_max);
     page.next = page.messages.get(fitting).map(|message| message.position).or(page.next);
     page.messages.truncate(fitting);
     Ok(page)
@@ -114,7 +114,7 @@ async fn list_client_subscriptions(
 ) -> Result<Listing<SubscriptionDetails>, CommandError> {
     let mut listing: Listing<SubscriptionDetails> =
         run_on_owner(&console, client, SessionOperation::ListSubscriptions).await?;
-    listing.rows.truncate(count_fitting(&listing.rows, context.room));
+    listing.rows.truncate(count_fitting(&listing.rows, context.response_bytes_max));
     Ok(listing)
 }
 

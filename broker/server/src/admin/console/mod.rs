@@ -59,7 +59,7 @@ use crate::{
     diagnostics::model::{AuditKind, Incident, ListenerRow},
     http_leases::{LeaseToken, PullAnswer},
     lifecycle::end,
-    limits::{LOOKS_MAX, QUEUES_CONSUMED_MAX, SUBSCRIPTIONS_MAX},
+    limits::{QUEUES_CONSUMED_MAX, SCANNED_MAX, SUBSCRIPTIONS_MAX},
     listener::{Acceptor, readiness},
     options::Options,
     publication::{Burst, Publication, RetainedChange, targets},
@@ -329,8 +329,10 @@ impl Console {
         let Some(old) = self.retained(topic) else { return Ok(()) };
         let mut batch = PublishBatch::begin(&self.hub);
         let mut acks = Acks::default();
-        let empty =
-            Publication { payload: &[], ..Publication::of_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms) };
+        let empty = Publication {
+            payload: &[],
+            ..Publication::from_message(&old.message, QoS::AtLeastOnce, true, batch.now_ms)
+        };
         let ack = acks.open(PublishToken::DETACHED);
         let mut collector = AckCollector::of(&mut acks, Some(ack));
         let change = RetainedChange::Quiet;
@@ -630,7 +632,7 @@ impl Console {
             Some("shared subscriptions cannot use No Local [MQTT-3.8.3-4]")
         } else if matches!(address, Some(FilterAddress::Invalid(_) | FilterAddress::Browse { .. })) {
             Some("filter does not refer to a topic or a queue")
-        } else if state.rights.reader().is_some_and(|reader| reading(reader) == ReadCoverage::None) {
+        } else if state.permissions.reader().is_some_and(|reader| reading(reader) == ReadCoverage::None) {
             Some("client is not authorized to subscribe")
         } else if state.durable.is_some()
             && hub.plane.storage().is_some_and(|storage| storage.check_writable().is_err())
@@ -666,7 +668,7 @@ impl Console {
         SessionInfo {
             number: session.key.0,
             id: Arc::clone(&session.client_id),
-            identity: state.rights.reader().cloned(),
+            identity: state.permissions.reader().cloned(),
             leader: foreign
                 .zip(self.hub.plane.node.cluster())
                 .map(|(replica, cluster)| cluster.name_of(replica.ownership.leader())),
@@ -753,7 +755,7 @@ fn peek(
     let mut page = Vec::new();
     let mut wants = Vec::new();
     let mut bytes = 0;
-    for Position(position) in positions.by_ref().take(LOOKS_MAX) {
+    for Position(position) in positions.by_ref().take(SCANNED_MAX) {
         let cost = match state.active.queue.inspect().peek(Position(position)) {
             None => continue,
             Some(ItemOrStub::Stub(stub)) => stub.cost,

@@ -168,7 +168,7 @@ impl WebListener {
             return turn.record_success();
         }
         turn.record_failure();
-        events::turned_away(
+        events::log_rejected_connection(
             &self.acceptor.hub.stats,
             actor.peer,
             true,

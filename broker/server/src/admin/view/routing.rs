@@ -6,10 +6,10 @@ use primer::{Queue, frontend::routing::RetainedMessage};
 use primer_mqtt::codec::packet::{QoS, SubscribeOptions};
 
 use super::{BrokerView, SessionView, TopicList};
-use crate::{diagnostics::topics, limits::LOOKS_MAX};
+use crate::{diagnostics::topics, limits::SCANNED_MAX};
 
 /// Maximum number of subscribers examined for each matching filter. Each one needs a session lock.
-const SUBSCRIBERS_MAX: usize = LOOKS_MAX / 10;
+const SUBSCRIBERS_MAX: usize = SCANNED_MAX / 10;
 
 /// Some of the subscribers to a topic. A name appears once for each of its matching filters.
 #[derive(Debug, Default)]

@@ -112,7 +112,7 @@ impl SessionView {
                 heard_at_ms: self.0.heard_at_ms(),
                 blocked_bytes: state.attachment.is_blocked().then(|| state.backlog()),
             }),
-            last_identity: state.rights.reader().cloned(),
+            last_identity: state.permissions.reader().cloned(),
             remote_leader: remote.map(|replica| replica.ownership.leader()),
             is_served_here: state.is_served_here(),
             subscriptions: state.subscriptions.filters().len(),

@@ -126,7 +126,7 @@ impl Fixture {
     }
 
     fn is_restricted(&self, client_id: &str) -> bool {
-        self.broker.hub.registry.get(client_id).unwrap().lock().rights.restricted_reader().is_some()
+        self.broker.hub.registry.get(client_id).unwrap().lock().permissions.restricted_reader().is_some()
     }
 
     fn withheld(&self) -> u64 {
@@ -241,7 +241,7 @@ async fn queued_messages_are_dropped_when_access_is_revoked() {
         publish(&mut writer, topic, false).await;
     }
     fixture.change("user writer\ntopic write #\nuser reader\ntopic read open/b\n");
-    publish(&mut writer, "open/c", false).await; // checked with the rights of the absent reader
+    publish(&mut writer, "open/c", false).await; // checked with the permissions of the absent reader
     let mut reader = fixture.client("reader").await;
     assert_eq!(reader.read().await, "Publish open/b 1 x");
     assert_eq!(fixture.withheld(), 2, "only open/sent and open/a count; open/secret and open/c were never queued");

@@ -66,7 +66,7 @@ fn force_commit_failure(draft: &mut Draft) {
 }
 
 fn publish(hub: &Hub, batch: &mut PublishBatch<'_>, message: &Message) {
-    let publication = Publication::of_message(message, QoS::AtLeastOnce, true, batch.now_ms);
+    let publication = Publication::from_message(message, QoS::AtLeastOnce, true, batch.now_ms);
     pipeline::publish_unacknowledged(hub, batch, &publication, pipeline::PublishRoute::Destinations);
 }
 
@@ -180,7 +180,7 @@ async fn delayed_message_is_retried_after_rejected_commit() {
         let hub = &broker.hub;
         let delayed = message("delayed", "due");
         let mut batch = PublishBatch::begin(hub);
-        let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
+        let publication = Publication::from_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
         let note = Some(schema::delayed_note(QoS::AtLeastOnce, true, None));
         let how = OfferOptions { delay_ms: Some(0), note, ..OfferOptions::default() };
         // Stop the broker's own consumer so the test can make the first attempt fail.
@@ -218,7 +218,7 @@ async fn delayed_message_with_corrupt_publisher_is_dropped() {
     let hub = &broker.hub;
     let delayed = message("delayed", "due");
     let mut batch = PublishBatch::begin(hub);
-    let publication = Publication::of_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
+    let publication = Publication::from_message(&delayed, QoS::AtLeastOnce, true, batch.now_ms);
     let mut note = schema::delayed_note(QoS::AtLeastOnce, true, None);
     note.extend_from_slice(b"no identity");
     let how = OfferOptions { delay_ms: Some(0), note: Some(note), ..OfferOptions::default() };

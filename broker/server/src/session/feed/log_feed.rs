@@ -16,7 +16,7 @@ use primer::{
 };
 
 use super::lease::UnackedOffsets;
-use crate::limits::PASSED_OVER_MAX;
+use crate::limits::SKIPPED_RECORDS_MAX;
 
 #[derive(Debug)]
 pub(crate) struct LogFeed {
@@ -114,7 +114,8 @@ impl LogFeed {
         // Each move costs a disk write, which isn't worth it for a few records on other topics.
         let is_minor = match (self.bookmark.start, next.start) {
             (Start::Offset(old), Start::Offset(new)) => {
-                reading.sent.is_none_or(|sent| sent < old) && (old..old.saturating_add(PASSED_OVER_MAX)).contains(&new)
+                reading.sent.is_none_or(|sent| sent < old)
+                    && (old..old.saturating_add(SKIPPED_RECORDS_MAX)).contains(&new)
             }
             _ => false,
         };

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Bound};
 
 use crate::{
     diagnostics::model::cut,
-    limits::{LOOK_BYTES_MAX, SWEEP_SLICE},
+    limits::{SCANNED_BYTES_MAX, SWEEP_SLICE},
     session::state::cluster_routes::Announcement,
 };
 
@@ -148,9 +148,9 @@ impl FilterSet {
 pub(crate) fn slice<'f>(filters: impl Iterator<Item = &'f str>) -> Vec<Box<str>> {
     let mut bytes = 0;
     let fits = |filter: &&str| {
-        let has_room = bytes < LOOK_BYTES_MAX;
+        let has_capacity = bytes < SCANNED_BYTES_MAX;
         bytes += filter.len();
-        has_room
+        has_capacity
     };
     filters.take(SWEEP_SLICE).take_while(fits).map(Box::from).collect()
 }

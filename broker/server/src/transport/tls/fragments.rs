@@ -14,7 +14,7 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Maximum number of ClientHello bytes to inspect. Small devices send a few hundred.
-const LOOKED_AT_MAX: usize = 2048;
+const INSPECTED_BYTES_MAX: usize = 2048;
 const MAX_FRAGMENT_LENGTH: [u8; 2] = [0, 1];
 
 /// A stream that keeps a copy of its first bytes.
@@ -39,8 +39,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for RecordingStream<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        let room = LOOKED_AT_MAX.saturating_sub(self.seen.len());
-        self.seen.extend(buffer.filled().iter().skip(before).take(room));
+        let bytes_left = INSPECTED_BYTES_MAX.saturating_sub(self.seen.len());
+        self.seen.extend(buffer.filled().iter().skip(before).take(bytes_left));
         Poll::Ready(Ok(()))
     }
 }

@@ -26,9 +26,9 @@ use tokio_tungstenite::{
 use super::*;
 use crate::options::WebSocketOptions;
 
-/// Returns both ends of a connection, with a buffer of `room` bytes in each direction.
-async fn connected(room: usize) -> (WebSocketStream<DuplexStream>, WebSocket<DuplexStream>) {
-    let (client, server) = duplex(room);
+/// Returns both ends of a connection, with a buffer of `buffer_bytes` bytes in each direction.
+async fn connected(buffer_bytes: usize) -> (WebSocketStream<DuplexStream>, WebSocket<DuplexStream>) {
+    let (client, server) = duplex(buffer_bytes);
     let mut request = "ws://broker/mqtt".into_client_request().unwrap();
     request.headers_mut().insert("Sec-WebSocket-Protocol", "mqtt".parse().unwrap());
     let options = WebSocketOptions::default();
@@ -39,8 +39,8 @@ async fn connected(room: usize) -> (WebSocketStream<DuplexStream>, WebSocket<Dup
 }
 
 /// Returns a raw client stream and the server's end.
-fn raw(room: usize) -> (DuplexStream, WebSocket<DuplexStream>) {
-    let (client, server) = duplex(room);
+fn raw(buffer_bytes: usize) -> (DuplexStream, WebSocket<DuplexStream>) {
+    let (client, server) = duplex(buffer_bytes);
     (client, WebSocket::new(server))
 }
 

@@ -51,7 +51,7 @@ impl Cases {
     }
 
     /// Formats the buffered cases as human-readable text.
-    pub(super) fn people(&self) -> String {
+    pub(super) fn to_text(&self) -> String {
         self.kept.join("\n")
     }
 

@@ -179,7 +179,7 @@ fn print(run: &DryRun<'_>, cases: &Cases, is_json: bool) -> anyhow::Result<()> {
         let seen = run.seen();
         return write(format!("{cases},\"messages\":{seen},\"rules\":{}}}\n", Value::Object(rules)).as_bytes());
     }
-    let mut all: Vec<String> = run.stats().map(|(rule, stats)| stats::people(rule, stats)).collect();
-    all.extend(Some(cases.people()).filter(|cases| !cases.is_empty()));
+    let mut all: Vec<String> = run.stats().map(|(rule, stats)| stats::to_text(rule, stats)).collect();
+    all.extend(Some(cases.to_text()).filter(|cases| !cases.is_empty()));
     write(all.join("\n").as_bytes())
 }

@@ -14,7 +14,7 @@ use crate::{
 const DESTINATIONS_SHOWN: usize = 20;
 
 /// Formats a rule's statistics.
-pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
+pub(super) fn to_text(rule: &Rule, stats: &DryRunStats) -> String {
     let stage = check::stage(rule.stage());
     let source = plain(&rule.source().to_string());
     let mut shown =
@@ -82,7 +82,7 @@ mod tests {
         });"#;
         let set = Ruleset::load(&Host::new(), &[("f", script)]).unwrap();
         let mut run = DryRun::new(&set, None);
-        let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| people(rule, stats)).collect::<String>();
+        let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| to_text(rule, stats)).collect::<String>();
         let take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
             let content =
                 MessageContent { topic: topic.into(), payload: text.as_bytes().into(), ..MessageContent::default() };

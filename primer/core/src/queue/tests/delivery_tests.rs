@@ -257,7 +257,7 @@ fn message_expired_while_leased_expires_for_other_groups() {
 fn message_rejected_by_store_is_discarded() {
     let (mut queue, group, _) = served(TERMS, 5);
     let void = letter(0);
-    void.is_void.set(true);
+    void.is_rejected_by_store.set(true);
     push(&mut queue, void);
     push(&mut queue, letter(1));
     assert_eq!(ids(&dispatch(&mut queue, 0)), [1]);
@@ -265,7 +265,7 @@ fn message_rejected_by_store_is_discarded() {
     let void = letter(2);
     push(&mut queue, void.clone());
     assert!(!queue.storage().remove_rejected());
-    void.is_void.set(true);
+    void.is_rejected_by_store.set(true);
     assert!(queue.storage().remove_rejected());
     check(&queue);
     assert_eq!(fates(&mut queue), [(2, EndReason::Void)]);

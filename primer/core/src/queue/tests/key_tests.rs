@@ -190,7 +190,7 @@ fn key_unblocks_when_other_group_drops_void_message() {
     tick(&mut queue, 10);
     let (late, _) = queue.consumers().add_group("late", GroupOptions::default(), false).unwrap();
     queue.consumers().attach(late, credit(1)).unwrap();
-    void.is_void.set(true);
+    void.is_rejected_by_store.set(true);
     let given = dispatch(&mut queue, 10);
     assert_eq!(given.iter().map(|delivery| (delivery.group, delivery.id)).collect::<Vec<_>>(), [(late, 1), (group, 1)]);
 }

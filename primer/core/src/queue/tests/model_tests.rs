@@ -291,7 +291,7 @@ impl Model {
         let is_leased = mail.is_leased();
         match (fate, cause) {
             (EndReason::Expired, _) => assert!(now_ms > mail.letter.expires_at_ms && !is_leased),
-            (EndReason::Void, _) => assert!(mail.letter.is_void.get()),
+            (EndReason::Void, _) => assert!(mail.letter.is_rejected_by_store.get()),
             (EndReason::Lost, Cause::Lost(of)) => assert_eq!(of, position),
             (EndReason::Trimmed | EndReason::Dead(DeadLetterReason::Overflow), Cause::Push) => {
                 self.counts.dead += u64::from(fate != EndReason::Trimmed);
@@ -353,7 +353,7 @@ impl Model {
         let rank = mail.rank();
         let key = mail.letter.key;
         assert_eq!(mail.letter.id, given.id, "wrong message delivered");
-        assert!(!mail.letter.is_void.get() && now_ms <= mail.letter.expires_at_ms);
+        assert!(!mail.letter.is_rejected_by_store.get() && now_ms <= mail.letter.expires_at_ms);
         assert!(given.attempts.is_redelivery() || mail.due_ms <= now_ms, "delivered before it was due");
         let state = mail.state(serial).expect("the group does not want this message");
         if let Some(lease) = given.lease {
@@ -375,7 +375,7 @@ impl Model {
     fn check_delivery_order(&self, serial: u64, options: GroupOptions, rank: (u8, Position), key: Option<u64>) {
         for mail in self.mails.iter().filter(|mail| !mail.is_gone && mail.rank() < rank) {
             let Some((_, state)) = mail.states.iter().find(|(of, _)| *of == serial) else { continue };
-            let is_alive = self.now_ms <= mail.letter.expires_at_ms && !mail.letter.is_void.get();
+            let is_alive = self.now_ms <= mail.letter.expires_at_ms && !mail.letter.is_rejected_by_store.get();
             let is_ready =
                 matches!(state, State::Ready(attempts) if attempts.is_redelivery() || mail.due_ms <= self.now_ms);
             match options.order {

@@ -124,14 +124,15 @@ fn drain_returns_all_messages() {
     assert_eq!((queue.len(), queue.bytes(), queue.inspect().memory_bytes()), (0, 0, 0));
 }
 
-fn of_user(name: &str, id: u64) -> Letter {
+fn letter_from(name: &str, id: u64) -> Letter {
     Letter { user: Some(name.into()), ..letter(id) }
 }
 
 #[test]
 fn full_rejecting_queue_keeps_reserve_for_other_users() {
     let (mut queue, _) = grouped(QueueTerms { messages_max: 20, ..TERMS }, GroupOptions::default());
-    let mut accepted = |name| (0..100).filter(|id| push_at(&mut queue, 0, 4, None, of_user(name, *id)).is_ok()).count();
+    let mut accepted =
+        |name| (0..100).filter(|id| push_at(&mut queue, 0, 4, None, letter_from(name, *id)).is_ok()).count();
     assert_eq!(["x", "y", "z", "x"].map(&mut accepted), [20, 4, 0, 0]);
 }
 
@@ -141,7 +142,7 @@ fn largest_user_is_trimmed_first_regardless_of_priority() {
     let (mut queue, group) = grouped(terms, GroupOptions::default());
     for id in 0..1_000 {
         let (name, priority) = if id < 15 { ("y", 0) } else { ("x", 9) };
-        push_at(&mut queue, 0, priority, None, of_user(name, id)).unwrap();
+        push_at(&mut queue, 0, priority, None, letter_from(name, id)).unwrap();
     }
     check(&queue);
     queue.consumers().attach(group, credit(100)).unwrap();

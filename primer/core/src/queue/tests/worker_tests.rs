@@ -36,7 +36,7 @@ impl Site {
         Self { queue, group, workers: Vec::new(), now_ms: 0, dead: Vec::new() }
     }
 
-    fn hire(&mut self, credit: Credit, job_ms: fn(u64) -> Option<u64>) -> &mut Worker {
+    fn add_worker(&mut self, credit: Credit, job_ms: fn(u64) -> Option<u64>) -> &mut Worker {
         let id = self.queue.consumers().attach(self.group, credit).unwrap();
         self.workers.push_mut(Worker {
             id,
@@ -105,7 +105,7 @@ fn adaptive_window_holds_one_second_of_work() {
         [(|_| Some(5_000), 1), (|_| Some(500), 2), (|_| Some(10), 100), (|_| Some(0), 1_000)];
     for (job_ms, held_max) in speeds {
         let mut site = Site::with_jobs(5_000);
-        site.hire(adaptive(None), job_ms);
+        site.add_worker(adaptive(None), job_ms);
         site.run(20_000);
         assert_eq!(site.workers[0].held_max, held_max, "{:?} ms per job", job_ms(0));
     }
@@ -137,7 +137,7 @@ fn window_grows_with_bursty_acks_on_slow_link() {
 #[test]
 fn fast_worker_on_high_latency_link_gets_full_window() {
     let mut site = Site::with_jobs(10_000);
-    site.hire(adaptive(None), |_| Some(0)).link_ms = 600;
+    site.add_worker(adaptive(None), |_| Some(0)).link_ms = 600;
     site.run(20_000);
     assert_eq!((site.workers[0].held_max, site.queue.len()), (1_000, 0));
 }
@@ -145,9 +145,9 @@ fn fast_worker_on_high_latency_link_gets_full_window() {
 #[test]
 fn second_worker_gets_half_of_backlog() {
     let mut site = Site::with_jobs(200);
-    site.hire(adaptive(None), |_| Some(100));
+    site.add_worker(adaptive(None), |_| Some(100));
     site.run(2_000);
-    site.hire(adaptive(None), |_| Some(100));
+    site.add_worker(adaptive(None), |_| Some(100));
     site.run(20_000);
     assert!((85..=95).contains(&site.workers[1].begun.len()), "{}", site.workers[1].begun.len());
 }
@@ -155,7 +155,7 @@ fn second_worker_gets_half_of_backlog() {
 #[test]
 fn lease_timer_starts_when_job_reaches_front() {
     let mut site = Site::with_jobs(30);
-    site.hire(Credit { messages: 30, is_adaptive: false, lease_ms: Some(2_000) }, |_| Some(500));
+    site.add_worker(Credit { messages: 30, is_adaptive: false, lease_ms: Some(2_000) }, |_| Some(500));
     site.run(60_000);
     assert_eq!((site.workers[0].begun.clone(), site.dead), ((0..30).collect(), vec![]));
 }
@@ -166,7 +166,7 @@ fn only_poison_job_is_dead_lettered() {
         let mut site = Site::with_jobs(50);
         let mut crashes = 0;
         while !site.queue.is_empty() {
-            site.hire(credit, |job| Some(if job == 20 { u64::MAX } else { 1 }));
+            site.add_worker(credit, |job| Some(if job == 20 { u64::MAX } else { 1 }));
             site.run(1_000);
             let worker = site.workers.remove(0);
             crashes += u32::from(worker.busy.is_some());
@@ -181,7 +181,7 @@ fn only_poison_job_is_dead_lettered() {
 #[test]
 fn hung_worker_fails_one_job_and_is_not_flooded() {
     let mut site = Site::with_jobs(30);
-    site.hire(adaptive(Some(100)), |_| Some(u64::MAX));
+    site.add_worker(adaptive(Some(100)), |_| Some(u64::MAX));
     site.run(20_000);
     assert_eq!(site.dead, [0]);
     assert!(site.workers[0].inbox.len() < 20, "{}", site.workers[0].inbox.len());
@@ -191,7 +191,7 @@ fn hung_worker_fails_one_job_and_is_not_flooded() {
 fn dropped_jobs_do_not_block_other_jobs() {
     for credit in [adaptive(Some(100)), Credit { messages: 1, is_adaptive: false, lease_ms: Some(100) }] {
         let mut site = Site::with_jobs(50);
-        site.hire(credit, |job| (![0, 10, 30].contains(&job)).then_some(10));
+        site.add_worker(credit, |job| (![0, 10, 30].contains(&job)).then_some(10));
         site.run(10_000);
         site.dead.sort_unstable();
         assert_eq!((site.dead, site.queue.len()), (vec![0, 10, 30], 0));
@@ -201,7 +201,7 @@ fn dropped_jobs_do_not_block_other_jobs() {
 #[test]
 fn sole_worker_with_short_lease_runs_each_job_once() {
     let mut site = Site::with_jobs(10);
-    site.hire(adaptive(Some(200)), |_| Some(300));
+    site.add_worker(adaptive(Some(200)), |_| Some(300));
     site.run(10_000);
     assert_eq!((site.workers[0].begun.get(..10), site.dead), (Some(&(0..10).collect::<Vec<_>>()[..]), vec![]));
 }
@@ -214,7 +214,7 @@ fn slow_job_does_not_repeat_or_fail_other_jobs() {
         [|job| Some(if job == 20 { 1_500 } else { 20 }), |job| Some(if job == 20 { 10_000 } else { 20 })];
     for job_ms in speeds {
         let mut site = Site::with_jobs(60);
-        site.hire(adaptive(Some(1_000)), job_ms);
+        site.add_worker(adaptive(Some(1_000)), job_ms);
         site.run(100_000);
         let others: Vec<u64> = site.workers[0].begun.iter().copied().filter(|job| *job != 20).collect();
         assert_eq!(others, (0..60).filter(|job| *job != 20).collect::<Vec<_>>());

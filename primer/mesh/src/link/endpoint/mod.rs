@@ -385,7 +385,7 @@ impl<W: Clone> Endpoint<W> {
     /// After a silence, the peer may consider this node steady first and start sending requests. Messages for a
     /// recently heard peer are therefore kept and sent, but the wait for them is abandoned immediately.
     pub fn send_to(&mut self, now_ms: u64, node: NodeId, parcel: ForwardParcel<ForwardedMessage>) -> W {
-        if self.mesh.members().is_wavering(now_ms, node) {
+        if self.mesh.members().is_unstable(now_ms, node) {
             self.mesh.send_or_keep(node, parcel);
         } else if let Some(waiter) = self.try_send_to(node, parcel) {
             return waiter;
@@ -400,8 +400,8 @@ impl<W: Clone> Endpoint<W> {
         let is_publish = parcel.audience.addressees.is_some();
         let number = self.mesh.send_to(node, parcel)?;
         let waiter = self.waits.waiter_for(1);
-        let is_impatient = is_publish && self.is_impatient(node, number);
-        self.waits.await_message(node, number, waiter.clone(), is_impatient);
+        let uses_short_timeout = is_publish && self.uses_short_timeout(node, number);
+        self.waits.await_message(node, number, waiter.clone(), uses_short_timeout);
         Some(waiter)
     }
 
@@ -461,7 +461,7 @@ impl<W: Clone> Endpoint<W> {
     /// Arranges for a message's response to be passed to `waiter`.
     fn await_answer(&mut self, SentForward { to, number, .. }: SentForward, waiter: W) {
         match number {
-            Some(number) => self.waits.await_message(to, number, waiter, self.is_impatient(to, number)),
+            Some(number) => self.waits.await_message(to, number, waiter, self.uses_short_timeout(to, number)),
             None => self.waits.signal(Signal::Answer(waiter, Err(Refused::ByNode(QUOTA_EXCEEDED)))),
         }
     }
@@ -486,7 +486,7 @@ impl<W: Clone> Endpoint<W> {
 
     /// Returns true if a publisher should wait only briefly for a response. This never applies to a message for a share
     /// group, which has no other receiver.
-    fn is_impatient(&self, to: NodeId, number: u64) -> bool {
+    fn uses_short_timeout(&self, to: NodeId, number: u64) -> bool {
         self.mesh.members().unsteady().any(|node| node == to) && !self.mesh.routes().is_for_group(to, number)
     }
 }
@@ -511,9 +511,9 @@ impl<W: Clone> Endpoint<W> {
 
     /// Adds an address at which another node reached this one, unless the addresses are configured explicitly.
     pub fn learn_address(&mut self, now_ms: u64, address: &str) {
-        let has_room = |own: &MemberRecord| own.addresses.len() < ADDRESSES_MAX;
+        let has_capacity = |own: &MemberRecord| own.addresses.len() < ADDRESSES_MAX;
         let is_new = |own: &MemberRecord| own.addresses.iter().all(|known| known != address);
-        if self.learns_addresses && self.member(self.mesh.node()).is_some_and(|own| has_room(own) && is_new(own)) {
+        if self.learns_addresses && self.member(self.mesh.node()).is_some_and(|own| has_capacity(own) && is_new(own)) {
             self.change_member(now_ms, |own| own.addresses.push(address.to_owned()));
         }
     }

@@ -135,13 +135,13 @@ impl PeerLink {
     /// Defers a message until the link is idle. Returns false if its tenant has no space left.
     fn defer(&mut self, frame: NodeFrame, tenant: TenantId, bytes: usize) -> bool {
         let free = OUTGOING_BYTES_MAX.saturating_sub(self.deferred_bytes);
-        let has_room = free > 0 && !self.deferred_shares.is_exceeded(tenant, free);
-        if has_room {
+        let has_capacity = free > 0 && !self.deferred_shares.is_exceeded(tenant, free);
+        if has_capacity {
             self.deferred_bytes += bytes;
             self.deferred_shares.add(tenant, bytes);
             self.deferred.push_back(DeferredFrame { frame, tenant, bytes });
         }
-        has_room
+        has_capacity
     }
 
     fn take(&mut self, clock_ms: u64, out: &mut Vec<u8>, bytes_max: usize) {

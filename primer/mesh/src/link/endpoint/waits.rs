@@ -79,9 +79,9 @@ impl<W: Clone> WaitRegistry<W> {
     }
 
     /// Waits for the response to a message. An impatient wait ends on the second [tick](Self::tick).
-    pub(super) fn await_message(&mut self, to: NodeId, number: u64, waiter: W, is_impatient: bool) {
+    pub(super) fn await_message(&mut self, to: NodeId, number: u64, waiter: W, uses_short_timeout: bool) {
         self.messages.insert((to, number), waiter);
-        if is_impatient {
+        if uses_short_timeout {
             self.impatient.push((to, number));
         }
     }

@@ -56,7 +56,7 @@ impl<V: RowValue, C: Clone> PeerConnections<V, C> {
         open.waiting_bytes = if open.waiting.is_empty() { 0 } else { open.waiting_bytes + bytes };
         let peer = open.origin.and_then(|origin| links.peers.get_mut(&origin.node));
         if let Some(peer) = peer.filter(|peer| peer.term_state.receiving == Some(PeerPath::Direct(connection))) {
-            peer.hear(now_ms);
+            peer.record_activity(now_ms);
             peer.term_state.traffic.recent_bytes += bytes;
             if peer.term_state.traffic.recent_bytes >= BUSY_BYTES_MIN {
                 peer.answered_ms = now_ms;

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     id::{NodeId, Origin},
-    limits::{FLUSH_MESSAGES_MAX, FLUSH_TICKS, WHOLE_MS},
+    limits::{FLUSH_MESSAGES_MAX, FLUSH_TICKS, FULLY_SYNCED_MS},
     link::{
         forwards::{Forward, ForwardAction, OutgoingForwards, Reply},
         frame::Frame,
@@ -132,10 +132,10 @@ impl<V, C: Clone> Links<V, C> {
         self.peers.get(&node).is_some_and(|peer| peer.sending.is_some())
     }
 
-    /// Returns true if all members have been responding without interruption for [`WHOLE_MS`], and therefore have all
-    /// older rows.
-    pub(super) fn is_whole(&self, now_ms: u64) -> bool {
-        let is_settled = |since_ms: u64| now_ms >= since_ms + WHOLE_MS;
+    /// Returns true if all members have been responding without interruption for [`FULLY_SYNCED_MS`], and therefore
+    /// have all older rows.
+    pub(super) fn is_fully_synced(&self, now_ms: u64) -> bool {
+        let is_settled = |since_ms: u64| now_ms >= since_ms + FULLY_SYNCED_MS;
         self.peers
             .values()
             .all(|peer| peer.term_state.rows.has_received_all && peer.steady_since_ms.is_some_and(is_settled))
@@ -213,13 +213,13 @@ impl<V, C: Clone> Links<V, C> {
         if to == self.origin.node { Some(&self.own) } else { self.peers.get(&to).map(|peer| &peer.outgoing) }
     }
 
-    pub(super) fn has_room(&self, node: NodeId, tenant: TenantId) -> bool {
+    pub(super) fn has_capacity(&self, node: NodeId, tenant: TenantId) -> bool {
         self.outgoing(node).is_some_and(|outgoing| outgoing.has_capacity_for(tenant))
     }
 
     /// Returns true if the node is responding and has capacity for another message from this tenant.
     pub(super) fn can_accept_more(&self, node: NodeId, tenant: TenantId) -> bool {
-        self.is_steady(node) && self.has_room(node, tenant)
+        self.is_steady(node) && self.has_capacity(node, tenant)
     }
 }
 

@@ -60,7 +60,7 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
 
     /// Returns true if a node is not considered steady even though it was heard from within [`LOST_MS`].
     #[must_use]
-    pub fn is_wavering(self, now_ms: u64, node: NodeId) -> bool {
+    pub fn is_unstable(self, now_ms: u64, node: NodeId) -> bool {
         !self.mesh.links.is_steady(node)
             && self.mesh.links.peers.get(&node).is_some_and(|peer| now_ms < peer.heard_ms + LOST_MS)
     }
@@ -73,11 +73,11 @@ impl<'m, V: RowValue + PartialEq, C: Clone> MembersView<'m, V, C> {
         peer.is_some_and(|peer| peer.liveness == PeerLiveness::Steady && !peer.term_state.flapping.is_flapping)
     }
 
-    /// Returns true if all members have been responding without interruption for [`WHOLE_MS`](crate::limits::WHOLE_MS),
-    /// and therefore have all older rows.
+    /// Returns true if all members have been responding without interruption for
+    /// [`FULLY_SYNCED_MS`](crate::limits::FULLY_SYNCED_MS), and therefore have all older rows.
     #[must_use]
-    pub fn is_whole(self, now_ms: u64) -> bool {
-        self.mesh.links.is_whole(now_ms)
+    pub fn is_fully_synced(self, now_ms: u64) -> bool {
+        self.mesh.links.is_fully_synced(now_ms)
     }
 
     /// Returns true once a node has responded at every configured address, and every other node has sent all its rows.

@@ -59,7 +59,7 @@ use super::{
 use crate::{
     id::{NodeId, Origin, Stamp},
     limits::{
-        BUSY_BYTES_MIN, COPY_KEPT_OUT_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS, SILENT_MS,
+        BUSY_BYTES_MIN, COPY_TAKEOVER_MS, LATE_ANSWER_MS, LOST_MS, MESH_TICK_MS, REDIAL_MS, SEED_PAUSE_MS, SILENT_MS,
         UNSTEADY_MS,
     },
     routes::{Audience, DeliveryScope},
@@ -473,7 +473,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
             return false;
         };
         if peer.copy_term == Some(origin.term) {
-            return now_ms < peer.heard_ms + COPY_KEPT_OUT_MS;
+            return now_ms < peer.heard_ms + COPY_TAKEOVER_MS;
         }
         if origin.term > peer.term_state.term {
             return peer.term_state.receiving.is_some() && now_ms <= peer.heard_ms + SILENT_MS;
@@ -534,7 +534,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         let is_needed = is_new_term || peer.needs(now_ms, path);
         peer.term_state.traffic.is_congested |=
             is_needed && peer.sending.is_some() && peer.term_state.traffic.is_busy(now_ms);
-        peer.hear(now_ms);
+        peer.record_activity(now_ms);
         // An unsolicited hello does not prove that the peer can hear this node. It is counted once, so that both ends
         // of a new connection become steady together, but no more, since a peer whose responses are being lost keeps
         // redialing.
@@ -580,7 +580,7 @@ impl<V: RowValue + PartialEq, C: Clone> Mesh<V, C> {
         };
         let is_present_path = peer.term_state.receiving == Some(path);
         if is_present_path {
-            peer.hear(now_ms);
+            peer.record_activity(now_ms);
         }
         match frame {
             Frame::Hello { .. } | Frame::Removed => {} // see `handle_frame`

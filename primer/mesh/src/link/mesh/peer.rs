@@ -341,7 +341,7 @@ impl<C: Clone> PeerState<C> {
     }
 
     /// Records that something was received from the peer.
-    pub(super) const fn hear(&mut self, now_ms: u64) {
+    pub(super) const fn record_activity(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.term_state.heard.here += 1;
     }

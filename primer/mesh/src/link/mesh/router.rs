@@ -159,7 +159,7 @@ impl MeshRouter {
         table: &TableSync<V>,
         lost: NodeId,
     ) {
-        for number in links.outgoing(lost).map(OutgoingForwards::of_groups).unwrap_or_default() {
+        for number in links.outgoing(lost).map(OutgoingForwards::unanswered_for_groups).unwrap_or_default() {
             let Some(parcel) = links.outgoing(lost).and_then(|outgoing| outgoing.get(number)) else { return };
             let mut detours = Detours::new();
             let mut staying = Vec::new();
@@ -210,7 +210,7 @@ impl MeshRouter {
             let next = self.other_member(links, by, &group, &parcel);
             // Nobody waits for a silent node, so redirecting there would turn a rejection into an acknowledgment.
             match next.filter(|next| refusal.is_none() || links.is_steady(*next)) {
-                Some(next) if links.has_room(next, parcel.tenant) => {
+                Some(next) if links.has_capacity(next, parcel.tenant) => {
                     detours.entry((next, refusal)).or_default().push(group);
                 }
                 Some(_) => answer = answer.and(Err(QUOTA_EXCEEDED)),

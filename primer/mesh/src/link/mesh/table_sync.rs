@@ -129,7 +129,7 @@ impl<V: RowValue> TableSync<V> {
             self.compare_with_next(links);
         }
         // An offline member would resurrect rows whose deletion it has not seen.
-        if links.is_whole(now_ms) {
+        if links.is_fully_synced(now_ms) {
             let interval_start_ms = now_ms - now_ms % FORGET_EVERY_MS;
             self.feed.forget_deletions(interval_start_ms);
             self.feed.end_catching_up();

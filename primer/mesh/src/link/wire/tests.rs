@@ -42,7 +42,7 @@ type Wire = Frame<MeshValue<Text>, Text>;
 
 const NOW_MS: u64 = 1_000;
 /// The receiver's clock, which differs from the sender's.
-const THERE_MS: u64 = 50_000;
+const RECEIVER_MS: u64 = 50_000;
 
 fn contents() -> impl Strategy<Value = Text> {
     let text = prop::collection::vec(any::<u8>(), 0..40);
@@ -179,7 +179,7 @@ fn frames() -> impl Strategy<Value = Wire> {
 fn to_receiver_clock(frame: &Wire) -> Wire {
     let mut bytes = Vec::new();
     frames::encode(NOW_MS, frame, &mut bytes);
-    frames::decode(THERE_MS, &bytes).unwrap().unwrap()
+    frames::decode(RECEIVER_MS, &bytes).unwrap().unwrap()
 }
 
 fn bytes_of(frames: &[Wire], take: usize) -> Vec<u8> {
@@ -214,7 +214,7 @@ proptest! {
         let mut rest = &bytes[..];
         for cut in cuts.into_iter().cycle() {
             let (now, later) = rest.split_at(cut.min(rest.len()));
-            decoder.read(THERE_MS, now, &mut arrived).unwrap();
+            decoder.read(RECEIVER_MS, now, &mut arrived).unwrap();
             rest = later;
             if rest.is_empty() {
                 break;
@@ -234,7 +234,7 @@ proptest! {
             let at = at.index(bytes.len());
             bytes[at] = byte;
         }
-        let _either = Decoder::default().read::<Text, Text>(THERE_MS, &bytes, &mut Vec::new());
+        let _either = Decoder::default().read::<Text, Text>(RECEIVER_MS, &bytes, &mut Vec::new());
     }
 }
 

@@ -36,7 +36,7 @@ fn head_commits_before_first_delivery_and_batches_acks() {
     assert!(matches!(&round.save, ProgressSave::Commit(put) if put.expected == Some(entry)));
     assert_eq!(dispatcher.answer(0, round)[0].1.dispatches.len(), 1);
     assert!(
-        !dispatcher.is_in_charge(&log),
+        !dispatcher.is_responsible(&log),
         "the log has not accepted the commit, so another dispatcher may have started"
     );
     let ack = LogVerdict::new(CONSUMER, 0, VerdictKind::Ack, None);

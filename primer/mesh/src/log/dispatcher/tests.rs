@@ -19,7 +19,7 @@ fn filled(progress: GroupProgress, end: u64) -> RecordDispatcher<u64> {
 }
 
 fn dispatch(dispatcher: &mut RecordDispatcher<u64>, consumer: u64, prefetch: u32) -> Vec<u64> {
-    dispatcher.hear(0, consumer, credit(prefetch));
+    dispatcher.record_activity(0, consumer, credit(prefetch));
     dispatcher.dispatch(0, &[consumer]).0.concat().into_iter().map(|dispatched| dispatched.record).collect()
 }
 
@@ -40,7 +40,7 @@ proptest! {
         let calm = (0..6 * END).map(|turn| (0, turn % 3));
         for (step, consumer) in steps.into_iter().chain(calm) {
             (0..END).for_each(|offset| dispatcher.offer(offset, Some(offset % 5), 1, offset));
-            dispatcher.hear(0, consumer, credit(2));
+            dispatcher.record_activity(0, consumer, credit(2));
             let (hands, must_commit) = dispatcher.dispatch(0, &[consumer]);
             if must_commit || step == 7 {
                 stored = dispatcher.progress();

@@ -33,7 +33,7 @@ impl<'r, W> QueueReplicaView<'r, W> {
     }
 
     /// Returns the other holders that have all of the local node's older messages and receive new ones immediately.
-    pub fn in_step(self) -> impl Iterator<Item = NodeId> {
+    pub fn in_sync_holders(self) -> impl Iterator<Item = NodeId> {
         self.replica
             .rounds
             .iter()

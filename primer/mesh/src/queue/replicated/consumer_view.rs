@@ -128,12 +128,12 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
         part.consumers = Some(wire::ConsumerList { all: all.collect() });
     }
 
-    /// Adds up to about `room` bytes of deliveries for a node to `part`. Returns true if more are waiting.
+    /// Adds up to about `bytes_max` bytes of deliveries for a node to `part`. Returns true if more are waiting.
     pub fn send_dispatches<I: DeliveryInbox<C>>(
         &mut self,
         inboxes: &Inboxes<I>,
         to: NodeId,
-        room: usize,
+        bytes_max: usize,
         part: &mut QueuePart,
         mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
     ) -> bool {
@@ -143,7 +143,7 @@ impl<C: Replicable, W> ConsumerExchange<'_, C, W> {
             if let Some(inbox) = inboxes.get(&(proxy.group, proxy.consumer)) {
                 proxy.unsent.append(&mut inbox.take());
             }
-            while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < room.min(PAGE_BYTES_MAX)) {
+            while let Some(parcel) = proxy.unsent.pop_front_if(|_| bytes < bytes_max.min(PAGE_BYTES_MAX)) {
                 let message = encode(&parcel.item, self.replicated.replica.inspect().message_id_at(parcel.position.0));
                 bytes += message.content.len();
                 part.dispatches.push(wire::QueueDispatch {

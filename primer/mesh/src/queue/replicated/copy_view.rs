@@ -24,13 +24,13 @@ pub struct CopyExchange<'m, C, W> {
 }
 
 impl<C: Replicable, W> CopyExchange<'_, C, W> {
-    /// Adds the next update for a node to `part`, with up to about `room` bytes of messages.
+    /// Adds the next update for a node to `part`, with up to about `bytes_left` bytes of messages.
     pub fn send_copies(
         &mut self,
         now_ms: u64,
         queue: &Queue<C>,
         to: NodeId,
-        mut room: usize,
+        mut bytes_left: usize,
         part: &mut QueuePart,
         mut encode: impl FnMut(&C, Option<MessageId>) -> QueueMessage,
     ) -> Option<UnsentCopy> {
@@ -46,7 +46,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
                 Some(ItemOrStub::Item(message)) => Some(message),
                 _ => stream.loaded(position),
             };
-            let Some(message) = message.filter(|_| room > 0) else {
+            let Some(message) = message.filter(|_| bytes_left > 0) else {
                 waiting = Some(position);
                 return MessageLookup::Later;
             };
@@ -54,7 +54,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
             let copy = QueueMessage { window_ms, ..encode(message, Some(message_id)) };
             let bytes = copy.note.len() + copy.content.len();
             part.copies.push(copy);
-            room = room.saturating_sub(bytes);
+            bytes_left = bytes_left.saturating_sub(bytes);
             MessageLookup::Sent(bytes)
         });
         // A node that knows a finished message's deduplication ID completes every copy of it that it receives.
@@ -64,7 +64,7 @@ impl<C: Replicable, W> CopyExchange<'_, C, W> {
         if !stream.is_loading && waiting.and_then(|position| stream.loaded(position)).is_none() {
             stream.page = None;
         }
-        let may_load = room > 0 && !stream.is_loading && now_ms >= stream.load_at_ms;
+        let may_load = bytes_left > 0 && !stream.is_loading && now_ms >= stream.load_at_ms;
         waiting.map(|position| if may_load { UnsentCopy::Stored(Position(position)) } else { UnsentCopy::Waiting })
     }
 

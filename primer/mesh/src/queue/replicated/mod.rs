@@ -487,18 +487,18 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         changes: &MergeChanges,
         read_options: fn(&[u8]) -> GroupOptions,
     ) -> Vec<GroupChange> {
-        let mut made = Vec::new();
+        let mut group_changes = Vec::new();
         changes.gone.bitmaps().for_each(|positions| queue.replication().settle(None, &positions));
-        self.add_missing_groups(queue, read_options, &mut made);
+        self.add_missing_groups(queue, read_options, &mut group_changes);
         for name in &changes.removed {
             let Some(group) = queue.inspect().group_named(name) else { continue };
             queue.replication().abandon_group(group);
             queue.consumers().remove_group(group);
-            made.push(GroupChange::Removed { group, is_deleted: changes.is_deleted });
+            group_changes.push(GroupChange::Removed { group, is_deleted: changes.is_deleted });
             // A later group may have the same name.
-            self.add_missing_groups(queue, read_options, &mut made);
+            self.add_missing_groups(queue, read_options, &mut group_changes);
         }
-        if !made.is_empty() {
+        if !group_changes.is_empty() {
             queue.replication().drop_finished();
             self.consumers().mark_consumers_changed();
         }
@@ -513,9 +513,9 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
             } else {
                 queue.resume();
             }
-            made.push(GroupChange::Pause);
+            group_changes.push(GroupChange::Pause);
         }
-        made
+        group_changes
     }
 
     /// Creates one of the queue's groups on all nodes, excluding the messages that the group does not receive here.
@@ -671,14 +671,14 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         &self,
         queue: &mut Queue<C>,
         read_options: fn(&[u8]) -> GroupOptions,
-        made: &mut Vec<GroupChange>,
+        group_changes: &mut Vec<GroupChange>,
     ) {
         for (name, known) in self.replica.summary().present() {
             let options = read_options(&known.options);
             let Some((group, is_new)) = queue.consumers().add_group(name, options, false) else { continue };
             queue.replication().set_mode(group, options.mode);
             if is_new {
-                made.push(GroupChange::Added { group, name: name.to_owned(), options });
+                group_changes.push(GroupChange::Added { group, name: name.to_owned(), options });
             }
         }
     }
@@ -715,7 +715,7 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
         }
         let Some(original) = queue.inspect().find_original(now_ms, id, window_ms, LOST_MS) else { return false };
         match queue.inspect().get(original) {
-            Some(ItemOrStub::Item(message)) if message.is_void() => false,
+            Some(ItemOrStub::Item(message)) if message.is_rejected_by_store() => false,
             Some(_) => {
                 self.duplicates.entry(original.0).or_default().insert(message_id);
                 true
@@ -771,8 +771,8 @@ impl<C: Replicable, W> ReplicatedQueue<C, W> {
     /// Returns true if the message count is based on information from a holder.
     #[must_use]
     pub fn knows_all_messages(&self, now_ms: u64, membership: &Membership) -> bool {
-        let is_in_step = self.replica.inspect().is_agreed(now_ms) && !self.replica.inspect().is_behind();
-        self.reaches_leader() && is_in_step && self.reaches_holder(membership)
+        let is_in_sync = self.replica.inspect().is_agreed(now_ms) && !self.replica.inspect().is_behind();
+        self.reaches_leader() && is_in_sync && self.reaches_holder(membership)
     }
 }
 

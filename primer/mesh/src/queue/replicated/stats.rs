@@ -7,7 +7,7 @@ use crate::queue::wire::{self, QueueStats};
 impl QueueStats {
     /// Returns a group's cluster-wide statistics. `here` holds the local queue's statistics.
     #[must_use]
-    pub fn of_group(&self, name: &str, here: GroupStats) -> GroupStats {
+    pub fn cluster_stats_for(&self, name: &str, here: GroupStats) -> GroupStats {
         let Some(&wire::WireGroupStats { pending, leased, waiting }) = self.groups.get(name) else { return here };
         GroupStats { pending: count(pending), leased: count(leased), waiting: count(waiting), ..here }
     }

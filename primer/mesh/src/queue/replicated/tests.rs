@@ -30,7 +30,7 @@ impl QueueItem for Order {
         None
     }
 
-    fn is_void(&self) -> bool {
+    fn is_rejected_by_store(&self) -> bool {
         false
     }
 

@@ -328,11 +328,12 @@ impl World {
         if self.is(Mutant::MergeOnlyAdds) {
             update.summary = update.summary.header();
         }
-        let takes_copies = self.nodes[to].replica.handle_update(self.now_ms, sender.0, sender.1, &update).takes_copies;
+        let accepts_copies =
+            self.nodes[to].replica.handle_update(self.now_ms, sender.0, sender.1, &update).accepts_copies;
         if is_full && !copies.is_empty() && !self.is(Mutant::HidesRefusal) {
             self.nodes[to].replica.refuse(self.now_ms);
         }
-        for message in copies.into_iter().filter(|_| takes_copies && !is_full) {
+        for message in copies.into_iter().filter(|_| accepts_copies && !is_full) {
             let position = self.number();
             let node = &mut self.nodes[to];
             if !node.replica.inspect().has_seen(message.0) {

@@ -74,7 +74,7 @@ pub(crate) fn router(host: Handle<LogHost>) -> CommandRouter<Handle<LogHost>> {
 
 async fn list(host: Handle<LogHost>, request: ListLogs, context: CommandContext) -> CommandResult<LogList> {
     let after = request.after.unwrap_or_default();
-    let mut page = PageBuilder::new(context.room);
+    let mut page = PageBuilder::new(context.response_bytes_max);
     for known in host.log_infos().into_iter().filter(|known| known.name > after) {
         let Ok(log) = info(&host, &known.name).await else { continue }; // just deleted
         if !page.add(log) {
@@ -197,7 +197,7 @@ struct RecordPageBuilder {
 impl RecordPageBuilder {
     fn new(records_max: Option<usize>, payload_max: Option<usize>, context: CommandContext) -> CommandResult<Self> {
         Ok(Self {
-            page: PageBuilder::new(context.room),
+            page: PageBuilder::new(context.response_bytes_max),
             hidden: 0,
             records_max: within("max", records_max, MESSAGES_DEFAULT, 1..=PAGE_MAX)?,
             payload_max: within("payload_max", payload_max, usize::MAX, 1..=usize::MAX)?,

@@ -225,12 +225,12 @@ impl QueueBackend<'_> {
     /// # Errors
     /// Fails if the queue is configured to reject when full and doesn't have enough space. The rejection is counted if
     /// there is only one message.
-    pub fn check_room(self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
+    pub fn check_capacity(self, user: Option<&str>, lens: impl ExactSizeIterator<Item = usize>) -> Result<(), Refused> {
         if self.queue.shared_queue.state.lock().definition.overflow != Full::Reject {
             return Ok(());
         }
         let queues = &self.queue.node.parts.queues;
-        let tenant = TenantId::of_user(user);
+        let tenant = TenantId::for_user(user);
         let messages = lens.len();
         let cost = lens.map(crate::message::item::cost).sum();
         self.queue.shared_queue.with(queues, |state, now_ms| {
@@ -254,7 +254,8 @@ impl QueueBackend<'_> {
     pub fn relies_on_puback(self, group: &str) -> bool {
         let state = self.queue.shared_queue.state.lock();
         let known = state.machine.inspect().groups().find(|(_, name, _)| *name == group);
-        let options = known.map_or_else(|| state.definition.of_group(group).initial_options(), |(.., options)| options);
-        options.mode == Mode::AtLeastOnce && !state.definition.of_group(group).needs_explicit_ack()
+        let options =
+            known.map_or_else(|| state.definition.group_settings(group).initial_options(), |(.., options)| options);
+        options.mode == Mode::AtLeastOnce && !state.definition.group_settings(group).needs_explicit_ack()
     }
 }

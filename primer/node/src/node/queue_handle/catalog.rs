@@ -134,5 +134,5 @@ fn check_fallback(queue: &Queue, removed: &DefinitionKey, new: &Definition) -> R
 
 /// Returns true if the queue's definition is derived from a bridge, a rule or a log.
 fn is_generated(name: &str) -> bool {
-    name::is_internal(name) || name.starts_with(name::OF_BRIDGES) || name.starts_with(name::OF_RULES)
+    name::is_internal(name) || name.starts_with(name::BRIDGE_PREFIX) || name.starts_with(name::RULE_PREFIX)
 }

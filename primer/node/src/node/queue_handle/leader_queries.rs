@@ -30,7 +30,7 @@ pub(crate) fn serve(node: &Node) {
 async fn reply_to(node: Node, body: Bytes) -> Option<Vec<u8>> {
     let query = QueueQuery::decode(body).ok()?;
     let reply = match node.find_queue(&query.queue) {
-        Some(queue) => queue.carry_out(query.operation?).await,
+        Some(queue) => queue.perform(query.operation?).await,
         None => QueryReply::default(),
     };
     Some(reply.encode_to_vec())

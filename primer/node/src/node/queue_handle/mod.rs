@@ -58,7 +58,7 @@ use crate::{
 };
 
 /// Maximum number of messages examined per page.
-const LOOKS_MAX: usize = 10_000;
+const SCANNED_MAX: usize = 10_000;
 
 /// Maximum number of messages read per batch.
 const BATCH_MAX: usize = 256;
@@ -67,7 +67,7 @@ const BATCH_MAX: usize = 256;
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Polling interval while waiting for a new leader.
-const LOOK_PAUSE: Duration = Duration::from_millis(100);
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A handle to a message queue. Cheap to clone; all clones refer to the same queue.
 ///
@@ -175,7 +175,7 @@ impl Queue {
         let state = self.shared_queue.state.lock();
         let groups = state.machine.inspect().groups().map(|(group, name, options)| GroupInfo {
             name: name.to_owned(),
-            options: state.definition.of_group(name).effective_options(options),
+            options: state.definition.group_settings(name).effective_options(options),
             stats: state.group_stats(name, state.machine.inspect().group_stats(group)),
         });
         QueueInfo {
@@ -196,7 +196,11 @@ impl Queue {
             groups: groups.collect(),
             leader: state.replicated.as_ref().and_then(|replicated| replicated.replica.summary().leader.holder()),
             is_holder: state.replicated.as_ref().is_none_or(|replicated| replicated.is_holder()),
-            followers: state.replicated.iter().flat_map(|replicated| replicated.replica.inspect().in_step()).collect(),
+            followers: state
+                .replicated
+                .iter()
+                .flat_map(|replicated| replicated.replica.inspect().in_sync_holders())
+                .collect(),
             stalled_by: state.replicated.as_ref().and_then(|replicated| replicated.stalled_by(&state.machine)),
         }
     }
@@ -268,7 +272,7 @@ impl Queue {
     /// [`info`](Self::info), this returns `false` if this node cannot be sure, such as right after startup or while all
     /// holders are unreachable.
     #[must_use]
-    pub fn is_surely_empty(&self) -> bool {
+    pub fn is_known_empty(&self) -> bool {
         let state = self.shared_queue.state.lock();
         state.messages() == 0 && state.knows_all_messages(&self.node.parts.queues)
     }
@@ -379,11 +383,11 @@ impl Queue {
         let mut examined = 0;
         let mut page_bytes = 0;
         while let Some(from) = at
-            && examined < LOOKS_MAX
+            && examined < SCANNED_MAX
             && page.messages.len() < messages_max
             && page_bytes < PAGE_BYTES_MAX
         {
-            let wanted = batch.min(LOOKS_MAX - examined);
+            let wanted = batch.min(SCANNED_MAX - examined);
             let mut peeked = self.shared_queue.state.lock().machine.inspect().peek(from, is_backward, wanted);
             let found = peeked.len();
             peeked.truncate(read_batch_len(&peeked));
@@ -477,7 +481,7 @@ impl Queue {
             match self.ask(cluster, leader, operation.clone(), deadline).await {
                 Some(outcome) => return outcome,
                 None if has_all => return LeaderOutcome::Here,
-                None => sleep(LOOK_PAUSE).await,
+                None => sleep(LEADER_POLL_INTERVAL).await,
             }
         }
         LeaderOutcome::Unanswered
@@ -506,7 +510,7 @@ impl Queue {
         }
     }
 
-    async fn carry_out(&self, operation: QueryOperation) -> QueryReply {
+    async fn perform(&self, operation: QueryOperation) -> QueryReply {
         let moved = match operation {
             QueryOperation::Browse(query) => return self.reply_with_page(&query.into()).await,
             QueryOperation::Purge(()) => Moved { moved: self.purge_locally(), ..Moved::default() },
@@ -635,7 +639,7 @@ impl Queue {
         let item = seen.envelope.item();
         let position = seen.envelope.position();
         let is_target_explicit = target.is_some();
-        let origin = || queues.registry.get_or_make(queues, &item.dead()?.queue).ok();
+        let origin = || queues.registry.get_or_create(queues, &item.dead()?.queue).ok();
         let Some(target) = target.map_or_else(origin, |target| Some(target.shared_queue.clone())) else {
             return MoveOutcome::Skipped;
         };

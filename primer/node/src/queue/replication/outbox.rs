@@ -45,8 +45,8 @@ impl Default for PacketOutbox {
 }
 
 impl PacketOutbox {
-    pub(crate) fn room(&self, now_ms: u64) -> usize {
-        self.window.lock().room(now_ms)
+    pub(crate) fn available(&self, now_ms: u64) -> usize {
+        self.window.lock().available(now_ms)
     }
 
     pub(super) fn restart(&self) {
@@ -59,7 +59,7 @@ impl PacketOutbox {
 
     /// Returns the next waiting queue if the window has space.
     pub(super) fn next_waiting_queue(&mut self, now_ms: u64) -> Option<u64> {
-        self.line.take_if(|| self.window.lock().room(now_ms) > 0)
+        self.line.take_if(|| self.window.lock().available(now_ms) > 0)
     }
 
     pub(super) fn add(&mut self, now_ms: u64, packet: &QueuePacket) {
@@ -81,7 +81,7 @@ impl PacketOutbox {
             let sent = Instant::now();
             answer.then(move |_| {
                 let mut window = window.lock();
-                if window.room(now_ms) == 0 {
+                if window.available(now_ms) == 0 {
                     replicator.has_work.notify_one();
                 }
                 window.answer(now_ms + sent.elapsed().as_millis() as u64, now_ms, bytes);
@@ -92,7 +92,7 @@ impl PacketOutbox {
     fn seal(&mut self) {
         let payload = &std::mem::take(&mut self.filling);
         if !payload.is_empty() {
-            self.unsent.push_back(EncodedRequest::of_bytes(payload));
+            self.unsent.push_back(EncodedRequest::from_encoded(payload));
         }
     }
 }

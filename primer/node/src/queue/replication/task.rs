@@ -35,7 +35,7 @@ use crate::{
 };
 
 /// Percentage of the disk limit below which a full node is no longer considered full.
-const ROOM_PERCENT: u64 = 50;
+const NOT_FULL_PERCENT: u64 = 50;
 
 /// Enables replication for all queues.
 pub(crate) fn begin_replication(queues: &Queues, cluster: &Cluster, redundancy: Redundancy) {
@@ -137,7 +137,7 @@ impl ReplicationTask {
         let view = Arc::clone(self.cluster.membership().sessions());
         let (was_full, was_unwritable) =
             view.get(view.own).map_or((false, false), |own| (own.is_full, own.is_unwritable));
-        let percent = if was_full { ROOM_PERCENT } else { COPIES_DISK_PERCENT };
+        let percent = if was_full { NOT_FULL_PERCENT } else { COPIES_DISK_PERCENT };
         let is_hung = queues.services.storage().is_some_and(NodeStorage::detect_stall);
         let is_full = is_hung
             || queues.services.storage().is_some_and(|storage| {
@@ -213,10 +213,10 @@ impl ReplicationTask {
         for (to, writer) in known.iter().flat_map(|(view, writer)| view.others().map(|to| (to, *writer))) {
             let outbox = self.outboxes.entry(to).or_default();
             let mut part = QueuePart::default();
-            let room = outbox.room(now_ms);
+            let available = outbox.available(now_ms);
             let has_copies = holds.is_none() && queue.send_copies(queues, state, now_ms, to, outbox, &mut part);
-            let has_rest = state.send_dispatches(queues, now_ms, to, room, &mut part) || has_copies;
-            if has_rest && room == 0 {
+            let has_rest = state.send_dispatches(queues, now_ms, to, available, &mut part) || has_copies;
+            if has_rest && available == 0 {
                 outbox.enqueue_waiting(queue.key.0);
             }
             is_waiting |= has_rest;

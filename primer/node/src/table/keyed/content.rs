@@ -222,7 +222,7 @@ pub struct FoundRows {
     /// The position after each queue's last record, whether valid or not.
     ends: HashMap<QueueId, u64>,
     /// Number of records that are not valid rows.
-    pub left_out: u64,
+    pub skipped: u64,
 }
 
 impl FoundRows {
@@ -234,7 +234,7 @@ impl FoundRows {
         let end = self.ends.entry(stored.queue).or_default();
         *end = stored.position.saturating_add(1).max(*end);
         let Some(row) = KeyedRow::decode(stored.content) else {
-            self.left_out += 1;
+            self.skipped += 1;
             return true;
         };
         let rows = self.rows.entry(stored.queue).or_default();

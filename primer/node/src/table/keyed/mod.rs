@@ -249,13 +249,13 @@ impl PendingSave {
         /// The store's per-record overhead on disk, in bytes.
         const RECORD_BYTES: usize = 64;
         let Some(storage) = table.services.storage() else { return true };
-        let room = DRAFT_BYTES_MAX.min(storage.store().draft_bytes_max() / 2);
+        let bytes_max = DRAFT_BYTES_MAX.min(storage.store().draft_bytes_max() / 2);
         let mut content = table.content.lock();
         let mut first = first.into_iter().fuse();
         loop {
-            let has_room = draft.len() + RECORD_BYTES * self.0.len() < room;
+            let has_capacity = draft.len() + RECORD_BYTES * self.0.len() < bytes_max;
             let wanted = first.find(|key| content.unsaved.remove(key.as_bytes())).map(Box::from);
-            let Some(key) = wanted.or_else(|| has_room.then(|| content.pop_unsaved()).flatten()) else {
+            let Some(key) = wanted.or_else(|| has_capacity.then(|| content.pop_unsaved()).flatten()) else {
                 return content.unsaved.is_empty();
             };
             let record = content.write(storage, &table.name, &key, draft);

@@ -260,7 +260,7 @@ impl Client {
     }
 
     /// Handles bytes from the server.
-    pub(super) fn hear(&mut self, bytes: &[u8], plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
+    pub(super) fn receive_bytes(&mut self, bytes: &[u8], plan: &Plan, random: &mut Random, ledger: &mut Ledger) {
         self.inbox.extend_from_slice(bytes);
         let inbox = std::mem::take(&mut self.inbox);
         let rules =

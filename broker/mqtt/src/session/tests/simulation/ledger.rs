@@ -12,7 +12,7 @@ use crate::{
         DecodeOptions, Decoded, EndpointRole, decode,
         packet::{Packet, QoS},
     },
-    session::tests::rig::{ServerPacket, said},
+    session::tests::rig::{ServerPacket, server_packets},
 };
 
 /// A message from the server's queue to the client.
@@ -22,7 +22,7 @@ struct Pushed {
     delivered: u32,
     rejected: bool,
     /// True if a clean start or the client's Maximum Packet Size has canceled the delivery.
-    forgiven: bool,
+    canceled: bool,
 }
 
 /// A message from the client.
@@ -99,7 +99,7 @@ impl Ledger {
 
     /// Records that the queue has accepted a message.
     pub(super) fn push(&mut self, number: u32, qos: QoS) {
-        self.pushed.insert(number, Pushed { qos, delivered: 0, rejected: false, forgiven: false });
+        self.pushed.insert(number, Pushed { qos, delivered: 0, rejected: false, canceled: false });
     }
 
     /// Records that the client has started sending a message.
@@ -152,7 +152,7 @@ impl Ledger {
 
     /// Records that the server has deleted the session.
     pub(super) fn record_session_deleted(&mut self) {
-        self.pushed.values_mut().for_each(|pushed| pushed.forgiven |= pushed.delivered == 0);
+        self.pushed.values_mut().for_each(|pushed| pushed.canceled |= pushed.delivered == 0);
         self.held.clear();
         self.asked.clear();
         self.in_use.clear();
@@ -171,7 +171,7 @@ impl Ledger {
     /// Records that the session skipped a message that exceeds the client's maximum packet size.
     pub(super) fn record_skipped(&mut self, number: u32) {
         self.tally.count(Event::TooLarge);
-        self.pushed.get_mut(&number).unwrap().forgiven = true;
+        self.pushed.get_mut(&number).unwrap().canceled = true;
         self.in_use.retain(|_, entry| entry.number != number);
     }
 
@@ -208,16 +208,19 @@ impl Ledger {
             let Ok(Decoded::Packet { len, .. }) = decode(bytes, &rules) else {
                 panic!("the server wrote an undecodable packet: {bytes:02x?}")
             };
-            for said in said(&bytes[..len], self.version) {
-                self.check_server_packet(&said, len);
+            for server_packets in server_packets(&bytes[..len], self.version) {
+                self.check_server_packet(&server_packets, len);
             }
             bytes = &bytes[len..];
         }
     }
 
-    fn check_server_packet(&mut self, said: &ServerPacket, len: usize) {
-        assert!(len <= self.packet_bytes_max as usize, "{said:?} is too large for the client [MQTT-3.1.2-24]");
-        match said {
+    fn check_server_packet(&mut self, server_packets: &ServerPacket, len: usize) {
+        assert!(
+            len <= self.packet_bytes_max as usize,
+            "{server_packets:?} is too large for the client [MQTT-3.1.2-24]"
+        );
+        match server_packets {
             ServerPacket::Greeted { .. } | ServerPacket::Publish { id: None, .. } => {}
             ServerPacket::Publish { id: Some(id), dup, payload, .. } => {
                 self.check_server_publish(*id, *dup, number_of(payload));
@@ -307,18 +310,19 @@ impl Ledger {
     /// Checks at the end of a run that every guarantee held.
     pub(super) fn settle(&self) {
         for (number, pushed) in &self.pushed {
-            let is_kept = pushed.delivered > 0 || pushed.rejected || pushed.forgiven || pushed.qos == QoS::AtMostOnce;
-            assert!(is_kept, "message {number} was lost: {pushed:?}");
+            let is_accounted_for =
+                pushed.delivered > 0 || pushed.rejected || pushed.canceled || pushed.qos == QoS::AtMostOnce;
+            assert!(is_accounted_for, "message {number} was lost: {pushed:?}");
         }
         for (number, published) in self.published.iter().filter(|(_, published)| !published.forgotten) {
             let Published { qos, committed, final_reason, .. } = published;
-            let is_kept = match (qos, final_reason.map(ReasonCode::is_error)) {
+            let is_accounted_for = match (qos, final_reason.map(ReasonCode::is_error)) {
                 (QoS::AtMostOnce, _) | (QoS::AtLeastOnce, Some(true)) => true,
                 (QoS::AtLeastOnce, Some(false)) => *committed >= 1,
                 (QoS::ExactlyOnce, Some(refused)) => *committed == u32::from(!refused),
                 (_, None) => false,
             };
-            assert!(is_kept, "publish {number} was lost: {published:?}");
+            assert!(is_accounted_for, "publish {number} was lost: {published:?}");
         }
         assert!(self.in_use.is_empty() && self.held.is_empty() && self.asked.is_empty(), "an exchange never completed");
     }

@@ -152,7 +152,7 @@ impl Server {
     }
 
     /// Handles bytes received on connection `wire`.
-    pub(super) fn hear(&mut self, bytes: &[u8], wire: u32, plan: &Plan, ledger: &mut Ledger) {
+    pub(super) fn receive_bytes(&mut self, bytes: &[u8], wire: u32, plan: &Plan, ledger: &mut Ledger) {
         self.inbox.extend_from_slice(bytes);
         let inbox = std::mem::take(&mut self.inbox);
         let mut rest = &inbox[..];

@@ -16,7 +16,7 @@ const CALM_STEPS_MAX: usize = 2_000;
 #[derive(Default)]
 struct Wire {
     number: u32,
-    is_whole: bool,
+    is_connected: bool,
     up: Vec<u8>,
     down: Vec<u8>,
 }
@@ -80,7 +80,7 @@ impl World {
             return;
         }
         let number = self.wire.number + 1;
-        self.wire = Wire { number, is_whole: true, ..Wire::default() };
+        self.wire = Wire { number, is_connected: true, ..Wire::default() };
         self.server.drop_inbox();
         let clean_start = self.random.chance(self.plan.clean_percent);
         self.client.connect(clean_start, &self.plan, &mut self.random, &mut self.ledger);
@@ -91,31 +91,31 @@ impl World {
         if !self.client.is_down() {
             self.ledger.tally.count(Event::Cut);
             self.client.lose(&self.plan, &mut self.ledger);
-            self.wire.is_whole = false;
+            self.wire.is_connected = false;
         }
     }
 
     /// Lets the server notice that the connection is broken.
     fn notice(&mut self) {
-        if !self.wire.is_whole {
+        if !self.wire.is_connected {
             self.server.detach(&mut self.ledger);
         }
     }
 
     fn deliver_up(&mut self) {
-        if self.wire.is_whole {
+        if self.wire.is_connected {
             let len = self.random.index(self.wire.up.len() + 1);
             let bytes: Vec<u8> = self.wire.up.drain(..len).collect();
-            self.server.hear(&bytes, self.wire.number, &self.plan, &mut self.ledger);
+            self.server.receive_bytes(&bytes, self.wire.number, &self.plan, &mut self.ledger);
             self.server.pump(self.random.index(3), &mut self.ledger);
         }
     }
 
     fn deliver_down(&mut self) {
-        if self.wire.is_whole {
+        if self.wire.is_connected {
             let len = self.random.index(self.wire.down.len() + 1);
             let bytes: Vec<u8> = self.wire.down.drain(..len).collect();
-            self.client.hear(&bytes, &self.plan, &mut self.random, &mut self.ledger);
+            self.client.receive_bytes(&bytes, &self.plan, &mut self.random, &mut self.ledger);
         }
     }
 
@@ -138,7 +138,7 @@ impl World {
                 self.trace.extend_from_slice(bytes);
             }
         }
-        if self.wire.is_whole {
+        if self.wire.is_connected {
             self.wire.up.extend_from_slice(&up);
             if self.server.attached() == Some(self.wire.number) {
                 self.wire.down.extend_from_slice(&down);
@@ -154,7 +154,7 @@ impl World {
             if self.client.is_idle() && self.server.is_idle() && self.wire.up.is_empty() && self.wire.down.is_empty() {
                 return;
             }
-            if !self.wire.is_whole {
+            if !self.wire.is_connected {
                 self.notice();
                 self.connect();
             }

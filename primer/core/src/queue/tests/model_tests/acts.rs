@@ -127,8 +127,10 @@ impl Pair {
         let known = id.and_then(|id| {
             let known = self.model.ids.iter().rfind(|(known, until_ms, _)| *known == id && *until_ms > now_ms)?;
             // A message that the store rejected is treated as never pushed.
-            let is_void = |mail: &ModelMessage| mail.position == known.2 && !mail.is_gone && mail.letter.is_void.get();
-            (!self.model.mails.iter().any(is_void)).then_some(known.2)
+            let is_rejected_by_store = |mail: &ModelMessage| {
+                mail.position == known.2 && !mail.is_gone && mail.letter.is_rejected_by_store.get()
+            };
+            (!self.model.mails.iter().any(is_rejected_by_store)).then_some(known.2)
         });
         let len = self.queue.len();
         let bytes = self.queue.bytes();
@@ -335,7 +337,7 @@ impl Pair {
         let group = worker.group;
         let id = worker.id;
         let credit = worker.window.credit();
-        worker.window.hear(self.model.now_ms, |_| true);
+        worker.window.record_activity(self.model.now_ms, |_| true);
         worker.window.set_credit(Credit { messages: worker.window.len() + messages, is_adaptive: false, ..credit });
         self.queue.consumers().pull(self.model.now_ms, group, id, messages);
         self.take(Cause::Dispatch);
@@ -360,11 +362,11 @@ impl Pair {
         match *act {
             Act::Write(n) | Act::Void(n) => {
                 let mut open = self.model.mails.iter().filter(|mail| {
-                    mail.letter.reference.get().is_none() && !mail.letter.is_void.get() && !mail.is_gone
+                    mail.letter.reference.get().is_none() && !mail.letter.is_rejected_by_store.get() && !mail.is_gone
                 });
                 let Some(mail) = open.nth(n) else { return };
                 if let Act::Void(_) = act {
-                    mail.letter.is_void.set(true);
+                    mail.letter.is_rejected_by_store.set(true);
                 } else {
                     mail.letter.reference.set(Some(mail.letter.id));
                 }

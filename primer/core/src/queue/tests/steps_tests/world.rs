@@ -465,7 +465,7 @@ impl World {
                 let letter = record.letter.clone();
                 if self.random.one_in(30) {
                     note!(self, "{} is refused by the store", letter.id);
-                    letter.is_void.set(true);
+                    letter.is_rejected_by_store.set(true);
                     if let Some((id, _)) = id {
                         // The queue may have already forgotten the ID.
                         let _ = self.queue.storage().forget_dedupe_id(&[id], Position(position));

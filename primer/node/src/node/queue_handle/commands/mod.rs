@@ -64,7 +64,7 @@ async fn list(node: Node, request: ListQueues, context: CommandContext) -> Queue
     let limit = within("limit", request.limit, LIST_DEFAULT, 1..=PAGE_MAX)?;
     let queues = node.queues(request.after.as_deref(), limit);
     catch_up(&queues).await;
-    let mut page = PageBuilder::new(context.room);
+    let mut page = PageBuilder::new(context.response_bytes_max);
     for queue in &queues {
         if !page.add(QueueSummary::of(queue).await) {
             break;
@@ -144,7 +144,7 @@ async fn move_messages(node: Node, MoveMessages { from, to, max }: MoveMessages)
 /// Returns `None` if dead letters should be returned to their original queues.
 fn resolve_move_target(node: &Node, from: &str, to: Option<&str>) -> QueueCommandResult<Option<Queue>> {
     match to {
-        None if from.starts_with(name::DEAD_OF_LOG) => Err(CommandError::invalid(
+        None if from.starts_with(name::LOG_DEAD_LETTER_PREFIX) => Err(CommandError::invalid(
             "`to` is required: returning records to their log would redeliver them to all groups",
         )
         .with_hint("move the records to a queue, or consume them from the dead-letter queue")),
@@ -173,7 +173,7 @@ async fn browse(node: Node, request: BrowseQueue, context: CommandContext) -> Qu
     if is_partial && messages.is_empty() {
         return Err(QueueError::OutOfReach(request.name).into());
     }
-    let mut page = PageBuilder::new(context.room);
+    let mut page = PageBuilder::new(context.response_bytes_max);
     for seen in &messages {
         if !page.add(QueuedMessage::of(seen, payload_max, &node.parts.services.clock)) {
             next = Some(browse.from.resumed_at(seen.envelope.position()));
