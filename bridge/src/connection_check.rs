@@ -34,7 +34,7 @@ pub(crate) async fn run(bridge: &Bridge) -> Vec<TrialStep> {
             .into_iter()
             .map(|text| (true, text))
             .chain(fault.map(|error| (false, with_inline_hint(&error))));
-        steps.extend(all.map(|(is_fine, text)| TrialStep { address: endpoint.shown.clone(), is_fine, text }));
+        steps.extend(all.map(|(is_ok, text)| TrialStep { address: endpoint.shown.clone(), is_ok, text }));
     }
     steps
 }

@@ -158,7 +158,7 @@ pub struct TrialStep {
     /// Address that was tried.
     pub address: String,
     /// Whether the step succeeded.
-    pub is_fine: bool,
+    pub is_ok: bool,
     /// Description of the result.
     pub text: String,
 }

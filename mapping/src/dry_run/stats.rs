@@ -36,7 +36,7 @@ pub struct DryRunStats {
     /// Output counts by topic or `$queue/NAME`.
     pub destinations: BTreeMap<String, u64>,
     /// Number of outputs to destinations that were not counted individually.
-    pub destinations_left_out: u64,
+    pub to_other_destinations: u64,
     operations: u64,
     /// The highest number of operations in a single call.
     pub operations_max: u64,
@@ -72,7 +72,7 @@ impl DryRunStats {
             self.outputs += 1;
             let to = destination(output);
             if self.destinations.len() >= DESTINATIONS_MAX && !self.destinations.contains_key(&to) {
-                self.destinations_left_out += 1;
+                self.to_other_destinations += 1;
             } else {
                 *self.destinations.entry(to).or_default() += 1;
             }
@@ -119,7 +119,7 @@ impl DryRunStats {
             "missing_fields": rule.missing_fields(),
             "outputs": self.outputs,
             "destinations": self.destinations,
-            "destinations_left_out": self.destinations_left_out,
+            "to_other_destinations": self.to_other_destinations,
             "operations": {"mean": self.operations_mean(), "max": self.operations_max},
             "micros": {"mean": mean, "p99": p99, "max": max},
         })

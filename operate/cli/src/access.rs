@@ -9,8 +9,9 @@ use clap::{
 };
 use primer::frontend::command::Command;
 use primer_broker::commands::access::{
-    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-    GetAccess, GetRights, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement, SetRights,
+    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectivePermissions,
+    GetAccess, GetPermissions, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetPermissions,
+    SetRequirement,
 };
 use primer_diagnostic::Diagnostic;
 use serde_json::json;
@@ -194,7 +195,7 @@ pub(crate) fn user(what: &UserCommand) -> anyhow::Result<()> {
         }
         UserCommand::Ls(UserSourceArgs { file: None, target }) => control::show(target, &GetAccess {}, users),
         UserCommand::Show { name, target } => {
-            control::show(target, &GetRights { user: Some(name.clone()), topic: None }, format_permissions)
+            control::show(target, &GetPermissions { user: Some(name.clone()), topic: None }, format_permissions)
         }
         UserCommand::Create {
             login: UserPasswordArgs { name, hashing, users: UserSourceArgs { file: Some(file), .. }, .. },
@@ -206,7 +207,7 @@ pub(crate) fn user(what: &UserCommand) -> anyhow::Result<()> {
             change(&login.users.target, &request, &format!("created user {:?}{hint}", login.name))
         }
         UserCommand::Update { name, permissions, device, target } => {
-            let request = SetRights { name: name.clone(), permissions: *permissions, topic: device.topic.clone() };
+            let request = SetPermissions { name: name.clone(), permissions: *permissions, topic: device.topic.clone() };
             change(
                 target,
                 &request,
@@ -234,7 +235,7 @@ pub(crate) fn acl(what: &AclCommand) -> anyhow::Result<()> {
         AclCommand::Ls(target) => control::show(target, &GetAccess {}, rules),
         AclCommand::Check { name, topic, target } => {
             let user = Some(name.clone()).filter(|name| !name.is_empty());
-            control::show(target, &GetRights { user, topic: topic.clone() }, format_permissions)
+            control::show(target, &GetPermissions { user, topic: topic.clone() }, format_permissions)
         }
         AclCommand::Import(target) => {
             let done = "imported users and ACL rules into the cluster\nhint: remove `password_file` and `acl_file` \
@@ -332,7 +333,7 @@ fn change(target: &TargetArgs, request: &impl Command<Answer = AccessChanged>, d
                     .with_hint("a node applies the change once it is reachable, up to date and able to write to disk"),
             );
         }
-        if !changed.is_kept {
+        if !changed.is_durable {
             report::warning(
                 Diagnostic::new("this change will be lost when the broker stops")
                     .with_hint("start the broker with `--data DIR` to persist changes"),
@@ -373,7 +374,7 @@ fn access_notes(accounts: &AccountList, file: Option<&str>) -> String {
     source.iter().chain(&accounts.exceptions).map(|line| format!("{line}\n")).collect()
 }
 
-fn format_permissions(EffectiveRights { summary, rules, decisions, .. }: &EffectiveRights) -> String {
+fn format_permissions(EffectivePermissions { summary, rules, decisions, .. }: &EffectivePermissions) -> String {
     let mut text = summary.join("\n") + "\n";
     if decisions.is_empty() {
         text.extend(rules.iter().map(|rule| format!("  {rule}\n")));

@@ -56,7 +56,6 @@ struct BackupSummary {
     /// Empty for a stopped broker.
     nodes: Vec<String>,
     missing: Vec<String>,
-    #[serde(rename = "left_out")]
     skipped: u64,
     has_secrets: bool,
     /// Main configuration file, if the backup includes it.

@@ -257,7 +257,7 @@ fn invite(target: &TargetArgs, ttl: Option<Duration>) -> anyhow::Result<()> {
     if target.json {
         return Ok(());
     }
-    let IssuedInvitation { ttl_ms, is_kept, .. } = invitation;
+    let IssuedInvitation { ttl_ms, is_durable, .. } = invitation;
     let lifetime = if ttl_ms % 60_000 == 0 {
         units::count_of(ttl_ms / 60_000, "minute")
     } else {
@@ -267,7 +267,7 @@ fn invite(target: &TargetArgs, ttl: Option<Duration>) -> anyhow::Result<()> {
         Diagnostic::new(format!("the invitation works once and expires in {lifetime}"))
             .with_hint("pass it to `primer init --join` on the new node"),
     );
-    if !is_kept {
+    if !is_durable {
         report::warning(
             Diagnostic::new("this broker has no data directory, so its cluster membership is lost when it stops")
                 .with_hint("to rejoin after a restart, pass the output of `primer cluster secret` to `--join`"),
@@ -362,7 +362,7 @@ fn state(node: &Member) -> String {
     }];
     let flags = [
         ("witness", node.is_witness),
-        ("embedded", node.is_program),
+        ("embedded", node.is_embedded),
         ("draining", node.is_draining),
         ("rebalancing", node.is_rebalancing),
         ("full", node.is_full),

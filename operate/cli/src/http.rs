@@ -96,7 +96,7 @@ pub(crate) fn key(what: &KeyCommand) -> anyhow::Result<ExitCode> {
     match what {
         KeyCommand::Create { name, role, target } => {
             control::show(target, &CreateKey { name: name.clone(), role: *role }, |created| {
-                if !created.is_kept {
+                if !created.is_durable {
                     report::warning(
                         Diagnostic::new("this key will be lost when the broker stops")
                             .with_hint("start the broker with `--data DIR`, or define keys in `http.keys_file`"),

@@ -93,11 +93,11 @@ fn check_json(checked: &CheckReport, survey: Option<&StoreSurvey>, is_intact: bo
     let file = |file: &FileCheck| {
         json!({
             "name": file.name, "bytes": file.bytes, "rows": file.rows, "messages": file.messages,
-            "problems": file.problems, "told": file.descriptions,
+            "problems": file.problems, "descriptions": file.descriptions,
         })
     };
     json!({
-        "sound": is_intact,
+        "is_intact": is_intact,
         "files": checked.files.iter().map(file).collect::<Vec<_>>(),
         "records_damaged": survey.map(|survey| survey.records_damaged),
         "sessions": survey.map(|survey| survey.sessions),

@@ -95,18 +95,18 @@ export async function connect() {
 
 function listen() {
   const trace = isTracing() ? state.trace : null;
-  const watch = `figures,flows${trace ? `,trace:${trace.client}` : ''}`;
+  const watch = `stats,flows${trace ? `,trace:${trace.client}` : ''}`;
   source?.close();
   source = new EventSource(`api/v5/live?${new URLSearchParams({ watch, ...(state.node && { node: state.node }) })}`);
   source.onerror = () => (trace ? endTrace() : retry());
   expectNews();
   const on = (name, take) => source.addEventListener(name, (event) => (expectNews(), take(JSON.parse(event.data))));
-  let figures;
+  let stats;
   on('ping', () => {});
-  on('figures', (data) => (figures = data));
+  on('stats', (data) => (stats = data));
   on('flows', (flows) => {
-    const kept = state.frames.filter((old) => old.uptime_ms > figures.uptime_ms - KEPT_MS);
-    update({ frames: [...kept, { ...figures, flows }], isStale: false });
+    const kept = state.frames.filter((old) => old.uptime_ms > stats.uptime_ms - KEPT_MS);
+    update({ frames: [...kept, { ...stats, flows }], isStale: false });
   });
   on('trace', ({ lines, left_out }) => {
     if (!trace || !isTracing()) return endTrace();

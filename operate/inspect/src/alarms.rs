@@ -208,7 +208,7 @@ fn log_alarms(log: &LogInfo) -> Vec<Finding> {
             "start the nodes that hold or vote on the log; see `primer cluster status`",
         ),
         (
-            log.lacks_room,
+            log.has_evicted_recently,
             Warning,
             "log_disk_full",
             "is dropping old records because the disk limit was reached",

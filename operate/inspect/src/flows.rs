@@ -133,7 +133,7 @@ fn destinations_for(broker: &BrokerView, full_topic: &str, qos: QoS, retain: boo
         queues: queues.iter().map(|queue| queue.name().to_owned()).collect(),
         subscribers: BTreeSet::new(),
         is_stored: node.backend().storage().is_some() && (retain || topic != full_topic)
-            || queues.iter().any(|queue| queue.info().is_kept),
+            || queues.iter().any(|queue| queue.info().is_durable),
     };
     for appender in node.backend().appenders_for_topic(topic).unwrap_or_default() {
         way.subscribers.insert(format!("$log/{}", appender.log()));

@@ -117,9 +117,9 @@ async fn canceled_pull_holds_no_messages() {
 /// Regression: a push to a deleted queue returned a receipt, but the message could never be consumed.
 #[tokio::test]
 async fn deleted_queue_rejects_all_operations() {
-    for is_kept in [false, true] {
+    for is_durable in [false, true] {
         let folder = ScratchDir::new("deleted");
-        let node = if is_kept { open(&folder).await } else { node().await };
+        let node = if is_durable { open(&folder).await } else { node().await };
         let jobs = node.queue("jobs").unwrap();
         let group = jobs.group("g").unwrap();
         let mut worker = group.consume(1).unwrap();
@@ -172,10 +172,10 @@ async fn queue_redefined_as_durable_survives_restart() {
     let jobs = node.create_queue("jobs", memory.clone()).unwrap();
     let group = jobs.group("g").unwrap();
     push(&jobs, ["before"]).await;
-    assert!(!jobs.info().is_kept);
+    assert!(!jobs.info().is_durable);
     jobs.pause();
     jobs.redefine(Definition::default()).unwrap();
-    assert!(jobs.info().is_kept);
+    assert!(jobs.info().is_durable);
     push(&jobs, ["a", "b"]).await;
     jobs.resume();
     let pulled = group.pull(2, LONG).await.unwrap();

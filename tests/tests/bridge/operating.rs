@@ -116,7 +116,7 @@ fn disconnected_bridge_shows_error_and_time_until_full() {
     let row = &ran::lines(&listed.stdout)[1];
     assert_eq!(row.matches(" - ").count(), 1, "only the time until empty must be unknown: {row}");
     against(&edge, "bridge test up").printed(3, &["FAILED  failed to connect to"]);
-    assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_fine"], false);
+    assert_eq!(against(&edge, "bridge test up --json").json_with(3)["steps"][0]["is_ok"], false);
 
     let remote = Launch::new().port(port).start();
     let mut there = subscriber(&remote, "a/#");

@@ -66,7 +66,7 @@ fn embedded_node_shares_queues_logs_and_topics_with_broker() {
     let broker = &cluster.nodes[0];
     let program = Program::join(broker);
     let status = json(broker, &["cluster", "status"]);
-    assert_eq!((&status["nodes"][1]["name"], &status["nodes"][1]["is_program"]), (&"program".into(), &true.into()));
+    assert_eq!((&status["nodes"][1]["name"], &status["nodes"][1]["is_embedded"]), (&"program".into(), &true.into()));
 
     let readings = program.node.queue("readings").expect("a queue");
     let log = program.wait(program.node.create_log("history", LogDefinition::default())).expect("a log");

@@ -351,5 +351,5 @@ fn store_stats_list_queues_and_sessions() {
         "{text}"
     );
     let check = primer(&["store", "check", "--json", "--data", &data]).good().json();
-    assert_eq!((&check["sound"], &check["records_damaged"]), (&json!(true), &json!(0)));
+    assert_eq!((&check["is_intact"], &check["records_damaged"]), (&json!(true), &json!(0)));
 }

@@ -12,7 +12,10 @@ fn check_locates_flipped_bit() {
     let data = place.arg("data");
     small_store(&data, "s", 1_000);
     let intact = primer(&["store", "check", "--json", "--data", &data]).good().json();
-    assert_eq!((&intact["sound"], &intact["messages"], &intact["sessions"]), (&true.into(), &1_002.into(), &1.into()));
+    assert_eq!(
+        (&intact["is_intact"], &intact["messages"], &intact["sessions"]),
+        (&true.into(), &1_002.into(), &1.into())
+    );
     let file = place.file("data").join("0000000001.redb");
     let bytes = fs::read(&file).expect("the segment");
     let at = find(&bytes, b" for s").expect("the block's first payload was not found");
@@ -25,7 +28,7 @@ fn check_locates_flipped_bit() {
     let stdout = String::from_utf8(found.stdout).expect("text");
     assert!(stdout.contains("0000000001.redb") && stdout.contains("CORRUPT") && stdout.contains("row "), "{stdout}");
     let json = primer(&["store", "check", "--json", "--data", &data]).json();
-    assert_eq!((&json["sound"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
+    assert_eq!((&json["is_intact"], &json["files"][0]["name"]), (&false.into(), &"0000000001.redb".into()));
     assert!(before == files(&place.file("data")), "a check must not modify the store");
     // The intact data is still dumped, and the exit code signals that the dump is incomplete.
     let dump = primer(&["backup", "--data", &data]);

@@ -135,7 +135,7 @@ fn login_requires_role_and_reload_revokes_removed_user() {
     alice.expect("DELETE clients/x", 204, &[]);
     assert!(broker.wait_for_line("DELETE /clients/x").contains("alice"));
     let mut live = alice.open("GET live");
-    assert!(live.by_ref().lines().take(30).any(|line| line.expect("a line") == "event: figures"));
+    assert!(live.by_ref().lines().take(30).any(|line| line.expect("a line") == "event: stats"));
     // The role is still configured, and a broker without users accepts any password.
     let _path = write(broker.dir(), "primer.toml", &USERS.replace("users =", "#"));
     broker.sighup_and_wait_for("reloaded configuration");

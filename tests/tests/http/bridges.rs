@@ -21,7 +21,7 @@ fn bridge_backlog_is_reported_and_drains_after_resume() {
     let out = json!([{"topic": "t/#", "to": "site/#"}]);
     create(&http, "office", &json!({"address": format!("mqtt://{}", remote.addr()), "out": out}));
     http.poll_until_body_contains("bridges", &[r#""status":"connected""#]);
-    http.expect("POST bridges/office/test", 200, &[r#""is_fine":true"#, "bridge is already connected"]);
+    http.expect("POST bridges/office/test", 200, &[r#""is_ok":true"#, "bridge is already connected"]);
 
     http.expect("POST bridges/office/pause", 204, &[]);
     http.poll_until_body_contains("bridges", &[r#""status":"stopped""#, r#""state":"paused""#]);
@@ -62,7 +62,7 @@ fn unreachable_remote_and_full_outbox_raise_alarms() {
     bridge_to_nowhere(&http);
     http.expect(r#"PUT bridges/x {"max_messages":10}"#, 200, &[r#""max_messages":10"#]);
     http.expect(r#"PUT bridges/x {"rate":"fast"}"#, 400, &["rate: "]);
-    http.expect("POST bridges/x/test", 200, &[r#""is_fine":false"#]);
+    http.expect("POST bridges/x/test", 200, &[r#""is_ok":false"#]);
     http.expect("POST bridges/x/retry?dead_letters=true", 200, &[r#"{"moved":0}"#]);
     http.poll_until_body_contains("/metrics", &[&alarm("down", 1), "primer_bridge_down{bridge=\"x\"} 1\n"]);
     let mut client = Client::v5(broker.addr(), "c");

@@ -83,7 +83,7 @@ fn responses_stay_small_with_10_000_queues_and_100_000_topics() {
     for at in 0..100_000 {
         client.publish_retained(&format!("t/{at}"), "x", u8::from(at % 1_000 == 999));
     }
-    let live = http.open("GET live?watch=figures,flows");
+    let live = http.open("GET live?watch=stats,flows");
     for at in 0..10_000 {
         client.publish(&format!("$queue/{at}{}", "q".repeat(100 + at % 50)), "\"".repeat(200), 0);
     }

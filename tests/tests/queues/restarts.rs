@@ -27,7 +27,7 @@ fn queue_and_its_settings_survive_kill() {
     assert_eq!(list["queues"].as_array().map(Vec::len), Some(1), "{list}");
     let info = queue(&broker, "show jobs --json", &[]).json();
     assert_eq!((&info["definition"]["max_messages"], &info["definition"]["bind"]), (&json!(60), &json!(["a/+"])));
-    assert_eq!((&info["is_paused"], &info["is_kept"], &info["messages"]), (&json!(true), &json!(true), &json!(3)));
+    assert_eq!((&info["is_paused"], &info["is_durable"], &info["messages"]), (&json!(true), &json!(true), &json!(3)));
     let seen = queue(&broker, "browse jobs --json", &[]).json();
     assert_eq!(payloads(&seen["messages"]), ["two", "three", "shown"]);
     assert_eq!(seen["messages"][2]["topic"], "plant/7");

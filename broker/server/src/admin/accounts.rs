@@ -24,9 +24,9 @@ use crate::{
     access::AccessGuard,
     accounts::{TABLE, apply, apply_cluster_changes, catalog, markers, new_node},
     commands::access::{
-        AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-        GetAccess, GetRights, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword, SetRequirement,
-        SetRights,
+        AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectivePermissions,
+        GetAccess, GetPermissions, HANDLER, ImportFiles, Preset, RemoveAclRule, Requirement, SetPassword,
+        SetPermissions, SetRequirement,
     },
     lifecycle::user_removal,
     session::hub::Hub,
@@ -70,11 +70,11 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
     let context = move || Some(AccountsContext { hub: weak.upgrade()?, guard: guard.clone() });
     let router = CommandRouter::new(context)
         .on(get_access)
-        .on(get_rights)
+        .on(get_permissions)
         .on(import_files)
         .on(create_user)
         .on(set_password)
-        .on(set_rights)
+        .on(set_permissions)
         .on(delete_user)
         .on(add_rule)
         .on(remove_rule)
@@ -125,7 +125,7 @@ impl AccountsContext {
             Some((key, value)) => node.backend().call_after_changes(&AwaitEntry { key, value }).await.missing,
             None => Vec::new(),
         };
-        Ok(AccessChanged { missing, is_kept: node.backend().storage().is_some(), warning })
+        Ok(AccessChanged { missing, is_durable: node.backend().storage().is_some(), warning })
     }
 
     fn check_source(&self, requirement: Requirement) -> Result<(), CommandError> {
@@ -227,10 +227,10 @@ async fn get_access(
     })
 }
 
-async fn get_rights(
+async fn get_permissions(
     AccountsContext { hub, guard }: AccountsContext,
-    request: GetRights,
-) -> Result<EffectiveRights, CommandError> {
+    request: GetPermissions,
+) -> Result<EffectivePermissions, CommandError> {
     effective_rights::of(&hub, &guard, &request)
 }
 
@@ -319,7 +319,7 @@ async fn set_password(
 ) -> Result<AccessChanged, CommandError> {
     if request.permissions.is_some() || request.topic.is_some() {
         return Err(CommandError::invalid("`permissions` and `topic` cannot be changed together with the password")
-            .with_hint("use the `setRights` command"));
+            .with_hint("use the `setPermissions` command"));
     }
     let name = request.name.clone();
     let hash = hash_of(request).await?;
@@ -335,8 +335,8 @@ async fn set_password(
     context.change(vec![(user_key(&name), Some(hash.to_string()))], None).await
 }
 
-async fn set_rights(context: AccountsContext, request: SetRights) -> Result<AccessChanged, CommandError> {
-    let SetRights { name, permissions, topic } = request;
+async fn set_permissions(context: AccountsContext, request: SetPermissions) -> Result<AccessChanged, CommandError> {
+    let SetPermissions { name, permissions, topic } = request;
     context.check_source(Requirement::Rule)?;
     context.files().check_unmanaged(&DefinitionKind::User.key(&name))?;
     if !context.guard.in_force().knows(&name) {

@@ -172,7 +172,7 @@ async fn create(hub: Arc<Hub>, Create { ttl_ms }: Create) -> Result<IssuedInvita
     let Invitation { secret, seeds } = static_invitation(&hub.settings, &hub.plane)?;
     let token = hub.invitations.issue(&hub.plane.node, secret, Duration::from_millis(ttl_ms));
     let join = Invitation { secret: token.context("failed to create invitation")?, seeds }.to_string();
-    Ok(IssuedInvitation { join, ttl_ms, is_kept: crate::cluster::is_membership_durable(&hub.settings, &hub.plane) })
+    Ok(IssuedInvitation { join, ttl_ms, is_durable: crate::cluster::is_membership_durable(&hub.settings, &hub.plane) })
 }
 
 async fn secret(hub: Arc<Hub>, _: GetSecret) -> Result<StaticSecret, CommandError> {
@@ -271,7 +271,7 @@ async fn status(hub: Arc<Hub>, _: GetStatus) -> Result<Members, CommandError> {
             state: state.to_owned(),
             is_draining: peer.member.is_draining && !peer.member.is_witness,
             is_witness: peer.member.is_witness,
-            is_program: peer.member.is_program,
+            is_embedded: peer.member.is_program,
             is_rebalancing: peer.member.is_rebalancing,
             is_full: peer.member.is_full,
             is_unwritable: peer.member.is_unwritable,

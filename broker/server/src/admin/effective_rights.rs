@@ -13,18 +13,22 @@ use crate::{
     access::{AccessGuard, Authenticator, Identity, QoS, ReadCoverage, Realm, TopicAction},
     access_control::AccessControl,
     bans,
-    commands::access::{Access, AccessDecision, EffectiveRights, GetRights},
+    commands::access::{Access, AccessDecision, EffectivePermissions, GetPermissions},
     device_service::DeviceLogin,
     publication::targets::strip_delay_prefix,
     session::{hub::Hub, subscription_rights},
     settings::BrokerSettings,
 };
 
-pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<EffectiveRights, CommandError> {
+pub(super) fn of(
+    hub: &Hub,
+    guard: &AccessGuard,
+    request: &GetPermissions,
+) -> Result<EffectivePermissions, CommandError> {
     let realm = guard.in_force();
     let identity = identity(&hub.access, request.user.as_deref());
     let rules = realm.rules_for(&identity);
-    let may_do_nothing = realm.has_rules() && realm.roles.is_none() && rules.is_empty();
+    let denies_all = realm.has_rules() && realm.roles.is_none() && rules.is_empty();
     let who = request.user.as_deref().unwrap_or("An anonymous client");
     let login = match identity.proven() {
         _ if bans::is_banned(&hub.plane.node, &identity) => "is banned and cannot connect",
@@ -39,7 +43,7 @@ pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<
         summary.push("ACL rules are disabled, so every client can access all topics, queues and logs.".to_owned());
     } else if realm.roles.is_some() {
         summary.push("Roles in the dynamic security file take precedence over ACL rules.".to_owned());
-    } else if may_do_nothing {
+    } else if denies_all {
         summary.push(format!("{who} has no ACL rules and cannot access any topic."));
     }
     if is_administrator(&hub.access, &identity) {
@@ -55,7 +59,7 @@ pub(super) fn of(hub: &Hub, guard: &AccessGuard, request: &GetRights) -> Result<
             decisions.push(decide(hub, &realm, &identity, filter, TopicAction::Write));
         }
     }
-    Ok(EffectiveRights { summary, rules, may_do_nothing, decisions })
+    Ok(EffectivePermissions { summary, rules, denies_all, decisions })
 }
 
 /// Returns true if the client can manage users and ACL rules.

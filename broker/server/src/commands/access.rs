@@ -12,11 +12,11 @@ pub(crate) const TOPIC: &str = "$CONTROL/access/v1";
 primer::frontend::command::commands! {
     handler HANDLER;
     Reads "getAccess": GetAccess => AccountList;
-    Reads "getRights": GetRights => EffectiveRights;
+    Reads "getPermissions": GetPermissions => EffectivePermissions;
     Changes "importFiles": ImportFiles => AccessChanged;
     Changes "createUser": CreateUser => AccessChanged;
     Changes "setPassword": SetPassword => AccessChanged;
-    Changes "setRights": SetRights => AccessChanged;
+    Changes "setPermissions": SetPermissions => AccessChanged;
     Changes "deleteUser": DeleteUser => AccessChanged;
     Changes "addAclRule": AddAclRule => AccessChanged;
     Changes "removeAclRule": RemoveAclRule => AccessChanged;
@@ -61,7 +61,7 @@ pub struct ImportFiles {}
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(deny_unknown_fields)]
-pub struct GetRights {
+pub struct GetPermissions {
     /// Username or registered device ID. Omit for an anonymous client.
     pub user: Option<String>,
     /// Topic or topic filter to check.
@@ -71,13 +71,13 @@ pub struct GetRights {
 /// Effective permissions of a user.
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct EffectiveRights {
+pub struct EffectivePermissions {
     /// Notes on how the user authenticates, and on settings other than ACL rules that affect access.
     pub summary: Vec<String>,
     /// Applicable ACL rules and where each is defined.
     pub rules: Vec<String>,
     /// Whether all access is denied because ACL rules are enforced and none applies.
-    pub may_do_nothing: bool,
+    pub denies_all: bool,
     /// Results of the read and write checks. Empty if no topic was specified.
     pub decisions: Vec<AccessDecision>,
 }
@@ -101,7 +101,7 @@ pub struct AccessChanged {
     /// Nodes that did not confirm the change. They apply it when they reconnect.
     pub missing: Vec<String>,
     /// Whether the change was written to disk. Without a data directory, it is lost when the last node stops.
-    pub is_kept: bool,
+    pub is_durable: bool,
     /// Warning if the change may not have the intended effect.
     pub warning: Option<String>,
 }
@@ -127,7 +127,7 @@ pub struct CreateUser {
 /// Replaces a user's allow rules with a permission preset. Deny rules are kept.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct SetRights {
+pub struct SetPermissions {
     /// Username.
     pub name: String,
     /// New permission preset.

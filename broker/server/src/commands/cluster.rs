@@ -113,7 +113,7 @@ pub struct Member {
     /// Whether the node is a witness, which only votes in log leader elections.
     pub is_witness: bool,
     /// Whether the node is embedded in an application.
-    pub is_program: bool,
+    pub is_embedded: bool,
     /// Whether some of the node's data still has to be replicated to another node or zone.
     pub is_rebalancing: bool,
     /// Whether the node is out of space for replicas.
@@ -154,7 +154,7 @@ pub struct IssuedInvitation {
     /// Time until the invitation expires.
     pub ttl_ms: u64,
     /// True if this broker remembers the cluster after a restart.
-    pub is_kept: bool,
+    pub is_durable: bool,
 }
 
 /// Permanent secret of a cluster.

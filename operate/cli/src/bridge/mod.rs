@@ -133,7 +133,7 @@ pub(crate) fn run(command: BridgeCommand) -> anyhow::Result<ExitCode> {
         ),
         BridgeCommand::Test(BridgeNameArgs { name, target }) => {
             let trial = control::call(&target, &TestBridge { name })?;
-            is_degraded = trial.steps.iter().any(|step| !step.is_fine);
+            is_degraded = trial.steps.iter().any(|step| !step.is_ok);
             control::print(&target, &trial, |trial| show::steps(&trial.steps))
         }
     }?;

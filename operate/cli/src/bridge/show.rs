@@ -92,11 +92,11 @@ pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> St
 pub(super) fn steps(steps: &[TrialStep]) -> String {
     let mut text = String::new();
     let mut last = None;
-    for TrialStep { address, is_fine, text: step } in steps {
+    for TrialStep { address, is_ok, text: step } in steps {
         if last.replace(address) != Some(address) {
             let _ = writeln!(text, "{}", plain(address));
         }
-        let _ = writeln!(text, "  {:<8}{}", if *is_fine { "ok" } else { "FAILED" }, plain(step));
+        let _ = writeln!(text, "  {:<8}{}", if *is_ok { "ok" } else { "FAILED" }, plain(step));
     }
     text
 }

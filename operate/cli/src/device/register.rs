@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io, path::PathBuf};
 
 use anyhow::Context;
 use clap::Args;
-use primer_broker::commands::access::GetRights;
+use primer_broker::commands::access::GetPermissions;
 use primer_diagnostic::Diagnostic;
 use primer_registry::{
     commands::{AddDevices, AddedDevices, UpdateDevice},
@@ -144,8 +144,8 @@ fn line(DeviceSecret { id, secret }: &DeviceSecret) -> String {
 
 fn warn_if_no_permissions(control: &mut ControlConnection, id: &str) {
     // A caller who can manage devices but not users gets no warning.
-    let rights = control.call(&GetRights { user: Some(id.to_owned()), topic: None });
-    if rights.is_ok_and(|rights| rights.may_do_nothing) {
+    let permissions = control.call(&GetPermissions { user: Some(id.to_owned()), topic: None });
+    if permissions.is_ok_and(|permissions| permissions.denies_all) {
         report::warning(
             Diagnostic::new(format!("device {id:?} has no permissions yet"))
                 .with_hint("grant access with `primer acl create --user NAME readwrite TOPIC`, or use `--group`"),

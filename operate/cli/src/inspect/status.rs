@@ -23,7 +23,7 @@ pub(crate) fn run(target: &TargetArgs) -> anyhow::Result<ExitCode> {
     hints::add_address(&mut all.alarms, target);
     let is_healthy = all.alarms.is_empty() && all.missing.is_empty();
     let status = json!({
-        "is_well": is_healthy,
+        "is_healthy": is_healthy,
         "alarms": all.alarms,
         "nodes": all.nodes,
         "missing": all.missing,

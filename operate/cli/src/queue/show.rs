@@ -94,7 +94,7 @@ pub(super) fn queue(QueueDetails { summary: queue, definition, missing }: &Queue
         ("consumers", units::count(queue.consumers)),
         ("dead letters", units::count(queue.dead_letters)),
         ("state", state(queue)),
-        ("persistent", yes_or_no(queue.is_kept)),
+        ("persistent", yes_or_no(queue.is_durable)),
     ];
     lines.extend(queue.leader.as_ref().map(|leader| ("leader", plain(leader))));
     lines.extend(queue.copies_at.as_ref().map(|nodes| ("replicas", plain(&nodes.join(", ")))));

@@ -8,8 +8,8 @@ use axum::{
     response::IntoResponse,
 };
 use primer_broker::commands::access::{
-    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectiveRights,
-    GetAccess, GetRights, Preset, RemoveAclRule, SetPassword, SetRequirement, SetRights,
+    Access, AccessChanged, AccountList, AclRule, AclSubject, AddAclRule, CreateUser, DeleteUser, EffectivePermissions,
+    GetAccess, GetPermissions, Preset, RemoveAclRule, SetPassword, SetPermissions, SetRequirement,
 };
 use serde::{Deserialize, Serialize};
 
@@ -24,9 +24,9 @@ pub(super) fn add(all: &mut ApiRoutes) {
         Role::Administrator,
         [
             routes!(get_access),
-            routes!(get_rights),
+            routes!(get_permissions),
             routes!(create_user),
-            routes!(set_rights),
+            routes!(set_permissions),
             routes!(set_password),
             routes!(delete_user),
             routes!(add_acl_rule),
@@ -55,11 +55,11 @@ async fn get_access(app: AppState) -> ApiResult<Accounts> {
 /// Returns the effective permissions of a user, and the rule that applies to a given topic.
 #[utoipa::path(
     get,
-    path = "/api/v5/access/rights",
-    params(GetRights),
-    responses((status = 200, body = EffectiveRights))
+    path = "/api/v5/access/permissions",
+    params(GetPermissions),
+    responses((status = 200, body = EffectivePermissions))
 )]
-async fn get_rights(app: AppState, Query(request): Query<GetRights>) -> ApiResult<EffectiveRights> {
+async fn get_permissions(app: AppState, Query(request): Query<GetPermissions>) -> ApiResult<EffectivePermissions> {
     app.call(request).await
 }
 
@@ -103,7 +103,7 @@ async fn set_password(
 /// Permission set to assign to a user.
 #[derive(Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-struct NewRights {
+struct NewPermissions {
     permissions: Preset,
     /// Topic that the device uses, for a set that is limited to one device. Defaults to the user name, or to
     /// `zigbee2mqtt` for that set.
@@ -113,14 +113,18 @@ struct NewRights {
 /// Replaces a user's allow rules with a permission set. Deny rules are kept.
 #[utoipa::path(
     put,
-    path = "/api/v5/access/users/{name}/rights",
-    request_body = NewRights,
+    path = "/api/v5/access/users/{name}/permissions",
+    request_body = NewPermissions,
     responses((status = 200, body = AccessChanged))
 )]
-async fn set_rights(app: AppState, Path(name): Path<String>, Json(new): Json<NewRights>) -> impl IntoResponse {
-    let NewRights { permissions, topic } = new;
+async fn set_permissions(
+    app: AppState,
+    Path(name): Path<String>,
+    Json(new): Json<NewPermissions>,
+) -> impl IntoResponse {
+    let NewPermissions { permissions, topic } = new;
     let detail = AuditDetail::Detail(format!("{permissions:?}").to_lowercase());
-    (Extension(detail), app.call(SetRights { name, permissions, topic }).await)
+    (Extension(detail), app.call(SetPermissions { name, permissions, topic }).await)
 }
 
 /// Deletes a user and their ACL rules, and discards their sessions and queued messages on all nodes.

@@ -140,7 +140,7 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct WatchParam {
-    /// Comma-separated list of streams: `figures` (default), `flows` and `trace:CLIENT`, which must come last.
+    /// Comma-separated list of streams: `stats` (default), `flows` and `trace:CLIENT`, which must come last.
     watch: Option<String>,
 }
 
@@ -167,7 +167,7 @@ impl LiveView {
             && let frame = self.last.latest(&self.app).await
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms
         {
-            events.extend(self.wants_stats.then(|| event("figures", &frame.stats)));
+            events.extend(self.wants_stats.then(|| event("stats", &frame.stats)));
             events.extend(self.wants_flows.then(|| event("flows", frame.flows(self.caller.can_view_payloads()))));
         }
         if let Some((client, number)) = &self.trace {
@@ -190,7 +190,7 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> ApiResult<TraceO
 
 /// Streams server-sent events, about once per second.
 ///
-/// A `figures` event contains an `Overview` without flows, `flows` contains a list of `Flow`, and `trace` contains a
+/// A `stats` event contains an `Overview` without flows, `flows` contains a list of `Flow`, and `trace` contains a
 /// client's packets (requires the operator role). `ping` is sent when there is no other event.
 #[utoipa::path(
     get,
@@ -206,11 +206,11 @@ async fn live(
     query: Query<WatchParam>,
     scope: Query<ScopeParam>,
 ) -> Result<Response, ApiError> {
-    let watch = query.watch.as_deref().unwrap_or("figures");
+    let watch = query.watch.as_deref().unwrap_or("stats");
     let (names, client) = watch.split_once("trace:").map_or((watch, None), |(names, client)| (names, Some(client)));
-    if watch.is_empty() || !names.split_terminator(',').all(|name| ["figures", "flows"].contains(&name)) {
+    if watch.is_empty() || !names.split_terminator(',').all(|name| ["stats", "flows"].contains(&name)) {
         return Err(ApiError::bad(format!("invalid `watch` value {watch:?}"))
-            .with_hint("use a comma-separated list of `figures`, `flows` and `trace:CLIENT`, in that order"));
+            .with_hint("use a comma-separated list of `stats`, `flows` and `trace:CLIENT`, in that order"));
     }
     if let Some(node) = scope.node.as_ref().filter(|node| !app.console.node_names().contains(node)) {
         return Err(ApiError::unknown_node(node));
@@ -223,7 +223,7 @@ async fn live(
         app: app.0,
         last: frames.of(scope.0.node),
         caller: caller.0,
-        wants_stats: names.contains("figures"),
+        wants_stats: names.contains("stats"),
         wants_flows: names.contains("flows"),
         trace: None,
         sent_ms: 0,

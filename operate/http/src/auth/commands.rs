@@ -52,7 +52,7 @@ pub struct CreatedKey {
     /// Password for Basic authentication. It cannot be retrieved later.
     pub secret: String,
     /// Whether the key was saved to disk.
-    pub is_kept: bool,
+    pub is_durable: bool,
 }
 
 /// Deletes an API key at all nodes.
@@ -69,7 +69,7 @@ pub struct DeletedKey {
     /// Name of the key.
     pub name: String,
     /// True if the deletion is on the disk.
-    pub is_kept: bool,
+    pub is_durable: bool,
 }
 
 /// Lists the API keys.
@@ -97,14 +97,14 @@ async fn create_key(app: Arc<App>, CreateKey { name, role }: CreateKey) -> Resul
     let secret = keys::add(node, &app.policy.read().keys, &name, role)?;
     command::stored(node).await?;
     let key = KeyRow { name, role, is_from_file: false };
-    Ok(CreatedKey { key, secret, is_kept: node.backend().storage().is_some() })
+    Ok(CreatedKey { key, secret, is_durable: node.backend().storage().is_some() })
 }
 
 async fn delete_key(app: Arc<App>, DeleteKey { name }: DeleteKey) -> Result<DeletedKey, CommandError> {
     let node = app.console.node();
     keys::remove(node, &app.policy.read().keys, &name)?;
     command::stored(node).await?;
-    Ok(DeletedKey { name, is_kept: node.backend().storage().is_some() })
+    Ok(DeletedKey { name, is_durable: node.backend().storage().is_some() })
 }
 
 async fn list_keys(app: Arc<App>, _: ListKeys) -> Result<KeyList, CommandError> {

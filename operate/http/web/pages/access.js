@@ -20,11 +20,11 @@ const PERMISSION_SETS = ['sensor', 'tasmota', 'shelly', 'esphome', 'zigbee2mqtt'
  * Returns the warnings about a change that has not reached every node, or that is not persistent.
  * @param {import('../live.js').Schemas['AccessChanged']} changed
  */
-function remarks({ missing, is_kept, warning }) {
+function remarks({ missing, is_durable, warning }) {
   const all = [
     warning && `Saved. Warning: ${warning}.`,
     missing.length > 0 && `Not yet confirmed by ${missing.join(', ')}. Nodes apply the change when they recover.`,
-    !is_kept && 'This change will be lost on restart because the broker runs without `--data`.',
+    !is_durable && 'This change will be lost on restart because the broker runs without `--data`.',
   ];
   return all.filter(Boolean).join(' ') || undefined;
 }
@@ -162,7 +162,8 @@ function AclRules({ accounts }) {
 /** Shows what somebody may really do, as the broker decides it. */
 function Rights() {
   const { user, topic, check } = place().query;
-  const { data, error } = useGet('/access/rights', { user: user || undefined, topic: topic || undefined }, !!check);
+  const query = { user: user || undefined, topic: topic || undefined };
+  const { data, error } = useGet('/access/permissions', query, !!check);
   const fields = [
     field('User or device', 'user', { placeholder: 'anonymous' }),
     field('Topic to check', 'topic', { placeholder: 'optional' }),

@@ -125,10 +125,10 @@ function Heading({ bridge }) {
     return `${plural(moved, 'dead letter')} requeued.`;
   }
   const remove = () => request('delete', '/bridges/{name}', { name }).then(() => location.assign(href('bridges')));
-  const step = ({ is_fine, text, address }, at) => html`
+  const step = ({ is_ok, text, address }, at) => html`
     ${address !== steps[at - 1]?.address && html`<li>${code(address)}</li>`}
-    <li class=${is_fine ? 'fine' : 'fault'}>
-      ${sign(is_fine ? 'fine' : 'fault')}<div>${prose(text)}</div>
+    <li class=${is_ok ? 'fine' : 'fault'}>
+      ${sign(is_ok ? 'fine' : 'fault')}<div>${prose(text)}</div>
     </li>`;
   const buttons = [
     state === 'paused'

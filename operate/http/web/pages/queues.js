@@ -107,7 +107,7 @@ function Queue({ query }) {
     return leased === undefined ? '' : 'keeping up';
   };
   const facts = html`
-    ${queue.is_kept ? 'durable' : 'in memory only'}${queue.is_paused && ' · paused'}
+    ${queue.is_durable ? 'durable' : 'in memory only'}${queue.is_paused && ' · paused'}
     ${queue.leader && ` · leader ${queue.leader} · replicas on ${queue.copies_at?.join(', ')}`}
     ${queue.dead_letters > 0 && [' · ', link('queues', `$dead/${name}`, plural(queue.dead_letters, 'dead letter'))]}`;
   return html`

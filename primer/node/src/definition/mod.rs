@@ -78,7 +78,7 @@ pub enum Full {
 /// use primer::{Definition, Durability};
 /// let transient = Definition { sync: Durability::Memory, ..Definition::default() };
 /// let queue = node.create_queue("positions", transient)?;
-/// assert!(!queue.info().is_kept);
+/// assert!(!queue.info().is_durable);
 /// # node.shutdown(std::time::Duration::ZERO).await; Ok(()) }
 /// ```
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -30,7 +30,7 @@ pub struct LogInfo {
     /// Whether these statistics come from an up-to-date replica.
     pub is_current: bool,
     /// Whether this node removed records in the last ten minutes to stay within its disk limit.
-    pub lacks_room: bool,
+    pub has_evicted_recently: bool,
     /// Whether this node detected, in the last hour, that it had been running from an outdated disk image, and
     /// re-appended the records from that period.
     pub has_diverged: bool,
@@ -127,7 +127,7 @@ impl LogInfo {
             definition: LogDefinition::clone(&log.definition()),
             is_blocked: state.is_blocked(now_ms),
             is_current: status.is_member,
-            lacks_room: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
+            has_evicted_recently: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
             has_diverged: state.divergence.is_some_and(|last| now_ms < last.at_ms + DIVERGENCE_ALARM_MS),
             first_offset: status.first,
             next_offset: status.end,

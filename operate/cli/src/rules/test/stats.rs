@@ -50,8 +50,8 @@ pub(super) fn to_text(rule: &Rule, stats: &DryRunStats) -> String {
         line("", &format!("{} to {}", units::count(**count), plain(to)));
     }
     let more = destinations.iter().skip(DESTINATIONS_SHOWN).map(|(_, count)| **count).sum::<u64>();
-    if more + stats.destinations_left_out > 0 {
-        line("", &format!("{} to other destinations", units::count(more + stats.destinations_left_out)));
+    if more + stats.to_other_destinations > 0 {
+        line("", &format!("{} to other destinations", units::count(more + stats.to_other_destinations)));
     }
     let [mean, p99, max] = stats.micros();
     line("time", &format!("mean {}, p99 {}, max {}", micros(mean), micros(p99), micros(max)));

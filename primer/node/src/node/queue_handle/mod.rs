@@ -115,7 +115,7 @@ pub struct QueueInfo {
     /// Whether delivery is paused.
     pub is_paused: bool,
     /// Whether the messages survive a restart.
-    pub is_kept: bool,
+    pub is_durable: bool,
     /// Message counters by outcome, since the process started.
     pub counts: Counts,
     /// Whether this node dropped messages from the queue in the last minute because it ran out of space.
@@ -185,7 +185,7 @@ impl Queue {
             messages_here: state.machine.len(),
             bytes: state.bytes(),
             is_paused: state.machine.is_paused(),
-            is_kept: state.kept.is_some(),
+            is_durable: state.kept.is_some(),
             counts: *state.machine.inspect().counts(),
             has_trimmed: state
                 .trimmed_at_ms

@@ -39,7 +39,7 @@ pub struct QueueSummary {
     /// Whether delivery is paused.
     pub is_paused: bool,
     /// Whether messages are stored on disk.
-    pub is_kept: bool,
+    pub is_durable: bool,
     /// When the oldest message was published, in Unix milliseconds.
     pub oldest_unix_ms: Option<u64>,
     /// Number of consumers across all groups.
@@ -258,7 +258,7 @@ impl QueueSummary {
             messages: info.messages as u64,
             bytes: info.bytes,
             is_paused: info.is_paused,
-            is_kept: info.is_kept,
+            is_durable: info.is_durable,
             oldest_unix_ms,
             consumers: consumers(&info),
             dead_letters: dead.map_or(0, |dead| dead.info().messages as u64),
