@@ -92,11 +92,11 @@ pub(super) fn bridge(status: &BridgeStatus, definition: &BridgeDefinition) -> St
 pub(super) fn steps(steps: &[TrialStep]) -> String {
     let mut text = String::new();
     let mut last = None;
-    for TrialStep { address, is_fine, text: step } in steps {
+    for TrialStep { address, is_ok, text: step } in steps {
         if last.replace(address) != Some(address) {
             let _ = writeln!(text, "{}", plain(address));
         }
-        let _ = writeln!(text, "  {:<8}{}", if *is_fine { "ok" } else { "FAILED" }, plain(step));
+        let _ = writeln!(text, "  {:<8}{}", if *is_ok { "ok" } else { "FAILED" }, plain(step));
     }
     text
 }
@@ -127,7 +127,7 @@ fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
     } = *counters;
     let above_zero = |(name, number): (&str, u64)| (number > 0).then(|| format!("{name} {}", count(number)));
     let by_reason = |all: &BTreeMap<String, u64>| joined(all.iter().map(|(why, number)| above_zero((why, *number))));
-    let left_out = [
+    let skipped = [
         ("looped", looped),
         ("seen", seen),
         ("ring", ring),
@@ -141,7 +141,7 @@ fn counter_lines(counters: &BridgeCounters) -> [(&'static str, String); 7] {
         ("connects", count(counters.connects)),
         ("sent", format!("{}, acknowledged {}, retried {}", count(sent), count(acknowledged), count(again))),
         ("received", count(counters.received)),
-        ("skipped", joined(left_out.map(above_zero))),
+        ("skipped", joined(skipped.map(above_zero))),
         ("rejected out", by_reason(&counters.refused)),
         ("rejected in", by_reason(&counters.refused_here)),
         ("throttled", if counters.held_s > 0.0 { format!("{:.1} s", counters.held_s) } else { String::new() }),

@@ -59,7 +59,7 @@ struct LastFrame {
 #[derive(Default)]
 struct LiveFrame {
     uptime_ms: u64,
-    made: Option<Instant>,
+    created_at: Option<Instant>,
     stats: String,
     flows: Vec<Flow>,
     /// Flows without and with payloads.
@@ -81,7 +81,7 @@ impl LastFrame {
     async fn latest(&self, app: &App) -> Arc<LiveFrame> {
         let mut last = self.frame.lock().await;
         // A slow node can delay a frame for seconds. Viewers that waited for it must not trigger another request.
-        if last.made.is_some_and(|made| made.elapsed() < FRESH) {
+        if last.created_at.is_some_and(|created_at| created_at.elapsed() < FRESH) {
             return Arc::clone(&last);
         }
         let uptime_ms = app.inspector.overview_ms().await;
@@ -111,7 +111,7 @@ impl LiveFrame {
         let stats = fitted(page, |page| {
             page.clients.pop().is_some() || page.queues.pop().is_some() || page.alarms.pop().is_some()
         });
-        Self { uptime_ms, made: Some(Instant::now()), stats, flows, ..Self::default() }
+        Self { uptime_ms, created_at: Some(Instant::now()), stats, flows, ..Self::default() }
     }
 
     fn flows(&self, has_payloads: bool) -> &str {
@@ -140,7 +140,7 @@ fn fitted<T: Serialize>(mut value: T, shrink: impl Fn(&mut T) -> bool) -> String
 #[derive(Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 struct WatchParam {
-    /// Comma-separated list of streams: `figures` (default), `flows` and `trace:CLIENT`, which must come last.
+    /// Comma-separated list of streams: `stats` (default), `flows` and `trace:CLIENT`, which must come last.
     watch: Option<String>,
 }
 
@@ -167,14 +167,14 @@ impl LiveView {
             && let frame = self.last.latest(&self.app).await
             && std::mem::replace(&mut self.sent_ms, frame.uptime_ms) != frame.uptime_ms
         {
-            events.extend(self.wants_stats.then(|| event("figures", &frame.stats)));
+            events.extend(self.wants_stats.then(|| event("stats", &frame.stats)));
             events.extend(self.wants_flows.then(|| event("flows", frame.flows(self.caller.can_view_payloads()))));
         }
         if let Some((client, number)) = &self.trace {
             let traced = trace(&self.app, client, Some(*number)).await.ok()?.0;
             let shrink = |traced: &mut TraceOutput| {
                 let cut = traced.lines.drain(traced.lines.len() * 2 / 3..).count();
-                traced.left_out += cut as u64;
+                traced.skipped += cut as u64;
                 cut > 0
             };
             events.push(event("trace", &fitted(traced, shrink)));
@@ -190,7 +190,7 @@ async fn trace(app: &App, client: &str, number: Option<u64>) -> ApiResult<TraceO
 
 /// Streams server-sent events, about once per second.
 ///
-/// A `figures` event contains an `Overview` without flows, `flows` contains a list of `Flow`, and `trace` contains a
+/// A `stats` event contains an `Overview` without flows, `flows` contains a list of `Flow`, and `trace` contains a
 /// client's packets (requires the operator role). `ping` is sent when there is no other event.
 #[utoipa::path(
     get,
@@ -206,11 +206,11 @@ async fn live(
     query: Query<WatchParam>,
     scope: Query<ScopeParam>,
 ) -> Result<Response, ApiError> {
-    let watch = query.watch.as_deref().unwrap_or("figures");
+    let watch = query.watch.as_deref().unwrap_or("stats");
     let (names, client) = watch.split_once("trace:").map_or((watch, None), |(names, client)| (names, Some(client)));
-    if watch.is_empty() || !names.split_terminator(',').all(|name| ["figures", "flows"].contains(&name)) {
+    if watch.is_empty() || !names.split_terminator(',').all(|name| ["stats", "flows"].contains(&name)) {
         return Err(ApiError::bad(format!("invalid `watch` value {watch:?}"))
-            .with_hint("use a comma-separated list of `figures`, `flows` and `trace:CLIENT`, in that order"));
+            .with_hint("use a comma-separated list of `stats`, `flows` and `trace:CLIENT`, in that order"));
     }
     if let Some(node) = scope.node.as_ref().filter(|node| !app.console.node_names().contains(node)) {
         return Err(ApiError::unknown_node(node));
@@ -223,7 +223,7 @@ async fn live(
         app: app.0,
         last: frames.of(scope.0.node),
         caller: caller.0,
-        wants_stats: names.contains("figures"),
+        wants_stats: names.contains("stats"),
         wants_flows: names.contains("flows"),
         trace: None,
         sent_ms: 0,

@@ -1,6 +1,6 @@
 //! Log status and statistics, for display.
 
-use primer_core::queue::name::DEAD_OF_LOG;
+use primer_core::queue::name::LOG_DEAD_LETTER_PREFIX;
 use primer_mesh::log::{
     consumer_group::split_key,
     limits::MOVE_MS,
@@ -30,7 +30,7 @@ pub struct LogInfo {
     /// Whether these statistics come from an up-to-date replica.
     pub is_current: bool,
     /// Whether this node removed records in the last ten minutes to stay within its disk limit.
-    pub lacks_room: bool,
+    pub has_evicted_recently: bool,
     /// Whether this node detected, in the last hour, that it had been running from an outdated disk image, and
     /// re-appended the records from that period.
     pub has_diverged: bool,
@@ -110,8 +110,10 @@ impl LogInfo {
     pub(super) fn of(host: &Arc<LogHost>, log: &SharedLog, answers: &[(u64, Status)]) -> Self {
         let outbox_bytes = outbox::bytes(host, &log.name());
         let own_incarnation = host.logs().reach.borrow().own;
-        let dead_letters =
-            host.queues.find(&format!("{DEAD_OF_LOG}{}", log.name())).map_or(0, |queue| queue.state.lock().messages());
+        let dead_letters = host
+            .queues
+            .find(&format!("{LOG_DEAD_LETTER_PREFIX}{}", log.name()))
+            .map_or(0, |queue| queue.state.lock().messages());
         let state = log.state.lock();
         let now_ms = host.services.clock.now_ms();
         let own = (own_incarnation, state.status());
@@ -125,7 +127,7 @@ impl LogInfo {
             definition: LogDefinition::clone(&log.definition()),
             is_blocked: state.is_blocked(now_ms),
             is_current: status.is_member,
-            lacks_room: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
+            has_evicted_recently: state.evicted_at_ms.is_some_and(|at_ms| now_ms < at_ms + MOVE_MS),
             has_diverged: state.divergence.is_some_and(|last| now_ms < last.at_ms + DIVERGENCE_ALARM_MS),
             first_offset: status.first,
             next_offset: status.end,
@@ -160,7 +162,7 @@ impl LogGroupInfo {
             lag,
             consumers: group.consumers,
             at_most_once: progress.is_at_most_once,
-            by_key: progress.is_by_key || definition.of_group(name).by_key == Some(true),
+            by_key: progress.is_by_key || definition.group_settings(name).by_key == Some(true),
         }
     }
 }

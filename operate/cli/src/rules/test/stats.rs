@@ -14,7 +14,7 @@ use crate::{
 const DESTINATIONS_SHOWN: usize = 20;
 
 /// Formats a rule's statistics.
-pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
+pub(super) fn to_text(rule: &Rule, stats: &DryRunStats) -> String {
     let stage = check::stage(rule.stage());
     let source = plain(&rule.source().to_string());
     let mut shown =
@@ -50,8 +50,8 @@ pub(super) fn people(rule: &Rule, stats: &DryRunStats) -> String {
         line("", &format!("{} to {}", units::count(**count), plain(to)));
     }
     let more = destinations.iter().skip(DESTINATIONS_SHOWN).map(|(_, count)| **count).sum::<u64>();
-    if more + stats.destinations_left_out > 0 {
-        line("", &format!("{} to other destinations", units::count(more + stats.destinations_left_out)));
+    if more + stats.to_other_destinations > 0 {
+        line("", &format!("{} to other destinations", units::count(more + stats.to_other_destinations)));
     }
     let [mean, p99, max] = stats.micros();
     line("time", &format!("mean {}, p99 {}, max {}", micros(mean), micros(p99), micros(max)));
@@ -82,7 +82,7 @@ mod tests {
         });"#;
         let set = Ruleset::load(&Host::new(), &[("f", script)]).unwrap();
         let mut run = DryRun::new(&set, None);
-        let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| people(rule, stats)).collect::<String>();
+        let shown = |run: &DryRun<'_>| run.stats().map(|(rule, stats)| to_text(rule, stats)).collect::<String>();
         let take = |run: &mut DryRun<'_>, topic: &str, text: &str| {
             let content =
                 MessageContent { topic: topic.into(), payload: text.as_bytes().into(), ..MessageContent::default() };
