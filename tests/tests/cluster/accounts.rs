@@ -244,7 +244,7 @@ fn sign_in_token_is_revoked_by_password_file_change() {
     let file = folder.arg("passwd");
     folder.write("passwd", "ann:x\nbob:x\n");
     let set = |name, password: &str| {
-        cli::run(&["user", "passwd", name, "--file", &file], password.as_bytes()).assert_stderr(0, &[])
+        cli::run(&["user", "passwd", name, "--file", &file], password.as_bytes()).assert_stderr(0, &[]);
     };
     set("ann", "old");
     set("bob", "old");

@@ -136,7 +136,7 @@ where
             Ok(Ok((stream, origin))) => serve(acceptor, stream, origin, ticket, deadline),
             Ok(Err(why)) => events::log_rejected_connection(&acceptor.hub.stats, peer, heard.has(), &why),
             Err(_) => {
-                events::log_rejected_connection(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into())
+                events::log_rejected_connection(&acceptor.hub.stats, peer, heard.has(), &"handshake timed out".into());
             }
         }
     });
