@@ -205,7 +205,7 @@ impl BridgeComparison {
             load.port = running.port();
         }
         let ground = load.ground(progress)?;
-        let usage = || (ground.process.and_then(Process::usage), ground.process.and_then(Process::written_bytes));
+        let usage = || (ground.usage(), ground.main_process().and_then(Process::written_bytes));
         // Exclude startup writes from the sensor measurement, but include delayed writes of the sensors' messages.
         let settle = if row == BridgeRow::Sensors { self.duration.min(SETTLE_MAX) } else { Duration::ZERO };
         let mut before = usage();

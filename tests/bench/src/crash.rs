@@ -144,7 +144,7 @@ impl Crash {
         let seconds_to_serve = killed.elapsed().as_secs_f64();
         // The same run continues on another port.
         let address = SocketAddr::from((ground.address.ip(), running.port()));
-        let ground = RunContext { address, process: Process::of_listener(address), ..ground };
+        let ground = RunContext { address, processes: Vec::from_iter(Process::of_listener(address)), ..ground };
         // Unacknowledged messages may arrive too. The stage ends when all messages have arrived or deliveries stop.
         let all = answered(&published) + published.unacknowledged;
         let come_back = Stage { sent_before: published.answered.clone(), end: End::Received(all), ..come_back };

@@ -20,6 +20,14 @@ pub enum BenchError {
         /// The underlying OS error.
         source: io::Error,
     },
+    /// The file with the CA certificates is unreadable or invalid.
+    #[error("failed to load CA certificates from {}", path.display())]
+    CaFile {
+        /// Path given in the options.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
     /// The process does not exist, or its usage cannot be read.
     #[error("failed to read CPU and memory usage of process {pid}")]
     Process {

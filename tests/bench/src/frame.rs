@@ -8,7 +8,7 @@ use primer_mqtt::{
     },
 };
 
-use crate::stamp::{STAMP_BYTES, Stamp};
+use crate::stamp::{PayloadFormat, Stamp};
 
 /// Topics that a publisher sends to.
 #[derive(Debug, Clone)]
@@ -28,7 +28,8 @@ pub(crate) const DIGITS: usize = 6;
 pub(crate) struct Frame {
     bytes: Vec<u8>,
     packet_id_at: Option<usize>,
-    stamp_at: usize,
+    payload_at: usize,
+    format: PayloadFormat,
     number: Option<Number>,
 }
 
@@ -41,9 +42,16 @@ struct Number {
 }
 
 impl Frame {
-    /// Encodes the packet. `payload_bytes` is at least [`STAMP_BYTES`], or 0 for an empty payload without a stamp,
-    /// which deletes a retained message.
-    pub(crate) fn new(version: Version, topics: &Topics, qos: QoS, retain: bool, payload_bytes: usize) -> Self {
+    /// Encodes the packet. `payload_bytes` is at least the format's minimum, or 0 for an empty payload without a
+    /// stamp, which deletes a retained message.
+    pub(crate) fn new(
+        version: Version,
+        topics: &Topics,
+        qos: QoS,
+        retain: bool,
+        format: PayloadFormat,
+        payload_bytes: usize,
+    ) -> Self {
         let (topic, number) = match topics {
             Topics::One(topic) => (topic.clone(), None),
             Topics::Numbered { before, after, first, count, stride } => {
@@ -51,7 +59,7 @@ impl Frame {
                 (format!("{before}{}{after}", "0".repeat(DIGITS)), Some(number))
             }
         };
-        let payload: Vec<u8> = (0..payload_bytes).map(|n| b'a' + u8::try_from(n % 26).unwrap_or(0)).collect();
+        let payload = format.template(payload_bytes);
         let frame = PublishFrame {
             dup: false,
             qos,
@@ -66,14 +74,15 @@ impl Frame {
         };
         let mut bytes = Vec::new();
         frame.encode(version, &mut bytes);
-        let stamp_at = bytes.len() - payload_bytes;
+        let payload_at = bytes.len() - payload_bytes;
         let properties_bytes = usize::from(version.is_v5());
         let id_bytes = if qos == QoS::AtMostOnce { 0 } else { 2 };
-        let topic_at = stamp_at - properties_bytes - id_bytes - topic.len();
+        let topic_at = payload_at - properties_bytes - id_bytes - topic.len();
         Self {
             bytes,
-            packet_id_at: (id_bytes > 0).then_some(stamp_at - properties_bytes - 2),
-            stamp_at,
+            packet_id_at: (id_bytes > 0).then_some(payload_at - properties_bytes - 2),
+            payload_at,
+            format,
             number: number.map(|(before, first, count, stride)| Number { at: topic_at + before, first, count, stride }),
         }
     }
@@ -84,9 +93,7 @@ impl Frame {
         if let Some(at) = self.packet_id_at {
             self.bytes[at..at + 2].copy_from_slice(&packet_id.to_be_bytes());
         }
-        if let Some(hole) = self.bytes.get_mut(self.stamp_at..self.stamp_at + STAMP_BYTES) {
-            hole.copy_from_slice(&stamp.to_bytes());
-        }
+        self.format.write_stamp(stamp, &mut self.bytes[self.payload_at..]);
         if let Some(number) = &self.number {
             let mut left = number.first + stamp.sequence.wrapping_mul(number.stride) % number.count;
             for at in (number.at..number.at + DIGITS).rev() {
@@ -113,7 +120,7 @@ mod tests {
         let topics = Topics::Numbered { before: "b/é/".into(), after: "/x".into(), first: 40, count: 10, stride: 7 };
         for version in [Version::V31, Version::V311, Version::V5] {
             for qos in [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce] {
-                let mut frame = Frame::new(version, &topics, qos, true, 300);
+                let mut frame = Frame::new(version, &topics, qos, true, PayloadFormat::Binary, 300);
                 let stamp = Stamp { run: 1, publisher: 2, sequence: 3, due_ns: 4 };
                 let mut out = Vec::new();
                 frame.write(0xABCD, &stamp, &mut out);

@@ -4,7 +4,7 @@
 //! rate regardless of the broker, and latency is measured from the due time). Every message carries a sequence number.
 //! Runs report lost, duplicated and reordered messages, so a broker gains nothing by dropping them.
 //!
-//! The crate uses the `primer-mqtt` codec and works with any MQTT broker that listens on TCP.
+//! The crate uses the `primer-mqtt` codec and works with any MQTT broker that listens on TCP or TLS.
 
 #![cfg_attr(test, expect(clippy::unwrap_used, reason = "tests fail by panicking"))]
 
@@ -30,6 +30,7 @@ mod stamp;
 mod stop;
 mod tally;
 mod track;
+mod transport;
 pub mod wear;
 mod worker;
 
@@ -37,5 +38,6 @@ pub use self::{
     error::BenchError,
     report::{Broker, Latency, Report},
     scenario::{Load, LoopMode, Scenario, run},
+    stamp::PayloadFormat,
     stop::Stop,
 };

@@ -32,7 +32,7 @@ pub struct Latency {
 /// Resources used by the broker's process.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct Broker {
-    /// The broker's process ID.
+    /// The broker's process ID. If several processes are measured, this is the first, and the other fields are totals.
     pub pid: u32,
     /// CPU time during the measured period, in seconds.
     pub cpu_seconds: f64,

@@ -5,6 +5,7 @@ pub(crate) mod plans;
 
 use std::{
     net::{SocketAddr, TcpStream, ToSocketAddrs},
+    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -19,7 +20,9 @@ use crate::{
     progress::Progress,
     report::Report,
     stage::RunContext,
+    stamp::PayloadFormat,
     stop::Stop,
+    transport::Tls,
 };
 
 /// A benchmark scenario.
@@ -90,7 +93,7 @@ impl Scenario {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub enum LoopMode {
     /// A publisher sends while it has fewer than `window` messages in flight (1 to 16,384). A message is in flight
-    /// until it is acknowledged and all subscribers have received it.
+    /// until it is acknowledged. [`Load::undelivered`] limits how far a publisher may be ahead of its subscribers.
     Closed {
         /// Maximum number of messages in flight.
         window: u16,
@@ -111,6 +114,10 @@ pub struct Load {
     pub host: String,
     /// Port of the broker.
     pub port: u16,
+    /// Port that subscribers connect to instead, such as that of another node on the same host.
+    pub subscriber_port: Option<u16>,
+    /// PEM file of trusted CA certificates. Enables TLS.
+    pub ca_file: Option<PathBuf>,
     /// MQTT version used by all clients.
     pub version: Version,
     /// Username for all clients.
@@ -127,16 +134,21 @@ pub struct Load {
     pub subscribers: u32,
     /// QoS for publishes and subscriptions.
     pub qos: QoS,
-    /// Payload size, from 28 bytes to 64 MiB.
+    /// Whether payloads are binary or JSON.
+    pub payload_format: PayloadFormat,
+    /// Payload size, from 28 bytes (83 for JSON) to 64 MiB.
     pub payload_bytes: usize,
     /// Whether `pub` sets the retain flag.
     pub retain: bool,
     /// Topic prefix. For `pub` and `sub`, the full topic, where `%i` is replaced with the client number.
     pub topic: Option<String>,
-    /// Topic filter for the `retained` subscriber. Defaults to this run's topics.
+    /// Topic filter for `retained`, `fan-in` and `fan-out` subscribers. Defaults to this run's topics.
     pub filter: Option<String>,
     /// Determines when publishers send.
     pub rhythm: LoopMode,
+    /// Closed loop: maximum number of messages per publisher that subscribers have not received yet. Defaults to the
+    /// window.
+    pub undelivered: Option<u16>,
     /// Duration of the unmeasured warm-up period.
     pub warm_up: Duration,
     /// Measured duration; for `conn`, the time that the clients stay connected.
@@ -150,8 +162,8 @@ pub struct Load {
     pub connect_rate: f64,
     /// Number of load generator threads.
     pub threads: usize,
-    /// The broker's PID, used to report CPU time and memory. By default, it is looked up on this machine.
-    pub pid: Option<u32>,
+    /// Processes whose total CPU time and memory are reported. If empty, the broker is looked up on this machine.
+    pub pids: Vec<u32>,
     /// Whether to print progress to stderr.
     pub progress: bool,
     /// Ends the run early.
@@ -169,6 +181,8 @@ impl Load {
             scenario,
             host: "127.0.0.1".to_owned(),
             port: 1883,
+            subscriber_port: None,
+            ca_file: None,
             version: Version::V311,
             username: None,
             password: None,
@@ -177,18 +191,20 @@ impl Load {
             publishers,
             subscribers,
             qos,
+            payload_format: PayloadFormat::Binary,
             payload_bytes: 64,
             retain: false,
             topic: None,
             filter: None,
             rhythm: LoopMode::Closed { window: 100 },
+            undelivered: None,
             warm_up: Duration::from_secs(1),
             duration: Duration::from_secs(if matches!(scenario, Scenario::Conn) { 1 } else { 10 }),
             patience: Duration::from_secs(5),
             messages: 100_000,
             connect_rate: 0.0,
             threads: 1,
-            pid: None,
+            pids: Vec::new(),
             progress: true,
             stop: Stop::default(),
         }
@@ -213,9 +229,11 @@ impl Load {
 
     pub(crate) fn ground<'p>(&'p self, progress: &'p Progress) -> Result<RunContext<'p>, BenchError> {
         let address = self.address()?;
-        let process = match self.pid {
-            Some(pid) => Some(Process::find_by_pid(pid).ok_or(BenchError::Process { pid })?),
-            None => Process::of_listener(address),
+        let processes = if self.pids.is_empty() {
+            Vec::from_iter(Process::of_listener(address))
+        } else {
+            let find = |&pid| Process::find_by_pid(pid).ok_or(BenchError::Process { pid });
+            self.pids.iter().map(find).collect::<Result<_, _>>()?
         };
         let inflight = match self.rhythm {
             LoopMode::Closed { window } => window,
@@ -231,11 +249,13 @@ impl Load {
         };
         Ok(RunContext {
             address,
+            subscriber_port: self.subscriber_port,
+            tls: self.ca_file.as_deref().map(|ca_file| Tls::new(ca_file, &self.host)).transpose()?,
             settings: Arc::new(settings),
             workers: self.threads,
             connect_rate: self.connect_rate,
             patience: self.patience,
-            process,
+            processes,
             progress,
             stop: &self.stop,
             at_end: None,
@@ -269,7 +289,7 @@ pub fn run(load: &Load) -> Result<Report, BenchError> {
             _ => stage.run(&ground),
         };
         match (result, part, &mut report) {
-            (Ok(outcome), Part::Measured, _) => report = Some(Report::new(load, &outcome, ground.process)),
+            (Ok(outcome), Part::Measured, _) => report = Some(Report::new(load, &outcome, ground.main_process())),
             (Ok(_), ..) => {}
             (Err(error), Part::Clear, Some(report)) => report.errors.push((error.to_string(), 1)),
             (Err(error), ..) => fault = fault.or(Some(error)),

@@ -27,6 +27,7 @@ use crate::{
     stop::Stop,
     tally::Tally,
     track::Sent,
+    transport::Tls,
     worker::{Done, Worker},
 };
 
@@ -34,17 +35,36 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct RunContext<'p> {
     pub(crate) address: SocketAddr,
+    /// Port for clients that do not publish, if it differs from the port in `address`.
+    pub(crate) subscriber_port: Option<u16>,
+    pub(crate) tls: Option<Tls>,
     pub(crate) settings: Arc<Settings>,
     pub(crate) workers: usize,
     /// New connections per second; 0 for no limit.
     pub(crate) connect_rate: f64,
     /// Maximum time without progress while the run waits.
     pub(crate) patience: Duration,
-    pub(crate) process: Option<Process>,
+    /// The broker's processes; empty if they are unknown.
+    pub(crate) processes: Vec<Process>,
     pub(crate) progress: &'p Progress,
     pub(crate) stop: &'p Stop,
     /// Action to perform on the broker at the end of a stage, before the clients stop.
     pub(crate) at_end: Option<&'p dyn Fn()>,
+}
+
+impl RunContext<'_> {
+    pub(crate) fn main_process(&self) -> Option<Process> {
+        self.processes.first().copied()
+    }
+
+    /// Returns the total usage of the broker's processes, or `None` if they are unknown or one has exited.
+    pub(crate) fn usage(&self) -> Option<Usage> {
+        let (first, others) = self.processes.split_first()?;
+        others.iter().try_fold(first.usage()?, |total, process| {
+            let Usage { cpu_ns, memory_bytes } = process.usage()?;
+            Some(Usage { cpu_ns: total.cpu_ns + cpu_ns, memory_bytes: total.memory_bytes + memory_bytes })
+        })
+    }
 }
 
 /// Condition that ends a stage.
@@ -131,7 +151,7 @@ impl Stage {
     pub(crate) fn run(mut self, ground: &RunContext<'_>) -> Result<Outcome, BenchError> {
         let end = self.end;
         let sent_before = std::mem::take(&mut self.sent_before);
-        let before = ground.process.and_then(Process::usage);
+        let before = ground.usage();
         let running = self.start(ground)?;
         let start = running.beginning(before);
         let measured = running.measure(start, end);
@@ -200,7 +220,7 @@ impl Stage {
             // Each worker's share of the rate is proportional to its share of the publishers.
             let pace = rate.filter(|_| mine > 0).map(|rate| Pace::new(proportional_rate(rate, mine, publishers)));
             let tally = Tally::new(ground.settings.run, Arc::clone(&flows));
-            let worker = Worker::new(index, clients, tally, pace, &shared);
+            let worker = Worker::new(index, clients, tally, pace, &shared, ground);
             let thread = worker
                 .and_then(|worker| thread::Builder::new().name(format!("bench-{index}")).spawn(move || worker.run()));
             match thread {

@@ -11,9 +11,63 @@
 //! The rest of the payload is filler. The stamp records when the message was *due*, not when it was actually sent. If a
 //! broker stalls for a second, the delay shows up in the latency of every message due during that second, which avoids
 //! coordinated omission.
+//!
+//! A JSON payload holds the same bytes in hexadecimal, in its first field.
 
-/// Size of a stamp in bytes, and therefore the minimum payload size.
-pub(crate) const STAMP_BYTES: usize = 28;
+/// Size of a binary stamp in bytes.
+const STAMP_BYTES: usize = 28;
+
+/// The parts of a JSON payload before and after the stamp.
+const JSON_PREFIX: &[u8] = br#"{"stamp":""#;
+const JSON_SUFFIX: &[u8] = br#"","celsius":21.5}"#;
+
+/// The format of the payloads that publishers send.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PayloadFormat {
+    /// A binary stamp, padded with letters.
+    Binary,
+    /// A sensor reading that a rule can parse, padded with spaces: `{"stamp":"...","celsius":21.5}`.
+    Json,
+}
+
+impl PayloadFormat {
+    /// Returns the size of a payload without padding.
+    pub(crate) const fn min_bytes(self) -> usize {
+        match self {
+            Self::Binary => STAMP_BYTES,
+            Self::Json => JSON_PREFIX.len() + 2 * STAMP_BYTES + JSON_SUFFIX.len(),
+        }
+    }
+
+    /// Returns a payload of `len` bytes with a placeholder for the stamp.
+    pub(crate) fn template(self, len: usize) -> Vec<u8> {
+        match self {
+            Self::Binary => (b'a'..=b'z').cycle().take(len).collect(),
+            Self::Json => {
+                let mut payload = [JSON_PREFIX, &[b'0'; 2 * STAMP_BYTES], JSON_SUFFIX].concat();
+                payload.resize(len, b' ');
+                payload
+            }
+        }
+    }
+
+    /// Writes a stamp into a [template](Self::template), unless the template is too short.
+    #[inline]
+    pub(crate) fn write_stamp(self, stamp: &Stamp, payload: &mut [u8]) {
+        if payload.len() < self.min_bytes() {
+            return;
+        }
+        match self {
+            Self::Binary => payload[..STAMP_BYTES].copy_from_slice(&stamp.to_bytes()),
+            Self::Json => {
+                let (pairs, _) = payload[JSON_PREFIX.len()..].as_chunks_mut();
+                for (pair, byte) in pairs.iter_mut().zip(stamp.to_bytes()) {
+                    *pair = [byte >> 4, byte & 0xF].map(|digit| b"0123456789abcdef"[usize::from(digit)]);
+                }
+            }
+        }
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stamp {
@@ -24,9 +78,23 @@ pub(crate) struct Stamp {
 }
 
 impl Stamp {
-    /// Reads the stamp at the start of a payload; returns `None` if there is no valid stamp.
+    /// Reads the stamp from a payload in either format; returns `None` if there is no valid stamp.
     #[inline]
     pub(crate) fn read(payload: &[u8]) -> Option<Self> {
+        Self::read_binary(payload).or_else(|| Self::read_json(payload))
+    }
+
+    fn read_json(payload: &[u8]) -> Option<Self> {
+        let (pairs, _) = payload.strip_prefix(JSON_PREFIX)?.get(..2 * STAMP_BYTES)?.as_chunks::<2>();
+        let mut bytes = [0; STAMP_BYTES];
+        for (byte, pair) in bytes.iter_mut().zip(pairs) {
+            *byte = u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok()?;
+        }
+        Self::read_binary(&bytes)
+    }
+
+    #[inline]
+    fn read_binary(payload: &[u8]) -> Option<Self> {
         let (run, rest) = payload.split_first_chunk()?;
         let (publisher, rest) = rest.split_first_chunk()?;
         let (sequence, rest) = rest.split_first_chunk()?;
@@ -72,6 +140,19 @@ mod tests {
         let stamp = Stamp { run: 7, publisher: 0xFFFF_FFFE, sequence: u64::MAX - 1, due_ns: 1 << 60 };
         assert_eq!(Stamp::read(&[&stamp.to_bytes()[..], b"filler"].concat()), Some(stamp));
         assert_eq!(Stamp::read(&stamp.to_bytes()[..STAMP_BYTES - 1]), None);
+    }
+
+    #[test]
+    fn json_payload_is_valid_json_with_stamp() {
+        let stamp = Stamp { run: 7, publisher: 0xFFFF_FFFE, sequence: u64::MAX - 1, due_ns: 1 << 60 };
+        for len in [PayloadFormat::Json.min_bytes(), 200] {
+            let mut payload = PayloadFormat::Json.template(len);
+            PayloadFormat::Json.write_stamp(&stamp, &mut payload);
+            assert_eq!((Stamp::read(&payload), payload.len()), (Some(stamp), len));
+            assert_eq!(serde_json::from_slice::<serde_json::Value>(&payload).unwrap()["celsius"], 21.5);
+            payload[JSON_PREFIX.len()] = b'f';
+            assert_eq!(Stamp::read(&payload), None);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use mio::{Events, Interest, Poll, Token, net::TcpStream};
+use mio::{Events, Interest, Poll, Token};
 
 use self::socket::ClientSlot;
 use crate::{
@@ -21,8 +21,9 @@ use crate::{
     limits::{CATCH_UP_MAX, CONNECTING_MAX, DUE_PER_ROUND_MAX, READ_BYTES, ROUND_MAX, UNREAD_BYTES_MAX},
     pace::Pace,
     shared::{Phase, Shared},
-    stage::ns,
+    stage::{RunContext, ns},
     tally::Tally,
+    transport::{Stream, Tls},
 };
 
 pub(crate) struct Worker {
@@ -46,6 +47,8 @@ pub(crate) struct Worker {
     give_up_ns: u64,
     next_ping_ns: u64,
     address: SocketAddr,
+    subscriber_port: Option<u16>,
+    tls: Option<Tls>,
     clock: Clock,
 }
 
@@ -66,6 +69,7 @@ impl Worker {
         tally: Tally,
         pace: Option<Pace>,
         shared: &Arc<Shared>,
+        context: &RunContext<'_>,
     ) -> io::Result<Self> {
         let poll = Poll::new()?;
         shared.mailbox(index).open(mio::Waker::new(poll.registry(), WAKE)?);
@@ -93,6 +97,8 @@ impl Worker {
             give_up_ns: 0,
             next_ping_ns: 0,
             address: shared.address,
+            subscriber_port: context.subscriber_port,
+            tls: context.tls.clone(),
             clock: shared.clock,
             shared: Arc::clone(shared),
         })
@@ -202,17 +208,29 @@ impl Worker {
         }
     }
 
+    fn address_for(&self, at: usize) -> SocketAddr {
+        let mut address = self.address;
+        if let Some(port) = self.subscriber_port.filter(|_| self.slots[at].client.publishing.is_none()) {
+            address.set_port(port);
+        }
+        address
+    }
+
     fn connect_some(&mut self, now_ns: u64) -> io::Result<()> {
         while let Some(at) = self.next_to_connect {
+            let address = self.address_for(at);
             let slot = &mut self.slots[at];
             if self.connecting >= CONNECTING_MAX || !self.shared.may_connect(slot.client.plan.wave, now_ns) {
                 return Ok(());
             }
             self.next_to_connect = self.to_connect.next();
-            match TcpStream::connect(self.address) {
+            match Stream::connect(address, self.tls.as_ref()) {
                 Ok(mut stream) => {
-                    self.poll.registry().register(&mut stream, Token(at), Interest::READABLE | Interest::WRITABLE)?;
-                    let _ = stream.set_nodelay(true); // without this option, the socket is only slower
+                    self.poll.registry().register(
+                        stream.socket(),
+                        Token(at),
+                        Interest::READABLE | Interest::WRITABLE,
+                    )?;
                     slot.stream = Some(stream);
                     slot.client.connect();
                     slot.is_blocked = true; // until the socket is connected
@@ -281,7 +299,7 @@ impl Worker {
 
     fn mark(&mut self, at: usize) {
         let slot = &mut self.slots[at];
-        if !slot.is_dirty && !slot.client.out.is_empty() {
+        if !slot.is_dirty && slot.has_output() {
             slot.is_dirty = true;
             self.dirty.push(at);
         }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::Value;
 
 use crate::bench::fixture::{bench, count, number, start};
+use crate::transports::fixture::{Place, port};
 
 const QUICK: &str = "--json --quiet -d 0.5 --warm-up 0.05";
 
@@ -165,6 +166,51 @@ fn broker_process_is_found_by_port_or_pid() {
     }
     let other = run(&broker, &format!("p2p -c 1 --pid {}", std::process::id()));
     assert_eq!(other["broker"]["pid"], std::process::id());
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux: /proc")]
+fn usage_is_summed_over_all_pids() {
+    let broker = Broker::start();
+    let memory = |pids: &str| number(&run(&broker, &format!("conn -c 1 --pid {pids}")), "/broker/memory_bytes");
+    let pid = broker.pid().to_string();
+    assert!(memory(&[pid.as_str(); 4].join(",")) > 2.0 * memory(&pid));
+}
+
+#[test]
+#[ignore = "slow"]
+fn tls_clients_verify_broker_and_exchange_messages() {
+    let (place, _) = Place::with_certificates();
+    let broker =
+        place.serve("[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n");
+    let port = port(&broker, "ssl:default");
+    let run_with_ca = |words: &str, ca: &str| bench(&format!("{words} {QUICK}"), &["-p", &port, "--cafile", ca]);
+    for words in ["p2p -c 2 -q 1", "p2p -c 2 -q 1 --window 4 -s 200000"] {
+        let report = run_with_ca(words, &place.arg("ca.pem")).clean();
+        assert!(count(&report, "received") > 0, "{report}");
+    }
+    run_with_ca("p2p -c 1", &place.arg("van.pem")).failed(1, &["invalid peer certificate"]);
+    run_with_ca("p2p -c 1", &place.arg("server.key")).failed(1, &["failed to load CA certificates"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn json_payloads_reach_worker_through_rule() {
+    let rules = ScratchDir::new("bench-rules");
+    rules.write("r.rhai", r#"rule("r", "s/+", |msg| { if msg.json.celsius > 0.0 { enqueue("jobs", msg); } ok });"#);
+    let broker = Broker::with_args(&["--rules", &rules.path().to_string_lossy()]);
+    let report = run(&broker, "fan-in -c 2 -q 1 --rate 100 -t s --json-payload --filter $queue/jobs");
+    assert!(number(&report, "/latency/count") > 0.0, "{report}");
+}
+
+/// The two brokers are not connected, so subscribers on the second one receive nothing.
+#[test]
+#[ignore = "slow"]
+fn subscribers_connect_to_subscriber_port() {
+    let (first, second) = (Broker::start(), Broker::start());
+    let ports = format!("-p {} --subscriber-port {}", first.port(), second.port());
+    let report = bench(&format!("p2p -c 1 -q 1 --window 5 --patience 2 {ports} {QUICK}"), &[]).faulty();
+    assert_eq!((count(&report, "received"), count(&report, "lost")), (0, 5), "{report}");
 }
 
 /// Ctrl-C ends a run with a report of the measurements so far, and leaves no retained messages on the broker.

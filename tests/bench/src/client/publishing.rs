@@ -14,7 +14,7 @@ use crate::{
     flow::Flow,
     frame::{Frame, Topics},
     limits::{AHEAD_BYTES_MAX, LATE_MAX},
-    stamp::Stamp,
+    stamp::{PayloadFormat, Stamp},
     tally::Tally,
     track::Sent,
 };
@@ -27,6 +27,7 @@ pub(crate) struct PublishPlan {
     pub(crate) topics: Topics,
     pub(crate) qos: QoS,
     pub(crate) retain: bool,
+    pub(crate) payload_format: PayloadFormat,
     pub(crate) payload_bytes: usize,
     /// Number of messages to send; `None` for no limit.
     pub(crate) messages: Option<u64>,
@@ -79,7 +80,7 @@ pub(crate) struct PublisherState {
 impl PublisherState {
     pub(crate) fn new(plan: &PublishPlan, run: u32, version: Version, inflight: u16, flow: Option<Arc<Flow>>) -> Self {
         Self {
-            frame: Frame::new(version, &plan.topics, plan.qos, plan.retain, plan.payload_bytes),
+            frame: Frame::new(version, &plan.topics, plan.qos, plan.retain, plan.payload_format, plan.payload_bytes),
             qos: plan.qos,
             retain: plan.retain,
             stamp: Stamp { run, publisher: plan.publisher, sequence: 0, due_ns: 0 },

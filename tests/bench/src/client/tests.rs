@@ -6,7 +6,12 @@ use primer_mqtt::codec::{
 };
 
 use super::*;
-use crate::{flow::Flow, frame::Topics, stamp::Stamp, track::Faults};
+use crate::{
+    flow::Flow,
+    frame::Topics,
+    stamp::{PayloadFormat, Stamp},
+    track::Faults,
+};
 
 const RUN: u32 = 7;
 
@@ -20,7 +25,16 @@ struct Rig {
 
 fn publisher_plan(qos: QoS) -> PublishPlan {
     let topics = Topics::One("t".to_owned());
-    PublishPlan { publisher: 0, topics, qos, retain: false, payload_bytes: 64, messages: None, fan: 1 }
+    PublishPlan {
+        publisher: 0,
+        topics,
+        qos,
+        retain: false,
+        payload_format: PayloadFormat::Binary,
+        payload_bytes: 64,
+        messages: None,
+        fan: 1,
+    }
 }
 
 impl Rig {

@@ -37,17 +37,18 @@ impl Contestant {
         Self { name: "primer".to_owned(), command }
     }
 
-    /// Returns mosquitto with its defaults, except for unlimited queues and in-flight windows, and with Nagle's
-    /// algorithm disabled. With the default limits, mosquitto would drop messages or block, which would skew the
-    /// comparison.
+    /// Returns mosquitto with its defaults, except for unlimited queues and the largest in-flight window, and with
+    /// Nagle's algorithm disabled. With the default limits, mosquitto would drop messages or block, which would skew
+    /// the comparison.
     #[must_use]
     pub fn mosquitto() -> Self {
         Self::mosquitto_with("", "")
     }
 
     fn mosquitto_with(prepare: &str, more: &str) -> Self {
+        // With an unlimited window (0 or 65535), mosquitto 2.1 logs a warning for every QoS 1 message.
         let config = "listener {port} 127.0.0.1\\nallow_anonymous true\\nmax_queued_messages 0\\n\
-                      max_inflight_messages 0\\nset_tcp_nodelay true\\n";
+                      max_inflight_messages 65534\\nset_tcp_nodelay true\\n";
         let command = format!(
             "PATH=\"$PATH:/usr/sbin:/usr/local/sbin\"; {prepare}printf '{config}{more}' > {{dir}}/mosquitto.conf; \
              exec mosquitto -c {{dir}}/mosquitto.conf"
@@ -62,7 +63,7 @@ impl Contestant {
         Self { name, command: format!("{command} --data {{dir}}/data") }
     }
 
-    /// Returns mosquitto in its most durable configuration, saving all state after every change. Mosquitto drops root
+    /// Returns mosquitto with its built-in persistence, saving all state after every change. Mosquitto drops root
     /// privileges, so the directory must be world-writable.
     #[must_use]
     pub fn durable_mosquitto() -> Self {

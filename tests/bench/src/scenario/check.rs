@@ -6,7 +6,6 @@ use super::{Load, LoopMode, Scenario};
 use crate::{
     error::BenchError,
     limits::{CLIENTS_MAX, NUMBERS_MAX, PAYLOAD_BYTES_MAX, RATE_MAX, TEXT_BYTES_MAX, THREADS_MAX, WINDOW_MAX},
-    stamp::STAMP_BYTES,
 };
 
 pub(super) fn check(load: &Load) -> Result<(), BenchError> {
@@ -75,8 +74,11 @@ fn topics(load: &Load) -> Refusal {
             return Some(format!("%i in a topic is only supported by `pub` and `sub`, not `{}`", load.scenario.name()));
         }
     }
+    let supports_filter = matches!(load.scenario, Scenario::Retained | Scenario::FanIn | Scenario::FanOut);
     match &load.filter {
-        Some(_) if load.scenario != Scenario::Retained => Some("`--filter` is only supported by `retained`".to_owned()),
+        Some(_) if !supports_filter => {
+            Some("`--filter` is only supported by `retained`, `fan-in` and `fan-out`".to_owned())
+        }
         Some(filter) if filter.is_empty() => Some("filter must not be empty".to_owned()),
         _ if load.retain && load.scenario != Scenario::Pub => Some("`--retain` is only supported by `pub`".to_owned()),
         _ => None,
@@ -85,8 +87,9 @@ fn topics(load: &Load) -> Refusal {
 
 fn messages(load: &Load) -> Refusal {
     let Load { messages, payload_bytes, publishers, .. } = *load;
-    if payload_bytes < STAMP_BYTES {
-        return Some(format!("payload size must be at least {STAMP_BYTES} bytes, got {payload_bytes}"));
+    let min_bytes = load.payload_format.min_bytes();
+    if payload_bytes < min_bytes {
+        return Some(format!("payload size must be at least {min_bytes} bytes, got {payload_bytes}"));
     }
     if payload_bytes > PAYLOAD_BYTES_MAX {
         return Some(format!("payload size must be at most {PAYLOAD_BYTES_MAX} bytes, got {payload_bytes}"));
@@ -111,6 +114,9 @@ fn rhythm(load: &Load) -> Refusal {
     }
     if !load.connect_rate.is_finite() || load.connect_rate < 0.0 {
         return Some(format!("connection rate must be a finite, non-negative number, got {}", load.connect_rate));
+    }
+    if let Some(undelivered) = load.undelivered.filter(|count| !(1..=WINDOW_MAX).contains(count)) {
+        return Some(format!("`--undelivered` must be between 1 and {WINDOW_MAX}, got {undelivered}"));
     }
     match load.rhythm {
         LoopMode::Closed { window } if window == 0 || window > WINDOW_MAX => {

@@ -85,7 +85,7 @@ struct StagePlanner<'l> {
 impl StagePlanner<'_> {
     fn stage(&self, name: &'static str, clients: Vec<ClientPlan>, end: End) -> Stage {
         let (rate, window) = match self.load.rhythm {
-            LoopMode::Closed { window } => (None, window),
+            LoopMode::Closed { window } => (None, self.load.undelivered.unwrap_or(window)),
             LoopMode::Open { rate } => (Some(rate), WINDOW_MAX),
         };
         Stage { name, clients, rate, window: u64::from(window), end, sent_before: Vec::new() }
@@ -123,6 +123,7 @@ impl StagePlanner<'_> {
             topics,
             qos: self.load.qos,
             retain: false,
+            payload_format: self.load.payload_format,
             payload_bytes: self.load.payload_bytes,
             messages: None,
             fan,
@@ -134,6 +135,11 @@ impl StagePlanner<'_> {
     fn numbered(&self, number: u32) -> String {
         let template = self.load.topic.as_deref().unwrap_or("bench/%i");
         template.replace("%i", &number.to_string())
+    }
+
+    /// Returns the filter for subscribers that receive every message.
+    fn filter(&self) -> String {
+        self.load.filter.clone().unwrap_or_else(|| format!("{}/#", self.base))
     }
 
     fn conn(&self, number: u32) -> ClientPlan {
@@ -161,7 +167,7 @@ impl StagePlanner<'_> {
 
     fn all_to_all(&self) -> Vec<ClientPlan> {
         let Load { publishers, subscribers, .. } = *self.load;
-        let filter = format!("{}/#", self.base);
+        let filter = self.filter();
         let subscriber = |n| self.subscriber(n, vec![filter.clone()], ExpectedMessages::All(0..publishers));
         let publisher = |n| self.publisher(n, Topics::One(format!("{}/{n}", self.base)), u64::from(subscribers));
         (0..subscribers).map(subscriber).chain((0..publishers).map(publisher)).collect()
@@ -236,7 +242,7 @@ impl StagePlanner<'_> {
             };
             Stage { rate: None, ..self.stage("fill", (0..load.publishers).map(filler).collect(), End::Published) }
         };
-        let filter = load.filter.clone().unwrap_or_else(|| format!("{}/#", self.base));
+        let filter = self.filter();
         let reader = |n| self.subscriber(n, vec![filter.clone()], ExpectedMessages::All(0..load.publishers));
         let readers = (0..load.subscribers).map(reader).collect();
         let all = load.messages * u64::from(load.subscribers);

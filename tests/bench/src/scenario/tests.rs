@@ -174,6 +174,13 @@ fn offline_session_is_created_first_and_cleared_last() {
 }
 
 #[test]
+fn undelivered_limit_defaults_to_window() {
+    let fan_in = Load { rhythm: LoopMode::Closed { window: 40 }, ..load(Scenario::FanIn, 2, 1) };
+    assert_eq!(stage(&fan_in).window, 40);
+    assert_eq!(stage(&Load { undelivered: Some(80), ..fan_in }).window, 80);
+}
+
+#[test]
 fn invalid_options_are_rejected_with_clear_messages() {
     let refused = |load: Load| load.check().map_or_else(|error| error.to_string(), |()| "accepted".to_owned());
     let p2p = || load(Scenario::P2p, 2, 2);
@@ -184,6 +191,8 @@ fn invalid_options_are_rejected_with_clear_messages() {
         (load(Scenario::Sub, 0, 0), "at least one subscriber"),
         (Load { publishers: 600_000, subscribers: 600_000, ..p2p() }, "at most 1000000"),
         (Load { payload_bytes: 27, ..p2p() }, "at least 28"),
+        (Load { payload_format: PayloadFormat::Json, payload_bytes: 82, ..p2p() }, "at least 83"),
+        (Load { undelivered: Some(0), ..p2p() }, "`--undelivered` must be between 1 and 16384"),
         (Load { payload_bytes: 1 << 30, ..p2p() }, "at most"),
         (Load { messages: 0, ..load(Scenario::Retained, 1, 1) }, "between 1 and 1000000"),
         (Load { messages: 1, ..load(Scenario::Wildcard, 2, 2) }, "at least one filter"),
@@ -221,7 +230,7 @@ fn errors_name_missing_host_or_process() {
     let quick = || Load { duration: Duration::from_millis(1), ..load(Scenario::P2p, 1, 1) };
     let host = "no such host".to_owned();
     assert_eq!(failed(Load { host, ..quick() }), "failed to resolve host \"no such host\"");
-    assert!(failed(Load { pid: Some(u32::MAX), ..quick() }).contains("usage of process 4294967295"));
+    assert!(failed(Load { pids: vec![u32::MAX], ..quick() }).contains("usage of process 4294967295"));
     let nobody = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let refused = failed(Load { port: nobody.port(), ..quick() });
     assert!(refused.contains("of 2 clients failed; first error: failed to connect to"), "{refused}");

@@ -6,7 +6,7 @@ use super::{End, Running, Snapshot, ns, outcome::StageMeasurements};
 use crate::{
     error::BenchError,
     limits::{LINGER, LOOK_INTERVAL},
-    process::{Process, Usage},
+    process::Usage,
     shared::Phase,
     worker::Done,
 };
@@ -174,7 +174,7 @@ impl Running<'_> {
     }
 
     fn usage(&self) -> Option<Usage> {
-        self.ground.process.and_then(Process::usage)
+        self.ground.usage()
     }
 
     /// Returns the snapshot for the start of the stage. The workers are already running, and all messages so far belong

@@ -2,18 +2,19 @@
 
 use std::io::{self, Read, Write};
 
-use mio::{event::Event, net::TcpStream};
+use mio::event::Event;
 
 use super::{TIMER, WAKE, Worker};
 use crate::{
     client::Client,
     limits::{READ_BYTES, READS_PER_EVENT_MAX},
+    transport::Stream,
 };
 
 /// A client with its socket.
 pub(super) struct ClientSlot {
     pub(super) client: Client,
-    pub(super) stream: Option<TcpStream>,
+    pub(super) stream: Option<Stream>,
     /// Start of an incomplete packet.
     pub(super) pending: Vec<u8>,
     pub(super) written: usize,
@@ -45,6 +46,10 @@ impl ClientSlot {
             failed: false,
             written_at_ns: 0,
         }
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        self.written < self.client.out.len() || self.stream.as_ref().is_some_and(Stream::needs_flush)
     }
 }
 
@@ -83,7 +88,7 @@ impl Worker {
                 Ok(n) => n,
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted) => {
                     slot.pending.extend_from_slice(&self.scratch[..carried]);
-                    return;
+                    return self.mark(at); // a TLS handshake may have a response to send
                 }
                 Err(error) => return self.fail_io(at, "read from", &error),
             };
@@ -107,8 +112,13 @@ impl Worker {
     pub(super) fn flush(&mut self, at: usize, now_ns: u64) {
         let slot = &mut self.slots[at];
         let Some(stream) = &mut slot.stream else { return };
-        while !slot.is_blocked && slot.written < slot.client.out.len() {
-            match stream.write(&slot.client.out[slot.written..]) {
+        while !slot.is_blocked {
+            let result = match &slot.client.out[slot.written..] {
+                [] if stream.needs_flush() => stream.flush().map(|()| 0),
+                [] => break,
+                unwritten => stream.write(unwritten),
+            };
+            match result {
                 Ok(n) => slot.written += n,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => slot.is_blocked = true,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -142,7 +152,7 @@ impl Worker {
             _ => "",
         };
         let doing = if self.slots[at].client.is_connected() { doing } else { "connect to" };
-        self.fail(at, &format!("failed to {doing} {}: {error}{hint}", self.address));
+        self.fail(at, &format!("failed to {doing} {}: {error}{hint}", self.address_for(at)));
     }
 
     pub(super) fn fail(&mut self, at: usize, why: &str) {
@@ -152,7 +162,7 @@ impl Worker {
         }
         slot.failed = true;
         if let Some(mut stream) = slot.stream.take() {
-            let _ = self.poll.registry().deregister(&mut stream); // closing the stream also deregisters it
+            let _ = self.poll.registry().deregister(stream.socket()); // closing the stream also deregisters it
         }
         if std::mem::take(&mut slot.is_connecting) {
             self.connecting -= 1;

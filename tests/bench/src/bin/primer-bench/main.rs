@@ -15,7 +15,7 @@ use std::{
 use anyhow::{Context, bail};
 use clap::{ArgAction, Args, Parser, Subcommand};
 use primer_bench::{
-    BenchError, Load, LoopMode, Scenario, Stop,
+    BenchError, Load, LoopMode, PayloadFormat, Scenario, Stop,
     compare::{Comparison, Contestant, ROWS, Row},
 };
 use primer_mqtt::{Version, codec::packet::QoS};
@@ -79,6 +79,12 @@ struct LoadArguments {
     /// Port of the broker.
     #[arg(short, long, default_value_t = 1883)]
     port: u16,
+    /// Port that subscribers connect to, such as that of another node on the same host [default: --port].
+    #[arg(long, value_name = "PORT")]
+    subscriber_port: Option<u16>,
+    /// PEM file of trusted CA certificates. Enables TLS.
+    #[arg(long, value_name = "FILE")]
+    cafile: Option<PathBuf>,
     /// MQTT version: 31, 311 or 5.
     #[arg(short = 'V', long, default_value = "311", value_parser = version)]
     protocol_version: Version,
@@ -106,13 +112,16 @@ struct LoadArguments {
     /// QoS for publishes and subscriptions, 0 to 2 [default: 0; 1 for `backlog`].
     #[arg(short, long, value_parser = clap::value_parser!(u8).range(0..=2))]
     qos: Option<u8>,
-    /// Payload size in bytes, at least 28.
-    #[arg(short, long, default_value_t = 64)]
-    size: usize,
+    /// Payload size in bytes, at least 28 [default: 64; 100 with --json-payload].
+    #[arg(short, long)]
+    size: Option<usize>,
+    /// Send JSON sensor readings that a rule can parse, instead of binary payloads.
+    #[arg(long)]
+    json_payload: bool,
     /// Topic prefix. For `pub` and `sub`, the full topic, where %i is replaced with the client number.
     #[arg(short, long)]
     topic: Option<String>,
-    /// Topic filter to subscribe to (`retained` only) [default: the topics published by this run].
+    /// Topic filter to subscribe to (`retained`, `fan-in`, `fan-out`) [default: the topics published by this run].
     #[arg(long)]
     filter: Option<String>,
     /// Set the retain flag (`pub` only).
@@ -121,6 +130,9 @@ struct LoadArguments {
     /// Closed loop: messages in flight per publisher, 1 to 16,384.
     #[arg(long, default_value_t = 100)]
     window: u16,
+    /// Closed loop: messages per publisher that subscribers have not received yet, 1 to 16,384 [default: --window].
+    #[arg(long, value_name = "N", conflicts_with_all = ["rate", "interval_of_msg"])]
+    undelivered: Option<u16>,
     /// Open loop: total messages per second, sent on schedule even if the broker is slow.
     #[arg(long, value_name = "N", conflicts_with_all = ["interval_of_msg", "window"])]
     rate: Option<f64>,
@@ -145,9 +157,10 @@ struct LoadArguments {
     /// Number of load generator threads.
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Process ID of the broker, to measure its CPU time and memory [default: the local process on the port].
-    #[arg(long)]
-    pid: Option<u32>,
+    /// Process ID of the broker, to measure its CPU time and memory. Can be repeated to report the total of several
+    /// processes [default: the local process on the port].
+    #[arg(long = "pid", value_name = "PID", value_delimiter = ',')]
+    pids: Vec<u32>,
     #[command(flatten)]
     telling: Telling,
     /// Print help.
@@ -325,16 +338,23 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
     if let Some(qos) = arguments.qos {
         load.qos = [QoS::AtMostOnce, QoS::AtLeastOnce, QoS::ExactlyOnce][usize::from(qos.min(2))];
     }
+    if arguments.json_payload {
+        load.payload_format = PayloadFormat::Json;
+        load.payload_bytes = 100;
+    }
     load.duration = arguments.duration.unwrap_or(load.duration);
     Ok(Load {
         host: arguments.host,
         port: arguments.port,
+        subscriber_port: arguments.subscriber_port,
+        ca_file: arguments.cafile,
         version: arguments.protocol_version,
         username: arguments.username,
         password: arguments.password,
         keep_alive_s: arguments.keepalive,
         client_id: arguments.id_prefix,
-        payload_bytes: arguments.size,
+        payload_bytes: arguments.size.unwrap_or(load.payload_bytes),
+        undelivered: arguments.undelivered,
         retain: arguments.retain,
         topic: arguments.topic,
         filter: arguments.filter,
@@ -342,7 +362,7 @@ fn load(scenario: Scenario, arguments: LoadArguments) -> anyhow::Result<Load> {
         patience: arguments.patience,
         messages: arguments.messages,
         threads: arguments.threads,
-        pid: arguments.pid,
+        pids: arguments.pids,
         progress: !arguments.telling.quiet,
         ..load
     })
