@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pages
 from measure import FULL, SECTIONS, SMOKE, Bench
-from programs import Programs, describe_machine
+from programs import Programs, binary_of, describe_machine
 
 ROOT = Path(__file__).resolve().parents[3]
 
@@ -29,6 +29,7 @@ def parse_options():
         parser.add_argument(name, type=Path, metavar="PATH", default=default, help=f"{meaning} (default: {default})")
 
     add_path("--programs", ROOT / "target/dist", "folder with primer and primer-bench")
+    add_path("--peers", ROOT / "target/peers", "folder filled by tests/scale/install-peers; searched before PATH")
     add_path("--flashmq", "flashmq", "FlashMQ's program, which a smoke run can do without")
     add_path("--node", "node", "the program that runs Node-RED")
     add_path("--node-red", ROOT / "target/interop/node_modules/node-red/red.js", "Node-RED's script")
@@ -42,11 +43,11 @@ def parse_options():
     return parser.parse_args()
 
 
-def prepare_environment(disk):
+def prepare_environment(disk, peers):
     """Sets what all started programs inherit."""
     os.environ["TMPDIR"] = str(disk.resolve())
     # Debian installs servers in folders that are not in a user's PATH.
-    os.environ["PATH"] += ":/usr/sbin:/usr/local/sbin"
+    os.environ["PATH"] = f"{peers.absolute() / 'bin'}:{os.environ['PATH']}:/usr/sbin:/usr/local/sbin"
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
@@ -60,20 +61,29 @@ def find_programs(options):
     if not options.node_red.is_file():
         sys.exit(f"{options.node_red} is missing: `.ci/install` installs it")
     lacks_flashmq = options.smoke and not shutil.which(options.flashmq)
-    return Programs(
+    mosquitto = find("mosquitto")
+    # The libraries are under the same prefix as the binary, such as /usr.
+    plugins = binary_of(mosquitto).resolve().parent.parent.glob("lib/*/mosquitto/mosquitto_persist_sqlite.so")
+    programs = Programs(
         primer=find(options.programs.absolute() / "primer"),
         bench=find(options.programs.absolute() / "primer-bench"),
-        mosquitto=find("mosquitto"),
+        mosquitto=mosquitto,
+        sqlite_plugin=next(plugins, None),
         flashmq=None if lacks_flashmq else find(options.flashmq),
         nats=find("nats-server"),
         node=find(options.node),
         node_red=options.node_red.absolute(),
     )
+    if skipped := "; ".join(programs.skipped()):
+        if not options.smoke:
+            sys.exit(f"error: cannot measure {skipped}\nhint: run tests/scale/install-peers")
+        print(f"skipped: {skipped}", file=sys.stderr)
+    return programs
 
 
 def run_sections(options):
     """Runs the chosen sections. One that fails leaves no file, and does not stop the others."""
-    prepare_environment(options.disk)
+    prepare_environment(options.disk, options.peers)
     programs = find_programs(options)
     bench = Bench(programs, SMOKE if options.smoke else FULL)
     setup = {"smoke": options.smoke, "machine": describe_machine(options.disk), **programs.describe()}

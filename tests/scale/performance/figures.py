@@ -75,6 +75,18 @@ def table(title, comparisons):
     return markdown([title, *names], [[one.label, *map(one.text_with_ratio, names)] for one in comparisons])
 
 
+def scaling_table(title, comparisons):
+    """Returns a table of Primer deployments, in which each ratio is relative to the first column."""
+    first, *others = comparisons[0].values
+
+    def cell(comparison, name):
+        base, value = comparison.values[first], comparison.values[name]
+        return comparison.text(name) + (f" ({number(value / base, digits=2)}×)" if base and value else "")
+
+    rows = [[row.label, row.text(first), *(cell(row, name) for name in others)] for row in comparisons]
+    return markdown([title, first, *others], rows)
+
+
 # A picture cannot know the theme of its page, so these colours are legible on white and on black.
 TEXT_COLOUR, PRIMER_COLOUR, PEER_COLOUR = "#777f89", "#2f81f7", "#9198a1"
 PANEL_WIDTH, TITLE_HEIGHT, LINE_HEIGHT, CHARACTER_WIDTH, VALUE_WIDTH = 420, 32, 20, 7, 100

@@ -4,13 +4,28 @@ import re
 import textwrap
 from operator import itemgetter
 
-from figures import chart, compare, grouped, has_failed, markdown, number, table
-from programs import MOSQUITTO_EACH_CHANGE
+from figures import chart, compare, grouped, has_failed, markdown, number, scaling_table, table
+from measure import NODE_RED, PRIMER_PAIR
+from programs import MOSQUITTO_WITH_SQLITE, NATS_WITH_FSYNC
 
 FAULTS = ("lost", "doubled", "reordered", "refused", "unacknowledged", "unsent")
 MARKED = re.compile(r"(<!-- measured: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 RATE = itemgetter("rate")
 CPU = itemgetter("cpu_seconds_per_million")
+RECEIVED_RATE = itemgetter("received_per_second")
+
+
+def acknowledged_rate(run):
+    return run["acknowledged"] / run["seconds"]
+
+
+def broker_cpu(run):
+    """Returns CPU seconds per million messages, which is also microseconds per message."""
+    return run["broker"]["cpu_seconds_per_million"]
+
+
+def broker_megabytes(run):
+    return run["broker"]["memory_bytes"] / 1e6
 
 
 def megabytes(field):
@@ -29,9 +44,46 @@ def latencies(runs):
         return lambda run: run["latency"][f"{name}_ms"]
 
     return [
-        compare(own, f"{row}, {name}", percentile(name), "ms")
+        comparison
         for row, own in grouped(runs, "row").items()
-        for name in ("p50", "p99")
+        for comparison in (
+            compare(own, f"{row}, p50", percentile("p50"), "ms"),
+            compare(own, f"{row}, p99", percentile("p99"), "ms"),
+            compare(own, f"{row}, CPU per message", broker_cpu, "µs"),
+        )
+    ]
+
+
+def rule(runs, *names):
+    runs = [run for run in runs if run["name"] in names]
+    busy = [run for run in runs if run["row"] == "full speed"]
+    return [
+        compare(busy, "full speed, messages per second", RECEIVED_RATE, more_is_better=True),
+        compare(busy, "full speed, CPU per message", broker_cpu, "µs"),
+        *latencies([run for run in runs if run["row"] != "full speed"]),
+    ]
+
+
+def site(runs):
+    rows = grouped(runs, "row")
+    idle, pairs, offline, connected = rows["idle"], rows["pairs"], rows["offline session"], rows["connections"]
+    clients = max(run.get("subscribers", 0) for run in connected)
+    return [
+        compare(pairs, "pairs, QoS 1, messages per second", RECEIVED_RATE),
+        compare(pairs, "pairs, QoS 1, CPU per message", broker_cpu, "µs"),
+        compare(offline, "offline session, messages per second", acknowledged_rate),
+        compare(connected, "logins per second", itemgetter("connects_per_second")),
+        compare(idle, "idle memory, resident", megabytes("resident_bytes"), "MB"),
+        compare(idle, "idle memory, excluding mapped files", megabytes("anonymous_bytes"), "MB"),
+        compare(pairs, "memory under load from pairs", broker_megabytes, "MB"),
+        compare(connected, f"memory with {clients:,} clients", broker_megabytes, "MB"),
+    ]
+
+
+def replicated(runs):
+    return [
+        compare(runs, "messages per second", acknowledged_rate, more_is_better=True),
+        compare(runs, "CPU per message, all nodes", broker_cpu, "µs"),
     ]
 
 
@@ -41,18 +93,20 @@ def footprint(idle, connected):
         compare(idle, "binary size", megabytes("program_bytes"), "MB"),
         compare(idle, "idle memory, resident", megabytes("resident_bytes"), "MB"),
         compare(idle, "idle memory, excluding mapped files", megabytes("anonymous_bytes"), "MB"),
-        compare(connected, f"memory with {clients}", lambda run: run["broker"]["memory_bytes"] / 1e6, "MB"),
+        compare(connected, f"memory with {clients}", broker_megabytes, "MB"),
         compare(connected, "memory per client", lambda run: run["broker"]["memory_bytes_per_connection"] / 1e3, "kB"),
         compare(connected, "connections per second", itemgetter("connects_per_second"), more_is_better=True),
     ]
 
 
-def durability(single, killed):
+def durability(sustained, killed):
     # A broker that has lost everything starts with an empty store.
     with_backlog = [run for run in killed if run["lost"] < run["acknowledged"]]
     return [
-        compare(killed, "messages per second, 1,000 in flight", itemgetter("acknowledged_per_second"), more_is_better=True),
-        compare(single, "messages per second, one in flight", itemgetter("sent_per_second"), more_is_better=True),
+        *(
+            compare(own, f"messages per second, {row}", acknowledged_rate, more_is_better=True)
+            for row, own in grouped(sustained, "row").items()
+        ),
         compare(killed, "acknowledged messages lost per kill", lambda run: round(run["lost"] / run["kills"])),
         compare(with_backlog, "recovery time", lambda run: run["seconds_to_serve"] * 1e3, "ms"),
     ]
@@ -78,22 +132,17 @@ def kib_per_message(run):
 
 def comparisons(runs):
     """Returns the title and the comparisons of each table in which Primer has a peer, by the name of its marker."""
-    rates, costs = rate_and_cost(
-        runs["throughput"], itemgetter("received_per_second"), lambda run: run["broker"]["cpu_seconds_per_million"]
-    )
+    rates, costs = rate_and_cost(runs["throughput"], RECEIVED_RATE, broker_cpu)
     bridge_rates, bridge_costs = rate_and_cost(runs["bridge"], RATE, CPU)
-    rule = [
-        compare(runs["rule"], "messages per second", RATE, more_is_better=True),
-        compare(runs["rule"], "CPU seconds per million messages", CPU),
-    ]
     return {
         "throughput": ("Messages per second", rates),
         "cpu": ("CPU seconds per million messages", costs),
-        "latency": ("Latency", latencies(runs["latency"])),
+        "latency": ("Steady traffic", latencies(runs["latency"])),
         "footprint": ("Footprint", footprint(runs["footprint"], runs["connections"])),
         "durable": ("With persistence", durability(runs["durable"], runs["crash"])),
+        "replicated": ("Primer on 2 nodes, NATS on 3", replicated(runs["replicated"])),
         "backlog": (f"Backlog of {runs['backlog'][0]['row']}", backlog(runs["backlog"])),
-        "rule": (f"Rule, {runs['rule'][0]['row']}", rule),
+        "rule": ("Rule", rule(runs["rule"], "Primer", NODE_RED)),
         "bridge": ("Bridge, messages per second", bridge_rates),
         "bridge_cpu": ("Bridge, CPU seconds per million messages", bridge_costs),
         "wear": ("Data written per message", wear(runs["wear"])),
@@ -118,8 +167,8 @@ def faults(runs):
             for name, own in grouped(row_runs, "name").items():
                 if found := faults_of(own):
                     rows.append([name, f"{section}: {row}", "; ".join(found)])
-    culprits = {row[0] for row in rows}
-    summary = "**Primer had faults in this run.**" if "Primer" in culprits else "Primer had no faults in this run."
+    has_faults = any(name.startswith("Primer") for name, *_ in rows)
+    summary = "**Primer had faults in this run.**" if has_faults else "Primer had no faults in this run."
     if not rows:
         return "No broker had any faults in this run."
     return f"{summary}\n\n{markdown(['Broker', 'Workload', 'Total across runs'], rows, '---')}"
@@ -141,14 +190,18 @@ def cluster(runs):
         "network for messages, MB": megabytes("queue_network_bytes"),
         "CPU seconds for messages": itemgetter("queue_cpu_seconds"),
     }
+    return scaling_table(runs[0]["row"], [compare(runs, label, figure) for label, figure in figures.items()])
 
-    def cell(figure, run):
-        single = figure(runs[0])
-        has_ratio = single and run is not runs[0]
-        return number(figure(run)) + (f" ({number(figure(run) / single, digits=2)}×)" if has_ratio else "")
 
-    rows = [[label, *(cell(figure, run) for run in runs)] for label, figure in figures.items()]
-    return markdown([runs[0]["row"], *(run["name"] for run in runs)], rows)
+def nagle(runs):
+    """Lists the workloads in which mosquitto did better with Nagle's algorithm."""
+    workloads = dict.fromkeys(
+        f"{section}: {run['row']}" for section, own in runs.items() for run in own if run.get("nodelay") == "false"
+    )
+    if not workloads:
+        return "In this run, mosquitto did better with `set_tcp_nodelay true` in every workload."
+    intro = "In this run, mosquitto used `set_tcp_nodelay false` for these workloads, and `true` for all others:"
+    return "\n".join([intro, "", *(f"- {workload}" for workload in workloads)])
 
 
 def lost_of_acknowledged(run):
@@ -161,21 +214,28 @@ def readme_table(runs, tables, versions):
         return {name: comparison.text(name) for name in comparison.values}
 
     def most_durable(texts):
-        return {**texts, "mosquitto": texts[MOSQUITTO_EACH_CHANGE]}
+        modes = {"mosquitto": MOSQUITTO_WITH_SQLITE, "NATS": NATS_WITH_FSYNC}
+        return {**texts, **{name: texts.get(mode, "skipped") for name, mode in modes.items()}}
+
+    def durable_rates(texts):
+        rates = most_durable(texts)
+        return {**rates, "NATS": f"{rates['NATS']} ({texts['NATS']} without fsync)"}
 
     def facts(*texts):
         return dict(zip(("Primer", "mosquitto", "FlashMQ", "NATS"), texts, strict=True))
 
     in_memory = cells("throughput", "pairs, QoS 1")
-    on_disk = most_durable(cells("durable", "messages per second, 1,000 in flight"))
+    on_disk = durable_rates(cells("durable", "messages per second, 1,000 in flight"))
+    in_cluster = durable_rates(cells("replicated", "messages per second"))
     lost = most_durable({run["name"]: lost_of_acknowledged(run) for run in runs["crash"]})
-    ruled = cells("rule", "messages per second")
-    with_node_red = f"{ruled['mosquitto with Node-RED']} with Node-RED"
+    ruled = cells("rule", "full speed, messages per second")
+    with_node_red = f"{ruled[NODE_RED]} with Node-RED"
     rows = {
         "MQTT 5.0": facts("yes", "yes", "yes", "no"),
         "Cluster that survives a node failure": facts("from 2 nodes", "no", "no", "from 3 nodes"),
         "QoS 1 messages a second, in memory": {**in_memory, "NATS": f"{in_memory['NATS']}, always on disk"},
-        "QoS 1 messages a second, with persistence": on_disk,
+        "QoS 1 messages a second, with persistence": {**on_disk, "FlashMQ": "saves every 5 minutes"},
+        "QoS 1 messages a second, replicated": {**in_cluster, "mosquitto": "no cluster", "FlashMQ": "no cluster"},
         "Acknowledged messages lost to `kill -9`": lost,
         "QoS 1 messages a second through a script": facts(ruled["Primer"], with_node_red, "plugins, no scripts", "no scripts"),
         "Size of the program": cells("footprint", "binary size"),
@@ -198,14 +258,18 @@ def parts(results, runs, tables):
     warning = "**These figures are from a smoke run and are not meaningful.** " if setup["smoke"] else ""
     measured = f"{warning}Measured on {dates}, on one machine with {setup['machine']}."
     versions = ", ".join(f"{name} {version}" for name, version in setup["versions"].items())
+    skipped = f" Skipped: {'; '.join(setup['skipped'])}." if setup["skipped"] else ""
     fsync_ms = number(runs["durable"][0]["fsync_seconds"] * 1e3, digits=2)
     [floor] = [run for run in runs["wear"] if run["name"] == "floor"]
     settings = "\n".join(f"# {name}\n{text}" for name, text in setup["settings"].items())
     return {
         **{marker: table(title, own) for marker, (title, own) in tables.items()},
-        "setup": paragraph(f"{measured} An fsync takes {fsync_ms} ms. Versions: {versions}."),
+        "setup": paragraph(f"{measured} An fsync takes {fsync_ms} ms. Versions: {versions}.{skipped}"),
         "losses": losses(tables),
         "faults": faults(runs),
+        "site": table("Site with TLS, logins and permissions", site(runs["site"])),
+        "path": scaling_table("Device to worker", rule(runs["rule"], "Primer", PRIMER_PAIR)),
+        "nagle": nagle(runs),
         "cluster": cluster(runs["cluster"]),
         "floor": paragraph(
             f"Each run lasts {floor['seconds']:.0f} s. For comparison, a program that only appends each message to a file "

@@ -1,35 +1,53 @@
 """The programs of a run: their versions and their settings, and the machine on which they run."""
 
-import contextlib
 import hashlib
 import json
 import os
 import platform
 import re
 import shlex
-import socket
 import subprocess
-import tempfile
-import time
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 
-START_SECONDS_MAX = 30
+from deployments import Deployment
 
-# Each limit that a load would reach is lifted. As in primer-bench, {port} and {dir} are filled in at the start.
+# Replaced with `true` or `false`, whichever gives mosquitto the better result for a workload.
+NODELAY = "{nodelay}"
+
+# Limits that a workload would reach are raised. As in primer-bench, {port} and {dir} are filled in at startup.
+# With an unlimited window (0 or 65535), mosquitto 2.1 logs a warning for every QoS 1 message.
+# `user root` keeps it from switching to a user who cannot read the plugin, and is ignored for other users.
 MOSQUITTO = """\
 listener {port} 127.0.0.1
 allow_anonymous true
+user root
 max_queued_messages 0
-max_inflight_messages 0
-set_tcp_nodelay true
+max_inflight_messages 65534
+set_tcp_nodelay {nodelay}
 """
-MOSQUITTO_SAVING = """\
-persistence true
+MOSQUITTO_SQLITE = """\
 persistence_location {dir}/
-autosave_interval 1
+global_plugin {plugin}
+plugin_opt_sync full
+plugin_opt_flush_period 0
 """
-MOSQUITTO_ON_CHANGES = "autosave_on_changes true\n"
+# The window is the same as that of Primer's bridge. primer-bench fills in {durable} and {remote}.
+MOSQUITTO_BRIDGE = """\
+max_inflight_messages 1000
+persistence {durable}
+persistence_location {dir}/
+connection bench
+address 127.0.0.1:{remote}
+topic bench/# out 1
+bridge_protocol_version mqttv50
+cleansession false
+restart_timeout 1
+notifications false
+try_private false
+bridge_attempt_unsubscribe false
+"""
 # FlashMQ allows no more pending messages than these, and no shorter interval between saves.
 FLASHMQ = """\
 allow_anonymous true
@@ -51,22 +69,28 @@ save_state_interval 300
 # NATS allows a session 65,535 pending messages, and counts a filter that ends in # twice.
 NATS = """\
 listen: 127.0.0.1:-1
-server_name: one
+server_name: {node}
 max_pending: 1GB
-jetstream { store_dir: "{dir}" }
+jetstream { store_dir: "{dir}"{sync} }
 mqtt { host: 127.0.0.1, port: {port}, max_ack_pending: 32767 }
+"""
+NATS_SYNC = ", sync_interval: always"
+NATS_CLUSTER = """\
+cluster { name: bench, listen: "{cluster}", routes: [{routes}] }
 """
 SETTINGS = {
     "mosquitto": MOSQUITTO,
-    "mosquitto, each second (additional settings)": MOSQUITTO_SAVING,
-    "mosquitto, each change (additional settings)": MOSQUITTO_SAVING + MOSQUITTO_ON_CHANGES,
+    "mosquitto with SQLite (additional settings)": MOSQUITTO_SQLITE,
+    "mosquitto as a bridge (additional settings)": MOSQUITTO_BRIDGE,
     "FlashMQ": FLASHMQ,
     "FlashMQ with persistence (additional settings)": FLASHMQ_SAVING,
-    "NATS": NATS,
+    "NATS": NATS.replace("{sync}", ""),
+    "NATS with fsync (replaces the jetstream line)": f'jetstream {{ store_dir: "{{dir}}"{NATS_SYNC} }}\n',
+    "NATS in a cluster (additional settings)": NATS_CLUSTER,
 }
 
-MOSQUITTO_EACH_SECOND = "mosquitto, each second"
-MOSQUITTO_EACH_CHANGE = "mosquitto, each change"
+MOSQUITTO_WITH_SQLITE = "mosquitto with SQLite"
+NATS_WITH_FSYNC = "NATS with fsync"
 
 
 @dataclass
@@ -74,6 +98,8 @@ class Programs:
     primer: Path
     bench: Path
     mosquitto: Path
+    # Available since mosquitto 2.1.
+    sqlite_plugin: Path | None
     flashmq: Path | None
     nats: Path
     node: Path
@@ -84,26 +110,51 @@ class Programs:
         paths = {"Primer": self.primer, "mosquitto": self.mosquitto, "FlashMQ": self.flashmq, "NATS": self.nats}
         return {name: path for name, path in paths.items() if path}
 
+    @cached_property
+    def has_current_nats(self):
+        """NATS 2.10 added QoS 2 and `sync_interval`."""
+        return tuple(map(int, version_of(self.nats, "--version").split("."))) >= (2, 10)
+
+    def skipped(self):
+        """Describes the modes that cannot be measured with these programs."""
+        available = {
+            "FlashMQ (not installed)": self.flashmq,
+            f"{MOSQUITTO_WITH_SQLITE} (requires 2.1)": self.sqlite_plugin,
+            f"{NATS_WITH_FSYNC} and at QoS 2 (requires 2.10)": self.has_current_nats,
+        }
+        return [mode for mode, is_available in available.items() if not is_available]
+
+    def plain_primer(self):
+        return f"exec {shlex.quote(str(self.primer))} serve --bind 127.0.0.1 -p {{port}}"
+
+    def durable_primer(self):
+        return self.plain_primer() + " --data {dir}/data"
+
+    def nats_modes(self, settings):
+        """Returns the shell commands for NATS with its default sync interval, and with an fsync for every write."""
+        modes = {NATS_WITH_FSYNC: NATS_SYNC, "NATS": ""} if self.has_current_nats else {"NATS": ""}
+        return {name: configured(self.nats, settings.replace("{sync}", sync)) for name, sync in modes.items()}
+
     def in_memory(self):
-        """Returns the shell command that starts each broker."""
+        """Returns each broker without optional persistence."""
         commands = {
-            "Primer": f"exec {shlex.quote(str(self.primer))} serve --bind 127.0.0.1 -p {{port}}",
+            "Primer": self.plain_primer(),
             "mosquitto": configured(self.mosquitto, MOSQUITTO),
             "FlashMQ": self.flashmq and configured(self.flashmq, FLASHMQ),
-            "NATS": configured(self.nats, NATS),
+            "NATS": self.nats_modes(NATS.replace("{node}", "one"))["NATS"],
         }
-        return {name: command for name, command in commands.items() if command}
+        return {name: Deployment(command) for name, command in commands.items() if command}
 
     def durable(self):
-        """Returns the shell commands for brokers that keep their data in {dir}."""
+        """Returns the brokers that store their data in {dir}."""
+        sqlite = MOSQUITTO + MOSQUITTO_SQLITE.replace("{plugin}", str(self.sqlite_plugin))
         commands = {
-            "Primer": self.in_memory()["Primer"] + " --data {dir}/data",
-            MOSQUITTO_EACH_CHANGE: configured(self.mosquitto, MOSQUITTO + MOSQUITTO_SAVING + MOSQUITTO_ON_CHANGES),
-            MOSQUITTO_EACH_SECOND: configured(self.mosquitto, MOSQUITTO + MOSQUITTO_SAVING),
+            "Primer": self.durable_primer(),
+            MOSQUITTO_WITH_SQLITE: self.sqlite_plugin and configured(self.mosquitto, sqlite),
+            **self.nats_modes(NATS.replace("{node}", "one")),
             "FlashMQ": self.flashmq and configured(self.flashmq, FLASHMQ + FLASHMQ_SAVING),
-            "NATS": configured(self.nats, NATS),
         }
-        return {name: command for name, command in commands.items() if command}
+        return {name: Deployment(command) for name, command in commands.items() if command}
 
     def describe(self):
         versions = {}
@@ -113,13 +164,18 @@ class Programs:
         versions["Node.js"] = version_of(self.node, "--version")
         # Two builds of Primer have the same version, and their results must not be mixed.
         digest = hashlib.sha256(self.primer.read_bytes()).hexdigest()
-        return {"versions": versions, "primer_sha256": digest, "settings": SETTINGS}
+        return {"versions": versions, "primer_sha256": digest, "settings": SETTINGS, "skipped": self.skipped()}
 
 
 def configured(program, settings):
-    # Started by root, mosquitto becomes another user, who has to write to the folder.
-    prepare = f"chmod 777 {{dir}}; printf %s {shlex.quote(settings)} > {{dir}}/broker.conf"
+    prepare = f"printf %s {shlex.quote(settings)} > {{dir}}/broker.conf"
     return f"{prepare}; exec {shlex.quote(str(program))} -c {{dir}}/broker.conf"
+
+
+def binary_of(program):
+    """Returns the binary behind a launcher from `install-peers`, or else the program itself."""
+    unpacked = program.parent.parent / "root/usr/sbin" / program.name
+    return unpacked if unpacked.exists() else program
 
 
 def version_of(program, option):
@@ -135,30 +191,3 @@ def describe_machine(disk):
     file_system = subprocess.check_output(["df", "--output=fstype", disk], text=True).split()[-1]
     processor = f"{len(os.sched_getaffinity(0))} cores ({model[1] if model else platform.machine()})"
     return f"{processor}, {memory_gib:.0f} GiB of memory, Linux {kernel} and {file_system}"
-
-
-@contextlib.contextmanager
-def running(command):
-    """Starts a broker in an empty folder, and yields its port and its process identifier."""
-    with socket.create_server(("127.0.0.1", 0)) as placeholder:
-        port = placeholder.getsockname()[1]
-    with tempfile.TemporaryDirectory() as folder:
-        log = Path(folder, "broker.log")
-        filled = command.replace("{port}", str(port)).replace("{dir}", folder)
-        with log.open("w") as file:
-            process = subprocess.Popen(["sh", "-c", filled], stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-        try:
-            deadline = time.monotonic() + START_SECONDS_MAX
-            while not accepts(port):
-                if process.poll() is not None or time.monotonic() > deadline:
-                    raise RuntimeError(f"a broker does not start: {filled}\n{log.read_text()}")
-                time.sleep(0.01)
-            yield port, process.pid
-        finally:
-            process.kill()
-            process.wait()
-
-
-def accepts(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -5,6 +5,8 @@ use std::path::Path;
 
 use primer_harness::{ScratchDir, peers, program};
 
+/// Uses the brokers from `tests/scale/install-peers` if they are present. CI uses the system's older versions, because
+/// Debian unstable can change at any time. The script then reports the modes that it skips.
 #[test]
 #[ignore = "needs mosquitto, NATS and Node-RED"]
 fn smoke_run_measures_all_sections_and_writes_pages() {
@@ -25,7 +27,8 @@ fn smoke_run_measures_all_sections_and_writes_pages() {
         };
     }
     let output = script.output().expect("failed to run the script");
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    eprint!("{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success());
 
     let read = |path: &str| fs::read_to_string(scratch.file(path)).expect("the script must have written the file");
     let page = read("docs/performance.md");
@@ -33,6 +36,9 @@ fn smoke_run_measures_all_sections_and_writes_pages() {
     assert!(!page.contains("Primer had faults"), "{page}");
     // No Primer build is as small as mosquitto, so this row is always among the losses.
     assert!(page.contains("| Footprint: binary size |"), "{page}");
+    for title in ["Site with TLS, logins and permissions", "Primer on 2 nodes, NATS on 3", "Device to worker"] {
+        assert!(page.contains(&format!("| {title} | Primer |")), "{page}");
+    }
     assert!(read("README.md").contains("| Acknowledged messages lost to `kill -9` | 0 of "));
     assert!(read("docs/images/performance-throughput.svg").contains("mosquitto"));
 }
