@@ -74,9 +74,11 @@ impl Imports {
 }
 
 /// Returns the modules in the numbered list under the `# Layers` heading. Each item names them before its colon.
+/// The list may be in a plain comment, which keeps it out of the documentation for a crate's users.
 fn layers_in(text: &str) -> Option<Vec<String>> {
-    let (_, section) = text.split_once("//! # Layers\n")?;
-    let lines = section.lines().map_while(|line| line.strip_prefix("//!")).map(str::trim);
+    let section_in = |marker: &'static str| Some((marker, text.split_once(&format!("{marker} # Layers\n"))?.1));
+    let (marker, section) = section_in("//!").or_else(|| section_in("//"))?;
+    let lines = section.lines().map_while(|line| line.strip_prefix(marker)).map(str::trim);
     let items = lines.filter(|line| line.starts_with(|char: char| char.is_ascii_digit()));
     let heads = items.filter_map(|item| item.split(':').next());
     let quoted = heads.flat_map(|head| head.split('`').skip(1).step_by(2));
@@ -282,6 +284,12 @@ mod tests {
         assert!(with_b("use crate::{X, a};").contains("b names crate::X"));
         let renamed = faults(&[lib, ("x/src/d.rs", ""), ("x/src/b.rs", ""), c]);
         assert!(renamed.contains("layer a in lib.rs is not a module") && renamed.contains("module d is missing"));
+    }
+
+    #[test]
+    fn layers_are_read_from_plain_comment() {
+        let text = "//! For users.\n\n// # Layers\n//\n// 1. `a`, `b`: first.\n// 2. `c`: last.\n\n// 3. `d`: other.\n";
+        assert_eq!(layers_in(text).unwrap_or_default(), ["a", "b", "c"]);
     }
 
     #[test]
