@@ -24,3 +24,9 @@ pub(crate) const COPIES_BUFFER_BYTES: usize = 1024;
 
 /// Typical overhead of such a copy in bytes, beyond its topic, properties and payload.
 pub(crate) const COPY_HEAD_BYTES: usize = 96;
+
+/// How often a worker renews a job's lease within one lease period. A renewal may be late by two thirds of a lease.
+pub(crate) const RENEWALS_PER_LEASE: u32 = 3;
+
+/// How often an idle worker checks whether it may stop. It is not notified when a job expires or finishes elsewhere.
+pub(crate) const WORKER_IDLE_INTERVAL: Duration = Duration::from_millis(50);

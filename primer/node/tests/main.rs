@@ -15,3 +15,4 @@ mod restart;
 mod sim;
 mod transactions;
 mod turmoil;
+mod workers;

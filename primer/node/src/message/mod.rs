@@ -78,6 +78,9 @@ pub enum MessageError {
     /// The combined size of the topic, headers and payload exceeds the limit.
     #[error("message size must be at most {MESSAGE_BYTES_MAX} bytes, got {0}")]
     TooLong(usize),
+    /// A value pushed to a [`TypedQueue`](crate::TypedQueue) could not be serialized.
+    #[error("failed to serialize message as JSON: {0}")]
+    Json(String),
 }
 
 /// The maximum combined size of a message's topic, headers and payload, in bytes. This matches MQTT's packet size

@@ -106,7 +106,8 @@ impl Drop for GroupMembership {
 
 /// Receives messages from a queue, either as a [`Stream`] of [`Delivery`] values or through [`next`](Self::next).
 ///
-/// Dropping the consumer returns its buffered messages to the queue. Deliveries already received remain valid.
+/// Dropping the consumer returns its buffered messages to the queue. Deliveries already received remain valid. To have
+/// messages decoded and settled for you, use a [`Worker`](crate::Worker) instead.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")] async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -223,6 +224,24 @@ impl Consumer {
     pub fn set_prefetch(&self, messages: u32) {
         let GroupMembership { queues, shared_queue, group, consumer, .. } = &*self.place;
         shared_queue.with(queues, |state, _| state.set_prefetch(*group, *consumer, messages));
+    }
+
+    /// Returns true if the consumer holds no messages, and this node is not about to hand it any.
+    pub(crate) fn is_idle(&self) -> bool {
+        let GroupMembership { shared_queue, group, consumer, inbox, .. } = &*self.place;
+        let state = shared_queue.state.lock();
+        state.machine.inspect().in_flight(*group, *consumer) == 0
+            && inbox.dispatched_elsewhere.load(Ordering::Relaxed) == 0
+    }
+
+    /// Returns true if the consumer's group is known to have no unsettled messages on any node.
+    pub(crate) fn is_group_empty(&self) -> bool {
+        let GroupMembership { queues, shared_queue, group, .. } = &*self.place;
+        let state = shared_queue.state.lock();
+        let name = state.machine.inspect().group_name(*group).unwrap_or_default();
+        let here = state.machine.inspect().group_stats(*group);
+        // The leader's count can lag behind pushes on this node.
+        here.pending == 0 && state.group_stats(name, here).pending == 0 && state.knows_all_messages(queues)
     }
 
     fn deliver(&self, parcel: Parcel) -> Delivery {

@@ -1,11 +1,12 @@
 //! Using a queue from a node other than its leader.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use primer::{Consumer, Definition, Delivery, Full, KeyOf, Message, Queue};
+use primer::{Consumer, Definition, Delivery, Full, JobError, KeyOf, Message, Queue};
 use tokio::time::timeout;
 
 use super::{Listeners, TIMEOUT, start, until};
+use crate::workers::Events;
 
 /// Returns handles to the same queue on its leader and on the other node.
 async fn pair(definition: Definition) -> [Queue; 2] {
@@ -46,6 +47,64 @@ async fn follower_settles_messages_and_requeues_dead_letters() {
     assert_eq!(dead.move_to(None, 9).await.unwrap().moved, 1);
     assert_eq!(next(&mut worker).await.header("primer-reason"), Some("no paint"));
     until("the letter is gone", || leader.node().dead_letters("jobs").unwrap().info().messages == 0).await;
+}
+
+#[tokio::test]
+async fn worker_on_follower_renews_retries_and_rejects() {
+    let lease = Duration::from_secs(1);
+    let [leader, away] = pair(Definition { lease: Some(lease), ..Definition::default() }).await;
+    leader.push_all(&["0".into(), "1".into(), "2".into()]).await;
+    let events = Events::new();
+    let seen = events.clone();
+    let worker = away.typed::<u32>().worker().concurrency(3).stop_when_empty().run(async move |job| {
+        seen.push((job.data, job.attempt()));
+        match (job.data, job.attempt()) {
+            (0, _) => tokio::time::sleep(2 * lease).await,
+            (1, 1) => return Err("busy".into()),
+            (2, _) => return Err(JobError::permanent("no paint")),
+            _ => {}
+        }
+        Ok(())
+    });
+    timeout(TIMEOUT, worker).await.unwrap().unwrap();
+    assert_eq!(events.all(), [(0, 1), (1, 1), (2, 1), (1, 2)]);
+    let letter = next(&mut leader.node().dead_letters("jobs").unwrap().consume(1).unwrap()).await;
+    assert_eq!((letter.text(), letter.reject_reason()), (Some("2"), Some("no paint")));
+}
+
+#[tokio::test]
+async fn worker_finishes_all_jobs_after_leader_stops() {
+    let [leader, away] = pair(Definition::default()).await;
+    for number in 0..10 {
+        leader.typed().push(&number).await.unwrap();
+    }
+    let events = Events::new();
+    let seen = events.clone();
+    let worker = away.typed::<u32>().worker().concurrency(2).stop_when_empty().run(async move |job| {
+        if job.data == 3 {
+            leader.node().shutdown(Duration::ZERO).await;
+        }
+        seen.push(job.data);
+        Ok(())
+    });
+    timeout(TIMEOUT, worker).await.unwrap().unwrap();
+    assert_eq!(BTreeSet::from_iter(events.all()), BTreeSet::from_iter(0..10));
+}
+
+#[tokio::test]
+async fn worker_on_follower_drains_at_most_once_queue() {
+    let [leader, away] = pair(Definition { at_most_once: true, ..Definition::default() }).await;
+    for number in 0..20 {
+        leader.typed().push(&number).await.unwrap();
+    }
+    let events = Events::new();
+    let seen = events.clone();
+    let worker = away.typed::<u32>().worker().concurrency(3).stop_when_empty().run(async move |job| {
+        seen.push(job.data);
+        Ok(())
+    });
+    timeout(TIMEOUT, worker).await.unwrap().unwrap();
+    assert_eq!(events.all(), Vec::from_iter(0..20));
 }
 
 /// Regression: a move completed before the other node had learned of it. After a kill -9 at that moment, the other node
