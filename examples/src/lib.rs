@@ -1,6 +1,6 @@
 //! Example programs that embed Primer. Each program is a file in `src/bin`:
 //!
-//! - `jobs`: a work queue for a pool of workers, with fire-and-forget jobs and a job that returns a result;
+//! - `jobs`: a typed queue and a worker, with retries, a dead letter, and a job that returns a result;
 //! - `spooler`: the program built in `docs/tutorials/embedding.md` (keep the two in sync);
 //! - `cluster`: three processes that share a queue and a log, and keep working when one of them is killed;
 //! - `pubsub`: topics, wildcards, and a queue that records every message;

@@ -44,7 +44,7 @@ fn port(line: &str) -> u16 {
 fn jobs_example_retries_dead_letters_and_replies() {
     let says = output(env!("CARGO_BIN_EXE_jobs"));
     assert!(says.contains("19 + 23 = 42"), "{says}");
-    assert!(says.contains("dead letter: divide by zero (max_deliveries)"), "{says}");
+    assert!(says.contains(r#"dead letter: {"Divide":{"dividend":1,"divisor":0}} (max_deliveries)"#), "{says}");
     assert!((1..=6).all(|page| says.matches(&format!("print page {page}\n")).count() == 1), "{says}");
     assert_eq!(says.matches("failed on attempt").count(), 3, "{says}");
 }

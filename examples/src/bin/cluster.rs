@@ -33,15 +33,12 @@ async fn join(directory: &Path, address: &str, line: &str) -> anyhow::Result<Nod
 /// Takes jobs from the queue, and appends each result to the log.
 async fn work(node: Node) -> anyhow::Result<()> {
     let results = node.create_log("results", LogDefinition::default()).await?;
-    let mut jobs = node.queue("jobs")?.consume(1)?;
-    while let Some(job) = jobs.next().await {
+    let worker = node.queue("jobs")?.typed::<usize>().worker().run(async move |job| {
         tokio::time::sleep(Duration::from_millis(20)).await; // simulate work
-        // A job that is dropped without being acknowledged is redelivered.
-        if results.append(job.payload().to_vec()).await.is_ok() {
-            job.ack().ok();
-        }
-    }
-    Ok(())
+        results.append(format!("job {}", job.data)).await?;
+        Ok(())
+    });
+    Ok(worker.await?)
 }
 
 /// Pushes the jobs, reads the results, and kills a worker halfway through.
@@ -54,9 +51,9 @@ async fn lead() -> anyhow::Result<()> {
     let node = join(&directory.join("0"), &addresses[0], &line).await?;
 
     let results = node.create_log("results", LogDefinition::default()).await?;
-    let jobs = node.queue("jobs")?;
+    let jobs = node.queue("jobs")?.typed::<usize>();
     for job in 0..JOBS {
-        jobs.push(format!("job {job}")).await?; // the job is now stored by two processes
+        jobs.push(&job).await?; // the job is now stored by two processes
     }
 
     // Delivery is at least once: the killed worker may have appended a result without acknowledging its job.

@@ -4,7 +4,7 @@
 
 use std::{net::Ipv4Addr, path::PathBuf, time::Duration};
 
-use primer::{Definition, KeyOf, Message, Node, StoreOptions};
+use primer::{Definition, Job, JobError, KeyOf, Message, Node, StoreOptions};
 use primer_broker::{
     Broker, DataOptions, Options,
     access::{AnonymousAuthenticator, OpenAuthorizer},
@@ -35,31 +35,20 @@ async fn main() -> anyhow::Result<()> {
         Ok(())
     })?;
     println!("listening on {:?}", broker.addresses());
-    let handlers: Vec<_> = (0..2).map(|_| tokio::spawn(handle(broker.node()))).collect();
-    tokio::signal::ctrl_c().await?;
+    let node = broker.node();
+    // A payload that is not a number is kept in $dead/readings for inspection.
+    let worker = node.queue("readings")?.typed::<f64>().worker().concurrency(100);
+    worker.run_until(tokio::signal::ctrl_c(), async move |reading| check_temperature(&node, reading).await).await?;
     broker.shutdown(Duration::from_secs(2)).await;
-    for handler in handlers {
-        handler.await??;
-    }
     Ok(())
 }
 
-/// Handles readings until the broker stops.
-async fn handle(node: Node) -> anyhow::Result<()> {
-    let mut readings = node.queue("readings")?.consume(100)?;
-    while let Some(reading) = readings.next().await {
-        let device = reading.topic().split('/').nth(1).unwrap_or_default().to_owned();
-        match reading.text().map(str::parse::<f64>) {
-            Some(Ok(celsius)) => {
-                if celsius > 80.0 {
-                    // The alarm is retained, so MQTT clients that subscribe later also receive it.
-                    let alarm = Message::new(format!("{celsius} C")).topic(format!("alarms/{device}")).retain(true);
-                    node.publish(alarm).await?;
-                }
-                reading.ack()?
-            }
-            _ => reading.reject("not a number")?, // kept in $dead/readings for inspection
-        };
+async fn check_temperature(node: &Node, reading: Job<f64>) -> Result<(), JobError> {
+    let celsius = reading.data;
+    if celsius > 80.0 {
+        let device = reading.envelope().topic().split('/').nth(1).unwrap_or_default();
+        // The alarm is retained, so MQTT clients that subscribe later also receive it.
+        node.publish(Message::new(format!("{celsius} C")).topic(format!("alarms/{device}")).retain(true)).await?;
     }
     Ok(())
 }

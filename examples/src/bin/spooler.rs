@@ -2,19 +2,25 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use primer::{Browse, Node, Queue};
+use anyhow::{Result, bail};
+use primer::{Browse, Job, JobError, Node, Queue, TypedQueue};
+use serde::{Deserialize, Serialize};
+
+#[derive(Serialize, Deserialize)]
+struct Label {
+    text: String,
+}
 
 #[tokio::main]
 async fn main() -> Result<()> {
     let node = Node::builder().data_dir("data").start().await?;
-    let labels = node.queue("labels")?;
+    let labels = node.queue("labels")?.typed::<Label>();
 
     let mut args = std::env::args().skip(1);
     match args.next().as_deref() {
         Some("add") => add(&labels, args.collect()).await?,
-        Some("print") => print(&labels).await?,
-        Some("status") => status(&labels, &node.dead_letters("labels")?).await,
+        Some("print") => labels.worker().stop_when_empty().run(print).await?,
+        Some("status") => status(labels.untyped(), &node.dead_letters("labels")?).await?,
         _ => bail!("usage: spooler add LABEL... | print | status"),
     }
 
@@ -22,43 +28,40 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-async fn add(labels: &Queue, texts: Vec<String>) -> Result<()> {
+async fn add(labels: &TypedQueue<Label>, texts: Vec<String>) -> Result<()> {
     for text in texts {
-        labels.push(text.clone()).await?;
-        println!("queued {text}");
+        let label = Label { text };
+        labels.push(&label).await?;
+        println!("queued {}", label.text);
     }
     Ok(())
 }
 
-async fn print(labels: &Queue) -> Result<()> {
-    let mut consumer = labels.consume(1)?;
-    while labels.info().messages > 0 {
-        let label = consumer.next().await.context("the node has stopped")?;
-        let receipt = match send_to_printer(label.text().unwrap_or_default()) {
-            Ok(()) => label.ack()?,
-            Err(reason) => label.reject(reason)?,
-        };
-        receipt.durable().await?;
+/// Stands in for a printer. Crashes at the label named in `CRASH_AT`, and jams once at the one named in `JAM_AT`.
+async fn print(job: Job<Label>) -> Result<(), JobError> {
+    let text = &job.data.text;
+    let is_named_in = |variable| std::env::var(variable).is_ok_and(|label| label == *text);
+    if text.len() > 12 {
+        return Err(JobError::permanent("too long for a label"));
     }
-    Ok(())
-}
-
-async fn status(labels: &Queue, dead_letters: &Queue) {
-    println!("waiting: {}", labels.info().messages);
-    for letter in dead_letters.browse(&Browse::default()).await.messages {
-        let text = letter.envelope.text().unwrap_or_default();
-        let reason = letter.envelope.reject_reason().unwrap_or_default();
-        println!("rejected: {text} ({reason})");
-    }
-}
-
-/// Stands in for a printer. Crashes at the label named in `CRASH_AT`.
-fn send_to_printer(text: &str) -> Result<()> {
-    ensure!(text.len() <= 12, "too long for a label");
-    if std::env::var("CRASH_AT").is_ok_and(|label| label == text) {
+    if is_named_in("CRASH_AT") {
         println!("crashing at {text}");
         std::process::abort();
     }
+    if is_named_in("JAM_AT") && job.attempt() == 1 {
+        println!("jammed at {text}");
+        return Err("paper jam".into());
+    }
     println!("printed {text}");
+    Ok(())
+}
+
+async fn status(labels: &Queue, dead_letters: &Queue) -> Result<()> {
+    println!("waiting: {}", labels.info().messages);
+    for letter in dead_letters.browse(&Browse::default()).await.messages {
+        let label: Label = letter.envelope.json()?;
+        let reason = letter.envelope.reject_reason().unwrap_or_default();
+        println!("rejected: {} ({reason})", label.text);
+    }
     Ok(())
 }
