@@ -44,7 +44,7 @@ fn port(line: &str) -> u16 {
 fn jobs_example_retries_dead_letters_and_replies() {
     let stdout = output(env!("CARGO_BIN_EXE_jobs"));
     assert!(stdout.contains("19 + 23 = 42"), "{stdout}");
-    assert!(stdout.contains("dead letter: divide by zero (max_deliveries)"), "{stdout}");
+    assert!(stdout.contains(r#"dead letter: {"Divide":{"dividend":1,"divisor":0}} (max_deliveries)"#), "{stdout}");
     assert!((1..=6).all(|page| stdout.matches(&format!("print page {page}\n")).count() == 1), "{stdout}");
     assert_eq!(stdout.matches("failed on attempt").count(), 3, "{stdout}");
 }
