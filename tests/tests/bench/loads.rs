@@ -6,7 +6,7 @@ use primer_harness::{Broker, Client, ScratchDir};
 use serde_json::Value;
 
 use crate::bench::fixture::{bench, count, number, start};
-use crate::transports::fixture::{Place, port};
+use crate::transports::fixture::{TestDir, port};
 
 const QUICK: &str = "--json --quiet -d 0.5 --warm-up 0.05";
 
@@ -180,17 +180,17 @@ fn usage_is_summed_over_all_pids() {
 #[test]
 #[ignore = "slow"]
 fn tls_clients_verify_broker_and_exchange_messages() {
-    let (place, _) = Place::with_certificates();
+    let (dir, _) = TestDir::with_certificates();
     let broker =
-        place.serve("[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n");
+        dir.serve("[listeners.ssl.default]\nbind = '127.0.0.1:0'\ncertfile = 'server.pem'\nkeyfile = 'server.key'\n");
     let port = port(&broker, "ssl:default");
     let run_with_ca = |words: &str, ca: &str| bench(&format!("{words} {QUICK}"), &["-p", &port, "--cafile", ca]);
     for words in ["p2p -c 2 -q 1", "p2p -c 2 -q 1 --window 4 -s 200000"] {
-        let report = run_with_ca(words, &place.arg("ca.pem")).clean();
+        let report = run_with_ca(words, &dir.arg("ca.pem")).clean();
         assert!(count(&report, "received") > 0, "{report}");
     }
-    run_with_ca("p2p -c 1", &place.arg("van.pem")).failed(1, &["invalid peer certificate"]);
-    run_with_ca("p2p -c 1", &place.arg("server.key")).failed(1, &["failed to load CA certificates"]);
+    run_with_ca("p2p -c 1", &dir.arg("van.pem")).failed(1, &["invalid peer certificate"]);
+    run_with_ca("p2p -c 1", &dir.arg("server.key")).failed(1, &["failed to load CA certificates"]);
 }
 
 #[test]

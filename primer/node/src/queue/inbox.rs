@@ -66,6 +66,10 @@ impl ConsumerInbox {
         wakers.extend(state.waker.take());
     }
 
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
+    }
+
     /// Swaps all parcels into `into`, which must be empty. Returns `Ready(false)` once the inbox is closed and empty.
     pub(crate) fn poll_take(&self, cx: &Context<'_>, into: &mut VecDeque<Parcel>) -> Poll<bool> {
         let mut state = self.state.lock();

@@ -367,11 +367,17 @@ impl SharedQueue {
             .collect()
     }
 
-    /// Ends all consumers' streams.
+    /// Ends all consumers' streams after the messages that were already dispatched to them.
     pub(crate) fn close_inboxes(&self) {
         let mut wakers = Vec::new();
-        let state = self.state.lock();
-        state.inboxes.values().for_each(|inbox| inbox.close(&mut wakers));
+        let mut state = self.state.lock();
+        for ((group, consumer), inbox) in state.inboxes.clone() {
+            inbox.close(&mut wakers);
+            // Otherwise, each acknowledgement would refill the inbox from the backlog.
+            if !inbox.is_proxy {
+                state.set_prefetch(group, consumer, 0);
+            }
+        }
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
     }

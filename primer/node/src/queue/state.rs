@@ -349,8 +349,10 @@ impl QueueState {
         self.mark_consumers_changed();
     }
 
-    /// Changes the number of messages that a local consumer may hold.
+    /// Changes the number of messages that a local consumer may hold. It stays 0 once the inbox is closed.
     pub(crate) fn set_prefetch(&mut self, group: GroupId, consumer: ConsumerId, messages: u32) {
+        let is_closed = self.inboxes.get(&(group, consumer)).is_some_and(|inbox| inbox.is_closed());
+        let messages = if is_closed { 0 } else { messages };
         if let Some((credit, _)) = self.machine.inspect().credit(group, consumer) {
             self.machine.consumers().set_credit(group, consumer, Credit { messages, ..credit });
             self.mark_consumers_changed();

@@ -74,7 +74,7 @@ use crate::{
 ///   retries. Jobs with different keys run concurrently.
 /// - **At most once.** Nothing is retried, and a failed job is discarded. Permanent failures and invalid payloads are
 ///   still dead-lettered. Prefetched jobs cannot return to the queue, so a stopping worker runs them. It can still lose
-///   jobs that are on their way from another node, or that are dispatched while the node is shutting down.
+///   jobs that are on their way from another node.
 /// - **Clustered.** Workers can run on any node. After a failover or during a partition, a job can run on two nodes at
 ///   once. Only workers on the queue's leader notice a lost lease.
 /// - **Dead letters.** Rejecting a dead letter would delete it, so every failure is retried, without a limit. Return
@@ -212,7 +212,7 @@ impl JobPool {
         F: Future<Output = ()> + Send + 'static,
     {
         let mut was_done = false;
-        // A consumer's stream only ends once its buffer is empty, and with a backlog, each acknowledgment refills it.
+        // The stream of a stopping node still has the prefetched jobs, which should return to the queue instead.
         while until == StopCondition::ConsumerIdle || !self.queue.node().backend().is_stopping() {
             // A lost lease or a new leader frees credit while its job is still running, so the prefetch alone does
             // not enforce the limit.

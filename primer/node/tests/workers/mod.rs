@@ -418,3 +418,25 @@ async fn job_that_outlasts_shutdown_deadline_is_redelivered_after_restart() {
     finish(worker).await.unwrap().unwrap();
     assert_eq!(drain(&open(&disk).await.queue("jobs").unwrap().typed()).await, [(0, 1)]);
 }
+
+/// Regression: each acknowledgment refilled the closed inbox, so the consumer worked through the whole backlog.
+#[tokio::test(start_paused = true)]
+async fn consumer_stream_ends_at_shutdown_despite_backlog() {
+    let node = Node::builder().start().await.unwrap();
+    let queue = node.queue("jobs").unwrap();
+    for _ in 0..10 {
+        queue.push("job").await.unwrap();
+    }
+    let mut consumer = queue.consume(2).unwrap();
+    let consume = async {
+        let mut received = 0;
+        while let Some(delivery) = consumer.next().await {
+            received += 1;
+            let _ = delivery.ack().unwrap();
+            consumer.set_prefetch(2);
+        }
+        received
+    };
+    let (report, received) = tokio::join!(biased; node.shutdown(TIMEOUT), consume);
+    assert_eq!((received, report.unsettled), (2, 0));
+}
