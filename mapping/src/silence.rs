@@ -3,7 +3,7 @@
 //! topics are silent (`Rule::silent`).
 //!
 //! Time here is the rule's running time, accumulated across restarts and stored in the rule's state. A night without
-//! power does not count as silence, and wall clock changes have no effect.
+//! power does not count as silence, and setting the wall clock forward never makes a topic silent.
 //!
 //! The state contains the last message of each topic that is not silent, under `~heard/TOPIC`.
 //!
@@ -211,16 +211,14 @@ fn update_outages(state: &mut RuleState, nodes: &Reachability, running_ms: u64) 
 /// than the wall clock says.
 ///
 /// Each side of a partition has its own running time, and the merged state continues from the later one. The other
-/// side's entries would then look too old by the difference. The corrections are not stored, because they are repeated
-/// whenever the state is reloaded.
-pub(crate) fn align_timers(state: &mut RuleState, now_unix_ms: u64) {
-    let running_ms = state.running_ms();
+/// side's entries would then look too old by the difference.
+pub(crate) fn align_timers(state: &mut RuleState, running_ms: u64, now_unix_ms: u64) -> Vec<StateChange> {
     state.begin();
     restart_timers(state, |heard| {
         let by_wall_clock_ms = running_ms.saturating_sub(now_unix_ms.saturating_sub(heard.published_unix_ms));
         (by_wall_clock_ms > heard.running_ms).then_some(by_wall_clock_ms)
     });
-    state.changes();
+    state.changes()
 }
 
 /// Moves the start of each timer for which `new_start_ms` returns a running time.

@@ -37,7 +37,7 @@ async fn add(labels: &TypedQueue<Label>, lines: Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Stands in for a printer. Crashes at the label named in `CRASH_AT`, and jams once at the one named in `JAM_AT`.
+/// Stands in for a printer. Crashes on the label named in `CRASH_AT`, and jams once at the one named in `JAM_AT`.
 async fn print(job: Job<Label>) -> Result<(), JobError> {
     let text = &job.data.text;
     let is_named_in = |variable| std::env::var(variable).is_ok_and(|label| label == *text);
@@ -45,11 +45,11 @@ async fn print(job: Job<Label>) -> Result<(), JobError> {
         return Err(JobError::permanent("too long for a label"));
     }
     if is_named_in("CRASH_AT") {
-        println!("crashing at {text}");
+        println!("crashing on {text}");
         std::process::abort();
     }
     if is_named_in("JAM_AT") && job.attempt() == 1 {
-        println!("jammed at {text}");
+        println!("jammed on {text}");
         return Err("paper jam".into());
     }
     println!("printed {text}");

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -56,6 +56,8 @@ pub(crate) struct RuleInstance {
     earlier_ms: Mutex<i128>,
     /// The value of [`Table::foreign_changes`] when the state was read.
     read_at: AtomicU64,
+    /// True from a reload of the state until the result of [`silence::align_timers`] is committed.
+    pub(crate) has_unaligned_timers: AtomicBool,
     /// Notified when the rule is replaced by a new version.
     pub(crate) changed: Notify,
     rule: RwLock<Arc<Rule>>,
@@ -70,6 +72,7 @@ impl RuleInstance {
             id: rule.id().into(),
             earlier_ms: Mutex::new(offset_ms(node, &state)),
             read_at,
+            has_unaligned_timers: AtomicBool::new(false),
             table,
             state: Mutex::new(state),
             running: tokio::sync::Mutex::default(),
@@ -91,8 +94,8 @@ impl RuleInstance {
         let changes = self.table.foreign_changes();
         let has_changed = self.read_at.swap(changes, Ordering::Relaxed) != changes;
         if has_changed {
-            let mut state = read_state(&self.table, &self.rule());
-            silence::align_timers(&mut state, node.backend().clock().unix_ms());
+            let state = read_state(&self.table, &self.rule());
+            self.has_unaligned_timers.store(true, Ordering::Relaxed);
             *self.earlier_ms.lock() = offset_ms(node, &state);
             *self.state.lock() = state;
         }

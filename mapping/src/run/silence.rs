@@ -23,7 +23,7 @@ use super::{
 use crate::{
     executor::CallResult,
     output::RuleVerdict,
-    silence::{Reachability, track_outages},
+    silence::{Reachability, align_timers, track_outages},
     state::StateChange,
 };
 
@@ -161,7 +161,7 @@ async fn run_check(
 ) -> Duration {
     let task_shared = Arc::clone(shared);
     let task_instance = Arc::clone(instance);
-    let Ok(CheckResults { outages, calls, running_time_changes, has_more, ticked_unix_ms }) =
+    let Ok(CheckResults { timer_changes, calls, running_time_changes, has_more, ticked_unix_ms }) =
         primer::frontend::system::spawn_blocking(move || {
             call_due_topics(&task_shared, &task_instance, running_ms, &nodes)
         })
@@ -171,7 +171,7 @@ async fn run_check(
         return RETRY;
     };
     let mut transaction = shared.node.transaction();
-    let mut changes = outages;
+    let mut changes = timer_changes;
     let mut outputs = 0;
     let mut pause = CHECK_INTERVAL_MAX;
     // Topics whose calls always fail must not delay the others.
@@ -213,6 +213,7 @@ async fn run_check(
         tracing::warn!(%error, "failed to commit results of silence or timer check; retrying");
         return RETRY_DELAY;
     }
+    instance.has_unaligned_timers.store(false, Ordering::Relaxed);
     Stats::add(&instance.stats.outputs, outputs as u64);
     // `pause == RETRY_DELAY` means that an output was rejected and the remaining calls were reverted (or that the rule
     // asked to retry after exactly that delay). Either way, wait before calling the rule again.
@@ -244,8 +245,8 @@ fn time_until_next_check(shared: &MappingState, instance: &RuleInstance, running
 }
 
 struct CheckResults {
-    /// State changes that pause or resume timers. They precede the calls.
-    outages: Vec<StateChange>,
+    /// State changes that correct, pause or resume timers. They precede the calls.
+    timer_changes: Vec<StateChange>,
     calls: Vec<CallResult>,
     /// The state change that records the rule's running time, if any.
     running_time_changes: Vec<StateChange>,
@@ -266,11 +267,14 @@ fn call_due_topics(
     let clock = shared.node.backend().clock();
     let rule = instance.rule();
     let mut state = instance.state.lock();
-    let outages = track_outages(&mut state, nodes, running_ms);
-    let mut due = if outages.is_some() { rule.silent(&state, running_ms, BATCH_MAX) } else { Vec::new() };
     // Messages have only been processed up to the time at which the check became due.
     let late_ms = instance.running_ms(clock.now_ms()).saturating_sub(running_ms);
     let due_unix_ms = clock.unix_ms().saturating_sub(late_ms);
+    let is_unaligned = instance.has_unaligned_timers.load(Ordering::Relaxed);
+    let mut timer_changes = if is_unaligned { align_timers(&mut state, running_ms, due_unix_ms) } else { Vec::new() };
+    let outages = track_outages(&mut state, nodes, running_ms);
+    let mut due = if outages.is_some() { rule.silent(&state, running_ms, BATCH_MAX) } else { Vec::new() };
+    timer_changes.extend(outages.into_iter().flatten());
     let last_unix_ms = instance.ticked_unix_ms.load(Ordering::Relaxed);
     // The two clocks round differently, so a time just before the last tick is not a backward jump.
     let is_behind = (1..=1_000).contains(&last_unix_ms.saturating_sub(due_unix_ms));
@@ -301,5 +305,5 @@ fn call_due_topics(
     }
     let is_tick_unfinished = ticked_unix_ms.is_some() && calls.iter().any(crate::timer::has_more);
     let has_more = calls.len() < due.len() || due.len() == BATCH_MAX || is_tick_unfinished;
-    CheckResults { outages: outages.unwrap_or_default(), calls, running_time_changes, has_more, ticked_unix_ms }
+    CheckResults { timer_changes, calls, running_time_changes, has_more, ticked_unix_ms }
 }

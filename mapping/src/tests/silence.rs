@@ -174,7 +174,7 @@ fn merge_corrects_timers_from_side_with_lagging_running_time() {
     assert_eq!(rule.call(&message_on(Some(1), 6, "t/lagging"), state, at(1)).result, Ok(RuleVerdict::Ok));
     receive_on_node(rule, state, 2, "t/old", Some(2));
     receive_on_node(rule, state, 7, "t/new", Some(2));
-    align_timers(state, 7 * MINUTE);
+    assert_eq!(align_timers(state, 7 * MINUTE, 7 * MINUTE).len(), 1);
     assert_eq!(report_silent_topics(rule, state, 15), ["x t/old"]);
     assert_eq!(report_silent_topics(rule, state, 16), ["x t/lagging"]);
 }

@@ -541,6 +541,10 @@ impl Delivery {
         self.lease.place.shared_queue.flush_deferred_writes(&self.lease.place.queues);
     }
 
+    pub(crate) const fn is_at_most_once(&self) -> bool {
+        self.lease.is_at_most_once
+    }
+
     /// Returns true if this is the input to a topic rule that drops input rather than waiting indefinitely.
     pub(crate) fn is_tapped_by_rule(&self) -> bool {
         let queue = &self.lease.place.shared_queue;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use primer_core::queue::Mode;
 use serde::de::DeserializeOwned;
 use tokio::time::sleep;
 use tracing::{Instrument, warn, warn_span};
@@ -19,7 +18,6 @@ use crate::{
 pub(super) struct JobAttempt {
     pub(super) queue: Queue,
     pub(super) delivery: Delivery,
-    pub(super) mode: Mode,
 }
 
 impl JobAttempt {
@@ -63,15 +61,15 @@ impl JobAttempt {
     }
 
     async fn settle(self, result: Result<(), JobError>) {
-        let Self { queue, delivery, mode } = self;
+        let Self { queue, delivery } = self;
         match result {
             // An at-most-once job was settled when it was dispatched.
-            Ok(()) if mode == Mode::AtMostOnce => {}
+            Ok(()) if delivery.is_at_most_once() => {}
             Ok(()) => confirm(&queue, delivery.ack()).await,
             // Rejecting a message in a dead-letter queue would delete it.
             Err(error) if error.is_permanent() && !queue.shared_queue().is_dead() => {
                 warn!(%error, "job failed permanently; moving it to the dead-letter queue");
-                if mode == Mode::AtMostOnce {
+                if delivery.is_at_most_once() {
                     copy_to_dead_letters(&queue, delivery, &error).await;
                 } else {
                     confirm(&queue, delivery.reject(error)).await;

@@ -21,7 +21,7 @@ use self::{
 use crate::{
     limits::WORKER_IDLE_INTERVAL,
     node::queue_handle::Queue,
-    queue::{Consumer, DEFAULT_GROUP, QueueError},
+    queue::{Consumer, DEFAULT_GROUP, Group, QueueError},
 };
 
 /// Runs an async handler for each job in a queue. Created by [`TypedQueue::worker`](crate::TypedQueue::worker).
@@ -74,7 +74,7 @@ use crate::{
 ///   retries. Jobs with different keys run concurrently.
 /// - **At most once.** Nothing is retried, and a failed job is discarded. Permanent failures and invalid payloads are
 ///   still dead-lettered. Prefetched jobs cannot return to the queue, so a stopping worker runs them. It can still lose
-///   jobs that are on their way from another node.
+///   jobs that are on their way from another node, or that are being dispatched when the node shuts down.
 /// - **Clustered.** Workers can run on any node. After a failover or during a partition, a job can run on two nodes at
 ///   once. Only workers on the queue's leader notice a lost lease.
 /// - **Dead letters.** Rejecting a dead letter would delete it, so every failure is retried, without a limit. Return
@@ -157,7 +157,7 @@ impl<T: DeserializeOwned + 'static> Worker<T> {
             _ = stop => Ok(()),
             result = pool.serve(self.until, &mut start) => result,
         };
-        if pool.mode == Mode::AtMostOnce && result.is_ok() {
+        if pool.is_at_most_once() && result.is_ok() {
             // The queue won't take these jobs back, so run the ones that it has already dispatched.
             pool.consumer.set_prefetch(0);
             // If the queue is deleted in the meantime, there is nothing left to run.
@@ -192,7 +192,7 @@ enum StopCondition {
 struct JobPool {
     queue: Queue,
     consumer: Consumer,
-    mode: Mode,
+    group: Group,
     concurrency: usize,
     running: JoinSet<()>,
 }
@@ -200,10 +200,14 @@ struct JobPool {
 impl JobPool {
     fn join(queue: Queue, group: &str, concurrency: usize) -> Result<Self, QueueError> {
         let group = queue.group(group)?;
-        let mode = group.info().map_or(Mode::AtLeastOnce, |info| info.options.mode);
         // With a larger prefetch, jobs would wait here while other workers are idle.
         let consumer = group.consume(u32::try_from(concurrency).unwrap_or(u32::MAX))?;
-        Ok(Self { queue, consumer, mode, concurrency, running: JoinSet::new() })
+        Ok(Self { queue, consumer, group, concurrency, running: JoinSet::new() })
+    }
+
+    /// The mode is not cached, because merging with another node can change it.
+    fn is_at_most_once(&self) -> bool {
+        self.group.info().is_some_and(|info| info.options.mode == Mode::AtMostOnce)
     }
 
     /// Starts jobs as they arrive, until the condition is met. This method is cancel safe.
@@ -223,7 +227,7 @@ impl JobPool {
                 Some(joined) = self.running.join_next() => log_panic(&self.queue, joined),
                 delivery = self.consumer.next(), if has_slot => {
                     let Some(delivery) = delivery else { return self.end_of_stream() };
-                    self.running.spawn(start(JobAttempt { queue: self.queue.clone(), delivery, mode: self.mode }));
+                    self.running.spawn(start(JobAttempt { queue: self.queue.clone(), delivery }));
                     was_done = false;
                 }
                 () = sleep(WORKER_IDLE_INTERVAL), if may_be_done => {

@@ -20,9 +20,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
             let newest = received.iter().max_by_key(|command| (command.number, Reverse(command.step)));
             let Some((newest, last)) = newest.zip(received.last()) else { continue };
             // The surviving disks have no record of a command that only the lost one stored.
-            let is_on_lost_disk =
-                |node: &usize| evidence.exemptions.covers(ExemptionReason::DiskLost, *node, newest.step);
-            let is_forgotten = valve.kind != Kind::Clean && valve.nodes.iter().any(is_on_lost_disk);
+            let is_forgotten = valve.kind != Kind::Clean
+                && evidence.exemptions.covers(ExemptionReason::DiskLost, newest.node, newest.step);
             if is_ordered && !is_forgotten && last.number != newest.number {
                 return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
             }

@@ -35,6 +35,8 @@ pub(crate) struct Received {
     pub(crate) number: u16,
     /// Value of the `primer-order` property.
     pub(crate) order: Option<String>,
+    /// The node that delivered the command, and the step at which it arrived.
+    pub(crate) node: usize,
     pub(crate) step: u64,
 }
 
@@ -45,6 +47,8 @@ pub(crate) struct Valve {
     /// Commands by topic, in arrival order. For a clean session, only those from the current connection.
     pub(crate) received: BTreeMap<String, Vec<Received>>,
     pub(crate) has_lost_session: bool,
+    /// Node of the latest connection.
+    node: usize,
     /// Nodes that the valve has connected to.
     pub(crate) nodes: BTreeSet<usize>,
 }
@@ -58,6 +62,7 @@ impl Valve {
             client: Client::default(),
             received: BTreeMap::new(),
             has_lost_session: false,
+            node,
             nodes: BTreeSet::new(),
         };
         valve.connect(world, node);
@@ -74,6 +79,7 @@ impl Valve {
     }
 
     fn connect(&mut self, world: &World, node: usize) {
+        self.node = node;
         self.nodes.insert(node);
         if self.kind == Kind::Clean {
             self.client.dial(world, node, wire::connect(Version::V5, &self.name));
@@ -91,7 +97,12 @@ impl Valve {
                     let order = properties.iter().find(|(name, _)| *name == "primer-order");
                     let order = order.map(|(_, value)| (*value).to_owned());
                     let number = message.text().parse().unwrap();
-                    self.received.entry(message.topic).or_default().push(Received { number, order, step: now });
+                    self.received.entry(message.topic).or_default().push(Received {
+                        number,
+                        order,
+                        node: self.node,
+                        step: now,
+                    });
                 }
                 Event::Closed if self.kind == Kind::Clean => self.received.clear(),
                 Event::Connected { session_present: false } if self.kind != Kind::Clean => self.has_lost_session = true,
