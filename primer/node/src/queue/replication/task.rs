@@ -2,6 +2,7 @@
 
 use std::{
     collections::BTreeMap,
+    pin::pin,
     sync::{Arc, Weak, atomic::Ordering},
     task::Waker,
     time::Duration,
@@ -16,6 +17,7 @@ use primer_mesh::{
         wire::{QueuePacket, QueuePart},
     },
 };
+use tokio::time::{Instant, sleep};
 
 use super::{
     handover,
@@ -78,6 +80,7 @@ impl ReplicationTask {
     }
 
     async fn run(mut self, weak: Weak<Queues>, replicator: Arc<Replicator>) {
+        let mut timer = pin!(sleep(Duration::ZERO));
         while let Some(queues) = weak.upgrade().map(|queues| queues.handle()) {
             if self.cluster.has_ended() {
                 return handover::end_replication(&queues);
@@ -85,8 +88,16 @@ impl ReplicationTask {
             self.tick(&queues);
             drop(queues);
             if let Some(pause) = self.schedule.pause_ms().map(Duration::from_millis) {
-                // Run the next tick on either new work or the timeout.
-                let _ = tokio::time::timeout(pause, replicator.has_work.notified()).await;
+                // Setting a timer can wake the runtime's I/O thread, so keep one that already fires soon enough.
+                let now = Instant::now();
+                if !(now < timer.deadline() && timer.deadline() <= now + pause) {
+                    timer.as_mut().reset(now + pause);
+                }
+                tokio::select! {
+                    biased;
+                    () = replicator.has_work.notified() => {}
+                    () = &mut timer => {}
+                }
             }
             tokio::task::yield_now().await; // more work shares a packet
         }
