@@ -10,3 +10,8 @@
 //! Run an example with `cargo run -p primer-examples --bin jobs`. The tests run all of them.
 //!
 //! The `workers` directory has queue workers that use third-party MQTT clients: Python, JavaScript and Node-RED.
+
+/// Compiles the example in the repository's README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+struct Readme;
