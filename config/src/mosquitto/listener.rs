@@ -1,4 +1,8 @@
 //! Converts a mosquitto.conf listener.
+//!
+//! The converted settings go to a [`ConfigWriter`]. Anything that cannot be converted exactly gets a note in the
+//! [`ImportReport`]: [`Different`] if clients can notice it, [`Needless`] if Primer doesn't need the option, and
+//! [`Other`] otherwise. Throughout, `word` is a mosquitto option name, and `key` is a Primer setting name.
 
 use std::net::IpAddr;
 
@@ -36,12 +40,14 @@ pub(super) struct ListenerSection {
     /// The `listener` line, or `None` for the default (`port`) listener.
     pub(super) header: Option<OptionLine>,
     pub(super) lines: Vec<OptionLine>,
-    /// True if another listener with the same port and options has taken over this one's address family.
+    /// True if [`merge_address_families`] has merged this IPv6 listener into its IPv4 twin, so it is not converted.
     pub(super) is_merged: bool,
 }
 
 enum BindTarget {
+    /// A TCP address as `HOST:PORT`. An empty host means all addresses.
     Socket(String),
+    /// The path of a Unix socket.
     Path(String),
 }
 
@@ -52,15 +58,17 @@ pub(super) fn merge_address_families(listeners: &mut [ListenerSection]) {
         let lines = listener.lines.iter().filter(|line| line.word != "socket_domain");
         lines.map(|line| (line.word.clone(), line.value.clone())).collect()
     };
-    for six in 0..listeners.len() {
-        let Some(port) = listeners[six].wildcard_port("::", "ipv6").map(str::to_owned) else { continue };
+    for ipv6_index in 0..listeners.len() {
+        let Some(port) = listeners[ipv6_index].wildcard_port("::", "ipv6").map(str::to_owned) else { continue };
         let is_twin = |candidate: &ListenerSection| {
-            candidate.wildcard_port("0.0.0.0", "ipv4") == Some(&port) && options(candidate) == options(&listeners[six])
+            candidate.wildcard_port("0.0.0.0", "ipv4") == Some(&port)
+                && options(candidate) == options(&listeners[ipv6_index])
         };
-        let Some(four) = listeners.iter().position(is_twin) else { continue };
-        listeners[six].is_merged = true;
-        listeners[four].lines.retain(|line| line.word != "socket_domain");
-        listeners[four].header.iter_mut().for_each(|line| line.value.clone_from(&port));
+        let Some(ipv4_index) = listeners.iter().position(is_twin) else { continue };
+        listeners[ipv6_index].is_merged = true;
+        // Reduce the IPv4 listener to `listener PORT`, which binds all addresses of both families.
+        listeners[ipv4_index].lines.retain(|line| line.word != "socket_domain");
+        listeners[ipv4_index].header.iter_mut().for_each(|line| line.value.clone_from(&port));
     }
 }
 
@@ -99,12 +107,13 @@ impl ListenerSection {
         words.next().map_or(has_domain, |host| host == address).then_some(port)
     }
 
-    pub(super) fn write(&self, security: &ListenerSecurity, written: &mut ConfigWriter, report: &mut ImportReport) {
-        let Some(place) = self.place(report) else { return };
+    /// Writes the equivalent Primer listener. Skips it, and reports why, if its address or protocol is not supported.
+    pub(super) fn write(&self, security: &ListenerSecurity, writer: &mut ConfigWriter, report: &mut ImportReport) {
+        let Some(target) = self.bind_target(report) else { return };
         let protocol = self.get("protocol");
         // A listener that was meant to use TLS must never be converted to plaintext.
         let is_encrypted = ["certfile", "keyfile"].iter().any(|word| self.get(word).is_some()) || self.uses_psk();
-        let transport = match (&place, protocol.map(|line| line.value.as_str()), is_encrypted) {
+        let transport = match (&target, protocol.map(|line| line.value.as_str()), is_encrypted) {
             (BindTarget::Path(_), None | Some("mqtt"), _) => ListenerTransport::Unix,
             (BindTarget::Socket(_), None | Some("mqtt"), false) => ListenerTransport::Tcp,
             (BindTarget::Socket(_), None | Some("mqtt"), true) => ListenerTransport::Ssl,
@@ -116,42 +125,45 @@ impl ListenerSection {
                 return report.different(&origin, "protocol", message);
             }
         };
-        let (bind, base) = match place {
+        let (bind, base_name) = match target {
             BindTarget::Socket(address) => {
                 let port = address.rsplit(':').next().unwrap_or_default().to_owned();
                 (quoted(&address), port)
             }
             BindTarget::Path(path) => (quoted(&path), "socket".to_owned()),
         };
-        let name = written.listener(transport, if self.header.is_some() { &base } else { "default" });
+        let name = writer.listener(transport, if self.header.is_some() { &base_name } else { "default" });
         let origin = self.origin();
-        let unsafe_lines = self.unsupported_restrictions(transport, report);
-        if security.is_off || !unsafe_lines.is_empty() {
-            written.set_listener_key(transport, &name, "enabled", "false", &origin, report);
+        let unsupported_options = self.unsupported_restrictions(transport, report);
+        // If a restriction or the access settings can't be converted, write the listener but disable it. Otherwise it
+        // could accept clients that mosquitto rejected.
+        if security.is_off || !unsupported_options.is_empty() {
+            writer.set_listener_key(transport, &name, "enabled", "false", &origin, report);
         }
-        written.set_listener_key(transport, &name, "bind", &bind, &origin, report);
+        writer.set_listener_key(transport, &name, "bind", &bind, &origin, report);
         if let Some(line) = protocol.filter(|_| matches!(transport, ListenerTransport::Ws | ListenerTransport::Wss)) {
             // Mosquitto accepts any path, and its clients request `/`, `/mqtt` and `/ws`.
-            written.set_listener_key(transport, &name, "path", &quoted("*"), &line.origin, report);
+            writer.set_listener_key(transport, &name, "path", &quoted("*"), &line.origin, report);
         }
-        for line in self.lines.iter().filter(|line| !unsafe_lines.contains(&line.word.as_str())) {
-            self.line(line, transport, &name, written, report);
+        for line in self.lines.iter().filter(|line| !unsupported_options.contains(&line.word.as_str())) {
+            self.convert_line(line, transport, &name, writer, report);
         }
         if transport.is_encrypted() && self.uses_certificate_username() {
             // In this case mosquitto rejects clients without a certificate, regardless of require_certificate.
-            written.set_listener_key(transport, &name, "require_certificate", "true", &origin, report);
+            writer.set_listener_key(transport, &name, "require_certificate", "true", &origin, report);
         }
         for (key, value) in &security.own_keys {
-            written.set_listener_key(transport, &name, key, value, &origin, report);
+            writer.set_listener_key(transport, &name, key, value, &origin, report);
         }
     }
 
-    fn line(
+    /// Converts one option of the listener `name`, or reports why it has no equivalent.
+    fn convert_line(
         &self,
         line: &OptionLine,
         transport: ListenerTransport,
         name: &str,
-        written: &mut ConfigWriter,
+        writer: &mut ConfigWriter,
         report: &mut ImportReport,
     ) {
         let (key, value) = match line.word.as_str() {
@@ -184,7 +196,7 @@ impl ListenerSection {
                 ("origins", Some(format!("[{}]", quoted(&line.value))))
             }
             "websockets_origin" => return line.note(Needless, report, "the listener does not use WebSocket"),
-            "max_connections" if line.value == "-1" => return,
+            "max_connections" if line.value == "-1" => return, // unlimited
             "max_connections" => ("max_connections", Some(line.value.clone())),
             "enable_proxy_protocol" => {
                 line.note(
@@ -217,12 +229,12 @@ impl ListenerSection {
             }
         };
         if let Some(value) = value {
-            written.set_listener_key(transport, name, key, &value, &line.origin, report);
+            writer.set_listener_key(transport, name, key, &value, &line.origin, report);
         }
     }
 
     /// Returns the listen address from `listener PORT [ADDRESS]`, `listener 0 PATH`, or `port` and `bind_address`.
-    fn place(&self, report: &mut ImportReport) -> Option<BindTarget> {
+    fn bind_target(&self, report: &mut ImportReport) -> Option<BindTarget> {
         let (port, host, line) = match &self.header {
             Some(line) => {
                 let (port, host) = line.value.split_once(char::is_whitespace).unwrap_or((&line.value, ""));
@@ -233,6 +245,7 @@ impl ListenerSection {
                 let port = value("port");
                 let port = if port.is_empty() { "1883".to_owned() } else { port };
                 let host = value("bind_address");
+                // With neither `port` nor `bind_address`, mosquitto only listens on localhost.
                 let is_local = host.is_empty() && self.get("port").is_none();
                 let host = if is_local { "localhost".to_owned() } else { host };
                 (port, host, self.get("port").or(self.get("bind_address")))

@@ -1,5 +1,8 @@
 //! Injects a schedule's faults. Each machine's state is derived from the active faults, so faults may overlap
 //! arbitrarily.
+//!
+//! Faults take effect in three ways. One-time actions, such as operator commands, run in [`Nemesis::begin`]. Network
+//! faults come from [`Schedule::links`]. All others determine a [`MachineCondition`], which is recomputed at each step.
 
 use primer::frontend::cluster::Peer;
 use serde_json::{Value, json};
@@ -10,29 +13,34 @@ use crate::{
     world::{Connection, SECOND, World, request},
 };
 
-/// Steps before a power cut during which the disk completes nothing, so that commits are in flight.
+/// Steps before a machine goes down during which its disk completes nothing, so that commits are in flight.
 const STALL_BEFORE_POWER_CUT: u64 = 8;
 
-/// Steps between stalls. Not a multiple of the heartbeat interval, so the stalls hit every phase of it.
+/// Steps from the start of one [`Fault::Stalls`] freeze to the next. Not a multiple of the heartbeat interval, so the
+/// freezes hit every phase of it.
 const STALL_PERIOD: u64 = 137;
 
 /// State of a machine at one step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct MachineCondition {
     /// Fault that keeps the machine down.
-    off: Option<Fault>,
+    down_fault: Option<Fault>,
+    /// True if the process is frozen.
     is_asleep: bool,
     does_disk_hang: bool,
-    disk: Option<Fault>,
+    /// Fault that makes writes or syncs fail.
+    disk_fault: Option<Fault>,
+    /// `None` if no fault affects the clock.
     clock: Option<WrongTime>,
 }
 
 pub(crate) struct Nemesis<'s> {
     schedule: &'s Schedule,
+    /// Each machine's condition at the latest step, by node index.
     conditions: Vec<MachineCondition>,
-    /// Image that a disk will be rolled back to.
+    /// Disk snapshot from the start of a [`Fault::OldImage`], until the disk is rolled back to it.
     image: Option<Folder>,
-    /// Operator connections, which do not wait for responses.
+    /// Operator connections, kept open so that their commands arrive. The responses are never read.
     operators: Vec<Connection>,
 }
 
@@ -63,7 +71,7 @@ impl<'s> Nemesis<'s> {
             let condition = self.condition(at, now);
             let before = std::mem::replace(&mut self.conditions[at], condition);
             if condition != before {
-                self.change(world, at, before);
+                self.apply_condition(world, at, before);
             }
             if !world.machines[at].is_in_service {
                 world.machines[at].is_in_service = has_joined(world, at);
@@ -71,6 +79,7 @@ impl<'s> Nemesis<'s> {
         }
     }
 
+    /// Performs a fault's one-time action, if it has one.
     fn begin(&mut self, world: &mut World, entry: &ScheduledFault) {
         world.note(format!("{:?} at node{} begins", entry.fault, entry.node));
         match entry.fault {
@@ -97,6 +106,7 @@ impl<'s> Nemesis<'s> {
         }
     }
 
+    /// Sends a cluster command to node `at` as an operator. The command is dropped if the connection fails.
     fn command(&mut self, world: &World, at: usize, command: Value) {
         if let Some(mut operator) = world.dial(at, world.operator()) {
             operator.send(&request("cluster", &[command]));
@@ -104,32 +114,36 @@ impl<'s> Nemesis<'s> {
         }
     }
 
+    /// Returns the combined effect of all faults on machine `at` at step `now`.
     fn condition(&self, at: usize, now: u64) -> MachineCondition {
         let mut condition = MachineCondition::default();
         for entry in self.schedule.faults.iter().filter(|entry| entry.affects(at)) {
-            let off = entry.downtime_steps();
-            if off.contains(&now) && condition.off != Some(Fault::OldImage) {
-                condition.off = Some(entry.fault);
+            let downtime = entry.downtime_steps();
+            // `OldImage` takes precedence, or an overlapping outage would prevent the rollback.
+            if downtime.contains(&now) && condition.down_fault != Some(Fault::OldImage) {
+                condition.down_fault = Some(entry.fault);
             }
             condition.does_disk_hang |=
-                !off.is_empty() && (off.start - STALL_BEFORE_POWER_CUT..off.start).contains(&now);
+                !downtime.is_empty() && (downtime.start - STALL_BEFORE_POWER_CUT..downtime.start).contains(&now);
             match entry.fault {
                 _ if !entry.steps.contains(&now) => {}
                 Fault::Sleep => condition.is_asleep = true,
                 Fault::Stalls => condition.is_asleep |= (now - entry.steps.start) % STALL_PERIOD < SECOND / 2,
                 Fault::DiskHangs => condition.does_disk_hang = true,
                 Fault::BootsWith(time) | Fault::JumpsTo(time) => condition.clock = Some(time),
-                fault if fault.rejects_writes() => condition.disk = Some(fault),
+                fault if fault.rejects_writes() => condition.disk_fault = Some(fault),
                 _ => {}
             }
         }
         condition
     }
 
-    fn change(&mut self, world: &mut World, at: usize, before: MachineCondition) {
+    /// Moves machine `at` from the condition `before` to its current one, stopping or booting it as needed.
+    fn apply_condition(&mut self, world: &mut World, at: usize, before: MachineCondition) {
         let condition = self.conditions[at];
-        if let Some(fault) = condition.off {
+        if let Some(fault) = condition.down_fault {
             if world.machines[at].process.is_some() {
+                // For `Restarts`, this ends the process whose graceful shutdown was started in `begin`.
                 if matches!(fault, Fault::Kill | Fault::Restarts) { world.kill(at) } else { world.cut_power(at) }
             }
             if let Some(image) = self.image.take_if(|_| fault == Fault::OldImage) {
@@ -139,10 +153,10 @@ impl<'s> Nemesis<'s> {
             return;
         }
         let is_boot = world.machines[at].process.is_none();
-        if is_boot || condition.disk != before.disk {
+        if is_boot || condition.disk_fault != before.disk_fault {
             // The disk may fail in the middle of a commit.
             let good_operations = world.rng.below(4);
-            set_disk(&world.machines[at].disk, condition.disk, good_operations);
+            set_disk(&world.machines[at].disk, condition.disk_fault, good_operations);
         }
         if is_boot || condition.clock != before.clock {
             let clock = &world.machines[at].clock;
@@ -154,7 +168,7 @@ impl<'s> Nemesis<'s> {
             }
         }
         world.machines[at].set_disk_hangs(condition.does_disk_hang);
-        world.boot(at);
+        world.boot(at); // does nothing if the broker is already running
         if let Some(process) = &mut world.machines[at].process {
             if condition.is_asleep { process.fall_asleep() } else { process.wake_up() }
         }
@@ -168,6 +182,7 @@ fn has_joined(world: &World, at: usize) -> bool {
     world.running().contains(&at) && world.with(at, |node| node.cluster().unwrap().peers().iter().any(is_connected))
 }
 
+/// Injects a disk fault, or clears it if `fault` is `None`. I/O errors begin after `after` successful operations.
 fn set_disk(disk: &sim::SimDisk, fault: Option<Fault>, after: u64) {
     let failing = |what, times, error| Some(sim::Fault { what, after, times, error });
     disk.set_fault(match fault {

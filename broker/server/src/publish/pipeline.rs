@@ -27,6 +27,8 @@ pub(crate) fn publish(
     from: &PublishingClient<'_>,
     arrivals: &[ClientPublish<'_, '_>],
 ) {
+    // Messages from a bridge, or with a loop mark (the `primer-via` user property), may have been here before. They go
+    // through loop and duplicate detection first.
     if from.bridge.is_some() || arrivals.iter().any(|arrival| is_marked(arrival.incoming.properties)) {
         hub.loops.has_bridge_clients.store(true, std::sync::atomic::Ordering::Relaxed);
         from_bridge::publish(hub, batch, acks, from, from_bridge::trust(&hub.access, from.identity), arrivals);
@@ -43,8 +45,8 @@ pub(crate) enum PublishRoute {
     /// Directly to the destinations. Used for events, `$SYS`, and delayed messages, which already passed through the
     /// rules on arrival.
     Destinations,
-    /// Only to the destinations that the node doesn't handle itself. Used for messages that the host application
-    /// publishes to the node.
+    /// Used for messages that the host application, which embeds the broker, publishes to the node. Skips queues, logs
+    /// and the application itself, because the node delivers to those.
     Program,
 }
 
@@ -56,20 +58,22 @@ pub(crate) fn publish_unacknowledged(
     publication: &Publication<'_>,
     via: PublishRoute,
 ) -> bool {
-    let mut nobody = Acks::default();
-    let mut collector = AckCollector::without_acks(&mut nobody);
+    // No acknowledgement is opened, so the collector only records rejections.
+    let mut unused_acks = Acks::default();
+    let mut collector = AckCollector::without_acks(&mut unused_acks);
     match via {
         PublishRoute::Ingress => ingress::route(hub, batch, std::slice::from_ref(publication), &mut collector, None),
         PublishRoute::Destinations => destinations::commit(hub, batch, Burst::one(publication), &mut collector),
         PublishRoute::Program => {
             let Ok(TopicTarget { topic, address, delay_s }) = target(publication.topic) else { return false };
             if address.needs_connection() {
-                return false; // the program calls the node directly
+                return false; // the host application sends commands and settles leases through the node's API
             }
             if let Some(seconds) = delay_s {
-                let later = Publication { topic, ..*publication };
-                let answers = hold(hub, batch, &later, PublishDelay { seconds, by: None });
-                answers.into_iter().for_each(|answer| collector.count(0, answer));
+                // Hold the message, without its delay prefix, in the `$delayed` queue until it is due.
+                let delayed = Publication { topic, ..*publication };
+                let results = hold(hub, batch, &delayed, PublishDelay { seconds, by: None });
+                results.into_iter().for_each(|result| collector.count(0, result)); // index 0: the only publication
             } else {
                 batch.next_burst();
                 destinations::deliver_to_destinations(
@@ -82,7 +86,7 @@ pub(crate) fn publish_unacknowledged(
             }
         }
     }
-    collector.why.is_some()
+    collector.why.is_some() // `why` is set by the first rejection
 }
 
 /// Publishes a QoS 0 message as the broker itself.
@@ -104,7 +108,8 @@ pub(crate) fn publish_text(hub: &Hub, batch: &mut PublishBatch, topic: &str, pay
     publish_unacknowledged(hub, batch, &publication, PublishRoute::Destinations);
 }
 
-/// Returns true if due messages can be published now.
+/// Returns true if wills and delayed messages that are due can be published now. They wait while the store is rejecting
+/// new messages. This is not a permission check.
 pub(crate) fn may_publish(plane: &Plane) -> bool {
     plane.storage().is_none_or(|storage| storage.admits().is_ok())
 }

@@ -48,9 +48,10 @@ pub(crate) struct ListenerContext {
 /// State that a listener shares with its successors.
 #[derive(Debug)]
 struct ListenerLineage {
+    /// Number of open connections, including those admitted by earlier listeners.
     connections: AtomicUsize,
     /// The currently active listener's options, or `None` once the socket is permanently closed.
-    present: Mutex<Option<ListenerOptions>>,
+    active: Mutex<Option<ListenerOptions>>,
 }
 
 impl ListenerContext {
@@ -65,8 +66,9 @@ impl ListenerContext {
         Self::first(ListenerOptions::on("program", Bind::IfPresent((Ipv4Addr::UNSPECIFIED, 0).into())), None)
     }
 
+    /// Creates a listener without a predecessor.
     fn first(options: ListenerOptions, tls: Option<ListenerTls>) -> Self {
-        let lineage = ListenerLineage { connections: AtomicUsize::new(0), present: Mutex::new(Some(options.clone())) };
+        let lineage = ListenerLineage { connections: AtomicUsize::new(0), active: Mutex::new(Some(options.clone())) };
         Self { options, tls, lineage: Arc::new(lineage) }
     }
 
@@ -84,31 +86,35 @@ impl ListenerContext {
 
     /// Makes this the active listener, so its options also apply to its predecessors' clients.
     pub(crate) fn succeed(&self) {
-        *self.lineage.present.lock() = Some(self.options.clone());
+        *self.lineage.active.lock() = Some(self.options.clone());
     }
 
     /// Retires the listener and its predecessors, so none of their clients may stay.
     pub(crate) fn retire(&self) {
-        *self.lineage.present.lock() = None;
+        *self.lineage.active.lock() = None;
     }
 
-    /// Returns true if the currently active listener is certain to also admit this listener's client.
+    /// Returns true if the currently active listener is certain to also admit this listener's client. Otherwise, a
+    /// reload disconnects the client.
     pub(crate) fn keeps(&self, client: &Identity) -> bool {
-        let present = self.lineage.present.lock();
-        let Some(present) = present.as_ref() else { return false };
-        let has_verification = if client.is_operator {
-            present.trusts_operators
+        let active = self.lineage.active.lock();
+        let Some(active) = active.as_ref() else { return false };
+        let is_login_allowed = if client.is_operator {
+            active.trusts_operators
         } else {
-            let is_as_permissive = [Some(true), self.options.allow_anonymous].contains(&present.allow_anonymous);
+            // A client without a verified username may only stay if the listener now allows anonymous clients, or if
+            // that setting is unchanged.
+            let is_as_permissive = [Some(true), self.options.allow_anonymous].contains(&active.allow_anonymous);
             is_as_permissive || client.proven().is_some()
         };
-        has_verification && present.accepts_all_clients_of(&self.options)
+        is_login_allowed && active.accepts_all_clients_of(&self.options)
     }
 
-    /// Returns true if the listener has gained or lost its own access settings since it admitted a client.
+    /// Returns true if the listener has become a *realm*, or stopped being one, since it admitted a client. A realm is
+    /// a listener with its own users and access rules.
     pub(crate) fn has_realm_changed(&self, access: &AccessControl, client: &Identity) -> bool {
-        let had_own = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
-        had_own != access.authenticator.is_realm(self.name())
+        let had_realm = client.grant.as_ref().is_some_and(|grant| grant.realm.is_some());
+        had_realm != access.authenticator.is_realm(self.name())
     }
 
     /// Returns the listener's status row for a bound address or path. `place` is `None` while the address is
@@ -237,21 +243,24 @@ impl ConnectionOrigin {
         Self { is_operator, ..Self::new(order, UNIX_PEER, listener) }
     }
 
-    /// Negotiates the layers that precede MQTT. The caller applies the timeout.
+    /// Negotiates the layers that precede MQTT. Returns the MQTT byte stream, and this origin updated with what the
+    /// layers revealed about the client. The caller applies the timeout.
+    ///
+    /// `activity` records whether the peer has sent anything, which distinguishes a failed client from a probe.
     pub(crate) async fn pass<S: AsyncStream + 'static>(
         mut self,
         stream: S,
-        heard: &ActivityFlag,
+        activity: &ActivityFlag,
     ) -> Result<(Box<dyn AsyncStream>, Self), Diagnostic> {
         let mut stream: Box<dyn AsyncStream> = Box::new(stream);
         let options = &self.listener.options;
         if !options.proxies.is_empty() {
             if !self.listener.trusts(self.peer) {
-                heard.note(); // log the connection as denied, even if the peer sends nothing
+                activity.note(); // log the connection as denied, even if the peer sends nothing
                 return Err("address is not a trusted proxy for this listener".into());
             }
             let header = proxy::read(&mut stream).await?;
-            heard.reset_activity();
+            activity.reset_activity(); // a proxy sends its header even for a probe
             self.peer = header.source.unwrap_or(self.peer);
             self.is_local = header.source.is_some_and(is_loopback);
             if options.certificate_name == CertificateName::Common {
@@ -264,7 +273,7 @@ impl ConnectionOrigin {
             if let Some(name) = name {
                 self.credential = name.credential.clone();
                 self.certificate_expiry = Some(Arc::new((name.subject.clone(), name.expires_at_s)));
-                self.certified = certified(name, options.certificate_name)?.or(self.certified);
+                self.certified = certificate_username(name, options.certificate_name)?.or(self.certified);
             }
         }
         if let Some(websocket) = &options.websocket {
@@ -286,7 +295,7 @@ pub(super) fn tls_failure(error: io::Error) -> Diagnostic {
 
 /// Returns the username from a certificate. A certificate without the required name is rejected, because the client
 /// could then choose any username.
-fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, Diagnostic> {
+fn certificate_username(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>>, Diagnostic> {
     let name = match which {
         CertificateName::Unused => return Ok(None),
         CertificateName::Common => name.common,
@@ -299,6 +308,9 @@ fn certified(name: ClientName, which: CertificateName) -> Result<Option<Arc<str>
 }
 
 /// Counts a connection until dropped.
+///
+/// The *reserve* lets operators and administrators connect to a broker that is at its connection limit. An operator is
+/// root or the socket's owner on a trusted Unix socket. An administrator is a user who may manage the broker.
 #[derive(Debug)]
 pub(crate) enum ConnectionSlot {
     Regular(ConnectionCount),
@@ -317,7 +329,8 @@ pub(crate) struct ConnectionCount {
 #[derive(Debug)]
 pub(crate) struct OperatorCount {
     count: ConnectionCount,
-    is_remote: bool,
+    /// True if the connection counts toward `reserve.administrators`, rather than `reserve.operators`.
+    is_administrator: bool,
 }
 
 impl ConnectionSlot {
@@ -328,9 +341,10 @@ impl ConnectionSlot {
         let broker_count = hub.stats.connections.up();
         // Dropping this reverts the counts.
         let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(listener) };
+        // An operator uses the reserve first, even below the limits, and is treated like any client once it is full.
         let take = |taken| (taken < OPERATOR_CONNECTIONS).then_some(taken + 1);
         if origin.is_operator && hub.reserve.operators.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
-            return Some(Self::Reserved(Box::new(OperatorCount { count, is_remote: false })));
+            return Some(Self::Reserved(Box::new(OperatorCount { count, is_administrator: false })));
         }
         let fits = broker_count <= connections_max(hub) && listener_count <= listener.options.connections_max;
         fits.then_some(Self::Regular(count))
@@ -342,7 +356,7 @@ impl ConnectionSlot {
         origin.listener.lineage.connections.fetch_add(1, Ordering::Relaxed);
         hub.stats.connections.up();
         let count = ConnectionCount { hub: Arc::clone(hub), listener: Arc::clone(&origin.listener) };
-        Self::Reserved(Box::new(OperatorCount { count, is_remote: true }))
+        Self::Reserved(Box::new(OperatorCount { count, is_administrator: true }))
     }
 
     pub(crate) fn listener(&self) -> &ListenerContext {
@@ -363,7 +377,8 @@ impl Drop for ConnectionCount {
 impl Drop for OperatorCount {
     fn drop(&mut self) {
         let reserve = &self.count.hub.reserve;
-        if self.is_remote { &reserve.administrators } else { &reserve.operators }.fetch_sub(1, Ordering::Relaxed);
+        if self.is_administrator { &reserve.administrators } else { &reserve.operators }
+            .fetch_sub(1, Ordering::Relaxed);
     }
 }
 

@@ -1,5 +1,8 @@
 //! The coordinating side of a backup: takes images of all nodes at the same instant, then reads their parts in
 //! sequence.
+//!
+//! An *image* is a snapshot of one node's store, and a *part* is the dump of that image. The backup file is the
+//! concatenation of all parts. [`super::part`] implements each node's side.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -19,22 +22,28 @@ use crate::{Configuration, format::PartHeader};
 #[derive(Debug)]
 pub(super) struct BackupDownload {
     parts: Arc<BackupParts>,
+    /// Backup ID, which identifies the images on all nodes.
     backup: String,
     with_secrets: bool,
-    /// Configuration of the local node.
+    /// Configuration of the local node. `None` if it could not be read, or if the local node has no image.
     configuration: Option<Configuration>,
     /// Name and store size of each node that has an image. The local node comes first.
     nodes: Vec<(String, u64)>,
+    /// Nodes that have no part in the backup, for example because they didn't respond or have no store.
     missing: Vec<String>,
     /// Index of the node whose part is being read.
-    present: usize,
+    node_index: usize,
     /// Offset of the next chunk in that part.
     offset: u64,
+    /// Number of corrupt records omitted from the file so far.
     skipped: u64,
-    kept_at: Instant,
+    /// When the nodes were last told to keep their images, which would otherwise expire before their turn.
+    last_keep_alive: Instant,
 }
 
 impl BackupDownload {
+    /// Takes the images, and starts over if the stores were not all paused at the same time. An error in
+    /// `configuration` doesn't fail the backup, which then contains only the data.
     pub(super) async fn start(
         parts: &Arc<BackupParts>,
         with_secrets: bool,
@@ -48,14 +57,16 @@ impl BackupDownload {
                 configuration: None,
                 nodes: Vec::new(),
                 missing: Vec::new(),
-                present: 0,
+                node_index: 0,
                 offset: 0,
                 skipped: 0,
-                kept_at: Instant::now(),
+                last_keep_alive: Instant::now(),
             };
             download.take_images().await?;
             if download.resume().await {
                 let nodes = download.nodes.iter().map(|(name, _)| name.clone()).collect();
+                // A backup without secrets omits the configuration files, so neither their path nor a failure to read
+                // them is reported.
                 let configuration_error = configuration.as_ref().err().filter(|_| with_secrets).cloned();
                 let has_local_part = download.nodes.iter().any(|(name, _)| *name == parts.console.node_name());
                 download.configuration = configuration.ok().filter(|_| has_local_part);
@@ -78,28 +89,30 @@ impl BackupDownload {
 
     /// Returns the next chunk of the file.
     pub(super) async fn read(&mut self) -> Result<Chunk, Diagnostic> {
-        if self.kept_at.elapsed() >= KEEP_INTERVAL {
-            self.kept_at = Instant::now();
+        if self.last_keep_alive.elapsed() >= KEEP_INTERVAL {
+            self.last_keep_alive = Instant::now();
             self.send_to_all_nodes(BackupStep::Keep);
         }
-        let (node, _) = self.nodes.get(self.present).ok_or("backup has already been read completely")?;
-        let chunk = self.read_at(node).await.map_err(|error| {
+        let (node, _) = self.nodes.get(self.node_index).ok_or("backup has already been read completely")?;
+        let chunk = self.read_from_node(node).await.map_err(|error| {
             tracing::warn!(node = node.as_str(), %error, hint = error.hint, "failed to read store; aborting backup");
             error.context(format!("failed to back up node {node:?}"))
         })?;
-        let bytes_of = |nodes: usize| self.nodes.iter().take(nodes).map(|(_, bytes)| bytes).sum::<u64>();
-        let total_bytes = bytes_of(usize::MAX);
-        let read_bytes = bytes_of(self.present) + chunk.read_bytes;
+        let bytes_of_first = |nodes: usize| self.nodes.iter().take(nodes).map(|(_, bytes)| bytes).sum::<u64>();
+        let total_bytes = bytes_of_first(usize::MAX);
+        let read_bytes = bytes_of_first(self.node_index) + chunk.read_bytes;
         self.skipped += chunk.skipped;
         self.offset += chunk.data.0.len() as u64;
         if chunk.is_last {
-            self.present += 1;
+            self.node_index += 1;
             self.offset = 0;
         }
-        let is_last = self.present == self.nodes.len();
+        let is_last = self.node_index == self.nodes.len();
         Ok(Chunk { data: chunk.data, is_last, read_bytes, total_bytes, skipped: self.skipped })
     }
 
+    /// Takes an image on each available node, and fills in `nodes` and `missing`. In a cluster, each store then stays
+    /// paused until [`Self::resume`] is called or its pause times out.
     async fn take_images(&mut self) -> Result<(), CommandError> {
         // This excludes nodes with a hung disk before any store has to pause for them.
         let synced = call_all_nodes(&self.parts, self.call(BackupStep::Sync)).await.by_node;
@@ -136,21 +149,25 @@ impl BackupDownload {
     /// image is taken.
     async fn resume(&self) -> bool {
         let Replies { by_node, .. } = call_all_nodes(&self.parts, self.call(BackupStep::Resume)).await;
-        let has_paused =
+        // A store whose pause has already timed out replies with `Late`.
+        let stayed_paused =
             |name: &String| by_node.iter().any(|(node, reply)| node == name && matches!(reply, Ok(PartReply::Done)));
-        self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| has_paused(name))
+        self.nodes.len() == 1 || self.nodes.iter().all(|(name, _)| stayed_paused(name))
     }
 
-    async fn read_at(&self, node: &str) -> Result<Chunk, Diagnostic> {
+    /// Reads the chunk at `self.offset` in the current part, which belongs to `node`.
+    async fn read_from_node(&self, node: &str) -> Result<Chunk, Diagnostic> {
+        // A complete backup of a single node is an ordinary dump, without a part header.
         let is_alone = self.nodes.len() == 1 && self.missing.is_empty();
         let header = (!is_alone).then(|| PartHeader {
             backup: self.backup.clone(),
             node: node.to_owned(),
-            number: self.present + 1,
+            number: self.node_index + 1,
             of: self.nodes.len(),
             missing: self.missing.clone(),
         });
-        let is_first_chunk = self.present == 0 && self.offset == 0;
+        // The configuration belongs in the header of the local node's part, which comes first.
+        let is_first_chunk = self.node_index == 0 && self.offset == 0;
         let configuration = self.configuration.as_ref().filter(|_| is_first_chunk).cloned().map(Box::new);
         let call =
             self.call(BackupStep::Read { offset: self.offset, with_secrets: self.with_secrets, header, configuration });

@@ -1,6 +1,13 @@
 //! The messages of one priority, in ascending position order. An entry holds either one in-memory message or a
 //! [span](StoredSpan) of stored ones. Removing an entry leaves a gap. Gaps are cleaned up when they reach the front, or
 //! when there are too many.
+//!
+//! A *position* is a message's sequence number in the whole queue, so a list lacks the positions of other priorities.
+//! An *index* is an entry's place in the list. An entry's *bounds* run from its first position to its last, and may
+//! include positions that it doesn't hold. *Hot* messages are in memory, and *cold* ones are only in the store.
+//!
+//! This module splits spans. The reverse, merging adjacent stored entries, is called *folding* and is done by
+//! `Messages::fold`, which also maintains the `folded` and `heap_bytes` fields.
 
 use std::collections::VecDeque;
 
@@ -9,7 +16,7 @@ use primer_sets::Bitmap;
 use super::{ItemOrStub, QueueItem};
 use crate::backlog::StoredSpan;
 
-/// Number of gaps tolerated in a list, in addition to one per message.
+/// Number of gaps tolerated in a list, in addition to one per live entry.
 pub(super) const GAPS_MAX: usize = 64;
 
 /// Where a message is held.
@@ -17,23 +24,25 @@ pub(super) const GAPS_MAX: usize = 64;
 pub(super) enum MessageSlot<T> {
     /// In memory.
     Hot(T),
-    /// In the store; see [`Stub`].
+    /// Only in the store. `reference` is a lower bound on the first message's location there, and `slack` is how far
+    /// past its bound each message may be. See [`StoredSpan`].
     Stored { reference: u64, slack: u32 },
-    /// Removed from the queue.
+    /// Removed from the queue, so the entry is a gap.
     Gone,
 }
 
 /// Messages at nearby positions in a list. Only stored messages share an entry.
 #[derive(Debug)]
 pub(super) struct PriorityEntry<T> {
-    /// A gap keeps only its first position.
+    /// The messages' positions. A gap keeps only its first position, so that the list can still be searched.
     pub(super) positions: Bitmap,
     /// Latest expiry time of any of the messages.
     pub(super) expires_at_ms: u64,
-    /// One bit for each group that has not finished the messages.
+    /// One bit for each consumer group that has not finished the messages, indexed by the group's slot.
     pub(super) wanted: u64,
+    /// Total bytes charged for the messages.
     pub(super) cost: u32,
-    /// Length in the store, in bytes.
+    /// Total length in the store, in bytes.
     pub(super) len: u32,
     pub(super) place: MessageSlot<T>,
 }
@@ -68,7 +77,8 @@ impl<T> PriorityEntry<T> {
         Some(StoredSpan { positions: self.positions.clone(), reference, slack, len, cost, expires_at_ms })
     }
 
-    /// Splits stored messages into those at `positions` and the rest.
+    /// Splits stored messages into those at `positions` and the rest. Each side is `None` if it is empty, and `cost`
+    /// and `len` are divided by message count. Panics if the entry is hot or a gap.
     pub(super) fn partition(&self, positions: &Bitmap) -> (Option<Self>, Option<Self>) {
         let (selected, rest) = self.cold_span().expect("only stored messages share an entry").partition(positions);
         let entry = |span| Self::stored(span, self.wanted);
@@ -77,6 +87,7 @@ impl<T> PriorityEntry<T> {
 }
 
 impl<T: QueueItem> PriorityEntry<T> {
+    /// Creates an entry for an in-memory message. The caller sets `wanted`.
     pub(super) fn hot(position: u64, item: T) -> Self {
         let expires_at_ms = item.expires_at_ms();
         let cost = u32::try_from(item.cost()).unwrap_or(u32::MAX);
@@ -84,7 +95,8 @@ impl<T: QueueItem> PriorityEntry<T> {
         Self { positions, expires_at_ms, wanted: 0, cost, len: 0, place: MessageSlot::Hot(item) }
     }
 
-    /// Returns the message at one of the entry's positions, or `None` for a gap.
+    /// Returns the message at one of the entry's positions: a clone if it is in memory, otherwise a stub that locates
+    /// it in the store. Returns `None` for a gap.
     pub(super) fn left(&self, position: u64) -> Option<ItemOrStub<T>> {
         match &self.place {
             MessageSlot::Hot(item) => Some(ItemOrStub::Item(item.clone())),
@@ -98,12 +110,13 @@ impl<T: QueueItem> PriorityEntry<T> {
 pub(super) struct PriorityList<T> {
     pub(super) priority: u8,
     pub(super) entries: VecDeque<PriorityEntry<T>>,
+    /// Number of entries that are gaps.
     pub(super) gaps: usize,
     /// Number of messages in memory.
     pub(super) hot: usize,
-    /// Lowest number of stored entries since they were last merged.
+    /// Lowest number of stored entries since the last fold. Growth beyond this number triggers the next fold.
     pub(super) folded: usize,
-    /// Memory used by the entries' bitmaps when they were last merged.
+    /// Memory used by the entries' bitmaps at the last fold.
     pub(super) heap_bytes: usize,
 }
 
@@ -123,7 +136,8 @@ impl<T> PriorityList<T> {
         }
     }
 
-    /// Adds an entry whose positions may interleave with those of other entries.
+    /// Adds an entry whose positions may interleave with those of other entries. Spans are split so that bounds never
+    /// overlap. For example, inserting {2, 6} into a list with {1, 4} results in {1}, {2}, {4} and {6}.
     #[cold]
     pub(super) fn insert_interleaved(&mut self, entry: PriorityEntry<T>) {
         let mut rest = Some(entry);
@@ -131,16 +145,19 @@ impl<T> PriorityList<T> {
             let first = entry.position();
             let index = self.index(first);
             match self.entries.get(index).map(|next| (next.position(), next.is_gone())) {
+                // The new entry starts within an existing span. Split that span and try again.
                 Some((next, _)) if next < first => {
                     self.split(index, [first]);
                     rest = Some(entry);
                 }
+                // A gap occupies the new entry's first position. Remove it and try again.
                 Some((next, is_gone)) if next == first => {
                     assert!(is_gone, "two messages at the same position");
                     self.entries.remove(index);
                     self.gaps -= 1;
                     rest = Some(entry);
                 }
+                // An existing entry starts within the new one. Insert the part before it, and continue with the rest.
                 Some((next, _)) if next < entry.positions.end() => {
                     let (before, after) = entry.partition(&(0..next).into());
                     before.into_iter().for_each(|before| self.entries.insert(index, before));
@@ -151,13 +168,14 @@ impl<T> PriorityList<T> {
         }
     }
 
-    /// Splits the span at `index` so that no entry crosses any of the positions in `at`, which must be ascending.
-    pub(super) fn split(&mut self, index: usize, at: impl IntoIterator<Item = u64>) {
+    /// Splits the span at `index` just before each position in `boundaries`, which must be ascending. Does nothing if
+    /// the entry is hot or a gap.
+    pub(super) fn split(&mut self, index: usize, boundaries: impl IntoIterator<Item = u64>) {
         let Some((entry, mut rest)) = self.at(index).and_then(|entry| Some((entry, entry.cold_span()?))) else {
             return;
         };
         let mut parts = Vec::new();
-        for position in at {
+        for position in boundaries {
             let (before, Some(after)) = rest.split_at(position) else { break };
             parts.extend(before);
             rest = after;
@@ -182,7 +200,8 @@ impl<T> PriorityList<T> {
     /// Returns the index of the entry whose bounds include `position`, or of the next entry if there is none.
     pub(super) fn index(&self, position: u64) -> usize {
         let Some(front) = self.first() else { return 0 };
-        // The index equals the distance from the front position, or is lower if some positions in between are missing.
+        // Fast path: with one entry per position, the index is the distance from the front. Spans and missing positions
+        // make it lower, which requires a binary search.
         let guess = usize::try_from(position.saturating_sub(front)).unwrap_or(usize::MAX);
         match self.entries.get(guess) {
             Some(entry) if entry.position() == position => guess,
@@ -195,6 +214,7 @@ impl<T> PriorityList<T> {
         self.entries.get(index)
     }
 
+    /// Returns the entry that holds `position`, which may be a gap.
     pub(super) fn get(&self, position: u64) -> Option<&PriorityEntry<T>> {
         self.at(self.index(position)).filter(|entry| entry.positions.contains(position))
     }
@@ -224,7 +244,8 @@ impl<T> PriorityList<T> {
         Some(taken)
     }
 
-    /// Removes and returns the entry's stored messages at `positions`, whose total cost is `cost`.
+    /// Removes and returns the entry's stored messages at `positions`. `cost` is the caller's estimate of their total
+    /// cost, which replaces the division by message count. It is ignored if the whole entry is removed.
     pub(super) fn take_part(&mut self, index: usize, positions: &Bitmap, cost: u32) -> Option<PriorityEntry<T>> {
         let entry = self.entries.get_mut(index)?;
         let (taken, Some(rest)) = entry.partition(positions) else { return self.take(index) };
@@ -247,6 +268,7 @@ impl<T> PriorityList<T> {
 
     /// Returns the estimated memory used by the bitmaps.
     pub(super) fn bitmap_memory(&self) -> usize {
+        // `heap_bytes` is only measured during a fold, so cap it at what the remaining folded entries could use.
         self.heap_bytes.min(self.folded * (Bitmap::WIDTH_MAX / 8) as usize)
     }
 

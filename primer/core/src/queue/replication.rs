@@ -1,4 +1,7 @@
 //! Changes that a queue receives from its other replicas.
+//!
+//! The leader dispatches messages to consumers and trims the queue. Followers keep copies and do neither (see
+//! [`ReplicaRole`]). The high watermarks are the queue's limits, `messages_max` and `bytes_max`.
 
 use primer_sets::{Bitmap, RangeSet};
 
@@ -11,8 +14,8 @@ pub struct ReplicationView<'q, T> {
 }
 
 impl<T: QueueItem> ReplicationView<'_, T> {
-    /// Appends a message that another node has already accepted, ignoring watermarks and duplicates. `id` includes the
-    /// time left in its deduplication window, in milliseconds.
+    /// Appends a message that another node has already accepted, ignoring watermarks and duplicates. `id` is the
+    /// message's deduplication ID and the time left in its deduplication window, in milliseconds.
     #[inline]
     pub fn push_accepted(
         &mut self,
@@ -46,7 +49,7 @@ impl<T: QueueItem> ReplicationView<'_, T> {
         let is_above = self.queue.tracker.messages.len > self.queue.terms.messages_max
             || self.queue.bytes() > self.queue.terms.bytes_max;
         if is_above && self.queue.role != ReplicaRole::Follower {
-            self.queue.make_room(overflow, now_ms, 0);
+            self.queue.make_room(overflow, now_ms, 0); // no bytes are needed for a new message
         }
     }
 
@@ -56,8 +59,8 @@ impl<T: QueueItem> ReplicationView<'_, T> {
         self.queue.occupancy_at_leader = occupancy.map(Box::new);
     }
 
-    /// Removes messages that other replicas will keep, without changing any counters. Their IDs are forgotten, because
-    /// a copy that comes back would otherwise look like a duplicate of a finished message.
+    /// Removes messages that other replicas will keep, without changing any counters. Their deduplication IDs are
+    /// forgotten, because a copy that comes back would otherwise look like a duplicate of a finished message.
     pub fn hand_off(&mut self, positions: &RangeSet) {
         let counts = self.queue.tracker.counts;
         positions.bitmaps().for_each(|positions| self.queue.tracker.end_all(&positions, EndReason::Removed));
@@ -65,11 +68,13 @@ impl<T: QueueItem> ReplicationView<'_, T> {
         self.queue.dedupe.iter_mut().for_each(|dedupe| dedupe.forget_messages(|position| positions.contains(position)));
     }
 
-    /// Settles messages that were handled on another node, for one group or for all. Existing leases remain until they
-    /// end.
+    /// Acknowledges messages that were handled on another node, for one consumer group, or for all if `group` is
+    /// `None`. A message is removed once no group needs it. Existing leases remain until they end.
     pub fn settle(&mut self, group: Option<GroupId>, positions: &Bitmap) {
         match group {
             Some(group) => {
+                // A key-ordered group may have set these messages aside until their keys are free. It uses this count
+                // to decide when to purge stale positions.
                 if let Some(keys) = self.queue.tracker.groups.keys_mut(usize::from(group.0)) {
                     keys.record_removed(positions.len() as usize);
                 }
@@ -90,6 +95,7 @@ impl<T: QueueItem> ReplicationView<'_, T> {
 
     /// Removes the messages that no group needs. Does nothing if there are no groups.
     pub fn drop_finished(&mut self) {
+        // A queue without groups keeps its messages for a future group.
         if self.queue.tracker.groups.mask() != 0 {
             self.queue.tracker.drop_unwanted();
         }

@@ -1,4 +1,6 @@
 //! Keyed tables on a failing disk, after a crash, and across nodes.
+//!
+//! Changes to a keyed table stay in memory until its owner saves them, and stay on one node unless the table is shared.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -38,14 +40,15 @@ impl Process {
     /// Saves all changes. Returns false if a commit fails.
     async fn save(&self) -> bool {
         loop {
-            let mut step = self.node.transaction();
+            let mut transaction = self.node.transaction();
             let mut saving = PendingSave::default();
-            let is_all = saving.add(&self.table, [], &mut step.joint().draft);
-            if step.commit().await.is_err() {
+            // A draft has a size limit, so saving all changes may take several commits.
+            let is_complete = saving.add(&self.table, [], &mut transaction.joint().draft);
+            if transaction.commit().await.is_err() {
                 return false;
             }
             saving.durable();
-            if is_all {
+            if is_complete {
                 return true;
             }
         }
@@ -63,10 +66,11 @@ impl Process {
 
     /// Returns the rows that would be restored if the process were killed now.
     async fn stored(&self) -> Rows {
-        Self::on(SimDisk::of(self.disk.snapshot())).await.end().await
+        Self::on(SimDisk::of(self.disk.snapshot())).await.stop().await
     }
 
-    fn fail(&self, what: What, times: u64) {
+    /// Makes the next `times` disk operations of one kind fail.
+    fn fail_disk(&self, what: What, times: u64) {
         self.disk.set_fault(Some(Fault { what, after: 0, times, error: Error::Eio }));
     }
 
@@ -77,11 +81,13 @@ impl Process {
         rows
     }
 
-    async fn end(&self) -> Rows {
+    /// Shuts the node down without saving the table, and returns the rows in memory.
+    async fn stop(&self) -> Rows {
         self.node.shutdown(Duration::ZERO).await;
         self.rows()
     }
 
+    /// Replicates the table to the cluster, with an observer that ignores the changes.
     fn share(&self) {
         self.table.share(|_, _, _| {});
     }
@@ -104,7 +110,7 @@ async fn saved_rows_and_deletions_survive_restart() {
     assert!(first.save().await);
     assert_eq!((first.table.deletions(), first.table.has_unsaved()), (0, false));
     first.set("unsaved", "4");
-    first.end().await;
+    first.stop().await;
     let second = Process::on(first.disk).await;
     assert_eq!(second.rows(), rows(&[("a", "3"), ("empty", ""), ("long", &long)]));
     second.table.set("long", None);
@@ -121,6 +127,7 @@ async fn save_is_atomic_at_every_crash_point() {
     for sync in [StoreSync::Background, StoreSync::Batch, StoreSync::Each] {
         let process = Process::with(SimDisk::new().record(), sync).await;
         let mut random = Random::new(seed(1));
+        // `states[n]` holds the rows after round `n`.
         let mut states = vec![Rows::new()];
         for round in 1..=5 {
             for _ in 0..6 {
@@ -128,15 +135,18 @@ async fn save_is_atomic_at_every_crash_point() {
                 process.table.set(&random.below(8).to_string(), value);
             }
             states.push(process.rows());
+            // These markers in the disk's log tell the crash simulator which rounds had started and finished saving.
             process.disk.say(Op::Submitted(round.into()));
             assert!(process.save().await);
             process.disk.say(Op::Durable(round.into()));
         }
+        // Crash after each disk operation. The restored rows must be those of one round, no older than the last durable
+        // one.
         let mut crashes = CrashSimulator::default();
         for (at, op) in process.disk.log().iter().enumerate() {
             crashes.pass(op);
             if crashes.submitted > 0 {
-                let found = Process::on(SimDisk::of(crashes.cut(random.next_u64()))).await.end().await;
+                let found = Process::on(SimDisk::of(crashes.cut(random.next_u64()))).await.stop().await;
                 assert!(states[crashes.durable..=crashes.submitted].contains(&found), "{sync:?}, operation {at}");
             }
         }
@@ -154,7 +164,7 @@ async fn failed_save_keeps_old_rows_and_can_be_retried() {
         process.set("a", "old");
         process.set("b", "old");
         assert!(process.save().await);
-        process.fail(what, u64::MAX);
+        process.fail_disk(what, u64::MAX);
         for key in ["a", "b", "c"] {
             process.set(key, "new");
         }
@@ -173,7 +183,7 @@ async fn failed_save_keeps_old_rows_and_can_be_retried() {
 #[tokio::test]
 async fn table_is_created_on_retry_after_first_commit_fails() {
     let process = Process::on(SimDisk::new()).await;
-    process.fail(What::Any, u64::MAX);
+    process.fail_disk(What::Any, u64::MAX);
     process.set("a", "1");
     assert!(!process.save().await);
     process.disk.set_fault(None);
@@ -191,12 +201,12 @@ async fn abandoned_save_does_not_resurrect_deleted_rows() {
         for key in ["a", "b", "c"] {
             process.set(key, "new");
         }
-        let mut step = process.node.transaction();
+        let mut transaction = process.node.transaction();
         let mut saving = PendingSave::default();
-        assert!(saving.add(&process.table, [], &mut step.joint().draft));
+        assert!(saving.add(&process.table, [], &mut transaction.joint().draft));
         drop(saving);
         if is_submitted {
-            step.commit().await.unwrap();
+            transaction.commit().await.unwrap();
         }
         process.table.set("a", None);
         process.table.set("b", None);
@@ -220,6 +230,7 @@ async fn repeated_rewrites_stay_within_disk_budget() {
     let process = Process::on(SimDisk::new()).await;
     let mut random = Random::new(seed(2));
     let store = process.node.backend().storage().unwrap().store();
+    // Each round writes about 360,000 bytes: 90 rows of about 4,000 bytes.
     for round in 0..2 * BUDGET_BYTES_MIN / 360_000 {
         process.set(&format!("fixed {round}"), "stays");
         for key in (0..100).filter(|_| random.below(10) > 0) {
@@ -257,15 +268,18 @@ async fn two_nodes_converge() {
         }
     });
     two.table.set("of 1", None);
+    // 500 numbered rows, plus "of 2" and "both".
     until("the nodes agree", || one.table.len() == 502 && two.table.len() == 502 && one.rows() == two.rows()).await;
     assert_eq!(two.node.backend().keyed_table("local").len(), 1);
     assert!(one.save().await);
-    assert_eq!(one.stored().await, two.end().await);
-    one.end().await;
+    assert_eq!(one.stored().await, two.stop().await);
+    one.stop().await;
 }
 
-/// The deletion must also survive a restart of its node. A node that connects before sharing the table receives a
-/// deletion for a key that its cluster doesn't know.
+/// Node 1 deletes a row while node 2 is offline, and then restarts. When node 2 returns, it must delete its saved copy.
+///
+/// With `shares_late`, node 2 connects before it shares the table. The deletion then arrives before its cluster layer
+/// knows the key, so the table isn't notified and must find the deletion when it is shared.
 #[tokio::test(flavor = "multi_thread")]
 async fn offline_node_does_not_resurrect_deleted_row() {
     async fn start(listeners: &Listeners, id: u64, disk: SimDisk) -> Process {
@@ -282,18 +296,18 @@ async fn offline_node_does_not_resurrect_deleted_row() {
         one.set("deleted", "1");
         until("the row is at both nodes", || two.table.len() == 1).await;
         assert!(two.save().await);
-        two.end().await;
+        two.stop().await;
         one.table.set("deleted", None);
         one.set("later", "2");
         assert!(one.save().await);
-        one.end().await;
+        one.stop().await;
         let one = start(&listeners, 1, one.disk).await;
         one.share();
         let two = start(&listeners, 2, two.disk).await;
         if !shares_late {
             two.share();
         }
-        whole(two.node.cluster().unwrap(), 2).await;
+        whole(two.node.cluster().unwrap(), 2).await; // wait until both nodes are connected
         until("the new row arrives", || two.table.get("later", |_| Some(())).is_some()).await;
         if shares_late {
             two.share();
@@ -301,7 +315,7 @@ async fn offline_node_does_not_resurrect_deleted_row() {
         until("the deletion arrives", || two.table.len() == 1).await;
         assert!(two.save().await);
         assert_eq!(two.stored().await, rows(&[("later", "2")]));
-        assert_eq!(one.end().await, two.end().await);
+        assert_eq!(one.stop().await, two.stop().await);
     }
 }
 
@@ -313,13 +327,13 @@ async fn definition_changed_before_join_is_kept() {
     let first = Process::on(SimDisk::new()).await;
     join(&first.node, &listeners, 1);
     first.node.create_queue("jobs", definition(3)).unwrap();
-    first.end().await;
+    first.stop().await;
 
     let second = Process::on(first.disk).await;
     second.node.queue("jobs").unwrap().redefine(definition(7)).unwrap();
     join(&second.node, &listeners, 1);
     assert_eq!(*second.node.queue("jobs").unwrap().definition(), definition(7));
-    second.end().await;
+    second.stop().await;
 }
 
 /// A queue's saved deletion must not remove a later queue with the same name.
@@ -331,11 +345,11 @@ async fn queue_recreated_before_join_is_kept() {
     join(&first.node, &listeners, 1);
     first.node.create_queue("jobs", definition.clone()).unwrap();
     first.node.delete_queue("jobs").unwrap();
-    first.end().await;
+    first.stop().await;
 
     let second = Process::on(first.disk).await;
     second.node.create_queue("jobs", definition.clone()).unwrap();
     join(&second.node, &listeners, 1);
     assert_eq!(*second.node.find_queue("jobs").unwrap().definition(), definition);
-    second.end().await;
+    second.stop().await;
 }

@@ -1,4 +1,7 @@
 //! Client socket I/O and connection failure handling.
+//!
+//! Throughout, `at` is a client's index in `Worker::slots`, which is also its poll token. `Worker::mark` schedules a
+//! flush if the client has output. Events are edge-triggered, so unread data causes no further event.
 
 use std::io::{self, Read, Write};
 
@@ -14,19 +17,26 @@ use crate::{
 /// A client with its socket.
 pub(super) struct ClientSlot {
     pub(super) client: Client,
+    /// `None` before the client connects, and after it fails.
     pub(super) stream: Option<Stream>,
     /// Start of an incomplete packet.
     pub(super) pending: Vec<u8>,
+    /// Number of bytes at the start of `client.out` that have already been written.
     pub(super) written: usize,
+    /// True while writes must wait for a writable event, because the socket is full or not connected yet.
     pub(super) is_blocked: bool,
+    /// True if the client is in `Worker::dirty`, waiting to be flushed.
     pub(super) is_dirty: bool,
-    /// True if the socket may have more data.
+    /// True if the client is in `Worker::more`, to be read again because its socket may have more data.
     pub(super) has_more: bool,
     /// True once the peer has closed the connection. The close follows the last data and triggers no further event.
     pub(super) is_closing: bool,
+    /// True from opening the socket until the client is ready or fails. Such clients count toward `Worker::connecting`.
     pub(super) is_connecting: bool,
+    /// True once the client has been reported as ready, which means connected and subscribed.
     pub(super) counted_ready: bool,
     pub(super) failed: bool,
+    /// Time of the last write, which determines when a keep-alive ping is due.
     pub(super) written_at_ns: u64,
 }
 
@@ -75,14 +85,15 @@ impl Worker {
         for _ in 0..READS_PER_EVENT_MAX {
             let slot = &mut self.slots[at];
             let Some(stream) = &mut slot.stream else { return };
+            // All of the worker's clients share `scratch`. Copy the incomplete packet to its start and read after it.
             let carried = slot.pending.len();
-            let room = READ_BYTES.max(carried); // doubles each time, so a large packet is copied only a few times
-            if self.scratch.len() < carried + room {
-                self.scratch.resize(carried + room, 0);
+            let read_len = READ_BYTES.max(carried); // doubles each time, so a large packet is copied only a few times
+            if self.scratch.len() < carried + read_len {
+                self.scratch.resize(carried + read_len, 0);
             }
             self.scratch[..carried].copy_from_slice(&slot.pending);
             slot.pending.clear();
-            let n = match stream.read(&mut self.scratch[carried..carried + room]) {
+            let n = match stream.read(&mut self.scratch[carried..carried + read_len]) {
                 Ok(0) if slot.client.is_connected() => return self.fail(at, "the broker closed the connection"),
                 Ok(0) => return self.fail(at, "the broker closed the connection before sending CONNACK"),
                 Ok(n) => n,
@@ -99,16 +110,18 @@ impl Worker {
                 Err(why) => return self.fail(at, &why),
             }
             self.after_read(at, now_ns);
-            if n < room && !self.slots[at].is_closing {
+            if n < read_len && !self.slots[at].is_closing {
                 return;
             }
         }
+        // The read limit was reached. Continue in the next round, so that other clients get a turn.
         if !self.slots[at].has_more {
             self.slots[at].has_more = true;
             self.more.push(at);
         }
     }
 
+    /// Writes the client's output until it is all sent or the socket would block.
     pub(super) fn flush(&mut self, at: usize, now_ns: u64) {
         let slot = &mut self.slots[at];
         let Some(stream) = &mut slot.stream else { return };
@@ -131,6 +144,7 @@ impl Worker {
             }
             slot.written_at_ns = now_ns;
         }
+        // Discard the written bytes, or the buffer would keep growing if the socket never catches up.
         if slot.is_blocked && slot.written > READ_BYTES {
             slot.client.out.drain(..std::mem::take(&mut slot.written));
         }
@@ -143,7 +157,8 @@ impl Worker {
         }
     }
 
-    pub(super) fn fail_io(&mut self, at: usize, doing: &str, error: &io::Error) {
+    /// Like [`Self::fail`], for an I/O error. `action` completes the message "failed to ... ADDRESS".
+    pub(super) fn fail_io(&mut self, at: usize, action: &str, error: &io::Error) {
         let hint = match error.kind() {
             io::ErrorKind::AddrNotAvailable => " (hint: out of local ports; each address has about 28,000)",
             _ if error.raw_os_error() == Some(rustix::io::Errno::MFILE.raw_os_error()) => {
@@ -151,10 +166,11 @@ impl Worker {
             }
             _ => "",
         };
-        let doing = if self.slots[at].client.is_connected() { doing } else { "connect to" };
-        self.fail(at, &format!("failed to {doing} {}: {error}{hint}", self.address_for(at)));
+        let action = if self.slots[at].client.is_connected() { action } else { "connect to" };
+        self.fail(at, &format!("failed to {action} {}: {error}{hint}", self.address_for(at)));
     }
 
+    /// Closes the client's connection and records the failure. Does nothing if the client has already failed.
     pub(super) fn fail(&mut self, at: usize, why: &str) {
         let slot = &mut self.slots[at];
         if slot.failed {
