@@ -315,6 +315,8 @@ impl BridgeSupervisor {
         let is_pinned_elsewhere = plan.definition.node.as_ref().is_some_and(|node| node != cluster.name());
         // The files are only checked before becoming a candidate, to keep disk access out of every tick.
         let may_run = !is_pinned_elsewhere
+            // A new node would take over the remote session, and drop messages for subscribers that it doesn't know.
+            && !self.bridge.broker.is_new_node()
             && !self.bridge.broker.options().cluster.node.is_witness
             && (self.candidate.is_some() || has_files());
         self.candidate.take_if(|_| !may_run);

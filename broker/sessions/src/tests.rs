@@ -352,7 +352,7 @@ fn repeated_report_does_not_reopen_gaps() {
 
 /// Regression: each search brought the run back, and the replica then pruned it again.
 #[test]
-fn message_does_not_wait_for_pruned_done_messages() {
+fn pruned_completed_messages_do_not_block_delivery() {
     let (mut replica, view) = leader(0);
     let mut report = replica.report(ReportPurpose::Progress);
     (1..1_000).for_each(|writer| report.done.insert(MessageId { writer, number: 1 }));

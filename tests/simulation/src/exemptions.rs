@@ -27,8 +27,9 @@ pub(crate) enum ExemptionReason {
     /// A lost disk may have held the only copy of something the node acknowledged. That is either its own disk, or
     /// another node's if its own was rejecting writes.
     OnlyCopy,
-    /// The same, for messages that the node accepted while its disk was hung. The acknowledgment may come much later.
-    OnlyCopyDuringHang,
+    /// The same, for messages that the node received while its disk was hung or rejecting writes. Another destination can
+    /// delay the acknowledgment until after the disk is lost.
+    OnlyCopyElsewhere,
     /// Some node's disk was lost while the cluster was under-replicated, and may have been the log's entire chain.
     OnlyReplica,
     /// The same disk is rolled back to an image, so the log has two histories. Records from the losing history are
@@ -139,9 +140,7 @@ impl Exemptions {
                     all.add(ExemptionReason::ConnectUnwritten, node, end.saturating_sub(FOLLOWER_LAG)..end);
                 }
             }
-            let is_during =
-                |other: &ScheduledFault| other != entry && other.steps.contains(&entry.downtime_steps().end);
-            if matches!(entry.fault, Fault::BootsWith(_)) && schedule.faults.iter().any(is_during) {
+            if boots_during_other_fault(schedule, entry) {
                 all.add(ExemptionReason::StampedWithWrongTime, node, entry.steps.clone());
             }
             if entry.fault == Fault::NeverReturns {
@@ -233,12 +232,10 @@ impl Exemptions {
         }
         for disk_fault in schedule.faults.iter().filter(|entry| stops_writing(entry.fault)) {
             let both = steps.start.max(disk_fault.steps.start)..steps.end.min(disk_fault.steps.end + RECOVERY);
-            let reason = if disk_fault.fault == Fault::DiskHangs {
-                ExemptionReason::OnlyCopyDuringHang
-            } else {
-                ExemptionReason::OnlyCopy
-            };
-            self.add(reason, disk_fault.node, both);
+            self.add(ExemptionReason::OnlyCopyElsewhere, disk_fault.node, both.clone());
+            if disk_fault.fault.rejects_writes() {
+                self.add(ExemptionReason::OnlyCopy, disk_fault.node, both);
+            }
         }
         if loss.fault == Fault::OldImage && has_no_witness(schedule, loss) {
             // The load is slower between its faults than around them.
@@ -352,6 +349,14 @@ fn will_in_memory(schedule: &Schedule, failing: &ScheduledFault) -> Range<u64> {
     let images = schedule.faults.iter().filter(|entry| entry.node == failing.node && entry.fault == Fault::OldImage);
     let mut ends = restarts(schedule, failing.node).map(|off| off.start).chain(images.map(|image| image.steps.start));
     if ends.any(|end| steps.contains(&end)) { steps } else { 0..0 }
+}
+
+/// Returns true if `wrong` is a wrong clock at boot, and its node boots with it while another fault is active.
+fn boots_during_other_fault(schedule: &Schedule, wrong: &ScheduledFault) -> bool {
+    let is_during_fault = |boot: u64| schedule.faults.iter().any(|other| other != wrong && other.steps.contains(&boot));
+    let mut boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
+    matches!(wrong.fault, Fault::BootsWith(_))
+        && (is_during_fault(wrong.downtime_steps().end) || boots.any(is_during_fault))
 }
 
 /// Returns the period from each boot with a wrong clock until the node could have met another node.

@@ -134,7 +134,7 @@ fn permission_sets_grant_expected_topics() {
 
 /// Regression: `init` recommended the `sensor` set, which locked out every Tasmota plug because of its will.
 #[test]
-fn firmware_sets_admit_default_topics_only() {
+fn firmware_presets_allow_only_default_topics() {
     let dir = TestDir::new();
     let broker = site(&dir);
     // The permission set and its options, the topics that the device publishes to (will topic first), and its

@@ -1,4 +1,5 @@
-//! Handles a node that has never received its cluster's accounts, and therefore admits only its operator.
+//! Handles a node that has never synced with its cluster. It knows neither the accounts nor the subscriptions, so it
+//! admits only its operator and runs no bridges. A host application's own authenticator may admit clients anyway.
 //!
 //! The wait ends when the node has the same accounts as a node that is not waiting. If all nodes are new, it ends when
 //! each has reached all its seeds, since until then a missing node might be the one that requires a login. A seed whose
@@ -58,7 +59,7 @@ pub(crate) fn serve(hub: &Arc<Hub>) {
 /// Starts waiting if the node is new to its cluster.
 pub(crate) fn start(hub: &Arc<Hub>) {
     let node = &hub.plane.node;
-    let Some(cluster) = node.cluster().filter(|_| hub.access.authenticator.guard().is_some()).cloned() else { return };
+    let Some(cluster) = node.cluster().cloned() else { return };
     if node.table(OWN_TABLE).get(HAS_ACCOUNTS).is_some() {
         return;
     }
@@ -88,6 +89,11 @@ pub(crate) fn start(hub: &Arc<Hub>) {
 
 /// Returns true while the node is rejecting all clients.
 pub(crate) fn is_waiting(plane: &Plane, access: &AccessControl) -> bool {
+    is_new(plane, access) && access.authenticator.guard().is_some()
+}
+
+/// Returns true until the node has synced with its cluster for the first time.
+pub(crate) fn is_new(plane: &Plane, access: &AccessControl) -> bool {
     access.lacks_accounts.load(Ordering::Acquire) && plane.node.cluster().is_some_and(|cluster| !cluster.has_ended())
 }
 
@@ -131,11 +137,14 @@ async fn accounts_have_arrived(hub: &Hub, cluster: &Cluster) -> bool {
     let own = accounts(plane);
     let are_all_new =
         has_met_all && replies.missing.is_empty() && others().all(|other| *other == AccountsState::MetAll);
-    are_all_new || others().any(|other| *other == own)
+    let needs_accounts = hub.access.authenticator.guard().is_some();
+    let is_source =
+        |other: &AccountsState| *other == own || !needs_accounts && matches!(other, AccountsState::Accounts(_));
+    are_all_new || others().any(is_source)
 }
 
 fn knowledge(hub: &Hub) -> AccountsState {
-    if !is_waiting(&hub.plane, &hub.access) {
+    if !is_new(&hub.plane, &hub.access) {
         return accounts(&hub.plane);
     }
     let has_met_all = hub.plane.node.cluster().is_some_and(|cluster| has_finished_search(hub, cluster));

@@ -289,8 +289,10 @@ async fn create_user(context: AccountsContext, request: CreateUser) -> Result<Ac
     let hash = hash_of(request).await?;
     context.check_user_source(&name)?;
     if context.guard.accounts().users.knows(&name) {
-        return Err(CommandError::exists(format!("user {name:?} already exists"))
-            .with_hint(format!("run `primer user passwd {name}` to change the password")));
+        return Err(CommandError::exists(format!("user {name:?} already exists")).with_hint(format!(
+            "run `primer user passwd {name}` to change the password, or `primer user update {name}` with \
+                 `--permissions` to change the permissions"
+        )));
     }
     context.check_capacity(1, rules.len())?;
     let mut entries: Vec<AccountEntry> = rules.iter().map(|rule| present(rule.key())).collect();

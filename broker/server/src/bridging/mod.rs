@@ -101,6 +101,12 @@ impl BridgeHandle {
         !crate::accounts::new_node::is_waiting(&self.0.plane, &self.0.access)
     }
 
+    /// Returns true until a node that has joined a cluster has synced with it for the first time.
+    #[must_use]
+    pub fn is_new_node(&self) -> bool {
+        crate::accounts::new_node::is_new(&self.0.plane, &self.0.access)
+    }
+
     /// Returns the catalog of users and ACL rules, or `None` if the host application supplies its own authenticator.
     #[must_use]
     pub fn account_catalog(&self) -> Option<Arc<dyn primer::frontend::definitions::Catalog>> {

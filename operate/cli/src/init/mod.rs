@@ -266,7 +266,7 @@ impl<'i> NodeSetup<'i> {
             println!(
                 "Devices can connect to {host} with their existing credentials. For TLS, they need this node's ca.crt."
             );
-            println!("No users were created, because some already exist. To add an administrator, run:");
+            println!("The existing users were kept. To add another administrator, run:");
             println!("  {sudo}primer user create NAME --permissions admin");
             return Ok(());
         };

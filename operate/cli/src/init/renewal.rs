@@ -165,7 +165,8 @@ fn renew_hint(authority: &SiteCa, path: &Path, hosts: &[String], own: &[String],
     if needs_ca {
         format!(
             "the site's CA cannot issue certificates for this network; if the old address will not return, stop the \
-             broker on one node only and run `{command} --new-ca`, then start it and copy the new ca.crt to all devices"
+             broker and run `{command} --new-ca`, then start it and copy the new ca.crt to all devices; do this on one \
+             node only, even if several show this alarm"
         )
     } else {
         format!("stop the broker and run `{command}`, then start it and check that devices have the new ca.crt")

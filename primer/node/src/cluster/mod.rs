@@ -269,7 +269,7 @@ impl Cluster {
         self.routes().subscribe(std::iter::empty())
     }
 
-    /// Returns a node's human-readable name.
+    /// Returns a node's name, or its ID if the name is unknown.
     #[must_use]
     pub fn name_of(&self, node: NodeId) -> String {
         self.0.endpoint.lock().name_of(node)

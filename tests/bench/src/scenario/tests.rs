@@ -79,7 +79,7 @@ fn each_pair_has_its_own_topic() {
 }
 
 #[test]
-fn fan_in_and_fan_out_plan_expected_clients() {
+fn fan_in_and_fan_out_plans_have_expected_clients() {
     let fan_in = stage(&load(Scenario::FanIn, 3, 1));
     assert_eq!((filters(&fan_in), topics(&fan_in).len()), (vec!["bench/000000ab/#"], 3));
     assert_eq!(expected(subscribers(&fan_in)[0]), 0..3);

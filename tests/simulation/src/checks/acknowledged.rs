@@ -43,7 +43,7 @@ pub(super) fn owed<'r>(evidence: &Evidence<'r>) -> impl Iterator<Item = &'r Sent
     let exemptions = evidence.exemptions;
     evidence.load.numbers.all().iter().filter(move |sent| {
         sent.acknowledged_at.is_some_and(|step| !exemptions.covers(ExemptionReason::OnlyCopy, sent.node, step))
-            && !exemptions.covers(ExemptionReason::OnlyCopyDuringHang, sent.node, sent.sent_at)
+            && !exemptions.covers(ExemptionReason::OnlyCopyElsewhere, sent.node, sent.sent_at)
     })
 }
 

@@ -57,8 +57,9 @@ fn brief_session_may_expire_while_client_waits_for_frozen_node() {
 #[test]
 #[ignore = "slow"]
 fn readmitted_voter_may_duplicate_records_in_flight() {
+    // The node must stay off until it is readmitted. The binary would exit when rejected, but a simulated node doesn't.
     let faults =
-        [(Fault::PowerCut, 1, 900..1300), (Fault::Forgotten, 1, 1300..1350), (Fault::Readmitted, 1, 1500..1550)];
+        [(Fault::PowerCut, 1, 900..1700), (Fault::Forgotten, 1, 1300..1350), (Fault::Readmitted, 1, 1500..1550)];
     replay(3_040_464, 2, &[Workload::Log, Workload::Bridge, Workload::Expiry], &faults);
     replay(3_040_464, 2, &[Workload::Log], &faults);
 }
@@ -516,7 +517,7 @@ fn silence_rule_waits_for_readings_after_slow_merge() {
 /// A suspended node's running time fell behind, and the merge made its own meter's timer look overdue.
 #[test]
 #[ignore = "slow"]
-fn silence_rule_ignores_running_time_jump_at_merge() {
+fn merge_with_suspended_node_causes_no_false_silence() {
     let faults = [
         (Fault::Sleep, 0, 1348..2037),
         (Fault::LargePacketsLost, 0, 1842..3109),
@@ -526,11 +527,20 @@ fn silence_rule_ignores_running_time_jump_at_merge() {
     replay_seed(1_700_012);
 }
 
+/// A node that joined during a partition ran the bridges before it knew any subscriptions, and dropped the commands.
+#[test]
+#[ignore = "slow"]
+fn new_node_runs_no_bridges_until_it_has_synced() {
+    for seed in [2_860_035, 2_860_049, 2_860_071, 2_860_471] {
+        replay_seed(seed);
+    }
+}
+
 /// Each of these seeds reaches a documented limit that the checkers must tolerate.
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
-    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017] {
+    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611] {
         replay_seed(seed);
     }
 }

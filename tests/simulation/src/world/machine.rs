@@ -49,7 +49,7 @@ pub(crate) struct Process {
     /// Time that the process has missed while asleep, or `None` if it is awake.
     slept: Option<Duration>,
     system: Rc<SimulatedSystem>,
-    /// Carries the machine's name in the broker's logs.
+    /// Tags the broker's logs with the machine's name.
     span: tracing::Span,
     _parts: Parts,
 }

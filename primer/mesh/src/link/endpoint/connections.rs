@@ -3,7 +3,7 @@
 use super::NodeFrame;
 use crate::{id::NodeId, link::frame::Frame};
 
-/// Where to open a new connection to.
+/// Destination for a new connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DialTarget {
     /// A member, reached at the addresses in its row.

@@ -205,9 +205,9 @@ impl LogLines {
     }
 }
 
-/// Returns a node's display name.
+/// Returns a node's name, or its ID if it has none.
 pub(super) fn name_of(mesh: &NodeMesh, node: NodeId) -> String {
-    member_name(mesh, node).map_or_else(|| format!("node {node}"), |name| format!("node {name} ({node})"))
+    member_name(mesh, node).unwrap_or_else(|| node.to_string())
 }
 
 fn member_name(mesh: &NodeMesh, node: NodeId) -> Option<String> {
