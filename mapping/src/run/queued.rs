@@ -27,6 +27,9 @@ const COMMIT_OUTPUT_BYTES: usize = 512 << 10;
 /// Delay before retrying a message whose outputs a queue rejected, or a whole batch whose commit failed.
 pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// Pause after returning messages as a standby, in case the queue's leader still dispatches to this node.
+const STANDBY_PAUSE: Duration = Duration::from_millis(20);
+
 /// Runs a rule until its queue is deleted or the rule is stopped.
 pub(crate) async fn run(
     shared: Arc<MappingState>,
@@ -62,6 +65,14 @@ pub(crate) async fn run(
             if backlog.is_empty() {
                 break;
             }
+        }
+        if !consumer.is_active() && !instance.is_at_most_once() {
+            // Another node has taken over, for example while a commit waited for a stalled disk. Its state would
+            // overwrite the results, and it would not see these messages again.
+            backlog.extend(std::iter::from_fn(|| consumer.try_next()));
+            release_deliveries(std::mem::take(&mut backlog));
+            tokio::time::sleep(STANDBY_PAUSE).await;
+            continue;
         }
         instance.refresh(&shared.node);
         let before = backlog.len();

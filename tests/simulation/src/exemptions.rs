@@ -337,8 +337,8 @@ fn will_in_memory(schedule: &Schedule, failing: &ScheduledFault) -> Range<u64> {
     let is_asleep = |entry: &&ScheduledFault| entry.fault == Fault::Sleep && entry.steps.contains(&failing.steps.start);
     let sleeps = schedule.faults.iter().filter(|entry| entry.affects(failing.node)).filter(is_asleep);
     let since = sleeps.map(|sleep| sleep.steps.start).fold(failing.steps.start, u64::min);
-    // The disk may fail again before the store has recovered, or the node may sleep through that time.
-    let delays = |entry: &&ScheduledFault| entry.fault.rejects_writes() || entry.fault == Fault::Sleep;
+    // The disk may fail again or hang before the store has recovered, or the node may sleep through that time.
+    let delays = |entry: &&ScheduledFault| stops_writing(entry.fault) || entry.fault == Fault::Sleep;
     let mut steps = since..failing.steps.end + RECOVERY;
     for next in schedule.faults.iter().filter(|entry| entry.node == failing.node).filter(delays) {
         if steps.contains(&next.steps.start) {

@@ -536,11 +536,20 @@ fn new_node_runs_no_bridges_until_it_has_synced() {
     }
 }
 
+/// After its disk had stalled, a node ran the rule on prefetched readings, although the other node had taken over.
+#[test]
+#[ignore = "slow"]
+fn rule_counter_survives_stalled_disk() {
+    replay_seed(870_725);
+}
+
 /// Each of these seeds reaches a documented limit that the checkers must tolerate.
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
-    for seed in [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611] {
+    for seed in
+        [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496]
+    {
         replay_seed(seed);
     }
 }
