@@ -20,9 +20,9 @@ pub(crate) mod durable;
 pub(crate) mod filters;
 mod lifetime;
 mod memory;
+mod permissions;
 pub(crate) mod replica;
 pub(crate) mod retained_lookups;
-mod rights;
 pub(crate) mod subscriptions;
 mod will_slot;
 
@@ -34,8 +34,8 @@ use primer_mqtt::{ReasonCode, session::Session};
 
 use self::{
     active::ActiveSlot, attachment::Attachment, connections::ConnectionOrder, consuming::ConsumerSet,
-    durable::DurableSession, lifetime::SessionLifetime, memory::MemoryAccount, replica::ReplicaState,
-    rights::ReadPermissions, subscriptions::SessionSubscriptions, will_slot::WillSlot,
+    durable::DurableSession, lifetime::SessionLifetime, memory::MemoryAccount, permissions::ReadPermissions,
+    replica::ReplicaState, subscriptions::SessionSubscriptions, will_slot::WillSlot,
 };
 use super::{buffers, delivery::SessionItem, feed::lease::OpenLeases, replication_state::NodeReplication};
 use crate::{

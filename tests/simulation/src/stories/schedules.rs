@@ -547,9 +547,10 @@ fn rule_counter_survives_stalled_disk() {
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
-    for seed in
-        [910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496]
-    {
+    for seed in [
+        910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496,
+        1_870_509,
+    ] {
         replay_seed(seed);
     }
 }
