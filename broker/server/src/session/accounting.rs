@@ -48,7 +48,9 @@ impl SessionState {
             wakers.push(waker);
         } else if self.active.queue.inspect().memory() + self.active.outbox.len()
             > self.memory.charged() + UNACCOUNTED_BYTES_MAX
+            || plane.budget.is_short()
         {
+            // The charge normally waits for the connection's turn, but near the limit, admission needs exact numbers.
             self.account(plane);
         }
     }
