@@ -213,16 +213,16 @@ def readme_table(runs, tables, versions):
         [comparison] = [one for one in tables[marker][1] if one.label == label]
         return {name: comparison.text(name) for name in comparison.values}
 
-    def most_durable(texts):
+    def most_durable(values):
         modes = {"mosquitto": MOSQUITTO_WITH_SQLITE, "NATS": NATS_WITH_FSYNC}
-        return {**texts, **{name: texts.get(mode, "skipped") for name, mode in modes.items()}}
+        return {**values, **{name: values.get(mode, "skipped") for name, mode in modes.items()}}
 
-    def durable_rates(texts):
-        rates = most_durable(texts)
-        return {**rates, "NATS": f"{rates['NATS']} ({texts['NATS']} without fsync)"}
+    def durable_rates(values):
+        rates = most_durable(values)
+        return {**rates, "NATS": f"{rates['NATS']} ({values['NATS']} without fsync)"}
 
-    def facts(*texts):
-        return dict(zip(("Primer", "mosquitto", "FlashMQ", "NATS"), texts, strict=True))
+    def facts(*values):
+        return dict(zip(("Primer", "mosquitto", "FlashMQ", "NATS"), values, strict=True))
 
     in_memory = cells("throughput", "pairs, QoS 1")
     on_disk = durable_rates(cells("durable", "messages per second, 1,000 in flight"))
@@ -244,7 +244,7 @@ def readme_table(runs, tables, versions):
     }
     names = list(in_memory)
     head = [name if name == "Primer" else f"{name} {versions[name].rpartition('.')[0]}" for name in names]
-    return markdown(["", *head], [[label, *(texts[name] for name in names)] for label, texts in rows.items()], "---")
+    return markdown(["", *head], [[label, *(values[name] for name in names)] for label, values in rows.items()], "---")
 
 
 def paragraph(text):
