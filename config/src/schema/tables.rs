@@ -496,7 +496,7 @@ pub(crate) struct ClusterTable {
     /// Use `under_replicated = "reject"` for session messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_reject: FiltersValue,
-    /// Use `copy_sync = "batch"` for session messages that match these topic filters.
+    /// Use `copy_sync = "batch"` for session and retained messages that match these topic filters.
     #[config(default = [])]
     pub(crate) topics_copy_sync: FiltersValue,
 }

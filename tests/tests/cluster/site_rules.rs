@@ -9,6 +9,7 @@ use std::{
 use primer_harness::{
     Client, SILENCE,
     cli::{self, against},
+    peers,
 };
 use serde_json::Value;
 
@@ -101,6 +102,36 @@ fn silence_reports_only_stopped_sensors_across_partition() {
             subscriber.expect_no_publish(SILENCE);
         }
     });
+}
+
+/// Regression: when the disk recovered, the commit that had been waiting for it overwrote the newer count.
+#[test]
+#[ignore = "needs strace"]
+fn counter_loses_nothing_while_leader_disk_hangs() {
+    let site = Site::start();
+    let script = r#"rule("r", "meters/+", |msg| {
+        let count = state.incr("readings");
+        publish(if msg.topic == "meters/last" { "total" } else { "count" }, count);
+        ok
+    });"#;
+    apply(&site.nodes, script);
+    let leader = leader_of(&site.nodes[0], "rules/r");
+    let mut subscriber = site.subscriber(1 - leader, "total");
+    let mut meter = [(site.client(1 - leader), "meters/0")];
+    let mut readings = publish_for(Duration::from_secs(1), &mut meter);
+
+    let hang = "-f -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=60s -p";
+    let mut strace = peers::command("strace");
+    let mut strace = strace.args(hang.split(' ')).arg(site.nodes[leader].pid().to_string()).spawn().expect("strace");
+    readings += publish_for(Duration::from_secs(10), &mut meter);
+    // The delayed call continues when its tracer exits.
+    strace.kill().and_then(|()| strace.wait()).expect("failed to stop strace");
+    drop(site.nodes[leader].wait_for_line("disk is no longer stalled"));
+    site.nodes.iter().for_each(await_ready);
+
+    assert_eq!(meter[0].0.publish("meters/last", "1", 1), 0);
+    let total: u64 = subscriber.recv().text().parse().expect("a number");
+    assert!(total > readings, "counted {total} of {} readings", readings + 1);
 }
 
 /// Regression: the rule processed nothing while the log's only voter was down, even though other readers continued.

@@ -29,9 +29,14 @@ fn broker(more: &[&str]) -> Broker {
 
 /// Starts a two-node cluster.
 fn pair(more: &[&str]) -> [Broker; 2] {
+    pair_with([more; 2])
+}
+
+/// Starts a two-node cluster with separate arguments for each node.
+fn pair_with(more: [&[&str]; 2]) -> [Broker; 2] {
     let addresses = [(); 2].map(|()| format!("127.0.0.1:{}", free_port()));
     let join = format!("a secret for the tests@{}", addresses.join(","));
-    let nodes = addresses.map(|address| broker(&[&["--join", &join, "--cluster-bind", &address], more].concat()));
+    let nodes = [0, 1].map(|at| broker(&[&["--join", &join, "--cluster-bind", &addresses[at]], more[at]].concat()));
     nodes.iter().for_each(|node| drop(node.wait_for_line("connected to peer")));
     nodes
 }
@@ -210,6 +215,22 @@ fn follower_syncs_subscriptions_and_qos_2_state() {
     client.send(&wire::publish(Version::V5, "unheard", b"x").qos(2, 1).build());
     client.await_ack(Ack::Pubrec, 1);
     assert!(synced_bytes(&nodes[1]) > subscribed, "the exchange");
+}
+
+/// Regression: a retained message was acknowledged while the other node had it only in memory.
+#[test]
+#[ignore = "slow"]
+fn retained_message_is_synced_on_second_node_before_ack() {
+    for (copy_sync, is_synced) in [("batch", true), ("memory", false)] {
+        // The delay keeps the second node from syncing on its own.
+        let nodes =
+            pair_with([&["--set", &format!("cluster.copy_sync={copy_sync}")], &["--set", "storage.commit_delay=10s"]]);
+        let mut publisher = Client::v5(nodes[0].addr(), "publisher");
+        let message = "x".repeat(20_000);
+        let before = synced_bytes(&nodes[1]);
+        publisher.publish_retained("state", &message, 1);
+        assert_eq!(synced_bytes(&nodes[1]) - before > 10_000, is_synced, "copy_sync = {copy_sync}");
+    }
 }
 
 /// Regression: each log batch counted as one message and waited out the commit delay on every replica. A single delay

@@ -3,7 +3,7 @@
 //! The last publish wins, whichever node it was made on. Its timestamp is stored, so a message that was replaced or
 //! deleted while a node was down doesn't reappear when that node returns. The replicated table records deletions.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use primer::frontend::cluster::{
     Cluster, Confirmation, ForwardedMessage,
@@ -91,7 +91,15 @@ pub(crate) fn retain(
         notes.refused.insert(topic.into(), (message.clone(), publication.qos));
     }
     let forwarded = ForwardedMessage { message, qos: publication.qos as u8, retain: true };
-    let confirmation = cluster.retained().put(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
+    let mut confirmation = cluster.retained().put(&forwarded, stamp).filter(|_| publication.qos != QoS::AtMostOnce);
+    // `$SYS` is never stored, and no publisher is waiting for a rule's output from QoS 0 input.
+    let is_promised = !access::is_sys(topic) && !publication.provenance.is_from_qos_0;
+    if confirmation.is_some() && is_promised && batch.options.cluster.syncs_copies(topic) {
+        // Batch the other node's syncs like the local ones, to spare its flash.
+        let store = hub.plane.storage().map(|storage| storage.store());
+        let delay = |messages| store.map_or(Duration::ZERO, |store| store.gather_time(batch.patience, messages));
+        confirmation = Some(cluster.retained().await_synced(delay));
+    }
     RetainResult { kept, has_row: true, confirmation }
 }
 

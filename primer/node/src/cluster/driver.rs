@@ -21,7 +21,7 @@ use tokio::{
 };
 use tracing::{Instrument, field::display};
 
-use super::{Cluster, ClusterState, PeerStream, host::NodeDeparture, link::LinkTask};
+use super::{Cluster, ClusterState, PeerStream, host::NodeDeparture, link::LinkTask, row_sync};
 
 /// Timeout for one connection attempt to one address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -42,12 +42,12 @@ pub(super) fn run(shared: &Arc<ClusterState>, is_numbered: impl Future<Output = 
             () = follow_wall_clock(&own) => {}
             () = close_connections(&own) => {}
         }
-        tokio::join!(run_timers(Arc::clone(&own)), accept(own));
+        tokio::join!(run_timers(Arc::clone(&own)), row_sync::run(Cluster(Arc::clone(&own))), accept(own));
     });
 }
 
 /// Spawns a task that ends when the node stops.
-fn spawn(shared: &Arc<ClusterState>, task: impl Future<Output = ()> + Send + 'static) {
+pub(super) fn spawn(shared: &Arc<ClusterState>, task: impl Future<Output = ()> + Send + 'static) {
     let shared = Arc::clone(shared);
     crate::system::spawn(async move {
         let ended = shared.ended.notified();

@@ -17,6 +17,7 @@ pub(crate) mod host;
 mod link;
 mod members;
 mod routes;
+pub(crate) mod row_sync;
 mod rows;
 pub(crate) mod saved_rows;
 mod shares;
@@ -171,6 +172,7 @@ struct ClusterState {
     /// change takes it exclusively, or the new connection's thread could overtake the old one's.
     delivering: RwLock<()>,
     callers: Mutex<calls::PendingCalls>,
+    row_sync: row_sync::RowSync,
     view: SharedView,
     /// True if any other node has subscribers. Read without the lock.
     has_routes: AtomicBool,
@@ -586,6 +588,7 @@ impl ClusterState {
             endpoint: Mutex::new(endpoint),
             delivering: RwLock::default(),
             callers: Mutex::default(),
+            row_sync: row_sync::RowSync::default(),
             view,
             has_routes: AtomicBool::new(false),
             busy_bytes: AtomicU64::new(0),

@@ -1,7 +1,7 @@
 //! Access to the replicated table, with one view for the table as a whole and one each for retained messages and
 //! sessions.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use primer_core::time::ClusterTime;
@@ -82,10 +82,28 @@ impl ClusterRows<'_> {
 
     /// Replaces or deletes the current value on all nodes.
     pub(crate) fn put_now(self, table: &str, key: &str, value: Option<&[u8]>) {
+        self.replace(table, key, value, None);
+    }
+
+    /// Returns the stamp that [`put_now`](Self::put_now) would use.
+    pub(crate) fn next_stamp(self, table: &str, key: &str) -> Stamp {
+        self.shared.endpoint.lock().mesh.rows().next_stamp(self.shared.now_ms(), &common_key(table, key))
+    }
+
+    /// Like [`put_now`](Self::put_now). If `decided_at` is set, it is an earlier [`next_stamp`](Self::next_stamp), and
+    /// the value loses to any change that another node has made since then.
+    pub(crate) fn replace(self, table: &str, key: &str, value: Option<&[u8]>, decided_at: Option<Stamp>) {
         let key = common_key(table, key);
         let value = value.map(|value| ReplicatedValue::Text(value.into()));
+        let own = self.shared.transport.node();
         self.shared.act_now(|endpoint, now_ms| {
-            let stamp = endpoint.mesh.rows().next_stamp(now_ms, &key);
+            let rows = endpoint.mesh.rows();
+            let stamp = match (decided_at, rows.row(&key)) {
+                (None, _) => rows.next_stamp(now_ms, &key),
+                // Local changes apply in the order in which they are committed.
+                (Some(decided_at), Some((_, current))) if current.is_by(own) => decided_at.after(current),
+                (Some(decided_at), _) => decided_at,
+            };
             endpoint.mesh.rows_mut().write_at(now_ms, &key, value, stamp)
         });
     }
@@ -148,6 +166,14 @@ impl ClusterRetained<'_> {
     /// publisher's acknowledgment must wait for, or `None` if there is no need to wait.
     pub fn put(self, message: &ForwardedMessage, stamp: Stamp) -> Option<Arc<Confirmation>> {
         self.shared.act_now(|endpoint, now_ms| endpoint.retain(now_ms, message, stamp))
+    }
+
+    /// Returns a confirmation that completes once the retained messages [put](Self::put) so far are on the disks of as
+    /// many other nodes as the `copies` setting requires, or of those that are available. `delay` returns how long a
+    /// given number of publishers may wait for more, so that they can share a sync.
+    #[must_use]
+    pub fn await_synced(self, delay: impl FnOnce(usize) -> Duration) -> Arc<Confirmation> {
+        self.shared.row_sync.add_waiter(delay)
     }
 
     /// Returns a stamp for a new retained message that is later than that of the topic's current message.

@@ -18,7 +18,9 @@ use super::{
 };
 use crate::{
     clock::Clock,
-    cluster::{Call, Channels, Cluster, ClusterOptions, OWN_TABLE, Peer, Replies, Transport, saved_rows::SavedRows},
+    cluster::{
+        Call, Channels, Cluster, ClusterOptions, OWN_TABLE, Peer, Replies, Transport, row_sync, saved_rows::SavedRows,
+    },
     commands::{Catalog, CommandError, Commands},
     definition::Definition,
     drops::Reason,
@@ -461,6 +463,7 @@ impl Backend<'_> {
         cluster.begin();
         task::begin_replication(&self.node.parts.queues, &cluster, redundancy);
         leader_queries::serve(self.node);
+        row_sync::serve(&self.node.parts.services);
         log::serve(&self.node.parts.log_host);
         commands::counts::serve(self.node);
         // No acknowledgement depends on the confirmation.

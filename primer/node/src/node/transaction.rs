@@ -11,7 +11,7 @@
 //! In a cluster, a transaction is atomic on its own node. If another node takes over during the commit, the
 //! acknowledged messages may be redelivered. A commit waits for its results to be replicated, but does not fail if a
 //! node dies in the meantime. If the results are under-replicated, other nodes keep the acknowledged messages for a
-//! while.
+//! while. A write to a shared table loses to any write that another node makes during the commit.
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use super::{
     publish::{self, PublishDestinations, PublishError},
 };
 use crate::{
-    cluster::Confirmation,
+    cluster::{Confirmation, Stamp},
     drops::{Reason, reason_of},
     log::appender::PreparedRecord,
     message::{
@@ -330,6 +330,10 @@ impl Transaction {
 
     async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
         let node = self.node.clone();
+        let writes = std::mem::take(&mut self.entries);
+        // Stamp the entries before waiting for the disk. If it stalls, another node takes over, and these values must
+        // not overwrite the ones that it writes in the meantime.
+        let entries = stamp_last_writes(&writes);
         let prepared = match await_sources(&node, &self.acked).await {
             Ok(()) => append(std::mem::take(&mut self.joint.records)).await,
             refused => refused,
@@ -375,16 +379,20 @@ impl Transaction {
         if node.parts.queues.replicator.is_under_replicated() {
             acked.iter().for_each(Delivery::hide_completion);
         }
-        let entries: BTreeMap<_, _> =
-            self.entries.iter().map(|(table, key, value)| ((table.name(), key), (table, value))).collect();
-        for ((_, key), (table, value)) in entries {
+        for ((table, key, value), stamp) in entries {
             table.take_in(key, value.as_deref());
-            table.share(key, value.as_deref());
+            table.share(key, value.as_deref(), stamp);
         }
         Delivery::ack_all(acked);
         node.parts.services.drops.add(Reason::RejectedByConsumer, self.ended);
         Ok(())
     }
+}
+
+/// Returns the last write to each entry, with its stamp if the table is shared with a cluster.
+fn stamp_last_writes(writes: &[TableWrite]) -> Vec<(&TableWrite, Option<Stamp>)> {
+    let last: BTreeMap<_, _> = writes.iter().map(|write @ (table, key, _)| ((table.name(), key), write)).collect();
+    last.into_values().map(|write @ (table, key, _)| (write, table.next_stamp(key))).collect()
 }
 
 /// Releases the messages that the store failed to write, so that their queues drop them. A transaction that includes

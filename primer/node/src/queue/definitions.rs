@@ -174,7 +174,7 @@ pub(crate) fn apply_cluster_deletion(queues: &Arc<Queues>, name: &str) {
 /// Propagates a local definition change or deletion to all nodes.
 fn write_definition(queues: &Arc<Queues>, name: &str, value: Option<&[u8]>) {
     if let Some(cluster) = queues.services.cluster() {
-        queues.tables.open_shared(QUEUE_DEFINITIONS).share(name, value);
+        queues.tables.open_shared(QUEUE_DEFINITIONS).share(name, value, None);
         // Another node's change may have arrived since this node made its own.
         follow_definition(queues, cluster, name);
     } else if let Some(table) = queues.tables.find_shared(QUEUE_DEFINITIONS)

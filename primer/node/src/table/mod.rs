@@ -411,10 +411,16 @@ impl Table {
         self.shared.content.lock().foreign_changes
     }
 
-    /// Propagates a local change to a shared table to the other nodes.
-    pub(crate) fn share(&self, key: &str, value: Option<&[u8]>) {
+    /// Returns the stamp for a change made now, or `None` if the table is not shared with a cluster.
+    pub(crate) fn next_stamp(&self, key: &str) -> Option<Stamp> {
+        Some(self.cluster()?.rows().next_stamp(TABLES, &self.row_key(key)))
+    }
+
+    /// Propagates a local change to a shared table to the other nodes. If the change was decided earlier, `decided_at`
+    /// is its [stamp](Self::next_stamp), and other nodes' later changes win.
+    pub(crate) fn share(&self, key: &str, value: Option<&[u8]>, decided_at: Option<Stamp>) {
         if let Some(cluster) = self.cluster() {
-            cluster.rows().put_now(TABLES, &self.row_key(key), value);
+            cluster.rows().replace(TABLES, &self.row_key(key), value, decided_at);
             self.apply_cluster_row(key);
         }
     }

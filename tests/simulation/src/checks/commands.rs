@@ -1,7 +1,7 @@
 //! The last command that a valve receives from a remote is the newest one, and the valve can recognize commands that
 //! arrive late. A valve with a persistent session receives every command.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use super::{Evidence, Verdict};
 use crate::{
@@ -17,11 +17,13 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
         commands.valves.iter().filter(|valve| valve.kind == Kind::Clean || !valve.nodes.iter().any(lost_correction))
     {
         for (topic, received) in &valve.received {
-            let newest = received.iter().max_by_key(|command| (command.number, Reverse(command.step)));
+            let newest = received.iter().max_by_key(|command| command.number);
             let Some((newest, last)) = newest.zip(received.last()) else { continue };
-            // The surviving disks have no record of a command that only the lost one stored.
-            let is_forgotten = valve.kind != Kind::Clean
-                && evidence.exemptions.covers(ExemptionReason::DiskLost, newest.node, newest.step);
+            // The surviving disks have no record of what a node stored or delivered just before its disk was lost.
+            let is_unrecorded =
+                |command: &Received| evidence.exemptions.covers(ExemptionReason::DiskLost, command.node, command.step);
+            let mut deciding = received.iter().filter(|command| command.number == newest.number).chain([last]);
+            let is_forgotten = valve.kind != Kind::Clean && deciding.any(is_unrecorded);
             if is_ordered && !is_forgotten && last.number != newest.number {
                 return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
             }

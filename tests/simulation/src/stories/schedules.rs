@@ -543,13 +543,27 @@ fn rule_counter_survives_stalled_disk() {
     replay_seed(870_725);
 }
 
+/// A commit that had waited for a stalled disk overwrote the state that the other node had written since.
+#[test]
+#[ignore = "slow"]
+fn stalled_commit_does_not_overwrite_newer_rule_state() {
+    replay_seed(880_297);
+}
+
+/// A retained message was acknowledged while the other node had it only in memory.
+#[test]
+#[ignore = "slow"]
+fn retained_message_survives_power_loss_and_lost_disk() {
+    replay_seed(1_880_155);
+}
+
 /// Each of these seeds reaches a documented limit that the checkers must tolerate.
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
     for seed in [
         910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496,
-        1_870_509,
+        1_870_509, 1_880_304, 1_880_383,
     ] {
         replay_seed(seed);
     }

@@ -204,6 +204,12 @@ impl<W: Clone> Endpoint<W> {
         self.waits.end_change(number);
     }
 
+    /// Returns a waiter for the changes that the driver is still applying, if there are any.
+    pub fn await_changes(&mut self) -> Option<W> {
+        // Row numbers start at 1, so this only waits for the changes.
+        self.waits.is_changing().then(|| self.waits.await_row(0))
+    }
+
     /// Returns true once the node has received the other nodes' rows and the driver has applied them.
     #[must_use]
     pub fn is_ready(&self, now_ms: u64) -> bool {
