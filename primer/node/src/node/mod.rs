@@ -14,7 +14,7 @@ pub(crate) mod transaction;
 
 use std::{sync::Arc, time::Duration};
 
-use primer_core::queue::name;
+use primer_core::queue::{Mode, name};
 
 use self::{
     backend::Backend,
@@ -189,22 +189,27 @@ impl Node {
 
     /// Shuts the node down gracefully.
     ///
-    /// New messages are rejected and consumer streams end, but messages that were already delivered can be acknowledged
-    /// for up to `deadline`. The store is then closed. In a cluster, the node first hands its queues over to other
-    /// nodes, within the same deadline.
+    /// Consumers receive no more messages, but those that were already delivered can be acknowledged for up to
+    /// `deadline`. New messages are rejected, consumer streams end, and the store is closed.
+    ///
+    /// In a cluster, acknowledgments must reach the other nodes. The node therefore keeps running until its consumers
+    /// have finished, and then hands its queues over, which can take up to another `deadline`.
     ///
     /// # Cancel safety
     /// If the future is dropped, the shutdown may be incomplete. Call this method again to finish it.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
-        let end = tokio::time::Instant::now() + deadline;
+        let started = tokio::time::Instant::now();
+        let time_left = || deadline.saturating_sub(started.elapsed());
+        if self.cluster().is_some_and(|cluster| !cluster.has_ended()) {
+            let queues = &self.parts.queues;
+            queues.registry.all().iter().for_each(|shared_queue| shared_queue.revoke_credit(queues));
+            self.await_consumers(time_left()).await;
+        }
         self.backend().flush_logs(deadline).await;
         self.hand_over(deadline).await;
         self.backend().begin_stop();
-        let mut leased = self.leased();
-        while leased > 0 && tokio::time::Instant::now() < end {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-            leased = self.leased();
-        }
+        self.await_consumers(time_left()).await;
+        let unsettled = self.held_by_consumers(|mode| mode != Mode::AtMostOnce);
         let parts = Arc::clone(&self.parts);
         let closed = crate::system::spawn_blocking(move || {
             if let Some(storage) = parts.services.storage() {
@@ -214,7 +219,7 @@ impl Node {
         // Any panic has already been reported.
         let _ = closed.await;
         let disk_error = self.parts.services.storage().and_then(|storage| storage.store().close_error().cloned());
-        ShutdownReport { unsettled: leased, disk_error }
+        ShutdownReport { unsettled, disk_error }
     }
 
     /// Returns the interface for servers that expose the node over a network protocol.
@@ -226,8 +231,17 @@ impl Node {
         Backend { node: self }
     }
 
-    fn leased(&self) -> usize {
-        self.parts.queues.registry.all().iter().map(|shared_queue| shared_queue.leased()).sum()
+    /// Waits up to `time` until this node's consumers hold no messages.
+    async fn await_consumers(&self, time: Duration) {
+        const PAUSE: Duration = Duration::from_millis(5);
+        let started = tokio::time::Instant::now();
+        while self.held_by_consumers(|_| true) > 0 && started.elapsed() < time {
+            tokio::time::sleep(PAUSE).await;
+        }
+    }
+
+    fn held_by_consumers(&self, is_counted: fn(Mode) -> bool) -> usize {
+        self.parts.queues.registry.all().iter().map(|shared_queue| shared_queue.held_by_consumers(is_counted)).sum()
     }
 }
 

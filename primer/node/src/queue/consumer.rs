@@ -228,10 +228,8 @@ impl Consumer {
 
     /// Returns true if the consumer holds no messages, and this node is not about to hand it any.
     pub(crate) fn is_idle(&self) -> bool {
-        let GroupMembership { shared_queue, group, consumer, inbox, .. } = &*self.place;
-        let state = shared_queue.state.lock();
-        state.machine.inspect().in_flight(*group, *consumer) == 0
-            && inbox.dispatched_elsewhere.load(Ordering::Relaxed) == 0
+        let GroupMembership { shared_queue, group, consumer, .. } = &*self.place;
+        shared_queue.state.lock().held_by(*group, *consumer) == 0
     }
 
     /// Returns true if the consumer's group is known to have no unsettled messages on any node.
@@ -414,6 +412,14 @@ impl Delivery {
     /// Returns an error if the lease has expired. The message is redelivered anyway.
     pub fn nack(mut self, delay: Duration) -> Result<Settled, LeaseOver> {
         self.lease.end(Verdict::Nack { delay_ms: Some(millis(delay)) }, None)
+    }
+
+    /// Returns the message to the queue with the queue's retry delay. If this was the last attempt, `why` is stored with
+    /// the dead letter.
+    pub(crate) fn fail(mut self, why: impl std::fmt::Display) {
+        let why = self.is_last_attempt().then(|| why.to_string().into());
+        // The lease may have expired in the meantime.
+        let _ = self.lease.end(Verdict::Nack { delay_ms: None }, why);
     }
 
     /// Moves the message to the dead-letter queue without further attempts. Up to 1,024 bytes of `why` are stored with

@@ -7,7 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout;
 
 use super::{
     ConsumeOptions, Consumer, Delivery, GroupInfo, QueueError, consumer::GroupMembership, shared_queue::SharedQueue,
@@ -146,7 +146,6 @@ impl Group {
         self.ask(place, messages);
         let is_follower = self.shared_queue.state.lock().machine.inspect().role() == ReplicaRole::Follower;
         let wait = if is_follower { wait.max(LEADER_TIMEOUT) } else { wait };
-        let end = Instant::now() + wait;
         let first = match consumer.try_next() {
             Some(first) => Some(first),
             None if wait.is_zero() && !self.is_cold() => None,
@@ -154,7 +153,7 @@ impl Group {
                 // Grant credit for messages that arrive while waiting. Any surplus returns to the queue when the
                 // consumer is dropped.
                 self.grant_extra_credit(place, messages);
-                timeout_at(end, consumer.next()).await.ok().flatten()
+                timeout(wait, consumer.next()).await.ok().flatten()
             }
         };
         let mut pulled: Vec<Delivery> = first.into_iter().collect();

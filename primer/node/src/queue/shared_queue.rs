@@ -24,8 +24,8 @@ use primer_core::{
     limits::READY_HOT_BYTES,
     message::Message,
     queue::{
-        ConsumerId, Credit, DeadLetterReason, EndReason, GroupId, GroupOptions, ItemOrStub, Position, PushOutcome,
-        Queue, QueueEvent, ReplicaRole, Stub,
+        ConsumerId, Credit, DeadLetterReason, EndReason, GroupId, GroupOptions, ItemOrStub, Mode, Position,
+        PushOutcome, Queue, QueueEvent, ReplicaRole, Stub,
         name::{self, DEFAULT_GROUP},
     },
     shares::TenantId,
@@ -383,10 +383,24 @@ impl SharedQueue {
         wakers.into_iter().for_each(Waker::wake);
     }
 
-    /// Returns the number of messages leased to consumers.
-    pub(crate) fn leased(&self) -> usize {
+    /// Stops dispatching to this node's consumers, without ending their streams.
+    pub(crate) fn revoke_credit(self: &Arc<Self>, queues: &Arc<Queues>) {
+        self.with(queues, |state, _| {
+            for ((group, consumer), _) in state.inboxes.clone().into_iter().filter(|(_, inbox)| !inbox.is_proxy) {
+                state.set_prefetch(group, consumer, 0);
+            }
+        });
+    }
+
+    /// Returns the number of messages that this node's consumers hold, whichever node dispatched them. `is_counted`
+    /// selects the groups by their mode.
+    pub(crate) fn held_by_consumers(&self, is_counted: fn(Mode) -> bool) -> usize {
         let state = self.state.lock();
-        state.machine.inspect().groups().map(|(group, ..)| state.machine.inspect().group_stats(group).leased).sum()
+        let queue = state.machine.inspect();
+        let is_in_counted_group =
+            |group| queue.groups().any(|(id, _, options)| id == group && is_counted(options.mode));
+        let local = state.inboxes.iter().filter(|((group, _), inbox)| !inbox.is_proxy && is_in_counted_group(*group));
+        local.map(|((group, consumer), _)| state.held_by(*group, *consumer)).sum()
     }
 
     /// Adds a consumer to a group. Takes both the ID and the name, because a new group may reuse a removed group's ID.
@@ -711,7 +725,7 @@ impl SharedQueue {
             deliveries: verdict.deliveries,
             died_unix_ms: queues.services.clock.unix_ms(),
         };
-        let why = state.reject_reason.take_if(|_| verdict.reason == DeadLetterReason::Rejected);
+        let why = state.reject_reason.take_if(|_| verdict.reason != DeadLetterReason::Overflow);
         queues.dead_letters.log.note(queues.services.clock.now_ms(), &letter, why.as_deref());
         state.hold_floor(position);
         match left {

@@ -359,6 +359,13 @@ impl QueueState {
         }
     }
 
+    /// Returns the number of messages that a local consumer holds, whichever node dispatched them.
+    pub(crate) fn held_by(&self, group: GroupId, consumer: ConsumerId) -> usize {
+        let elsewhere =
+            self.inboxes.get(&(group, consumer)).map_or(0, |inbox| inbox.dispatched_elsewhere.load(Ordering::Relaxed));
+        self.machine.inspect().in_flight(group, consumer) as usize + elsewhere as usize
+    }
+
     /// Settles or extends a delivery on the node that dispatched it. `why` is the rejection reason to store in the dead
     /// letter.
     #[inline]

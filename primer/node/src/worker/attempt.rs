@@ -77,7 +77,7 @@ impl JobAttempt {
             }
             Err(error) => {
                 warn!(%error, will_retry = !delivery.is_last_attempt(), "job failed");
-                drop(delivery); // unlike `nack`, this applies the queue's retry delay
+                delivery.fail(error);
             }
         }
     }

@@ -60,7 +60,7 @@ impl<T> Job<T> {
 
 /// An error returned by a [`Worker`](crate::Worker)'s handler.
 ///
-/// `?` converts any error, including a string or an `anyhow::Error`, into a failure that is retried. Use
+/// `?` converts any `Send + Sync` error, including a string or an `anyhow::Error`, into a failure that is retried. Use
 /// [`permanent`](Self::permanent) if retrying cannot help. To allow that conversion, this type does not implement
 /// [`Error`] itself.
 ///

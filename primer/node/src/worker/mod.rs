@@ -53,7 +53,8 @@ use crate::{
 /// | The handler returns [`JobError::permanent`] | dead-lettered, with the error as the reason |
 /// | The payload is not valid JSON for `T` | dead-lettered, without calling the handler |
 ///
-/// A job that runs out of attempts is dead-lettered too. Every failure is logged as a warning.
+/// A job that runs out of attempts is dead-lettered too, with the handler's last error as the reason. Every failure is
+/// logged as a warning. An attempt that ends in a crash of the whole process is not always counted.
 ///
 /// With the default [`Durability`](crate::Durability), a job occupies its slot until its acknowledgment is on disk. A
 /// crash therefore repeats at most [`concurrency`](Self::concurrency) jobs. Handlers must be safe to repeat.
@@ -62,6 +63,8 @@ use crate::{
 ///
 /// Each job runs in its own tokio task, with its own clone of the handler. An `async move` closure can therefore
 /// capture a connection pool or an `Arc`, but changes to a captured plain value are not visible to other jobs.
+///
+/// To use a function that returns another error type, wrap it: `async |job| Ok(handle(job).await?)`.
 ///
 /// The worker renews a job's [lease](crate::Definition::lease) for as long as the handler runs. To limit that time, use
 /// [`tokio::time::timeout`] in the handler. A handler that blocks its thread also blocks the renewal, so move such work
@@ -105,6 +108,9 @@ impl<T> Worker<T> {
     }
 
     /// Joins the named [consumer group](crate::Group) instead of the default one, creating it if necessary.
+    ///
+    /// The group is created when the worker starts, and misses the jobs that other groups have already finished. If
+    /// several groups must see every job, first create them all with [`Queue::group`].
     pub fn group(mut self, name: &str) -> Self {
         name.clone_into(&mut self.group);
         self
@@ -120,7 +126,8 @@ impl<T> Worker<T> {
 
 impl<T: DeserializeOwned + 'static> Worker<T> {
     /// Handles jobs until the node shuts down, then waits for the running ones. Jobs that finish after the deadline of
-    /// [`Node::shutdown`](crate::Node::shutdown) are redelivered after a restart.
+    /// [`Node::shutdown`](crate::Node::shutdown) run again after a restart, possibly without being marked as
+    /// redelivered.
     ///
     /// # Errors
     /// Returns an error if the group cannot be created, or [`QueueError::Unknown`] if the queue or group is deleted.

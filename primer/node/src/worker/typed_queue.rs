@@ -74,7 +74,8 @@ impl<T: Serialize> TypedQueue<T> {
     /// Same as [`push`](Self::push).
     ///
     /// # Cancel safety
-    /// Same as [`push`](Self::push). Set a [message ID](Message::id) to make retries safe.
+    /// Same as [`push`](Self::push). To make retries safe, set a [message ID](Message::id) and the queue's
+    /// [`dedupe_window`](crate::Definition::dedupe_window).
     pub async fn push_with(&self, data: &T, configure: impl FnOnce(Message) -> Message) -> Result<Receipt, PushError> {
         let message = Message::json(data).map_err(|error| MessageError::Json(error.to_string()))?;
         self.queue.push(configure(message)).await

@@ -91,6 +91,31 @@ async fn worker_finishes_all_jobs_after_leader_stops() {
     assert_eq!(BTreeSet::from_iter(events.all()), BTreeSet::from_iter(0..10));
 }
 
+/// Regression: shutdown ignored jobs from another node's leader, and cut the link before they were acknowledged.
+#[tokio::test]
+async fn shutdown_waits_for_running_jobs_on_either_node() {
+    for (at_most_once, at) in [(false, 0), (false, 1), (true, 0), (true, 1)] {
+        let queues = pair(Definition { at_most_once, ..Definition::default() }).await;
+        let (stopping, staying) = (&queues[at], &queues[1 - at]);
+        stopping.push_all(&["0".into(), "1".into(), "2".into()]).await;
+        let events = Events::new();
+        let seen = events.clone();
+        let worker = tokio::spawn(stopping.typed::<u32>().worker().run(async move |job| {
+            seen.push(("started", job.data));
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            seen.push(("finished", job.data));
+            Ok(())
+        }));
+        until("a job is running", || !events.all().is_empty()).await;
+        assert_eq!(stopping.node().shutdown(TIMEOUT).await.unsettled, 0);
+        let events = events.all();
+        let finished = events.iter().filter(|(event, _)| *event == "finished").count();
+        assert_eq!(events.len(), 2 * finished, "{events:?}");
+        worker.await.unwrap().unwrap();
+        until("only the finished jobs have left the queue", || staying.info().messages == 3 - finished).await;
+    }
+}
+
 #[tokio::test]
 async fn worker_on_follower_drains_at_most_once_queue() {
     let [leader, away] = pair(Definition { at_most_once: true, ..Definition::default() }).await;

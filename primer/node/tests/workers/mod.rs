@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use primer::{
-    Browse, Definition, Envelope, Job, JobError, Node, Queue, TypedQueue,
+    Browse, Definition, Envelope, Job, JobError, Message, Node, Queue, TypedQueue,
     error::{MessageError, PushError, QueueError},
 };
 use tokio::{
@@ -439,4 +439,32 @@ async fn consumer_stream_ends_at_shutdown_despite_backlog() {
     };
     let (report, received) = tokio::join!(biased; node.shutdown(TIMEOUT), consume);
     assert_eq!((received, report.unsettled), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn dead_letter_keeps_error_of_last_attempt() {
+    let jobs = in_memory(Definition { max_deliveries: 3, ..Definition::default() }, 1).await;
+    let worker = jobs.worker().stop_when_empty().run(async |job| Err(format!("attempt {}", job.attempt()).into()));
+    finish(worker).await.unwrap();
+    let letter = dead_letters(jobs.untyped()).await.remove(0);
+    assert_eq!((letter.dead_letter().unwrap().reason, letter.reject_reason()), ("max_deliveries", Some("attempt 3")));
+}
+
+/// Regression: `shutdown` and `pull` panicked when they added the duration to the current time.
+#[tokio::test(start_paused = true)]
+async fn longest_duration_is_accepted_everywhere() {
+    let node = Node::builder().start().await.unwrap();
+    let jobs = node.queue("jobs").unwrap();
+    jobs.push(Message::new("now").ttl(Duration::MAX)).await.unwrap();
+    // The queue may reject such a delay, but must not panic.
+    let _ = jobs.push(Message::new("later").delay(Duration::MAX)).await;
+    let job = jobs.group("default").unwrap().pull(1, Duration::MAX).await.unwrap().remove(0);
+    job.extend(Duration::MAX).unwrap();
+    job.nack(Duration::MAX).unwrap();
+
+    let mut consumer = jobs.consume(1).unwrap();
+    let replying = async { consumer.next().await.unwrap().reply("pong").unwrap() };
+    let (reply, _) = finish(async { tokio::join!(jobs.call("ping", Duration::MAX), replying) }).await;
+    assert_eq!(reply.unwrap().text(), Some("pong"));
+    assert_eq!(finish(node.shutdown(Duration::MAX)).await.unsettled, 0);
 }
