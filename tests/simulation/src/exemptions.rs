@@ -57,6 +57,9 @@ pub(crate) enum ExemptionReason {
     /// The node left or failed for good shortly after another fault, possibly before it had resent the newest commands
     /// (docs/reference/bridges.md#order-of-incoming-messages).
     CorrectionLost,
+    /// The node delivered commands during a partition, and restarted before the merge had finished. It no longer knows
+    /// what it sent to a valve that came from the other side (docs/reference/bridges.md#order-of-incoming-messages).
+    DeliveriesForgotten,
     /// A slow link delays the merge after a partition, in which a short session may have expired on this node's side
     /// (docs/reference/cluster-limits.md#session-expiry).
     ExpiredBeforeMerge,
@@ -180,6 +183,14 @@ impl Exemptions {
             Fault::ThinLinks(_) if earlier.any(|other| other.fault.is_split()) => {
                 for node in 0..schedule.nodes {
                     self.add(ExemptionReason::ExpiredBeforeMerge, node, entry.steps.start..entry.steps.end + SECOND);
+                }
+            }
+            fault if fault.is_split() => {
+                for node in 0..schedule.nodes {
+                    let until_merged = entry.steps.start..entry.steps.end + RECOVERY;
+                    for off in restarts(schedule, node).filter(|off| until_merged.contains(&off.start)) {
+                        self.add(ExemptionReason::DeliveriesForgotten, node, entry.steps.start..off.start);
+                    }
                 }
             }
             _ => {}

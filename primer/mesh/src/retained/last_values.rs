@@ -56,11 +56,15 @@ impl LastValues {
         }
     }
 
-    /// Records that subscribers were left with a value other than the retained one. Does nothing if the topic is
-    /// already listed or [`LAST_VALUES_BYTES_MAX`] has been reached.
+    /// Records that subscribers were left with a value other than the retained one. A topic that is already listed
+    /// only changes if `value` is [`UNKNOWN_PAYLOAD`]. No topic is added beyond [`LAST_VALUES_BYTES_MAX`].
     pub fn add(&mut self, now_ms: u64, recipient: Recipient, topic: &str, value: u64) {
         let key = (recipient, topic.into());
-        if self.bytes < LAST_VALUES_BYTES_MAX && !self.stale.contains_key(&key) {
+        if let Some(listed) = self.stale.get_mut(&key) {
+            if value == UNKNOWN_PAYLOAD {
+                *listed = value;
+            }
+        } else if self.bytes < LAST_VALUES_BYTES_MAX {
             self.bytes += cost(topic);
             self.due.insert(now_ms + LAST_VALUE_PAUSE_MS, key.clone());
             self.stale.insert(key, value);

@@ -23,7 +23,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
             let is_unrecorded =
                 |command: &Received| evidence.exemptions.covers(ExemptionReason::DiskLost, command.node, command.step);
             let mut deciding = received.iter().filter(|command| command.number == newest.number).chain([last]);
-            let is_forgotten = valve.kind != Kind::Clean && deciding.any(is_unrecorded);
+            let is_forgotten = valve.kind != Kind::Clean && deciding.any(is_unrecorded)
+                || valve.kind == Kind::Moves
+                    && evidence.exemptions.covers(ExemptionReason::DeliveriesForgotten, last.node, last.step);
             if is_ordered && !is_forgotten && last.number != newest.number {
                 return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
             }

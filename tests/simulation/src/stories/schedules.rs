@@ -557,13 +557,20 @@ fn retained_message_survives_power_loss_and_lost_disk() {
     replay_seed(1_880_155);
 }
 
+/// A client subscribed before its node had stored a message that the disk had rejected, and was never sent it.
+#[test]
+#[ignore = "slow"]
+fn subscriber_receives_retained_message_stored_after_disk_recovers() {
+    replay_seed(2_930_429);
+}
+
 /// Each of these seeds reaches a documented limit that the checkers must tolerate.
 #[test]
 #[ignore = "slow"]
 fn checkers_exempt_documented_limits_of_merges() {
     for seed in [
         910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496,
-        1_870_509, 1_880_304, 1_880_383,
+        1_870_509, 1_880_304, 1_880_383, 1_930_257,
     ] {
         replay_seed(seed);
     }
