@@ -1,13 +1,13 @@
 #!/usr/bin/env python3
-"""Long backlogs beside NATS JetStream: backlog.py PRIMER NATS-SERVER [MILLIONS,...] [KIND,...]
+"""Compares long backlogs with NATS JetStream: backlog.py PRIMER NATS-SERVER [MILLIONS,...] [KIND,...]
 
-Each backlog is filled with readings of 86 bytes of JSON while nobody takes them. The broker is then killed, started with
-a cold page cache, and drained. The order of all messages is checked. Primer has a memory limit of 64M, and otherwise its
-defaults. In a pair, the second node loses its disk, is refilled, and is drained. Memory is the peak of anonymous resident
-memory. Prints a line of JSON for each backlog. Needs Linux.
+Each backlog is filled with 86-byte JSON readings while no consumer is connected. The broker is then killed, restarted
+with a cold page cache, and drained, and the order of all messages is checked. Primer runs with a 64M memory limit and
+otherwise default settings. In a two-node cluster, the second node's data is deleted, and the backlog is drained from
+that node after it resyncs. Memory is reported as peak anonymous RSS. Prints one JSON line per backlog. Requires Linux.
 
-The mixed kinds have four users, spread over the nodes, whose messages differ in size, priority, key and expiry. They
-check that each message arrives, and their drain rate is that of this script.
+The mixed kinds use four users, spread across the nodes, whose messages vary in size, priority, key and expiry. They
+check that every message arrives but ignore the order, and their drain rate is limited by this script.
 """
 import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
 
@@ -21,7 +21,7 @@ USERS, BURST, PADDINGS, DAY_S = 4, 10, (0, 0, 0, 10, 40), 86_400
 
 
 def reading():
-    """Returns a payload whose sequence number is still to be filled in."""
+    """Returns a payload with a placeholder for the sequence number."""
     values = [random.randrange(100), *(random.uniform(10, 99) for _ in range(3))]
     text = '{"seq":1%s,"device":"pump-%02d","celsius":%.2f,"bar":%.2f,"volts":%.2f,"ok":1}' % ("0" * DIGITS, *values)
     return text.encode().ljust(PAYLOAD_BYTES)
@@ -32,7 +32,7 @@ def digits(first, count):
 
 
 def numbered(frames, size, payload_at, first):
-    """Writes the sequence numbers from `first` on into frames of one size."""
+    """Writes consecutive sequence numbers, starting at `first`, into equally sized frames."""
     numbers = digits(first, len(frames) // size)
     for digit in range(DIGITS):
         frames[payload_at + NUMBER_AT + digit :: size] = numbers[digit::DIGITS]
@@ -75,7 +75,7 @@ def dial(port):
 
 
 def mqtt(at, client=b""):
-    """Connects with MQTT 3.1.1. A client with a name has a persistent session."""
+    """Connects with MQTT 3.1.1. Passing a client ID makes the session persistent."""
     link = dial(PORT + at)
     link.sendall(packet(0x10, text(b"MQTT") + bytes([4, 0 if client else 2, 0, 0]) + text(client)))
     assert receive(link, 4)[3] == 0
@@ -90,7 +90,7 @@ def mqtt5(at, user):
 
 
 def subscribe(link, topic_filter):
-    """Returns the publishes that have come before the SUBACK."""
+    """Subscribes, and returns any PUBLISH packets that arrived before the SUBACK."""
     link.sendall(packet(0x82, b"\0\1" + text(topic_filter) + b"\1"))
     early = bytearray()
     while (head := receive(link, 2))[0] != 0x90:
@@ -101,16 +101,16 @@ def subscribe(link, topic_filter):
 
 
 def drain_mqtt(link, count, early=None):
-    """Acknowledges `count` publishes of one size, of which some have come `early`, and checks their order."""
+    """Acknowledges `count` equally sized messages and checks their order. `early` holds any data already received."""
     data = early or receive(link, 2)
     size, taken = 2 + data[1], 0
     payload_at = size - PAYLOAD_BYTES
     while taken < count:
         if len(data) < size:
-            data += link.recv(1 << 20) or sys.exit(f"the connection has ended after {taken} messages")
+            data += link.recv(1 << 20) or sys.exit(f"connection closed after {taken} messages")
         whole = len(data) // size
         frames, data = data[: whole * size], data[whole * size :]
-        assert numbered(frames[:], size, payload_at, taken) == frames, f"out of order after {taken}"
+        assert numbered(frames[:], size, payload_at, taken) == frames, f"out of order after {taken} messages"
         acks = bytearray(b"\x40\2\0\0" * whole)
         acks[2::4], acks[3::4] = frames[payload_at - 2 :: size], frames[payload_at - 1 :: size]
         link.sendall(acks)
@@ -118,7 +118,7 @@ def drain_mqtt(link, count, early=None):
 
 
 def drain_unordered(link, count, data):
-    """Acknowledges publishes of any size, until each of `count` sequence numbers has come."""
+    """Acknowledges messages of any size until all `count` sequence numbers have arrived."""
     seen, missing = bytearray(count), count
     while missing > 0:
         at, acks = 0, bytearray()
@@ -134,11 +134,11 @@ def drain_unordered(link, count, data):
             at = end
         link.sendall(acks)
         if missing > 0:
-            data = data[at:] + (link.recv(1 << 20) or sys.exit(f"the connection has ended, and {missing} messages are missing"))
+            data = data[at:] + (link.recv(1 << 20) or sys.exit(f"connection closed with {missing} messages missing"))
 
 
 class Process:
-    """A broker's process, whose memory is sampled."""
+    """A broker process whose peak memory is tracked by a sampling thread."""
 
     def __init__(self, command):
         self.process, self.peak_kib = subprocess.Popen(command, stderr=subprocess.DEVNULL), 0
@@ -154,7 +154,7 @@ class Process:
                 self.peak_kib = max(self.peak_kib, self.figure("status", "RssAnon"))
                 time.sleep(0.02)
         except OSError:
-            pass  # the process has ended
+            pass  # the process has exited
 
     def kill(self):
         self.process.kill()
@@ -192,7 +192,7 @@ class Queue:
         return packet(0x32, text(TOPIC) + (number + 1).to_bytes(2, "big") + reading())
 
     def await_acks(self, link, count):
-        assert receive(link, 4 * count)[1::4] == b"\2" * count, "a message was refused"
+        assert receive(link, 4 * count)[1::4] == b"\2" * count, "broker rejected a message"
 
     def fill(self, count):
         batches = [bytearray().join(self.frame(number) for number in range(BATCH)) for _ in range(10)]
@@ -301,20 +301,20 @@ class JetStream(Queue):
         return b"\r\nPUB %s reply%d %d\r\n%s" % (TOPIC.replace(b"/", b"."), user, len(payload), payload)
 
     def await_acks(self, link, count):
-        link.sendall(b"\r\nPONG")  # ends the last payload; each frame begins with the end of a line
+        link.sendall(b"\r\nPONG")  # terminates the last payload, since frames start with CRLF instead of ending with it
         self.await_marks(link, b'"seq"', count)
 
     def await_marks(self, link, mark, count):
         rest = b""
         while count > 0:
-            data = rest + (link.recv(1 << 20) or sys.exit("NATS has closed the connection"))
+            data = rest + (link.recv(1 << 20) or sys.exit("NATS closed the connection"))
             count, rest = count - data.count(mark), data[len(data) - len(mark) + 1 :]
 
-    drain = None  # only what a backlog costs is compared
+    drain = None  # only the cost of storing a backlog is compared
 
 
 class InTurns:
-    """Fills a backlog from several users, who take turns after a few messages."""
+    """Fills a backlog from several users, who take turns sending short bursts."""
 
     def fill(self, count):
         frames = [self.frame(number % BATCH, number // BURST % USERS, random.choice(PADDINGS)) for number in range(10 * BATCH)]
@@ -350,7 +350,7 @@ class MixedPair(Mixed, Pair):
 
 
 class MixedJetStream(InTurns, JetStream):
-    """Has the same users and sizes. A stream has no priorities, and its expiry is the same for all messages."""
+    """Uses the same users and sizes as `Mixed`. A stream has no priorities, and one expiry for all messages."""
 
 
 def files(folder):
@@ -378,7 +378,7 @@ def measure(kind, count):
         insist(kind.create)
         filling_s = timed(lambda: kind.fill(count))
         if kind.nodes > 1:
-            time.sleep(1)  # the first node writes its copies within 50 ms, and is the only one to keep its disk
+            time.sleep(1)  # only the first node keeps its data, and it writes its replicas within 50 ms
         for process in running:
             process.kill()
         disk_bytes = sum(os.stat(path).st_blocks * 512 for path in files(f"{kind.folder}/0"))

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Measures the device registry of a `primer` binary with many devices: memory, start, lists and reconnects.
+"""Benchmarks Primer's device registry with many devices: memory, startup time, listing and reconnects.
 
     python3 tests/scale/devices.py target/dist/primer [DEVICES]
 
-Needs Linux, and nothing beyond Python's library.
+Requires Linux. Uses only the Python standard library.
 """
 
 import json
@@ -18,7 +18,7 @@ import time
 
 PRIMER = os.path.abspath(sys.argv[1])
 COUNT = int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
-WINDOW = 200  # connections that log in at a time
+WINDOW = 200  # number of concurrent logins
 PATIENCE_S = 120
 
 
@@ -31,7 +31,7 @@ PORT = free_port()
 
 
 class Broker:
-    """A broker that accepts connections. `seconds` is the time from its start to the first answer."""
+    """A running broker. `seconds` is the time from launch to the first CONNACK."""
 
     def __init__(self, folder, registry="true"):
         begun = time.monotonic()
@@ -79,15 +79,15 @@ def connect_packet(name, secret):
 
 
 def reconnect(devices):
-    """Lets each device log in once, and drop its connection."""
+    """Logs in once as each device, then drops the connection."""
     for first in range(0, len(devices), WINDOW):
         sockets = []
         for name, secret in devices[first : first + WINDOW]:
             sockets.append(socket.create_connection(("127.0.0.1", PORT), PATIENCE_S))
             sockets[-1].sendall(connect_packet(name, secret))
         for one in sockets:
-            assert one.recv(4) == b"\x20\2\0\0", "the device is refused"
-            one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # leaves the port free
+            assert one.recv(4) == b"\x20\2\0\0", "broker rejected the device's login"
+            one.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # avoids TIME_WAIT
             one.close()
 
 
@@ -95,7 +95,7 @@ def storm(title, broker, devices, is_over=lambda: True):
     begun, cpu, written = time.monotonic(), broker.cpu_seconds(), broker.proc("io", "write_bytes")
     reconnect(devices)
     while not is_over():
-        assert time.monotonic() < begun + 2 * PATIENCE_S, "events are missing"
+        assert time.monotonic() < begun + 2 * PATIENCE_S, "timed out waiting for device events"
         time.sleep(0.1)
     written = (broker.proc("io", "write_bytes") - written) / 1e6
     cpu = broker.cpu_seconds() - cpu
@@ -120,7 +120,8 @@ def main(folder):
         added = primer("device", "create", "--group", "sensors", "--file", "-", given="\n".join(names))
         devices = [line.split("\t") for line in added.splitlines()]
         print(f"add {len(devices)}: {time.monotonic() - begun:.1f} s")
-        # A device that is online at the stop and back within the grace would have one event less in the next storm.
+        # Wait until all devices are offline. A device that is online at shutdown and reconnects within the grace
+        # period would produce one fewer event in the next storm.
         are_gone = lambda: not json.loads(primer("device", "ls", "--online", "--json"))["devices"]
         storm("secrets", broker, devices, are_gone)
         print(f"memory afterwards: {broker.megabytes() - empty:.0f} MB above an empty broker")

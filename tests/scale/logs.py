@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Logs beside NATS JetStream, each over its own protocol: logs.py PRIMER NATS-SERVER [SECONDS]
+"""Compares Primer's logs with NATS JetStream, each over its native protocol: logs.py PRIMER NATS-SERVER [SECONDS]
 
-One client at the head sends a batch of JSON records and waits for all acknowledgements. Then a client at a follower reads
-everything. Then the head is killed. `sync_interval: always` needs NATS 2.10.
+One client, connected to the head node, sends batches of JSON records and waits for all acknowledgements after each
+batch. A client connected to a follower then reads all records back. Finally, the head is killed to measure failover.
+`sync_interval: always` requires NATS 2.10.
 """
 import json, random, socket, subprocess, sys, tempfile, time
 
@@ -95,7 +96,7 @@ class Nats:
 
 
 def append(broker, link, size, processes):
-    """Returns the number of records, and the figures."""
+    """Returns the number of records appended, and the metrics formatted as table cells."""
     written = lambda: sum(int(open(f"/proc/{one.pid}/io").read().split()[11]) for one in processes)
     batches = [b"".join(broker.publish(number, payload()) for number in range(size)) for _ in range(1000)]
     times, before, end = [], written(), time.monotonic() + SECONDS

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""Measures the drain of a bridge's backlog to real remotes, each beside a peer in the same run.
+"""Measures how fast a bridge drains its backlog to real remotes, compared with a baseline from the same run.
 
     python3 tests/scale/remotes.py target/dist/primer [MESSAGES] [mqtt | postgres]
 
-mqtt      to a mosquitto with its default window, beside mosquitto's own bridge; and to another Primer
-postgres  to PostgreSQL, beside `COPY` by psql of the same rows into an equal table
+mqtt      to mosquitto with its default window, compared with mosquitto's own bridge; also to another Primer broker
+postgres  to PostgreSQL, compared with loading the same rows into an identical table using psql's `COPY`
 
-Needs Linux with `ss`, mosquitto and PostgreSQL.
+Requires Linux with `ss`, mosquitto and PostgreSQL.
 """
 
 import contextlib
@@ -38,7 +38,7 @@ def free_port():
 
 
 def retry(attempt):
-    """Returns the first result that is not empty."""
+    """Calls `attempt` until it returns a truthy value, and returns that value."""
     until = time.monotonic() + PATIENCE_S
     while time.monotonic() < until:
         with contextlib.suppress(OSError, subprocess.CalledProcessError):
@@ -73,7 +73,7 @@ def text(value):
 
 
 def connect(port):
-    """Returns a connection of MQTT 3.1.1, and a reader for it."""
+    """Returns an MQTT 3.1.1 connection and a reader for it."""
     link = retry(lambda: socket.create_connection(("127.0.0.1", port), PATIENCE_S))
     link.sendall(packet(0x10, text(b"MQTT"), b"\x04\x02\0\0", text(b"")))
     reader = link.makefile("rb")
@@ -82,7 +82,7 @@ def connect(port):
 
 
 def fill(port):
-    """Publishes readings of 69 bytes with topics of 27 bytes, between two messages to `site/edge`."""
+    """Publishes 69-byte readings on 27-byte topics, with a marker message on `site/edge` before and after."""
     link, reader = connect(port)
     values = random.Random(1)
     messages = [(b"site/edge", b"first")]
@@ -119,10 +119,10 @@ def drain(folder, name, start_edge, start_far):
     port, far = free_port(), free_port()
     with start_edge(port, far) as edge:
         with start_far(folder, far):
-            time.sleep(3)  # mosquitto collects only once its bridge has been connected
+            time.sleep(3)  # mosquitto only queues messages after its bridge has connected once
         fill(port)
         time.sleep(2)
-        edge.send_signal(signal.SIGSTOP)  # so that the watcher is there first
+        edge.send_signal(signal.SIGSTOP)  # pause the edge until our subscriber is ready
         with start_far(folder, far) as remote:
             link, reader = connect(far)
             link.sendall(packet(0x82, b"\0\1", text(b"site/edge"), b"\0"))
@@ -167,7 +167,7 @@ def compare_postgres(folder):
     with running(f"{programs}/postgres", "-D", data, "-p", str(far), "-k", "", **user), primer(folder, port, address):
         retry(lambda: psql("SELECT count(*) FROM messages"))
         psql("CREATE TABLE copied (LIKE messages INCLUDING ALL)")
-        # Each row records the start of its transaction, so that no query has to disturb the drain.
+        # Each row records its transaction's start time, so the drain can be timed without queries that slow it down.
         for table in ("messages", "copied"):
             psql(f"ALTER TABLE {table} ADD at timestamptz DEFAULT now()")
         bridge("pause")

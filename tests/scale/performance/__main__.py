@@ -1,7 +1,7 @@
-"""Measures Primer beside other brokers, and writes the figures into docs/performance.md, its charts and the README.
+"""Benchmarks Primer against other brokers and updates docs/performance.md, its charts and the README.
 
-The results of each section stay in a file of JSON. A section can thus be repeated alone, and the pages can be written again
-without a run. Needs Linux, `strip`, and nothing beyond Python's library.
+Each section's results are saved in a JSON file, so you can rerun a single section, or regenerate the pages without
+running anything. Requires Linux and `strip`. Uses only the Python standard library.
 """
 
 import argparse
@@ -28,38 +28,38 @@ def parse_options():
     def add_path(name, default, meaning):
         parser.add_argument(name, type=Path, metavar="PATH", default=default, help=f"{meaning} (default: {default})")
 
-    add_path("--programs", ROOT / "target/dist", "folder with primer and primer-bench")
-    add_path("--peers", ROOT / "target/peers", "folder filled by tests/scale/install-peers; searched before PATH")
-    add_path("--flashmq", "flashmq", "FlashMQ's program, which a smoke run can do without")
-    add_path("--node", "node", "the program that runs Node-RED")
-    add_path("--node-red", ROOT / "target/interop/node_modules/node-red/red.js", "Node-RED's script")
-    add_path("--disk", "/var/tmp", "folder on a block device, for the data of the brokers")
-    add_path("--results", ROOT / "target/performance", "folder for the results")
-    add_path("--output", ROOT, "folder that gets README.md and docs/")
-    parser.add_argument("--smoke", action="store_true", help="run tiny loads side by side; the figures mean nothing")
+    add_path("--programs", ROOT / "target/dist", "directory containing primer and primer-bench")
+    add_path("--peers", ROOT / "target/peers", "directory created by tests/scale/install-peers; searched before PATH")
+    add_path("--flashmq", "flashmq", "FlashMQ binary; optional for a smoke run")
+    add_path("--node", "node", "Node.js binary used to run Node-RED")
+    add_path("--node-red", ROOT / "target/interop/node_modules/node-red/red.js", "Node-RED entry script")
+    add_path("--disk", "/var/tmp", "directory for broker data; must be on a block device")
+    add_path("--results", ROOT / "target/performance", "directory for the raw results")
+    add_path("--output", ROOT, "directory to write README.md and docs/ to")
+    parser.add_argument("--smoke", action="store_true", help="run tiny workloads in parallel; results are meaningless")
     choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--only", nargs="+", choices=SECTIONS, help="run these sections, and keep the results of the others")
-    choice.add_argument("--render", action="store_true", help="run nothing, and write the pages from the kept results")
+    choice.add_argument("--only", nargs="+", choices=SECTIONS, help="run only these sections, keeping other results")
+    choice.add_argument("--render", action="store_true", help="only regenerate the pages from saved results")
     return parser.parse_args()
 
 
 def prepare_environment(disk, peers):
-    """Sets what all started programs inherit."""
+    """Sets the environment variables and open file limit that child processes inherit."""
     os.environ["TMPDIR"] = str(disk.resolve())
-    # Debian installs servers in folders that are not in a user's PATH.
+    # Debian installs servers in directories that are not on a regular user's PATH.
     os.environ["PATH"] = f"{peers.absolute() / 'bin'}:{os.environ['PATH']}:/usr/sbin:/usr/local/sbin"
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
 
 
 def find(program):
-    found = shutil.which(program) or sys.exit(f"{program} is missing: see docs/performance.md#repeat-the-run")
+    found = shutil.which(program) or sys.exit(f"{program} not found; see docs/performance.md#repeat-the-run")
     return Path(found).absolute()
 
 
 def find_programs(options):
     if not options.node_red.is_file():
-        sys.exit(f"{options.node_red} is missing: `.ci/install` installs it")
+        sys.exit(f"error: {options.node_red} not found\nhint: run .ci/install")
     lacks_flashmq = options.smoke and not shutil.which(options.flashmq)
     mosquitto = find("mosquitto")
     # The libraries are under the same prefix as the binary, such as /usr.
@@ -82,7 +82,7 @@ def find_programs(options):
 
 
 def run_sections(options):
-    """Runs the chosen sections. One that fails leaves no file, and does not stop the others."""
+    """Runs the selected sections. A failed section leaves no results file and does not stop the others."""
     prepare_environment(options.disk, options.peers)
     programs = find_programs(options)
     bench = Bench(programs, SMOKE if options.smoke else FULL)
@@ -97,7 +97,7 @@ def run_sections(options):
         try:
             runs = list(SECTIONS[name](bench))
         except Exception:
-            print(f"{name} has failed:\n{traceback.format_exc()}", file=sys.stderr)
+            print(f"section {name} failed:\n{traceback.format_exc()}", file=sys.stderr)
             return
         result = {"date": time.strftime("%Y-%m-%d"), "setup": setup, "runs": runs}
         (options.results / f"{name}.json").write_text(json.dumps(result, indent=1))
@@ -112,15 +112,15 @@ def run_sections(options):
 
 
 def read_results(folder):
-    """Returns the results by section, if they are complete and belong together."""
+    """Returns the results by section. Exits if any are missing or come from a different setup."""
     missing = [name for name in SECTIONS if not (folder / f"{name}.json").exists()]
     if missing:
-        sys.exit(f"The pages stay as they are, because results are missing. Run again with --only {' '.join(missing)}")
+        sys.exit(f"error: cannot update the pages: results are missing\nhint: rerun with --only {' '.join(missing)}")
     results = {name: json.loads((folder / f"{name}.json").read_text()) for name in SECTIONS}
     newest = max(SECTIONS, key=lambda name: (folder / f"{name}.json").stat().st_mtime)
     stale = [name for name in SECTIONS if results[name]["setup"] != results[newest]["setup"]]
     if stale:
-        sys.exit(f"Some results are of other programs or sizes than `{newest}`. Run again with --only {' '.join(stale)}")
+        sys.exit(f"error: setup mismatch with section `{newest}`\nhint: rerun with --only {' '.join(stale)}")
     return results
 
 

@@ -1,4 +1,4 @@
-"""Starts brokers for a benchmark: a single process, a cluster, a site made by `primer init`, or a rule engine."""
+"""Starts brokers for a benchmark: a single process, a cluster, a site created by `primer init`, or a rule engine."""
 
 import contextlib
 import json
@@ -24,7 +24,7 @@ class Target:
 
     port: int
     pids: list
-    # Further options that primer-bench needs for this deployment.
+    # Extra options that primer-bench needs for this deployment.
     options: str = ""
 
     def arguments(self):
@@ -84,7 +84,7 @@ class Deployment:
 def cluster(command, size):
     """Yields the nodes of a cluster. Fills in each node's {node} name and {cluster} address.
 
-    The addresses of all nodes replace {members} in Primer's syntax, and {routes} in that of NATS.
+    {members} expands to all node addresses in Primer's syntax, and {routes} to the same list in NATS syntax.
     """
     addresses = [f"127.0.0.1:{port}" for port in free_ports(size)]
     command = command.replace("{members}", ",".join(addresses))
@@ -186,7 +186,7 @@ def node_red_rule(programs):
 
 
 def primer_site(programs):
-    """Returns a site made by `primer init`. Clients log in over TLS, as a user that may only use its own topics."""
+    """Returns a site created by `primer init`. Clients log in over TLS, as a user that may only use its own topics."""
     user, password = "boiler", "the-password-of-a-benchmark"
 
     @contextlib.contextmanager

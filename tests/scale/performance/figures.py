@@ -1,4 +1,4 @@
-"""Comparisons of one figure between brokers, and their forms as tables and charts."""
+"""Compares metrics across brokers, and renders the comparisons as tables and charts."""
 
 import statistics
 from dataclasses import dataclass
@@ -7,18 +7,18 @@ from html import escape
 
 @dataclass
 class Comparison:
-    """One figure of several brokers."""
+    """One metric, measured for several brokers."""
 
     label: str
     unit: str
     more_is_better: bool
-    # The median of each broker, Primer's first; None if all runs of the broker have failed.
+    # The median for each broker, with Primer first; None if all of that broker's runs failed.
     values: dict
 
     def best_peer(self):
-        """Returns the best of the brokers that did better than Primer, or None."""
+        """Returns the name of the best broker if it beat Primer, otherwise None."""
         measured = {name: value for name, value in self.values.items() if value is not None}
-        # Of equal values, both functions return the first, which is Primer's.
+        # On a tie, max and min return the first entry, which is Primer.
         best = (max if self.more_is_better else min)(measured, key=measured.get, default="Primer")
         return None if best == "Primer" else best
 
@@ -36,7 +36,7 @@ class Comparison:
 
 
 def compare(runs, label, figure, unit="", more_is_better=False):
-    """Compares the medians of a figure, which a function takes from a run."""
+    """Compares each broker's median for a metric. `figure` extracts the metric from a run."""
     values = {}
     for name, own_runs in grouped(runs, "name").items():
         figures = [figure(run) for run in own_runs if not has_failed(run)]
@@ -56,7 +56,7 @@ def has_failed(run):
 
 
 def number(value, digits=3):
-    """Formats a count exactly, and a measured value with few significant digits."""
+    """Formats an integer exactly, and rounds a float to `digits` significant digits."""
     if isinstance(value, int):
         return f"{value:,}"
     rounded = f"{value:.{digits - 1}e}"
@@ -87,13 +87,13 @@ def scaling_table(title, comparisons):
     return markdown([title, first, *others], rows)
 
 
-# A picture cannot know the theme of its page, so these colours are legible on white and on black.
+# An image cannot detect the page's theme, so these colours are legible on both light and dark backgrounds.
 TEXT_COLOUR, PRIMER_COLOUR, PEER_COLOUR = "#777f89", "#2f81f7", "#9198a1"
 PANEL_WIDTH, TITLE_HEIGHT, LINE_HEIGHT, CHARACTER_WIDTH, VALUE_WIDTH = 420, 32, 20, 7, 100
 
 
 def chart(title, comparisons):
-    """Returns an SVG picture with a panel of bars for each comparison, in two columns."""
+    """Returns an SVG image with one bar chart panel per comparison, laid out in two columns."""
     panel_height = LINE_HEIGHT * (2 + max(len(one.values) for one in comparisons))
     width, height = 2 * PANEL_WIDTH, TITLE_HEIGHT + panel_height * ((len(comparisons) + 1) // 2)
     names_width = CHARACTER_WIDTH * (2 + max(len(name) for one in comparisons for name in one.values))
@@ -111,7 +111,7 @@ def chart(title, comparisons):
 
 
 def panel(comparison, names_width):
-    """Yields the elements of a panel. Its bars begin at zero, and have a scale of their own."""
+    """Yields the SVG elements of a panel. Bars start at zero, and each panel has its own scale."""
     hint = "" if comparison.more_is_better else " (lower is better)"
     yield f'<text y="15"><tspan font-weight="bold">{escape(comparison.label)}</tspan>{hint}</text>'
     largest = max(value or 0 for value in comparison.values.values()) or 1

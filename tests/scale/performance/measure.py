@@ -1,4 +1,4 @@
-"""The sections of a run. Each yields runs: the report of a benchmark, with its `row` and the `name` of the broker."""
+"""The benchmark sections. Each yields runs, which are benchmark reports tagged with a `row` and a broker `name`."""
 
 import json
 import math
@@ -43,7 +43,7 @@ class Sizes:
     seconds: float
     wear_seconds: float
     nodes: str
-    # Divides all numbers of messages, filters and clients.
+    # All message, filter and client counts are divided by this.
     divisor: int
 
 
@@ -62,7 +62,7 @@ class Bench:
         return max(count // self.sizes.divisor, 2)
 
     def report(self, words, *more, timeout=None):
-        """Returns the report of a command. The exit code is 1 after faults, which are part of the report."""
+        """Returns a command's JSON report. Ignores the exit code, which is 1 whenever the report contains faults."""
         command = [self.programs.bench, *words.split(), *more, "--json", "--quiet"]
         ended = subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
         if not ended.stdout:
@@ -70,7 +70,7 @@ class Bench:
         return json.loads(ended.stdout)
 
     def repeat(self, row, brokers, measure, score):
-        """Measures each broker several times. The brokers take turns, so that a slow minute affects them all.
+        """Measures each broker several times. The brokers take turns, so a temporary slowdown affects them all.
 
         In the first round, mosquitto runs with and without Nagle's algorithm, and keeps the higher-scoring setting.
         """
@@ -126,7 +126,7 @@ def without(brokers, excluded):
 
 
 def run_script(name, *arguments):
-    """Returns the lines of JSON that a script in tests/scale prints."""
+    """Runs a script in tests/scale and returns its output, parsed as JSON lines."""
     printed = subprocess.check_output([sys.executable, SCALE / name, *map(str, arguments)], text=True)
     return [json.loads(line) for line in printed.splitlines()]
 
@@ -134,13 +134,14 @@ def run_script(name, *arguments):
 def throughput(bench):
     brokers = bench.programs.in_memory()
     with_qos_2 = brokers if bench.programs.has_current_nats else without(brokers, "NATS")
-    # With more clients, the messages in flight would take a slow broker most of a run, and its rate would be too low.
+    # With more clients, a slow broker would need most of the run just for the messages in flight, which would
+    # understate its rate.
     pairs = bench.scaled(20)
     publishers = bench.scaled(50)
     small_windows = f"-c {publishers} -q 1 -s 64 --window 40 --undelivered 80"
     subscribers = bench.scaled(100)
     many = bench.scaled(30_000)
-    # FlashMQ cannot keep a much longer backlog.
+    # FlashMQ cannot hold a much longer backlog.
     backlog_length = bench.scaled(60_000)
     yield from bench.timed_load("pairs, QoS 0", f"p2p -c {pairs} -q 0", brokers)
     yield from bench.timed_load("pairs, QoS 1", f"p2p -c {pairs} -q 1", brokers)
@@ -193,7 +194,7 @@ def site(bench):
 
 
 def fsync_seconds():
-    """Returns the median time in which the disk syncs one page."""
+    """Returns the median time to write and sync one page."""
     times = []
     with tempfile.TemporaryFile() as file:
         for _ in range(200):
@@ -253,7 +254,7 @@ def bridge(bench):
     mosquitto = Deployment("mosquitto=" + configured(bench.programs.mosquitto, MOSQUITTO + MOSQUITTO_BRIDGE))
 
     def measure(row, deployment):
-        # The counts differ so that both brokers run for seconds. A million is the most that primer-bench accepts.
+        # The counts differ so that both brokers run for several seconds. primer-bench accepts at most a million.
         messages = bench.scaled(1_000_000 if deployment == primer else 200_000)
         words = f"bridge --row {row} -n {messages} --backlog {queued}"
         return bench.report(words, "--broker", deployment.command)["rows"][0]["brokers"][0]

@@ -1,4 +1,4 @@
-"""Turns results into the charts, and into the parts of docs/performance.md and the README that stand between markers."""
+"""Renders results as charts, and fills in the marked sections of docs/performance.md and the README."""
 
 import re
 import textwrap
@@ -33,7 +33,7 @@ def megabytes(field):
 
 
 def rate_and_cost(runs, rate, cpu):
-    """Returns two lists with a comparison for each row."""
+    """Returns the rate comparisons and the CPU comparisons, with one of each per row."""
     rows = grouped(runs, "row").items()
     rates = [compare(own, row, rate, more_is_better=True) for row, own in rows]
     return rates, [compare(own, row, cpu) for row, own in rows]
@@ -100,7 +100,7 @@ def footprint(idle, connected):
 
 
 def durability(sustained, killed):
-    # A broker that has lost everything starts with an empty store.
+    # A broker that lost everything restarts with an empty store, so its recovery time is not comparable.
     with_backlog = [run for run in killed if run["lost"] < run["acknowledged"]]
     return [
         *(
@@ -131,7 +131,7 @@ def kib_per_message(run):
 
 
 def comparisons(runs):
-    """Returns the title and the comparisons of each table in which Primer has a peer, by the name of its marker."""
+    """Returns (title, comparisons) for each table that compares Primer with other brokers, keyed by marker name."""
     rates, costs = rate_and_cost(runs["throughput"], RECEIVED_RATE, broker_cpu)
     bridge_rates, bridge_costs = rate_and_cost(runs["bridge"], RATE, CPU)
     return {
@@ -281,16 +281,16 @@ def parts(results, runs, tables):
 
 
 def write(results, source, output):
-    """Writes the pages of `source` to `output`, with new figures."""
+    """Reads the pages from `source`, fills in the new results, and writes the pages and charts to `output`."""
     runs = {section: result["runs"] for section, result in results.items()}
     tables = comparisons(runs)
     texts = parts(results, runs, tables)
     files = {}
     for page in ("README.md", "docs/performance.md"):
-        # Each text is taken out, so that one without a marker is noticed.
+        # Pop each entry as it is used, so that any left over reveal a missing marker.
         files[page] = MARKED.sub(lambda found: f"{found[1]}\n{texts.pop(found[2])}\n\n{found[3]}", (source / page).read_text())
     if texts:
-        raise ValueError(f"the pages lack the markers {', '.join(texts)}")
+        raise ValueError(f"markers not found in the pages: {', '.join(texts)}")
     for marker in ("throughput", "latency", "footprint", "durable"):
         files[f"docs/images/performance-{marker}.svg"] = chart(*tables[marker])
     (output / "docs/images").mkdir(parents=True, exist_ok=True)

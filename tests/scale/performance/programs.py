@@ -1,4 +1,4 @@
-"""The programs of a run: their versions and their settings, and the machine on which they run."""
+"""Describes the benchmarked programs, their versions and settings, and the machine they run on."""
 
 import hashlib
 import json
@@ -16,7 +16,7 @@ from deployments import Deployment
 # Replaced with `true` or `false`, whichever gives mosquitto the better result for a workload.
 NODELAY = "{nodelay}"
 
-# Limits that a workload would reach are raised. As in primer-bench, {port} and {dir} are filled in at startup.
+# Any limit that a workload would hit is raised. As in primer-bench, {port} and {dir} are filled in at startup.
 # With an unlimited window (0 or 65535), mosquitto 2.1 logs a warning for every QoS 1 message.
 # `user root` keeps it from switching to a user who cannot read the plugin, and is ignored for other users.
 MOSQUITTO = """\
@@ -33,7 +33,7 @@ global_plugin {plugin}
 plugin_opt_sync full
 plugin_opt_flush_period 0
 """
-# The window is the same as that of Primer's bridge. primer-bench fills in {durable} and {remote}.
+# The window matches that of Primer's bridge. primer-bench fills in {durable} and {remote}.
 MOSQUITTO_BRIDGE = """\
 max_inflight_messages 1000
 persistence {durable}
@@ -48,7 +48,7 @@ notifications false
 try_private false
 bridge_attempt_unsubscribe false
 """
-# FlashMQ allows no more pending messages than these, and no shorter interval between saves.
+# These are the highest pending message limit and the shortest save interval that FlashMQ allows.
 FLASHMQ = """\
 allow_anonymous true
 max_qos_msg_pending_per_client 65535
@@ -66,7 +66,7 @@ FLASHMQ_SAVING = """\
 storage_dir {dir}
 save_state_interval 300
 """
-# NATS allows a session 65,535 pending messages, and counts a filter that ends in # twice.
+# NATS allows 65,535 pending messages per session, and counts a filter that ends in # twice.
 NATS = """\
 listen: 127.0.0.1:-1
 server_name: {node}
@@ -106,7 +106,7 @@ class Programs:
     node_red: Path
 
     def brokers(self):
-        """Returns the program of each broker."""
+        """Returns the path to each broker's executable."""
         paths = {"Primer": self.primer, "mosquitto": self.mosquitto, "FlashMQ": self.flashmq, "NATS": self.nats}
         return {name: path for name, path in paths.items() if path}
 
@@ -162,7 +162,7 @@ class Programs:
             versions[name] = version_of(path, "-h" if name == "mosquitto" else "--version")
         versions["Node-RED"] = json.loads(self.node_red.with_name("package.json").read_text())["version"]
         versions["Node.js"] = version_of(self.node, "--version")
-        # Two builds of Primer have the same version, and their results must not be mixed.
+        # Different builds of Primer can share a version number, and their results must not be mixed.
         digest = hashlib.sha256(self.primer.read_bytes()).hexdigest()
         return {"versions": versions, "primer_sha256": digest, "settings": SETTINGS, "skipped": self.skipped()}
 
@@ -179,7 +179,7 @@ def binary_of(program):
 
 
 def version_of(program, option):
-    # mosquitto ends its help with an error code.
+    # mosquitto exits with a nonzero status after printing its help.
     printed = subprocess.run([program, option], capture_output=True, text=True, check=False).stdout
     return re.search(r"\d+\.\d+\.\d+", printed)[0]
 
