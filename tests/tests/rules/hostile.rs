@@ -55,12 +55,12 @@ fn assert_other_clients_unaffected(stage: &str, feeds: usize) {
             longest = longest.max(started.elapsed());
         }
     }
-    println!("{stage}: the longest way of another message was {longest:?}");
+    println!("{stage}: the longest delay for another client was {longest:?}");
     for (name, _, reason) in HOSTILE_RULES {
         if stage == "ingress" && name == "circle" {
             continue; // published messages do not pass rules of stage ingress again
         }
-        until("it has failed", || {
+        until(&format!("rule {name:?} fails with reason {reason:?}"), || {
             let failures = &stats(&mut client, name)["stats"]["failures"];
             failures.as_object().is_some_and(|all| {
                 all.iter().any(|(why, count)| {

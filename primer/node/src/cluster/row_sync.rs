@@ -12,12 +12,11 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{Cluster, Confirmation, Responder, driver};
-use crate::{services::NodeServices, system::spawn};
+use super::{Cluster, Confirmation, driver};
 
 /// Asks a node to make the rows that it has confirmed durable. The node also responds if its disk fails or hangs, since
 /// the sender then has the only copy regardless of how long it waits.
-struct SyncStore;
+pub(crate) struct SyncStore;
 
 impl PeerRequest for SyncStore {
     const CHANNEL: &'static str = "$cluster/sync";
@@ -101,33 +100,4 @@ async fn sync_holders(cluster: Cluster, waiters: Vec<Arc<Confirmation>>) {
     for waiter in waiters {
         waiter.confirm(Ok(()));
     }
-}
-
-/// Registers the handler for other nodes' requests.
-pub(crate) fn serve(services: &Arc<NodeServices>) {
-    let weak = Arc::downgrade(services);
-    services.channels.serve(move |SyncStore, responder| {
-        if let Some(services) = weak.upgrade() {
-            spawn(sync_store(services, responder));
-        }
-    });
-}
-
-async fn sync_store(services: Arc<NodeServices>, responder: Responder) {
-    // The rows may have arrived on another connection, whose thread is still passing them to the store.
-    let applied = services.cluster().and_then(|cluster| cluster.0.act_now(|endpoint, _| endpoint.await_changes()));
-    if let Some(applied) = applied {
-        // Changes cannot be rejected.
-        let _ = applied.wait().await;
-    }
-    if let Some(storage) = services.storage()
-        && let Some(commit) = storage.flush_unless_background()
-    {
-        tokio::select! {
-            biased;
-            _ = storage.store().ended(commit) => {}
-            () = storage.hung() => {}
-        }
-    }
-    responder.confirm();
 }

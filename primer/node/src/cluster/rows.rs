@@ -72,6 +72,11 @@ impl ClusterRows<'_> {
         self.shared.act_now(|endpoint, now_ms| endpoint.mesh.observe(now_ms, stamp));
     }
 
+    /// Returns a confirmation for the other nodes' changes that the host is still applying, if there are any.
+    pub(crate) fn await_changes(self) -> Option<Arc<Confirmation>> {
+        self.shared.act_now(|endpoint, _| endpoint.await_changes())
+    }
+
     /// Sets or deletes a replicated value, unless there is already a later one.
     pub(crate) fn put(self, table: &str, key: &str, value: Option<&[u8]>, stamp: Stamp) {
         let value = value.map(|value| ReplicatedValue::Text(value.into()));

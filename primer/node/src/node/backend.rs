@@ -11,16 +11,14 @@ use tokio::{task::JoinHandle, time::timeout};
 
 use super::{
     Node,
-    cluster_host::ClusterHost,
+    cluster_host::{self, ClusterHost},
     publish::Frontend,
     queue_handle::{Queue, catalog::QueueCatalog, commands, leader_queries},
     restore::ScannedMessages,
 };
 use crate::{
     clock::Clock,
-    cluster::{
-        Call, Channels, Cluster, ClusterOptions, OWN_TABLE, Peer, Replies, Transport, row_sync, saved_rows::SavedRows,
-    },
+    cluster::{Call, Channels, Cluster, ClusterOptions, OWN_TABLE, Peer, Replies, Transport, saved_rows::SavedRows},
     commands::{Catalog, CommandError, Commands},
     definition::Definition,
     drops::Reason,
@@ -463,7 +461,7 @@ impl Backend<'_> {
         cluster.begin();
         task::begin_replication(&self.node.parts.queues, &cluster, redundancy);
         leader_queries::serve(self.node);
-        row_sync::serve(&self.node.parts.services);
+        cluster_host::serve_sync(&self.node.parts.services);
         log::serve(&self.node.parts.log_host);
         commands::counts::serve(self.node);
         // No acknowledgement depends on the confirmation.

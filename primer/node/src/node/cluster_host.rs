@@ -12,11 +12,14 @@ use primer_mesh::{
 use super::{Node, members::MemberStore, parts::NodeParts};
 use crate::{
     cluster::{
-        Cluster, InboundMessage, NodeId,
+        Cluster, InboundMessage, NodeId, Responder,
         host::{MessageHost, NodeDeparture},
+        row_sync::SyncStore,
     },
     drops::Reason,
     queue::{definitions, replication::replicator, request_reply},
+    services::NodeServices,
+    system::spawn,
 };
 
 /// Applies a cluster row to its shared or keyed table.
@@ -158,4 +161,33 @@ fn deliver_to_application(parts: &NodeParts, cluster: &Cluster, messages: &[Inbo
         answers.extend(reply_to.map(|to| (to, answer)));
     }
     cluster.answer(&answers);
+}
+
+/// Registers the handler for other nodes' requests to sync the store.
+pub(crate) fn serve_sync(services: &Arc<NodeServices>) {
+    let weak = Arc::downgrade(services);
+    services.channels.serve(move |SyncStore, responder| {
+        if let Some(services) = weak.upgrade() {
+            spawn(sync_store(services, responder));
+        }
+    });
+}
+
+async fn sync_store(services: Arc<NodeServices>, responder: Responder) {
+    // The rows may have arrived on another connection, whose thread is still passing them to the store.
+    let applied = services.cluster().and_then(|cluster| cluster.rows().await_changes());
+    if let Some(applied) = applied {
+        // Changes cannot be rejected.
+        let _ = applied.wait().await;
+    }
+    if let Some(storage) = services.storage()
+        && let Some(commit) = storage.flush_unless_background()
+    {
+        tokio::select! {
+            biased;
+            _ = storage.store().ended(commit) => {}
+            () = storage.hung() => {}
+        }
+    }
+    responder.confirm();
 }
