@@ -242,6 +242,8 @@ pub(crate) fn tidy(hub: &Hub) {
         let again = std::iter::from_fn(|| notes.refused.pop_first()).map(|(topic, _)| topic);
         let again: Vec<Box<str>> = again.take(RETRY_BATCH_MAX).collect();
         drop(notes);
+        // Clients that subscribed in the meantime were sent an older value, or none.
+        again.iter().for_each(|topic| hub.replication.record_replay(topic));
         take_over(hub, &again);
     }
 }
