@@ -185,7 +185,8 @@ def footprint(bench):
 
 
 def site(bench):
-    deployment, clients = primer_site(bench.programs), bench.scaled(500)
+    # With 500 clients, some logins wait for longer than the connect timeout, and `primer-bench` does not retry.
+    deployment, clients = primer_site(bench.programs), bench.scaled(100)
     brokers = {"Primer": deployment}
     yield {"row": "idle", "name": "Primer", **idle_memory(bench, deployment)}
     yield from bench.timed_load("pairs", f"p2p -c {bench.scaled(20)} -q 1", brokers)
