@@ -284,13 +284,13 @@ def write(results, source, output):
     """Reads the pages from `source`, fills in the new results, and writes the pages and charts to `output`."""
     runs = {section: result["runs"] for section, result in results.items()}
     tables = comparisons(runs)
-    texts = parts(results, runs, tables)
+    blocks = parts(results, runs, tables)
     files = {}
     for page in ("README.md", "docs/performance.md"):
         # Pop each entry as it is used, so that any left over reveal a missing marker.
-        files[page] = MARKED.sub(lambda found: f"{found[1]}\n{texts.pop(found[2])}\n\n{found[3]}", (source / page).read_text())
-    if texts:
-        raise ValueError(f"markers not found in the pages: {', '.join(texts)}")
+        files[page] = MARKED.sub(lambda found: f"{found[1]}\n{blocks.pop(found[2])}\n\n{found[3]}", (source / page).read_text())
+    if blocks:
+        raise ValueError(f"markers not found in the pages: {', '.join(blocks)}")
     for marker in ("throughput", "latency", "footprint", "durable"):
         files[f"docs/images/performance-{marker}.svg"] = chart(*tables[marker])
     (output / "docs/images").mkdir(parents=True, exist_ok=True)

@@ -8,9 +8,10 @@ use crate::rules::fixture::TestDir;
 use crate::rules::serving::{serve, stats, until};
 
 /// Each script's name, body and expected failure reason. An empty reason matches any.
-const HOSTILE_RULES: [(&str, &str, &str); 10] = [
+const HOSTILE_RULES: [(&str, &str, &str); 11] = [
     ("loop", "loop { }", "time"),
     ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
+    ("padding", "let s = \"x\"; s = s.pad(100000000, 'x');", "size"),
     ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
     // Whether the size limit or the time limit is hit first depends on the machine's speed.
     ("text", "let s = \"x\"; loop { s += s; }", "size or time"),

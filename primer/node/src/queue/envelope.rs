@@ -206,7 +206,8 @@ impl Envelope {
     }
 
     /// Returns the reason given by the consumer that [rejected](crate::Delivery::reject) the message, or by a mapping
-    /// rule, or the last error that a [`Worker`](crate::Worker)'s handler returned. Returns `None` if the message is not a dead letter.
+    /// rule, or the last error that a [`Worker`](crate::Worker)'s handler returned. Returns `None` if the message is
+    /// not a dead letter.
     #[must_use]
     pub fn reject_reason(&self) -> Option<&str> {
         self.dead_letter()?;
