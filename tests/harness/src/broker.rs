@@ -17,7 +17,9 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 use crate::{
     TIMEOUT, peers,
     port::{free_port, is_listening},
-    program, twin,
+    program,
+    ready::{self, NotifySocket},
+    twin,
 };
 
 /// Maximum number of start attempts when other processes grab the port first.
@@ -104,10 +106,10 @@ impl Launch {
         self
     }
 
-    /// Starts the broker and waits until it accepts connections.
+    /// Starts the broker and waits until all of its listeners are open.
     ///
     /// # Panics
-    /// Panics with the broker's stderr if the broker exits early or does not accept connections within [`TIMEOUT`].
+    /// Panics with the broker's stderr if the broker exits early or is not ready within [`TIMEOUT`].
     #[must_use]
     #[track_caller]
     pub fn start(self) -> Broker {
@@ -120,17 +122,18 @@ impl Launch {
     /// Starts a broker that is expected to fail at startup. Returns its exit status and stderr.
     ///
     /// # Panics
-    /// Panics if the broker is still running after [`TIMEOUT`], or if the process cannot be started.
+    /// Panics if the broker starts successfully, or if the process cannot be spawned.
     #[must_use]
     #[track_caller]
     pub fn refusal(self) -> String {
-        let mut broker = match self.try_start() {
-            Ok(broker) => broker,
-            Err(story) => return story,
-        };
-        // The broker opens its listeners one at a time, so an open port does not prove that startup succeeded.
-        let status = broker.wait(TIMEOUT).expect("the broker should have refused to start");
-        format!("the broker ended at once with {status}:\n{}", broker.stderr())
+        self.try_start().expect_err("the broker should have refused to start")
+    }
+
+    /// Returns the socket on which the broker will report that it is ready. Returns `None` for mosquitto, and if the
+    /// test receives the notifications itself.
+    fn notify_socket(&self, dir: &Path) -> Option<NotifySocket> {
+        let is_set_by_test = self.env.iter().any(|(name, _)| name == ready::VARIABLE);
+        (matches!(self.kind, Kind::Primer) && !is_set_by_test).then(|| NotifySocket::bind(dir))
     }
 
     #[track_caller]
@@ -158,9 +161,10 @@ impl Launch {
         for _ in 0..STARTS_MAX {
             let dir = ScratchDir::new("broker"); // a failed attempt has removed its folder
             let port = self.port.unwrap_or_else(free_port);
-            let child = spawn(&self, port, &dir);
+            let notify = self.notify_socket(&dir);
+            let child = spawn(&self, port, &dir, notify.as_ref());
             let mut broker = Broker { launch: self.clone(), child, port, dir, twin: None };
-            match broker.wait_until_listening() {
+            match broker.wait_until_ready(notify.as_ref()) {
                 Ok(()) => return Ok(broker),
                 Err(fault) => story = fault,
             }
@@ -209,8 +213,9 @@ impl Broker {
     /// Panics in the same cases as [`Launch::start`].
     #[track_caller]
     pub fn start_again(&mut self) {
-        self.respawn_without_waiting();
-        if let Err(story) = self.wait_until_listening() {
+        let notify = self.launch.notify_socket(&self.dir);
+        self.child = spawn(&self.launch, self.port, &self.dir, notify.as_ref());
+        if let Err(story) = self.wait_until_ready(notify.as_ref()) {
             panic!("the broker failed to restart: {story}");
         }
     }
@@ -222,7 +227,7 @@ impl Broker {
     /// Panics if the process cannot be started.
     #[track_caller]
     pub fn respawn_without_waiting(&mut self) {
-        self.child = spawn(&self.launch, self.port, &self.dir);
+        self.child = spawn(&self.launch, self.port, &self.dir, None);
     }
 
     /// Replaces the arguments after `serve --bind 127.0.0.1 -p PORT` for later starts.
@@ -422,22 +427,27 @@ impl Broker {
         program::signal(&self.child, signal);
     }
 
-    fn wait_until_listening(&mut self) -> Result<(), String> {
+    fn is_listening(&self) -> bool {
+        // Prefer the OS socket table, because a probe connection would count as the broker's first client.
+        is_listening(self.child.id(), self.port)
+            .unwrap_or_else(|| TcpStream::connect_timeout(&self.addr(), Duration::from_secs(1)).is_ok())
+    }
+
+    /// Waits for the broker's notification, or for its port to open if there is no notification socket.
+    fn wait_until_ready(&mut self, notify: Option<&NotifySocket>) -> Result<(), String> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            // Prefer the OS socket table, because a probe connection would count as the broker's first client.
-            let accepts = is_listening(self.child.id(), self.port)
-                .unwrap_or_else(|| TcpStream::connect_timeout(&self.addr(), Duration::from_secs(1)).is_ok());
+            let is_ready = notify.map_or_else(|| self.is_listening(), NotifySocket::take_ready);
             // Check this after the port, since another process may hold the port, in which case this broker exits.
             if let Some(status) = self.child.try_wait().expect("failed to get the process status") {
-                return Err(format!("the broker ended at once with {status}:\n{}", self.stderr()));
+                return Err(format!("the broker exited during startup with {status}:\n{}", self.stderr()));
             }
-            if accepts {
+            if is_ready {
                 return Ok(());
             }
             if Instant::now() >= deadline {
                 let port = self.port;
-                return Err(format!("the broker does not accept on {port} within {TIMEOUT:?}:\n{}", self.stderr()));
+                return Err(format!("the broker on port {port} is not ready after {TIMEOUT:?}:\n{}", self.stderr()));
             }
             std::thread::sleep(Duration::from_millis(25));
         }
@@ -461,7 +471,7 @@ impl Drop for Broker {
 }
 
 #[track_caller]
-fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
+fn spawn(launch: &Launch, port: u16, dir: &Path, notify: Option<&NotifySocket>) -> Child {
     let open = |name: &str| {
         let path = dir.join(name);
         let file = File::options().create(true).append(true).open(&path);
@@ -482,6 +492,9 @@ fn spawn(launch: &Launch, port: u16, dir: &Path) -> Child {
     }
     if !launch.has_default_http {
         command.env("PRIMER_HTTP__BIND", "127.0.0.1:0");
+    }
+    if let Some(notify) = notify {
+        command.env(ready::VARIABLE, notify.path());
     }
     command
         .args(["-p", &port.to_string()])

@@ -29,6 +29,7 @@ pub mod peers;
 pub mod port;
 pub mod program;
 pub mod raw;
+mod ready;
 pub mod scram;
 pub mod sys;
 pub mod tutorial;

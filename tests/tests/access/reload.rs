@@ -71,7 +71,6 @@ fn reload_updates_but_never_removes_listener_acl() {
     let config = |keys: &str| format!("[listeners.tcp.own]\nbind = '127.0.0.1:{port}'\n{keys}");
     write(&dir, "own.acl", "topic a\n");
     let mut broker = start(&dir, &config("acl_file = 'own.acl'"));
-    primer_harness::eventually("the listener", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut client = Client::v5(([127, 0, 0, 1], port).into(), "c");
     let mut may_write = |topic| client.publish(topic, "", 1) != NOT_AUTHORIZED;
     assert!(may_write("a") && !may_write("b"));

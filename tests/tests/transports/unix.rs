@@ -45,6 +45,20 @@ fn unix_socket_accepts_commands() {
     drop(broker);
 }
 
+/// Regression: the harness returned as soon as the TCP port was open, before the broker had bound its other listeners.
+#[test]
+#[ignore = "needs strace"]
+fn unix_socket_is_bound_before_broker_reports_ready() {
+    let dir = TestDir::new();
+    let delay = "strace -D -f -o /dev/null -e trace=bind -e inject=bind:delay_enter=300ms";
+    let primer = primer_harness::program::command().get_program().display().to_string();
+    let script = dir.path().join("slow-bind");
+    std::fs::write(&script, format!("#!/bin/sh\nexec {delay} '{primer}' \"$@\"\n")).unwrap();
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let _broker = dir.launch(CONFIG).program(&script).start();
+    UnixStream::connect(dir.arg("primer.sock")).unwrap();
+}
+
 #[test]
 fn regular_file_at_socket_path_is_not_replaced() {
     let dir = TestDir::new();
