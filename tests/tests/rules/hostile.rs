@@ -5,12 +5,20 @@ use std::time::{Duration, Instant};
 use primer_harness::Client;
 
 use crate::rules::fixture::TestDir;
-use crate::rules::serving::{serve, stats, until};
+use crate::rules::serving::{serve, stats, until_within};
+
+/// How long to wait for a rule to fail. A queued rule gets one second of CPU time, which takes much longer when all of
+/// these rules compete for a busy machine. The broker stops the call after 50 seconds in any case.
+const FAILURE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Each script's name, body and expected failure reason. An empty reason matches any.
 const HOSTILE_RULES: [(&str, &str, &str); 11] = [
     ("loop", "loop { }", "time"),
-    ("map", "let m = #{}; let s = \"x\"; s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }", ""),
+    (
+        "map",
+        "let m = #{}; let s = \"x\"; s = s.pad(500000, 'x'); let n = 0; loop { n += 1; m[`${n}`] = s + n; }",
+        "size or time",
+    ),
     ("padding", "let s = \"x\"; s = s.pad(100000000, 'x');", "size"),
     ("array", "let a = [1]; a.pad(100000000, 1);", "size"),
     // Whether the size limit or the time limit is hit first depends on the machine's speed.
@@ -19,7 +27,7 @@ const HOSTILE_RULES: [(&str, &str, &str); 11] = [
     ("deep", "let a = [1]; loop { a = [[[[[[[[a]]]]]]]]; }", ""),
     ("recursion", "fn_f(0)", "depth"),
     ("storm", "loop { publish(\"storm/out\", \"x\"); }", "size or time"),
-    ("pattern", "let s = \"a\"; s.pad(100000, 'a'); loop { regex_is_match(s, \"(a+)+$\"); }", ""),
+    ("pattern", "let s = \"a\"; s = s.pad(60000, 'a'); loop { regex_is_match(s, \"(a+)+$\"); }", "time"),
     ("circle", "publish(\"harm/circle\", msg); publish(\"harm/circle\", msg); ok", ""),
 ];
 
@@ -61,7 +69,7 @@ fn assert_other_clients_unaffected(stage: &str, feeds: usize) {
         if stage == "ingress" && name == "circle" {
             continue; // published messages do not pass rules of stage ingress again
         }
-        until(&format!("rule {name:?} fails with reason {reason:?}"), || {
+        until_within(FAILURE_TIMEOUT, &format!("rule {name:?} fails with reason {reason:?}"), || {
             let failures = &stats(&mut client, name)["stats"]["failures"];
             failures.as_object().is_some_and(|all| {
                 all.iter().any(|(why, count)| {

@@ -31,10 +31,16 @@ pub(crate) fn ask(client: &mut Client, command: &Value) -> Value {
 
 /// Polls until a condition is true.
 #[track_caller]
-pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn until(what: &str, condition: impl FnMut() -> bool) {
+    until_within(TIMEOUT, what, condition);
+}
+
+/// Like [`until`], with a different timeout.
+#[track_caller]
+pub(crate) fn until_within(timeout: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let started = Instant::now();
     while !condition() {
-        assert!(started.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        assert!(started.elapsed() < timeout, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
