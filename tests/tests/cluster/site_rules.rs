@@ -123,12 +123,18 @@ fn counter_loses_nothing_while_leader_disk_hangs() {
     let hang = "-f -o /dev/null -e trace=fsync,fdatasync -e inject=fsync,fdatasync:delay_enter=60s -p";
     let mut strace = peers::command("strace");
     let mut strace = strace.args(hang.split(' ')).arg(site.nodes[leader].pid().to_string()).spawn().expect("strace");
-    readings += publish_for(Duration::from_secs(10), &mut meter);
+    let deadline = Instant::now() + Duration::from_secs(40);
+    while !site.nodes[leader].stderr().contains("disk is stalled") && Instant::now() < deadline {
+        readings += publish_for(Duration::from_secs(1), &mut meter);
+    }
+    readings += publish_for(Duration::from_secs(6), &mut meter);
     // The delayed call continues when its tracer exits.
     strace.kill().and_then(|()| strace.wait()).expect("failed to stop strace");
     drop(site.nodes[leader].wait_for_line("disk is no longer stalled"));
     site.nodes.iter().for_each(await_ready);
 
+    // Rules keep order only within a topic, so the last reading could overtake a backlog.
+    await_messages(&site.nodes[1 - leader], "rules/r", 0);
     assert_eq!(meter[0].0.publish("meters/last", "1", 1), 0);
     let total: u64 = subscriber.recv().text().parse().expect("a number");
     assert!(total > readings, "counted {total} of {} readings", readings + 1);
