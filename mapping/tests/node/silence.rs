@@ -8,9 +8,9 @@ use super::*;
 
 const RULE: &str = r#"silence("quiet", "t/+", "300ms", |msg| { enqueue("alarms", msg); ok });"#;
 
-async fn wait_for_calls(node: &Node, messages: u64) {
+async fn wait_for_calls(node: &Node, rule: &str, messages: u64) {
     let begun = tokio::time::Instant::now();
-    while stats(node, "quiet").await["stats"]["calls"].as_u64().is_none_or(|calls| calls < messages) {
+    while stats(node, rule).await["stats"]["calls"].as_u64().is_none_or(|calls| calls < messages) {
         assert!(begun.elapsed() < LONG, "the rule did not receive {messages} messages");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
@@ -42,7 +42,7 @@ async fn topic_with_queued_message_is_not_silent() {
     let mut alarms = consumer(&node, "alarms");
     publish(&node, "t/fridge", "first").await;
     let own = node.queue("rules/quiet").unwrap();
-    wait_for_calls(&node, 1).await;
+    wait_for_calls(&node, "quiet", 1).await;
     own.pause();
     publish(&node, "t/fridge", "second").await;
     tokio::time::sleep(Duration::from_millis(1_000)).await; // three times the silence
@@ -58,7 +58,7 @@ async fn silence_tracking_survives_restart() {
     let node = on(&disk).await;
     let mapping = with_script(&node, &RULE.replace("300ms", "1h")).await;
     publish(&node, "t/fridge", "4.5").await;
-    wait_for_calls(&node, 1).await;
+    wait_for_calls(&node, "quiet", 1).await;
     mapping.stop().await;
     node.shutdown(LONG).await;
 
@@ -114,6 +114,10 @@ async fn tick_waits_for_backlog_in_log() {
     });"#;
     let mut windows = consumer(&node, "windows");
     let mapping = with_script(&node, script).await;
+    // No window closes until the whole backlog is processed, which can take longer than one timeout on a busy machine.
+    for calls in (0..=RECORDS as u64).step_by(1_000) {
+        wait_for_calls(&node, "r", calls).await;
+    }
     let mut counted = 0;
     while counted < RECORDS {
         let (count, late): (usize, usize) = serde_json::from_str(&payloads(&mut windows, 1).await[0]).unwrap();
