@@ -11,7 +11,6 @@ import json
 import os
 import queue
 import select
-import socket
 import subprocess
 import sys
 import tempfile
@@ -21,6 +20,9 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import paho.mqtt.client as mqtt
+
+sys.path.append(str(Path(__file__).resolve().parents[1] / "scale"))
+from ports import free_port
 
 PRIMER, TRANSPORT = os.path.abspath(sys.argv[1]), sys.argv[2]
 READINGS = 60
@@ -46,11 +48,6 @@ async def main():
 
 asyncio.run(main())
 """
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return listener.getsockname()[1]
 
 
 def spawn(stack, command):

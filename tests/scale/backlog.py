@@ -11,9 +11,11 @@ check that every message arrives but ignore the order, and their drain rate is l
 """
 import json, os, random, shutil, socket, subprocess, sys, tempfile, threading, time
 
+from ports import free_port
+
 PRIMER, NATS = sys.argv[1], sys.argv[2]
 MILLIONS = [float(one) for one in (sys.argv[3:4] or ["1,5,20"])[0].split(",")]
-PORT, CLUSTER_PORT, REMOTE_PORT = 24100, 24200, 24300
+PORTS, CLUSTER_PORTS, REMOTE_PORT = [free_port(), free_port()], [free_port(), free_port()], free_port()
 BATCH, DIGITS, PAYLOAD_BYTES, TOPIC = 2_000, 8, 86, b"van/17/engine"
 NUMBER_AT = len('{"seq":1')
 PATIENCE_S = 600
@@ -76,14 +78,14 @@ def dial(port):
 
 def mqtt(at, client=b""):
     """Connects with MQTT 3.1.1. Passing a client ID makes the session persistent."""
-    link = dial(PORT + at)
+    link = dial(PORTS[at])
     link.sendall(packet(0x10, text(b"MQTT") + bytes([4, 0 if client else 2, 0, 0]) + text(client)))
     assert receive(link, 4)[3] == 0
     return link
 
 
 def mqtt5(at, user):
-    link = dial(PORT + at)
+    link = dial(PORTS[at])
     link.sendall(packet(0x10, text(b"MQTT") + bytes([5, 0x82, 0, 0, 0]) + text(b"") + text(user)))
     assert receive(link, receive(link, 2)[1])[1] == 0
     return link
@@ -170,13 +172,13 @@ class Queue:
             file.write(self.config)
 
     def command(self, at):
-        words = f"serve --no-http -c {self.folder}/primer.toml -p {PORT + at} --data {self.folder}/{at} --memory-limit 64M"
-        seeds = ",".join(f"127.0.0.1:{CLUSTER_PORT + one}" for one in range(self.nodes))
-        cluster = f" --node {at} --join a-secret-for-the-benchmark@{seeds} --cluster-bind 127.0.0.1:{CLUSTER_PORT + at}"
+        words = f"serve --no-http -c {self.folder}/primer.toml -p {PORTS[at]} --data {self.folder}/{at} --memory-limit 64M"
+        seeds = ",".join(f"127.0.0.1:{port}" for port in CLUSTER_PORTS[: self.nodes])
+        cluster = f" --node {at} --join a-secret-for-the-benchmark@{seeds} --cluster-bind 127.0.0.1:{CLUSTER_PORTS[at]}"
         return [PRIMER, *(words + cluster * (self.nodes > 1)).split()]
 
     def ask(self, words, at=0):
-        command = [PRIMER, *words.split(), "-p", str(PORT + at), "--json"]
+        command = [PRIMER, *words.split(), "-p", str(PORTS[at]), "--json"]
         return json.loads(subprocess.check_output(command, stderr=subprocess.DEVNULL))
 
     def greet(self):
@@ -277,10 +279,10 @@ class Outbox(Queue):
 
 class JetStream(Queue):
     def command(self, at):
-        return [NATS, "-a", "127.0.0.1", "-p", str(PORT), "-js", "-sd", f"{self.folder}/{at}"]
+        return [NATS, "-a", "127.0.0.1", "-p", str(PORTS[0]), "-js", "-sd", f"{self.folder}/{at}"]
 
     def greet(self, inbox=b"reply"):
-        link = dial(PORT)
+        link = dial(PORTS[0])
         link.sendall(b'CONNECT {"verbose":false}\r\nSUB %s 1\r\nPING\r\n' % inbox)
         self.await_marks(link, b"PONG", 1)
         return link

@@ -16,17 +16,12 @@ import sys
 import tempfile
 import time
 
+from ports import free_port
+
 PRIMER = os.path.abspath(sys.argv[1])
 COUNT = int(sys.argv[2]) if len(sys.argv) > 2 else 100_000
 WINDOW = 200  # number of concurrent logins
 PATIENCE_S = 120
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
-
-
 PORT = free_port()
 
 

@@ -23,6 +23,8 @@ import sys
 import tempfile
 import time
 
+from ports import free_port
+
 PRIMER = os.path.abspath(sys.argv[1])
 COUNT = int(sys.argv[2]) if len(sys.argv) > 2 else 300_000
 PARTS = sys.argv[3:] or ["mqtt", "postgres"]
@@ -30,11 +32,6 @@ MOSQUITTO = shutil.which("mosquitto", path=os.environ["PATH"] + ":/usr/sbin")
 PATIENCE_S = 120
 WINDOW = 1000
 TOPICS = 20
-
-
-def free_port():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
 
 
 def retry(attempt):

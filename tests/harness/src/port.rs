@@ -55,9 +55,10 @@ pub fn free_port() -> u16 {
 }
 
 /// Reserves a block of ports across all test processes. The lock is a UDP socket on the block's first port, held until
-/// the process exits.
+/// the process exits. `tests/scale/ports.py` uses the same scheme.
 fn reserve_block() -> Range<u16> {
-    const PORTS: Range<u16> = 10_000..32_000;
+    // primer-bench picks ports from 20,000 up, without reserving them.
+    const PORTS: Range<u16> = 10_000..20_000;
     const BLOCK: u16 = 50;
     let mut firsts: Vec<u16> = PORTS.step_by(BLOCK.into()).collect();
     // Clients from a test that just ended may still be dialing its ports, so each process starts at a different block.

@@ -6,11 +6,15 @@ import os
 import shlex
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[1]))
+from ports import free_port
 
 START_SECONDS_MAX = 60
 
@@ -29,11 +33,6 @@ class Target:
 
     def arguments(self):
         return ["-p", str(self.port), "--pid", ",".join(map(str, self.pids)), *shlex.split(self.options)]
-
-
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def wait_until(is_ready, what):
@@ -56,7 +55,7 @@ def succeeds(*command):
 @contextlib.contextmanager
 def running(command):
     """Runs a shell command with a free {port} and an empty {dir}, and yields a target once the port is open."""
-    [port] = free_ports(1)
+    port = free_port()
     with tempfile.TemporaryDirectory() as directory:
         log = Path(directory, "broker.log")
         filled = command.replace("{port}", str(port)).replace("{dir}", directory)
@@ -86,7 +85,7 @@ def cluster(command, size):
 
     {members} expands to all node addresses in Primer's syntax, and {routes} to the same list in NATS syntax.
     """
-    addresses = [f"127.0.0.1:{port}" for port in free_ports(size)]
+    addresses = [f"127.0.0.1:{free_port()}" for _ in range(size)]
     command = command.replace("{members}", ",".join(addresses))
     command = command.replace("{routes}", ", ".join(f'"nats://{address}"' for address in addresses))
     with contextlib.ExitStack() as stack:
@@ -195,7 +194,7 @@ def primer_site(programs):
             # `primer init` saves a context, which must not replace the user's own.
             environment = {**os.environ, "XDG_CONFIG_HOME": site}
             subprocess.run([programs.primer, "init", site], env=environment, stdout=subprocess.DEVNULL, check=True)
-            [tls_port] = free_ports(1)
+            tls_port = free_port()
             with running(f"cd {shlex.quote(site)}; {command.replace('{tls_port}', str(tls_port))}") as node:
                 create = [programs.primer, "user", "create", user, "--permissions", "sensor", "-p", str(node.port)]
                 subprocess.run(create, input=password, text=True, stdout=subprocess.DEVNULL, check=True)
