@@ -185,7 +185,8 @@ impl Exemptions {
                     self.add(ExemptionReason::ExpiredBeforeMerge, node, entry.steps.start..entry.steps.end + SECOND);
                 }
             }
-            fault if fault.is_split() => {
+            // A link needs both directions, so a one-way cut also keeps the nodes from merging.
+            fault if fault.is_split() || fault == Fault::OneWayCut => {
                 for node in 0..schedule.nodes {
                     let until_merged = entry.steps.start..entry.steps.end + RECOVERY;
                     for off in restarts(schedule, node).filter(|off| until_merged.contains(&off.start)) {
