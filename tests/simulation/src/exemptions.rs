@@ -60,6 +60,9 @@ pub(crate) enum ExemptionReason {
     /// The node delivered commands during a partition, and restarted before the merge had finished. It no longer knows
     /// what it sent to a valve that came from the other side (docs/reference/bridges.md#order-of-incoming-messages).
     DeliveriesForgotten,
+    /// The node has just returned after it was forgotten. The others stopped recording the newest commands when it was
+    /// removed, so they cannot resend them (docs/reference/bridges.md#order-of-incoming-messages).
+    NewestCommandsDiscarded,
     /// A slow link delays the merge after a partition, in which a short session may have expired on this node's side
     /// (docs/reference/cluster-limits.md#session-expiry).
     ExpiredBeforeMerge,
@@ -269,10 +272,10 @@ impl Exemptions {
     }
 
     fn add_readmission(&mut self, schedule: &Schedule, readmission: &ScheduledFault) {
-        let stops = restarts(schedule, readmission.node).map(|off| off.start);
-        if let Some(stop) = stops.filter(|stop| *stop < readmission.steps.start).max() {
-            (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::RecordsReappear, node, stop..stop + 1));
-        }
+        let earlier = restarts(schedule, readmission.node).filter(|off| off.start < readmission.steps.start);
+        let Some(Range { start: stop, end: restart }) = earlier.max_by_key(|off| off.start) else { return };
+        (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::RecordsReappear, node, stop..stop + 1));
+        self.add(ExemptionReason::NewestCommandsDiscarded, readmission.node, restart..restart.saturating_add(RECOVERY));
     }
 
     pub(crate) fn add(&mut self, reason: ExemptionReason, node: usize, steps: Range<u64>) {
