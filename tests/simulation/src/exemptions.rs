@@ -60,7 +60,7 @@ pub(crate) enum ExemptionReason {
     /// The node delivered commands during a partition, and restarted before the merge had finished. It no longer knows
     /// what it sent to a valve that came from the other side (docs/reference/bridges.md#order-of-incoming-messages).
     DeliveriesForgotten,
-    /// The node has just returned after it was forgotten. The others stopped recording the newest commands when it was
+    /// A node has just returned after it was forgotten. The others stopped recording the newest commands when it was
     /// removed, so they cannot resend them (docs/reference/bridges.md#order-of-incoming-messages).
     NewestCommandsDiscarded,
     /// A slow link delays the merge after a partition, in which a short session may have expired on this node's side
@@ -274,8 +274,10 @@ impl Exemptions {
     fn add_readmission(&mut self, schedule: &Schedule, readmission: &ScheduledFault) {
         let earlier = restarts(schedule, readmission.node).filter(|off| off.start < readmission.steps.start);
         let Some(Range { start: stop, end: restart }) = earlier.max_by_key(|off| off.start) else { return };
-        (0..schedule.nodes).for_each(|node| self.add(ExemptionReason::RecordsReappear, node, stop..stop + 1));
-        self.add(ExemptionReason::NewestCommandsDiscarded, readmission.node, restart..restart.saturating_add(RECOVERY));
+        for node in 0..schedule.nodes {
+            self.add(ExemptionReason::RecordsReappear, node, stop..stop + 1);
+            self.add(ExemptionReason::NewestCommandsDiscarded, node, restart..restart.saturating_add(RECOVERY));
+        }
     }
 
     pub(crate) fn add(&mut self, reason: ExemptionReason, node: usize, steps: Range<u64>) {

@@ -24,10 +24,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Verdict {
                 |command: &Received| evidence.exemptions.covers(ExemptionReason::DiskLost, command.node, command.step);
             let mut deciding = received.iter().filter(|command| command.number == newest.number).chain([last]);
             let is_last_exempt = |reason| evidence.exemptions.covers(reason, last.node, last.step);
-            let is_forgotten = valve.kind != Kind::Clean && deciding.any(is_unrecorded)
-                || valve.kind == Kind::Moves
-                    && (is_last_exempt(ExemptionReason::DeliveriesForgotten)
-                        || is_last_exempt(ExemptionReason::NewestCommandsDiscarded));
+            let is_forgotten = valve.kind != Kind::Clean
+                && (deciding.any(is_unrecorded) || is_last_exempt(ExemptionReason::NewestCommandsDiscarded))
+                || valve.kind == Kind::Moves && is_last_exempt(ExemptionReason::DeliveriesForgotten);
             if is_ordered && !is_forgotten && last.number != newest.number {
                 return Err(format!("{} ends on an old command on {topic}: {received:?}", valve.name));
             }
