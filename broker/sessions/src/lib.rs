@@ -49,6 +49,7 @@ use self::{
     gaps::Gaps,
     held_messages::HeldMessages,
     send_order::SendOrder,
+    wire::Exchanges,
 };
 pub use self::{
     inspect_view::SessionReplicaView,
@@ -138,7 +139,8 @@ pub struct ReplicaStub {
 /// After each report, and every few milliseconds until the replica [is idle](Self::is_idle), the host collects the
 /// outputs:
 ///
-/// 1. Call [`set_fetch_mode`](Self::set_fetch_mode) and [`poll`](Self::poll), and send the returned reports.
+/// 1. Call [`set_fetch_mode`](Self::set_fetch_mode) and [`poll`](Self::poll), and send the returned reports. A
+///    report that carries exchanges must first pass through [`add_released`](Self::add_released).
 /// 2. Persist the changes from [`storage`](Self::storage).
 /// 3. Resume [`sending`](Self::sending) to the client, if messages were [held back](SessionReplicaView::held_back) or a
 ///    catch-up has ended.
@@ -158,6 +160,8 @@ pub struct SessionReplica {
     arrived: Vec<MessageId>,
     /// Writers with done messages that have not been reported to other nodes.
     unreported: BTreeSet<u64>,
+    /// Writers whose progress reports may not have been sent yet. See [`Self::add_released`].
+    recently_reported: BTreeSet<u64>,
     /// Writers with done messages that the host has not persisted.
     unstored: BTreeSet<u64>,
     holders: Vec<NodeId>,
@@ -194,6 +198,7 @@ impl SessionReplica {
             done,
             arrived: Vec::new(),
             unreported: BTreeSet::new(),
+            recently_reported: BTreeSet::new(),
             unstored: BTreeSet::new(),
             holders: Vec::new(),
             placement: 0,
@@ -459,13 +464,29 @@ impl SessionReplica {
     /// Returns a progress report for every node that has messages, even if no more messages are done.
     pub fn progress(&mut self, view: &ClusterView) -> Vec<(NodeId, ReplicaReport)> {
         let mut report = ReplicaReport::empty(ReportPurpose::Progress);
-        std::mem::take(&mut self.unreported)
-            .into_iter()
-            .for_each(|writer| report.done.add(&self.done.writer_subset(writer, RUNS_PER_WRITER_MAX)));
+        for writer in std::mem::take(&mut self.unreported) {
+            report.done.add(&self.done.writer_subset(writer, RUNS_PER_WRITER_MAX));
+            self.recently_reported.insert(writer);
+        }
         let has_messages = |node: &NodeId| self.holders.contains(node) || self.leftovers.contains_key(node);
         let reports = view.others().filter(has_messages).map(|node| (node, report.clone())).collect();
         self.leftovers.retain(|node, held| view.get(*node).is_none() || !held.without(&self.done).is_empty());
         reports
+    }
+
+    /// Marks the messages of the leader's released QoS 2 exchanges as done in `report`. The host calls this for every
+    /// report that carries the session's exchanges.
+    ///
+    /// An earlier progress report is not enough, because another thread may still be about to send it. A follower that
+    /// knew only of the release would send the PUBREL, and then deliver the message again.
+    pub fn add_released(&mut self, report: &mut ReplicaReport, exchanges: &Exchanges) {
+        if exchanges.released.is_empty() {
+            // Each PUBREL waits for a report, so the responsive followers know of all earlier releases.
+            return self.recently_reported.clear();
+        }
+        for writer in self.recently_reported.union(&self.unreported) {
+            report.done.add(&self.done.writer_subset(*writer, RUNS_PER_WRITER_MAX));
+        }
     }
 
     /// Returns the full state as a report.

@@ -55,6 +55,31 @@ fn interleaved_done_messages_are_not_pruned() {
     assert_eq!(replica.report(ReportPurpose::Offer).done.len(), 4_000);
 }
 
+/// Regression: a report of released exchanges overtook the progress report with their messages. The leader failed in
+/// between, and the follower delivered the messages a second time.
+#[test]
+fn report_of_released_exchanges_marks_their_messages_as_done() {
+    let (mut replica, view) = leader(1);
+    let own = replica.inspect().message_id_at(0).unwrap();
+    replica.insert(1, MESSAGE_ID);
+    let done_in_report = |replica: &mut SessionReplica, purpose, released: &[u32]| {
+        let mut report = ReplicaReport::empty(purpose);
+        replica.add_released(&mut report, &Exchanges { released: released.to_vec(), ..Exchanges::default() });
+        [own, MESSAGE_ID].map(|message_id| report.done.contains(message_id))
+    };
+
+    replica.finish(0);
+    let _unsent = replica.poll(0, &view);
+    assert_eq!(done_in_report(&mut replica, ReportPurpose::Progress, &[1]), [true, false]);
+    replica.finish(1);
+    assert_eq!(done_in_report(&mut replica, ReportPurpose::Fetch, &[1, 2]), [true, true]);
+
+    // Completed exchanges must not make every later report larger.
+    replica.poll(0, &view);
+    assert_eq!(done_in_report(&mut replica, ReportPurpose::Progress, &[]), [false, false]);
+    assert_eq!(done_in_report(&mut replica, ReportPurpose::Progress, &[3]), [false, false]);
+}
+
 #[test]
 fn done_set_is_bounded_and_keeps_active_writer() {
     let (mut replica, view) = leader(0);

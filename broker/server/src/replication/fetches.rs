@@ -61,7 +61,7 @@ pub(crate) async fn serve(hub: Arc<Hub>, session: Arc<SharedSession>, to: NodeId
         let Some(report) = state.replica.as_ref().map(|replica| replica.messages.report(ReportPurpose::Fetched)) else {
             return;
         };
-        replicas::encode(&hub.plane, &mut state, &report)
+        replicas::encode(&hub.plane, &mut state, report)
     };
     let mut wakers = Vec::new();
     let mut last = None;

@@ -190,14 +190,17 @@ pub(crate) fn poll(hub: &Hub, state: &mut SessionState) -> Vec<(NodeId, SessionR
     state.store_spares(&hub.plane);
     state.count_dropped(hub); // also notifies the store
     state.account(&hub.plane);
-    reports.into_iter().map(|(node, report)| (node, encode(&hub.plane, state, &report))).collect()
+    reports.into_iter().map(|(node, report)| (node, encode(&hub.plane, state, report))).collect()
 }
 
 /// Encodes a report, adding the session's client ID and exchanges.
-pub(super) fn encode(plane: &Plane, state: &mut SessionState, report: &ReplicaReport) -> SessionReport {
+pub(super) fn encode(plane: &Plane, state: &mut SessionState, mut report: ReplicaReport) -> SessionReport {
     let open =
         exchanges::report(plane, state, matches!(report.purpose, ReportPurpose::Answer(_) | ReportPurpose::Offer));
-    SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |replica| replica.note.epoch), report, open)
+    if let Some((replica, open)) = state.replica.as_mut().zip(open.as_ref()) {
+        replica.messages.add_released(&mut report, open);
+    }
+    SessionReport::new(&state.client_id, state.replica.as_ref().map_or(0, |replica| replica.note.epoch), &report, open)
 }
 
 /// Returns the confirmation that the current output must wait for.
@@ -224,7 +227,7 @@ fn replicate_exchanges(hub: &Hub, state: &mut SessionState) {
         return;
     }
     for (node, report) in replica.messages.progress(&hub.replication.view()) {
-        let reports = vec![encode(&hub.plane, state, &report)];
+        let reports = vec![encode(&hub.plane, state, report)];
         state.attachment.add_gate([send_notice(cluster, node, Notice { reports, ..Notice::default() })]);
     }
 }
