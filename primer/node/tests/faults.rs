@@ -190,21 +190,25 @@ async fn move_on_full_disk_leaves_messages_in_source() {
     assert_eq!(node.queue("later").unwrap().info().messages, 0);
 }
 
-/// Offers a message like a frontend does, but never writes it to the store.
-fn offer_without_writing(queue: &primer::Queue, id: &str) {
+/// Offers a message like a frontend does.
+fn offer(queue: &primer::Queue, id: &str) -> OfferOutcome {
     let mut properties = Vec::new();
     assert!(put(&mut properties, MessageProperty::User("primer-id", id)));
     let parts =
         MessageParts { topic: "$queue/jobs", properties: &properties, payload: b"lost", expires_at_ms: NEVER_MS };
     let ticket = Arc::new(Ticket::new());
-    let offered = queue
+    queue
         .backend()
         .offer(
             &primer_core::message::Message::new(&parts),
             OfferOptions { ticket: Some(&ticket), ..OfferOptions::default() },
         )
-        .unwrap();
-    assert!(matches!(offered, OfferOutcome::ToStore { .. }));
+        .unwrap()
+}
+
+/// Offers a new message, but never writes it to the store.
+fn offer_without_writing(queue: &primer::Queue, id: &str) {
+    assert!(matches!(offer(queue, id), OfferOutcome::ToStore { .. }));
 }
 
 async fn reopen_after_crash(disk: &SimDisk) -> (SimDisk, Node) {
@@ -257,6 +261,36 @@ async fn id_of_unwritten_message_is_forgotten_after_crash() {
     assert!(jobs.push(Message::new("again").id("1")).await.unwrap().is_duplicate());
     let pulled = jobs.group("g").unwrap().pull(5, LONG).await.unwrap();
     assert_eq!(pulled.iter().filter_map(|delivery| delivery.text()).collect::<Vec<_>>(), ["other", "again"]);
+}
+
+/// Regression: a duplicate was acknowledged while its original had not been submitted to the store. A crash or a
+/// rollback then lost the message.
+#[tokio::test]
+async fn duplicate_shares_outcome_of_unwritten_original() {
+    for is_committed in [false, true] {
+        let disk = SimDisk::new();
+        let node = open(&disk).await;
+        let jobs = node.create_queue("jobs", Definition { dedupe_window: LONG * 6, ..Definition::default() }).unwrap();
+        let mut original = node.transaction();
+        original.push("jobs", Message::new("original").id("1")).unwrap();
+
+        let (pushed, ()) = tokio::join!(biased; jobs.push(Message::new("retry").id("1")), async {
+            let OfferOutcome::Deferred(offered) = offer(&jobs, "1") else { panic!("the duplicate must wait") };
+            node.sync().await.unwrap();
+            assert!(!offered.is_complete());
+            if is_committed {
+                original.commit().await.unwrap();
+            } else {
+                drop(original);
+            }
+            assert_eq!(offered.wait().await.is_ok(), is_committed);
+        });
+        assert_eq!(pushed.ok().map(|receipt| receipt.is_duplicate()), is_committed.then_some(true));
+
+        assert_eq!(jobs.push(Message::new("retry").id("1")).await.unwrap().is_duplicate(), is_committed);
+        let (_disk, node) = reopen_after_crash(&disk).await;
+        assert_eq!(node.queue("jobs").unwrap().info().messages, 1);
+    }
 }
 
 /// Regression: when one group rejected a message that another group still needed, the store deleted the message, and it

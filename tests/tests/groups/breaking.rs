@@ -7,8 +7,8 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, Publish, SILENCE, TIMEOUT, Version, eventually,
-    wire::{Ack, ack_with, prop},
+    Broker, Client, Packet, Publish, SILENCE, TIMEOUT, Version, eventually,
+    wire::{self, Ack, ack_with, prop},
 };
 use serde_json::{Value, json};
 
@@ -150,7 +150,7 @@ fn full_queue_rejects_v5_and_disconnects_v311() {
                 let mut old = Client::v311(broker.addr(), "old");
                 old.manual_ack();
                 let pid = old.next_pid();
-                let packet = primer_harness::wire::publish(Version::V311, topic, b"d").qos(qos, pid).build();
+                let packet = wire::publish(Version::V311, topic, b"d").qos(qos, pid).build();
                 old.send(&packet);
                 old.expect_closed();
                 let mut subscriber = Client::v5(broker.addr(), "taker");
@@ -405,6 +405,33 @@ fn duplicates_are_acked_and_detected_across_restart() {
             broker.restart();
         }
     }
+}
+
+/// These duplicates arrive in the same read as their originals, which have therefore not been written yet.
+#[test]
+fn pipelined_duplicates_are_acked_and_stored_once() {
+    let mut broker = Broker::with_args(&["--data", "data"]);
+    create(&broker, &json!({"dedupe_window": "1m", "bind": ["t"]}));
+    let mut publisher = Client::v5(broker.addr(), "publisher");
+    let (mut packets, mut expected) = (Vec::new(), Vec::new());
+    for (number, pid) in (0..36_usize).zip(1..) {
+        let (id, is_original) = (number / 3, number % 3 == 0);
+        let headers = [prop::user_property("primer-id", &id.to_string())];
+        let packet = wire::publish(Version::V5, [JOBS, "t"][number % 2], b"a").props(&headers);
+        if is_original && id % 3 == 0 {
+            packets.extend(packet.build());
+        } else {
+            packets.extend(packet.qos(1, pid).build());
+            expected.push(if is_original { 0 } else { DUPLICATE });
+        }
+    }
+    publisher.send(&packets);
+    for code in expected {
+        let puback = publisher.await_other(|packet| matches!(packet, Packet::Ack { kind: Ack::Puback, .. }));
+        assert_eq!(puback.reason(), Some(code));
+    }
+    broker.restart();
+    eventually("the queue has each message once", || info(&broker)["messages"] == 12);
 }
 
 /// Consumers of a removed group receive no more messages. Subscribing again recreates the group.

@@ -250,7 +250,7 @@ fn offer_product(
     let built = message.stored(batch.now_ms, &default_topic).map_err(|_| Refused::InvalidTopic)?;
     let publication = from_app_message(&built, message, batch.now_ms);
     let ticket = plane.storage().map(|_| batch.ticket(0));
-    let offered = queue.backend().offer_message(message, &built, ticket.as_ref());
+    let offered = queue.backend().offer_message(message, &built, ticket.as_ref(), qos == QoS::AtMostOnce);
     let delivered = offered.map(|offered| [take(batch, 0, offered), await_copies(batch, qos, &queue, 1)]);
     batch.store(plane, Burst::one(&publication));
     delivered
@@ -260,7 +260,7 @@ fn offer_product(
 fn take(batch: &mut PublishBatch<'_>, index: usize, offered: OfferOutcome) -> DeliveryResult {
     match offered {
         OfferOutcome::Accepted(accepted) => DeliveryResult::Queued(Ok(accepted)),
-        // The original message was submitted earlier or belongs to this batch, so the batch's commit covers it.
+        // If the publisher needs the original to be durable, it has been written, and the batch's commit syncs it.
         OfferOutcome::Duplicate { at_once } => DeliveryResult::Duplicate(at_once),
         OfferOutcome::Deferred(confirmation) => batch.elsewhere(Receivers::Awaited(confirmation)),
         OfferOutcome::ToStore { queue, position, note, at_once } => {

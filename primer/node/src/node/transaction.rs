@@ -5,6 +5,9 @@
 //! until [`Transaction::commit`] submits the pushed messages to the store. After that, the messages can be consumed
 //! before they are durable, but a transaction that acknowledges them waits until they are.
 //!
+//! A push that a queue recognizes as a duplicate is skipped, even if its original belongs to another open transaction.
+//! Waiting for that transaction could cause a deadlock. If it rolls back, its owner must push the message again.
+//!
 //! Changes to in-memory queues take effect immediately. Log records are appended first, and remain even if the rest of
 //! the transaction fails.
 //!
@@ -13,7 +16,7 @@
 //! node dies in the meantime. If the results are under-replicated, other nodes keep the acknowledged messages for a
 //! while. A write to a shared table loses to any write that another node makes during the commit.
 
-use std::{borrow::Cow, collections::BTreeMap, sync::Arc, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
 
@@ -34,9 +37,6 @@ use crate::{
     store::{CommitId, Draft, Location, Move, Store, Ticket},
     table::{Table, TableError},
 };
-
-/// Maximum number of times to check whether a message is durable. This adds up to a few seconds.
-const ROUNDS_MAX: usize = 5_000;
 
 /// Changes that piggyback on another commit, with callbacks to run once it is submitted.
 #[derive(Default)]
@@ -412,30 +412,14 @@ fn release_withdrawn(mut deliveries: Vec<Delivery>) -> Vec<Delivery> {
 /// messages would be published again. Fails if the store could not write one of them.
 async fn await_sources(node: &Node, deliveries: &[Delivery]) -> Result<(), Refused> {
     let Some(storage) = node.parts.services.storage() else { return Ok(()) };
-    let store = storage.store();
     let is_unwritten =
         |delivery: &&Delivery| delivery.envelope().ticket().is_some_and(|ticket| ticket.written().is_none());
     deliveries.iter().filter(is_unwritten).for_each(Delivery::flush_deferred_write);
     // At-most-once messages are removed from the store before delivery.
     let leased = deliveries.iter().filter(|delivery| delivery.in_store().is_some());
-    let mut pending: Vec<&Ticket> = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
-    for round in 0..ROUNDS_MAX {
-        if pending.iter().any(|ticket| ticket.is_withdrawn()) {
-            return Err(storage.refusal());
-        }
-        pending.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
-        if pending.is_empty() {
-            return Ok(());
-        }
-        let last = store.last();
-        store.hurry();
-        store.ended(last).await;
-        // The publisher may not have submitted the message yet, which takes microseconds.
-        if round > 2 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    }
-    Ok(()) // the publisher has panicked, and the message will never be stored
+    let pending = leased.filter_map(|delivery| delivery.envelope().ticket()).collect();
+    // After a timeout, the publisher has panicked, and the message will never be stored.
+    storage.await_written(pending).await.unwrap_or(Ok(()))
 }
 
 async fn append(records: Vec<PreparedRecord>) -> Result<(), Refused> {

@@ -166,7 +166,8 @@ pub enum OfferOutcome {
         /// to the store are durable.
         at_once: Option<Accepted>,
     },
-    /// The message is queued. The confirmation completes once it is settled or durable.
+    /// The message is queued, or is a duplicate of one that has not been written yet. The confirmation completes once
+    /// that message is settled or durable.
     Deferred(Arc<Confirmation>),
 }
 
@@ -177,7 +178,7 @@ pub(crate) enum PendingPush {
         notifier: CommitNotifier<(Position, bool)>,
         commit: CommitId,
     },
-    /// The publisher is also waiting for other nodes.
+    /// The publisher is also waiting for other nodes, or for the original of a duplicate.
     Copying(Box<Self>, Arc<Confirmation>),
 }
 
@@ -253,9 +254,11 @@ impl Pusher<'_> {
             let commit = commit.filter(|_| is_awaited);
             let mut notifier = CommitNotifier::default(); // shared by all messages that need not wait
             let each = begun.into_iter();
-            let mut pending = |taken| {
+            let mut pending = |taken: AcceptedPush| {
+                let original = (taken.is_duplicate && !taken.is_immediate).then_some(taken.position);
+                let original = original.and_then(|position| state.await_original(queues, position));
                 let here = self.pending(taken, commit, &mut notifier);
-                match state.await_copies(queues, 1) {
+                match Confirmation::all(original.into_iter().chain(state.await_copies(queues, 1))) {
                     Some(copied) => PendingPush::Copying(Box::new(here), copied),
                     None => here,
                 }

@@ -1079,6 +1079,33 @@ impl QueueState {
         }
     }
 
+    /// Returns a confirmation that a duplicate must wait for, or `None` if its original has already been written.
+    ///
+    /// Waiting for earlier commits is not enough, because the original may still be in another task's draft.
+    pub(crate) fn await_original(&self, queues: &Queues, original: Position) -> Option<Arc<Confirmation>> {
+        let ItemOrStub::Item(SharedItem(item)) = self.machine.inspect().get(original)? else { return None };
+        let ticket = match &item.at {
+            Location::With(ticket) if ticket.written().is_none() => Arc::clone(ticket),
+            _ => return None,
+        };
+        let confirmation = Confirmation::of(1);
+        confirmation.mark_duplicate();
+        let (services, waiter) = (Arc::clone(&queues.services), Arc::clone(&confirmation));
+        crate::system::spawn_on(queues.services.runtime()?, async move {
+            let Some(storage) = services.storage() else { return waiter.confirm(Ok(())) };
+            waiter.confirm(match storage.await_written(vec![&ticket]).await {
+                // The original may have been published at QoS 0, which does not require a sync.
+                Some(Ok(())) => match storage.flush_unless_background() {
+                    Some(commit) if !storage.store().ended(commit).await => Err(storage.refusal()),
+                    _ => Ok(()),
+                },
+                Some(Err(why)) => Err(why),
+                None => Err(Refused::Overloaded),
+            });
+        });
+        Some(confirmation)
+    }
+
     /// Submits the draft. Returns its commit, or `None` if there is nothing to write.
     pub(crate) fn submit(&mut self, queues: &Queues) -> Option<CommitId> {
         let storage = queues.services.storage()?;

@@ -3,9 +3,12 @@
 pub(crate) mod content;
 pub(crate) mod table_name;
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicI64, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicI64, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -18,6 +21,7 @@ use primer_core::{
 use primer_mesh::{disk_stall::StallDetector, message_id::MessageId};
 use primer_sets::{RangeSet, RunLane};
 use primer_storage::{EvictionTerms, LoadRequest, MetaReader, RecoveryReport, StoreRefusal};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     budget::Budget,
@@ -33,6 +37,9 @@ pub(crate) use primer_storage::{
     ScanItem, Store, StoreChange, StoreState, StoredMessageView, StoredQueueState, Ticket, Victims,
 };
 pub use primer_storage::{Options, Sync};
+
+/// How long to wait for another task to submit a message. This is longer than any deferred write.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The node's internal queue for retained messages.
 #[derive(Debug)]
@@ -327,6 +334,32 @@ impl NodeStorage {
     /// Returns the reason why new messages are rejected.
     pub fn admits(&self) -> Result<(), Refused> {
         self.store.admits().map_err(refused)
+    }
+
+    /// Waits until messages that other tasks submit are written or no longer needed. Fails if one of them is withdrawn,
+    /// and returns `None` if one is not submitted within a few seconds.
+    pub(crate) async fn await_written(&self, mut pending: Vec<&Ticket>) -> Option<Result<(), Refused>> {
+        let deadline = Instant::now() + SUBMIT_TIMEOUT;
+        for round in 0_u32.. {
+            if pending.iter().any(|ticket| ticket.is_withdrawn()) {
+                return Some(Err(self.refusal()));
+            }
+            pending.retain(|ticket| ticket.written().is_none() && !ticket.is_unwanted());
+            if pending.is_empty() {
+                return Some(Ok(()));
+            }
+            // The first rounds cover a message that is about to be submitted, however slow the disk is.
+            if round > 2 {
+                if Instant::now() >= deadline {
+                    break;
+                }
+                sleep(Duration::from_millis(1)).await;
+            }
+            let last = self.store.last();
+            self.store.hurry();
+            self.store.ended(last).await;
+        }
+        None
     }
 
     /// Returns the rejection reason for messages in a failed commit.

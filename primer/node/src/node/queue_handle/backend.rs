@@ -151,11 +151,11 @@ impl QueueBackend<'_> {
             accepts_under_replication,
             copy_of: None,
         };
-        self.offer_as(state, now_ms, offer, deferral)
+        self.offer_as(state, now_ms, offer, deferral, sent.qos == 0 || is_unpromised)
     }
 
     /// Accepts an ingress output, using the queueing options in `message`. `built` is the result of
-    /// [`Message::stored`].
+    /// [`Message::stored`]. `is_unpromised` is as in [`OfferOptions`].
     ///
     /// # Errors
     /// Fails if the queue rejects the message, in which case nothing is added.
@@ -164,6 +164,7 @@ impl QueueBackend<'_> {
         message: &Message,
         built: &Stored,
         ticket: Option<&Arc<Ticket>>,
+        is_unpromised: bool,
     ) -> Result<OfferOutcome, Refused> {
         let queues = &self.queue.node.parts.queues;
         self.queue.shared_queue.with(queues, |state, now_ms| {
@@ -177,7 +178,7 @@ impl QueueBackend<'_> {
                 accepts_under_replication: false,
                 copy_of: None,
             };
-            self.offer_as(state, now_ms, offer, None)
+            self.offer_as(state, now_ms, offer, None, is_unpromised)
         })
     }
 
@@ -187,13 +188,14 @@ impl QueueBackend<'_> {
         now_ms: u64,
         offer: Offer<'_>,
         deferral: Option<Deferral>,
+        is_unpromised: bool,
     ) -> Result<OfferOutcome, Refused> {
         let queues = &self.queue.node.parts.queues;
         let own = deferral.filter(|_| state.should_persist(queues)).map(|deferral| (deferral, Arc::default()));
         let ticket = own.as_ref().map(|(_, own)| own).or(offer.ticket).filter(|_| state.should_persist(queues));
         let copy = own.is_some().then(|| offer.message.clone());
         let offer = Offer { ticket, ..offer };
-        let AcceptedPush { accepted, destination, is_immediate, is_duplicate, .. } =
+        let AcceptedPush { position, accepted, destination, is_immediate, is_duplicate, .. } =
             self.queue.shared_queue.accept(queues, state, now_ms, offer)?;
         Ok(match (destination, own.zip(copy)) {
             (Some(destination), Some(((Deferral { delay_ms, is_awaited }, ticket), message))) => {
@@ -206,7 +208,13 @@ impl QueueBackend<'_> {
             (Some(SoleDestination { queue, position, note, .. }), None) => {
                 OfferOutcome::ToStore { queue, position, note, at_once: is_immediate.then_some(accepted) }
             }
-            (None, _) if is_duplicate => OfferOutcome::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
+            (None, _) if is_duplicate => {
+                let must_wait = !is_unpromised && !is_immediate;
+                match must_wait.then(|| state.await_original(queues, position)).flatten() {
+                    Some(written) => OfferOutcome::Deferred(written),
+                    None => OfferOutcome::Duplicate { at_once: state.kept.is_none().then_some(accepted) },
+                }
+            }
             (None, _) => OfferOutcome::Accepted(accepted),
         })
     }
