@@ -48,7 +48,7 @@ pub(crate) fn run(workspace: &Workspace, options: &[&str]) -> Result<()> {
 }
 
 fn simulator(workspace: &Workspace) -> Command {
-    let mut command = workspace.cargo(&["test", "--profile", slow::PROFILE, slow::FEATURES, "--test", "simulation"]);
+    let mut command = workspace.cargo(&["test", slow::OPTIMIZE, "--test", "simulation"]);
     command.args(["--", "--include-ignored", "--nocapture", "sweep::seeds_keep"]);
     command
 }

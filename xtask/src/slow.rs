@@ -1,16 +1,13 @@
 //! `cargo xtask slow`: runs the tests that `cargo test` lists as ignored. `.config/nextest.toml` schedules them.
 
-use std::process::Command;
+use std::{path::PathBuf, process::Command};
 
 use anyhow::{Result, ensure};
 
 use crate::{build, workspace::Workspace};
 
-/// The profile that optimizes the CPU-heavy crates.
-pub(crate) const PROFILE: &str = "slow";
-
-/// Every build in that profile must request the same features, or cargo rebuilds most crates.
-pub(crate) const FEATURES: &str = "--features=primer-tests/rumqttd";
+/// The cargo option that optimizes the CPU-heavy crates.
+pub(crate) const OPTIMIZE: &str = "--config=.cargo/slow.toml";
 
 /// nextest's exit code when no test matches.
 const NO_TESTS: i32 = 4;
@@ -22,19 +19,17 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
         has_nextest,
         "cargo-nextest is missing; run `.ci/install` to install it and the other slow test dependencies"
     );
-    let mut cargo = workspace.cargo(&["build", "--profile", PROFILE, FEATURES]);
-    build::run(cargo.args(["--bin=primer", "--bin=primer-bench", "--test=*"]))?;
-    let program = workspace.target_directory()?.join(PROFILE).join("primer");
+    let program = build_optimized(workspace)?;
 
-    let optimised = |options: &[&str]| -> Command {
-        let mut nextest = workspace.cargo(&["nextest", "run", "--cargo-profile", PROFILE, FEATURES, "--test=*"]);
+    let optimized = |options: &[&str]| -> Command {
+        let mut nextest = workspace.cargo(&["nextest", "run", OPTIMIZE, "--test=*"]);
         nextest.args(options).env("PRIMER_BIN", &program);
         nextest
     };
     // Optimizing the unit tests would take longer than running them.
     let unit = workspace.cargo(&["nextest", "run", "--lib", "--bins", "--run-ignored=only"]);
-    let integration = optimised(&["--run-ignored=only"]);
-    let mut twin = optimised(&["--profile=twin", "--run-ignored=all"]);
+    let integration = optimized(&["--run-ignored=only"]);
+    let mut twin = optimized(&["--profile=twin", "--run-ignored=all"]);
     twin.env("PRIMER_TEST_TWIN", "1");
 
     let mut has_run = false;
@@ -54,4 +49,15 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     ensure!(has_run, "no slow test matches {filters:?}");
     ensure!(failed.is_empty(), "failures in: {}; rerun a test with `cargo xtask slow NAME`", failed.join(", "));
     Ok(())
+}
+
+/// Builds the optimized `primer` and `primer-bench` binaries, and returns the path of the former.
+fn build_optimized(workspace: &Workspace) -> Result<PathBuf> {
+    let target = workspace.target_directory()?;
+    let output = target.join("slow");
+    // Naming a test makes cargo enable the same features as it does for the tests.
+    let mut cargo = workspace.cargo(&["build", OPTIMIZE, "--bin=primer", "--bin=primer-bench", "--test=simulation"]);
+    // Share the intermediate artifacts with `cargo test`, but don't replace the binaries that the quick tests run.
+    build::run(cargo.env("CARGO_BUILD_BUILD_DIR", target).arg("--target-dir").arg(&output))?;
+    Ok(output.join("debug/primer"))
 }

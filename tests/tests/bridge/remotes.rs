@@ -116,19 +116,13 @@ fn loop_through_mosquitto_bridge_terminates() {
     }
 }
 
-#[cfg(feature = "rumqttd")]
 fn start_rumqttd(config: serde_json::Value) {
     let config = serde_json::from_value(config).expect("a config");
     std::thread::spawn(move || rumqttd::Broker::new(config).start().expect("rumqttd runs"));
 }
 
-#[cfg(not(feature = "rumqttd"))]
-fn start_rumqttd(_config: serde_json::Value) {
-    panic!("this test needs `--features rumqttd`");
-}
-
 #[test]
-#[ignore = "needs the feature rumqttd"]
+#[ignore = "slow"]
 fn rumqttd_receives_everything_and_echoes_are_dropped() {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let limits = json!({"connection_timeout_ms": 10_000, "max_payload_size": 10_000, "max_inflight_count": 100});
