@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
 use crate::sim::{Error, Fault, SimDisk, What};
 use primer::{
@@ -17,7 +17,9 @@ use primer_core::{
     message::{MessageParts, NEVER_MS},
     properties::{MessageProperty, put},
 };
+use tokio::time::timeout;
 
+const BRIEF: Duration = Duration::from_millis(20);
 const LONG: Duration = Duration::from_secs(10);
 
 async fn open(disk: &SimDisk) -> Node {
@@ -80,15 +82,13 @@ async fn at_most_once_consumer_recovers_from_disk_failure() {
     break_disk(&disk);
     let mut worker = group.consume(2).unwrap();
     assert!(
-        tokio::time::timeout(Duration::from_millis(300), worker.next()).await.is_err(),
+        timeout(Duration::from_millis(300), worker.next()).await.is_err(),
         "delivery must wait until it is recorded on disk"
     );
     disk.set_fault(None);
     push_with_retry(&jobs, &Message::new("c")).await;
-    let c = tokio::time::timeout(LONG, worker.next())
-        .await
-        .expect("the consumer must regain its credit")
-        .expect("the node is running");
+    let c =
+        timeout(LONG, worker.next()).await.expect("the consumer must regain its credit").expect("the node is running");
     assert_eq!(c.text(), Some("c"));
     node.shutdown(Duration::ZERO).await;
 }
@@ -115,7 +115,7 @@ async fn failed_transaction_omits_unwritten_deliveries() {
     assert_eq!(again.iter().map(|delivery| delivery.text().unwrap()).collect::<Vec<_>>(), ["stored"]);
     disk.set_fault(None);
     push_with_retry(&jobs, &Message::new("next")).await;
-    assert_eq!(tokio::time::timeout(LONG, worker.next()).await.unwrap().unwrap().text(), Some("next"));
+    assert_eq!(timeout(LONG, worker.next()).await.unwrap().unwrap().text(), Some("next"));
     node.shutdown(Duration::ZERO).await;
 }
 
@@ -291,6 +291,92 @@ async fn duplicate_shares_outcome_of_unwritten_original() {
         let (_disk, node) = reopen_after_crash(&disk).await;
         assert_eq!(node.queue("jobs").unwrap().info().messages, 1);
     }
+}
+
+fn create_deduplicating_queue(node: &Node) -> primer::Queue {
+    node.create_queue("jobs", Definition { dedupe_window: LONG * 6, ..Definition::default() }).unwrap()
+}
+
+fn transaction_with(node: &Node, ids: &[&str]) -> primer::Transaction {
+    let mut transaction = node.transaction();
+    for id in ids {
+        transaction.push("jobs", Message::new(*id).id(*id)).unwrap();
+    }
+    transaction
+}
+
+/// Regression: a transaction skipped a duplicate whose original was then rolled back. Its source was acknowledged, and
+/// its result was lost.
+#[tokio::test]
+async fn transaction_pushes_duplicate_if_original_rolls_back() {
+    for (is_committed, is_lazy) in [(false, false), (false, true), (true, false), (true, true)] {
+        let disk = SimDisk::new();
+        let node = open(&disk).await;
+        create_deduplicating_queue(&node);
+        let orders = node.queue("orders").unwrap();
+        orders.push("order").await.unwrap();
+        let original = transaction_with(&node, &["1"]);
+        let mut duplicate = transaction_with(&node, &["1"]);
+        duplicate.ack(orders.group("default").unwrap().pull(1, LONG).await.unwrap().remove(0));
+
+        let commit = async { if is_lazy { duplicate.commit_lazily().await } else { duplicate.commit().await } };
+        let (result, ()) = tokio::join!(biased; commit, async {
+            node.sync().await.unwrap();
+            if is_committed { original.commit().await.unwrap() } else { drop(original) }
+        });
+        result.unwrap();
+        node.sync().await.unwrap();
+        let (_disk, node) = reopen_after_crash(&disk).await;
+        assert_eq!(["orders", "jobs"].map(|name| node.queue(name).unwrap().info().messages), [0, 1]);
+    }
+}
+
+/// Three transactions push overlapping IDs in a random order, and then commit concurrently or roll back. This includes
+/// transactions that duplicate each other's messages, and in-memory queues, which used to keep rolled-back IDs.
+#[tokio::test]
+async fn overlapping_transactions_enqueue_each_committed_id_once() {
+    for seed in 0..60 {
+        let mut random = primer_random::Random::new(seed);
+        let is_durable = seed % 2 == 0;
+        let node = if is_durable { open(&SimDisk::new()).await } else { Node::builder().start().await.unwrap() };
+        let jobs = create_deduplicating_queue(&node);
+        let mut transactions = [(); 3].map(|()| (node.transaction(), random.below(3) > 0));
+        let mut expected = BTreeSet::new();
+        for _ in 0..8 {
+            let (transaction, is_committed) = &mut transactions[random.below(3) as usize];
+            let id = random.below(4).to_string();
+            transaction.push("jobs", Message::new(id.as_str()).id(id.as_str())).unwrap();
+            expected.extend(is_committed.then_some(id));
+        }
+
+        let [first, second, third] = transactions.map(async |(transaction, is_committed)| {
+            if is_committed {
+                transaction.commit().await.unwrap();
+            }
+        });
+        timeout(LONG, async { tokio::join!(first, second, third) }).await.expect("deadlock");
+        let pulled = jobs.group("default").unwrap().pull(10, Duration::ZERO).await.unwrap();
+        let mut ids: Vec<_> = pulled.iter().filter_map(|delivery| delivery.text()).collect();
+        ids.sort_unstable();
+        assert_eq!(ids, Vec::from_iter(&expected), "seed {seed}");
+    }
+}
+
+/// Regression: a transaction that only pushed a duplicate reported success without waiting for the original's write.
+#[tokio::test]
+async fn transaction_with_duplicate_waits_until_original_is_durable() {
+    let disk = SimDisk::new();
+    let node = open(&disk).await;
+    create_deduplicating_queue(&node);
+    node.sync().await.unwrap();
+    disk.set_stalled(true);
+    let mut original = pin!(transaction_with(&node, &["1"]).commit());
+    assert!(timeout(BRIEF, &mut original).await.is_err());
+    let mut duplicate = pin!(transaction_with(&node, &["1"]).commit());
+    let is_waiting = timeout(BRIEF, &mut duplicate).await.is_err();
+    disk.set_stalled(false);
+    assert!(is_waiting, "the duplicate must wait for the sync");
+    tokio::try_join!(original, duplicate).unwrap();
 }
 
 /// Regression: when one group rejected a message that another group still needed, the store deleted the message, and it

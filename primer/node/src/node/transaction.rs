@@ -5,8 +5,9 @@
 //! until [`Transaction::commit`] submits the pushed messages to the store. After that, the messages can be consumed
 //! before they are durable, but a transaction that acknowledges them waits until they are.
 //!
-//! A push that a queue recognizes as a duplicate is skipped, even if its original belongs to another open transaction.
-//! Waiting for that transaction could cause a deadlock. If it rolls back, its owner must push the message again.
+//! A push that a queue recognizes as a duplicate is skipped. If its original belongs to another open transaction, the
+//! commit waits for that transaction, and pushes the duplicate last if the original is rolled back. A commit that fails
+//! or is interrupted must be retried, because other transactions may already have skipped duplicates of its messages.
 //!
 //! Changes to in-memory queues take effect immediately. Log records are appended first, and remain even if the rest of
 //! the transaction fails.
@@ -18,7 +19,12 @@
 
 use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
-use primer_core::{address::queue_topic, commit::Refused, message::Message as Stored, queue::Position};
+use primer_core::{
+    address::queue_topic,
+    commit::Refused,
+    message::Message as Stored,
+    queue::{ItemOrStub, Position},
+};
 
 use super::{
     Node,
@@ -33,7 +39,7 @@ use crate::{
         ingress::IngressOutput,
         item::{PushOptions, Sent},
     },
-    queue::{Delivery, PushInDraft, QueueKey, SharedQueue, with_reason},
+    queue::{CommitDecision, Delivery, PushInDraft, QueueKey, SharedQueue, with_reason},
     store::{CommitId, Draft, Location, Move, Store, Ticket},
     table::{Table, TableError},
 };
@@ -51,6 +57,7 @@ pub struct JointCommit {
     pub is_from_qos_0: bool,
     submit_callbacks: Vec<Box<dyn FnOnce(CommitId) + Send>>,
     records: Vec<PreparedRecord>,
+    duplicates: Vec<PendingDuplicate>,
 }
 
 impl std::fmt::Debug for JointCommit {
@@ -70,6 +77,7 @@ impl JointCommit {
         self.awaits_earlier |= other.awaits_earlier;
         self.submit_callbacks.extend(other.submit_callbacks);
         self.records.extend(other.records);
+        self.duplicates.extend(other.duplicates);
         self.confirmations.extend(other.confirmations);
     }
 }
@@ -109,6 +117,16 @@ struct PushedMessage {
     shared_queue: Arc<SharedQueue>,
     position: Position,
     is_held: bool,
+    /// True if the message has an ID, so other transactions may be waiting to learn whether it is committed.
+    needs_decision: bool,
+}
+
+/// A skipped duplicate whose original belongs to an open transaction.
+struct PendingDuplicate {
+    shared_queue: Arc<SharedQueue>,
+    message: Stored,
+    options: PushOptions,
+    original: CommitDecision,
 }
 
 /// A table entry to write, or to delete if the value is `None`.
@@ -130,7 +148,7 @@ type TableWrite = (Table, String, Option<Vec<u8>>);
 #[error("failed to commit transaction: {why}")]
 #[non_exhaustive]
 pub struct NotCommitted {
-    /// Why the disk or a log rejected the transaction.
+    /// Why the disk, a log or a queue rejected the transaction.
     pub why: Refused,
     /// The deliveries that the transaction would have acknowledged.
     pub deliveries: Vec<Delivery>,
@@ -239,10 +257,14 @@ impl Transaction {
         }
         // Nothing can be rejected past this point.
         self.published.append(&mut published);
-        self.joint.append(step.joint);
-        self.pushed.append(&mut step.pushed);
-        self.ended += step.ended;
+        self.add_step(step);
         Ok(())
+    }
+
+    fn add_step(&mut self, step: TransactionStep) {
+        self.joint.append(step.joint);
+        self.pushed.extend(step.pushed);
+        self.ended += step.ended;
     }
 
     /// Acknowledges a message when the transaction commits. Until then, it remains leased to its consumer.
@@ -289,13 +311,17 @@ impl Transaction {
             && self.published.is_empty()
             && self.entries.is_empty()
             && self.joint.records.is_empty()
+            && self.joint.duplicates.is_empty()
             && self.joint.draft.is_empty()
     }
 
     /// Commits the transaction and waits until it is durable.
     ///
+    /// If another open transaction pushed one of the same message IDs first, this waits until that transaction commits
+    /// or is dropped. A task that holds both must therefore finish the other one first, or commit them concurrently.
+    ///
     /// # Errors
-    /// Returns an error if the store cannot write the changes, or if a log rejects a record.
+    /// Returns an error if the store cannot write the changes, or if a log or a queue rejects a message.
     ///
     /// # Cancel safety
     /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
@@ -309,13 +335,16 @@ impl Transaction {
     /// not been written yet requires no disk write.
     ///
     /// # Errors
-    /// Returns an error if the store cannot write the changes, or if a log rejects a record.
+    /// Returns an error if the store cannot write the changes, or if a log or a queue rejects a message.
     ///
     /// # Cancel safety
     /// This method is not cancel safe. If the future is dropped, the changes may still be committed even though the
     /// acknowledged messages are redelivered.
     pub async fn commit_lazily(mut self) -> Result<(), NotCommitted> {
-        let has_outputs = !self.pushed.is_empty() || !self.published.is_empty() || !self.joint.records.is_empty();
+        let has_outputs = !self.pushed.is_empty()
+            || !self.published.is_empty()
+            || !self.joint.records.is_empty()
+            || !self.joint.duplicates.is_empty();
         let has_changes = !self.entries.is_empty() || !self.joint.draft.is_empty();
         // A log may temporarily reject its records, in which case the source messages must be redelivered.
         let may_lose_outputs = self.joint.is_from_qos_0 && self.joint.records.is_empty();
@@ -328,17 +357,41 @@ impl Transaction {
         self.commit_with(if must_sync { Store::submit } else { Store::write }).await
     }
 
+    /// Runs the steps that can still roll back the transaction.
+    async fn prepare(&mut self) -> Result<(), Refused> {
+        await_sources(&self.node, &self.acked).await?;
+        append(std::mem::take(&mut self.joint.records)).await?;
+        // A duplicate that is pushed again may find that a third transaction got there first.
+        while !self.joint.duplicates.is_empty() {
+            for duplicate in std::mem::take(&mut self.joint.duplicates) {
+                self.resolve(duplicate).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the decision on a duplicate's original, and pushes the duplicate if the original was rolled back.
+    async fn resolve(&mut self, duplicate: PendingDuplicate) -> Result<(), Refused> {
+        let PendingDuplicate { shared_queue, message, options, original } = duplicate;
+        if !original.initialized() {
+            // Decide before waiting, so that two transactions never wait for each other.
+            decide(&self.pushed, true);
+        }
+        if !*original.wait().await {
+            let mut step = TransactionStep::default();
+            step.push_one(&self.node, &shared_queue, &message, &options)?;
+            self.add_step(step);
+        }
+        Ok(())
+    }
+
     async fn commit_with(mut self, submit: fn(&Store, Draft) -> CommitId) -> Result<(), NotCommitted> {
         let node = self.node.clone();
         let writes = std::mem::take(&mut self.entries);
         // Stamp the entries before waiting for the disk. If it stalls, another node takes over, and these values must
         // not overwrite the ones that it writes in the meantime.
         let entries = stamp_last_writes(&writes);
-        let prepared = match await_sources(&node, &self.acked).await {
-            Ok(()) => append(std::mem::take(&mut self.joint.records)).await,
-            refused => refused,
-        };
-        if let Err(why) = prepared {
+        if let Err(why) = self.prepare().await {
             // Dropping the transaction removes the pushed messages.
             return Err(NotCommitted { why, deliveries: release_withdrawn(std::mem::take(&mut self.acked)) });
         }
@@ -359,6 +412,7 @@ impl Transaction {
         let acked = std::mem::take(&mut self.acked);
         let pushed = std::mem::take(&mut self.pushed);
         release_holds(&node, &pushed);
+        decide(&pushed, true);
         let mut elsewhere = std::mem::take(&mut self.joint.confirmations);
         if node.parts.queues.replicator.is_on() {
             elsewhere.extend(
@@ -467,7 +521,7 @@ impl TransactionStep {
         for queue in queues {
             let definition = queue.definition();
             let options = message.push_options(&built, &definition).tapped(is_tapped || is_shown);
-            self.push_one(node, queue.shared_queue(), &built, &options)?;
+            self.push_one(node, queue.shared_queue(), &built, &options).map_err(|why| refused(&built, why))?;
         }
         self.joint.records.extend(records);
         if is_shown {
@@ -494,7 +548,7 @@ impl TransactionStep {
             deferral: None,
             skipped_groups: &[],
         };
-        self.push_in_draft(node, &dead, push)
+        self.push_in_draft(node, &dead, push).map_err(|why| refused(delivery.message(), why))
     }
 
     fn push_one(
@@ -503,7 +557,7 @@ impl TransactionStep {
         shared_queue: &Arc<SharedQueue>,
         message: &Stored,
         options: &PushOptions,
-    ) -> Result<(), PublishError> {
+    ) -> Result<(), Refused> {
         let deferral = shared_queue.qos_0_deferral().filter(|_| self.joint.is_from_qos_0);
         let push = PushInDraft {
             message,
@@ -522,16 +576,25 @@ impl TransactionStep {
         node: &Node,
         shared_queue: &Arc<SharedQueue>,
         push: PushInDraft<'_>,
-    ) -> Result<(), PublishError> {
+    ) -> Result<(), Refused> {
         let queues = &node.parts.queues;
-        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.joint.draft);
-        let pushed = pushed.map_err(|why| PublishError::Refused { topic: push.message.topic().to_owned(), why })?;
+        let pushed = shared_queue.push_in_draft(queues, queues.services.clock.now_ms(), push, &mut self.joint.draft)?;
         if !pushed.is_duplicate {
             self.pushed.push(PushedMessage {
                 shared_queue: Arc::clone(shared_queue),
                 position: pushed.position,
                 is_held: pushed.is_held,
+                needs_decision: pushed.decision.is_some(),
             });
+        } else if !self.joint.is_from_qos_0 {
+            // The original may have been submitted without being durable yet.
+            self.joint.awaits_earlier = true;
+            self.joint.duplicates.extend(pushed.decision.map(|original| PendingDuplicate {
+                shared_queue: Arc::clone(shared_queue),
+                message: push.message.clone(),
+                options: push.options.clone(),
+                original,
+            }));
         }
         Ok(())
     }
@@ -541,9 +604,26 @@ impl TransactionStep {
         self.joint.draft.withdraw();
         remove_rejected_pushes(node, &self.pushed);
         for PushedMessage { shared_queue, position, .. } in &self.pushed {
-            shared_queue.with(&node.parts.queues, |state, _| state.machine.remove_one(*position));
+            shared_queue.with(&node.parts.queues, |state, _| {
+                // Otherwise a retry would be skipped as a duplicate.
+                if let Some(ItemOrStub::Item(item)) = state.machine.remove_one(*position) {
+                    state.forget_dedupe_id(&item.0, *position);
+                }
+            });
         }
         release_holds(node, &self.pushed);
+        decide(&self.pushed, false);
+    }
+}
+
+fn refused(message: &Stored, why: Refused) -> PublishError {
+    PublishError::Refused { topic: message.topic().to_owned(), why }
+}
+
+/// Notifies the transactions that pushed duplicates of these messages.
+fn decide(pushed: &[PushedMessage], is_committed: bool) {
+    for push in pushed.iter().filter(|push| push.needs_decision) {
+        push.shared_queue.decide(push.position, is_committed);
     }
 }
 

@@ -7,6 +7,7 @@ use primer_core::{
     message::Message,
     queue::{ConsumerId, GroupId, Position},
 };
+use tokio::sync::SetOnce;
 
 use super::{
     deferred::{Deferral, DeferredMessage},
@@ -36,8 +37,11 @@ pub(crate) struct PushInDraft<'a> {
     pub(crate) skipped_groups: &'a [Box<str>],
 }
 
+/// Set to true when the transaction that pushed a message commits, or to false if it rolls the push back.
+pub(crate) type CommitDecision = Arc<SetOnce<bool>>;
+
 /// Result of a push that is part of a draft.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct PushedInDraft {
     pub(crate) position: Position,
     /// True if the message is in the draft, and false for an in-memory queue.
@@ -45,6 +49,9 @@ pub(crate) struct PushedInDraft {
     /// True if the queue delivers nothing until `SharedQueue::release_holds` is called.
     pub(crate) is_held: bool,
     pub(crate) is_duplicate: bool,
+    /// The pending decision on the message, or on the original of a duplicate. Only a held push with an ID has one, and
+    /// its transaction must call `SharedQueue::decide`.
+    pub(crate) decision: Option<CommitDecision>,
 }
 
 /// An at-most-once delivery that is held until the message's removal is durable.

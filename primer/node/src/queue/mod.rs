@@ -42,7 +42,7 @@ pub use self::{
 pub(crate) use self::{
     consumer::QueueLease,
     dead_letter::{PendingDeadLetters, REASON_BYTES_MAX, with_reason},
-    effects::PushInDraft,
+    effects::{CommitDecision, PushInDraft},
     push::{PendingPush, Pusher},
     registry::{QueueRegistry, check_definition},
     shared_queue::{QueueKey, SharedQueue},

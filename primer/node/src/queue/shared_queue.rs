@@ -172,6 +172,7 @@ impl SharedQueue {
             idle_since_ms: None,
             begun_by: None,
             holding: HeldDeliveries::default(),
+            uncommitted: BTreeMap::new(),
             deferred: None,
             replicated: None,
             found_replica: None,
@@ -954,6 +955,13 @@ impl SharedQueue {
         });
     }
 
+    /// Notifies the transactions that pushed duplicates of an uncommitted message. Only the first call has an effect.
+    pub(crate) fn decide(&self, position: Position, is_committed: bool) {
+        let Some(decision) = self.state.lock().uncommitted.remove(&position) else { return };
+        // This cannot fail, because the decision has just been removed.
+        let _ = decision.set(is_committed);
+    }
+
     /// Pushes a message as part of a draft. An in-memory queue adds nothing to the draft.
     ///
     /// # Errors
@@ -969,6 +977,7 @@ impl SharedQueue {
         let unix_ms = queues.services.clock.unix_ms();
         let ticket_ref = ticket.as_ref();
         let compacted = message.compact();
+        let has_id = options.extra.id.is_some();
         let options = options.clone();
         let offer = Offer {
             message: compacted,
@@ -986,6 +995,10 @@ impl SharedQueue {
         let pushed = taken.map(|taken| {
             let position = taken.position;
             let is_duplicate = taken.is_duplicate;
+            if is_held && has_id && !is_duplicate {
+                state.uncommitted.insert(position, Arc::default());
+            }
+            let decision = state.uncommitted.get(&position).cloned();
             // Do this under the same lock, so that the store and other nodes learn of it no later than of the message.
             for name in skipped_groups {
                 if let Some(group) = state.machine.inspect().group_named(name) {
@@ -995,7 +1008,7 @@ impl SharedQueue {
             let (Some(ticket), Some(destination), Some(storage)) =
                 (ticket, taken.destination, queues.services.storage())
             else {
-                return PushedInDraft { position, is_in_draft: false, is_held: false, is_duplicate };
+                return PushedInDraft { position, is_in_draft: false, is_held: false, is_duplicate, decision };
             };
             if !state.draft.is_empty() {
                 // The queue's definition must be stored before its first message, and before any concurrent pushes.
@@ -1009,14 +1022,13 @@ impl SharedQueue {
             } else {
                 content::write(draft, storage, ticket, &destination, message);
             }
-            let is_held = is_held && !is_duplicate;
             if is_held {
                 state.machine.hold();
                 if let Some(replicated) = &mut state.replicated {
                     replicated.withhold(position.0);
                 }
             }
-            PushedInDraft { position, is_in_draft: true, is_held, is_duplicate }
+            PushedInDraft { position, is_in_draft: true, is_held, is_duplicate, decision }
         });
         self.drive(queues, &mut state, now_ms, &mut wakers);
         drop(state);

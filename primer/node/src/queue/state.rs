@@ -32,7 +32,7 @@ use primer_mesh::{
 use super::{
     dead_letter::{self, MoveFinished, PendingDeadLetter},
     deferred::DeferredWrites,
-    effects::HeldDeliveries,
+    effects::{CommitDecision, HeldDeliveries},
     inbox::{ConsumerInbox, ConsumerResponse, Parcel, RemoteDispatcher},
     queues::Queues,
     record,
@@ -147,6 +147,8 @@ pub(crate) struct QueueState {
     pub(crate) begun_by: Option<(Arc<Budget>, Charge)>,
     /// At-most-once messages held back until their delivery is durable.
     pub(crate) holding: HeldDeliveries,
+    /// Messages with an ID that open transactions have pushed.
+    pub(crate) uncommitted: BTreeMap<Position, CommitDecision>,
     /// Messages whose writes are deferred. `None` unless a frontend has deferred a write.
     pub(crate) deferred: Option<Box<DeferredWrites>>,
     pub(crate) replicated: Option<Box<QueueReplication>>,
