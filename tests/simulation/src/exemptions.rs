@@ -368,12 +368,16 @@ fn will_in_memory(schedule: &Schedule, failing: &ScheduledFault) -> Range<u64> {
     if ends.any(|end| steps.contains(&end)) { steps } else { 0..0 }
 }
 
-/// Returns true if `wrong` is a wrong clock at boot, and its node boots with it while another fault is active.
+/// Returns true if `wrong` is a wrong clock, and its node boots with it while another fault is active.
 fn boots_during_other_fault(schedule: &Schedule, wrong: &ScheduledFault) -> bool {
     let is_during_fault = |boot: u64| schedule.faults.iter().any(|other| other != wrong && other.steps.contains(&boot));
     let mut boots = restarts(schedule, wrong.node).map(|off| off.end).filter(|boot| wrong.steps.contains(boot));
-    matches!(wrong.fault, Fault::BootsWith(_))
-        && (is_during_fault(wrong.downtime_steps().end) || boots.any(is_during_fault))
+    match wrong.fault {
+        Fault::BootsWith(_) => is_during_fault(wrong.downtime_steps().end) || boots.any(is_during_fault),
+        // A running node ignores the jump, so only a restart before the correction matters.
+        Fault::JumpsTo(_) => boots.any(is_during_fault),
+        _ => false,
+    }
 }
 
 /// Returns the period from each boot with a wrong clock until the node could have met another node.

@@ -570,7 +570,7 @@ fn subscriber_receives_retained_message_stored_after_disk_recovers() {
 fn checkers_exempt_documented_limits_of_merges() {
     for seed in [
         910_500, 1_910_122, 1_910_420, 3_910_189, 1_700_226, 2_800_017, 1_860_580, 1_860_590, 1_860_611, 1_870_496,
-        1_870_509, 1_880_304, 1_880_383, 1_930_257, 1_950_040, 3_950_744,
+        1_870_509, 1_880_304, 1_880_383, 1_930_257, 1_950_040, 3_950_744, 1_970_653,
     ] {
         replay_seed(seed);
     }
