@@ -3,6 +3,9 @@
 use std::io::Write;
 use std::time::Duration;
 
+// Only the tests use rumqttd. Cargo.toml explains why it is not a dev-dependency.
+use rumqttd as _;
+
 /// Runs the worker with one protocol version's types, which share their names but have no common trait.
 macro_rules! run {
     ($client:path, $packets:path, $qos:expr, $port:expr, $filters:expr, $note:expr) => {{
