@@ -1,4 +1,4 @@
-# Runs all checks and tests with .ci/run, which contributors can also run locally.
+# Runs the checks and tests that gate a change with .ci/run, which contributors can also run locally.
 name: ci
 
 on:
@@ -13,15 +13,15 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 50
     container:
       image: rust:1.100-bookworm
       # Tests mount file systems on loop devices and create network namespaces. Tests of `kill -9` need an init that
       # reaps orphans.
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-node@v4
+      - uses: actions/checkout@v7
+      - uses: actions/setup-node@v7
         with:
           node-version: 26
       - name: Test
@@ -35,7 +35,7 @@ jobs:
     runs-on: macos-15
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: Test
         run: |
           rustup default 1.100

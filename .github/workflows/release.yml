@@ -14,6 +14,9 @@ jobs:
   test:
     uses: ./.github/workflows/ci.yml
 
+  nightly:
+    uses: ./.github/workflows/nightly.yml
+
   build:
     runs-on: ubuntu-24.04
     container:
@@ -26,7 +29,7 @@ jobs:
       DEBFULLNAME: ${{ github.repository_owner }}
       DEBEMAIL: ${{ github.repository_owner }}@users.noreply.github.com
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - name: Install the tools
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -38,20 +41,20 @@ jobs:
         run: |
           cargo xtask release
           lintian --allow-root --fail-on error target/dist-files/*.deb
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: dist-files
           path: target/dist-files
 
   publish:
-    needs: [test, build]
+    needs: [test, nightly, build]
     if: startsWith(github.ref, 'refs/tags/')
     runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v7
+      - uses: actions/download-artifact@v8
         with:
           name: dist-files
           path: target/dist-files
