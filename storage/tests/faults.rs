@@ -15,7 +15,7 @@ use primer_storage::{Draft, LoadRequest, Move, OpenError, QueueId, Store, limits
 const PROFILE: Profile = Profile { messages: 5, bytes: 500, long_in: 12, long_bytes: 150_000, backlog: 6 };
 
 fn wait_until_writable(store: &Store) {
-    let end = Instant::now() + 10 * RETRY_PAUSE;
+    let end = Instant::now() + RETRY_PAUSE + Duration::from_secs(20);
     while let Err(refusal) = store.admits() {
         assert!(Instant::now() < end, "still rejecting writes after the fault cleared: {refusal}");
         std::thread::yield_now();

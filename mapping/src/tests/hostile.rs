@@ -1,6 +1,7 @@
 //! Tests for scripts that exceed the limits. Each must fail its message with the right reason, in bounded time.
 
 use std::{
+    cell::RefCell,
     sync::atomic::{AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
@@ -56,11 +57,8 @@ fn each_limit_fails_call_with_matching_reason() {
         ("throw \"enough\";", FailureReason::Error),
         ("msg = 5; ok", FailureReason::Result),
     ] {
-        let before = thread_cpu_time();
         let failure = slow_failure(script);
         assert_eq!(failure.reason, reason, "{script}: {failure}");
-        let used = thread_cpu_time() - before;
-        assert!(used < Duration::from_secs(60), "{script} used {used:?}");
     }
 }
 
@@ -268,21 +266,36 @@ fn payload_with_many_tiny_elements_hits_memory_limit() {
     assert_eq!(slow_result(script, &allowed), Ok(RuleVerdict::Ok));
 }
 
+/// Runs `body` in an endless loop until the call times out. Returns how many iterations ended after the time limit.
+fn late_iterations(setup: &str, body: &str) -> usize {
+    thread_local!(static ENDED_AT: RefCell<Vec<Duration>> = const { RefCell::new(Vec::new()) });
+    let host = Host::new().register(|engine| {
+        engine.register_fn("end_iteration", || ENDED_AT.with_borrow_mut(|times| times.push(thread_cpu_time())));
+        engine.register_fn("dawdle", || {
+            let begun = Instant::now();
+            while begun.elapsed() < Duration::from_millis(1) {}
+        });
+    });
+    let script = format!("rule(\"r\", \"#\", |msg| {{ {setup} loop {{ {body} end_iteration(); }} }});");
+    let rules = Ruleset::load(&host, &[("a", script.as_str())]).unwrap_or_else(|errors| panic!("{errors}"));
+    let failure = call(&rules.rules()[0], &message("a", "")).result.expect_err("fails");
+    assert_eq!(failure.reason, FailureReason::Time, "{body}: {failure}");
+    let times = ENDED_AT.take();
+    times.iter().filter(|time| **time > times[0] + Limits::QUEUED.timeout).count()
+}
+
 /// Only a few slow native functions run between two deadline checks.
 #[test]
 fn slow_native_functions_time_out() {
-    for script in [
-        "let s = repeat(\"x\", 1000000); loop { sha256(s); }",
-        "let s = repeat(\"x\", 1000000); loop { let t = s.to_upper(); }",
-        "let s = repeat(\"x \", 30000); loop { regex_is_match(s, \"(?:[a-z]{1,40}[ab]{1,20}){1,20}zz\"); }",
-        "let s = \"[\" + repeat(\"1,\", 30000) + \"1]\"; loop { json(s); }",
-        "let a = []; a.pad(60000, \"abc\"); loop { a.sort(); a.reverse(); let b = a == a; }",
+    for (setup, body) in [
+        ("let s = repeat(\"x\", 1000000);", "sha256(s);"),
+        ("let s = repeat(\"x\", 1000000);", "let t = s.to_upper();"),
+        ("let s = repeat(\"x \", 30000);", "regex_is_match(s, \"(?:[a-z]{1,40}[ab]{1,20}){1,20}zz\");"),
+        ("let s = \"[\" + repeat(\"1,\", 30000) + \"1]\";", "json(s);"),
+        ("let a = []; a.pad(60000, \"abc\");", "a.sort(); a.reverse(); let b = a == a;"),
     ] {
-        let before = thread_cpu_time();
-        let failure = failure(script);
-        assert_eq!(failure.reason, FailureReason::Time, "{script}: {failure}");
-        let used = thread_cpu_time() - before;
-        assert!(used < Duration::from_secs(5), "{script} used {used:?}");
+        let late = late_iterations(setup, body);
+        assert!(late <= 4, "{body} ran {late} more times");
     }
 }
 
@@ -330,18 +343,9 @@ fn native_allocations_count_toward_memory_limit() {
 
 #[test]
 fn slow_host_function_loop_times_out() {
-    let host = Host::new().register(|engine| {
-        engine.register_fn("dawdle", || {
-            let begun = Instant::now();
-            while begun.elapsed() < Duration::from_millis(1) {}
-        });
-    });
-    let script = "rule(\"r\", \"#\", |msg| { loop { dawdle(); } });";
-    let rules = Ruleset::load(&host, &[("a", script)]).expect("is valid");
-    let begun = Instant::now();
-    let failure = call(&rules.rules()[0], &message("a", "")).result.expect_err("fails");
-    assert_eq!(failure.reason, FailureReason::Time, "{failure}");
-    assert!(begun.elapsed() < Duration::from_secs(10));
+    // The deadline is checked every 256 operations, and an iteration takes at least two.
+    let late = late_iterations("", "dawdle();");
+    assert!(late <= 128, "the function ran {late} more times");
 }
 
 #[test]

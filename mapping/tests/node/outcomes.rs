@@ -6,7 +6,7 @@ use primer::{Definition, Full, Message};
 use primer_mapping::{Host, Limits, Mapping, RuleStage};
 use serde_json::json;
 
-use super::{ask, consumer, memory, next, payloads, publish, stats, until, waiting, with_script};
+use super::{LONG, ask, consumer, memory, next, payloads, publish, stats, until, waiting, with_script};
 
 #[tokio::test]
 async fn failed_message_is_dead_lettered_with_script_location() {
@@ -320,10 +320,9 @@ async fn blocked_rule_does_not_delay_shutdown() {
             publish(&node, "a/1", &number.to_string()).await;
         }
         until("it is full", || waiting(&node, "small") == 1).await;
-        let begun = std::time::Instant::now();
-        let report = node.shutdown(Duration::from_secs(60)).await;
+        let shutdown = tokio::time::timeout(LONG, node.shutdown(Duration::from_hours(1)));
+        let report = shutdown.await.expect("shutdown must not wait for the rule");
         assert_eq!(report.unsettled, 0, "{mode}");
-        assert!(begun.elapsed() < Duration::from_secs(30), "{mode}: shutdown took {:?}", begun.elapsed());
         rules.stop().await;
         let abandoned = if mode == "at_most_once" { 3 } else { 0 };
         assert_eq!(node.drops().get(primer::drops::Reason::Abandoned), abandoned);

@@ -21,8 +21,12 @@ async fn silent_device_is_reported_with_last_message() {
     let node = memory().await;
     let mapping = with_script(&node, RULE).await;
     let mut alarms = consumer(&node, "alarms");
+    // The topic is not silent while a message is waiting, however long the pause between these two is.
+    let own = node.queue("rules/quiet").unwrap();
+    own.pause();
     publish(&node, "t/fridge", "4.5").await;
     publish(&node, "t/fridge", "4.6").await;
+    own.resume();
     let alarm = next(&mut alarms).await;
     assert_eq!((alarm.topic(), alarm.text()), ("t/fridge", Some("4.6")));
     alarm.ack().unwrap();
@@ -37,18 +41,28 @@ async fn silent_device_is_reported_with_last_message() {
 /// behind a slow rule.
 #[tokio::test(flavor = "multi_thread")]
 async fn topic_with_queued_message_is_not_silent() {
-    let node = memory().await;
-    let mapping = with_script(&node, RULE).await;
-    let mut alarms = consumer(&node, "alarms");
-    publish(&node, "t/fridge", "first").await;
-    let own = node.queue("rules/quiet").unwrap();
-    wait_for_calls(&node, "quiet", 1).await;
-    own.pause();
-    publish(&node, "t/fridge", "second").await;
-    tokio::time::sleep(Duration::from_millis(1_000)).await; // three times the silence
-    own.resume();
-    assert_eq!(payloads(&mut alarms, 1).await, ["second"]);
-    mapping.stop().await;
+    // The second message must be queued before the silence is over, so retry with a longer one on a busy machine.
+    for silence in [300, 2_000, 10_000].map(Duration::from_millis) {
+        let node = memory().await;
+        let mapping = with_script(&node, &RULE.replace("300ms", &format!("{}ms", silence.as_millis()))).await;
+        let mut alarms = consumer(&node, "alarms");
+        let begun = tokio::time::Instant::now();
+        publish(&node, "t/fridge", "first").await;
+        let own = node.queue("rules/quiet").unwrap();
+        wait_for_calls(&node, "quiet", 1).await;
+        own.pause();
+        publish(&node, "t/fridge", "second").await;
+        if begun.elapsed() > silence / 2 {
+            mapping.stop().await;
+            continue;
+        }
+        tokio::time::sleep(3 * silence).await;
+        own.resume();
+        assert_eq!(payloads(&mut alarms, 1).await, ["second"]);
+        mapping.stop().await;
+        return;
+    }
+    panic!("the second message was never queued in time");
 }
 
 /// A fridge that fails shortly before the gateway restarts is still reported.

@@ -2,18 +2,14 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
 
-use std::{
-    path::Path,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use primer::{
     Definition, Delivery, Durability, GroupOptions, Mode, Node, Order, Queue,
     error::{PushError, QueueError, Refused},
 };
 use primer_scratch::ScratchDir;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 const SOON: Duration = Duration::from_millis(60);
 const LONG: Duration = Duration::from_secs(10);
@@ -67,7 +63,7 @@ async fn stale_group_handle_does_not_affect_new_group() {
 
 /// Regression: two pulls on one handle shared a membership, so the second stole the first one's waker, and later its
 /// credit.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn concurrent_pulls_on_one_handle_do_not_interfere() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();

@@ -109,7 +109,7 @@ async fn failed_and_rejected_messages_are_dead_lettered_and_requeued() {
     back.ack().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn lease_expires_unless_extended() {
     let node = node().await;
     let jobs = node
@@ -132,7 +132,7 @@ async fn lease_expires_unless_extended() {
     second.ack().unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn delivery_respects_priority_delay_and_ttl() {
     let node = node().await;
     let jobs = node.queue("jobs").unwrap();
@@ -203,7 +203,7 @@ async fn full_queue_applies_overflow_policy() {
     assert_eq!((buries.info().messages, node.dead_letters("buries").unwrap().info().messages), (10, 2));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn duplicate_id_is_dropped_within_window() {
     let node = node().await;
     let jobs = node

@@ -127,7 +127,6 @@ async fn queue_metadata_and_dead_letters_survive_restart() {
     };
     let jobs = node.create_queue("jobs", definition.clone()).unwrap();
     let first = jobs.push(Message::new("once").id("7").key("k")).await.unwrap();
-    jobs.push(Message::new("later").delay(Duration::from_millis(700))).await.unwrap();
     jobs.push("bad").await.unwrap();
     for delivery in take(&jobs, "default", 2).await {
         match delivery.text() {
@@ -135,6 +134,7 @@ async fn queue_metadata_and_dead_letters_survive_restart() {
             _ => drop(delivery.release().unwrap()),
         }
     }
+    jobs.push(Message::new("later").delay(Duration::from_millis(700))).await.unwrap();
     jobs.pause();
     let in_memory = Definition { sync: Durability::Memory, ..Definition::default() };
     node.create_queue("fleeting", in_memory).unwrap().push("gone").await.unwrap();
@@ -253,8 +253,12 @@ async fn queue_ttl_applies_across_restart() {
     tokio::time::sleep(Duration::from_millis(500)).await;
     let node = open(&folder).await;
     let jobs = node.find_queue("jobs").unwrap();
-    jobs.push("young").await.unwrap();
-    assert_eq!(payloads(&take(&jobs, "default", 1).await), ["young"]);
+    // A consumer that is already waiting receives the new message before it can expire.
+    let mut consumer = jobs.consume(1).unwrap();
+    let (pushed, first) = tokio::join!(jobs.push("young"), tokio::time::timeout(LONG, consumer.next()));
+    pushed.unwrap();
+    assert_eq!(first.unwrap().unwrap().text(), Some("young"));
+    drop(consumer);
     stop(node).await;
 }
 
@@ -272,7 +276,7 @@ async fn dropped_node_releases_data_directory() {
     assert!(Node::builder().data_dir(&folder).start().await.is_err(), "a delivery must keep the directory locked");
     drop(held);
     let mut again = Node::builder().data_dir(&folder).start().await;
-    for _ in 0..100 {
+    for _ in 0..LONG.as_millis() / 50 {
         if again.is_ok() {
             break;
         }

@@ -300,7 +300,7 @@ async fn transactional_dead_letter_keeps_reason() {
 }
 
 /// `check_capacity` and a push agree on expired messages.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn capacity_check_ignores_expired_messages() {
     let node = Node::builder().start().await.unwrap();
     let single_slot = Definition { max_messages: 1, overflow: primer::Full::Reject, ..Definition::default() };

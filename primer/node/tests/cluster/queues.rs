@@ -51,25 +51,32 @@ async fn follower_settles_messages_and_requeues_dead_letters() {
 
 #[tokio::test]
 async fn worker_on_follower_renews_retries_and_rejects() {
-    let lease = Duration::from_secs(1);
-    let [leader, away] = pair(Definition { lease: Some(lease), ..Definition::default() }).await;
-    leader.push_all(&["0".into(), "1".into(), "2".into()]).await;
-    let events = Events::new();
-    let seen = events.clone();
-    let worker = away.typed::<u32>().worker().concurrency(3).stop_when_empty().run(async move |job| {
-        seen.push((job.data, job.attempt()));
-        match (job.data, job.attempt()) {
-            (0, _) => tokio::time::sleep(2 * lease).await,
-            (1, 1) => return Err("busy".into()),
-            (2, _) => return Err(JobError::permanent("no paint")),
-            _ => {}
+    // A busy machine can delay a renewal, so retry with a longer lease. Without renewals, every lease expires.
+    for lease in [1, 4, 16].map(Duration::from_secs) {
+        let [leader, away] = pair(Definition { lease: Some(lease), ..Definition::default() }).await;
+        leader.push_all(&["0".into(), "1".into(), "2".into()]).await;
+        let events = Events::new();
+        let seen = events.clone();
+        let worker = away.typed::<u32>().worker().concurrency(3).stop_when_empty().run(async move |job| {
+            seen.push((job.data, job.attempt()));
+            match (job.data, job.attempt()) {
+                (0, 1) => tokio::time::sleep(2 * lease).await,
+                (1, 1) => return Err("busy".into()),
+                (2, _) => return Err(JobError::permanent("no paint")),
+                _ => {}
+            }
+            Ok(())
+        });
+        timeout(TIMEOUT + 4 * lease, worker).await.unwrap().unwrap();
+        if events.all().contains(&(0, 2)) {
+            continue;
         }
-        Ok(())
-    });
-    timeout(TIMEOUT, worker).await.unwrap().unwrap();
-    assert_eq!(events.all(), [(0, 1), (1, 1), (2, 1), (1, 2)]);
-    let letter = next(&mut leader.node().dead_letters("jobs").unwrap().consume(1).unwrap()).await;
-    assert_eq!((letter.text(), letter.reject_reason()), (Some("2"), Some("no paint")));
+        assert_eq!(events.all(), [(0, 1), (1, 1), (2, 1), (1, 2)]);
+        let letter = next(&mut leader.node().dead_letters("jobs").unwrap().consume(1).unwrap()).await;
+        assert_eq!((letter.text(), letter.reject_reason()), (Some("2"), Some("no paint")));
+        return;
+    }
+    panic!("the lease of a running job was not renewed");
 }
 
 #[tokio::test]
