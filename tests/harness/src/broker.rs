@@ -320,6 +320,18 @@ impl Broker {
         line.trim().trim_end_matches(" kB").parse::<u64>().expect("a number") * 1024
     }
 
+    /// Returns the CPU time that the process's threads have used, in steps of 10 ms.
+    ///
+    /// # Panics
+    /// Panics if the process has exited, and on systems other than Linux.
+    #[must_use]
+    pub fn cpu_time(&self) -> Duration {
+        let stat = read_lossy(Path::new(&format!("/proc/{}/stat", self.pid())));
+        let (_, fields) = stat.rsplit_once(')').expect("the broker must be running");
+        let user_and_system = fields.split_whitespace().skip(11).take(2);
+        Duration::from_millis(10 * user_and_system.map(|ticks| ticks.parse::<u64>().expect("a number")).sum::<u64>())
+    }
+
     /// Sends SIGHUP, which makes the broker reload its configuration. Does nothing if the process has exited.
     ///
     /// # Panics

@@ -100,10 +100,12 @@ fn hook_is_consulted_last() {
 fn cached_login_and_permissions_survive_service_outage() {
     let dir = TestDir::new();
     let service = Service::start(allow("wide"));
-    let mut broker = start(&dir, &config(&service, "timeout = '1s'"));
+    let mut broker = start(&dir, &config(&service, ""));
     assert_eq!(pump(&broker), 0);
     service.set(allow("narrow"));
     assert_eq!(pump(&broker), 0);
+    // From here on, no request has to succeed within the timeout.
+    reload(&dir, &mut broker, &config(&service, "timeout = '1s'"));
     let is_remembered = |broker: &Broker| {
         let mut client = Client::open(broker.addr(), &login("c", "pump", PASSWORD));
         assert_eq!(may_write(&mut client, ["narrow", "wide"]), [true, false]);

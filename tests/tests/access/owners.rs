@@ -3,7 +3,7 @@
 use std::fs;
 
 use primer_harness::wire::{Connect, Version, Will, connect};
-use primer_harness::{Broker, Client, Launch};
+use primer_harness::{Broker, Client, Launch, race};
 
 use crate::access::test_dir::TestDir;
 
@@ -122,41 +122,50 @@ const RULES: &str = "user writer\ntopic write #\nuser reader\ntopic read #\n";
 /// check only once, on receipt.
 #[test]
 fn revoked_permissions_apply_to_wills_and_delayed_messages() {
-    let dir = TestDir::new();
-    let rules = |text: &str| fs::write(dir.path("acl"), text).expect("a file");
-    rules(RULES);
-    let mut broker = start(&dir, "writer reader", "acl_file = 'acl'\n");
-    let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
-    reader.subscribe("#", 1);
-    reader.disconnect();
-    let leave = |broker: &Broker, client_id: &str, seconds: u32| {
-        let will = Will::new(&format!("will/{client_id}"), b"gone").qos(1);
-        let connect = connect(Version::V5, client_id).user("writer").password(b"writer");
-        let connect = connect.clean(false).session_expiry(seconds).will(will);
-        let mut writer = Client::open(broker.addr(), &connect);
-        assert_eq!(writer.publish("$delayed/1/late/a", client_id, 1), 0);
-        assert_eq!(writer.publish("$delayed/1/late/b", client_id, 1), 0);
-        writer
-    };
-    // Restart while the clients are connected: one session persists, the other ends with its connection.
-    let connected = [leave(&broker, "stays", 600), leave(&broker, "goes", 0)];
-    broker.kill9();
-    drop(connected);
-    rules("user writer\ntopic write late/b\nuser reader\ntopic read #\n");
-    broker.start_again();
-    let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
-    let mut received: Vec<(String, String)> =
-        reader.recv_publishes(2).iter().map(|message| (message.topic.clone(), message.text())).collect();
-    received.sort();
-    assert_eq!(received, [("late/b".to_owned(), "goes".to_owned()), ("late/b".to_owned(), "stays".to_owned())]);
-    reader.expect_no_publish_before_ping();
-    // Repeat with a reload instead of a restart.
-    rules(RULES);
-    broker.sighup_and_wait_for("reloaded configuration");
-    let writer = leave(&broker, "here", 600);
-    rules("user writer\ntopic write nothing\nuser reader\ntopic read #\n");
-    broker.sighup_and_wait_for("reloaded configuration");
-    writer.abort();
-    let _line = broker.wait_for_line(r#"dropping delayed message client="here" topic="late/b""#);
-    reader.expect_no_publish_before_ping();
+    race(1, |timer| {
+        let dir = TestDir::new();
+        let rules = |text: &str| fs::write(dir.path("acl"), text).expect("a file");
+        rules(RULES);
+        let mut broker = start(&dir, "writer reader", "acl_file = 'acl'\n");
+        let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
+        reader.subscribe("#", 1);
+        reader.disconnect();
+        let leave = |broker: &Broker, client_id: &str, seconds: u32| {
+            let will = Will::new(&format!("will/{client_id}"), b"gone").qos(1);
+            let connect = connect(Version::V5, client_id).user("writer").password(b"writer");
+            let connect = connect.clean(false).session_expiry(seconds).will(will);
+            let mut writer = Client::open(broker.addr(), &connect);
+            assert_eq!(writer.publish(&format!("$delayed/{}/late/a", timer.seconds), client_id, 1), 0);
+            assert_eq!(writer.publish(&format!("$delayed/{}/late/b", timer.seconds), client_id, 1), 0);
+            writer
+        };
+        // Restart while the clients are connected: one session persists, the other ends with its connection.
+        timer.before_expiry(|| {
+            let connected = [leave(&broker, "stays", 600), leave(&broker, "goes", 0)];
+            broker.kill9();
+            drop(connected);
+        })?;
+        rules("user writer\ntopic write late/b\nuser reader\ntopic read #\n");
+        std::thread::sleep(timer.duration());
+        broker.start_again();
+        let mut reader = Client::open(broker.addr(), &connect_as_user(Version::V5, "reader", "reader"));
+        let mut received: Vec<(String, String)> =
+            reader.recv_publishes(2).iter().map(|message| (message.topic.clone(), message.text())).collect();
+        received.sort();
+        assert_eq!(received, [("late/b".to_owned(), "goes".to_owned()), ("late/b".to_owned(), "stays".to_owned())]);
+        reader.expect_no_publish_before_ping();
+        // Repeat with a reload instead of a restart.
+        rules(RULES);
+        broker.sighup_and_wait_for("reloaded configuration");
+        timer.before_expiry(|| {
+            let writer = leave(&broker, "here", 600);
+            rules("user writer\ntopic write nothing\nuser reader\ntopic read #\n");
+            broker.sighup_and_wait_for("reloaded configuration");
+            writer.abort();
+        })?;
+        std::thread::sleep(timer.duration());
+        let _line = broker.wait_for_line(r#"dropping delayed message client="here" topic="late/b""#);
+        reader.expect_no_publish_before_ping();
+        Some(())
+    });
 }

@@ -1,11 +1,12 @@
 //! Tests against faulty brokers. The exit code and either the report or the error message must reveal the fault.
 
 use primer_harness::{Broker, Launch};
+use serde_json::Value;
 
 use crate::bench::faulty_broker::{BrokerFault, FaultyBroker};
 use crate::bench::fixture::{CommandOutput, bench, count, number, start};
 
-const QUICK: &str = "--patience 1 --warm-up 0 --json --quiet -s 28";
+const QUICK: &str = "--warm-up 0 --json --quiet -s 28";
 
 fn against(fault: BrokerFault, words: &str) -> CommandOutput {
     against_for("0.3", fault, words)
@@ -13,32 +14,46 @@ fn against(fault: BrokerFault, words: &str) -> CommandOutput {
 
 /// Runs the benchmark, measuring for `seconds`.
 fn against_for(seconds: &str, fault: BrokerFault, words: &str) -> CommandOutput {
+    // A run waits out its patience only if messages are lost.
+    let is_lossless = matches!(fault, BrokerFault::Nothing | BrokerFault::DoublesTenth | BrokerFault::Pauses);
+    let patience = if is_lossless { 20 } else { 1 };
     let broker = FaultyBroker::start(fault);
-    bench(&format!("{words} -d {seconds} {QUICK}"), &["-p", &broker.port()])
+    bench(&format!("{words} -d {seconds} --patience {patience} {QUICK}"), &["-p", &broker.port()])
+}
+
+/// Repeats a run with longer durations until its report satisfies `is_enough`, because a slow or busy machine may send
+/// too few messages in a short run. Returns the last run.
+fn lengthen(run: impl Fn(&str) -> CommandOutput, is_enough: impl Fn(&Value) -> bool) -> CommandOutput {
+    ["0.3", "3"].into_iter().map(&run).find(|output| is_enough(&output.json())).unwrap_or_else(|| run("20"))
+}
+
+/// Runs the benchmark for long enough to count at least `least` under `key`, if it can.
+fn against_until(fault: BrokerFault, words: &str, key: &str, least: u64) -> CommandOutput {
+    lengthen(|seconds| against_for(seconds, fault, words), |report| count(report, key) >= least)
 }
 
 #[test]
 fn faulty_broker_without_fault_runs_clean() {
-    let report = against(BrokerFault::Nothing, "p2p -c 2").clean();
+    let report = against_until(BrokerFault::Nothing, "p2p -c 2", "received", 101).clean();
     assert!(count(&report, "received") > 100, "{report}");
 }
 
 #[test]
 fn lost_messages_are_counted_without_stalling_run() {
-    let report = against(BrokerFault::DropsTenth, "p2p -c 1 --rate 1000").faulty();
+    let report = against_until(BrokerFault::DropsTenth, "p2p -c 1 --rate 1000", "lost", 20).faulty();
     let sent = count(&report, "sent");
     let lost = count(&report, "lost");
-    assert!(lost >= 20 && lost <= sent / 10 + 10, "expected about a tenth of 300 to be lost: {report}");
+    assert!(lost >= 20 && lost <= sent / 10 + 10, "expected about a tenth to be lost: {report}");
     assert_eq!((count(&report, "doubled"), count(&report, "reordered")), (0, 0), "{report}");
     // A closed loop must keep going. Lost messages must not fill its window of 10, which would happen after 100
     // messages.
-    let report = against(BrokerFault::DropsTenth, "p2p -c 1 --window 10").faulty();
+    let report = against_until(BrokerFault::DropsTenth, "p2p -c 1 --window 10", "lost", 21).faulty();
     assert!(count(&report, "lost") > 20, "{report}");
 }
 
 #[test]
 fn duplicates_are_counted_but_not_as_received() {
-    let report = against(BrokerFault::DoublesTenth, "p2p -c 1 --rate 1000").faulty();
+    let report = against_until(BrokerFault::DoublesTenth, "p2p -c 1 --rate 1000", "doubled", 20).faulty();
     assert!(count(&report, "doubled") >= 20, "{report}");
     assert_eq!((count(&report, "lost"), count(&report, "reordered")), (0, 0), "{report}");
     let sent = count(&report, "sent");
@@ -48,7 +63,7 @@ fn duplicates_are_counted_but_not_as_received() {
 
 #[test]
 fn reordered_messages_are_counted() {
-    let report = against(BrokerFault::SwapsTenth, "p2p -c 1 --rate 1000").faulty();
+    let report = against_until(BrokerFault::SwapsTenth, "p2p -c 1 --rate 1000", "reordered", 20).faulty();
     assert!(count(&report, "reordered") >= 20, "{report}");
     assert_eq!(count(&report, "doubled"), 0, "{report}");
     assert!(count(&report, "lost") <= 1, "only the last message may be held back forever: {report}");
@@ -102,21 +117,23 @@ fn broker_death_ends_run_with_report() {
 
 #[test]
 fn broker_hang_ends_run_with_report() {
-    let report = against(BrokerFault::Hangs, "p2p -c 1 --rate 1000").faulty();
+    let report = against_until(BrokerFault::Hangs, "p2p -c 1 --rate 1000", "lost", 100).faulty();
     assert!(count(&report, "lost") >= 100, "{report}");
 }
 
 #[test]
 fn garbage_and_misrouted_messages_are_client_errors() {
-    let report = against(BrokerFault::SendsInvalidPacket, "p2p -c 1").faulty();
+    let has_errors = |report: &Value| report["errors"].as_array().is_some_and(|errors| !errors.is_empty());
+    let report =
+        lengthen(|seconds| against_for(seconds, BrokerFault::SendsInvalidPacket, "p2p -c 1"), has_errors).faulty();
     assert!(report["errors"].to_string().contains("protocol violation"), "{report}");
-    let report = against(BrokerFault::Misroutes, "p2p -c 2").faulty();
+    let report = lengthen(|seconds| against_for(seconds, BrokerFault::Misroutes, "p2p -c 2"), has_errors).faulty();
     assert!(report["errors"].to_string().contains("did not subscribe to"), "{report}");
 }
 
 #[test]
 fn corrupt_message_counts_as_lost_and_foreign() {
-    let report = against(BrokerFault::Damages, "p2p -c 1 --rate 1000").faulty();
+    let report = against_until(BrokerFault::Damages, "p2p -c 1 --rate 1000", "foreign", 1).faulty();
     assert_eq!((count(&report, "lost"), count(&report, "foreign")), (1, 1), "{report}");
 }
 
@@ -136,7 +153,7 @@ fn trimmed_backlog_counts_as_lost() {
     // The first messages can overtake the subscriber's DISCONNECT, and in-flight messages cannot be trimmed.
     let broker =
         Launch::new().args(&["--set", "sessions.max_queued_messages=100", "--set", "mqtt.max_inflight=10"]).start();
-    let words = format!("backlog -n 1000 -c 2 -d 1 {QUICK} -q 1 -p {}", broker.port());
+    let words = format!("backlog -n 1000 -c 2 -d 1 --patience 1 {QUICK} -q 1 -p {}", broker.port());
     let report = bench(&words, &[]).faulty();
     let received = count(&report, "received");
     let lost = count(&report, "lost");
@@ -145,8 +162,8 @@ fn trimmed_backlog_counts_as_lost() {
     // far smaller than the window of 100, so even the fastest subscriber causes rejections.
     let broker =
         Launch::new().args(&["--set", "sessions.max_queued_messages=1", "--set", "sessions.overflow=reject"]).start();
-    let words = format!("p2p -c 1 -V 5 -d 0.3 {QUICK} -q 1 -p {}", broker.port());
-    let report = bench(&words, &[]).faulty();
+    let run = |seconds: &str| bench(&format!("p2p -c 1 -V 5 -d {seconds} {QUICK} -q 1 -p {}", broker.port()), &[]);
+    let report = lengthen(run, |report| count(report, "refused") > 200).faulty();
     assert!(count(&report, "refused") > 200, "more than two windows of messages must be rejected: {report}");
     assert_eq!((count(&report, "lost"), count(&report, "unacknowledged")), (0, 0), "{report}");
 }

@@ -124,7 +124,7 @@ fn exercise_queues(broker: &Broker, delayed_since: Instant) -> Vec<String> {
         }
     }
     let mut does = |what: &str, got: Vec<String>| transcript.push(format!("{what}: {got:?}"));
-    let soon = get_payloads(broker, "late --wait 6s");
+    let soon = get_payloads(broker, "late --wait 1m");
     assert!(delayed_since.elapsed() >= Duration::from_secs(4), "the delayed message arrived early");
     does("soon", soon);
     queue(broker, "put jobs -m twice --id i-0");

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{prop, publish};
-use primer_harness::{Broker, Client, SILENCE, Version, cli::against};
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version, cli::against, race};
 
 use crate::durable::fixture::{
     Stop, broker, create_offline_session, each, end, fetch, payloads, persistent_client, settle, stop_and_restart,
@@ -15,28 +15,37 @@ use crate::durable::fixture::{
 #[ignore = "slow"]
 fn delayed_messages_are_published_when_due_or_at_startup() {
     for (stop, version) in each() {
-        let mut broker = broker();
-        create_offline_session(broker.addr(), version, "away", "later/#", 2);
-        let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
-        let started = Instant::now();
-        for (seconds, text) in [(4, "fourth"), (1, "first"), (2, "third"), (1, "second")] {
-            publisher.publish(&format!("$delayed/{seconds}/later/x"), text, 1 + seconds % 2);
-        }
-        end(&mut broker, stop);
-        std::thread::sleep(Duration::from_millis(2200).saturating_sub(started.elapsed()));
-        broker.start_again();
-        let mut subscriber = persistent_client(broker.addr(), version, "away");
-        let messages = subscriber.recv_publishes(3);
-        assert!(started.elapsed() < Duration::from_secs(4), "startup took too long for this test");
-        assert_eq!(payloads(&messages), ["first", "second", "third"]);
-        let topics: Vec<_> = messages.iter().map(|message| (message.topic.as_str(), message.qos)).collect();
-        assert_eq!(topics, [("later/x", 2), ("later/x", 2), ("later/x", 1)]);
-        assert_eq!(subscriber.recv().text(), "fourth");
-        assert!(started.elapsed() >= Duration::from_millis(3950), "after {:?}", started.elapsed());
-        subscriber.ping();
-        settle(&broker);
-        stop_and_restart(&mut broker, stop);
-        fetch(broker.addr(), version, "away", 0);
+        race(1, |timer| {
+            let mut broker = broker();
+            create_offline_session(broker.addr(), version, "away", "later/#", 2);
+            let mut publisher = Client::connect_with(broker.addr(), version, "publisher", |c| c);
+            let started = Instant::now();
+            timer.before_expiry(|| {
+                for (factor, text) in [(4, "fourth"), (1, "first"), (2, "third"), (1, "second")] {
+                    let seconds = u32::from(factor) * timer.seconds;
+                    publisher.publish(&format!("$delayed/{seconds}/later/x"), text, 1 + factor % 2);
+                }
+            })?;
+            end(&mut broker, stop);
+            std::thread::sleep(2 * timer.duration() + SILENCE);
+            broker.start_again();
+            // If the delays started over at startup, this message would overtake the overdue ones.
+            Client::v5(broker.addr(), "publisher").publish("$delayed/0/later/x", "after startup", 1);
+            let mut subscriber = persistent_client(broker.addr(), version, "away");
+            let messages = subscriber.recv_publishes(3);
+            assert_eq!(payloads(&messages), ["first", "second", "third"]);
+            let topics: Vec<_> = messages.iter().map(|message| (message.topic.as_str(), message.qos)).collect();
+            assert_eq!(topics, [("later/x", 2), ("later/x", 2), ("later/x", 1)]);
+            let mut rest = [(); 2].map(|()| subscriber.recv_publish(2 * timer.timeout()).expect("a message").text());
+            rest.sort_unstable();
+            assert_eq!(rest, ["after startup", "fourth"]);
+            assert!(started.elapsed() + SILENCE / 4 >= 4 * timer.duration(), "after {:?}", started.elapsed());
+            subscriber.ping();
+            settle(&broker);
+            stop_and_restart(&mut broker, stop);
+            fetch(broker.addr(), version, "away", 0);
+            Some(())
+        });
     }
 }
 
@@ -45,27 +54,28 @@ fn delayed_messages_are_published_when_due_or_at_startup() {
 #[ignore = "slow"]
 fn overdue_backlog_is_published_in_due_time_order() {
     const COUNT: usize = 600;
-    const EARLY_DELAY: Duration = Duration::from_secs(2);
-    const LATE_DELAY: Duration = Duration::from_secs(4);
-    let mut broker = broker();
-    create_offline_session(broker.addr(), Version::V5, "away", "backlog", 1);
-    let mut publisher = Client::v5(broker.addr(), "publisher");
-    let text = |number: usize| format!("{number:01000}");
-    let started = Instant::now();
-    for number in 1..=COUNT {
-        let topic = format!("$delayed/{}/backlog", LATE_DELAY.as_secs());
-        publisher.send(&publish(Version::V5, &topic, text(number).as_bytes()).qos(1, number as u16).build());
-    }
-    (0..COUNT).for_each(|_| assert!(publisher.recv_other(EARLY_DELAY).is_some(), "a PUBACK"));
-    publisher.publish("$delayed/600/backlog", "not due", 1);
-    publisher.publish(&format!("$delayed/{}/backlog", EARLY_DELAY.as_secs()), text(0), 1);
-    end(&mut broker, Stop::Kill);
-    assert!(started.elapsed() < LATE_DELAY - EARLY_DELAY, "publishing took too long for this test");
-    std::thread::sleep(LATE_DELAY);
-    broker.start_again();
-    let messages = persistent_client(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
-    let numbers: Vec<usize> = messages.iter().map(|message| message.text().parse().expect("a number")).collect();
-    assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>());
+    race(2, |timer| {
+        let mut broker = broker();
+        create_offline_session(broker.addr(), Version::V5, "away", "backlog", 1);
+        let mut publisher = Client::v5(broker.addr(), "publisher");
+        let text = |number: usize| format!("{number:01000}");
+        timer.before_expiry(|| {
+            for number in 1..=COUNT {
+                let topic = format!("$delayed/{}/backlog", 2 * timer.seconds);
+                publisher.send(&publish(Version::V5, &topic, text(number).as_bytes()).qos(1, number as u16).build());
+            }
+            (0..COUNT).for_each(|_| assert!(publisher.recv_other(TIMEOUT).is_some(), "a PUBACK"));
+            publisher.publish("$delayed/600/backlog", "not due", 1);
+            publisher.publish(&format!("$delayed/{}/backlog", timer.seconds), text(0), 1);
+        })?;
+        end(&mut broker, Stop::Kill);
+        std::thread::sleep(2 * timer.duration());
+        broker.start_again();
+        let messages = persistent_client(broker.addr(), Version::V5, "away").recv_publishes(COUNT + 1);
+        let numbers: Vec<usize> = messages.iter().map(|message| message.text().parse().expect("a number")).collect();
+        assert_eq!(numbers, (0..=COUNT).collect::<Vec<_>>());
+        Some(())
+    });
 }
 
 /// The `$delayed` queue doesn't exist until the first delayed message arrives.

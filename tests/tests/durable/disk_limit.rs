@@ -175,7 +175,7 @@ fn v311_publisher_is_disconnected_at_disk_limit() {
     // The broker still accepts persistent sessions, subscriptions, and messages without subscribers. A new persistent
     // session is rejected only while the store is finishing a file, and is accepted a moment later.
     let persistent = wire::connect(Version::V311, "older").clean(false);
-    wait_for_condition("it is let in", Duration::from_secs(5), || Client::try_open(broker.addr(), &persistent).is_ok());
+    primer_harness::eventually("it is let in", || Client::try_open(broker.addr(), &persistent).is_ok());
     let mut older = Client::open(broker.addr(), &persistent);
     assert_eq!(older.subscribe("other", 1), 1);
     older.publish("nobody", "x", 1);

@@ -1,6 +1,6 @@
 //! Tests of message content after a restart: large and empty payloads, properties, and topic aliases.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::wire::{prop, publish};
 use primer_harness::{Client, Packet, Version};
@@ -165,7 +165,6 @@ fn puback_is_not_repeated_after_restart() {
     publisher.publish("told", "x", 1);
     stop_and_restart(&mut broker, Stop::Kill);
     let mut publisher = persistent_client(broker.addr(), Version::V5, "publisher");
-    let started = Instant::now();
+    publisher.ping();
     assert_eq!(publisher.recv_other(Duration::from_millis(100)), None::<Packet>);
-    assert!(started.elapsed() < Duration::from_secs(5));
 }

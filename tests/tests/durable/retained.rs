@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer_harness::wire::{prop, publish};
-use primer_harness::{Client, SILENCE, Version};
+use primer_harness::{Client, SILENCE, Version, race};
 
 use crate::durable::fixture::{
     NO_SUBSCRIBERS, Stop, broker, create_offline_session, each, end, payloads, settle, stop_and_restart,
@@ -88,22 +88,27 @@ fn acked_retained_changes_survive_kill() {
 #[ignore = "slow"]
 fn retained_message_expires_while_broker_is_down() {
     for stop in Stop::BOTH {
-        let mut broker = broker();
-        let mut publisher = Client::v5(broker.addr(), "publisher");
-        let set = |topic: &str, seconds: u32| {
-            publish(Version::V5, topic, b"x").retain().props(&[prop::message_expiry_interval(seconds)])
-        };
-        publisher.publish_packet(set("over/short", 2), 1);
-        publisher.publish_packet(set("over/soon", 4), 1);
-        publisher.publish_packet(set("over/long", 100), 1);
-        end(&mut broker, stop);
-        std::thread::sleep(Duration::from_millis(2200));
-        broker.start_again();
-        let messages = retained_messages(&broker, Version::V5, "over/#", 2);
-        let left = prop::number(&messages[0].props, prop::MESSAGE_EXPIRY_INTERVAL);
-        assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s of 100 remaining");
-        std::thread::sleep(Duration::from_millis(2000));
-        assert_eq!(retained_messages(&broker, Version::V5, "over/#", 1)[0].topic, "over/long");
+        race(4, |timer| {
+            let mut broker = broker();
+            let mut publisher = Client::v5(broker.addr(), "publisher");
+            let set = |topic: &str, seconds: u32| {
+                publish(Version::V5, topic, b"x").retain().props(&[prop::message_expiry_interval(seconds)])
+            };
+            publisher.publish_packet(set("over/short", 2), 1);
+            let messages = timer.before_expiry(|| {
+                publisher.publish_packet(set("over/soon", timer.seconds), 1);
+                publisher.publish_packet(set("over/long", 100), 1);
+                end(&mut broker, stop);
+                std::thread::sleep(Duration::from_millis(2200));
+                broker.start_again();
+                retained_messages(&broker, Version::V5, "over/#", 2)
+            })?;
+            let left = prop::number(&messages[0].props, prop::MESSAGE_EXPIRY_INTERVAL);
+            assert!(left.is_some_and(|left| (60..=98).contains(&left)), "{left:?} s of 100 remaining");
+            std::thread::sleep(timer.duration().saturating_sub(Duration::from_secs(2)));
+            assert_eq!(retained_messages(&broker, Version::V5, "over/#", 1)[0].topic, "over/long");
+            Some(())
+        });
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use primer_harness::wire::prop;
-use primer_harness::{Client, SILENCE, Version};
+use primer_harness::{Client, SILENCE, TIMEOUT, Version, eventually, race};
 
 use crate::durable::fixture::{
     NO_SUBSCRIBERS, Stop, broker, create_offline_session, each, end, fetch, persistent_client, settle, stop_and_restart,
@@ -86,27 +86,32 @@ fn clean_start_discards_session_permanently() {
 /// broker was killed, the interval starts at the next startup.
 #[test]
 fn session_expires_while_broker_is_down() {
-    let mut broker = broker();
-    let with = |expiry: u32| move |c: primer_harness::wire::Connect| c.clean(false).session_expiry(expiry);
-    for (id, expiry) in [("short", 2), ("long", 600)] {
-        let mut client = Client::v5_with(broker.addr(), id, with(expiry));
-        client.subscribe(&format!("expire/{id}"), 1);
-        client.disconnect();
-    }
-    let mut connected = Client::v5_with(broker.addr(), "connected", with(2));
-    connected.subscribe("expire/connected", 1);
-    Client::v5(broker.addr(), "publisher").publish("expire/short", "x", 1);
-    settle(&broker);
-    end(&mut broker, Stop::Kill);
-    std::thread::sleep(Duration::from_millis(2300));
-    broker.start_again();
-    let mut publisher = Client::v5(broker.addr(), "publisher");
-    assert_eq!(publisher.publish("expire/short", "x", 1), NO_SUBSCRIBERS);
-    assert_eq!(publisher.publish("expire/long", "x", 1), 0);
-    assert_eq!(publisher.publish("expire/connected", "x", 1), 0);
-    for (id, present) in [("short", false), ("long", true), ("connected", true)] {
-        assert_eq!(Client::v5_with(broker.addr(), id, with(60)).session_present(), present, "{id}");
-    }
+    race(2, |timer| {
+        let mut broker = broker();
+        let with = |expiry: u32| move |c: primer_harness::wire::Connect| c.clean(false).session_expiry(expiry);
+        for (id, expiry) in [("short", timer.seconds), ("long", 600)] {
+            let mut client = Client::v5_with(broker.addr(), id, with(expiry));
+            client.subscribe(&format!("expire/{id}"), 1);
+            client.disconnect();
+        }
+        let mut connected = Client::v5_with(broker.addr(), "connected", with(timer.seconds));
+        connected.subscribe("expire/connected", 1);
+        Client::v5(broker.addr(), "publisher").publish("expire/short", "x", 1);
+        settle(&broker);
+        end(&mut broker, Stop::Kill);
+        std::thread::sleep(timer.duration() + Duration::from_millis(300));
+        timer.before_expiry(|| {
+            broker.start_again();
+            let mut publisher = Client::v5(broker.addr(), "publisher");
+            assert_eq!(publisher.publish("expire/short", "x", 1), NO_SUBSCRIBERS);
+            assert_eq!(publisher.publish("expire/long", "x", 1), 0);
+            assert_eq!(publisher.publish("expire/connected", "x", 1), 0);
+            for (id, present) in [("short", false), ("long", true), ("connected", true)] {
+                assert_eq!(Client::v5_with(broker.addr(), id, with(60)).session_present(), present, "{id}");
+            }
+        })?;
+        Some(())
+    });
 }
 
 /// A restart doesn't postpone session expiry.
@@ -114,19 +119,25 @@ fn session_expires_while_broker_is_down() {
 #[ignore = "slow"]
 fn session_expires_on_time_after_restart() {
     for stop in Stop::BOTH {
-        let mut broker = broker();
-        let short = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(6);
-        let mut client = Client::v5_with(broker.addr(), "short", short);
-        client.subscribe("ontime", 1);
-        client.disconnect();
-        settle(&broker);
-        std::thread::sleep(Duration::from_secs(3));
-        stop_and_restart(&mut broker, stop); // takes more than a second on a slow disk
-        let mut publisher = Client::v5(broker.addr(), "publisher");
-        assert_eq!(publisher.publish("ontime", "x", 1), 0, "the session must not expire early");
-        std::thread::sleep(Duration::from_millis(3200));
-        assert_eq!(publisher.publish("ontime", "x", 1), NO_SUBSCRIBERS);
-        assert!(!Client::v5_with(broker.addr(), "short", short).session_present());
+        race(4, |timer| {
+            let mut broker = broker();
+            let short = |c: primer_harness::wire::Connect| c.clean(false).session_expiry(timer.seconds);
+            let mut client = Client::v5_with(broker.addr(), "short", short);
+            client.subscribe("ontime", 1);
+            let mut publisher = timer.before_expiry(|| {
+                client.disconnect();
+                settle(&broker);
+                std::thread::sleep(timer.duration() / 2);
+                stop_and_restart(&mut broker, stop);
+                let mut publisher = Client::v5(broker.addr(), "publisher");
+                assert_eq!(publisher.publish("ontime", "x", 1), 0, "the session must not expire early");
+                publisher
+            })?;
+            std::thread::sleep(timer.duration() / 2 + SILENCE);
+            assert_eq!(publisher.publish("ontime", "x", 1), NO_SUBSCRIBERS);
+            assert!(!Client::v5_with(broker.addr(), "short", short).session_present());
+            Some(())
+        });
     }
 }
 
@@ -143,9 +154,7 @@ fn latest_session_expiry_interval_wins() {
         Client::v5_with(broker.addr(), "anew", with(600)).abort();
         // A 3.1.1 session without clean session never expires.
         persistent_client(broker.addr(), Version::V311, "for-ever").abort();
-        crate::durable::fixture::wait_for_condition("the connections end", Duration::from_secs(5), || {
-            broker.stderr().matches("for-ever disconnected").count() == 1
-        });
+        eventually("the connections end", || broker.stderr().matches("for-ever disconnected").count() == 1);
         settle(&broker);
         end(&mut broker, stop);
         std::thread::sleep(Duration::from_millis(1300));
@@ -210,11 +219,10 @@ fn many_sessions_survive_restart() {
 /// well, at least twice.
 #[test]
 fn connect_and_subscribe_skip_commit_delay() {
-    let window = Duration::from_secs(10);
-    let broker =
-        crate::durable::fixture::broker_with(&["--set", &format!("storage.commit_delay={}ms", window.as_millis())]);
-    let started = std::time::Instant::now();
-    let mut client = persistent_client(broker.addr(), Version::V5, "device");
-    client.subscribe("t", 1);
-    assert!(started.elapsed() < window / 2, "{:?}", started.elapsed());
+    // A request that waits out this delay times out.
+    let delay = format!("storage.commit_delay={}s", TIMEOUT.as_secs());
+    let broker = crate::durable::fixture::broker_with(&["--set", &delay]);
+    for id in ["first", "second", "third"] {
+        assert_eq!(persistent_client(broker.addr(), Version::V5, id).subscribe("t", 1), 1);
+    }
 }

@@ -92,22 +92,28 @@ fn write_is_skipped_only_if_consumer_acks_promptly() {
 /// the TCP ACK of the first.
 #[test]
 fn burst_writes_are_skipped_for_subscriber_using_nagle() {
-    // The wait must be shorter than those 40 ms, so a busy machine may make a quarter of the deliveries late.
+    // The wait must be shorter than those 40 ms, so a busy machine can make deliveries late, and the load is then
+    // repeated. With the bug, half of the deliveries are late every time.
     let broker = broker_with(&["--set", "sys.interval=1", "--set", "storage.delivery_wait=35ms"]);
     let mut subscriber = connect_persistent_manual_ack(broker.addr(), Version::V5, "subscriber");
     subscriber.raw().stream().set_nodelay(false).expect("a socket");
     subscriber.subscribe("t", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
-    for _ in 0..MESSAGES / 2 {
-        publisher.send(&[1, 2].map(|id| wire::publish(Version::V5, "t", b"x").qos(1, id).build()).concat());
-        for message in subscriber.recv_publishes(2) {
-            std::thread::sleep(Duration::from_millis(1));
-            subscriber.ack(&message);
+    let mut skipped = 0;
+    let is_mostly_skipped = (0..20).any(|_| {
+        for _ in 0..MESSAGES / 2 {
+            publisher.send(&[1, 2].map(|id| wire::publish(Version::V5, "t", b"x").qos(1, id).build()).concat());
+            for message in subscriber.recv_publishes(2) {
+                std::thread::sleep(Duration::from_millis(1));
+                subscriber.ack(&message);
+            }
+            (1..=2).for_each(|id| assert_eq!(publisher.await_ack(Ack::Puback, id), 0));
+            std::thread::sleep(Duration::from_millis(50));
         }
-        (1..=2).for_each(|id| assert_eq!(publisher.await_ack(Ack::Puback, id), 0));
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    await_sys(&broker, "store/trimmed/acknowledged", |skipped| skipped >= MESSAGES * 3 / 4);
+        let before = std::mem::replace(&mut skipped, store_stat(&broker, "trimmed/acknowledged"));
+        skipped - before >= MESSAGES * 3 / 4
+    });
+    assert!(is_mostly_skipped, "only {skipped} writes were skipped in 20 loads of {MESSAGES} messages");
 }
 
 /// Delivers a load on each node of a pair, so that one load runs on a node that isn't the queue's leader.

@@ -4,11 +4,10 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, prop};
-use primer_harness::{Broker, Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version, eventually, race};
 
 use crate::durable::fixture::{
     Stop, broker, create_offline_session, each, end, fetch, payloads, persistent_client, settle, stop_and_restart,
-    wait_for_condition,
 };
 
 /// Connects a client with a persistent session and a will.
@@ -23,9 +22,7 @@ fn with_will(broker: &Broker, version: Version, id: &str, expiry: u32, delay: u3
 #[track_caller]
 fn await_disconnect_logged(broker: &Broker, id: &str) {
     let line = format!("Client {id} disconnected");
-    wait_for_condition("the broker sees that the client is gone", Duration::from_secs(5), || {
-        broker.stderr().contains(&line)
-    });
+    eventually("the broker sees that the client is gone", || broker.stderr().contains(&line));
     settle(broker);
 }
 
@@ -121,27 +118,23 @@ fn will_from_latest_connect_wins() {
     }
 }
 
-/// The will delay keeps running across a restart: the will is published neither early nor much too late.
+/// The will delay keeps running across a restart: the will is published once, and not early.
 #[test]
 #[ignore = "slow"]
 fn will_delay_continues_across_restart() {
     for stop in Stop::BOTH {
         let mut broker = broker();
+        create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 1);
         let client = with_will(&broker, Version::V5, "delayed", 600, 3);
         let gone = Instant::now();
         client.abort();
         await_disconnect_logged(&broker, "delayed");
         stop_and_restart(&mut broker, stop);
-        let mut heir = Client::v5(broker.addr(), "heir");
-        heir.subscribe("will/#", 1);
-        assert!(gone.elapsed() < Duration::from_secs(3), "startup took too long for this test");
-        assert_eq!(heir.recv().text(), "delayed");
-        let after = gone.elapsed();
-        assert!(after >= Duration::from_millis(2900) && after < Duration::from_secs(6), "after {after:?}");
+        assert_eq!(payloads(&fetch(broker.addr(), Version::V5, "heir", 1)), ["delayed"]);
+        assert!(gone.elapsed() >= Duration::from_millis(2900), "after {:?}", gone.elapsed());
         stop_and_restart(&mut broker, stop);
-        let mut heir = Client::v5(broker.addr(), "heir");
-        heir.subscribe("will/#", 1);
-        heir.expect_no_publish(SILENCE);
+        std::thread::sleep(SILENCE);
+        fetch(broker.addr(), Version::V5, "heir", 0);
     }
 }
 
@@ -172,21 +165,26 @@ fn overdue_will_is_published_at_startup() {
 #[ignore = "slow"]
 fn reconnect_after_restart_cancels_will() {
     for stop in Stop::BOTH {
-        let mut broker = broker();
-        create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 1);
-        let gone = with_will(&broker, Version::V5, "back-1", 600, 4); // a restart on a slow disk needs two seconds
-        gone.abort();
-        await_disconnect_logged(&broker, "back-1");
-        let cut = with_will(&broker, Version::V5, "back-2", 600, 4);
-        stop_and_restart(&mut broker, stop);
-        drop(cut);
-        let back: Vec<_> = ["back-1", "back-2"].map(|id| persistent_client(broker.addr(), Version::V5, id)).into();
-        assert!(back.iter().all(Client::session_present));
-        std::thread::sleep(Duration::from_millis(4300));
-        fetch(broker.addr(), Version::V5, "heir", 0);
-        stop_and_restart(&mut broker, stop);
-        std::thread::sleep(SILENCE);
-        fetch(broker.addr(), Version::V5, "heir", 0);
+        race(2, |timer| {
+            let mut broker = broker();
+            create_offline_session(broker.addr(), Version::V5, "heir", "will/#", 1);
+            let gone = with_will(&broker, Version::V5, "back-1", 600, timer.seconds);
+            let back = timer.before_expiry(|| {
+                gone.abort();
+                await_disconnect_logged(&broker, "back-1");
+                let cut = with_will(&broker, Version::V5, "back-2", 600, timer.seconds);
+                stop_and_restart(&mut broker, stop);
+                drop(cut);
+                ["back-1", "back-2"].map(|id| persistent_client(broker.addr(), Version::V5, id))
+            })?;
+            assert!(back.iter().all(Client::session_present));
+            std::thread::sleep(timer.duration() + SILENCE);
+            fetch(broker.addr(), Version::V5, "heir", 0);
+            stop_and_restart(&mut broker, stop);
+            std::thread::sleep(SILENCE);
+            fetch(broker.addr(), Version::V5, "heir", 0);
+            Some(())
+        });
     }
 }
 

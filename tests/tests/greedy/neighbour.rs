@@ -1,6 +1,5 @@
 //! The ordinary client, and helpers that measure the load a greedy client puts on the broker process.
 
-use std::fs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
@@ -65,19 +64,11 @@ impl Neighbour {
     }
 }
 
-/// Returns the total CPU time used by the broker's threads.
-pub(crate) fn cpu_time(broker: &Broker) -> Duration {
-    let stat = fs::read_to_string(format!("/proc/{}/stat", broker.pid())).expect("the broker must be running");
-    let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or_default().split_whitespace().collect();
-    let ticks: u64 = fields[11].parse::<u64>().expect("utime") + fields[12].parse::<u64>().expect("stime");
-    Duration::from_millis(ticks * 10)
-}
-
 /// Asserts that an idle broker uses almost no CPU time.
 #[track_caller]
 pub(crate) fn assert_idle(broker: &Broker) {
-    let before = cpu_time(broker);
+    let before = broker.cpu_time();
     thread::sleep(Duration::from_secs(1));
-    let spent = cpu_time(broker) - before;
+    let spent = broker.cpu_time() - before;
     assert!(spent < Duration::from_millis(500), "the idle broker used {spent:?} of CPU in one second");
 }

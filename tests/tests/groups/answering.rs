@@ -1,12 +1,12 @@
 //! Packet-level tests of explicit acknowledgment, prefetch and failure attribution. `tests/tests/workers` covers real
 //! clients.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use primer_harness::{
     Broker, Client, Packet, Publish, SILENCE, Version,
     cli::against,
-    eventually,
+    eventually, race,
     wire::{self, Ack, prop},
 };
 
@@ -223,34 +223,48 @@ fn suspect_job_is_not_blamed_while_others_are_in_flight() {
 #[test]
 #[ignore = "slow"]
 fn job_waiting_behind_other_queues_keeps_its_lease() {
-    let broker = Broker::start();
-    let mut client = Client::v5(broker.addr(), "worker");
-    for name in 0..8 {
-        queue(&broker, &format!("create q{name} --lease 2s --max-deliveries 1"));
-        client.subscribe(&format!("$ack/+/$queue/q{name}"), 1);
-    }
-    (0..8).for_each(|name| push(&broker, &format!("$queue/q{name}"), &["job"]));
-    for job in client.recv_publishes(8) {
-        std::thread::sleep(Duration::from_millis(500));
-        assert_eq!(client.publish(&job.topic, "ack", 1), 0, "{}", job.topic);
-    }
-    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there must be no dead letters");
+    race(2, |timer| {
+        let broker = Broker::start();
+        let mut client = Client::v5(broker.addr(), "worker");
+        for name in 0..8 {
+            queue(&broker, &format!("create q{name} --lease {}s --max-deliveries 1", timer.seconds));
+            client.subscribe(&format!("$ack/+/$queue/q{name}"), 1);
+        }
+        let mut lease_start = Instant::now();
+        (0..8).for_each(|name| push(&broker, &format!("$queue/q{name}"), &["job"]));
+        for job in client.recv_publishes(8) {
+            std::thread::sleep(timer.duration() / 4);
+            let start = std::mem::replace(&mut lease_start, Instant::now());
+            timer.before_expiry_since(start, || {
+                assert_eq!(client.publish(&job.topic, "ack", 1), 0, "{}", job.topic);
+            })?;
+        }
+        assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(8), "there must be no dead letters");
+        Some(())
+    });
 }
 
 /// Regression: the leases expired before the broker read the acknowledgments that were waiting in its sockets.
 #[test]
 fn broker_freeze_does_not_expire_leases_acked_in_time() {
-    let mut broker = Broker::start();
-    queue(&broker, "create jobs --lease 2s --max-deliveries 1");
-    let mut workers: Vec<Client> = (0..10).map(|id| worker(&broker, Version::V5, &id.to_string(), EXPLICIT)).collect();
-    push(&broker, JOBS, &["job"; 10]);
-    let jobs: Vec<Publish> = workers.iter_mut().map(Client::recv).collect();
-    broker.pause();
-    for (client, job) in workers.iter_mut().zip(jobs) {
-        client.publish(&job.topic, "ack", 0);
-    }
-    std::thread::sleep(Duration::from_secs(3));
-    broker.resume();
-    eventually("the queue is empty", || queue(&broker, "show jobs")["messages"] == 0);
-    assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there must be no dead letters");
+    race(2, |timer| {
+        let mut broker = Broker::start();
+        queue(&broker, &format!("create jobs --lease {}s --max-deliveries 1", timer.seconds));
+        let mut workers: Vec<Client> =
+            (0..10).map(|id| worker(&broker, Version::V5, &id.to_string(), EXPLICIT)).collect();
+        let jobs = timer.before_expiry(|| {
+            push(&broker, JOBS, &["job"; 10]);
+            let jobs: Vec<Publish> = workers.iter_mut().map(Client::recv).collect();
+            broker.pause();
+            jobs
+        })?;
+        for (client, job) in workers.iter_mut().zip(jobs) {
+            client.publish(&job.topic, "ack", 0);
+        }
+        std::thread::sleep(timer.duration() + Duration::from_secs(1));
+        broker.resume();
+        eventually("the queue is empty", || queue(&broker, "show jobs")["messages"] == 0);
+        assert_eq!(queue(&broker, "ls")["queues"].as_array().map(Vec::len), Some(1), "there must be no dead letters");
+        Some(())
+    });
 }

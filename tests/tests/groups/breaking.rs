@@ -7,7 +7,7 @@ use std::{
 };
 
 use primer_harness::{
-    Broker, Client, Packet, Publish, SILENCE, TIMEOUT, Version, eventually,
+    Broker, Client, Packet, Publish, SILENCE, TIMEOUT, Version, eventually, race,
     wire::{self, Ack, ack_with, prop},
 };
 use serde_json::{Value, json};
@@ -91,7 +91,7 @@ fn oversized_message_goes_to_another_consumer() {
         small.ping();
         let mut large = Client::v5(broker.addr(), "large");
         large.subscribe(JOBS, 1);
-        assert_eq!(large.recv_publish(Duration::from_secs(5)).map(|m| m.payload.len()), Some(1_000));
+        assert_eq!(large.recv_publish(TIMEOUT).map(|m| m.payload.len()), Some(1_000));
         small.ping();
         push(&broker, &["y"]);
     }
@@ -194,9 +194,10 @@ fn expired_session_requeues_in_flight_messages() {
     push(&broker, &["a"]);
     first.recv();
     first.abort();
-    std::thread::sleep(Duration::from_millis(1_500));
-    let info = info(&broker);
-    assert_eq!((&info["groups"][0]["consumers"], &info["groups"][0]["pending"]), (&json!(0), &json!(1)), "{info}");
+    eventually("the session expires", || {
+        let group = info(&broker)["groups"][0].take();
+        group["consumers"] == 0 && group["pending"] == 1
+    });
     assert_eq!(worker(&broker, "second", "$share/g/$queue/jobs", 1).recv().text(), "a");
 }
 
@@ -311,24 +312,31 @@ fn one_client_consumes_from_thousands_of_queues() {
 #[test]
 fn expired_lease_is_reassigned_and_late_ack_is_ignored() {
     for qos in 1..=2 {
-        let broker = Broker::start();
-        create(&broker, &json!({"lease": "300ms"}));
-        let mut slow = worker(&broker, "slow", JOBS, qos);
-        push(&broker, &["a"]);
-        let late = slow.recv();
-        let mut other = worker(&broker, "other", JOBS, qos);
-        let again = other.recv();
-        assert_eq!(again.text(), "a");
-        slow.ack(&late);
-        slow.ping();
-        assert_eq!(info(&broker)["messages"], 1, "the other consumer must still hold the message");
-        other.ack(&again);
-        other.ping();
-        expect_empty(&broker);
-        // Both consumers still receive new messages.
-        push(&broker, &["b", "c"]);
-        let got = [slow.recv().text(), other.recv().text()];
-        assert_eq!(got.iter().map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(["b", "c"]));
+        race(1, |timer| {
+            let broker = Broker::start();
+            create(&broker, &json!({"lease": format!("{}s", timer.seconds)}));
+            let mut slow = worker(&broker, "slow", JOBS, qos);
+            let second_lease_start = Instant::now() + timer.duration();
+            let (late, mut other) = timer.before_expiry(|| {
+                push(&broker, &["a"]);
+                (slow.recv(), worker(&broker, "other", JOBS, qos))
+            })?;
+            let again = other.recv_publish(timer.timeout()).expect("the lease must expire");
+            assert_eq!(again.text(), "a");
+            timer.before_expiry_since(second_lease_start, || {
+                slow.ack(&late);
+                slow.ping();
+                assert_eq!(info(&broker)["messages"], 1, "the other consumer must still hold the message");
+                other.ack(&again);
+                other.ping();
+                expect_empty(&broker);
+                // Both consumers still receive new messages.
+                push(&broker, &["b", "c"]);
+                let got = [slow.recv().text(), other.recv().text()];
+                assert_eq!(got.iter().map(String::as_str).collect::<BTreeSet<_>>(), BTreeSet::from(["b", "c"]));
+            })?;
+            Some(())
+        });
     }
 }
 
@@ -341,7 +349,6 @@ fn failed_message_waits_for_retry_delay() {
     let message = client.recv();
     let started = Instant::now();
     client.send(&ack_with(Ack::Puback, message.pid.expect("QoS 1"), 0x83, None));
-    client.expect_no_publish(Duration::from_millis(400));
     assert_eq!(client.recv().text(), "a");
     assert!(started.elapsed() > Duration::from_millis(650));
 }
@@ -369,7 +376,7 @@ fn memory_limit_rejects_publishes_until_purge() {
 #[test]
 fn graceful_shutdown_waits_for_acks() {
     for qos in 1..=2 {
-        let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=10"]);
+        let mut broker = Broker::with_args(&["--data", "data", "--set", "node.drain_timeout=1h"]);
         let mut client = Client::v5_with(broker.addr(), "worker", |c| c.props(&[prop::receive_maximum(1)]));
         client.manual_ack();
         client.subscribe(JOBS, qos);

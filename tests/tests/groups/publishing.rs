@@ -1,9 +1,9 @@
 //! Publishing to a queue: options in user properties, and what the acknowledgment means.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, prop};
-use primer_harness::{Broker, Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version, race};
 
 /// Reason code TOPIC_NAME_INVALID.
 const INVALID: u8 = 0x90;
@@ -67,6 +67,7 @@ fn user_properties_set_priority_and_delay() {
 fn queued_messages_expire_and_report_remaining_ttl() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
+    let started = Instant::now();
     for (text, seconds) in [("short", 1), ("long", 600)] {
         publisher.publish_with("$queue/jobs", text, 1, &[prop::message_expiry_interval(seconds)]);
     }
@@ -76,22 +77,29 @@ fn queued_messages_expire_and_report_remaining_ttl() {
     let message = worker.recv();
     assert_eq!(message.text(), "long");
     let left = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL).expect("missing message expiry interval");
-    assert!((590..=598).contains(&left), "{left}");
+    let least = 599 - started.elapsed().as_secs() as u32;
+    assert!((least..=598).contains(&left), "{left}");
     worker.expect_no_publish(SILENCE);
 }
 
 /// The queue itself holds and acknowledges the delayed message, so a full queue would reject it.
 #[test]
 fn delayed_queue_publish_is_held_until_due() {
-    let broker = Broker::start();
-    let mut worker = Client::v311(broker.addr(), "worker");
-    worker.subscribe("$queue/jobs", 1);
-    let mut publisher = Client::v311(broker.addr(), "publisher");
-    publisher.publish("$delayed/1/$queue/jobs", "later", 1);
-    publisher.publish("$queue/jobs", "now", 1);
-    assert_eq!(worker.recv().text(), "now");
-    worker.expect_no_publish(Duration::from_millis(500));
-    assert_eq!(worker.recv().text(), "later");
+    race(1, |timer| {
+        let broker = Broker::start();
+        let mut worker = Client::v311(broker.addr(), "worker");
+        worker.subscribe("$queue/jobs", 1);
+        let mut publisher = Client::v311(broker.addr(), "publisher");
+        let started = Instant::now();
+        timer.before_expiry(|| {
+            publisher.publish(&format!("$delayed/{}/$queue/jobs", timer.seconds), "later", 1);
+            publisher.publish("$queue/jobs", "now", 1);
+            assert_eq!(worker.recv().text(), "now");
+        })?;
+        assert_eq!(worker.recv_publish(timer.timeout()).expect("the delayed message").text(), "later");
+        assert!(started.elapsed() + SILENCE / 4 >= timer.duration(), "after {:?}", started.elapsed());
+        Some(())
+    });
 }
 
 /// Wills and delayed messages may be addressed to a queue.

@@ -1,6 +1,6 @@
 //! Clients, subscriptions and bans, in EMQX-compatible formats.
 
-use primer_harness::{Client, Version, eventually, http::Http, wire};
+use primer_harness::{Client, Version, eventually, http::Http, race, wire};
 use serde_json::json;
 
 use crate::http::fixture::{configured, resume, start};
@@ -105,10 +105,17 @@ fn ban_disconnects_survives_restart_and_expires() {
     http.expect("GET why?client=pest", 200, &["banned"]);
     http.expect("DELETE banned/clientid/pest", 204, &[]);
     assert!(may_connect("pest"));
-    let until = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() + 5;
-    http.expect(&format!(r#"POST banned {{"as":"peerhost","who":"::ffff:127.0.0.1","until":{until}}}"#), 200, &[]);
-    assert!(!may_connect("other"));
-    eventually("the ban expires", || may_connect("other"));
+    race(2, |timer| {
+        let outcome = timer.before_expiry(|| {
+            let until = std::time::UNIX_EPOCH.elapsed().expect("a clock").as_secs() + u64::from(timer.seconds) + 1;
+            let ban = format!(r#"POST banned {{"as":"peerhost","who":"::ffff:127.0.0.1","until":{until}}}"#);
+            http.expect(&ban, 200, &[]);
+            assert!(!may_connect("other"));
+        });
+        std::thread::sleep(timer.duration());
+        eventually("the ban expires", || may_connect("other"));
+        outcome
+    });
     assert_eq!(http.get("banned")["data"], json!([]));
 }
 

@@ -8,7 +8,7 @@ mod process;
 mod rates;
 mod slow;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::{Broker, Client};
 
@@ -35,8 +35,8 @@ impl Bystander {
     }
 }
 
-/// Runs `action` while a [`Bystander`] makes continuous round trips. Returns the result of `action` and the longest
-/// round trip.
+/// Runs `action` while a [`Bystander`] makes continuous round trips. Returns the result of `action` and the most CPU
+/// time that the broker used during one round trip, which other processes on the machine don't inflate.
 fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T) -> (T, Duration) {
     let mut bystander = Bystander::connect(broker, id);
     std::thread::scope(|scope| {
@@ -45,9 +45,9 @@ fn longest_stall_during<T>(broker: &Broker, id: &str, action: impl FnOnce() -> T
             let mut longest = Duration::ZERO;
             // The loop ends when the sender is dropped, including during a panic.
             while stopped.recv_timeout(Duration::from_millis(5)) == Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
-                let started = Instant::now();
+                let before = broker.cpu_time();
                 bystander.assert_served();
-                longest = longest.max(started.elapsed());
+                longest = longest.max(broker.cpu_time().saturating_sub(before));
             }
             longest
         });

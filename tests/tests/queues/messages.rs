@@ -1,6 +1,6 @@
 //! Message commands: put, browse, get, reject and move.
 
-use primer_harness::{Broker, Client, cli::lines};
+use primer_harness::{Broker, Client, cli::lines, eventually};
 use serde_json::json;
 
 use crate::queues::fixture::{payloads, queue, queue_with};
@@ -16,9 +16,10 @@ fn payloads_come_from_arguments_files_lines_and_standard_input() {
     assert_eq!(lines, json!({"name": "q", "messages": 3}));
     queue_with(&broker, "put q", &[], b"all\nof it\n").text();
     queue(&broker, "put q -f no-such-file", &[]).failed(1, &["no-such-file"]);
-    let got = queue(&broker, "get q -n 100 --wait 300ms --json", &[]).json();
+    let got = queue(&broker, "get q -n 7 --wait 10s --json", &[]).json();
     assert_eq!(payloads(&got), ["one", "two words", "(no text)", "a", "", "last", "all\nof it\n"]);
     assert_eq!(got[2]["payload"], "/wBieXRlcw==");
+    assert_eq!(queue(&broker, "show q --json", &[]).json()["messages"], 0);
 }
 
 #[test]
@@ -116,7 +117,11 @@ fn get_acks_nacks_and_rejects_messages() {
     assert_eq!(queue(&broker, "get q -n 2 --nack", &[]).text(), "one\ntwo\n");
     assert_eq!(queue(&broker, "get q --reject", &[]).text(), "one\n");
     assert_eq!(queue(&broker, "get q", &[]).text(), "two\n");
-    assert_eq!(queue(&broker, "get q -n 5 --wait 300ms", &[]).text(), "three\n");
+    // The wait can end before a busy broker has delivered anything.
+    eventually("`get` returns fewer messages than requested", || {
+        let got = queue(&broker, "get q -n 5 --wait 300ms", &[]);
+        got.code == Some(0) && got.text() == "three\n"
+    });
     queue(&broker, "get q --wait 100ms", &[]).failed(1, &["no message received"]);
     let dead = queue(&broker, "browse q --dead", &[]);
     let row = " rejected $queue/q rejected by consumer with reason code 0x99 (payload format invalid) one";
@@ -139,7 +144,7 @@ fn messages_are_moved_to_another_queue() {
     let moved = queue(&broker, "move a b --json", &[]).json();
     assert_eq!((&moved["moved"], &moved["refused"]), (&json!(1), &json!(1)));
     assert_eq!(payloads(&queue(&broker, "browse a --json", &[]).json()["messages"]), ["three"]);
-    assert_eq!(queue(&broker, "get b -n 9 --wait 200ms", &[]).text(), "one\ntwo\n");
+    assert_eq!(payloads(&queue(&broker, "browse b --json", &[]).json()["messages"]), ["one", "two"]);
 }
 
 #[test]

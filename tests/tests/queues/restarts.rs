@@ -61,7 +61,8 @@ fn moved_messages_survive_restart() {
     assert_eq!(messages(0), (json!("$dead/jobs"), json!(50)));
     assert_eq!(messages(1), (json!("jobs"), json!(250)));
     assert_eq!(queue(&broker, "move --dead jobs --json", &[]).json()["moved"], 50);
-    let got = queue(&broker, "get jobs -n 400 --wait 500ms --json", &[]).json();
+    assert_eq!(queue(&broker, "show jobs --json", &[]).json()["messages"], 300);
+    let got = queue(&broker, "get jobs -n 300 --wait 1m --json", &[]).json();
     let mut numbers: Vec<u32> = payloads(&got).iter().map(|text| text.parse().expect("a number")).collect();
     numbers.sort_unstable();
     assert_eq!(numbers, (0..300).collect::<Vec<u32>>(), "each message must appear exactly once");

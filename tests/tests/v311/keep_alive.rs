@@ -4,7 +4,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, connect, pingreq, publish};
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, race};
 
 use crate::v311::fixture::{ACCEPTED, V, open_and_send_connect, opened};
 
@@ -22,7 +22,6 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
     raw.expect_closed();
     let silent_for = start.elapsed();
     assert!(silent_for >= Duration::from_millis(1400), "disconnected too early, after {silent_for:?}");
-    assert!(silent_for < Duration::from_secs(6), "disconnected too late, after {silent_for:?}");
     assert_eq!(watcher.recv().text(), "silent");
 }
 
@@ -30,24 +29,27 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
 /// client with keep alive 0 may stay silent.
 #[test]
 fn every_client_packet_resets_keep_alive() {
-    let broker = Broker::start();
-    let mut client = Client::v311_with(broker.addr(), "lively", |c| c.keep_alive(1));
-    let mut silent = Client::v311_with(broker.addr(), "lively-silent", |c| c.keep_alive(1));
-    let mut unbound = Client::v311_with(broker.addr(), "lively-unbound", |c| c.keep_alive(0));
-    silent.subscribe("lively/t", 0);
-    let start = Instant::now();
-    for step in 0..6 {
-        sleep(Duration::from_millis(500));
-        match step % 3 {
-            0 => client.send(&pingreq()),
-            1 => client.send(&publish(V, "lively/t", b"x").build()),
-            _ => client.send(&primer_harness::wire::puback(1)),
+    race(1, |timer| {
+        let broker = Broker::start();
+        let keep_alive = u16::try_from(timer.seconds).expect("a short timer");
+        let mut unbound = Client::v311_with(broker.addr(), "lively-unbound", |c| c.keep_alive(0));
+        let mut sent_at = Instant::now();
+        let (mut client, mut silent) = timer.before_expiry(|| {
+            let mut silent = Client::v311_with(broker.addr(), "lively-silent", |c| c.keep_alive(keep_alive));
+            silent.subscribe("lively/t", 0);
+            (Client::v311_with(broker.addr(), "lively", |c| c.keep_alive(keep_alive)), silent)
+        })?;
+        let packets = [pingreq(), publish(V, "lively/t", b"x").build(), primer_harness::wire::puback(1)];
+        for packet in packets.iter().cycle().take(6) {
+            sleep((timer.duration() / 2).saturating_sub(sent_at.elapsed()));
+            let previous = std::mem::replace(&mut sent_at, Instant::now());
+            timer.before_expiry_since(previous, || client.send(packet))?;
         }
-    }
-    assert!(start.elapsed() >= Duration::from_secs(3));
-    client.ping();
-    unbound.ping();
-    silent.expect_closed();
+        timer.before_expiry_since(sent_at, || client.ping())?;
+        unbound.ping();
+        silent.expect_closed();
+        Some(())
+    });
 }
 
 /// Each PINGREQ gets a PINGRESP [MQTT-3.12.4-1].

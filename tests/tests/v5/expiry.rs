@@ -1,10 +1,10 @@
 //! Message expiry (3.3.2.3.3): expired messages aren't delivered, and others carry their remaining interval.
 
 use std::thread::sleep;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Ack, prop, publish, pubrel};
-use primer_harness::{Broker, Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version, race};
 
 use crate::v5::fixture::{durable, durable_manual};
 
@@ -76,19 +76,24 @@ fn expiry_counts_down_while_message_is_retained() {
 /// Once a QoS 2 message has been sent, it is resent even after its expiry [MQTT-4.3.3-7].
 #[test]
 fn in_flight_qos_2_message_does_not_expire() {
-    let broker = Broker::start();
-    let mut subscriber = durable_manual(broker.addr(), "expsent");
-    subscriber.subscribe("expsent/t", 2);
-    let mut publisher = Client::v5(broker.addr(), "expsent-pub");
-    publisher.publish_with("expsent/t", "x", 2, &[prop::message_expiry_interval(1)]);
-    let first = subscriber.recv();
-    subscriber.abort();
-    sleep(EXPIRED);
-    let mut subscriber = durable_manual(broker.addr(), "expsent");
-    let again = subscriber.recv();
-    assert_eq!((again.pid, again.dup, again.payload.as_slice()), (first.pid, true, &b"x"[..]));
-    subscriber.ack(&again);
-    subscriber.expect_no_publish_before_ping();
+    race(1, |timer| {
+        let broker = Broker::start();
+        let mut subscriber = durable_manual(broker.addr(), "expsent");
+        subscriber.subscribe("expsent/t", 2);
+        let mut publisher = Client::v5(broker.addr(), "expsent-pub");
+        let first = timer.before_expiry(|| {
+            publisher.publish_with("expsent/t", "x", 2, &[prop::message_expiry_interval(timer.seconds)]);
+            subscriber.recv()
+        })?;
+        subscriber.abort();
+        sleep(EXPIRED * timer.seconds);
+        let mut subscriber = durable_manual(broker.addr(), "expsent");
+        let again = subscriber.recv();
+        assert_eq!((again.pid, again.dup, again.payload.as_slice()), (first.pid, true, &b"x"[..]));
+        subscriber.ack(&again);
+        subscriber.expect_no_publish_before_ping();
+        Some(())
+    });
 }
 
 /// [MQTT-4.3.3-13]
@@ -114,9 +119,11 @@ fn immediate_delivery_keeps_full_expiry_interval() {
     subscriber.subscribe("exponline", 2);
     let mut publisher = Client::v5(broker.addr(), "exponline-pub");
     for qos in 0..3 {
+        let sent_at = Instant::now();
         publisher.publish_with("exponline", "x", qos, &[prop::message_expiry_interval(1000)]);
         let message = subscriber.recv();
         let remaining = prop::number(&message.props, prop::MESSAGE_EXPIRY_INTERVAL);
-        assert!(remaining.is_some_and(|remaining| (990..=1000).contains(&remaining)), "{message:?}");
+        let least = 999 - sent_at.elapsed().as_secs() as u32;
+        assert!(remaining.is_some_and(|remaining| (least..=1000).contains(&remaining)), "{message:?}");
     }
 }

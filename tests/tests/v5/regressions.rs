@@ -1,9 +1,10 @@
 //! Bugs that a review of the server found before any test did. Each comment describes the original bug.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::{
-    Broker, Client, Version,
+    Broker, Client, TIMEOUT, Version,
+    sys::await_sys,
     wire::{self, Packet, prop},
 };
 
@@ -40,11 +41,11 @@ fn subscribe_with_60_000_filters_does_not_stall_others() {
     many.send(&again);
     let mut longest = Duration::ZERO;
     for _ in 0..20 {
-        let before = Instant::now();
+        let before = broker.cpu_time();
         other.ping();
-        longest = longest.max(before.elapsed());
+        longest = longest.max(broker.cpu_time().saturating_sub(before));
     }
-    assert!(longest < Duration::from_secs(5), "a ping took {longest:?}");
+    assert!(longest < Duration::from_secs(5), "the broker used {longest:?} of CPU time before it answered a ping");
     for _ in 0..2 {
         let suback = many.await_other(|packet| matches!(packet, Packet::Suback { .. }));
         assert!(
@@ -86,14 +87,15 @@ fn subscriptions_count_against_the_memory_limit() {
 #[test]
 fn rate_limit_pause_does_not_trigger_keep_alive_timeout() {
     let broker = Broker::with_args(&["--set", "mqtt.max_publish_rate=20", "--set", "mqtt.max_keep_alive=60"]);
-    let mut client = Client::v5_with(broker.addr(), "paused", |c| c.keep_alive(1));
     let mut bytes = Vec::new();
     for n in 1..=100_u16 {
         bytes.extend(wire::publish(Version::V5, "paused", b"x").qos(1, n).build());
     }
     bytes.extend(wire::pingreq());
+    let mut client = Client::v5_with(broker.addr(), "paused", |c| c.keep_alive(1));
     client.send(&bytes); // a pause of four seconds at 20 a second
-    std::thread::sleep(Duration::from_secs(3));
+    client.await_other(|packet| matches!(packet, Packet::Pingresp));
+    // The broker reads this ping only after the pause.
     client.ping();
 }
 
@@ -221,10 +223,7 @@ fn sys_values_recover_after_memory_exhaustion() {
     let mut sleeper = durable(broker.addr(), "pressed");
     assert_eq!(sleeper.recv_publishes(accepted as usize).len(), accepted as usize);
     sleeper.ping();
-    let mut reader = Client::v5(broker.addr(), "reader");
-    reader.subscribe("$SYS/broker/publish/messages/received", 0);
-    let reported: u32 = reader.recv().text().parse().unwrap_or_default();
-    assert!(reported >= accepted, "reported {reported} of {accepted} accepted messages");
+    await_sys(&broker, "publish/messages/received", |reported| reported >= u64::from(accepted));
 }
 
 /// During shutdown, delayed wills were published only after all subscribers had been disconnected.
@@ -236,7 +235,7 @@ fn delayed_will_reaches_subscribers_on_shutdown() {
     let will = wire::Will::new("stop/will", b"gone").qos(1).props(&[prop::will_delay_interval(60)]);
     let connect = wire::connect(Version::V5, "stop-dying").will(will).session_expiry(100);
     Client::open(broker.addr(), &connect).abort();
-    std::thread::sleep(Duration::from_millis(300)); // until the broker notices the lost connection
+    let _line = broker.wait_for_line("Client stop-dying disconnected");
     broker.terminate();
     assert_eq!(watcher.recv().text(), "gone");
     assert_eq!(watcher.expect_closed(), Some(0x8B));
@@ -258,9 +257,9 @@ fn password_may_contain_comma() {
 /// A connection that never sent CONNECT made every shutdown last the full drain timeout.
 #[test]
 fn socket_without_connect_does_not_delay_shutdown() {
-    let mut broker = Broker::with_args(&["--set", "node.drain_timeout=60"]);
+    let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1h", "--set", "mqtt.connect_timeout=1h"]);
     let _idle = primer_harness::Raw::connect(broker.addr());
     Client::v5(broker.addr(), "after-idle").disconnect(); // by now the idle connection is accepted
     broker.terminate();
-    assert!(broker.wait(Duration::from_secs(10)).is_some_and(|status| status.success()));
+    assert!(broker.wait(TIMEOUT).is_some_and(|status| status.success()));
 }

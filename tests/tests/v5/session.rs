@@ -1,9 +1,9 @@
 //! Session state (4.1) is kept while the connection is open, and discarded after the expiry interval.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::wire::{Ack, prop, publish, pubrel};
-use primer_harness::{Broker, Client, TIMEOUT, Version};
+use primer_harness::{Broker, Client, Version, eventually, race};
 
 use crate::v5::fixture::durable;
 
@@ -29,29 +29,31 @@ fn session_does_not_expire_while_connected() {
 /// Subscriptions and messages are discarded with the session [MQTT-4.1.0-2].
 #[test]
 fn session_state_is_discarded_on_expiry() {
-    let broker = Broker::start();
-    let open = |seconds| Client::v5_with(broker.addr(), "ends", |c| c.clean(false).session_expiry(seconds));
-    let mut publisher = Client::v5(broker.addr(), "ends-pub");
-    let mut client = open(1);
-    client.subscribe("ends/t", 1);
-    client.disconnect();
-    let mut client = open(1);
-    assert!(client.session_present(), "the session expired too early");
-    client.ping();
-    client.disconnect();
-    assert_eq!(publisher.publish("ends/t", "kept for it", 1), 0);
-    let deadline = Instant::now() + TIMEOUT;
-    while publisher.publish("ends/t", "too late", 1) == 0 {
-        assert!(Instant::now() < deadline, "the session did not expire");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    let mut client = open(0);
-    assert!(!client.session_present());
-    publisher.publish("ends/t", "nobody hears", 1);
-    client.expect_no_publish_before_ping();
-    client.subscribe("ends/t", 1);
-    client.disconnect();
-    assert!(!open(0).session_present(), "an interval of 0 must end the session immediately");
+    race(1, |timer| {
+        let broker = Broker::start();
+        let open = |seconds| Client::v5_with(broker.addr(), "ends", |c| c.clean(false).session_expiry(seconds));
+        let mut publisher = Client::v5(broker.addr(), "ends-pub");
+        let mut client = open(timer.seconds);
+        client.subscribe("ends/t", 1);
+        timer.before_expiry(|| {
+            client.disconnect();
+            let mut client = open(timer.seconds);
+            assert!(client.session_present(), "the session expired too early");
+            client.ping();
+            client.disconnect();
+            assert_eq!(publisher.publish("ends/t", "kept for it", 1), 0);
+        })?;
+        std::thread::sleep(timer.duration());
+        eventually("the session expires", || publisher.publish("ends/t", "too late", 1) != 0);
+        let mut client = open(0);
+        assert!(!client.session_present());
+        publisher.publish("ends/t", "nobody hears", 1);
+        client.expect_no_publish_before_ping();
+        client.subscribe("ends/t", 1);
+        client.disconnect();
+        assert!(!open(0).session_present(), "an interval of 0 must end the session immediately");
+        Some(())
+    });
 }
 
 /// [MQTT-4.5.0-1]

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use primer_harness::wire::{Ack, ack_with, prop, subscribe};
-use primer_harness::{Broker, Client, Publish, SILENCE, Version};
+use primer_harness::{Broker, Client, Publish, SILENCE, Version, race};
 
 use crate::v5::fixture::{
     MALFORMED, PROTOCOL_ERROR, assert_closed_with, assert_packet_accepted, durable_manual, manual,
@@ -171,17 +171,27 @@ fn dead_member_qos_1_messages_are_reassigned() {
 /// Messages are also reassigned if the session ends later than the connection, including ones that were never sent.
 #[test]
 fn expired_session_qos_1_messages_are_reassigned() {
-    let broker = Broker::start();
-    let mut expiring = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(1));
-    expiring.subscribe("$share/g/dead2", 1);
-    expiring.disconnect();
-    let mut publisher = Client::v5(broker.addr(), "dead2-pub");
-    for n in 0..3 {
-        assert_eq!(publisher.publish("dead2", n.to_string(), 1), 0, "the offline session must queue the message");
-    }
-    let mut other = Client::v5(broker.addr(), "dead2-2");
-    other.subscribe("$share/g/dead2", 1);
-    assert_eq!(payloads(&other.recv_publishes(3)).len(), 3);
+    race(1, |timer| {
+        let broker = Broker::start();
+        let mut expiring = Client::v5_with(broker.addr(), "dead2-1", |c| c.clean(false).session_expiry(timer.seconds));
+        expiring.subscribe("$share/g/dead2", 1);
+        timer.before_expiry(|| {
+            expiring.disconnect();
+            let mut publisher = Client::v5(broker.addr(), "dead2-pub");
+            for n in 0..3 {
+                assert_eq!(
+                    publisher.publish("dead2", n.to_string(), 1),
+                    0,
+                    "the offline session must queue the message"
+                );
+            }
+        })?;
+        let mut other = Client::v5(broker.addr(), "dead2-2");
+        other.subscribe("$share/g/dead2", 1);
+        std::thread::sleep(timer.duration());
+        assert_eq!(payloads(&other.recv_publishes(3)).len(), 3);
+        Some(())
+    });
 }
 
 /// [MQTT-4.8.2-5]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, disconnect, disconnect_with, prop};
-use primer_harness::{Broker, Client, SILENCE, Version};
+use primer_harness::{Broker, Client, SILENCE, Version, race};
 
 use crate::v5::fixture::unique;
 
@@ -75,23 +75,18 @@ fn will_is_published_after_its_delay() {
 /// The will is discarded if the client reconnects before the delay has elapsed.
 #[test]
 fn reconnect_cancels_delayed_will() {
-    let broker = Broker::start();
-    // If the machine stalls, the reconnect may come too late to prove anything, so retry with a longer delay.
-    for delay_s in [1, 4, 16] {
-        let id = format!("willback-{delay_s}");
-        let delay = Duration::from_secs(u64::from(delay_s));
-        let (mut subscriber, client) = pair(&broker, &id, Some(delay_s), 600);
-        let aborted_at = Instant::now();
-        client.abort();
-        std::thread::sleep(SILENCE / 4);
-        let resumed = Client::v5_with(broker.addr(), &id, |c| c.clean(false).session_expiry(600));
+    race(1, |timer| {
+        let broker = Broker::start();
+        let (mut subscriber, client) = pair(&broker, "willback", Some(timer.seconds), 600);
+        let resumed = timer.before_expiry(|| {
+            client.abort();
+            std::thread::sleep(SILENCE / 4);
+            Client::v5_with(broker.addr(), "willback", |c| c.clean(false).session_expiry(600))
+        })?;
         assert!(resumed.session_present());
-        if aborted_at.elapsed() < delay / 2 {
-            subscriber.expect_no_publish(delay + 2 * SILENCE);
-            return;
-        }
-    }
-    panic!("no reconnect completed early enough to cancel the will");
+        subscriber.expect_no_publish(timer.duration() + 2 * SILENCE);
+        Some(())
+    });
 }
 
 /// Ending the session also ends the delay, whether by expiry, an interval of 0, or a clean start.

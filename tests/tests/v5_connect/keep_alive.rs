@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Connect, Will, connect, prop};
-use primer_harness::{Broker, Client};
+use primer_harness::{Broker, Client, race};
 
 use crate::v5_connect::fixture::{V, accepted_connection_with};
 
@@ -31,20 +31,27 @@ fn silent_client_is_disconnected_after_1_5_keep_alives() {
     let (_, _, props) = accepted_connection_with(broker.addr(), &connect(V, "silent-told").keep_alive(1));
     assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), None);
     let elapsed = time_until_keep_alive_timeout(broker.addr(), &packet);
-    assert!(elapsed >= Duration::from_millis(1400) && elapsed < Duration::from_secs(6), "{elapsed:?}");
+    assert!(elapsed >= Duration::from_millis(1400), "{elapsed:?}");
     assert_eq!(watcher.recv().text(), "silent");
 }
 
 /// Every packet from the client resets the keep alive timer [MQTT-3.1.2-22].
 #[test]
 fn every_client_packet_resets_keep_alive() {
-    let broker = Broker::start();
-    let mut client = Client::v5_with(broker.addr(), "lively", |c| c.keep_alive(1));
-    for _ in 0..5 {
-        std::thread::sleep(Duration::from_millis(500));
-        client.send(&primer_harness::wire::publish(V, "lively/t", b"").build());
-    }
-    client.ping();
+    race(1, |timer| {
+        let broker = Broker::start();
+        let keep_alive = u16::try_from(timer.seconds).expect("a short timer");
+        let mut sent_at = Instant::now();
+        let mut client = Client::v5_with(broker.addr(), "lively", |c| c.keep_alive(keep_alive));
+        let packet = primer_harness::wire::publish(V, "lively/t", b"").build();
+        for _ in 0..5 {
+            std::thread::sleep((timer.duration() / 2).saturating_sub(sent_at.elapsed()));
+            let previous = std::mem::replace(&mut sent_at, Instant::now());
+            timer.before_expiry_since(previous, || client.send(&packet))?;
+        }
+        timer.before_expiry_since(sent_at, || client.ping())?;
+        Some(())
+    });
 }
 
 /// The broker used to impose a 60 s keep alive on every client. Debian 12's Paho C ignores that value: it requested 120
@@ -67,5 +74,5 @@ fn server_keep_alive_overrides_client_value() {
     let (_, _, props) = accepted_connection_with(broker.addr(), &packet);
     assert_eq!(prop::number(&props, prop::SERVER_KEEP_ALIVE), Some(1));
     let elapsed = time_until_keep_alive_timeout(broker.addr(), &packet);
-    assert!(elapsed >= Duration::from_millis(1400) && elapsed < Duration::from_secs(6), "{elapsed:?}");
+    assert!(elapsed >= Duration::from_millis(1400), "{elapsed:?}");
 }

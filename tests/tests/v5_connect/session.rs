@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use primer_harness::wire::prop;
-use primer_harness::{Broker, Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE, race};
 
 /// Connects a client with this clean start flag and session expiry.
 #[track_caller]
@@ -91,45 +91,56 @@ fn session_without_expiry_ends_on_disconnect() {
 #[test]
 #[ignore = "slow"]
 fn session_expires_after_its_interval() {
-    let broker = Broker::start();
-    for (id, expiry) in [("expires-not", 600), ("expires-never", u32::MAX)] {
-        open(broker.addr(), id, true, Some(expiry)).disconnect();
-    }
-    let short = open(broker.addr(), "expires", true, Some(2));
-    // The interval starts when the connection closes.
-    sleep(Duration::from_millis(2200));
-    short.disconnect();
-    let short = open(broker.addr(), "expires", false, Some(2));
-    assert!(short.session_present(), "the session expired too early");
-    short.disconnect();
-    sleep(Duration::from_millis(2500));
-    assert!(
-        !open(broker.addr(), "expires", false, Some(2)).session_present(),
-        "the session outlived its expiry interval"
-    );
-    assert!(open(broker.addr(), "expires-not", false, Some(600)).session_present());
-    assert!(open(broker.addr(), "expires-never", false, Some(u32::MAX)).session_present());
+    race(1, |timer| {
+        let broker = Broker::start();
+        for (id, expiry) in [("expires-not", 600), ("expires-never", u32::MAX)] {
+            open(broker.addr(), id, true, Some(expiry)).disconnect();
+        }
+        let short = open(broker.addr(), "expires", true, Some(timer.seconds));
+        // The interval starts when the connection closes.
+        sleep(timer.duration() + SILENCE);
+        timer.before_expiry(|| {
+            short.disconnect();
+            let short = open(broker.addr(), "expires", false, Some(timer.seconds));
+            assert!(short.session_present(), "the session expired too early");
+            short.disconnect();
+        })?;
+        sleep(timer.duration() + Duration::from_millis(500));
+        assert!(
+            !open(broker.addr(), "expires", false, Some(timer.seconds)).session_present(),
+            "the session outlived its expiry interval"
+        );
+        assert!(open(broker.addr(), "expires-not", false, Some(600)).session_present());
+        assert!(open(broker.addr(), "expires-never", false, Some(u32::MAX)).session_present());
+        Some(())
+    });
 }
 
 /// A broker that shortens the requested expiry returns the new value in CONNACK and enforces it [MQTT5-3.2.2.3.2].
 /// Requests within the maximum are left unchanged.
 #[test]
 fn capped_session_expiry_is_advertised_and_enforced() {
-    let broker = Broker::with_args(&["--set", "mqtt.max_session_expiry=2"]);
-    let granted_expiry = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
-    for asked in [3, 3600, u32::MAX] {
-        let client = open(broker.addr(), "shortened", false, Some(asked));
-        assert_eq!(granted_expiry(&client), Some(2), "requested {asked} s");
-        client.disconnect();
-        assert!(open(broker.addr(), "shortened", false, Some(asked)).session_present());
-    }
-    for asked in [None, Some(0), Some(2)] {
-        let client = open(broker.addr(), "as-asked", true, asked);
-        assert!(
-            granted_expiry(&client).is_none_or(|seconds| Some(seconds) == asked || (asked.is_none() && seconds == 0))
-        );
-    }
-    open(broker.addr(), "shortened", false, Some(3600)).abort();
-    sleep(Duration::from_millis(2500));
-    assert!(!open(broker.addr(), "shortened", false, Some(3600)).session_present());
+    race(1, |timer| {
+        let broker = Broker::with_args(&["--set", &format!("mqtt.max_session_expiry={}", timer.seconds)]);
+        let granted_expiry = |client: &Client| prop::number(client.connack_props(), prop::SESSION_EXPIRY_INTERVAL);
+        for asked in [timer.seconds + 1, 3600, u32::MAX] {
+            let client = open(broker.addr(), "shortened", false, Some(asked));
+            assert_eq!(granted_expiry(&client), Some(timer.seconds), "requested {asked} s");
+            timer.before_expiry(|| {
+                client.disconnect();
+                assert!(open(broker.addr(), "shortened", false, Some(asked)).session_present());
+            })?;
+        }
+        for asked in [None, Some(0), Some(timer.seconds)] {
+            let client = open(broker.addr(), "as-asked", true, asked);
+            assert!(
+                granted_expiry(&client)
+                    .is_none_or(|seconds| Some(seconds) == asked || (asked.is_none() && seconds == 0))
+            );
+        }
+        open(broker.addr(), "shortened", false, Some(3600)).disconnect();
+        sleep(timer.duration() + Duration::from_millis(500));
+        assert!(!open(broker.addr(), "shortened", false, Some(3600)).session_present());
+        Some(())
+    });
 }

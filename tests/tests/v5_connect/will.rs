@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use primer_harness::wire::{Will, prop};
-use primer_harness::{Broker, Client, SILENCE};
+use primer_harness::{Broker, Client, SILENCE, race};
 
 use crate::v5_connect::fixture::unique;
 
@@ -86,13 +86,19 @@ fn session_end_publishes_delayed_will() {
 /// A client that resumes its session before the delay has elapsed cancels the will [MQTT-3.1.3-9] [MQTT-3.1.2-8].
 #[test]
 fn reconnect_cancels_delayed_will() {
-    let broker = Broker::start();
-    let mut watcher = watcher(broker.addr(), "back");
-    client_with_will(broker.addr(), "back", true, 60, Will::new("back/will", b"x"), 2).abort();
-    let mut resumed = Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(60));
-    assert!(resumed.session_present());
-    watcher.expect_no_publish(Duration::from_millis(2500));
-    resumed.ping();
+    race(1, |timer| {
+        let broker = Broker::start();
+        let mut watcher = watcher(broker.addr(), "back");
+        let client = client_with_will(broker.addr(), "back", true, 600, Will::new("back/will", b"x"), timer.seconds);
+        let mut resumed = timer.before_expiry(|| {
+            client.abort();
+            Client::v5_with(broker.addr(), "back", |c| c.clean(false).session_expiry(600))
+        })?;
+        assert!(resumed.session_present());
+        watcher.expect_no_publish(timer.duration() + 2 * SILENCE);
+        resumed.ping();
+        Some(())
+    });
 }
 
 /// A takeover closes the first connection, and its will is handled as after any other connection loss [MQTT5-3.1.4].

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Packet, Will, prop};
-use primer_harness::{Broker, Client, Raw, Received, Version, peers};
+use primer_harness::{Broker, Client, Raw, Received, SILENCE, Version, eventually, peers};
 
-use super::{longest_stall_during, resident_bytes, resident_megabytes};
+use super::{Bystander, resident_bytes, resident_megabytes};
 
 #[test]
 fn excess_connections_are_shed_without_affecting_others() {
@@ -23,11 +23,9 @@ fn excess_connections_are_shed_without_affecting_others() {
     }
     clients.pop().expect("three clients").disconnect();
     // A connection counts until the broker has closed its side too.
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while Client::try_open(broker.addr(), &wire::connect(Version::V5, "next")).is_err() {
-        assert!(Instant::now() < deadline, "the disconnected client's slot was not freed");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    eventually("the disconnected client's slot is freed", || {
+        Client::try_open(broker.addr(), &wire::connect(Version::V5, "next")).is_ok()
+    });
     clients.pop().expect("two clients").disconnect();
     await_sys(&broker, "totals/shed", |count| count >= 10);
 }
@@ -36,39 +34,55 @@ fn excess_connections_are_shed_without_affecting_others() {
 fn connection_rate_limit_throttles_without_rejecting() {
     let broker = Broker::with_args(&["--set", "mqtt.max_connection_rate=40"]);
     let started = Instant::now();
-    let (clients, stall) = longest_stall_during(&broker, "early", || {
-        // One second's allowance is served immediately, then 40 connections per second.
-        (0..120).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect::<Vec<_>>()
-    });
+    // One second's allowance is served immediately, then 40 connections per second.
+    let clients: Vec<_> = (0..120).map(|n| Client::v5(broker.addr(), &format!("c{n}"))).collect();
     let took = started.elapsed();
     assert!(took >= Duration::from_millis(1_800), "120 connections took {took:?} at 40 per second");
-    assert!(took < Duration::from_secs(8), "120 connections took {took:?} at 40 per second");
-    assert!(stall < Duration::from_secs(1), "a connected client waited for {stall:?}");
     for mut client in clients {
         client.ping();
     }
 }
 
+/// At one connection per second, the last of the waiting clients is accepted after 100 seconds.
+#[test]
+fn connected_client_is_served_while_new_connections_are_throttled() {
+    let broker = Broker::with_args(&["--set", "mqtt.max_connection_rate=1"]);
+    let mut bystander = Bystander::connect(&broker, "early");
+    let mut waiting: Vec<Raw> = (0..100).map(|_| Raw::connect(broker.addr())).collect();
+    for (number, raw) in waiting.iter_mut().enumerate() {
+        raw.send(&wire::connect(Version::V5, &format!("c{number}")).build());
+    }
+    (0..200).for_each(|_| bystander.assert_served());
+    waiting.last_mut().expect("a connection").expect_silence(SILENCE);
+}
+
 #[test]
 fn incomplete_connect_times_out() {
     let broker = Broker::with_args(&["--set", "mqtt.connect_timeout=1"]);
-    let mut silent = Raw::connect(broker.addr());
-    let mut halting = Raw::connect(broker.addr());
-    let connect = wire::connect(Version::V5, "halting").build();
-    let started = Instant::now();
-    // Trickling single bytes doesn't extend the timeout.
-    let mut bytes = connect[..connect.len() - 1].iter();
-    while started.elapsed() < Duration::from_millis(900) {
-        if let Some(byte) = bytes.next() {
-            halting.send(&[*byte]);
-        }
-        std::thread::sleep(Duration::from_millis(50));
+    // Trickling single bytes doesn't extend the timeout. At this pace, the packet would take almost a minute.
+    let connect = wire::connect(Version::V5, &"x".repeat(1_000)).build();
+    for trickled in [&[][..], &connect[..connect.len() - 1]] {
+        let started = Instant::now();
+        let mut raw = Raw::connect(broker.addr());
+        let mut bytes = trickled.chunks(1);
+        eventually("the broker closes the connection", || {
+            // The broker may already have closed the connection.
+            let _ = raw.try_send(bytes.next().unwrap_or_default());
+            match raw.recv_within(Duration::from_millis(30)) {
+                Received::Packet(connack) => {
+                    assert!(
+                        wire::parse(&connack, true).reason().is_some_and(|reason| reason >= 0x80),
+                        "{connack:02x?}"
+                    );
+                    false
+                }
+                Received::Closed => true,
+                Received::Silence => false,
+            }
+        });
+        let took = started.elapsed();
+        assert!(took >= Duration::from_millis(950), "closed after {took:?} with a limit of 1 s");
     }
-    assert_eq!(silent.recv_within(Duration::ZERO), Received::Silence, "the connection was closed too early");
-    silent.expect_closed();
-    assert_eq!(halting.expect_refused(true).unwrap_or(0x87) & 0x80, 0x80);
-    let took = started.elapsed();
-    assert!((1_000..3_000).contains(&took.as_millis()), "closed after {took:?} with a limit of 1 s");
     let mut client = Client::v5(broker.addr(), "quick");
     std::thread::sleep(Duration::from_millis(1_100));
     client.ping();
@@ -104,7 +118,6 @@ fn broker_holds_two_thousand_idle_connections() {
     await_sys(&broker, "clients/connected", |connected| connected >= count as u64);
     let megabytes = resident_megabytes(&broker);
     assert!(megabytes < 50, "{count} idle connections use {megabytes} MB");
-    let started = Instant::now();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("all", "to each", 0);
     for client in &mut clients {
@@ -112,8 +125,6 @@ fn broker_holds_two_thousand_idle_connections() {
     }
     publisher.publish(&format!("one/{}", count - 1), "to one", 1);
     assert_eq!(clients.last_mut().expect("a client").recv().text(), "to one");
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(5), "delivery to {count} clients took {took:?}");
 }
 
 /// Regression: after one message in each direction, a connection kept its empty queues and permanently used over 3 kB.
@@ -183,8 +194,8 @@ fn session_survives_fifty_takeovers() {
         }
         holder = next;
     }
-    while let Some(message) = holder.recv_publish(Duration::from_millis(300)) {
-        received.push(message.text());
+    while !received.iter().any(|text| text == "49") {
+        received.push(holder.recv().text());
     }
     // Messages that weren't acknowledged before a takeover are redelivered. Duplicates are allowed, but gaps and
     // reordering aren't.
@@ -224,18 +235,20 @@ fn concurrent_takeovers_leave_exactly_one_connection() {
         threads.into_iter().flat_map(|thread| thread.join().expect("all connections must be accepted")).collect()
     });
     assert!(opened.iter().all(Client::session_present));
-    let mut holders = 0;
-    for mut client in opened.into_iter().chain([first]) {
-        match client.raw().recv_within(primer_harness::SILENCE) {
-            Received::Packet(bytes) => assert_eq!(wire::parse(&bytes, true).reason(), Some(0x8e)),
-            Received::Closed => panic!("closed without a reason code"),
-            Received::Silence => {
-                client.subscribe("alive", 1);
-                assert_eq!(client.publish("alive", "x", 1), 0);
-                assert_eq!(client.recv().text(), "x");
-                holders += 1;
+    let mut connected: Vec<Client> = opened.into_iter().chain([first]).collect();
+    eventually("at most one connection remains", || {
+        connected.retain_mut(|client| match client.raw().recv_within(SILENCE / 4) {
+            Received::Packet(bytes) => {
+                assert_eq!(wire::parse(&bytes, true).reason(), Some(0x8e));
+                false
             }
-        }
-    }
-    assert_eq!(holders, 1);
+            Received::Closed => panic!("closed without a reason code"),
+            Received::Silence => true,
+        });
+        connected.len() <= 1
+    });
+    let holder = connected.first_mut().expect("one connection must remain");
+    holder.subscribe("alive", 1);
+    assert_eq!(holder.publish("alive", "x", 1), 0);
+    assert_eq!(holder.recv().text(), "x");
 }

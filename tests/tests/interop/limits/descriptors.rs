@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use primer_harness::port::free_port;
 use primer_harness::wire;
-use primer_harness::{Broker, Client, Raw, Received, Version};
+use primer_harness::{Broker, Client, Raw, SILENCE, TIMEOUT, Version};
 
 use crate::interop::support::Program;
 
@@ -17,11 +17,11 @@ fn start_with_ulimit(ulimit: &str) -> (Program, SocketAddr) {
     let exe = std::fs::read_link(format!("/proc/{}/exe", other.pid())).expect("failed to locate the broker binary");
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()));
     let script = format!(
-        "ulimit {ulimit} && exec \"$0\" serve --bind 127.0.0.1 -p {} --set mqtt.connect_timeout=5",
+        "ulimit {ulimit} && exec \"$0\" serve --bind 127.0.0.1 -p {} --set mqtt.connect_timeout=1h",
         addr.port()
     );
     let program = Program::start(Command::new("sh").args(["-c", &script]).arg(exe));
-    let deadline = Instant::now() + primer_harness::TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while std::net::TcpStream::connect(addr).is_err() {
         assert!(Instant::now() < deadline, "the broker is not accepting connections");
         std::thread::sleep(Duration::from_millis(10));
@@ -45,33 +45,27 @@ fn low_soft_limit_is_raised() {
 #[test]
 fn descriptor_exhaustion_delays_only_new_clients() {
     let (program, addr) = start_with_ulimit("-n 40");
-    let mut clients = Vec::new();
-    let mut waiting = Vec::new();
-    for number in 0..60 {
+    let open = |number: usize| {
         let mut raw = Raw::connect(addr);
         raw.send(&wire::connect(Version::V311, &format!("c{number}")).build());
-        match raw.recv_within(Duration::from_millis(if waiting.is_empty() { 1_500 } else { 10 })) {
-            Received::Packet(connack) if waiting.is_empty() => {
-                assert_eq!(connack, [0x20, 2, 0, 0]);
-                clients.push(raw);
-            }
-            Received::Silence => waiting.push(raw),
-            other => panic!("connection {number}: {other:?}"),
-        }
-    }
-    assert!(clients.len() >= 10 && waiting.len() >= 10, "{} connected, {} waiting", clients.len(), waiting.len());
+        raw
+    };
+    // Connections are accepted in order, and the descriptors run out somewhere among the fillers.
+    let mut clients: Vec<Raw> = (0..10).map(open).collect();
+    let fillers: Vec<Raw> = (10..40).map(open).collect();
+    let mut waiting: Vec<Raw> = (40..60).map(open).collect();
     for client in &mut clients {
-        client.expect_alive();
+        assert_eq!(client.recv_packet(), Some(vec![0x20, 2, 0, 0]));
     }
+    waiting[0].expect_silence(SILENCE);
+    clients.iter_mut().for_each(Raw::expect_alive);
     // Each client that disconnects frees a descriptor for a waiting one.
-    for client in clients.drain(..10) {
-        client.abort();
-    }
-    for late in waiting.iter_mut().take(10) {
+    clients.drain(..5).chain(fillers).for_each(Raw::abort);
+    for late in waiting.iter_mut().take(5) {
         assert_eq!(late.recv_packet(), Some(vec![0x20, 2, 0, 0]));
     }
     clients.iter_mut().for_each(Raw::expect_alive);
     drop((clients, waiting));
     program.terminate();
-    assert_eq!(program.wait(Duration::from_secs(8)).code, Some(0), "the broker must exit cleanly");
+    assert_eq!(program.wait(TIMEOUT).code, Some(0), "the broker must exit cleanly");
 }

@@ -1,16 +1,16 @@
 //! A hundred thousand retained messages, and their effect on other clients.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::wire;
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, TIMEOUT, Version};
 
 use super::longest_stall_during;
 
 const TOPICS: usize = 100_000;
 
-/// The longest that another client may wait for a response during the load.
+/// The most CPU time that the broker may use while another client waits for a response.
 const STALL_MAX: Duration = Duration::from_secs(1);
 
 /// Publishes a retained message to each of `topics` topics, starting at `kept/0/0`.
@@ -26,7 +26,7 @@ fn publish_retained(client: &mut Client, topics: usize) {
             .collect();
         client.send(&bytes);
         for _ in 0..block.len() / 2 {
-            let answer = client.recv_other(primer_harness::TIMEOUT).expect("a PUBACK");
+            let answer = client.recv_other(TIMEOUT).expect("a PUBACK");
             assert!(answer.reason().is_some_and(|reason| reason < 0x80), "{answer:?}");
         }
     }
@@ -36,7 +36,7 @@ fn publish_retained(client: &mut Client, topics: usize) {
 fn receive_each_once(client: &mut Client, what: &str) {
     let mut seen = HashSet::new();
     while seen.len() < TOPICS {
-        let Some(message) = client.recv_publish(Duration::from_secs(10)) else {
+        let Some(message) = client.recv_publish(TIMEOUT) else {
             panic!("{what}: received only {} of {TOPICS} retained messages", seen.len());
         };
         if message.topic.starts_with("stall/") {
@@ -58,7 +58,7 @@ fn many_retained_messages_arrive_once_without_stalling_others() {
     let broker = Broker::start();
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let ((), stall) = longest_stall_during(&broker, "early", || publish_retained(&mut publisher, TOPICS));
-    assert!(stall < STALL_MAX, "another client waited for {stall:?} during publishing");
+    assert!(stall < STALL_MAX, "another client waited for {stall:?} of CPU time during publishing");
     for qos in [0, 1] {
         let what = format!("QoS {qos}");
         let mut subscriber = Client::v5(broker.addr(), "taker");
@@ -66,7 +66,7 @@ fn many_retained_messages_arrive_once_without_stalling_others() {
             assert_eq!(subscriber.subscribe("#", qos), qos);
             receive_each_once(&mut subscriber, &what);
         });
-        assert!(stall < STALL_MAX, "{what}: another client waited for {stall:?}");
+        assert!(stall < STALL_MAX, "{what}: another client waited for {stall:?} of CPU time");
     }
 }
 
@@ -83,20 +83,22 @@ fn unread_retained_messages_do_not_stall_other_clients() {
             client
         })
         .collect();
-    let started = Instant::now();
     let ((), stall) = longest_stall_during(&broker, "meanwhile", || {
         for number in 0..200 {
             publisher.publish_retained(&format!("kept/{number}/{number}"), "newer", 1);
         }
         std::thread::sleep(Duration::from_millis(500));
     });
-    assert!(stall < STALL_MAX, "another client waited for {stall:?}");
-    assert!(started.elapsed() < Duration::from_secs(10), "200 publishes took {:?}", started.elapsed());
+    assert!(stall < STALL_MAX, "another client waited for {stall:?} of CPU time");
     // If a message is replaced in the meantime, its old version may arrive first, but the new version must arrive last.
     let reader = deaf.last_mut().expect("eight clients");
     let mut last = None;
-    while let Some(message) = reader.recv_publish(Duration::from_secs(1)) {
+    let mut wait = TIMEOUT;
+    while let Some(message) = reader.recv_publish(wait) {
         if message.topic == "kept/7/7" {
+            if message.text() == "newer" {
+                wait = Duration::from_secs(1);
+            }
             last = Some(message.text());
         }
     }

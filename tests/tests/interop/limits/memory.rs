@@ -1,8 +1,8 @@
 //! The memory limit: messages beyond it are rejected, and stored messages can still be consumed.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use primer_harness::{Broker, Client, Version, wire};
+use primer_harness::{Broker, Client, Version, eventually, wire};
 
 use super::{Bystander, resident_megabytes};
 
@@ -74,11 +74,7 @@ fn backlog_can_be_drained_at_memory_limit() {
     assert!(sleeper.session_present());
     assert_eq!(sleeper.recv_publishes(accepted).len(), accepted);
     sleeper.ping();
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while publisher.publish("work", "again", 1) != 0 {
-        assert!(Instant::now() < deadline, "publishes are still rejected after the backlog was drained");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("publishes are accepted again", || publisher.publish("work", "again", 1) == 0);
     assert_eq!(sleeper.recv().text(), "again");
 }
 
@@ -139,11 +135,9 @@ fn non_reading_consumers_respect_memory_limit() {
     let megabytes = resident_megabytes(&broker);
     assert!(megabytes < 24, "{megabytes} MB used with a memory budget of 8 MB");
     drop(deaf);
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while Client::try_open(broker.addr(), &wire::connect(Version::V5, "late")).is_err() {
-        assert!(Instant::now() < deadline, "new clients are still rejected after the consumers disconnected");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually("new clients are accepted again", || {
+        Client::try_open(broker.addr(), &wire::connect(Version::V5, "late")).is_ok()
+    });
 }
 
 #[test]
@@ -191,9 +185,5 @@ fn partially_read_outbox_releases_memory() {
     for client in &mut slow {
         assert_eq!(client.recv_publishes(900).len(), 900, "the backlog must exceed the kernel's buffers");
     }
-    let deadline = Instant::now() + Duration::from_secs(5);
-    while resident_megabytes(&broker) > full / 2 {
-        assert!(Instant::now() < deadline, "{} MB of {full} MB still in use", resident_megabytes(&broker));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually(&format!("half of {full} MB is released"), || resident_megabytes(&broker) <= full / 2);
 }

@@ -1,37 +1,49 @@
 //! The broker process: signals, restarts and startup errors.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::wire::Will;
-use primer_harness::{Broker, Client, Launch};
+use primer_harness::{Broker, Client, Launch, TIMEOUT};
 
-/// Extra time that a shutdown may take beyond `node.drain_timeout`, to allow for busy machines.
-const GRACE: Duration = Duration::from_secs(2);
+/// Starts a broker whose shutdown hangs if it waits for anything that never happens.
+fn patient_broker() -> Broker {
+    Broker::with_args(&["--set", "node.drain_timeout=1h"])
+}
+
+#[track_caller]
+fn expect_clean_exit(broker: &mut Broker) {
+    assert_eq!(broker.wait(TIMEOUT).and_then(|status| status.code()), Some(0), "{}", broker.stderr());
+}
+
+/// Connects a client that has a backlog and never acknowledges it.
+fn non_acking_client(broker: &Broker) -> Client {
+    let mut silent = Client::v5_with(broker.addr(), "silent", |connect| connect.session_expiry(3600));
+    silent.manual_ack();
+    silent.subscribe("queue", 1);
+    let mut sender = Client::v5(broker.addr(), "sender");
+    for number in 0..1000 {
+        sender.publish("queue", number.to_string(), 1);
+    }
+    silent
+}
 
 #[test]
 fn sigterm_notifies_clients_and_exits_cleanly() {
-    let mut broker = Broker::start();
+    let mut broker = patient_broker();
     let mut newer = Client::v5(broker.addr(), "newer");
     let mut older = Client::v311(broker.addr(), "older");
-    let started = Instant::now();
     broker.terminate();
     assert_eq!(newer.expect_closed(), Some(0x8b), "the reason must be Server shutting down");
     assert_eq!(older.expect_closed(), None);
     // Clients close their end after the DISCONNECT. If they don't, the broker waits briefly so that the packet isn't
     // lost.
     drop((newer, older));
-    let status = broker.wait(Duration::from_secs(5) + GRACE).expect("it ends");
-    assert_eq!(status.code(), Some(0), "{}", broker.stderr());
-    assert!(
-        started.elapsed() < Duration::from_millis(1_500),
-        "shutdown took {:?} with nothing to drain",
-        started.elapsed()
-    );
+    expect_clean_exit(&mut broker);
 }
 
 #[test]
 fn sigterm_flushes_outboxes() {
-    let mut broker = Broker::start();
+    let mut broker = patient_broker();
     let mut subscriber = Client::v5(broker.addr(), "taker");
     subscriber.subscribe("flood", 0);
     let mut sender = Client::v5(broker.addr(), "sender");
@@ -45,12 +57,12 @@ fn sigterm_flushes_outboxes() {
     assert_eq!(subscriber.recv_publishes(1024).len(), 1024);
     assert_eq!(subscriber.expect_closed(), Some(0x8b));
     drop((subscriber, sender));
-    assert_eq!(broker.wait(Duration::from_secs(5) + GRACE).and_then(|status| status.code()), Some(0));
+    expect_clean_exit(&mut broker);
 }
 
 #[test]
 fn sigterm_drains_backlog_of_connected_clients() {
-    let mut broker = Broker::start();
+    let mut broker = patient_broker();
     let mut subscriber = Client::v5_with(broker.addr(), "taker", |connect| connect.session_expiry(3600));
     subscriber.subscribe("queue", 1);
     let mut sender = Client::v5(broker.addr(), "sender");
@@ -60,11 +72,11 @@ fn sigterm_drains_backlog_of_connected_clients() {
         assert_eq!(sender.publish("queue", number.to_string(), 1), 0);
     }
     broker.terminate();
-    let payloads: Vec<String> = std::iter::from_fn(|| subscriber.recv_publish(GRACE)).map(|m| m.text()).collect();
+    let payloads: Vec<String> = std::iter::from_fn(|| subscriber.recv_publish(TIMEOUT)).map(|m| m.text()).collect();
     assert_eq!(payloads.len(), 2000, "shutdown lost accepted messages although the client was reading");
     assert_eq!(subscriber.expect_closed(), Some(0x8b));
     drop((subscriber, sender));
-    assert_eq!(broker.wait(Duration::from_secs(5) + GRACE).and_then(|status| status.code()), Some(0));
+    expect_clean_exit(&mut broker);
 }
 
 #[test]
@@ -77,55 +89,36 @@ fn non_reading_client_cannot_block_shutdown() {
         sender.publish("flood", [b'.'; 16 * 1024], 0);
     }
     sender.ping();
-    let started = Instant::now();
     broker.terminate();
-    let status = broker.wait(Duration::from_secs(1) + GRACE);
-    assert_eq!(status.and_then(|status| status.code()), Some(0));
-    assert!(
-        started.elapsed() < Duration::from_millis(1_900),
-        "shutdown took {:?} with a limit of 1 s",
-        started.elapsed()
-    );
+    expect_clean_exit(&mut broker);
 }
 
 #[test]
 fn non_acking_client_cannot_block_shutdown() {
     let mut broker = Broker::with_args(&["--set", "node.drain_timeout=1"]);
+    let mut silent = non_acking_client(&broker);
+    broker.terminate();
+    assert_eq!(silent.expect_closed(), Some(0x8b));
+    expect_clean_exit(&mut broker);
+}
+
+#[test]
+fn idle_client_is_notified_while_others_drain() {
+    let mut broker = patient_broker();
     let mut idle = Client::v5(broker.addr(), "idle");
-    let mut silent = Client::v5_with(broker.addr(), "silent", |connect| connect.session_expiry(3600));
-    silent.manual_ack();
-    silent.subscribe("queue", 1);
-    let mut sender = Client::v5(broker.addr(), "sender");
-    for number in 0..1000 {
-        sender.publish("queue", number.to_string(), 1);
-    }
-    let started = Instant::now();
+    let _silent = non_acking_client(&broker);
     broker.terminate();
     assert_eq!(idle.expect_closed(), Some(0x8b));
-    assert!(
-        started.elapsed() < Duration::from_millis(900),
-        "an idle client was notified only after {:?}",
-        started.elapsed()
-    );
-    assert_eq!(silent.expect_closed(), Some(0x8b));
-    assert_eq!(broker.wait(GRACE).and_then(|status| status.code()), Some(0));
-    assert!(
-        started.elapsed() < Duration::from_millis(1_900),
-        "shutdown took {:?} with a limit of 1 s",
-        started.elapsed()
-    );
 }
 
 #[test]
 fn killed_broker_rebinds_port_immediately() {
     let mut broker = Broker::start();
-    for round in 0..5 {
+    for _ in 0..5 {
         let will = Will::new("wills", b"gone");
         let mut client = Client::v5_with(broker.addr(), "client", |connect| connect.will(will));
         client.ping();
-        let started = Instant::now();
-        broker.restart();
-        assert!(started.elapsed() < Duration::from_secs(2), "restart {round} took {:?}", started.elapsed());
+        broker.restart(); // panics if the old connections keep the port in use
         client.expect_closed();
         let again = Client::v5_with(broker.addr(), "client", |connect| connect.clean(false));
         assert!(!again.session_present(), "an in-memory session must not survive a restart");

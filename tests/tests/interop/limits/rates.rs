@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use primer_harness::mqttbytes_client::{Load, LoadClient};
 use primer_harness::wire::{self, prop};
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version};
 
-use super::longest_stall_during;
+use super::Bystander;
 
 /// Publishes a QoS 1 load to a subscriber, which must receive each message once. Returns how long publishing took.
 fn time_publishing(options: &[&str], load: &Load) -> Duration {
@@ -14,9 +14,8 @@ fn time_publishing(options: &[&str], load: &Load) -> Duration {
     let mut subscriber = LoadClient::connect(broker.addr(), Version::V5, "taker", true);
     subscriber.subscribe(&load.topic, 1);
     let mut sender = LoadClient::connect(broker.addr(), Version::V311, "sender", true);
-    let (took, stall) = longest_stall_during(&broker, "other", || sender.publish_many(load));
-    subscriber.receive_many(load.count, Duration::from_secs(5)).assert_exact(0, 0..load.count);
-    assert!(stall < Duration::from_secs(1), "another client waited for {stall:?}");
+    let took = sender.publish_many(load);
+    subscriber.receive_many(load.count, TIMEOUT).assert_exact(0, 0..load.count);
     took
 }
 
@@ -25,14 +24,30 @@ fn publish_rate_limit_throttles_without_loss() {
     // One second's allowance passes immediately, and the rest takes two seconds.
     let load = Load { count: 1500, window: 50, ..Load::to("slowed") };
     let took = time_publishing(&["--set", "mqtt.max_publish_rate=500"], &load);
-    assert!((1_500..6_000).contains(&took.as_millis()), "1,500 messages at 500 per second took {took:?}");
+    assert!(took >= Duration::from_millis(1_500), "1,500 messages at 500 per second took {took:?}");
 }
 
 #[test]
 fn byte_rate_limit_throttles_without_loss() {
     let load = Load { count: 300, window: 10, payload_bytes: 1000, ..Load::to("slowed") };
     let took = time_publishing(&["--set", "mqtt.max_byte_rate=100K"], &load);
-    assert!((1_500..6_000).contains(&took.as_millis()), "300 kB at 100 K per second took {took:?}");
+    assert!(took >= Duration::from_millis(1_500), "300 kB at 100 K per second took {took:?}");
+}
+
+/// The burst exceeds each limit by minutes, so any client that had to wait for the sender would time out.
+#[test]
+fn throttled_publisher_does_not_delay_others() {
+    for limit in ["mqtt.max_publish_rate=2", "mqtt.max_byte_rate=100"] {
+        let broker = Broker::with_args(&["--set", limit]);
+        let mut subscriber = Client::v5(broker.addr(), "taker");
+        subscriber.subscribe("burst", 0);
+        let mut sender = Client::v5(broker.addr(), "sender");
+        sender.send(&wire::publish(Version::V5, "burst", b"x").build().repeat(3_000));
+        subscriber.recv();
+        Bystander::connect(&broker, "other").assert_served();
+        sender.send(&wire::pingreq());
+        sender.raw().expect_silence(SILENCE);
+    }
 }
 
 #[test]

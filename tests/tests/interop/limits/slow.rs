@@ -1,11 +1,11 @@
 //! Clients that don't read: their QoS 0 messages are dropped and counted, and no other client is delayed.
 
 use std::io::ErrorKind;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use primer_harness::sys::await_sys;
 use primer_harness::wire::{self, Will};
-use primer_harness::{Broker, Client, Version};
+use primer_harness::{Broker, Client, SILENCE, TIMEOUT, Version, eventually};
 
 /// Payload size and message count: 64 MiB in total, more than the kernel buffers for a connection.
 const PAYLOAD_BYTES: usize = 16 * 1024;
@@ -13,16 +13,14 @@ const MESSAGES: u64 = 4096;
 
 const OPTIONS: [&str; 4] = ["--set", "sessions.max_outbox=64K", "--set", "sys.interval=1"];
 
-/// Publishes all messages at QoS 0. Returns how long the broker took to read them.
-fn publish_all(broker: &Broker) -> Duration {
+/// Publishes all messages at QoS 0. Times out if the broker waits for a consumer that never reads.
+fn publish_all(broker: &Broker) {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let packet = wire::publish(Version::V5, "flood", &vec![b'.'; PAYLOAD_BYTES]).build();
-    let started = Instant::now();
     for _ in 0..MESSAGES {
         publisher.send(&packet);
     }
     publisher.ping();
-    started.elapsed()
 }
 
 /// Floods a consumer that doesn't read until the flood is over. Returns how many messages it then received.
@@ -31,15 +29,17 @@ fn count_buffered_for_slow_consumer(max_outbox: &str) -> u64 {
     let broker = Broker::with_args(&["--set", &format!("sessions.max_outbox={max_outbox}"), "--set", "sys.interval=1"]);
     let mut slow = Client::v5(broker.addr(), "slow");
     slow.subscribe("flood", 0);
-    let took = publish_all(&broker);
-    assert!(took < Duration::from_secs(10), "the publisher was blocked for {took:?}");
-    await_sys(&broker, "drops/slow_consumer", |count| count > 0);
+    publish_all(&broker);
+    let mut dropped = await_sys(&broker, "drops/slow_consumer", |count| count > 0);
     let mut received = 0;
-    while slow.recv_publish(Duration::from_millis(500)).is_some() {
-        received += 1;
-    }
-    // On a busy machine, the first report is published in the middle of the flood.
-    let dropped = await_sys(&broker, "drops/slow_consumer", |count| received + count >= MESSAGES);
+    // On a busy machine, the first report is published in the middle of the flood, and deliveries may pause.
+    eventually("every message is received or counted as dropped", || {
+        while slow.recv_publish(SILENCE).is_some() {
+            received += 1;
+        }
+        dropped = await_sys(&broker, "drops/slow_consumer", |_| true);
+        received + dropped >= MESSAGES
+    });
     assert_eq!(received + dropped, MESSAGES, "{received} were received and {dropped} dropped");
     let mut publisher = Client::v5(broker.addr(), "publisher");
     publisher.publish("flood", "after", 0);
@@ -66,13 +66,11 @@ fn slow_consumer_does_not_slow_others() {
     quick.subscribe("flood", 1);
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let payload = vec![b'.'; PAYLOAD_BYTES];
-    let started = Instant::now();
+    // The slow consumer never reads, so a broker that waited for it would never finish.
     for _ in 0..MESSAGES / 2 {
         assert_eq!(publisher.publish("flood", &payload, 1), 0);
         assert_eq!(quick.recv().payload.len(), PAYLOAD_BYTES);
     }
-    let took = started.elapsed();
-    assert!(took < Duration::from_secs(15), "delivering 2,048 messages to a fast consumer took {took:?}");
 }
 
 #[test]
@@ -92,7 +90,7 @@ fn slow_consumer_is_disconnected_if_configured() {
     }
     await_sys(&broker, "drops/slow_consumer", |count| count > 0);
     // The client reads nothing, so only its will shows that the connection was closed.
-    let will = watcher.recv_publish(Duration::from_secs(5));
+    let will = watcher.recv_publish(TIMEOUT);
     assert_eq!(
         will.map(|will| will.text()).as_deref(),
         Some("too slow"),
