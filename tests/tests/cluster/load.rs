@@ -12,7 +12,7 @@ use std::{
     thread,
 };
 
-use primer_harness::{Broker, Launch, Publish};
+use primer_harness::{Broker, Launch, Publish, program};
 
 use self::clients::{BRIDGE, End, Run, Tally, lock};
 use crate::cluster::{
@@ -211,21 +211,39 @@ fn three_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
     operate(3);
 }
 
-#[test]
-#[ignore = "by hand: needs a second build in PRIMER_OTHER_BIN, as .ci/arm has one"]
-fn rolling_upgrade_and_downgrade_lose_nothing() {
+/// Starts two and then three nodes on the build in `PRIMER_OTHER_BIN`. Under load, each round switches one node at a
+/// time: the first to the build under test, and the second back to the other build.
+fn switch_builds(rounds: usize) {
     let other =
         std::fs::canonicalize(std::env::var_os("PRIMER_OTHER_BIN").expect("PRIMER_OTHER_BIN")).expect("a program");
+    assert_ne!(other.as_os_str(), program::command().get_program(), "PRIMER_OTHER_BIN must be a different build");
     for count in [2, 3] {
         let mut sites = Sites::start_with(count, &Launch::new().program(&other));
         run(
             &mut sites,
             |sites| &sites.nodes,
-            (2 * count, Extras::default()),
+            (rounds * count, Extras { has_bridge: true, has_log: true }),
             |run, sites, at, fault| {
-                run.replace_program(&mut sites.nodes[at], (fault / count % 2 == 1).then_some(&other));
+                let program = (fault / count % rounds == 1).then_some(other.as_path());
+                run.replace_program(&mut sites.nodes[at], program);
                 await_copies(&sites.nodes);
+                // Both builds must accept the load's messages while they share the cluster.
+                *lock(&run.alive) = sites.nodes.iter().map(Broker::addr).collect();
+                run.return_publishers(&sites.nodes[at], &sites.nodes[(at + 1) % count]);
             },
         );
     }
+}
+
+#[test]
+#[ignore = "needs an earlier build in PRIMER_OTHER_BIN"]
+fn rolling_upgrade_loses_nothing() {
+    switch_builds(1);
+}
+
+/// A later build may migrate the data directory, so the other build must have the same formats.
+#[test]
+#[ignore = "needs a build for another architecture in PRIMER_OTHER_BIN, as .ci/arm has one"]
+fn rolling_upgrade_and_downgrade_lose_nothing() {
+    switch_builds(2);
 }

@@ -137,6 +137,11 @@ impl Run {
             self.with_throttled_load(|| check_reports(&sites.nodes, at, reports));
         }
         // A node with a bad disk may have redirected its clients, and the next fault needs publishers on every node.
+        self.return_publishers(node, other);
+    }
+
+    /// Sends the publishers back to their first nodes, and checks that messages published on `node` reach `other`.
+    pub(super) fn return_publishers(&self, node: &Broker, other: &Broker) {
         self.is_returning.store(true, Relaxed);
         self.witness(other, "n/+", &[node.addr()]);
         self.is_returning.store(false, Relaxed);
