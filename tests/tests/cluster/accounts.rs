@@ -3,7 +3,7 @@
 use std::{fs::Permissions, os::unix::fs::PermissionsExt, time::Duration};
 
 use primer_harness::{
-    Broker, Client, ScratchDir,
+    Broker, Client, ScratchDir, TIMEOUT,
     cli::{self, CommandOutput, against},
     http::Http,
     program,
@@ -273,7 +273,9 @@ fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     against(first, "user require on").assert_stderr(0, &[]);
 
     let marker = second.dir().join("data/REQUIRE_LOGIN");
-    let hang = "strace -D -f -o /dev/null -e trace=fsync -e inject=fsync:delay_enter=15s";
+    // The sync outlasts a client's wait, so the client fails if anything that it needs waits for the sync.
+    let hang_s = TIMEOUT.as_secs() + 5;
+    let hang = format!("strace -D -f -o /dev/null -e trace=fsync -e inject=fsync:delay_enter={hang_s}s");
     let primer = program::command().get_program().display().to_string();
     let script = second.dir().join("hanging");
     std::fs::write(&script, format!("#!/bin/sh\nexec {hang} -P '{}' '{primer}' \"$@\"\n", marker.display()))
@@ -284,11 +286,9 @@ fn hung_marker_file_sync_blocks_no_clients_or_timers() {
     second.start_again();
     eventually("the node writes the file", || marker.exists());
 
-    let started = std::time::Instant::now();
     let mut ann = log_in(second, "ann", "secret").expect("a user");
     ann.subscribe("$SYS/broker/uptime", 0);
     assert_eq!(ann.recv_publishes(3).len(), 3);
-    assert!(started.elapsed().as_secs() < 12);
 }
 
 /// Regression: a certificate with a removed user's name gained access that a rule had denied to that name.

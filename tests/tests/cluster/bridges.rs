@@ -1,7 +1,5 @@
 //! One cluster node runs a bridge, and another takes over when it fails.
 
-use std::time::Instant;
-
 use primer_harness::{Broker, Client, cli::against, http::Http};
 use serde_json::{Value, json};
 
@@ -96,19 +94,16 @@ fn bridge_fails_over_when_its_node_loses_power() {
     publish_numbers(&cluster.nodes[first], "a/1", 0..3_000);
     expect_numbers(&mut there, 0..1_000);
     cluster.nodes[first].pause();
-    let silent_since = Instant::now();
     let mut next = 1_000;
     let mut twice = 0;
     publish_numbers(&far, "do/1", 0..100);
     eventually("the take-over", || status_at(&cluster.nodes, 1 - first)["state"] == "connected");
-    let took = silent_since.elapsed();
     expect_numbers(&mut here, 0..100);
     while next < 3_000 {
         let number: u32 = there.recv().text().parse().expect("a number");
         assert!(number <= next, "message {next} was lost");
         *(if number == next { &mut next } else { &mut twice }) += 1;
     }
-    println!("take-over after {took:.1?}: 3,000 acknowledged, 0 lost, {twice} twice");
     assert!(twice <= 50, "{twice} twice");
     cluster.nodes[first].kill9();
 }
@@ -143,18 +138,25 @@ fn rows_are_inserted_once_despite_partition_and_node_failure() {
     json(&sites.nodes[0], &create);
     let are_all = |nodes: &[Broker], key: &str, value: Value| (0..2).all(|at| status_at(nodes, at)[key] == value);
     eventually("all nodes see the connection", || are_all(&sites.nodes, "is_connected", true.into()));
-    publish_numbers(&sites.nodes[0], "a/1", 0..2_000);
-    publish_numbers(&sites.nodes[1], "a/1", 2_000..4_000);
+    // The messages stay in the outbox until the partition, so that both sides send all of them.
+    json(&sites.nodes[0], &["bridge", "pause", "up"]);
+    eventually("the bridge is paused", || are_all(&sites.nodes, "state", "paused".into()));
+    publish_numbers(&sites.nodes[0], "a/1", 0..250);
+    publish_numbers(&sites.nodes[1], "a/1", 250..500);
     sites.split(&[0, 1]);
+    for node in &sites.nodes {
+        json(node, &["bridge", "resume", "up"]);
+    }
     eventually("both sides are writing", || are_all(&sites.nodes, "state", "connected".into()));
-    database.await_rows("messages", 4_000);
+    database.await_rows("messages", 500);
+    eventually("both outboxes are empty", || are_all(&sites.nodes, "backlog", 0.into()));
     sites.heal();
     eventually("one node is on standby", || (0..2).any(|at| status_at(&sites.nodes, at)["state"] == "standby"));
     let writer = usize::from(status_at(&sites.nodes, 0)["state"] == "standby");
-    publish_numbers(&sites.nodes[1 - writer], "a/1", 4_000..6_000);
+    publish_numbers(&sites.nodes[1 - writer], "a/1", 500..2_500);
     sites.nodes[writer].kill9();
-    database.await_rows("messages", 6_000);
+    database.await_rows("messages", 2_500);
     eventually("the outbox is empty", || status_at(&sites.nodes, 1 - writer)["backlog"] == 0);
-    database.expect_each_once(6_000);
+    database.expect_each_once(2_500);
     assert!(database.log().contains("duplicate key"), "expected at least one message to be resent");
 }

@@ -1,11 +1,27 @@
 //! Tests share groups with members on several nodes.
 
-use primer_harness::{Client, SILENCE, ScratchDir, wire::prop};
+use primer_harness::{
+    Client, SILENCE, ScratchDir,
+    wire::{Publish, prop},
+};
 
-use crate::cluster::fixture::Cluster;
+use crate::cluster::fixture::{Cluster, eventually};
 
 /// The "No matching subscribers" reason code.
 const NO_SUBSCRIBERS: u8 = 0x10;
+
+/// Waits until the members have received `count` messages between them. Also returns any that follow.
+#[track_caller]
+fn recv_among(members: &mut [Client], count: usize) -> Vec<Publish> {
+    let mut arrived = Vec::new();
+    eventually("the members have received the messages", || {
+        for member in &mut *members {
+            arrived.extend(std::iter::from_fn(|| member.recv_publish(SILENCE)));
+        }
+        arrived.len() >= count
+    });
+    arrived
+}
 
 /// When a member dies, its unacknowledged messages go to a member on another node.
 #[test]
@@ -71,13 +87,7 @@ fn message_does_not_bounce_between_nodes_without_capacity() {
     for n in 0..10 {
         assert_eq!(publisher.publish("jobs", n.to_string(), 1), 0);
     }
-    let mut arrived: Vec<String> = Vec::new();
-    let mut members = [member(0), member(1)];
-    for member in &mut members {
-        while let Some(message) = member.recv_publish(SILENCE) {
-            arrived.push(message.text().to_owned());
-        }
-    }
+    let mut arrived: Vec<String> = recv_among(&mut [member(0), member(1)], 10).iter().map(Publish::text).collect();
     arrived.sort();
     assert_eq!(arrived, (0..10).map(|n| n.to_string()).collect::<Vec<_>>());
 }
@@ -100,7 +110,7 @@ fn message_unreadable_by_all_members_is_acked() {
     }
     assert_eq!(publisher.publish("jobs/open/1", "y", 1), 0);
     assert_eq!(publisher.publish("others", "z", 1), NO_SUBSCRIBERS);
-    let arrived = members.iter_mut().filter_map(|member| member.recv_publish(SILENCE));
+    let arrived = recv_among(&mut members, 1).into_iter();
     assert_eq!(arrived.map(|message| message.topic).collect::<Vec<_>>(), ["jobs/open/1"]);
 }
 

@@ -384,10 +384,17 @@ fn ban_drops_will_and_delayed_messages() {
     let mut watcher = cluster.client(0, "watcher");
     watcher.subscribe("dev/#", 1);
     let mut x = Client::open(node.addr(), &connect_as_user("x", "x").will(wire::Will::new("dev/x/will", b"of x")));
-    assert_eq!(x.publish("$delayed/3/dev/x/later", "of x", 1), 0);
-    assert_eq!(sign_in(node, "y").publish("$delayed/4/dev/y/later", "of y", 1), 0);
+    // Nothing may become due before the ban.
+    assert_eq!(x.publish("$delayed/3600/dev/x/never", "creates the queue", 1), 0);
+    json(node, &["queue", "pause", "$delayed"]);
+    assert_eq!(x.publish("$delayed/1/dev/x/later", "of x", 1), 0);
+    assert_eq!(sign_in(node, "y").publish("$delayed/2/dev/y/later", "of y", 1), 0);
     json(node, &["ban", "create", "--user", "x"]);
     assert_eq!(x.expect_closed(), Some(0x98));
+    eventually("the other node has the ban", || {
+        Client::try_open(cluster.nodes[1].addr(), &connect_as_user("x", "")).is_err()
+    });
+    json(node, &["queue", "resume", "$delayed"]);
     assert_eq!(watcher.recv().text(), "of y");
 }
 
