@@ -4,14 +4,14 @@
 use std::{path::Path, process::Command, thread, time::Duration};
 
 use primer_harness::{
-    Client, Launch, ScratchDir,
+    Launch, ScratchDir,
     cli::{self, against},
     peers,
 };
 
 use crate::cluster::{
     fixture::{Sites, eventually, expect_numbers, json, publish_numbers, status_of, worker},
-    logs::{await_chain, chains::await_voters, records},
+    logs::records,
 };
 
 /// Returns a broker whose wall clock is read from a file, in faketime notation.
@@ -79,24 +79,6 @@ fn node_rebooting_from_same_image_in_1970_reaches_peers() {
     }
 }
 
-/// Regression: a node based all its timestamps on its boot time, so it lost every merge for the next hour.
-#[test]
-#[ignore = "needs faketime"]
-fn later_retained_message_wins_on_node_booted_hour_behind() {
-    let clocked = ClockedSites::start(&["+0", "-1h"]);
-    clocked.await_skew(0, 1, Some("behind"));
-    clocked.set(1, "+0");
-    let sites = &clocked.sites;
-    sites.split(&[0, 1]);
-    Client::v5(sites.nodes[0].addr(), "").publish_retained("valve", "open", 1);
-    thread::sleep(Duration::from_secs(1)); // the distance from which the promise holds
-    Client::v5(sites.nodes[1].addr(), "").publish_retained("valve", "closed", 1);
-    sites.heal();
-    for node in &sites.nodes {
-        eventually("the later value is retained", || worker(node, "valve").recv().text() == "closed");
-    }
-}
-
 /// Regression: twin fields were timestamped with the wall clock, so the node whose clock was behind lost every merge.
 #[test]
 #[ignore = "needs faketime"]
@@ -126,37 +108,6 @@ fn claim_expiry_uses_majority_time() {
         claim["until"].as_u64().expect("a time")
     };
     eventually("the wrong clock is outvoted", || until_ms(2).abs_diff(until_ms(0)) < 3_600_000);
-}
-
-/// Regression: retention followed the head's wall clock, which deleted all records on all nodes.
-#[test]
-#[ignore = "needs faketime"]
-fn head_booted_month_ahead_neither_deletes_nor_postdates_records() {
-    let mut clocked = ClockedSites::start(&["+0"; 3]);
-    let nodes = &clocked.sites.nodes;
-    json(&nodes[0], &["log", "create", "l", "--bind", "t", "--copies", "3", "--max-age", "7d"]);
-    await_voters(&nodes[0], 3);
-    await_chain(&nodes[0], 3);
-    publish_numbers(&nodes[0], "t", 0..100);
-    // Restart every node in turn, so that whichever one is the head is covered.
-    for at in 0..3 {
-        clocked.sites.nodes[at].kill9();
-        clocked.set(at, "+30d");
-        clocked.sites.nodes[at].start_again();
-        clocked.await_skew((at + 1) % 3, at, Some("ahead"));
-        await_chain(&clocked.sites.nodes[at], 3);
-        publish_numbers(&clocked.sites.nodes[at], "t", 0..1);
-        thread::sleep(Duration::from_secs(2)); // two rounds of retention
-        clocked.set(at, "+0");
-        clocked.await_skew((at + 1) % 3, at, None);
-    }
-    let nodes = &clocked.sites.nodes;
-    for node in nodes {
-        assert_eq!(records(node).len(), 103);
-    }
-    thread::sleep(Duration::from_secs(2));
-    let recent = against(&nodes[0], "log read l --from 1s --json");
-    assert_eq!((recent.code, &*recent.stdout), (Some(0), ""), "no record may be dated in the future");
 }
 
 /// Regression: the node whose clock was behind wrote deadlines using that clock, so the restored messages had already

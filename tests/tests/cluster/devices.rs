@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::cluster::fixture::{Cluster, Pair, eventually, json, pair, resume};
 
 /// Returns a directory containing a `devices.toml` configuration.
-pub(super) fn configured(lines: &str) -> ScratchDir {
+fn configured(lines: &str) -> ScratchDir {
     let folder = ScratchDir::new("devices");
     std::fs::write(folder.file("devices.toml"), format!("[devices]\n{lines}")).expect("a file");
     folder
@@ -30,35 +30,9 @@ fn next(watcher: &mut Client) -> Value {
     json!([message.topic.split('/').nth(1), state["online"], state["number"], state["reason"]])
 }
 
-pub(super) fn presence(node: &Broker, id: &str) -> Value {
+fn presence(node: &Broker, id: &str) -> Value {
     let device = json(node, &["device", "show", id]);
     json!([device["online"], device["number"], device["node"]])
-}
-
-#[test]
-#[ignore = "slow"]
-fn only_absent_devices_go_offline_after_moves_and_node_loss() {
-    let folder = configured("grace_period = '4s'");
-    let mut cluster = Cluster::start_with(3, &["--data", "data", "--config", &folder.arg("devices.toml")]);
-    let mut watcher = watch(&cluster.nodes[2], "$device/#");
-    let mut held = vec![cluster.client(0, "away"), cluster.client(0, "clean"), resume(&cluster.nodes[0], "lasting")];
-    for id in ["away", "clean", "lasting"] {
-        assert_eq!(next(&mut watcher), json!([id, true, 1, "connected"]));
-    }
-    for node in [1, 2, 0, 2, 1, 0] {
-        held.extend([cluster.client(node, "clean"), resume(&cluster.nodes[node], "lasting")]);
-    }
-    eventually("the rows are replicated", || presence(&cluster.nodes[1], "lasting") == json!([true, 1, "node0"]));
-    cluster.nodes[0].kill9();
-    held.extend([cluster.client(1, "clean"), resume(&cluster.nodes[2], "lasting")]);
-    let lost = watcher.recv_publish(Duration::from_secs(60)).expect("a change");
-    assert!(lost.topic == "$device/away/presence" && lost.text().contains(r#""online":false,"number":2"#), "{lost:?}");
-    assert!(lost.text().contains("node_lost"));
-    cluster.nodes[0].start_again();
-    eventually("the node has caught up", || presence(&cluster.nodes[0], "clean") == json!([true, 1, "node1"]));
-    watcher.expect_no_publish(Duration::from_secs(5)); // longer than the grace of the new process
-    held.pop().expect("a client").disconnect();
-    assert_eq!(next(&mut watcher), json!(["lasting", false, 2, "normal"]));
 }
 
 #[test]

@@ -1,95 +1,39 @@
 //! Sessions outlive their node. SIGSTOP simulates a power failure, because a killed process would close its sockets.
 
-use std::time::Duration;
-
-use primer_harness::{Broker, Client, SILENCE, sys::await_sys};
+use primer_harness::{SILENCE, sys::await_sys};
 
 use crate::cluster::{
-    fixture::{
-        Cluster, DATA, await_ready, eventually, expect_numbers, primer, publish_numbers, resume, subscribe_and_leave,
-    },
+    fixture::{Cluster, DATA, expect_numbers, primer, publish_numbers, resume, subscribe_and_leave},
     moves,
 };
 
+/// Simulated nodes always have a disk.
 #[test]
 #[ignore = "slow"]
-fn acked_messages_survive_leader_loss() {
-    for (count, args) in [(2, DATA), (3, DATA), (2, &[])] {
-        let mut cluster = Cluster::start_with(count, args);
-        let clients = ["a", "b", "c", "d"];
-        clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
-        publish_numbers(&cluster.nodes[0], "orders", 0..300);
-        cluster.nodes[0].pause();
-        publish_numbers(&cluster.nodes[1], "orders", 300..600);
-        for id in clients {
-            let mut client = resume(&cluster.nodes[count - 1], id);
-            assert!(client.session_present());
-            // Each publisher's order is preserved.
-            let mut got: Vec<u32> =
-                client.recv_publishes(600).iter().map(|message| message.text().parse().expect("a number")).collect();
-            got.sort_by_key(|number| *number >= 300);
-            assert!(got.into_iter().eq(0..600));
-            client.disconnect();
-        }
-        // The old leader doesn't resurrect any messages.
-        cluster.nodes[0].restart();
-        for id in clients {
-            let mut client = resume(&cluster.nodes[0], id);
-            publish_numbers(&cluster.nodes[0], "orders", 600..601);
-            expect_numbers(&mut client, 600..601);
-        }
-    }
+fn acked_messages_survive_loss_of_diskless_leader() {
+    let mut cluster = Cluster::start(2);
+    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
+    publish_numbers(&cluster.nodes[0], "orders", 0..300);
+    cluster.nodes[0].pause();
+    publish_numbers(&cluster.nodes[1], "orders", 300..600);
+    let mut van = resume(&cluster.nodes[1], "van");
+    assert!(van.session_present());
+    // Each publisher's order is preserved.
+    let mut got: Vec<u32> =
+        van.recv_publishes(600).iter().map(|message| message.text().parse().expect("a number")).collect();
+    got.sort_by_key(|number| *number >= 300);
+    assert!(got.into_iter().eq(0..600));
+    van.disconnect();
+    // The old leader doesn't resurrect any messages.
+    cluster.nodes[0].restart();
+    let mut van = resume(&cluster.nodes[0], "van");
+    publish_numbers(&cluster.nodes[0], "orders", 600..601);
+    expect_numbers(&mut van, 600..601);
 }
 
 #[test]
 fn qos_2_exchanges_survive_leader_loss() {
     moves::assert_exchanges_resume(|cluster| cluster.nodes[0].pause());
-}
-
-#[test]
-#[ignore = "slow"]
-fn re_replication_allows_second_node_failure() {
-    let mut cluster = Cluster::start_with(3, DATA);
-    let clients = ["a", "b", "c", "d", "e", "f"];
-    clients.iter().for_each(|id| subscribe_and_leave(&cluster.nodes[0], id, "orders"));
-    publish_numbers(&cluster.nodes[0], "orders", 0..200);
-    cluster.nodes[0].kill9();
-    let _line = cluster.nodes[1].wait_for_line("failing over its sessions node=\"node0\"");
-    await_ready(&cluster.nodes[1]);
-    cluster.nodes[1].kill9();
-    clients.iter().for_each(|id| expect_numbers(&mut resume(&cluster.nodes[2], id), 0..200));
-}
-
-#[test]
-#[ignore = "slow"]
-fn wiped_node_resyncs_automatically() {
-    let mut cluster = Cluster::start_with(2, DATA);
-    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
-    publish_numbers(&cluster.nodes[0], "orders", 0..3_000);
-    for at in 0..2 {
-        cluster.nodes[at].kill9();
-        std::fs::remove_dir_all(cluster.nodes[at].dir().join("data")).expect("failed to remove the data directory");
-        cluster.nodes[at].start_again();
-        await_ready(&cluster.nodes[1 - at]);
-    }
-    expect_numbers(&mut resume(&cluster.nodes[1], "van"), 0..3_000);
-}
-
-#[test]
-#[ignore = "slow"]
-fn follower_serves_alone_after_full_outage_then_catches_up() {
-    let mut cluster = Cluster::start_with(2, &["--data", "data", "--set", "cluster.copy_sync=batch"]);
-    subscribe_and_leave(&cluster.nodes[0], "van", "orders");
-    publish_numbers(&cluster.nodes[0], "orders", 0..50);
-    cluster.nodes[1].kill9();
-    publish_numbers(&cluster.nodes[0], "orders", 50..100);
-    cluster.nodes[0].kill9();
-    cluster.nodes[1].start_again();
-    let mut van = resume(&cluster.nodes[1], "van");
-    expect_numbers(&mut van, 0..50);
-    cluster.nodes[0].start_again();
-    expect_numbers(&mut van, 50..100);
-    van.expect_no_publish(SILENCE);
 }
 
 #[test]
@@ -120,20 +64,6 @@ fn under_replicated_publish_is_counted_or_rejected() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn new_leader_removes_expired_session() {
-    let mut cluster = Cluster::start(2);
-    let mut van = Client::v5_with(cluster.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
-    van.subscribe("orders", 1);
-    cluster.nodes[0].kill9();
-    let mut office = cluster.client(1, "office");
-    // Until then, the client might still be connected on the other side of a partition.
-    eventually("the node is forgotten", || primer(&cluster.nodes[1], &["cluster", "forget", "node0"]).status.success());
-    eventually("nobody subscribes", || office.publish("orders", "x", 1) == 0x10);
-    assert!(!resume(&cluster.nodes[1], "van").session_present());
-}
-
-#[test]
 fn offline_share_member_receives_only_if_none_is_connected() {
     let mut cluster = Cluster::start_with(3, DATA);
     subscribe_and_leave(&cluster.nodes[0], "absent", "$share/g/jobs");
@@ -147,23 +77,6 @@ fn offline_share_member_receives_only_if_none_is_connected() {
     publish_numbers(&cluster.nodes[1], "jobs", 50..100);
     cluster.nodes[0].kill9();
     expect_numbers(&mut resume(&cluster.nodes[1], "absent"), 50..100);
-}
-
-/// Regression: a node measured the expiry from the last connection that it had seen itself.
-#[test]
-#[ignore = "slow"]
-fn connection_missed_by_node_still_renews_session_expiry() {
-    const EXPIRY_S: u32 = 6;
-    let mut cluster = Cluster::start_with(2, DATA);
-    let connect = |node: &Broker| Client::v5_with(node.addr(), "van", |it| it.clean(false).session_expiry(EXPIRY_S));
-    connect(&cluster.nodes[0]).disconnect();
-    subscribe_and_leave(&cluster.nodes[0], "other", "waits/for/the/disk");
-    cluster.nodes[0].kill9();
-    let van = connect(&cluster.nodes[1]);
-    std::thread::sleep(Duration::from_secs(EXPIRY_S.into()));
-    van.disconnect();
-    cluster.nodes[0].start_again();
-    assert!(connect(&cluster.nodes[0]).session_present());
 }
 
 /// Regression: the follower evicted old copies to store new ones, while the leader considered them all fully

@@ -2,12 +2,9 @@
 
 use primer_harness::{Broker, Launch, ScratchDir, TIMEOUT, peers, port::free_port};
 
-use crate::cluster::{
-    fixture::{
-        Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
-        publish_numbers, status_of, worker,
-    },
-    wills::device,
+use crate::cluster::fixture::{
+    Cluster, DATA, SECRET, await_messages, await_ready, cluster_args, eventually, expect_numbers, json, primer,
+    publish_numbers, status_of, worker,
 };
 
 #[test]
@@ -42,24 +39,6 @@ fn forget_with_force_removes_connected_node() {
     for node in &cluster.nodes[..2] {
         eventually("the node is no longer listed", || status_of(node, 2).is_null());
     }
-}
-
-/// Regression: membership and the wills of sessionless clients were known only from the rows of running nodes.
-#[test]
-#[ignore = "slow"]
-fn dead_node_and_its_wills_are_remembered_after_power_cut() {
-    let mut cluster = Cluster::start_with(2, DATA);
-    let _sensor = device(&cluster.nodes[1], "sensor", 0);
-    // Committing this publish also commits the earlier changes.
-    cluster.client(0, "").publish_retained("anything", "x", 1);
-    cluster.nodes[0].pause();
-    cluster.nodes[1].kill9();
-    cluster.nodes[0].restart();
-    assert_eq!(status_of(&cluster.nodes[0], 1)["state"], "lost");
-    eventually("the will arrives", || worker(&cluster.nodes[0], "state/sensor").recv().text() == "offline");
-    json(&cluster.nodes[0], &["cluster", "forget", "node1"]);
-    cluster.nodes[0].restart();
-    assert!(status_of(&cluster.nodes[0], 1).is_null());
 }
 
 /// Regression: deletions were kept only in memory, so a node that had missed one resurrected the entry.

@@ -7,7 +7,6 @@ use std::{
 
 use primer_harness::{
     Broker, Client, SILENCE,
-    sys::await_sys,
     wire::{self, Ack, Publish},
 };
 
@@ -158,20 +157,6 @@ fn in_flight_messages_survive_move_and_restart() {
     assert_eq!(in_flight(&cluster.nodes[1]), first);
     cluster.nodes[1].restart();
     assert_eq!(in_flight(&cluster.nodes[1]), first);
-}
-
-/// Regression: the follower expired its copy, which ended the exchange on the leader [MQTT-4.3.3-7].
-#[test]
-#[ignore = "slow"]
-fn in_flight_message_survives_replica_expiry() {
-    let cluster = Cluster::start_with(2, &["--set", "sys.interval=1"]);
-    let mut van = resume(&cluster.nodes[0], "van");
-    van.manual_ack();
-    van.subscribe("orders", 2);
-    cluster.client(0, "").publish_with("orders", "x", 2, &[wire::prop::message_expiry_interval(1)]);
-    let first = van.recv();
-    await_sys(&cluster.nodes[1], "drops/expired", |count| count > 0);
-    assert_eq!(resume(&cluster.nodes[0], "van").recv().pid, first.pid);
 }
 
 /// Regression: if the new leader's claim arrived just as the old connection closed, the former leader recorded the

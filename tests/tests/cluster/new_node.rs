@@ -14,7 +14,7 @@ use primer_harness::{
 
 use crate::cluster::{
     accounts::{log_in, with_password},
-    fixture::{Cluster, DATA, Relay, SECRET, await_ready, cluster_args, eventually, json, subscribe_and_leave, worker},
+    fixture::{Cluster, DATA, Relay, SECRET, await_ready, cluster_args, eventually},
 };
 
 const NOT_AUTHORIZED: u8 = 0x87;
@@ -124,29 +124,6 @@ fn restarted_node_accepts_clients_while_peer_is_down() {
     cluster.nodes.iter_mut().for_each(Broker::kill9);
     cluster.nodes[0].start_again();
     assert_eq!(refusal(&cluster.nodes[0]), None);
-}
-
-/// Regression: the node took over the remote session, and dropped the commands for the cluster's subscribers.
-#[test]
-#[ignore = "slow"]
-fn bridge_waits_until_node_has_synced() {
-    let port = free_port();
-    let first = node("first", port).args(DATA).env("PRIMER_CLUSTER__SECRET", SECRET).start();
-    let mut valve = worker(&first, "do/#");
-    let remote = Broker::start();
-    subscribe_and_leave(&remote, "site", "do/#");
-    assert_eq!(Client::v5(remote.addr(), "cloud").publish("do/valve", "close", 1), 0);
-
-    let relay = Relay::to(port);
-    relay.cut();
-    let new = joining(relay.port).args(DATA).start();
-    let create = format!("bridge create up mqtt://{} --in do/# --remote-client-id site", remote.addr());
-    against(&new, &create).assert_stderr(0, &[]);
-    sleep(Duration::from_secs(6)); // a node that is alone elects itself after 3 seconds
-    assert_eq!(json(&new, &["bridge", "show", "up"])["state"], "standby");
-
-    relay.heal();
-    assert_eq!(valve.recv().text(), "close");
 }
 
 /// Regression: the command printed `node "node first (ID)"`.

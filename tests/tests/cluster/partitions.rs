@@ -3,7 +3,7 @@
 use primer_harness::{Client, SILENCE};
 
 use crate::cluster::{
-    fixture::{DATA, Relay, eventually, expect_numbers, json, pair, publish_numbers, resume, subscribe_and_leave},
+    fixture::{DATA, Relay, expect_numbers, json, pair, publish_numbers, resume},
     wills::device,
 };
 
@@ -81,39 +81,4 @@ fn resubscribe_wins_over_earlier_unsubscribe_on_other_side() {
         publish_numbers(node, "orders", 0..1);
         expect_numbers(&mut second, 0..1);
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn live_session_survives_expiry_on_other_side() {
-    let pair = pair(DATA);
-    let mut van = Client::v5_with(pair.nodes[0].addr(), "van", |connect| connect.session_expiry(1));
-    van.subscribe("orders", 1);
-    van.subscribe("$share/vans/jobs", 1); // the session of a member does not outlive its expiry
-    pair.relays.iter().for_each(Relay::cut);
-    let mut office = Client::v5(pair.nodes[1].addr(), "office");
-    eventually("the session expires", || office.publish("orders", "apart", 1) == 0x10);
-    pair.relays.iter().for_each(Relay::heal);
-    eventually("the session is restored", || office.publish("orders", "whole", 1) == 0);
-    eventually("the client receives messages", || van.recv().text() == "whole");
-}
-
-/// Regression: the far side's will arrived after the partition healed, and left a connected client marked offline.
-#[test]
-#[ignore = "slow"]
-fn late_will_is_withdrawn_after_restart_during_partition() {
-    let mut pair = pair(DATA);
-    subscribe_and_leave(&pair.nodes[0], "watcher", "state/+");
-    let _before = device(&pair.nodes[0], "van", 0);
-    let mut far = Client::v5(pair.nodes[1].addr(), "far");
-    far.subscribe("state/+", 0x21);
-    pair.relays.iter().for_each(Relay::cut);
-    pair.nodes[0].restart();
-    assert_eq!(far.recv().text(), "offline");
-    let _after = device(&pair.nodes[0], "van", 0);
-    let mut watcher = resume(&pair.nodes[0], "watcher");
-    watcher.publish("state/cut", "ends", 1);
-    eventually("the backlog is drained", || watcher.recv().text() == "ends");
-    pair.relays.iter().for_each(Relay::heal);
-    assert_eq!([watcher.recv().text(), watcher.recv().text()], ["offline", "online"]);
 }

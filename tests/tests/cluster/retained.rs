@@ -1,11 +1,8 @@
 //! Retained messages, which are identical on all nodes.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
-use primer_harness::{
-    Client, Publish, SILENCE,
-    wire::{prop::message_expiry_interval, publish},
-};
+use primer_harness::{Client, Publish, SILENCE};
 
 use crate::cluster::fixture::Cluster;
 
@@ -63,22 +60,6 @@ fn returning_node_does_not_restore_stale_retained_messages() {
     cluster.wait_until_fully_connected();
     for node in 0..2 {
         assert_eq!(retained(&cluster, node, "lamp/#", 2), ["lamp/1=off", "lamp/3=on"], "node {node}");
-    }
-}
-
-/// Regression: the other nodes ignored an identical message and kept the first one's expiry time.
-#[test]
-#[ignore = "slow"]
-fn identical_retained_message_renews_expiry_on_all_nodes() {
-    let cluster = Cluster::start(2);
-    let mut publisher = cluster.client(0, "publisher");
-    for _ in 0..2 {
-        let message = publish(publisher.version(), "lamp", b"on").retain();
-        publisher.publish_packet(message.props(&[message_expiry_interval(3)]), 1);
-        std::thread::sleep(Duration::from_secs(2));
-    }
-    for node in 0..2 {
-        assert_eq!(retained(&cluster, node, "lamp", 1), ["lamp=on"], "node {node}");
     }
 }
 

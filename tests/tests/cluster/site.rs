@@ -3,7 +3,6 @@
 use primer_harness::{
     Broker, Client, Launch, ScratchDir,
     cli::{self, against},
-    peers,
     port::free_port,
     program,
 };
@@ -19,20 +18,6 @@ pub(super) struct Site {
 
 impl Site {
     pub(super) fn start() -> Self {
-        Self::start_with(&[Launch::new(), Launch::new()])
-    }
-
-    /// Starts a pair whose wall clocks are skewed by the given offsets, in faketime notation.
-    pub(super) fn with_clocks(offsets: [&str; 2]) -> Self {
-        Self::start_with(&offsets.map(|offset| {
-            Launch::new()
-                .env("LD_PRELOAD", &peers::faketime().to_string_lossy())
-                .env("FAKETIME", offset)
-                .env("FAKETIME_DONT_FAKE_MONOTONIC", "1")
-        }))
-    }
-
-    fn start_with(launches: &[Launch; 2]) -> Self {
         let directories = [(); 2].map(|()| ScratchDir::new("site"));
         let ports = [free_port(), free_port()];
         let relays = ports.map(Relay::to);
@@ -45,7 +30,7 @@ impl Site {
             assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
             let config = std::fs::read_to_string(directories[at].file("primer.toml")).expect("a configuration");
             directories[at].write("primer.toml", without_listeners(&config));
-            let launch = launches[at].clone().args(&["--config", &directories[at].arg("primer.toml")]);
+            let launch = Launch::new().args(&["--config", &directories[at].arg("primer.toml")]);
             addresses.iter().fold(launch, |launch, (name, address)| launch.env(name, address)).start()
         };
         let first = start(0, &[]);

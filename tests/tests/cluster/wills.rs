@@ -1,8 +1,8 @@
-//! When a node dies, a survivor publishes its clients' wills once, except for clients that reconnect in time.
+//! Wills and connection events when a client moves to another node, or its node stalls.
 
-use primer_harness::{Broker, Client, SILENCE, wire::Will};
+use primer_harness::{Broker, Client, wire::Will};
 
-use crate::cluster::fixture::{Cluster, DATA};
+use crate::cluster::fixture::Cluster;
 
 /// Connects a client that reports its presence at `state/ID`.
 #[track_caller]
@@ -13,37 +13,6 @@ pub(crate) fn device(node: &Broker, id: &str, expiry_s: u32) -> Client {
         Client::v5_with(node.addr(), id, |connect| connect.clean(false).session_expiry(expiry_s).will(will));
     client.publish_retained(&topic, "online", 1);
     client
-}
-
-fn assert_wills_published_once(fail: impl FnOnce(&mut Broker), come_back: impl FnOnce(&mut Broker)) {
-    let mut cluster = Cluster::start_with(3, DATA);
-    let devices =
-        [("clean", 0), ("kept", 3600), ("quick", 3600)].map(|(id, expiry_s)| device(&cluster.nodes[0], id, expiry_s));
-    let _bystander = device(&cluster.nodes[2], "bystander", 3600);
-    let mut watcher = cluster.client(1, "watcher");
-    watcher.subscribe("state/+", 0x21); // without retained messages
-    fail(&mut cluster.nodes[0]);
-    let _quick = device(&cluster.nodes[2], "quick", 3600);
-    drop(devices);
-    let mut received: Vec<String> =
-        watcher.recv_publishes(3).iter().map(|message| format!("{} {}", message.topic, message.text())).collect();
-    received.sort();
-    assert_eq!(received, ["state/clean offline", "state/kept offline", "state/quick online"]);
-    come_back(&mut cluster.nodes[0]);
-    cluster.client(0, "late").ping();
-    watcher.expect_no_publish(3 * SILENCE);
-}
-
-#[test]
-#[ignore = "slow"]
-fn restarted_node_does_not_republish_wills() {
-    assert_wills_published_once(Broker::pause, Broker::restart);
-}
-
-#[test]
-#[ignore = "slow"]
-fn resumed_node_publishes_no_wills() {
-    assert_wills_published_once(Broker::pause, Broker::resume);
 }
 
 #[test]
@@ -62,13 +31,6 @@ fn takeover_will_precedes_first_publish_of_new_connection() {
         }
         last.disconnect();
     }
-}
-
-/// Regression: a node that systemd restarted immediately published the wills before its clients could reconnect.
-#[test]
-#[ignore = "slow"]
-fn quick_restart_gives_clients_time_to_reconnect() {
-    assert_wills_published_once(Broker::restart, |_| ());
 }
 
 /// Regression: after a 3.2 s stall, all of the node's devices were declared dead, and no setting could change that.

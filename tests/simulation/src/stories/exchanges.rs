@@ -1,6 +1,7 @@
 //! Tests QoS 2 exchanges whose PUBREC reached a process other than the client's current leader.
 
-use primer_harness::wire::{self, Ack, Packet, Version};
+use primer::drops::Reason;
+use primer_harness::wire::{self, Ack, Packet, Version, prop};
 
 use crate::{
     load::persistent,
@@ -253,4 +254,20 @@ fn moved_exchange_is_not_treated_as_orphan() {
     let mut meter = world.connect(1, persistent("meter"), &[]);
     expect_release(&mut world, &mut meter, pid);
     complete(&mut world, meter, pid);
+}
+
+/// Regression: the follower expired its copy, which ended the exchange on the leader [MQTT-4.3.3-7].
+#[test]
+#[ignore = "slow"]
+fn in_flight_message_survives_replica_expiry() {
+    let (mut world, mut meter) = start(2);
+    let mut publisher = world.connect(0, wire::connect(Version::V5, ""), &[]);
+    let message = wire::publish(Version::V5, "tariff", b"night").props(&[prop::message_expiry_interval(1)]);
+    publisher.send(&message.qos(2, 1).build());
+    let Packet::Publish(first) = world.until("the message", |_| meter.next()) else { panic!("no PUBLISH") };
+    world.until("the copy has expired", |world| (world.process(1).drops(Reason::Expired) > 0).then_some(()));
+    world.run(SECOND);
+    let mut meter = world.connect(0, persistent("meter"), &[]);
+    let again = world.until("the repetition", |_| meter.next());
+    assert!(matches!(&again, Packet::Publish(message) if message.pid == first.pid), "{again:?}");
 }

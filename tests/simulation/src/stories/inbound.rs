@@ -1,13 +1,14 @@
-//! Tests commands from inbound bridges in a cluster that has been healthy for longer than a random run lasts.
+//! Tests commands from inbound bridges.
 
 use primer::Node;
 
+use super::clients::{connect, expect_numbers, publish_numbers, start};
 use crate::{
     exemptions::Exemptions,
     load::Load,
     run::settle,
     schedule::Workload,
-    world::{Observers, SECOND, World},
+    world::{Observers, REMOTE, SECOND, World},
 };
 
 /// Steps after which a node forgets a disruption or a stale message.
@@ -39,4 +40,23 @@ fn newest_commands_are_recorded_only_around_partition() {
         load.rest(world, RECOVERY);
         assert_eq!(recorded_topics(world), 0, "seed {seed}");
     }
+}
+
+/// Regression: the node took over the remote session, and dropped the commands for the cluster's subscribers.
+#[test]
+#[ignore = "slow"]
+fn bridge_waits_until_node_has_synced() {
+    let world = &mut start(1, &[Workload::Commands]);
+    let mut valve = connect(world, 0, &["cmd/down5/valve"]);
+    world.network.lock().links.cut.extend([(0, 1), (1, 0)]);
+    world.add_machine();
+    // A node that is alone elects itself after 3 seconds.
+    for number in 0..20 {
+        publish_numbers(world, REMOTE, "cmd/down5/valve", number..number + 1);
+        expect_numbers(world, &mut valve, number..number + 1);
+    }
+    world.heal();
+    world.await_fully_connected();
+    publish_numbers(world, REMOTE, "cmd/down5/valve", 20..21);
+    expect_numbers(world, &mut valve, 20..21);
 }

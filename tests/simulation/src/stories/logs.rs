@@ -585,3 +585,30 @@ fn records_of_readmitted_voter_are_replicated() {
     world.run(5 * SECOND);
     assert_eq!(numbers(world, 0), [1, 2, 3, 4]);
 }
+
+/// Regression: retention followed the head's wall clock, which deleted all records on all nodes.
+#[test]
+#[ignore = "slow"]
+fn head_booted_month_ahead_neither_deletes_nor_postdates_records() {
+    const MONTH_MS: i64 = 30 * 24 * 3600 * 1000;
+    // With an odd seed, the log has three replicas. It keeps its records for a week.
+    let world = &mut World::start_with(1, 3, [Workload::Log].into(), Observers::default());
+    world.run(5 * SECOND);
+    append(world, 0, 1..=10);
+    // Restart every node in turn, so that whichever one is the head is covered.
+    for (at, number) in world.all().zip(11..) {
+        world.kill(at);
+        world.machines[at].clock.set_ahead(MONTH_MS);
+        world.boot(at);
+        world.run(10 * SECOND);
+        append(world, at, number..=number);
+        world.run(3 * SECOND);
+        world.machines[at].clock.set_ahead(0);
+        world.run(10 * SECOND);
+    }
+    for at in world.all() {
+        assert_eq!(numbers(world, at), Vec::from_iter(1..=13), "node{at}");
+    }
+    let pauses = record_time_gaps_s(world, 0);
+    assert!(pauses.iter().all(|pause| pause.abs() < 60.0), "{pauses:?}");
+}

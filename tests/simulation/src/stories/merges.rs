@@ -707,3 +707,44 @@ fn repeated_bridge_creation_wins_over_earlier_deletion() {
     world.run(2 * SECOND);
     run(world, 1, &json!({"command": "getBridge", "name": "spare"}));
 }
+
+/// Regression: a node based all its timestamps on its boot time, so it lost every merge for the next hour.
+#[test]
+#[ignore = "slow"]
+fn later_retained_message_wins_on_node_booted_hour_behind() {
+    let world = &mut World::start(0, 2);
+    // An empty disk has no record of the correct time.
+    world.kill(1);
+    world.machines[1].replace_hardware();
+    world.machines[1].clock.set_ahead(-3600 * 1000);
+    world.boot(1);
+    world.run(10 * SECOND);
+    world.machines[1].clock.set_ahead(0);
+    world.cut_off(0);
+    world.run(4 * SECOND);
+    retain(world, 0, "valve", "open", 1);
+    world.run(SECOND);
+    retain(world, 1, "valve", "closed", 1);
+    world.heal();
+    world.run(10 * SECOND);
+    for at in world.all() {
+        let mut reader = world.connect(at, clean(""), &[("valve", 1)]);
+        assert_eq!(payloads(world, &mut reader), ["closed"], "node{at}");
+    }
+}
+
+/// Regression: the other nodes ignored an identical message and kept the first one's expiry time.
+#[test]
+#[ignore = "slow"]
+fn identical_retained_message_renews_expiry_on_all_nodes() {
+    let world = &mut World::start(0, 2);
+    let mut publisher = world.connect(0, clean(""), &[]);
+    let message = wire::publish(Version::V5, "lamp", b"on").retain().props(&[wire::prop::message_expiry_interval(10)]);
+    for pid in 1..=2 {
+        publisher.send(&message.clone().qos(1, pid).build());
+        world.run(7 * SECOND);
+    }
+    for mut reader in [0, 1].map(|at| world.connect(at, clean(""), &[("lamp", 1)])) {
+        assert_eq!(payloads(world, &mut reader), ["on"]);
+    }
+}

@@ -2,6 +2,7 @@
 
 mod calls;
 mod cards;
+mod clients;
 mod exchanges;
 mod exclusive;
 mod failover;
@@ -14,12 +15,17 @@ mod mixed;
 mod outages;
 mod pages;
 mod placement;
+mod presence;
+mod queues;
 mod replacements;
 mod restarts;
 mod results;
+mod routes;
 mod routine;
+mod rules;
 mod schedules;
 mod session_ends;
+mod sessions;
 mod stubs;
 mod unhealthy_nodes;
 mod wills;

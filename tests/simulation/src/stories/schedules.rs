@@ -29,6 +29,9 @@ fn replay_seed(seed: u64) {
 fn stateful_rules_tolerate_clock_skew_and_partition() {
     let workloads = [Workload::StatefulRules, Workload::SkewedClocks];
     replay(5000, 2, &workloads, &[]);
+    // In these seeds, first node 0 and then node 1 is a second behind the other.
+    replay(5156, 2, &workloads, &[]);
+    replay(5124, 2, &workloads, &[]);
     replay(5000, 2, &workloads, &[(Fault::Split, 0, 900..2900)]);
 }
 

@@ -271,3 +271,21 @@ fn session_does_not_expire_while_connect_waits_for_slow_node() {
     world.run(SECOND);
     assert!(resume(world, 1).0);
 }
+
+/// Regression: a node measured the expiry from the last connection that it had seen itself.
+#[test]
+#[ignore = "slow"]
+fn connection_missed_by_node_still_renews_session_expiry() {
+    let world = &mut World::start(0, 2);
+    world.connect(0, expiring(6), &[]).send(&wire::disconnect());
+    world.run(SECOND / 10);
+    // The SUBACK waits for a commit, which also stores the end of the first connection.
+    drop(world.connect(0, persistent("other"), &[("other", 1)]));
+    world.kill(0);
+    let mut client = world.connect(1, expiring(6), &[]);
+    world.run(6 * SECOND);
+    client.send(&wire::disconnect());
+    world.run(SECOND / 10);
+    world.boot(0);
+    assert!(resume(world, 0).0);
+}

@@ -1,7 +1,9 @@
 //! A QoS 1 will is delivered as reliably as an acknowledged message, even though no client would retry it.
 
 use primer_harness::wire::{self, Connect, Packet, Version, Will};
+use serde_json::json;
 
+use super::clients::{connect, device, expect_no_publish, message, publish, receive, start, subscribe_and_leave};
 use crate::{
     load::persistent,
     schedule::Workload,
@@ -130,4 +132,103 @@ fn waking_node_waits_for_late_will_updates() {
         world.heal();
         assert_eq!(count_wills(world, watcher), usize::from(!is_back), "with an expiry of {expiry_s} s");
     }
+}
+
+/// Checks that a survivor publishes the wills of node 0's clients once, except for a client that reconnects in time.
+fn assert_wills_published_once(fail: fn(&mut World), come_back: fn(&mut World)) {
+    for nodes in [2, 3] {
+        let world = &mut start(nodes, &[]);
+        let devices =
+            [("clean", 0), ("kept", 3600), ("quick", 3600)].map(|(id, expiry_s)| device(world, 0, id, expiry_s));
+        let _bystander = device(world, nodes - 1, "bystander", 3600);
+        let mut watcher = connect(world, 1, &["state/+"]);
+        for _ in 0..4 {
+            assert_eq!(receive(world, &mut watcher).text(), "online");
+        }
+        fail(world);
+        let _quick = device(world, nodes - 1, "quick", 3600);
+        drop(devices);
+        let mut received = [(); 3].map(|()| {
+            let state = receive(world, &mut watcher);
+            format!("{} {}", state.topic, state.text())
+        });
+        received.sort();
+        assert_eq!(received, ["state/clean offline", "state/kept offline", "state/quick online"], "{nodes} nodes");
+        come_back(world);
+        expect_no_publish(world, &mut watcher, 15 * SECOND);
+    }
+}
+
+fn freeze_first_node(world: &mut World) {
+    world.machines[0].process.as_mut().unwrap().fall_asleep();
+}
+
+fn restart_first_node(world: &mut World) {
+    world.kill(0);
+    world.boot(0);
+}
+
+#[test]
+#[ignore = "slow"]
+fn restarted_node_does_not_republish_wills() {
+    assert_wills_published_once(freeze_first_node, restart_first_node);
+}
+
+#[test]
+#[ignore = "slow"]
+fn resumed_node_publishes_no_wills() {
+    assert_wills_published_once(freeze_first_node, |world| world.machines[0].process.as_mut().unwrap().wake_up());
+}
+
+/// Regression: a node that systemd restarted immediately published the wills before its clients could reconnect, and
+/// before it had connected to the nodes of their subscribers.
+#[test]
+#[ignore = "slow"]
+fn quick_restart_gives_clients_time_to_reconnect() {
+    assert_wills_published_once(restart_first_node, |_| ());
+}
+
+/// Regression: membership and the wills of sessionless clients were known only from the rows of running nodes.
+#[test]
+#[ignore = "slow"]
+fn dead_node_and_its_wills_are_remembered_after_power_cut() {
+    let world = &mut start(2, &[]);
+    let state_of_second = |world: &mut World| {
+        let status = world.command(0, "cluster", &json!({"command": "status"}));
+        let nodes = status["data"]["nodes"].as_array().unwrap();
+        nodes.iter().find(|node| node["name"] == "node1").map(|node| node["state"].clone())
+    };
+    let _sensor = device(world, 1, "sensor", 0);
+    // Committing this publish also commits the earlier changes.
+    publish(world, 0, message("anything", "x").retain());
+    world.all().for_each(|at| world.cut_power_losing_unsynced(at));
+    world.boot(0);
+    assert_eq!(state_of_second(world), Some(json!("lost")));
+    let mut watcher = connect(world, 0, &["state/sensor"]);
+    world.until("the will", |world| (receive(world, &mut watcher).text() == "offline").then_some(()));
+
+    world.command(0, "cluster", &json!({"command": "forget", "node": "node1"}));
+    world.run(SECOND / 10);
+    restart_first_node(world);
+    assert_eq!(state_of_second(world), None);
+}
+
+/// Regression: the far side's will arrived after the partition healed, and left a connected client marked offline.
+#[test]
+#[ignore = "slow"]
+fn late_will_is_withdrawn_after_restart_during_partition() {
+    let world = &mut start(2, &[]);
+    subscribe_and_leave(world, 0, "watcher", "state/+");
+    let _before = device(world, 0, "van", 0);
+    let mut far = connect(world, 1, &["state/+"]);
+    assert_eq!(receive(world, &mut far).text(), "online");
+    world.cut_off(0);
+    restart_first_node(world);
+    assert_eq!(receive(world, &mut far).text(), "offline");
+    let _after = device(world, 0, "van", 0);
+    let mut watcher = world.connect(0, persistent("watcher"), &[]);
+    publish(world, 0, message("state/cut", "ends"));
+    world.until("the backlog is drained", |world| (receive(world, &mut watcher).text() == "ends").then_some(()));
+    world.heal();
+    assert_eq!([(); 2].map(|()| receive(world, &mut watcher).text()), ["offline", "online"]);
 }

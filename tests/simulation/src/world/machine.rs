@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use primer::{Node, NodeId, UnderReplicated, simulation};
+use primer::{Node, NodeId, UnderReplicated, drops::Reason, simulation};
 use primer_broker::{Broker, BrokerStartError};
 use tokio::runtime::{Builder, Runtime};
 
@@ -166,6 +166,11 @@ impl Process {
     /// Returns true if the store accepts messages.
     pub(crate) fn is_store_healthy(&self) -> bool {
         self.node.backend().storage().unwrap().store().admits().is_ok()
+    }
+
+    /// Returns the number of messages that the broker has dropped for a reason.
+    pub(crate) fn drops(&self, reason: Reason) -> u64 {
+        self.enter(|| self.broker.as_ref().unwrap().console().snapshot().dropped_for(reason))
     }
 
     fn block_on(&self, future: impl Future<Output = ()>) {
