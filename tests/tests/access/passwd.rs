@@ -34,11 +34,10 @@ fn user_edits_preserve_rest_of_file() {
     user("passwd alice", &file, "new").text();
     let text = dir.read("users");
     assert!(text.starts_with("# people\nalice:$argon2id$") && text.contains("\n\n# devices\ndev:$6$"), "{text}");
-    let users = dir.passwords("users");
-    assert!(users.verify("alice", b"new") && !users.verify("alice", b"secret") && users.verify("dev", b"a:b"));
+    assert_eq!(dir.accepts([("alice", "new"), ("dev", "a:b"), ("alice", "secret")]), [true, true, false]);
     assert_eq!(user("ls", &file, "").text(), "alice\ndev\n");
     user("rm dev", &file, "").text();
-    assert!(!dir.passwords("users").knows("dev"));
+    assert_eq!(dir.accepts([("alice", "new"), ("dev", "a:b")]), [true, false]);
     let after = fs::metadata(&file).expect("the file");
     assert_eq!(
         (after.permissions().mode() & 0o777, after.uid()),
@@ -56,7 +55,7 @@ fn edit_through_symlink_updates_target() {
     std::os::unix::fs::symlink("users", &link).expect("a link");
     user("create alice --hash-function sha512", &link, "x").text();
     assert!(fs::symlink_metadata(&link).expect("the link").is_symlink());
-    assert!(dir.passwords("users").knows("alice"));
+    assert_eq!(dir.accepts([("alice", "x")]), [true]);
 }
 
 #[test]
@@ -68,7 +67,7 @@ fn hash_converts_only_plaintext_passwords() {
     assert_eq!(hashed.text(), format!("2 passwords hashed\n{RELOAD}"));
     let text = dir.read("users");
     assert!(text.contains("\n# bob is next\nbob:$7$1000$"), "{text}");
-    assert!(dir.passwords("users").verify("bob", b"pass word"));
+    assert_eq!(dir.accepts([("bob", "pass word")]), [true]);
     assert_eq!(user("hash", &file, "").text(), "0 passwords hashed\n");
     assert_eq!(dir.read("users"), text);
 }
@@ -111,11 +110,10 @@ fn mosquitto_passwd_file_can_be_read_and_edited() {
         let mut theirs = peers::command("mosquitto_passwd");
         let status = theirs.args(arguments).arg(&file).args(["alice", "sécret"]).status();
         assert!(status.expect("mosquitto_passwd").success());
-        assert!(dir.passwords("users").verify("alice", "sécret".as_bytes()));
+        assert_eq!(dir.accepts([("alice", "sécret")]), [true]);
     }
     user("create bob", &file, "bobs").text();
-    let users = dir.passwords("users");
-    assert!(users.verify("alice", "sécret".as_bytes()) && users.verify("bob", b"bobs"));
+    assert_eq!(dir.accepts([("alice", "sécret"), ("bob", "bobs")]), [true, true]);
 }
 
 #[test]

@@ -2,15 +2,17 @@
 
 use std::fs;
 
-use primer_access::passwords::{Hash, HashAlgorithm};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use primer_harness::{Broker, Client, Launch};
+use ring::digest::{SHA512, digest};
 
 use crate::access::test_dir::TestDir;
 
+/// Returns a line of a password file, with mosquitto's salted SHA-512.
 fn line(user: &str, password: &str) -> String {
-    let hash =
-        Hash::new(HashAlgorithm::Pbkdf2 { iterations: 101 }, password.as_bytes(), b"0123456789ab").expect("a hash");
-    format!("{user}:{hash}\n")
+    let salt = "0123456789ab";
+    let hash = digest(&SHA512, format!("{password}{salt}").as_bytes());
+    format!("{user}:$6${}${}\n", STANDARD.encode(salt), STANDARD.encode(hash))
 }
 
 fn write(dir: &TestDir, config: &str, users: &[String]) {

@@ -346,7 +346,8 @@ fn sites_sharing_file_get_distinct_topics_and_client_ids() {
         site.with_file("apply", &bridge).text();
         online(site)
     });
-    let host = primer::frontend::system::host_name();
+    let host = gethostname::gethostname().into_string().expect("a host name");
+    let host = host.trim_end_matches(".local");
     assert_eq!(first[1], format!("{host}/{host}"));
     assert_ne!(first[0], second[0]);
     sites[0].restart();

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use primer_access::Passwords;
-use primer_harness::ScratchDir;
+use primer_harness::{Broker, Client, ScratchDir, Version, wire};
 
 /// A temporary directory that holds password files.
 pub(crate) struct TestDir(pub(crate) ScratchDir);
@@ -21,8 +20,13 @@ impl TestDir {
         fs::read_to_string(self.0.file(name)).expect("a file")
     }
 
-    pub(crate) fn passwords(&self, name: &str) -> Passwords {
-        Passwords::parse(self.read(name).as_bytes()).expect("invalid password file")
+    /// Starts a broker with the password file `users`, and returns whether it accepts each login.
+    pub(crate) fn accepts<const N: usize>(&self, logins: [(&str, &str); N]) -> [bool; N] {
+        let broker = Broker::with_args(&["--set", &format!("access.password_file={}", self.path("users"))]);
+        logins.map(|(user, password)| {
+            let connect = wire::connect(Version::V5, "").user(user).password(password.as_bytes());
+            Client::try_open(broker.addr(), &connect).is_ok()
+        })
     }
 
     /// Returns the sorted names of all files in the directory.

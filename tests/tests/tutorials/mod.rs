@@ -1,4 +1,4 @@
-//! Runs the commands in the README and the tutorials. `examples/tests/run.rs` covers the embedding tutorial.
+//! Runs the commands in the README and the tutorials. `examples/tests/examples/run.rs` covers the embedding tutorial.
 
 use primer_harness::{program, tutorial};
 

@@ -4,8 +4,6 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use primer_core::topic;
-
 use crate::workers::site::{RULE, Site};
 use crate::workers::worker::Kind;
 
@@ -41,6 +39,12 @@ fn filters() -> BTreeSet<String> {
     all
 }
 
+/// Like `rumqttc::matches`, which never matches a topic that starts with `$`.
+fn matches(filter: &str, topic: &str) -> bool {
+    let (filter, topic) = filter.strip_prefix('$').zip(topic.strip_prefix('$')).unwrap_or((filter, topic));
+    rumqttc::matches(topic, filter)
+}
+
 fn check(kind: Kind) {
     let site = Site::start(5, 1);
     site.folder.write("heat.rhai", RULE);
@@ -56,11 +60,14 @@ fn check(kind: Kind) {
     for filters in [browse_filters, others] {
         let _worker = site.spawn_worker(kind, &filters);
         for filter in &filters {
-            let plain = topic::split_shared(filter).expect("a filter").map_or(*filter, |(_, plain)| plain);
+            let plain = filter
+                .strip_prefix("$share/")
+                .and_then(|rest| rest.split_once('/'))
+                .map_or(*filter, |(_, plain)| plain);
             site.until(filter, || {
                 PUBLISHED.iter().for_each(|topic| site.publish(topic, ["job 0"]));
                 let begun = site.lines_of("ledger", "begin");
-                begun.iter().filter_map(|line| line.rsplit(' ').next()).any(|topic| topic::matches(plain, topic))
+                begun.iter().filter_map(|line| line.rsplit(' ').next()).any(|topic| matches(plain, topic))
             });
         }
     }

@@ -1,8 +1,8 @@
 //! Checks the dependencies between workspace crates against a table of allowed edges.
 //!
 //! The table applies to normal and build dependencies. Dev-dependencies are unrestricted, because tests may use crates
-//! that the code under test must not. The top-level crates are an exception: only the binary and the tests package may
-//! use them.
+//! that the code under test must not. There are two exceptions: only the binary may use the top-level crates, and the
+//! table applies to all dependencies of the end-to-end tests.
 
 use super::Finding;
 use crate::workspace::{Dependency, Package};
@@ -83,7 +83,8 @@ const TABLE: &[(&str, Allowed)] = &[
     ("primer-cli", Anything),
     ("primer-daemon", These(&["primer-cli"])),
     ("primer-examples", These(&["primer-mq", "primer-broker", "primer-inspect"])),
-    ("primer-tests", Anything),
+    // If these tests linked Primer, the slow tier would compile them a second time.
+    ("primer-tests", These(&["primer-harness", "primer-random"])),
     ("primer-simulation", These(&[])),
     // The harness cross-checks Primer's codec, so it must not share code with Primer.
     ("primer-harness", These(&["primer-scratch"])),
@@ -92,7 +93,7 @@ const TABLE: &[(&str, Allowed)] = &[
     ("xtask", These(&[])),
 ];
 
-/// Crates that only the binary and the tests may use.
+/// Crates that only the binary may use.
 const TOP: &[&str] = &["primer-http", "primer-cli", "primer-config", "primer-daemon"];
 
 /// A crate that every other crate may use.
@@ -123,10 +124,9 @@ pub(super) fn check(packages: &[Package]) -> Vec<Finding> {
 
 fn check_edge(package: &Package, dependency: &Dependency, allowed: &Allowed) -> Option<Finding> {
     let name = dependency.name.as_str();
-    let is_test = matches!(package.name.as_str(), "primer-tests");
-    if dependency.kind.as_deref() == Some("dev") {
-        let is_bad = TOP.contains(&name) && !is_test;
-        return is_bad
+    if dependency.kind.as_deref() == Some("dev") && package.name != "primer-tests" {
+        return TOP
+            .contains(&name)
             .then(|| finding(package, format!("top-level crate {name} must not be a dev-dependency; {TABLE_HINT}")));
     }
     match allowed {
@@ -169,7 +169,12 @@ mod tests {
     #[test]
     fn listed_edge_is_allowed() {
         assert!(findings("primer-mqtt", &[("primer-core", None), ("primer-harness", Some("dev"))]).is_empty());
-        assert!(findings("primer-tests", &[("primer-daemon", Some("dev")), ("primer-mqtt", None)]).is_empty());
+    }
+
+    #[test]
+    fn end_to_end_tests_must_not_link_primer() {
+        assert!(findings("primer-tests", &[("primer-harness", Some("dev"))]).is_empty());
+        assert_eq!(findings("primer-tests", &[("primer-core", Some("dev"))]).len(), 1);
     }
 
     #[test]

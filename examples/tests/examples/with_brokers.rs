@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use primer::{ClusterOptions, Definition, LogDefinition, Message, Node, Start};
-use primer_harness::{Broker, Client, ScratchDir, port::free_port};
-use tokio::runtime::Runtime;
-
-use super::devices::{configured, presence};
-use crate::cluster::fixture::{
-    Cluster, DATA, SECRET, eventually, expect_numbers, json, publish_numbers, resume, subscribe_and_leave,
+use primer_harness::{
+    Broker, Client, ScratchDir,
+    cluster::{Cluster, DATA, SECRET, expect_numbers, json, publish_numbers, resume, subscribe_and_leave},
+    eventually,
+    port::free_port,
 };
+use tokio::runtime::Runtime;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -146,9 +146,8 @@ fn invalid_join_string_and_port_in_use_have_hints() {
 #[test]
 #[ignore = "slow"]
 fn dead_broker_devices_go_offline_despite_embedded_node() {
-    let folder = configured("grace_period = '1s'");
     let start = || {
-        let cluster = Cluster::start_with(2, &["--data", "data", "--config", &folder.arg("devices.toml")]);
+        let cluster = Cluster::start_with(2, &["--data", "data", "--set", "devices.grace_period=1s"]);
         let program = Program::join(&cluster.nodes[0]);
         let program_id = program.node.cluster().expect("a cluster").node().to_string();
         let is_above = |node| json(node, &["cluster", "status"])["nodes"][0]["id"].as_str() > Some(&program_id);
@@ -163,5 +162,7 @@ fn dead_broker_devices_go_offline_despite_embedded_node() {
         json(&cluster.nodes[survivor], &["device", "ls"]).to_string().contains("pump")
     });
     cluster.nodes[1 - survivor].kill9();
-    eventually("the device is offline", || presence(&cluster.nodes[survivor], "pump")[0] == false);
+    eventually("the device is offline", || {
+        json(&cluster.nodes[survivor], &["device", "show", "pump"])["online"] == false
+    });
 }
