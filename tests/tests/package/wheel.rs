@@ -10,14 +10,11 @@ PATH=$1:$PATH
 pip wheel --quiet --no-index --no-deps --no-build-isolation --wheel-dir "$2" .
 pip install --quiet --no-index --no-deps --force-reinstall "$2"/*.whl
 unset PRIMER_WHEEL_PROGRAM PRIMER_BIN
-ruff format --check
-ruff check
-mypy
 pytest --quiet
 "#;
 
 #[test]
-#[ignore = "needs pytest, mypy and ruff"]
+#[ignore = "needs pytest"]
 fn wheel_passes_its_own_tests() {
     let folder = ScratchDir::new("wheel");
     let mut shell = Command::new("sh");

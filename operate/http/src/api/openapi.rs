@@ -79,3 +79,19 @@ fn complete(path: &str, operation: &mut Value) {
         responses.entry(status).or_insert(json!({"$ref": "#/components/responses/Error"}));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `cargo xtask interfaces` reads the checked-in document.
+    #[test]
+    fn openapi_reference_is_up_to_date() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
+        if std::env::var_os("UPDATE").is_some() {
+            std::fs::write(path, format!("{:#}\n", document())).unwrap();
+        }
+        let checked_in: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+        assert!(checked_in == document(), "openapi.json is out of date; run `UPDATE=1 cargo test reference`");
+    }
+}
