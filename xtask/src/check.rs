@@ -1,11 +1,11 @@
-//! The gate: runs all steps, fastest first, and stops at the first failure.
+//! The Rust lints: runs all steps, fastest first, and stops at the first failure.
 
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail};
 
 use crate::workspace::Workspace;
-use crate::{advisories, api, conformance, embeddable, records, tidy};
+use crate::{advisories, api, conformance, embeddable, interfaces, records, tidy};
 
 /// A step, and the command that reruns just that step.
 struct Step {
@@ -18,12 +18,12 @@ const STEPS: &[Step] = &[
     Step { name: "format", command: "cargo fmt --all", run: |w| cargo(w, &["fmt", "--all", "--check"]) },
     Step { name: "tidy", command: "cargo xtask tidy", run: tidy::run },
     Step { name: "records", command: "cargo xtask records", run: records::check },
+    Step { name: "interfaces", command: "cargo xtask interfaces", run: interfaces::check },
     Step { name: "conformance", command: "cargo xtask conformance", run: conformance::run },
     Step { name: "embeddable", command: "cargo xtask embeddable", run: embeddable::check },
     Step { name: "deny", command: "cargo xtask deny", run: deny },
     Step { name: "clippy", command: "cargo clippy --workspace --all-targets", run: clippy },
-    Step { name: "test", command: "cargo test", run: |workspace| cargo(workspace, &["test"]) },
-    // This runs last, because it reads the library that the tests built.
+    // This runs last, because it needs a build of the library.
     Step { name: "api", command: "cargo xtask api", run: api::check },
 ];
 

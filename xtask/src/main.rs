@@ -1,4 +1,4 @@
-//! Workspace tasks. `cargo xtask check` is the gate for all changes.
+//! Workspace tasks. `cargo xtask check` runs the Rust lints.
 //!
 //! `check` runs all steps and stops at the first failure. Each step can also run alone. This crate is not shipped.
 
@@ -12,6 +12,7 @@ mod check;
 mod conformance;
 mod crates;
 mod embeddable;
+mod interfaces;
 mod licences;
 mod package;
 mod perf;
@@ -30,12 +31,13 @@ use anyhow::{Result, bail};
 use crate::workspace::Workspace;
 
 const HELP: &str = "\
-cargo xtask check                run rustfmt, tidy, records, conformance, deny, clippy, the quick tests and api
+cargo xtask check                run rustfmt, tidy, records, interfaces, conformance, deny, clippy and api
 cargo xtask tidy                 check crate dependencies, module layers, file sizes, determinism and links
 cargo xtask deny                 check dependencies for licences, sources, banned crates and advisories
 cargo xtask embeddable           check that the primer crate needs no C compiler and has no MQTT dependency
 cargo xtask api [--record]       compare the public and unstable APIs with their listings; --record updates them
 cargo xtask records [--record]   compare the storage and wire records with their listing; --record updates it
+cargo xtask interfaces           check that the documented names in xtask/frozen-interfaces.txt still exist
 cargo xtask conformance          check that each normative MQTT statement has a test or a reason for having none
 cargo xtask slow [NAME...]       run the tests that `cargo test` ignores; needs root and the tools from .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
@@ -69,6 +71,7 @@ fn run(args: &[String]) -> Result<()> {
         ["embeddable"] => embeddable::check(&Workspace::find()?),
         ["api"] => api::check(&Workspace::find()?),
         ["api", "--record"] => api::record(&Workspace::find()?),
+        ["interfaces"] => interfaces::check(&Workspace::find()?),
         ["records"] => records::check(&Workspace::find()?),
         ["records", "--record"] => records::record(&Workspace::find()?),
         ["sim", ref options @ ..] => sim::run(&Workspace::find()?, options),

@@ -12,7 +12,8 @@ pub(crate) const OPTIMIZE: &str = "--config=.cargo/slow.toml";
 /// nextest's exit code when no test matches.
 const NO_TESTS: i32 = 4;
 
-/// Runs the slow tests whose names contain one of the `filters`, or all of them if there are no filters.
+/// Runs the slow tests whose names contain one of the `filters`, or all of them if there are no filters. Options among
+/// the filters are passed to nextest.
 pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     let has_nextest = workspace.cargo(&["nextest", "--version"]).output()?.status.success();
     ensure!(
@@ -22,14 +23,14 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     let program = build_optimized(workspace)?;
 
     let optimized = |options: &[&str]| -> Command {
-        let mut nextest = workspace.cargo(&["nextest", "run", OPTIMIZE, "--test=*"]);
+        let mut nextest = workspace.cargo(&["nextest", "run", OPTIMIZE]);
         nextest.args(options).env("PRIMER_BIN", &program);
         nextest
     };
     // Optimizing the unit tests would take longer than running them.
     let unit = workspace.cargo(&["nextest", "run", "--lib", "--bins", "--run-ignored=only"]);
-    let integration = optimized(&["--run-ignored=only"]);
-    let mut twin = optimized(&["--profile=twin", "--run-ignored=all"]);
+    let integration = optimized(&["--test=*", "--run-ignored=only"]);
+    let mut twin = optimized(&["--test=clients", "--profile=twin", "--run-ignored=all"]);
     twin.env("PRIMER_TEST_TWIN", "1");
 
     let mut has_run = false;
