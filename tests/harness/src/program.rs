@@ -1,14 +1,13 @@
 //! Locates the `primer` binary: either the path in `PRIMER_BIN`, or a cargo build in the test's target directory.
 //!
 //! Cargo passes a binary's path only to tests in the same package, so the harness runs `cargo build` itself, using the
-//! test's profile. Each process builds at most once, and only if a source file is newer than the binary.
+//! test's profile. Each process does so once, even if the binary exists, because `cargo demo` builds it with other
+//! features.
 
 use std::ffi::OsString;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::SystemTime;
 
 use anyhow::{Context, Result, bail};
 pub use rustix::process::Signal;
@@ -63,9 +62,7 @@ fn find() -> Result<PathBuf> {
     }
     let profile_dir = profile_dir()?;
     let program = profile_dir.join(format!("primer{}", std::env::consts::EXE_SUFFIX));
-    if !is_fresh(&program) || !is_fresh(&program.with_file_name("primer-bench")) {
-        build(&profile_dir)?;
-    }
+    build(&profile_dir)?;
     if !program.is_file() {
         bail!("cargo built no {}", program.display());
     }
@@ -80,32 +77,6 @@ fn profile_dir() -> Result<PathBuf> {
     let depth = if dir.ends_with("out") { 4 } else { usize::from(dir.ends_with("examples")) };
     let dir = dir.ancestors().nth(depth).with_context(|| format!("{} is not in a target directory", exe.display()))?;
     Ok(dir.to_owned())
-}
-
-/// Returns true if the binary is newer than the manifests and all source files in cargo's dependency file.
-fn is_fresh(program: &Path) -> bool {
-    let Some(built) = modified(program) else { return false };
-    let Ok(sources) = fs::read_to_string(program.with_extension("d")) else { return false };
-    let manifests = ["Cargo.toml", "Cargo.lock", "operate/cli/Cargo.toml", "operate/daemon/Cargo.toml"]
-        .map(|name| workspace().join(name));
-    let sources = parse_depinfo(&sources);
-    !sources.is_empty()
-        && sources.iter().chain(&manifests).all(|file| modified(file).is_some_and(|changed| changed <= built))
-}
-
-/// Parses the file names in a `.d` file: `program: file file`, with spaces in names escaped by a backslash.
-fn parse_depinfo(depinfo: &str) -> Vec<PathBuf> {
-    let Some((_, files)) = depinfo.lines().next().and_then(|line| line.split_once(": ")) else { return Vec::new() };
-    files
-        .replace("\\ ", "\0")
-        .split(' ')
-        .filter(|file| !file.is_empty())
-        .map(|file| PathBuf::from(file.replace('\0', " ")))
-        .collect()
-}
-
-fn modified(path: &Path) -> Option<SystemTime> {
-    fs::metadata(path).ok()?.modified().ok()
 }
 
 /// Builds the binary with the same features as `cargo test`, by also naming one of the tests. With release features,
@@ -158,16 +129,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn depinfo_is_parsed_into_source_paths() {
-        let depinfo = "/t/debug/primer: /w/a.rs /w/my\\ dir/b.rs\n\n/w/a.rs:\n";
-        assert_eq!(parse_depinfo(depinfo), [PathBuf::from("/w/a.rs"), PathBuf::from("/w/my dir/b.rs")]);
-        assert!(parse_depinfo("").is_empty());
-    }
-
-    #[test]
     fn workspace_root_contains_workspace_manifest() {
         let manifest =
-            fs::read_to_string(workspace().join("Cargo.toml")).expect("failed to read the workspace manifest");
+            std::fs::read_to_string(workspace().join("Cargo.toml")).expect("failed to read the workspace manifest");
         assert!(manifest.contains("[workspace]"));
     }
 }
