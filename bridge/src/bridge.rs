@@ -35,6 +35,7 @@ use crate::{
     outbox::LaneSpec,
     plan::BridgePlan,
     status::{BridgeCounters, Phase},
+    upgrade,
 };
 
 /// Name of the shared table. The key `NAME` holds a bridge's definition, and the keys `NAME/...` hold its other state.
@@ -139,6 +140,10 @@ pub(crate) struct BridgeServices {
 /// Returns the site ID to use if none is stored yet. Sites flashed from the same image share a hostname, so a suffix is
 /// added.
 fn new_site_id(BridgeServices { broker, seed, .. }: &BridgeServices) -> String {
+    let entries = broker.node().backend().find_shared_table(TABLE).map(|table| table.entries(""));
+    if let Some(former) = upgrade::former_site_id(&BTreeMap::from_iter(entries.unwrap_or_default()), &host_name()) {
+        return former;
+    }
     // Without a data directory, a random suffix would change on every restart.
     let suffix = if broker.node().backend().storage().is_some() { *seed } else { broker.machine_fingerprint() };
     format!("{}-{:08x}", host_name(), suffix as u32)

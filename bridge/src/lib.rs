@@ -7,7 +7,7 @@
 //! - `definition`, `plan`, `endpoint`, `columns`, `topic_map`, `cloud`: bridge settings, as written and as validated;
 //! - `registry`, `catalog`: stored definitions; `supervisor`: manages one bridge and its election in a cluster;
 //!   `handler`, `stats`, `connection_check`: inspect and modify bridges; `cluster_stats`: merges statistics from all
-//!   nodes;
+//!   nodes; `upgrade`: reads what older builds stored;
 //! - `bridge`: state shared by a bridge's tasks; `outbox`: its message queues;
 //! - `runner`: the task behind one connection, with `reconnect` (which address to try, and when) and `handshake`
 //!   (CONNECT);
@@ -44,6 +44,7 @@ mod supervisor;
 mod tests;
 mod topic_map;
 mod triage;
+mod upgrade;
 
 pub use self::{
     bridge::{DialFuture, Dialer},

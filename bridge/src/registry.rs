@@ -24,6 +24,7 @@ use crate::{
     stats::BridgeReporter,
     status::BridgeStatus,
     supervisor::{BridgeSupervisor, SYNCED},
+    upgrade,
 };
 
 /// Supervision interval on a standalone node, and in a cluster, where it adds to the failover time.
@@ -290,7 +291,7 @@ impl std::fmt::Debug for BridgeRegistry {
 pub(crate) fn stored_definitions(node: &Node) -> BTreeMap<String, BridgeDefinition> {
     let all = node.backend().find_shared_table(TABLE).map(|table| table.entries("")).unwrap_or_default();
     let parse = |(name, json): (String, Vec<u8>)| {
-        let definition = serde_json::from_slice(&json).inspect_err(|error| {
+        let definition = upgrade::decode_definition(&json).inspect_err(|error| {
             tracing::error!(bridge = name, %error, "failed to parse stored bridge definition; skipping bridge");
         });
         Some((name.clone(), definition.ok()?))
@@ -306,5 +307,5 @@ pub fn entry_without_secrets(table: &str, key: &str, value: &[u8]) -> Option<Vec
     }
     let redact = |definition: BridgeDefinition| serde_json::to_vec(&definition.without_secrets().to_keys()).ok();
     // If this version cannot parse the definition, its secrets could be anywhere in it.
-    Some(serde_json::from_slice(value).ok().and_then(redact).unwrap_or_else(|| b"null".to_vec()))
+    Some(upgrade::decode_definition(value).ok().and_then(redact).unwrap_or_else(|| b"null".to_vec()))
 }

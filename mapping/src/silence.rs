@@ -226,7 +226,7 @@ fn restart_timers(state: &mut RuleState, new_start_ms: impl Fn(&LastHeard<'_>) -
     let restarted = |heard: LastHeard<'_>| {
         let start_ms = new_start_ms(&heard)?;
         let key = format!("{HEARD}{}", heard.topic);
-        let mut last: StoredLastMessage<'_> = minicbor::decode(state.get(&key)?).ok()?;
+        let mut last = decode_last_message(state.get(&key)?)?;
         last.0 = start_ms;
         Some((key, minicbor::to_vec(last).ok()?))
     };
@@ -235,10 +235,17 @@ fn restart_timers(state: &mut RuleState, new_start_ms: impl Fn(&LastHeard<'_>) -
     }
 }
 
+fn decode_last_message(value: &[u8]) -> Option<StoredLastMessage<'_>> {
+    // Store format 5 did not record the node.
+    let former = |(running_ms, time_unix_ms, hops, qos, retain, payload, properties, client, user)| {
+        (running_ms, None, time_unix_ms, hops, qos, retain, payload, properties, client, user)
+    };
+    minicbor::decode(value).or_else(|_| minicbor::decode(value).map(former)).ok()
+}
+
 pub(crate) fn last_message(state: &RuleState, topic: &str) -> Option<Msg> {
     let kept = state.get(&format!("{HEARD}{topic}"))?;
-    let (_, _, time_unix_ms, hops, qos, retain, payload, properties, client, user) =
-        minicbor::decode::<StoredLastMessage<'_>>(kept).ok()?;
+    let (_, _, time_unix_ms, hops, qos, retain, payload, properties, client, user) = decode_last_message(kept)?;
     let client = client.map(Arc::from);
     let user = user.map(Arc::from);
     let origin =

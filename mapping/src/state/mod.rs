@@ -31,6 +31,9 @@ const REMOVALS_PER_WRITE: usize = 2;
 /// Key prefix for a topic's last message.
 pub(crate) const HEARD: &str = "~heard/";
 
+/// Number of fields in a topic's last message in store format 5, which did not record the node.
+const HEARD_FIELDS_WITHOUT_NODE: u64 = 9;
+
 /// Key for the rule's last recorded running time.
 const RUNNING: &str = "~running";
 
@@ -321,11 +324,11 @@ pub(crate) struct LastHeard<'s> {
 pub(crate) fn heard(state: &RuleState) -> impl Iterator<Item = LastHeard<'_>> {
     state.entries_with_prefix(HEARD).filter_map(|(key, value)| {
         let mut decoder = minicbor::Decoder::new(value);
-        decoder.array().ok()?;
+        let has_node = decoder.array().ok()? != Some(HEARD_FIELDS_WITHOUT_NODE);
         Some(LastHeard {
             topic: key.strip_prefix(HEARD)?,
             running_ms: decoder.u64().ok()?,
-            node: decoder.decode().ok()?,
+            node: if has_node { decoder.decode().ok()? } else { None },
             published_unix_ms: decoder.u64().ok()?,
         })
     })

@@ -40,7 +40,10 @@ impl WindowSummary {
     }
 
     fn read(kept: &[u8]) -> Option<Self> {
-        let (begin_unix_ms, count, late, sum, min, max) = minicbor::decode(kept).ok()?;
+        // Store format 5 did not count late values.
+        let former = |(begin_unix_ms, count, sum, min, max)| (begin_unix_ms, count, 0, sum, min, max);
+        let decoded = minicbor::decode(kept).or_else(|_| minicbor::decode(kept).map(former));
+        let (begin_unix_ms, count, late, sum, min, max) = decoded.ok()?;
         Some(Self { begin_unix_ms, count, late, sum, min, max })
     }
 

@@ -84,6 +84,7 @@ pub struct Finding {
     /// Description of the finding.
     pub text: String,
     /// Suggested fix. Empty if no action is needed.
+    #[serde(alias = "advice")] // its name in the alarm history of store format 5
     pub hint: String,
     /// Client that the alarm is about.
     pub client: Option<String>,
