@@ -304,7 +304,7 @@ fn corrupt_row_is_counted_once_then_cleaned_up() {
 
 #[test]
 fn unsupported_format_is_rejected_without_modifying_files() {
-    assert_format_rejected_untouched(OfflineStore::FORMAT - 1);
+    assert_format_rejected_untouched(4); // the last format that cannot be migrated
     assert_format_rejected_untouched(OfflineStore::FORMAT + 1);
 }
 

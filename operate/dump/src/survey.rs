@@ -132,7 +132,7 @@ pub fn survey(
     queues_max: usize,
     by_messages: bool,
 ) -> Result<StoreSurvey, DumpError> {
-    let mut survey = StoreSurvey { format: OfflineStore::FORMAT, ..StoreSurvey::default() };
+    let mut survey = StoreSurvey { format: reading.format(), ..StoreSurvey::default() };
     survey.collect_sessions(reading.state());
     let mut queues = survey.collect_queues(reading.state());
     survey.collect_tables(reading.state(), queues_max, by_messages);

@@ -9,12 +9,12 @@
 //! ```
 //!
 //! A second copy at byte 512 protects against one corrupt sector. The file is written under a temporary name when the
-//! store is created, and then renamed. Every segment also contains the salt, so a lost `STORE` can be rebuilt from the
-//! segments.
+//! store is created or migrated, and then renamed. Every segment also contains the salt, so a lost `STORE` can be
+//! rebuilt from the segments.
 
 use std::io;
 
-use super::segment::FORMAT;
+use super::segment::FORMATS;
 use crate::disk::Disk;
 
 pub(crate) const NAME: &str = "STORE";
@@ -28,8 +28,11 @@ const _: () = assert!(COPIES_AT[0] + BYTES <= COPIES_AT[1], "the copies must not
 /// The file's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreIdentity {
-    Salt(u64),
-    /// The file was written by another version, in this format.
+    Known {
+        format: u8,
+        salt: u64,
+    },
+    /// The file has this unsupported format.
     UnknownFormat(u8),
     /// The file does not exist or has no intact copy.
     Missing,
@@ -51,10 +54,10 @@ pub(crate) fn read(disk: &dyn Disk) -> io::Result<StoreIdentity> {
     Ok(found)
 }
 
-pub(crate) fn write(disk: &dyn Disk, salt: u64) -> io::Result<()> {
+pub(crate) fn write(disk: &dyn Disk, format: u8, salt: u64) -> io::Result<()> {
     let mut bytes = vec![0; COPIES_AT[1] + BYTES];
     for at in COPIES_AT {
-        bytes[at..at + BYTES].copy_from_slice(&encode(salt));
+        bytes[at..at + BYTES].copy_from_slice(&encode(format, salt));
     }
     let file = disk.open(UNFINISHED, true)?;
     file.set_len(bytes.len() as u64)?;
@@ -65,10 +68,10 @@ pub(crate) fn write(disk: &dyn Disk, salt: u64) -> io::Result<()> {
     disk.sync()
 }
 
-fn encode(salt: u64) -> [u8; BYTES] {
+fn encode(format: u8, salt: u64) -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     bytes[..8].copy_from_slice(MAGIC);
-    bytes[8] = FORMAT;
+    bytes[8] = format;
     bytes[16..24].copy_from_slice(&salt.to_le_bytes());
     let crc = crc32c::crc32c(&bytes[..24]);
     bytes[24..].copy_from_slice(&crc.to_le_bytes());
@@ -80,8 +83,8 @@ fn decode(bytes: &[u8; BYTES]) -> Option<StoreIdentity> {
     if !head.starts_with(MAGIC) || crc32c::crc32c(head).to_le_bytes() != *crc {
         return None;
     }
-    if head[8] != FORMAT {
+    if !FORMATS.contains(&head[8]) {
         return Some(StoreIdentity::UnknownFormat(head[8]));
     }
-    head.last_chunk::<8>().map(|salt| StoreIdentity::Salt(u64::from_le_bytes(*salt)))
+    head.last_chunk::<8>().map(|salt| StoreIdentity::Known { format: head[8], salt: u64::from_le_bytes(*salt) })
 }

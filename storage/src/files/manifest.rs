@@ -21,7 +21,7 @@
 
 use std::io;
 
-use super::segment::FORMAT;
+use super::segment::{FORMAT, FORMATS};
 use crate::{
     disk::Disk,
     format::varint::{self, VarintReader},
@@ -159,7 +159,8 @@ fn decode(bytes: &[u8; PLACE_BYTES], salt: u64) -> Option<ManifestContents> {
     let end = HEAD_BYTES + usize::from(u16::from_le_bytes([bytes[32], bytes[33]]));
     let crc = bytes.get(end..end + 4)?;
     // Ignore a list in an unknown format. Segments in that format prevent startup anyway.
-    if !bytes.starts_with(MAGIC) || bytes[8] != FORMAT || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
+    let is_supported = bytes.starts_with(MAGIC) && FORMATS.contains(&bytes[8]);
+    if !is_supported || checksum(&bytes[..end], salt).to_le_bytes() != *crc {
         return None;
     }
     let mut numbers = Vec::new();

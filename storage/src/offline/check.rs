@@ -19,7 +19,9 @@ use crate::{
     offline::DiskView,
     options::Options,
     recover::{
-        LastRow, OpenError, RecoveryReport, last_row, missing, read_journal, read_salt,
+        LastRow, OpenError, RecoveryReport, last_row,
+        migration::migrate,
+        missing, read_journal, read_salt,
         sources::{unknown_format, with_file},
     },
     state::StoreState,
@@ -82,8 +84,9 @@ impl FileCheck {
 /// Returns an error if the directory cannot be read, or if a file has an unknown format.
 pub fn check(disk: Arc<dyn Disk>) -> Result<CheckReport, OpenError> {
     let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
-    let salt = read_salt(&*view)?;
     let stats = Arc::new(StoreCounters::default());
+    migrate(&view, &Options::default(), &stats)?;
+    let salt = read_salt(&*view)?;
     let len_max = Options::default().segment_bytes();
     let opener = SegmentOpener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
     let mut checked = CheckReport::default();

@@ -1,6 +1,7 @@
 //! Tools for inspecting, checking and replacing a store that is not in use.
 //!
-//! Inspecting and checking don't modify any files. A [`DiskView`] keeps writes by redb and by recovery in memory.
+//! Inspecting and checking don't modify any files. A [`DiskView`] keeps writes by redb, by a migration and by
+//! recovery in memory.
 
 mod check;
 mod reading;

@@ -11,7 +11,7 @@ use crate::{
     format::message::StoredMessageView,
     offline::DiskView,
     options::Options,
-    recover::{self, OpenError, RecoveredStore, RecoveryReport},
+    recover::{self, OpenError, RecoveredStore, RecoveryReport, migration::migrate},
     state::StoreState,
     stats::StoreCounters,
 };
@@ -21,6 +21,7 @@ pub struct OfflineStore {
     recovered: RecoveredStore,
     /// Names of the files in the directory. Recovery may have created more files in memory.
     names: Vec<String>,
+    format: u8,
 }
 
 /// Statistics for one segment file.
@@ -57,8 +58,16 @@ impl OfflineStore {
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let rebuilt = recover::rebuild_store(&view, &Options::default(), &Arc::new(StoreCounters::default()), &[])?;
-        Ok(Self { recovered: rebuilt.recovered, names })
+        let (options, stats) = (Options::default(), Arc::new(StoreCounters::default()));
+        let format = migrate(&view, &options, &stats)?;
+        let rebuilt = recover::rebuild_store(&view, &options, &stats, &[])?;
+        Ok(Self { recovered: rebuilt.recovered, names, format })
+    }
+
+    /// Returns the format of the directory's files. An older format is only migrated in memory.
+    #[must_use]
+    pub const fn format(&self) -> u8 {
+        self.format
     }
 
     /// Returns a view of the directory's files. Changes stay in memory.

@@ -14,7 +14,7 @@ use crate::{
         folder::sync_directory,
         identity,
         replacement::{BUILDING, NEXT, finish, remove_all},
-        segment::{CommitRows, SegmentHeader, SegmentOpener},
+        segment::{CommitRows, FORMAT, SegmentHeader, SegmentOpener},
     },
     limits::ACTIVE_CACHE_BYTES,
     options::Options,
@@ -59,7 +59,7 @@ impl StagedStore {
         let disk = self.disk().map_err(OpenError::Disk)?;
         let unwritable = |error: String| OpenError::Unwritable(error);
         let salt = disk.new_salt();
-        identity::write(&*disk, salt).map_err(|error| unwritable(error.to_string()))?;
+        identity::write(&*disk, FORMAT, salt).map_err(|error| unwritable(error.to_string()))?;
         let stats = Arc::new(StoreCounters::default());
         let opener = SegmentOpener::new(Arc::clone(&disk), stats, options.segment_bytes(), salt);
         let about = SegmentHeader { salt, number: 1, base: 1, parts: Some(0), incarnation, next_queue: 0, damaged: 0 };

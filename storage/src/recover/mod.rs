@@ -1,4 +1,5 @@
-//! Recovery: opens a store from its files, whatever their condition.
+//! Recovery: opens a store from its files, whatever their condition. A store in an older format is migrated first; see
+//! `migration`.
 //!
 //! 1. Unfinished segments are removed. No data depends on them.
 //! 2. Every segment without a usable summary is verified; see `sources` and `summary`.
@@ -8,6 +9,7 @@
 //!    after a crash, the next recovery still finds them in place.
 //! 5. The owner visits every message that a queue still holds; see `scan_messages`.
 
+pub(crate) mod migration;
 pub(crate) mod rebuild;
 pub(crate) mod rescue;
 pub(crate) mod scan;
@@ -63,13 +65,13 @@ pub enum OpenError {
         source: io::Error,
     },
     /// A file uses an unsupported format version.
-    #[error("{file} has unsupported storage format {found} (expected {reads})")]
+    #[error("{file} has unsupported storage format {found} (expected {} to {reads})", segment::FORMATS.start())]
     UnknownFormat {
         /// Name of the file.
         file: String,
         /// The format version of the file.
         found: u8,
-        /// The format version that this release supports.
+        /// The newest format version that this release supports.
         reads: u8,
     },
     /// The data directory is not writable.
@@ -192,6 +194,7 @@ pub(crate) fn recover(
     use_summaries: bool,
     visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<RecoveredStore, OpenError> {
+    migration::migrate(disk, options, stats)?;
     let names = disk.list().map_err(OpenError::Disk)?;
     let summarized: Vec<u64> =
         names.iter().filter(|_| use_summaries).filter_map(|name| summary::number_of(name)).collect();
@@ -221,7 +224,7 @@ pub(crate) fn recover(
 }
 
 /// Rebuilds the state from the store's files and repairs any damage (steps 1 to 4), without scanning the messages.
-/// Tries to use summaries for the `summarized` segments.
+/// Tries to use summaries for the `summarized` segments. The store must have been [migrated](migration::migrate).
 pub(crate) fn rebuild_store(
     disk: &Arc<dyn Disk>,
     options: &Options,
@@ -241,7 +244,8 @@ pub(crate) fn rebuild_store(
     // Only now is the directory known to use this format.
     remove_unfinished(&**disk, &names);
     if stored_salt.is_none() {
-        identity::write(&**disk, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
+        identity::write(&**disk, segment::FORMAT, opener.salt)
+            .map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
 
     // Find out what was lost, by comparing the segments with the manifest, the journal and the backup copy.
@@ -333,8 +337,13 @@ fn remove_summaries(disk: &dyn Disk, stay: &BTreeMap<u64, SummaryHeader>) -> io:
 
 /// Returns the store's salt, or `None` if no file vouches for it.
 pub(crate) fn read_salt(disk: &dyn Disk) -> Result<Option<u64>, OpenError> {
+    Ok(read_identity(disk)?.map(|(_, salt)| salt))
+}
+
+/// Returns the format and the salt in `STORE`, or `None` if that file is lost.
+fn read_identity(disk: &dyn Disk) -> Result<Option<(u8, u64)>, OpenError> {
     match identity::read(disk) {
-        Ok(StoreIdentity::Salt(salt)) => Ok(Some(salt)),
+        Ok(StoreIdentity::Known { format, salt }) => Ok(Some((format, salt))),
         Ok(StoreIdentity::Missing) => Ok(None),
         Ok(StoreIdentity::UnknownFormat(found)) => Err(sources::unknown_format(identity::NAME, found)),
         Err(source) => Err(OpenError::Unreadable { file: identity::NAME.to_owned(), source }),

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, io, sync::Arc};
 
 use super::OpenError;
 use crate::{
-    disk::view::DiskView,
     files::{
         reserve,
         salvage::{self, SalvagedFile},
@@ -31,18 +30,6 @@ pub(crate) fn unknown_format(file: &str, found: u8) -> OpenError {
     OpenError::UnknownFormat { file: file.to_owned(), found, reads: segment::FORMAT }
 }
 
-/// Checks the segments' formats through a view, because redb writes to every file it opens.
-fn check_formats(opener: &SegmentOpener, numbers: &[u64]) -> Result<(), OpenError> {
-    let view = DiskView::new(Arc::clone(&opener.disk)).map_err(OpenError::Disk)?;
-    let opener = SegmentOpener::new(Arc::new(view), Arc::default(), opener.len_max, opener.salt);
-    for number in numbers {
-        if let Err(SegmentError::UnknownFormat { found }) = opener.open_verified(*number, READ_CACHE_BYTES) {
-            return Err(unknown_format(&segment::name_of(*number), found));
-        }
-    }
-    Ok(())
-}
-
 /// Verifies all segments that don't have `summaries`, and discards summaries that don't match their files. Only the
 /// newest segment stays open. If `known` is `None`, the store's salt is taken from the segments.
 pub(crate) fn open_all(
@@ -51,10 +38,6 @@ pub(crate) fn open_all(
     numbers: &[u64],
     summaries: &mut BTreeMap<u64, SummaryHeader>,
 ) -> Result<SegmentFiles, OpenError> {
-    // The file that holds the salt also vouches for the format.
-    if known.is_none() && !numbers.is_empty() {
-        check_formats(opener, numbers)?;
-    }
     let mut opened = BTreeMap::new();
     let mut bad: Vec<(String, String)> = Vec::new();
     for number in numbers {

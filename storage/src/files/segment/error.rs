@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    ops::RangeInclusive,
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
@@ -9,6 +10,9 @@ use crate::limits::READ_ERRORS_MAX;
 
 /// The format that this build writes, which is also the newest that it can read.
 pub(crate) const FORMAT: u8 = 6;
+
+/// The formats that this build can open. Stored data must open in every later build, so the start never changes.
+pub(crate) const FORMATS: RangeInclusive<u8> = 5..=FORMAT;
 
 /// An error from a segment operation.
 #[derive(Debug, thiserror::Error)]

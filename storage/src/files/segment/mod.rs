@@ -22,7 +22,7 @@ use std::{
 use redb::{Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, WriteTransaction};
 
 pub(crate) use self::{
-    error::{CorruptionSigns, FORMAT, SegmentError, classify_io_error},
+    error::{CorruptionSigns, FORMAT, FORMATS, SegmentError, classify_io_error},
     sealed::SegmentBounds,
 };
 use self::{
@@ -130,12 +130,13 @@ impl SegmentHeader {
         body.get(1..9)?.first_chunk::<8>().map(|salt| u64::from_le_bytes(*salt))
     }
 
-    /// Decodes a description. If it was written by another version, returns its format as the error.
+    /// Decodes a description. If its format is unsupported, returns that format as the error. Former formats stay
+    /// readable after a migration, because salvage also finds the descriptions in freed pages.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, u8> {
         let mut reader = VarintReader::new(body);
         match reader.byte() {
             None => return Ok(None),
-            Some(format) if format != FORMAT => return Err(format),
+            Some(format) if !FORMATS.contains(&format) => return Err(format),
             Some(_) => {}
         }
         let mut decode = || {
@@ -346,16 +347,7 @@ impl SegmentOpener {
         }
         let (database, size) =
             self.database(file.map_err(|error| classify_io_error(&error))?, access, cache_bytes, 0)?;
-        let bytes = guarded(|| {
-            let transaction = database.begin_read()?;
-            let table = transaction.open_table(STATE)?;
-            let first = table.get(0)?.map(|row| row.value().to_vec());
-            Ok(first)
-        })?;
-        let bytes = bytes.ok_or_else(|| SegmentError::Failed("segment header is missing".to_owned()))?;
-        let body = record::read_about(&bytes, SegmentHeader::salt_of);
-        let body = body.ok_or_else(|| SegmentError::Failed("segment header is corrupt".to_owned()))?;
-        match SegmentHeader::decode(body) {
+        match SegmentHeader::decode(&read_header(&database)?) {
             Ok(Some(about)) => {
                 let seal = RowSeal::new(about.salt);
                 size.bound.store(self.bound(about.snapshot_rows()), Relaxed);
@@ -365,6 +357,19 @@ impl SegmentOpener {
             Err(found) => Err(SegmentError::UnknownFormat { found }),
         }
     }
+}
+
+/// Returns a segment's encoded description.
+fn read_header(database: &DatabaseHandle) -> Result<Vec<u8>, SegmentError> {
+    let bytes = guarded(|| {
+        let transaction = database.begin_read()?;
+        let table = transaction.open_table(STATE)?;
+        let first = table.get(0)?.map(|row| row.value().to_vec());
+        Ok(first)
+    })?;
+    let bytes = bytes.ok_or_else(|| SegmentError::Failed("segment header is missing".to_owned()))?;
+    let body = record::read_about(&bytes, SegmentHeader::salt_of);
+    body.map(<[u8]>::to_vec).ok_or_else(|| SegmentError::Failed("segment header is corrupt".to_owned()))
 }
 
 impl Segment {
@@ -453,6 +458,26 @@ impl Segment {
             let weight = self.put_rows(&transaction, rows)?;
             transaction.commit()?;
             Ok(weight)
+        })
+    }
+
+    /// Returns the format in the segment's description.
+    pub(crate) fn format(&self) -> Result<u8, SegmentError> {
+        let database = guarded(|| self.database())?;
+        Ok(read_header(&database)?.first().copied().unwrap_or_default())
+    }
+
+    /// Replaces the format in the segment's description, in one durable two-phase commit.
+    pub(crate) fn set_format(&self, format: u8) -> Result<(), SegmentError> {
+        let mut body = self.about.encode();
+        body[0] = format;
+        guarded(|| {
+            let mut transaction = self.database()?.begin_write()?;
+            transaction.set_quick_repair(true);
+            let row = self.seal.row(RowKind::About, self.about.base, &body);
+            transaction.open_table(STATE)?.insert(0, row.as_slice())?;
+            transaction.commit()?;
+            Ok(())
         })
     }
 
