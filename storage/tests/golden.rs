@@ -2,9 +2,12 @@
 //! writes.
 //!
 //! `golden/vN` holds the files of a store in format N, each encoded as its length and its nonzero pages. Set
-//! `PRIMER_WRITE_GOLDEN=1` to write the directory for a new format.
+//! `PRIMER_WRITE_GOLDEN=1` to write the directory for a new format. An existing directory is never replaced.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 use crate::sim::{
     Error, Fault, Folder, SimDisk, What,
@@ -14,8 +17,8 @@ use primer_storage::{Draft, QueueId, StoreChange, offline::OfflineStore};
 
 const PAGE: usize = 4096;
 
-fn golden() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{}", OfflineStore::FORMAT))
+fn golden(format: u8) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(format!("tests/golden/v{format}"))
 }
 
 /// Encodes a file as its length (u64), followed by the number (u32) and bytes of each nonzero page.
@@ -39,9 +42,9 @@ fn inflate(bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-fn read() -> Folder {
+pub(crate) fn read(format: u8) -> Folder {
     let mut folder = Folder::default();
-    for entry in fs::read_dir(golden()).expect("failed to list golden files") {
+    for entry in fs::read_dir(golden(format)).expect("failed to list golden files") {
         let entry = entry.expect("a file");
         let name = entry.file_name().into_string().expect("a name");
         folder.put(&name, &inflate(&fs::read(entry.path()).expect("failed to read golden file")));
@@ -49,7 +52,7 @@ fn read() -> Folder {
     folder
 }
 
-fn write() {
+fn write(directory: &Path) {
     let disk = SimDisk::new();
     let mut driver = Driver::new(&disk, &small());
     let a = driver.define();
@@ -81,22 +84,27 @@ fn write() {
     driver.drop_queue(dropped);
     driver.message(&[b], 100);
     assert!(driver.submit());
-    fs::create_dir_all(golden()).expect("a folder");
+    fs::create_dir(directory).expect("a folder");
     let mut folder = disk.snapshot();
     folder.lose("RESERVE");
     // Zero the journal's unused pages, which are irrelevant and would not compress.
     folder.file("JOURNAL").write(4 * PAGE as u64, &vec![0; 251 * PAGE]);
     for name in folder.names.keys().cloned().collect::<Vec<_>>() {
-        fs::write(golden().join(&name), deflate(&folder.file(&name).bytes())).expect("failed to write golden file");
+        fs::write(directory.join(&name), deflate(&folder.file(&name).bytes())).expect("failed to write golden file");
     }
 }
 
 #[test]
 fn golden_store_opens_and_accepts_writes() {
-    if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() {
-        write();
+    let newest = golden(OfflineStore::FORMAT);
+    if std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() && !newest.exists() {
+        write(&newest);
     }
-    let disk = SimDisk::of(read());
+    (5..=OfflineStore::FORMAT).for_each(assert_opens_and_accepts_writes);
+}
+
+fn assert_opens_and_accepts_writes(format: u8) {
+    let disk = SimDisk::of(read(format));
     let (store, found) = open(&disk, &small()).expect("it opens");
     assert!(found.report.was_unclean);
     assert_content(&found);

@@ -9,6 +9,7 @@ mod faults;
 mod full_disk;
 mod golden;
 mod journal;
+mod migration;
 mod offline;
 mod sim;
 mod space;

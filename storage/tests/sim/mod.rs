@@ -172,7 +172,7 @@ impl SimDisk {
     /// operations that were not yet durable. The seed decides which of those survive, as in [`CrashSimulator::cut`].
     pub fn after_power_cut(&self, seed: u64) -> (Self, usize) {
         let inner = self.0.lock();
-        let mut crashes = CrashSimulator { durable_folder: inner.before_log.clone(), ..CrashSimulator::default() };
+        let mut crashes = CrashSimulator::of(inner.before_log.clone());
         inner.log.as_ref().expect("requires a disk with recording enabled").iter().for_each(|op| crashes.pass(op));
         (Self::of(crashes.cut(seed)).record(), crashes.open.len())
     }
@@ -463,6 +463,11 @@ pub struct CrashSimulator {
 }
 
 impl CrashSimulator {
+    /// Starts with files that are already durable.
+    pub fn of(durable_folder: Folder) -> Self {
+        Self { durable_folder, ..Self::default() }
+    }
+
     /// Replays one operation.
     pub fn pass(&mut self, op: &Op) {
         match op {

@@ -12,7 +12,7 @@ const RETAIN_AS_PUBLISHED: u8 = 0x08;
 const NO_RETAINED: u8 = 0x20;
 
 /// State of the dumped broker that differs between runs.
-pub(super) struct FilledState {
+struct FilledState {
     /// Packet identifiers of the in-flight messages: QoS 1, QoS 2, and QoS 2 after its PUBREC.
     in_flight: [u16; 3],
     delayed_since: Instant,
@@ -23,7 +23,7 @@ fn large() -> Vec<u8> {
 }
 
 /// Fills the broker with every kind of data that a store can hold.
-pub(super) fn fill(broker: &Broker) -> FilledState {
+fn fill(broker: &Broker) -> FilledState {
     let mut publisher = Client::v5(broker.addr(), "publisher");
     let mut offline = durable(broker, "offline");
     offline.subscribe_with(&[("t/#", 2)], &[prop::subscription_identifier(7)]);
@@ -206,7 +206,7 @@ fn new_retained_messages_coexist_with_restored_ones() {
 }
 
 /// Returns the example dump from the guide.
-pub(super) fn guide_example_dump() -> String {
+fn guide_example_dump() -> String {
     let guide = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/backup.md"));
     let guide = guide.expect("the guide");
     let (_, example) = guide.split_once("```json\n").expect("the example");

@@ -339,13 +339,14 @@ fn one_of_each_kind() -> Vec<Wire> {
 }
 
 /// The recorded bytes of a connection must keep decoding to the same frames (docs/reference/stability.md). Set
-/// `PRIMER_WRITE_GOLDEN=1` to record a new version. If a field is renamed, edit only the text file.
+/// `PRIMER_WRITE_GOLDEN=1` to record a new version. An existing recording is never replaced: if a field is renamed,
+/// edit only the text file.
 #[test]
 #[expect(clippy::disallowed_methods, reason = "the recording is stored in a file")]
 fn golden_frames_decode_unchanged() {
     let [bytes_file, text_file] =
         ["bin", "txt"].map(|ending| format!("{}/tests/golden/v{VERSION}.{ending}", env!("CARGO_MANIFEST_DIR")));
-    let is_recording = std::env::var_os("PRIMER_WRITE_GOLDEN").is_some();
+    let is_recording = std::env::var_os("PRIMER_WRITE_GOLDEN").is_some() && !fs::exists(&bytes_file).unwrap();
     if is_recording {
         fs::write(&bytes_file, bytes_of(&one_of_each_kind(), CHUNK_BYTES_MAX)).unwrap();
     }
