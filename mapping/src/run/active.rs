@@ -134,9 +134,25 @@ impl ActiveRules {
     /// Compiles the active scripts together with the candidates, without activating them.
     ///
     /// # Errors
-    /// Returns every error found in any script.
+    /// Returns every error found in a candidate or a running script. A script that was skipped at startup and still
+    /// fails is skipped again, so that it doesn't block changes to other scripts.
     pub(crate) fn check(&self, shared: &MappingState, candidates: &[ScriptCandidate]) -> Result<Ruleset, LoadErrors> {
-        load(shared, &self.sources_with(candidates))
+        let is_skipped = |name: &str| {
+            candidates.iter().all(|candidate| candidate.name != name)
+                && self.ruleset.rules().iter().all(|rule| rule.file() != name)
+        };
+        let mut sources = self.sources_with(candidates);
+        loop {
+            let errors = match load(shared, &sources) {
+                Ok(ruleset) => return Ok(ruleset),
+                Err(errors) => errors,
+            };
+            let before = sources.len();
+            sources.retain(|name, _| !(errors.0.iter().any(|error| error.file == *name) && is_skipped(name)));
+            if sources.len() == before {
+                return Err(errors);
+            }
+        }
     }
 
     /// Activates all candidates that are valid together, and reports the others as failed.

@@ -145,6 +145,36 @@ async fn scripts_state_and_messages_survive_restart() {
     node.shutdown(Duration::from_secs(5)).await;
 }
 
+/// After an upgrade, two stored scripts no longer loaded. Each one's error then rejected every change to the other.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn skipped_scripts_do_not_block_changes_to_others() {
+    let calling = |id: &str, call: &str| format!(r#"rule("{id}", "{id}", |msg| {{ enqueue("out", {call}); ok }});"#);
+    let disk = SimDisk::new();
+    let node = on(&disk).await;
+    let host = Host::new().register(|engine| {
+        engine.register_fn("former", || "former");
+    });
+    let rules = Mapping::start(&node, host, None);
+    for id in ["fixed", "removed", "left"] {
+        rules.apply(id, &calling(id, "former()")).await.unwrap();
+    }
+    node.shutdown(Duration::from_secs(5)).await;
+    drop((rules, node));
+
+    let node = on(&disk).await;
+    let rules = Mapping::start(&node, Host::new(), None);
+    publish(&node, "fixed", "waiting").await;
+    rules.apply("fixed", &calling("fixed", "former()")).await.unwrap_err();
+    rules.apply("fixed", &calling("fixed", "msg")).await.unwrap();
+    ask(&node, "removeScript", json!({"name": "removed"})).await.unwrap();
+    rules.apply("new", &calling("new", "msg")).await.unwrap();
+    let mut out = consumer(&node, "out");
+    assert_eq!(payloads(&mut out, 1).await, ["waiting"]);
+    publish(&node, "new", "later").await;
+    assert_eq!(payloads(&mut out, 1).await, ["later"]);
+    node.shutdown(Duration::from_secs(5)).await;
+}
+
 /// The stored script versions stay bounded no matter what is applied.
 #[tokio::test]
 #[ignore = "slow"]
