@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, fs::File, io::Read, sync::Arc, time::Instant};
 
 use flate2::read::GzDecoder;
 use primer_storage::{
-    OpenError, RecoveryReport, ScanItem, Store, StoreState,
-    offline::{self, OfflineStore},
+    Disk, OpenError, RecoveryReport, ScanItem, Store, StoreState,
+    offline::{self, DiskView, OfflineStore},
 };
 
 use crate::{
@@ -51,13 +51,17 @@ fn has_summary(folder: &Folder) -> bool {
 
 /// Opens a store without running its writer, so that the disk sees the same operations in every run.
 fn open(disk: &SimDisk) -> Result<(Content, RecoveryReport), OpenError> {
+    open_disk(Arc::new(disk.clone()))
+}
+
+fn open_disk(disk: Arc<dyn Disk>) -> Result<(Content, RecoveryReport), OpenError> {
     let mut messages = BTreeMap::new();
     let mut visit = |_: &StoreState, item: ScanItem<'_>| {
         let stored = whole(item);
         let message = (stored.note.to_vec(), crc32c::crc32c(stored.content));
         assert!(messages.insert((stored.queue.0, stored.position), message).is_none(), "duplicate message");
     };
-    let opened = Store::open_without_threads(Arc::new(disk.clone()), small(), Instant::now(), None, &mut visit)?;
+    let opened = Store::open_without_threads(disk, small(), Instant::now(), None, &mut visit)?;
     Ok(((format!("{:?}", Vec::from_iter(opened.state.queues())), messages), opened.report))
 }
 
@@ -69,18 +73,12 @@ fn open_intact(disk: &SimDisk, context: &str) -> Content {
     content
 }
 
-/// Returns the oldest format that any segment has.
-fn segment_format(mut folder: Folder) -> u8 {
-    folder.lose("STORE");
-    OfflineStore::open(Arc::new(SimDisk::of(folder))).expect("failed to open the store").format()
-}
-
 /// Cuts the power before each operation of a migration, with each of the seeds that `fates` returns for that operation.
 fn assert_survives_power_cuts(folder: Folder, fates: impl Fn(u64, &Op) -> Vec<u64>) {
     let disk = SimDisk::of(folder.clone()).record();
     let expected = open_intact(&disk, "without a power cut");
     assert!(!expected.1.is_empty());
-    assert_eq!(segment_format(disk.snapshot()), OfflineStore::FORMAT);
+    assert!(!has_summary(&disk.snapshot()));
     // The migration ends with the directory sync after this rename. Ordinary recovery follows.
     let mut log = disk.log();
     let renamed = log.iter().rposition(|op| matches!(op, Op::Rename { to, .. } if to == "STORE"));
@@ -134,7 +132,7 @@ fn migration_resumes_after_disk_error_in_any_operation() {
 
 #[test]
 fn migration_fits_into_reserve_on_full_disk() {
-    let mut folder = format_5();
+    let mut folder = golden::read(5);
     let expected = open_intact(&SimDisk::of(folder.clone()), "with free space");
     folder.put("RESERVE", &vec![1; 512 << 10]);
     let disk = SimDisk::of(folder);
@@ -142,15 +140,31 @@ fn migration_fits_into_reserve_on_full_disk() {
     assert!(open_intact(&disk, "on a full disk") == expected);
 }
 
+/// A broker that was running on a full disk has already used its reserve. If the migration then fails, the older build
+/// must still be able to open the store.
 #[test]
-fn migration_converts_segments_without_store_file() {
+fn failed_migration_on_full_disk_changes_nothing() {
+    let folder = golden::read(5);
+    let expected = open_intact(&SimDisk::of(folder.clone()), "with free space");
+    let disk = SimDisk::of(folder.clone());
+    disk.set_free_pages(Some(0));
+    assert!(matches!(open(&disk), Err(OpenError::Unwritable(_))));
+    let (mut before, mut after) = (folder, disk.snapshot());
+    for name in before.segments().into_iter().chain(["STORE".to_owned()]) {
+        assert!(before.file(&name).bytes() == after.file(&name).bytes(), "{name} has changed");
+    }
+    disk.set_free_pages(None);
+    assert!(open_intact(&disk, "after space was freed") == expected);
+}
+
+#[test]
+fn migration_works_without_store_file() {
     let mut folder = format_5();
     let expected = open_intact(&SimDisk::of(folder.clone()), "with STORE");
-    assert_eq!(segment_format(folder.clone()), 5);
     folder.lose("STORE");
     let disk = SimDisk::of(folder);
     assert!(open_intact(&disk, "without STORE") == expected);
-    assert_eq!(segment_format(disk.snapshot()), OfflineStore::FORMAT);
+    assert!(!has_summary(&disk.snapshot()));
 }
 
 #[test]
@@ -169,5 +183,14 @@ fn offline_tools_migrate_only_in_memory() {
     let disk = SimDisk::of(format_5()).record();
     assert!(offline::check(Arc::new(disk.clone())).expect("failed to check the store").is_intact());
     assert_eq!(OfflineStore::open(Arc::new(disk.clone())).expect("failed to open the store").format(), 5);
+    assert!(disk.log().is_empty());
+}
+
+#[test]
+fn read_only_disk_is_migrated_in_memory() {
+    let expected = open_intact(&SimDisk::of(format_5()), "on a writable disk");
+    let disk = SimDisk::of(format_5()).record();
+    let view = DiskView::for_serving(Arc::new(disk.clone())).expect("failed to create the view");
+    assert!(open_disk(Arc::new(view)).expect("failed to open the store").0 == expected);
     assert!(disk.log().is_empty());
 }

@@ -84,9 +84,9 @@ impl FileCheck {
 /// Returns an error if the directory cannot be read, or if a file has an unknown format.
 pub fn check(disk: Arc<dyn Disk>) -> Result<CheckReport, OpenError> {
     let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
-    let stats = Arc::new(StoreCounters::default());
-    migrate(&view, &Options::default(), &stats)?;
+    migrate(&view, &Options::default())?;
     let salt = read_salt(&*view)?;
+    let stats = Arc::new(StoreCounters::default());
     let len_max = Options::default().segment_bytes();
     let opener = SegmentOpener::new(Arc::clone(&view), stats, len_max, salt.unwrap_or_default());
     let mut checked = CheckReport::default();

@@ -58,9 +58,8 @@ impl OfflineStore {
     pub fn open(disk: Arc<dyn Disk>) -> Result<Self, OpenError> {
         let view: Arc<dyn Disk> = Arc::new(DiskView::new(disk).map_err(OpenError::Disk)?);
         let names = view.list().map_err(OpenError::Disk)?;
-        let (options, stats) = (Options::default(), Arc::new(StoreCounters::default()));
-        let format = migrate(&view, &options, &stats)?;
-        let rebuilt = recover::rebuild_store(&view, &options, &stats, &[])?;
+        let format = migrate(&view, &Options::default())?;
+        let rebuilt = recover::rebuild_store(&view, &Options::default(), &Arc::new(StoreCounters::default()), &[])?;
         Ok(Self { recovered: rebuilt.recovered, names, format })
     }
 

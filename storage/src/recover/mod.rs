@@ -194,7 +194,7 @@ pub(crate) fn recover(
     use_summaries: bool,
     visit: &mut dyn FnMut(&StoreState, ScanItem<'_>),
 ) -> Result<RecoveredStore, OpenError> {
-    migration::migrate(disk, options, stats)?;
+    migration::migrate(disk, options)?;
     let names = disk.list().map_err(OpenError::Disk)?;
     let summarized: Vec<u64> =
         names.iter().filter(|_| use_summaries).filter_map(|name| summary::number_of(name)).collect();
@@ -547,7 +547,7 @@ impl RecoveredStore {
         }
         self.ledger.checkpointed(self.journal_start_sequence());
         let mut cursors = ScanCursor::all(&self.ledger, &self.summaries, &self.tail, self.journal_start_sequence());
-        let files = StoppedFiles { opener: &self.opener, segments: &self.segments };
+        let files = StoppedFiles { opener: &self.opener, segments: &self.segments, summaries: &self.summaries };
         let newest = self.ledger.segments().last().unwrap_or(0);
         let mut visitor = MessageVisitor::new(&self.state, Some(&mut self.ledger), &mut self.report, visit);
         visitor.index = Some((newest, self.indexes.building(newest)));
@@ -571,6 +571,7 @@ impl RecoveredStore {
 struct StoppedFiles<'r> {
     opener: &'r SegmentOpener,
     segments: &'r BTreeMap<u64, Arc<Segment>>,
+    summaries: &'r BTreeMap<u64, SummaryHeader>,
 }
 
 impl CursorSource for StoppedFiles<'_> {
@@ -586,5 +587,16 @@ impl CursorSource for StoppedFiles<'_> {
         let file = segment::name_of(cursor.number);
         let read = cursor.read(&self.segments[&cursor.number]);
         read.map_err(|error| OpenError::Unreadable { file, source: io::Error::other(error.to_string()) })
+    }
+
+    /// Logs the progress of a startup that has to read sealed segments, such as the first one after a migration.
+    fn release(&self, number: u64) {
+        if self.summaries.contains_key(&number) {
+            return;
+        }
+        let done = self.segments.range(..=number).count();
+        if done < self.segments.len() {
+            tracing::info!(segment = done, of = self.segments.len(), "loaded segment without a summary");
+        }
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn open_all(
 ) -> Result<SegmentFiles, OpenError> {
     let mut opened = BTreeMap::new();
     let mut bad: Vec<(String, String)> = Vec::new();
-    for number in numbers {
+    for (done, number) in (1_usize..).zip(numbers) {
         let name = segment::name_of(*number);
         // A failed open doesn't indicate corruption. The process may have too many open files, or another user may own
         // the file.
@@ -50,6 +50,9 @@ pub(crate) fn open_all(
             continue;
         }
         summaries.remove(number);
+        if done < numbers.len() {
+            tracing::info!(segment = done, of = numbers.len(), "verifying segment without a summary");
+        }
         let open = || match numbers.last() == Some(number) {
             true => opener.open_verified(*number, ACTIVE_CACHE_BYTES),
             false => opener.close(opener.open_verified(*number, READ_CACHE_BYTES)?),

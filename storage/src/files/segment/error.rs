@@ -24,7 +24,7 @@ pub(crate) enum SegmentError {
     #[error("disk is full")]
     DiskFull,
     /// The segment was written by another version.
-    #[error("unsupported storage format {found} (expected {FORMAT})")]
+    #[error("unsupported storage format {found} (expected {} to {FORMAT})", FORMATS.start())]
     UnknownFormat { found: u8 },
     /// The new segment was created, but may be missing after a crash. The previous segment must not grow any further.
     #[error("new segment may not be durable: {0}")]

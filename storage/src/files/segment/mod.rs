@@ -130,8 +130,7 @@ impl SegmentHeader {
         body.get(1..9)?.first_chunk::<8>().map(|salt| u64::from_le_bytes(*salt))
     }
 
-    /// Decodes a description. If its format is unsupported, returns that format as the error. Former formats stay
-    /// readable after a migration, because salvage also finds the descriptions in freed pages.
+    /// Decodes a description. If its format is unsupported, returns that format as the error.
     pub(crate) fn decode(body: &[u8]) -> Result<Option<Self>, u8> {
         let mut reader = VarintReader::new(body);
         match reader.byte() {
@@ -465,20 +464,6 @@ impl Segment {
     pub(crate) fn format(&self) -> Result<u8, SegmentError> {
         let database = guarded(|| self.database())?;
         Ok(read_header(&database)?.first().copied().unwrap_or_default())
-    }
-
-    /// Replaces the format in the segment's description, in one durable two-phase commit.
-    pub(crate) fn set_format(&self, format: u8) -> Result<(), SegmentError> {
-        let mut body = self.about.encode();
-        body[0] = format;
-        guarded(|| {
-            let mut transaction = self.database()?.begin_write()?;
-            transaction.set_quick_repair(true);
-            let row = self.seal.row(RowKind::About, self.about.base, &body);
-            transaction.open_table(STATE)?.insert(0, row.as_slice())?;
-            transaction.commit()?;
-            Ok(())
-        })
     }
 
     /// Performs an empty two-phase commit, so that redb reports any later corruption of the previous commit. Otherwise
