@@ -141,8 +141,8 @@ pub(crate) struct BridgeServices {
 /// added.
 fn new_site_id(BridgeServices { broker, seed, .. }: &BridgeServices) -> String {
     let entries = broker.node().backend().find_shared_table(TABLE).map(|table| table.entries(""));
-    if let Some(former) = upgrade::former_site_id(&BTreeMap::from_iter(entries.unwrap_or_default()), &host_name()) {
-        return former;
+    if upgrade::has_used_host_name(&BTreeMap::from_iter(entries.unwrap_or_default())) {
+        return upgrade::host_name();
     }
     // Without a data directory, a random suffix would change on every restart.
     let suffix = if broker.node().backend().storage().is_some() { *seed } else { broker.machine_fingerprint() };
@@ -193,7 +193,8 @@ impl Bridge {
 
     /// Returns a connection's client ID. The default is the same on all nodes and survives a restore.
     pub(crate) fn client_id(&self, plan: &BridgePlan, index: usize) -> String {
-        let first = plan.definition.client_id.clone().unwrap_or_else(|| {
+        let fixed = plan.definition.client_id.clone().or_else(|| self.recall(upgrade::CLIENT_ID));
+        let first = fixed.unwrap_or_else(|| {
             let stored = self.table().get(SITE_ID).and_then(|json| serde_json::from_slice::<String>(&json).ok());
             format!("{}.{}", stored.as_ref().unwrap_or(&self.new_site_id), self.name)
         });

@@ -115,9 +115,8 @@ impl ConnectionRunner {
         if !plan.is_mqtt() {
             return self.write_batches(plan).await;
         }
-        if plan.definition.client_id.is_none() {
-            bridge.store_site_id();
-        }
+        // Without a site ID, a bridge that has connected would look like one from store format 5.
+        bridge.store_site_id();
         let client_id = bridge.client_id(plan, self.index);
         let connecting =
             self.caller(&bridge, plan, self.redial.address, &client_id).connect(self.dialects[self.redial.address]);

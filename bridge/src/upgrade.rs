@@ -28,36 +28,42 @@ pub(crate) fn decode_definition(json: &[u8]) -> serde_json::Result<BridgeDefinit
     serde_json::from_value(keys.into())
 }
 
-/// Returns the prefix of the default client IDs that bridges have already connected with, given the entries of a table
-/// without a site ID. A different client ID would abandon the session on the remote.
-///
-/// Store format 5 used the hostname. A cluster stored the whole client ID, so that all nodes used the same one.
-pub(crate) fn former_site_id(entries: &BTreeMap<String, Vec<u8>>, host_name: &str) -> Option<String> {
-    entries.keys().filter_map(|key| key.strip_suffix("/met")).find_map(|name| {
-        if decode_definition(entries.get(name)?).ok()?.client_id.is_some() {
-            return None;
-        }
-        let Some(shared) = entries.get(&format!("{name}/client_id")) else { return Some(host_name.to_owned()) };
-        let client_id: String = serde_json::from_slice(shared).ok()?;
-        client_id.strip_suffix(&format!(".{name}")).map(str::to_owned)
+/// Persistent state key: the whole default client ID of a bridge in a cluster, where each bridge had its own prefix.
+pub(crate) const CLIENT_ID: &str = "client_id";
+
+/// Returns true if a bridge has connected with the hostname as the prefix of its client ID, given the entries of a
+/// table without a site ID. A different client ID would abandon the session on the remote.
+pub(crate) fn has_used_host_name(entries: &BTreeMap<String, Vec<u8>>) -> bool {
+    entries.keys().filter_map(|key| key.strip_suffix("/met")).any(|name| {
+        // A standalone node did not store the definitions from its files.
+        let definition = entries.get(name).and_then(|json| decode_definition(json).ok());
+        definition.is_none_or(|definition| definition.client_id.is_none())
+            && !entries.contains_key(&format!("{name}/{CLIENT_ID}"))
     })
+}
+
+/// Returns the hostname as store format 5 determined it: only on Linux, and including any `.local`.
+pub(crate) fn host_name() -> String {
+    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    Some(name.trim()).filter(|name| !name.is_empty()).unwrap_or("localhost").to_owned()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn site_id(entries: &[(&str, &str)]) -> Option<String> {
+    fn has_used(entries: &[(&str, &str)]) -> bool {
         let entries = entries.iter().map(|(key, value)| ((*key).to_owned(), value.as_bytes().to_vec()));
-        former_site_id(&entries.collect(), "host")
+        has_used_host_name(&entries.collect())
     }
 
     #[test]
-    fn former_site_id_requires_connection_with_default_client_id() {
+    fn host_name_is_kept_only_after_connection_with_it() {
         let (bridge, met) = (("up", r#"{"keys":{},"by":null}"#), ("up/met", "true"));
-        assert_eq!(site_id(&[bridge, met]).as_deref(), Some("host"));
-        assert_eq!(site_id(&[bridge, met, ("up/client_id", r#""first.node.up""#)]).as_deref(), Some("first.node"));
-        assert_eq!(site_id(&[bridge]), None);
-        assert_eq!(site_id(&[("up", r#"{"client_id":"own"}"#), met]), None);
+        assert!(has_used(&[bridge, met]));
+        assert!(has_used(&[met]));
+        assert!(!has_used(&[bridge, met, ("up/client_id", r#""first.node.up""#)]));
+        assert!(!has_used(&[bridge]));
+        assert!(!has_used(&[("up", r#"{"client_id":"own"}"#), met]));
     }
 }

@@ -145,7 +145,8 @@ fn verify_bridge(broker: &Broker, facts: &Value) {
 
     // A new client ID would abandon the session on the remote. Store format 5 derives it from the hostname.
     let expected = match facts["bridge_client_id"].as_str().expect("the facts must include the client ID") {
-        "gateway.uplink" => format!("{}.uplink", gethostname().to_string_lossy().trim_end_matches(".local")),
+        "gateway.uplink" if cfg!(target_os = "linux") => format!("{}.uplink", gethostname().display()),
+        "gateway.uplink" => "localhost.uplink".to_owned(),
         stored => stored.to_owned(),
     };
     assert_eq!(site::bridge_client_id(&remote), expected);
