@@ -26,9 +26,12 @@ async fn memory() -> Node {
     Node::builder().start().await.unwrap()
 }
 
+fn small_store() -> StoreOptions {
+    StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() }
+}
+
 async fn on(disk: &sim::SimDisk) -> Node {
-    let small = StoreOptions { budget_bytes: storage::BUDGET_BYTES_MIN, ..StoreOptions::default() };
-    Node::builder().disk(Arc::new(disk.clone())).store(small).start().await.unwrap()
+    Node::builder().disk(Arc::new(disk.clone())).store(small_store()).start().await.unwrap()
 }
 
 /// Starts the rules on a node, with one script.

@@ -219,17 +219,18 @@ async fn trace_shows_call_details() {
 async fn at_most_once_rule_waits_for_full_queue() {
     let script = r#"rule("once", "a/+", #{ mode: "at_most_once" }, |msg| { enqueue("small", msg); ok });
         rule("again", "b/+", #{ mode: "at_most_once" }, |msg| retry());"#;
-    for node in [memory().await, super::on(&super::sim::SimDisk::new()).await] {
+    // If the rule waits for a periodic sync, the test times out.
+    let store = super::StoreOptions { sync_interval: Duration::from_secs(3600), ..super::small_store() };
+    let durable = primer::Node::builder().disk(std::sync::Arc::new(super::sim::SimDisk::new())).store(store);
+    for node in [memory().await, durable.start().await.unwrap()] {
         let two = Definition { max_messages: 2, overflow: Full::Reject, ..Definition::default() };
         node.create_queue("small", two).unwrap();
         let rules = with_script(&node, script).await;
-        let begun = std::time::Instant::now();
         for number in 0..8 {
             publish(&node, "a/1", &number.to_string()).await;
         }
         let expected: Vec<String> = (0..8).map(|number| number.to_string()).collect();
         assert_eq!(payloads(&mut consumer(&node, "small"), 8).await, expected);
-        assert!(begun.elapsed() < Duration::from_secs(9), "it took {:?}", begun.elapsed());
         publish(&node, "b/1", "x").await;
         let letter = next(&mut consumer(&node, "$dead/rules/again")).await;
         assert!(letter.envelope().header("primer-reason").unwrap().contains("at_most_once"));

@@ -61,6 +61,7 @@ pub fn race(seconds: u32, mut attempt: impl FnMut(Timer) -> Option<()>) {
     let mut timer = Timer { seconds };
     while attempt(timer).is_none() {
         assert!(timer.seconds < LAST_ATTEMPT_S, "the steps did not finish within a timer of {} s", timer.seconds);
+        eprintln!("the steps outlasted a timer of {} s; repeating them with a longer one", timer.seconds);
         timer.seconds *= 4;
     }
 }

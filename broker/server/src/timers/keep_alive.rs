@@ -86,6 +86,12 @@ mod tests {
     }
 
     #[test]
+    fn client_times_out_after_one_and_a_half_keep_alives() {
+        assert!(!has_timed_out(100, silence_ms_max(2), 3_099));
+        assert!(has_timed_out(100, silence_ms_max(2), 3_100));
+    }
+
+    #[test]
     fn checks_fire_within_one_tick_after_deadline() {
         let mut silences = KeepAliveSchedule::default();
         assert!(silences.add(0, 5_000, note(1)));

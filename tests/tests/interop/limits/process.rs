@@ -112,6 +112,15 @@ fn idle_client_is_notified_while_others_drain() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn drain_timeout_overrides_default() {
+    let mut broker = patient_broker();
+    let _silent = non_acking_client(&broker);
+    broker.terminate();
+    assert_eq!(broker.wait(Duration::from_secs(7)), None, "the broker stopped after the default of 5 s");
+}
+
+#[test]
 fn killed_broker_rebinds_port_immediately() {
     let mut broker = Broker::start();
     for _ in 0..5 {
