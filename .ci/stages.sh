@@ -20,9 +20,10 @@ stage() {
 slow_tests() { cargo xtask slow "$@" 2>&1 | tee -a "$REPORT/tests"; }
 
 report() {
-    printf '\n=== the 20 slowest tests ===\n'
+    printf '\n=== the 20 slowest tests of the slow tier ===\n'
     # cargo-nextest prints a line such as "PASS [  12.345s] ( 7/90) package::target name" for each test.
-    sed -nE 's|^ +PASS \[ *([0-9.]+)s\] (\([ 0-9/]+\) )?|\1 s  |p' "$REPORT/tests" | sort -rn | sed -n 1,20p
+    sed -nE 's#^ +(PASS|LEAK|FAIL|TIMEOUT) \[ *([0-9.]+)s\] (\([ 0-9/]+\) )?#\2 s  #p' "$REPORT/tests" |
+        sort -rn | uniq | sed -n 1,20p
     printf '\n=== stages ===\n%7s %7s\n' elapsed CPU
     while read -r elapsed user system name; do
         printf '%5d s %5d s  %s\n' "$elapsed" "$((user + system))" "$name"

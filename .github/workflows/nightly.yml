@@ -12,8 +12,12 @@ permissions:
 
 jobs:
   test:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage: [features, cross, packages, upgrade, sweeps]
     runs-on: ubuntu-24.04
-    timeout-minutes: 300
+    timeout-minutes: 180
     container:
       # The same container as in ci.yml, which explains the options.
       image: rust:1.100-bookworm
@@ -30,4 +34,4 @@ jobs:
         run: |
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
-          .ci/nightly
+          .ci/nightly ${{ matrix.stage }}
