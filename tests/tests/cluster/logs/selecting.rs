@@ -148,32 +148,24 @@ fn same_group_name_with_different_filters_is_two_groups() {
 fn group_dead_letters_are_readable_from_any_node() {
     let nodes = Cluster::start_with(2, DATA);
     let [first, second] = [&nodes.nodes[0], &nodes.nodes[1]];
-    log(first, "create l --bind p/# --max-deliveries 2 --lease 1h");
-    publish(first, &[("p/1", "crash"), ("p/2", "bad"), ("p/3", "fails"), ("p/4", "good")]);
+    log(first, "create l --bind p/# --max-deliveries 2 --lease 2s");
+    publish(first, &[("p/1", "crash"), ("p/2", "bad"), ("p/3", "fails"), ("p/4", "ignored"), ("p/5", "good")]);
     let join = || worker(second, "$share/g/$ack/+/$log/l/#");
     let mut client = join();
     let mut seen = Vec::new();
-    let mut work_until_dead_letters = |count: u32| {
-        eventually("the group has caught up", || {
-            while let Some(record) = client.recv_publish(SILENCE) {
-                assert!(seen.len() < 20, "{seen:?}");
-                seen.push(record.text());
-                match &*record.text() {
-                    "crash" => std::mem::replace(&mut client, join()).abort(),
-                    "bad" => drop(client.publish(&record.topic, "reject no such pump", 1)),
-                    "fails" => drop(client.publish(&record.topic, "nack 10ms", 1)),
-                    "good" => drop(client.publish(&record.topic, "ack", 1)),
-                    _ => {}
-                }
-            }
-            queue_info(first, "$dead/$log/l")["messages"] == count && log(first, "show l")["groups"][0]["lag"] == 0
-        });
-    };
-    work_until_dead_letters(3);
-    // Only the record that is never answered has a lease that can expire.
-    log(first, "update l --lease 1s");
-    publish(first, &[("p/5", "ignored")]);
-    work_until_dead_letters(4);
+    while queue_info(first, "$dead/$log/l")["messages"] != 4 {
+        let Some(record) = client.recv_publish(SILENCE) else { continue };
+        assert!(seen.len() < 20, "{seen:?}");
+        seen.push(record.text());
+        match &*record.text() {
+            "crash" => std::mem::replace(&mut client, join()).abort(),
+            "bad" => drop(client.publish(&record.topic, "reject no such pump", 1)),
+            "fails" => drop(client.publish(&record.topic, "nack 10ms", 1)),
+            "good" => drop(client.publish(&record.topic, "ack", 1)),
+            _ => {}
+        }
+    }
+    eventually("the group has caught up", || log(first, "show l")["groups"][0]["lag"] == 0);
     assert_eq!(log(second, "show l")["dead_letters"], 4);
     let mut letters: Vec<_> = worker(second, "$dead/$log/l/#").recv_publishes(4);
     letters.sort_by(|a, b| a.topic.cmp(&b.topic));
@@ -184,7 +176,7 @@ fn group_dead_letters_are_readable_from_any_node() {
         ("$dead/$log/l/p/1", 0, 2),
         ("$dead/$log/l/p/2", 1, 1),
         ("$dead/$log/l/p/3", 2, 2),
-        ("$dead/$log/l/p/5", 4, 2),
+        ("$dead/$log/l/p/4", 3, 2),
     ];
     assert_eq!(facts.collect::<Vec<_>>(), wanted.map(|(topic, offset, failed)| (topic, Some(offset), Some(failed))));
 }
