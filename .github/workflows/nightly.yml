@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [features, cross, packages, upgrade, sweeps]
+        stage: [features, cross, crates, tests, upgrade, sweep]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:

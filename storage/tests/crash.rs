@@ -52,7 +52,7 @@ fn short_workload_survives_every_crash_point() {
 /// Tests a workload with rotation and cleaning, crashing at every change to a file's name or length, and at random
 /// points.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn long_workload_survives_sampled_crash_points() {
     let profile = Profile { messages: 60, bytes: 4_000, long_in: 40, long_bytes: 200_000, backlog: 60 };
     let (log, driver) = record(seed(7), 150, &profile);

@@ -210,7 +210,7 @@ fn expired_messages_are_removed_without_eviction() {
 
 /// Regression: victim selection fell behind a writer that was never idle, so messages were rejected.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn eviction_keeps_up_with_continuous_commits() {
     const SMALL_USERS: [&str; 8] = ["a", "b", "c", "d", "e", "f", "g", "h"];
     let mut driver = Driver::without_threads(&SimDisk::new(), &Options { budget_bytes: 66 << 20, ..small() });

@@ -189,7 +189,7 @@ fn power_cut_does_not_revive_message_missing_from_summary() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn crashes_with_many_short_segments_preserve_durable_data() {
     let profile = Profile { messages: 40, bytes: 600, long_in: 150, long_bytes: 20_000, backlog: 150 };
     let disk = SimDisk::new().record();

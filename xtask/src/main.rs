@@ -39,7 +39,8 @@ cargo xtask api [--record]       compare the public and unstable APIs with their
 cargo xtask records [--record]   compare the storage and wire records with their listing; --record updates it
 cargo xtask interfaces           check that the documented names in xtask/frozen-interfaces.txt still exist
 cargo xtask conformance          check that each normative MQTT statement has a test or a reason for having none
-cargo xtask slow [NAME...]       run the tests that `cargo test` ignores; needs root and the tools from .ci/install
+cargo xtask slow [--nightly] [NAME...]
+                                 run the slow or the nightly tests; needs root and the tools from .ci/install
 cargo xtask sim [--seeds N] [--from N] [--record]
                                  simulate brokers under faults; --record updates the known failures
 cargo xtask sim --seed N         print the log of one seed, and the smallest schedule for each of its failures

@@ -1,4 +1,6 @@
 //! `cargo xtask slow`: runs the tests that `cargo test` lists as ignored. `.config/nextest.toml` schedules them.
+//!
+//! A test whose reason for being ignored starts with "nightly" runs only with `--nightly`.
 
 use std::{path::PathBuf, process::Command};
 
@@ -12,15 +14,23 @@ pub(crate) const OPTIMIZE: &str = "--config=.cargo/slow.toml";
 /// nextest's exit code when no test matches.
 const NO_TESTS: i32 = 4;
 
-/// Runs the slow tests whose names contain one of the `filters`, or all of them if there are no filters. Options among
-/// the filters are passed to nextest.
-pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
+/// The start of the attribute that marks a nightly test.
+const NIGHTLY: &str = "#[ignore = \"nightly";
+
+/// Runs the slow or nightly tests whose names contain one of the filters, or all of them if there are no filters. Other
+/// options among the `args` are passed to nextest.
+pub(crate) fn run(workspace: &Workspace, args: &[&str]) -> Result<()> {
+    let (is_nightly, filters) = match args {
+        ["--nightly", filters @ ..] => (true, filters),
+        filters => (false, filters),
+    };
     let has_nextest = workspace.cargo(&["nextest", "--version"]).output()?.status.success();
     ensure!(
         has_nextest,
         "cargo-nextest is missing; run `.ci/install` to install it and the other slow test dependencies"
     );
     let program = build_optimized(workspace)?;
+    let tier = format!("{}{}", if is_nightly { "" } else { "not " }, nightly_filter(workspace)?);
 
     let optimized = |options: &[&str]| -> Command {
         let mut nextest = workspace.cargo(&["nextest", "run", OPTIMIZE]);
@@ -38,8 +48,8 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     for (name, mut nextest) in [("unit tests", unit), ("client tests on two nodes", twin), ("other tests", integration)]
     {
         println!("== {name} ==");
-        let status = nextest.args(filters).status()?;
-        if status.code() == Some(NO_TESTS) && !filters.is_empty() {
+        let status = nextest.args(["--filterset", &tier]).args(filters).status()?;
+        if status.code() == Some(NO_TESTS) && !args.is_empty() {
             continue;
         }
         has_run = true;
@@ -52,6 +62,19 @@ pub(crate) fn run(workspace: &Workspace, filters: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Returns a nextest filter for the nightly tests. The test harness doesn't list reasons, so they come from the source.
+fn nightly_filter(workspace: &Workspace) -> Result<String> {
+    let mut names = Vec::new();
+    for file in workspace.files_ending(".rs") {
+        names.extend(nightly_tests(&workspace.read(file)?).map(str::to_owned));
+    }
+    Ok(format!("test(/(^|::)({})$/)", names.join("|")))
+}
+
+fn nightly_tests(source: &str) -> impl Iterator<Item = &str> {
+    source.split(NIGHTLY).skip(1).filter_map(|rest| Some(rest.split_once("fn ")?.1.split_once('(')?.0))
+}
+
 /// Builds the optimized `primer` and `primer-bench` binaries, and returns the path of the former.
 fn build_optimized(workspace: &Workspace) -> Result<PathBuf> {
     let target = workspace.target_directory()?;
@@ -61,4 +84,16 @@ fn build_optimized(workspace: &Workspace) -> Result<PathBuf> {
     // Share the intermediate artifacts with `cargo test`, but don't replace the binaries that the quick tests run.
     build::run(cargo.env("CARGO_BUILD_BUILD_DIR", target).arg("--target-dir").arg(&output))?;
     Ok(output.join("debug/primer"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_tests_marked_nightly_are_listed() {
+        let source = "#[ignore = \"slow\"]\nfn short() {}\n#[ignore = \"nightly\"]\nfn sweep() {}\nfn plain() {}\n\
+                      #[ignore = \"nightly, needs root\"]\nasync fn soak() {}\n";
+        assert!(nightly_tests(source).eq(["sweep", "soak"]));
+    }
 }

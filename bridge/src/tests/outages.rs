@@ -20,7 +20,7 @@ pub(super) fn edge(network: &Network, keys: &Value) -> Site {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn three_day_outage_causes_no_loss_or_duplicates() {
     simulate(1, async |network| {
         let far = Site::start(network, "far", json!({}));
@@ -94,7 +94,7 @@ async fn exchange(network: &Network, version: &str, qos: u8) -> ([Vec<u32>; 2], 
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn flapping_link_loses_nothing_in_either_direction() {
     for (version, qos) in [("5.0", 1), ("5.0", 2), ("3.1.1", 1), ("3.1.1", 2)] {
         let all = simulate(5, async |network| exchange(network, version, qos).await);

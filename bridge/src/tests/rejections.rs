@@ -138,14 +138,14 @@ fn short_outage_creates_no_dead_letters() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn long_outage_backs_off_and_raises_alarm() {
     FAILURES.into_iter().for_each(|failure| survives_outage(failure, 2_000, 1_800));
 }
 
 /// Regression: 100 bad messages in a row blocked an HTTP sink forever.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn run_of_bad_messages_does_not_block_later_ones() {
     for failure in FAILURES {
         // Each MQTT disconnect costs several connections.
@@ -165,7 +165,7 @@ fn run_of_bad_messages_does_not_block_later_ones() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn only_bad_messages_become_dead_letters_in_mixed_traffic() {
     simulate(40, async |network| {
         let failure = FAILURES[network.below(FAILURES.len() as u64) as usize];

@@ -20,7 +20,7 @@ fn unanswered_v5_connect_falls_back_to_v311() {
 
 /// Regression: the remote disconnected before acknowledging any message, on every connection, forever.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn filter_causing_disconnect_blocks_nothing_else() {
     for version in ["5.0", "3.1.1"] {
         simulate(5, async |network| {

@@ -45,7 +45,7 @@ async fn assert_no_traffic(sites: &[Site]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn random_topology_delivers_each_message_once() {
     simulate(30, async |network| {
         let count = 2 + network.below(5);
@@ -75,7 +75,7 @@ fn random_topology_delivers_each_message_once() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn loop_through_unmarked_hop_is_detected_and_stops() {
     for messages in [1, 100] {
         simulate(8, async |network| {

@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// Number of seeds in the slow tier. `cargo xtask sim` runs more.
-const SEEDS: u64 = 150;
+/// Number of seeds in the slow tier. `.ci/nightly` runs more, for all the tests in this file.
+const SEEDS: u64 = 30;
 
 const KNOWN_FAILURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/known-failures.txt");
 
@@ -121,7 +121,7 @@ fn seeds_keep_all_invariants_except_for_the_known_failures() {
 #[test]
 #[ignore = "slow"]
 fn power_cuts_splits_and_failing_disks_lose_nothing() {
-    let results = for_seeds(0..number_from_env("PRIMER_SEEDS").unwrap_or(20), |seed| {
+    let results = for_seeds(0..number_from_env("PRIMER_SEEDS").unwrap_or(5), |seed| {
         let mut schedule = Schedule::of(seed);
         schedule.workloads = DEFAULT_WORKLOADS.into();
         let is_clock = |fault| matches!(fault, Fault::BootsWith(_) | Fault::JumpsTo(_));
@@ -146,7 +146,7 @@ fn routine_operations_lose_nothing() {
 }
 
 fn assert_pass_from(first: u64) {
-    let seeds = first..first + number_from_env("PRIMER_SEEDS").unwrap_or(24);
+    let seeds = first..first + number_from_env("PRIMER_SEEDS").unwrap_or(6);
     let mut results = for_seeds(seeds, |seed| run(&Schedule::of(seed), Observers::default()));
     results.retain(|_, violations| !violations.is_empty());
     assert!(results.is_empty(), "failing seeds (replay one with `cargo xtask sim --seed N`): {results:#?}");
@@ -158,7 +158,7 @@ fn assert_pass_from(first: u64) {
 #[test]
 #[ignore = "slow"]
 fn same_seed_sends_and_writes_identical_bytes() {
-    assert_replay(0..number_from_env("PRIMER_SEEDS").unwrap_or(12));
+    assert_replay(0..number_from_env("PRIMER_SEEDS").unwrap_or(3));
 }
 
 /// A quick version of the tests above. In an unoptimized build, even a two-node seed takes seconds.

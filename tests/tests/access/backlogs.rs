@@ -228,7 +228,7 @@ fn many_bound_queues_do_not_fill_memory() {
 
 /// Regression: the unwritten entries from one read, or from several concurrent publishers, exceeded the memory limit.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn concurrent_bursts_to_many_offline_sessions_are_accepted() {
     let dir = TestDir::new();
     let broker = site(&dir, &["--memory-limit", "32M"], "", "");

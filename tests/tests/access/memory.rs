@@ -131,7 +131,7 @@ fn attack(broker: &Broker) {
 
 /// Regression: the process used up to three times its limit, and never released the memory.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn mixed_traffic_and_hostile_sensor_stay_within_memory_limit() {
     const USERS: [&str; 3] = ["sensor", "meter", "camera"];
     let dir = TestDir::new();

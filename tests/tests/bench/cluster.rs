@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// With a copy on every node, five nodes would use 2.5 times as much disk as two.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn five_nodes_use_little_more_queue_disk_than_two() {
     let mut bench = program::bench();
     bench.args(["cluster", "--nodes", "2,5", "--sessions", "30", "-n", "15000", "--json", "--quiet"]);

@@ -8,7 +8,7 @@ use primer_harness::{ScratchDir, peers, program};
 /// Uses the brokers from `tests/scale/install-peers` if they are present. CI uses the system's older versions, because
 /// Debian unstable can change at any time. The script then reports the modes that it skips.
 #[test]
-#[ignore = "needs mosquitto, NATS and Node-RED"]
+#[ignore = "nightly, needs mosquitto, NATS and Node-RED"]
 fn smoke_run_measures_all_sections_and_writes_pages() {
     let scratch = ScratchDir::new("performance");
     let bench = program::bench();

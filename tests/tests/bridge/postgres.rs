@@ -17,7 +17,7 @@ fn edge(address: &str, keys: &str) -> Edge {
 }
 
 #[test]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "nightly, needs PostgreSQL"]
 fn messages_are_inserted_exactly_once_across_repeated_kills() {
     let mut database = Database::start();
     let mut edge = edge(&database.address(), "batch = 50");

@@ -57,7 +57,7 @@ fn read_bytes(node: &Broker) -> u64 {
 
 /// Regression: the outbox kept one message per 256 bytes of the memory limit, and startup needed an entry for each.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn outbox_queue_and_session_backlogs_can_exceed_memory() {
     // A restart reads the newest segment twice, and the first reader may read the oldest one twice. With fewer
     // segments, that alone would exceed half of the files. 600,000 messages would fill the disk.
@@ -92,7 +92,7 @@ fn outbox_queue_and_session_backlogs_can_exceed_memory() {
 /// Regression: in half of all runs, the empty node becomes the leader. It then trimmed the backlog for lack of memory,
 /// because the copies arrived faster than its disk could write them.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn long_backlog_is_compressed_refills_empty_node_and_purges() {
     let mut nodes = Cluster::start_with(2, &[DATA, SMALL_NODE].concat()).nodes;
     json(&nodes[0], &["queue", "create", "q", "--bind", "van/#"]);

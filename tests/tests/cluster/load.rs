@@ -182,31 +182,31 @@ fn two_nodes_lose_nothing() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn three_nodes_lose_nothing() {
     fail_nodes(3);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn two_nodes_lose_nothing_over_bad_links_and_full_disks() {
     fail_links_and_disks(2);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn three_nodes_lose_nothing_over_bad_links_and_full_disks() {
     fail_links_and_disks(3);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn two_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
     operate(2);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn three_nodes_lose_nothing_over_hops_rolling_restarts_and_cold_starts() {
     operate(3);
 }

@@ -31,7 +31,7 @@ fn churn(node: &Broker, round: usize, payload: &[u8]) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn memory_stays_bounded_while_peer_is_paused() {
     let rounds = 80;
     let payload = vec![7; 50_000];

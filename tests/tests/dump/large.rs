@@ -100,7 +100,7 @@ fn size() -> (u64, usize) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn memory_use_is_independent_of_payload_size() {
     let (messages, payload_bytes) = size();
     let dir = ScratchDir::new("dump");

@@ -147,7 +147,7 @@ fn broker_with_small_limits_survives_random_load() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn broker_with_small_disk_survives_random_load() {
     let folder = ScratchDir::new("random");
     let data = folder.arg("data");

@@ -282,7 +282,7 @@ fn many_consumers_share_one_queue_fairly() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn one_client_consumes_from_thousands_of_queues() {
     const QUEUES: usize = 3_000;
     let broker = Broker::start();

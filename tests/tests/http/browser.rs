@@ -60,7 +60,7 @@ fn dashboard_type_checks_against_openapi_document() {
 
 /// `PRIMER_EXAMPLES=N` sets the number of random requests for each operation and role.
 #[test]
-#[ignore = "needs schemathesis"]
+#[ignore = "nightly, needs schemathesis"]
 fn schemathesis_finds_no_undocumented_responses() {
     let examples = std::env::var("PRIMER_EXAMPLES").unwrap_or_else(|_| "5".to_owned());
     let checks = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";

@@ -151,7 +151,7 @@ fn huge_client_id_is_truncated_and_can_be_banned() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn page_stays_small_with_100_000_sessions() {
     let broker = Launch::new().env("PRIMER_LOG", "warn").args(&["--set", "sys.interval=0"]).start();
     std::thread::scope(|scope| {

@@ -78,7 +78,7 @@ fn package(folder: &Path) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs root, dpkg, lintian, systemd and mosquitto"]
+#[ignore = "nightly, needs root, dpkg, lintian, systemd and mosquitto"]
 fn package_installs_upgrades_removes_and_purges() {
     let folder = ScratchDir::new("package");
     fs::create_dir(folder.file("copy")).unwrap();

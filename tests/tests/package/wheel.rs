@@ -14,7 +14,7 @@ pytest --quiet
 "#;
 
 #[test]
-#[ignore = "needs pytest"]
+#[ignore = "nightly, needs pytest"]
 fn wheel_passes_its_own_tests() {
     let folder = ScratchDir::new("wheel");
     let mut shell = Command::new("sh");

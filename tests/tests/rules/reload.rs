@@ -99,7 +99,7 @@ fn await_version(version: u64, control: &mut Client) {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn rule_file_changes_under_load_lose_nothing() {
     reloads(
         |version, folder, control| {

@@ -15,7 +15,7 @@ const KILL_INTERVAL: Duration = Duration::from_millis(500);
 /// The queue uses its default settings. mosquitto_sub is excluded, because it acknowledges on receipt and can't send
 /// explicit acknowledgments.
 #[test]
-#[ignore = "needs paho-mqtt"]
+#[ignore = "nightly, needs paho-mqtt"]
 fn only_poison_jobs_are_dead_lettered_despite_random_kills() {
     let seed =
         std::env::var("PRIMER_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(u64::from(std::process::id()));

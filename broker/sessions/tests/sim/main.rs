@@ -54,7 +54,7 @@ fn crashes_and_partitions_lose_no_messages() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn crashes_and_partitions_preserve_order_for_offline_client() {
     run(Faults::ManyWhileAway);
 }

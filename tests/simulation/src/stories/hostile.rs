@@ -226,7 +226,7 @@ fn hostile_user_does_not_affect_others() {
 /// retained messages for many filters. It saturated the links, including by leaving its share groups. Messages from `y`
 /// were then dropped or duplicated, and `x` could take over other users' client IDs.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn hostile_user_cannot_exhaust_memory_or_links() {
     simulate(6, |world| compare(world, 100_000));
 }

@@ -32,19 +32,19 @@ fn random_schedules_uphold_guarantees_part_1() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn random_schedules_uphold_guarantees_part_2() {
     run_all(25_000..50_000);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn random_schedules_uphold_guarantees_part_3() {
     run_all(50_000..75_000);
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn random_schedules_uphold_guarantees_part_4() {
     run_all(75_000..100_000);
 }

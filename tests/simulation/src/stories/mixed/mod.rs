@@ -243,7 +243,7 @@ fn for_each_seed(default_seeds: u64, scenario: fn(u64)) {
 
 /// The backlog fits on disk, even though the replaced pictures alone exceed the disk limit.
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn mixed_backlog_is_delivered_in_full() {
     for_each_seed(8, |seed| {
         let mut site =
@@ -337,7 +337,7 @@ impl Flood {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn full_disk_evicts_oldest_messages_of_largest_user() {
     for_each_seed(4, |seed| {
         let flood = |has_other_users| Flood { max_messages: None, payload_bytes: 3_000, has_other_users }.run(seed);
@@ -353,7 +353,7 @@ fn full_disk_evicts_oldest_messages_of_largest_user() {
 }
 
 #[test]
-#[ignore = "slow"]
+#[ignore = "nightly"]
 fn full_destination_trims_oldest_messages_of_largest_user() {
     for_each_seed(8, |seed| {
         let kept = Flood { max_messages: Some(8_000), payload_bytes: 86, has_other_users: true }.run(seed).newest;
