@@ -31,12 +31,13 @@ impl LogSource {
         }
     }
 
-    /// Returns the number of records that the rule is behind by, or 0 if it is keeping up or the log is unavailable.
+    /// Returns the number of records that the rule is behind by, or 0 if the log is unavailable.
     pub(crate) fn backlog(&self, node: &Node) -> usize {
         let log = node.log_infos().into_iter().find(|log| log.name == self.log && log.is_current && !log.is_blocked);
         let group = log.and_then(|log| log.groups.into_iter().find(|group| group.name == self.group));
-        // The lag is as of the last commit, so it still includes the latest batch.
-        let lag = group.map_or(0, |group| group.lag.saturating_sub(PREFETCH.into()));
+        // The lag is as of the last commit, so it may include records that are already in the rule's queue. Counting
+        // them twice only delays a tick, whereas missing any would close a window without them.
+        let lag = group.map_or(0, |group| group.lag);
         usize::try_from(lag).unwrap_or(usize::MAX)
     }
 

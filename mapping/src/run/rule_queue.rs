@@ -95,9 +95,11 @@ impl RuleQueue {
     /// Returns the number of messages that the rule has yet to finish, excluding delayed ones. For a rule on a log,
     /// this includes the records that have not reached its queue yet.
     pub(crate) fn deliverable(&self, node: &Node) -> usize {
+        // Count the log first, so that records that move to the queue in the meantime are not missed.
+        let in_log = self.feed.as_ref().map_or(0, |feed| feed.backlog(node));
         let group = node.find_queue(&self.queue).and_then(|queue| queue.group(&self.group).ok()?.info());
         let queued = group.map_or(0, |group| group.stats.pending.saturating_sub(group.stats.waiting));
-        queued + self.feed.as_ref().map_or(0, |feed| feed.backlog(node))
+        in_log + queued
     }
 
     /// Creates the queue and group if necessary, and starts consuming.
