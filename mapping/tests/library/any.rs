@@ -75,7 +75,7 @@ proptest! {
     #![proptest_config(Config::with_cases(24))]
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "nightly"]
     fn bundled_rules_never_fail(messages in collection::vec((0..TOPICS.len(), payload(), 0_u64..100_000), 20)) {
         static FILES: LazyLock<Vec<String>> = LazyLock::new(files);
         for file in FILES.iter() {
@@ -108,7 +108,7 @@ proptest! {
     #![proptest_config(Config::with_cases(200))]
 
     #[test]
-    #[ignore = "slow"]
+    #[ignore = "nightly"]
     fn flatten_and_unflatten_never_panic(value in value()) {
         let mut player = Player::from_script("round", ROUND);
         match player.try_message(&player::publish("a", value.to_string().as_bytes(), 0)) {

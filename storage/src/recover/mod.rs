@@ -36,7 +36,7 @@ use crate::{
         reserve,
         run::ScanItem,
         salvage::SalvagedFile,
-        segment::{self, CommitRows, Segment, SegmentHeader, SegmentOpener},
+        segment::{self, CommitRows, FORMAT, Segment, SegmentHeader, SegmentOpener},
         summary::{self, SummaryHeader},
     },
     format::{block::RowSizes, cost::row_cost, record::RowKind},
@@ -244,8 +244,7 @@ pub(crate) fn rebuild_store(
     // Only now is the directory known to use this format.
     remove_unfinished(&**disk, &names);
     if stored_salt.is_none() {
-        identity::write(&**disk, segment::FORMAT, opener.salt)
-            .map_err(|error| OpenError::Unwritable(error.to_string()))?;
+        identity::write(&**disk, FORMAT, opener.salt).map_err(|error| OpenError::Unwritable(error.to_string()))?;
     }
 
     // Find out what was lost, by comparing the segments with the manifest, the journal and the backup copy.

@@ -89,9 +89,10 @@ mod tests {
     fn openapi_reference_is_up_to_date() {
         let path = concat!(env!("CARGO_MANIFEST_DIR"), "/openapi.json");
         if std::env::var_os("UPDATE").is_some() {
-            std::fs::write(path, format!("{:#}\n", document())).unwrap();
+            std::fs::write(path, format!("{:#}\n", document())).expect("failed to write openapi.json");
         }
-        let checked_in: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
+        let text = std::fs::read_to_string(path).expect("failed to read openapi.json");
+        let checked_in: Value = serde_json::from_str(&text).expect("openapi.json is not valid JSON");
         assert!(checked_in == document(), "openapi.json is out of date; run `UPDATE=1 cargo test reference`");
     }
 }
