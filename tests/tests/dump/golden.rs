@@ -71,7 +71,9 @@ fn data_directory_in_every_format_opens_whole() {
         let broker = site::launch(dir.path()).start();
         verify::verify(&broker, dir);
         let log = broker.stderr();
-        assert_eq!(log.contains("migrated segment"), recorded_format < store_format(&data), "{log}");
+        let is_migrated = recorded_format < store_format(&data);
+        assert_eq!(log.contains("migrating store"), is_migrated, "{log}");
+        assert!(!is_migrated || log.contains("segment=1 of=2"), "the migration must show its progress: {log}");
     });
 }
 
