@@ -39,7 +39,7 @@ venv/bin/pip() {
 cargo() {
     case "$*" in
     test) ;; # CI runs this command by itself.
-    "run -- demo") "$TESTED" demo --for 1s --manual >demo.log ;; # The reader ends it with a key.
+    demo) "$TESTED" demo --for 1s --manual >demo.log ;; # The reader ends it with a key.
     "new --quiet spooler") mkdir -p spooler/src ;;
     "build --quiet") check_spooler ;;
     "run --quiet -- "*) { "$TESTED" "${@:4}" 2>&1; } 2>/dev/null ;; # Without the shell's notice of a crash.
