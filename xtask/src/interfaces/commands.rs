@@ -64,7 +64,7 @@ fn quoted_after<'a>(text: &'a str, opening: &str) -> Option<&'a str> {
     text.split_once(opening)?.1.split('"').next()
 }
 
-/// Returns the length of the common prefix of two paths. This stands in for resolving imports.
+/// Returns the length of the common prefix of two paths. This approximates import resolution.
 fn closeness(left: &str, right: &str) -> usize {
     left.bytes().zip(right.bytes()).take_while(|(left, right)| left == right).count()
 }
